@@ -2,6 +2,7 @@
 
 use std::io::{self, Read};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use quipu_sdk::{BoxError, Image, ReadRecord, ResyncPosition, StateMachine, View};
 
@@ -21,6 +22,8 @@ pub struct History {
     altered: Option<usize>,
     /// A command with which no checkpoint can be restored.
     unreadable: Option<&'static str>,
+    /// While it is set, images and fingerprints have a command that no record has added.
+    is_damaged: Arc<AtomicBool>,
 }
 
 /// A step of a [`History`] that can have a fault.
@@ -34,6 +37,8 @@ pub enum Step {
     Restore,
     /// The writing of an [`Image`].
     WriteImage,
+    /// The writing of a [fingerprint](StateMachine::fingerprint).
+    WriteFingerprint,
 }
 
 #[derive(Clone)]
@@ -72,6 +77,23 @@ impl History {
         view.commands.clone()
     }
 
+    /// Changes the state without a record, like a flipped bit on a disk.
+    pub fn damage(&self) {
+        self.is_damaged.store(true, Ordering::SeqCst);
+    }
+
+    fn image_in(&self, step: Step) -> Image {
+        let mut history = self.clone();
+        if self.is_damaged.load(Ordering::SeqCst) {
+            history.commands.push("damage".to_owned());
+        }
+        Image::new(history, move |history, output| -> Result<(), BoxError> {
+            history.begin(step)?;
+            output.write_all(history.commands.join("\n").as_bytes())?;
+            Ok(())
+        })
+    }
+
     fn begin(&self, step: Step) -> Result<(), BoxError> {
         match self.fault.as_ref().filter(|(faulty, commands, _)| *faulty == step && self.commands.len() >= *commands) {
             Some((.., Fault::Fail)) => return Err(format!("the test lets {step:?} fail").into()),
@@ -103,16 +125,11 @@ impl StateMachine for History {
     }
 
     fn image(&self) -> Image {
-        Image::new(self.clone(), |history, output| -> Result<(), BoxError> {
-            history.begin(Step::WriteImage)?;
-            output.write_all(history.commands.join("\n").as_bytes())?;
-            Ok(())
-        })
+        self.image_in(Step::WriteImage)
     }
 
-    /// It has no faults, so that those of an image concern only checkpoints.
     fn fingerprint(&self) -> Image {
-        self.commands.join("\n").into_bytes().into()
+        self.image_in(Step::WriteFingerprint)
     }
 
     fn restore(&mut self, input: &mut dyn Read) -> Result<(), BoxError> {

@@ -10,7 +10,9 @@ use std::time::Duration;
 use std::{fmt, fs, thread};
 
 use quipu_sdk::environment::Task;
-use quipu_sdk::{Checkpoint, Client, Environment, Offset, Progress, Replica, ReplicaError, StateStatus, View};
+use quipu_sdk::{
+    Checkpoint, Client, Environment, Offset, Progress, Replica, ReplicaError, StateProblem, StateStatus, View,
+};
 use rusqlite::Connection;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 
@@ -20,7 +22,8 @@ use crate::directory::private_file;
 use crate::error::{Error, invalid};
 use crate::file::{Content, DatabaseFile};
 use crate::group::{Queue, Transaction};
-use crate::limits::{GRACE, QUEUED_TRANSACTIONS};
+use crate::health::Health;
+use crate::limits::{GRACE, HANDOVER_ATTEMPTS, QUEUED_TRANSACTIONS};
 use crate::machine::Machine;
 use crate::primary::{Candidate, Role};
 use crate::reads::Reads;
@@ -45,13 +48,15 @@ struct Inner {
     replica: Replica<Machine>,
     file: Arc<DatabaseFile>,
     reads: Arc<Reads>,
+    health: Arc<Health>,
     queue: mpsc::Sender<Transaction>,
     role: watch::Receiver<Role>,
     /// See [`Candidate::has_resigned`].
     has_resigned: watch::Sender<bool>,
     is_closing: Arc<AtomicBool>,
     candidate: Mutex<Option<Task>>,
-    repair: Mutex<Option<Task>>,
+    /// The tasks that repair the file, and that watch the copy's health.
+    watchers: Mutex<Vec<Task>>,
 }
 
 impl Database {
@@ -66,10 +71,14 @@ impl Database {
         config.check()?;
         let client = Client::new(config.client.clone(), environment.clone()).map_err(ReplicaError::from)?;
         let name = config.name.clone().unwrap_or_else(|| format!("sqlite-{:012x}", environment.random.next() >> 16));
+        let starting = environment.states.starting(&config.log, &name);
         let (replica, file) = start::start(&config, &name, &client, &environment).await?;
+        drop(starting);
         let repair = environment.tasks.spawn("sqlite-repair", Box::pin(start::repair(&file, replica.clone())));
 
         let reads = Arc::new(Reads::new(Arc::clone(&environment.clock)));
+        let health = Arc::new(Health::new(&environment, &file, &reads, config.on_connect.clone()));
+        let watch = environment.tasks.spawn("sqlite-health", Box::pin(Arc::clone(&health).watch(replica.clone())));
         let (queue, transactions) = mpsc::channel(QUEUED_TRANSACTIONS);
         let (roles, role) =
             watch::channel(if config.is_candidate { Role::Standby } else { Role::Retired(Error::NotPrimary) });
@@ -82,6 +91,7 @@ impl Database {
                 file: Arc::clone(&file),
                 hook: config.on_connect.clone(),
                 reads: Arc::clone(&reads),
+                health: Arc::clone(&health),
                 queue: Arc::new(Queue(transactions.into())),
                 role: roles,
                 has_resigned: has_resigned.clone(),
@@ -96,12 +106,13 @@ impl Database {
             replica,
             file,
             reads,
+            health,
             queue,
             role,
             has_resigned,
             is_closing: Arc::default(),
             candidate: candidate.into(),
-            repair: Some(repair).into(),
+            watchers: vec![repair, watch].into(),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -126,13 +137,15 @@ impl Database {
     /// the schema. A transaction that runs there meanwhile fails with [`Error::NotPrimary`].
     ///
     /// # Errors
-    /// Those of [`primary`](Self::primary), and if the cluster does not answer.
+    /// Those of [`primary`](Self::primary), and if the cluster does not answer. [`Error::NotElected`] if this copy cannot
+    /// take the role now.
     pub async fn become_primary(&self) -> Result<(), Error> {
         let Inner { name, client, replica, role, has_resigned, .. } = &*self.inner;
         has_resigned.send_replace(false);
-        loop {
+        for _ in 0..HANDOVER_ATTEMPTS {
             self.caught_up().await?;
             if matches!(*role.borrow(), Role::Standby) {
+                self.check_electable().await?;
                 client.hand_over(replica.log(), name).await.map_err(ReplicaError::from)?;
             }
             // Another copy wins if this one is slow, for example because it rebuilds its file.
@@ -141,6 +154,21 @@ impl Database {
                 outcome = self.primary() => return outcome,
                 elected = self.another_is_elected() => elected?,
             }
+        }
+        Err(Error::NotElected(format!("other copies have won {HANDOVER_ATTEMPTS} elections")))
+    }
+
+    /// Waits for the running reads. Fails if this copy would leave an election to the others.
+    async fn check_electable(&self) -> Result<(), Error> {
+        let Inner { config, environment, replica, reads, .. } = &*self.inner;
+        if environment.clock.timeout(config.time_limit.saturating_add(GRACE), reads.ended()).await.is_err() {
+            return Err(Error::NotElected("one of its closures has not returned".to_owned()));
+        }
+        match replica.status().problem {
+            Some((StateProblem::Stalled | StateProblem::Outvoted, sentence)) => {
+                Err(Error::NotElected(format!("it {sentence}")))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -228,7 +256,9 @@ impl Database {
     pub async fn import(&self, path: impl Into<PathBuf>) -> Result<(), Error> {
         let extension = format!("import-{:x}", self.inner.environment.random.next());
         let (path, scratch) = (path.into(), self.inner.file.path().with_extension(extension));
-        let source = blocking::run(&self.inner.environment, move || import::open(&path, &scratch)).await?;
+        let hook = self.inner.config.on_connect.clone();
+        let source =
+            blocking::run(&self.inner.environment, move || import::open(&path, &scratch, hook.as_ref())).await?;
         let import = move |sandbox: &mut Sandbox| Ok(sandbox.import(&source));
         if self.commit(self.inner.config.migration_time_limit, import).await?? { Ok(()) } else { Err(Error::NotEmpty) }
     }
@@ -243,7 +273,11 @@ impl Database {
         let (sender, mut output) = oneshot::channel();
         let (reply, outcome) = oneshot::channel();
         let time_limit = call.time_limit();
-        let run = Box::new(move |sandbox: &mut Sandbox| drop(sender.send(sandbox.run(&call, work))));
+        let reads = Arc::clone(&self.inner.reads);
+        let run = Box::new(move |sandbox: &mut Sandbox| {
+            let _running = reads.begin(time_limit);
+            drop(sender.send(sandbox.run(&call, work)));
+        });
         self.inner.queue.send(Transaction { run, time_limit, reply }).await.map_err(|_| self.retirement())?;
         match (outcome.await, output.try_recv()) {
             // An interrupted transaction has no effect, whatever has become of its group.
@@ -277,8 +311,8 @@ impl Database {
         let (call, _caller) = self.call(self.inner.config.time_limit);
         let reads = Arc::clone(&self.inner.reads);
         let hook = self.inner.config.on_connect.clone();
-        self.with_file(move |content| {
-            let _running = reads.begin();
+        let read = self.with_file(move |content| {
+            let _running = reads.begin(call.time_limit());
             let mut reader =
                 content.take_reader().map_or_else(|| Sandbox::reader(&content.pages, hook.as_ref()), Ok)?;
             let output = reader.run(&call, |reader| look(reader.connection()).map_err(|error| reader.explain(error)));
@@ -287,8 +321,12 @@ impl Database {
                 content.keep_reader(reader);
             }
             Ok(output??)
-        })
-        .await
+        });
+        let outcome = read.await;
+        if let Err(error) = &outcome {
+            self.inner.health.note(error);
+        }
+        outcome
     }
 
     /// Writes the state that [`read`](Self::read) would see to a new, ordinary SQLite file, and syncs it.
@@ -328,12 +366,12 @@ impl Database {
     /// Stops this copy, for all clones. It interrupts running statements. A primary resigns, so that a standby takes over
     /// at once. The directory stays locked until the last clone is dropped, and its closures have returned.
     pub async fn close(&self) {
-        let Inner { config, environment, replica, is_closing, candidate, repair, .. } = &*self.inner;
+        let Inner { config, environment, replica, is_closing, candidate, watchers, .. } = &*self.inner;
         is_closing.store(true, Ordering::Relaxed);
         let close = async {
             replica.close().await;
-            if let Some(repair) = repair.lock().await.take() {
-                repair.abort().await;
+            for watcher in watchers.lock().await.drain(..) {
+                watcher.abort().await;
             }
             if let Some(candidate) = candidate.lock().await.take() {
                 candidate.join().await;

@@ -6,6 +6,8 @@
 //! | `quipu-cache.label` | its [label](crate::label) |
 //! | `quipu-cache.next` | a checkpoint that is being restored |
 //! | `quipu-cache.damaged.db` | the last database that has not matched its label at a start |
+//! | `quipu-cache.outdated.db` | the last one that a start has replaced by a checkpoint, because the log was trimmed |
+//! | `quipu-cache.import-…` | the source of a running import |
 //! | `quipu-cache.lock` | nothing: the running copy locks it |
 //!
 //! Neither the database nor its label is synced. After a crash they may not match, which a start takes for damage.
@@ -89,6 +91,7 @@ impl Directory {
             TryLockError::WouldBlock => Error::DirectoryInUse(directory.to_owned()),
             TryLockError::Error(error) => failed(error),
         })?;
+        remove_leftovers_of_imports(directory).map_err(failed)?;
         Ok(Self { database, _lock: lock })
     }
 
@@ -109,13 +112,12 @@ impl Directory {
         Ok(path)
     }
 
-    /// Gives the database a second name, which outlasts its rebuild. After a crash it may be newer than its label, and so
-    /// than the offset that the log is checked for.
-    pub(crate) fn keep_damaged(&self) -> io::Result<()> {
-        let path = self.database.with_extension("damaged.db");
+    /// Gives the database a second name with `extension`, which outlasts its replacement. Returns that path.
+    pub(crate) fn keep_as(&self, extension: &str) -> io::Result<PathBuf> {
+        let path = self.database.with_extension(extension);
         match fs::remove_file(&path) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-            _ => fs::hard_link(&self.database, path),
+            _ => fs::hard_link(&self.database, &path).map(|()| path),
         }
     }
 
@@ -142,6 +144,16 @@ pub(crate) fn private_file() -> OpenOptions {
     let mut options = File::options();
     options.read(true).write(true).mode(0o600);
     options
+}
+
+fn remove_leftovers_of_imports(directory: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with("quipu-cache.import-") {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
 }
 
 fn create_directory_of(file: &Path) -> io::Result<()> {

@@ -21,6 +21,9 @@ pub enum Error {
     /// This copy is a standby, or was deposed before the commit.
     #[error("this copy is not the primary: run the transaction on the primary, or wait with Database::primary")]
     NotPrimary,
+    /// [`become_primary`](crate::Database::become_primary) has given up, for this reason.
+    #[error("this copy cannot become the primary now: {0}")]
+    NotElected(String),
     /// The log has not stored the transaction, and never will.
     #[error("the transaction is rolled back, since the log has not stored it")]
     NotAppended(#[source] AppendError),
@@ -108,7 +111,7 @@ impl Error {
     /// True if the same call may succeed later, on this copy or on another one.
     pub const fn is_retryable(&self) -> bool {
         match self {
-            Self::NotPrimary | Self::Damaged(_) => true,
+            Self::NotPrimary | Self::NotElected(_) | Self::Damaged(_) => true,
             Self::NotAppended(error) => error.is_retryable(),
             Self::Replica(error) => error.is_retryable(),
             _ => false,

@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, Read, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
@@ -32,6 +32,8 @@ pub(crate) struct DatabaseFile {
     /// The file of the label, once this process has written one.
     label: Mutex<Option<File>>,
     damage: Arc<Damage>,
+    /// True while the file is as an earlier process has left it. No checksum of the log has confirmed its history then.
+    is_inherited: AtomicBool,
 }
 
 /// Tells whether the present file is damaged.
@@ -76,6 +78,7 @@ impl DatabaseFile {
         let file = private_file().open(path).map_err(|error| Error::of_file(path, error))?;
         let is_damaged = hashes.is_none();
         let opened = Self::new(directory, label.log, file, hashes.unwrap_or_default(), label.position.next);
+        opened.is_inherited.store(!is_damaged, Ordering::Relaxed);
         if is_damaged {
             opened.content.read().pages.retire();
             opened.damage.note();
@@ -86,7 +89,7 @@ impl DatabaseFile {
     fn new(directory: Directory, log: LogName, file: File, hashes: Hashes, next: Offset) -> Self {
         let damage = Arc::default();
         let content = RwLock::new(Content::new(Staged { file, hashes }, next, &damage));
-        Self { directory, log, content, label: Mutex::default(), damage }
+        Self { directory, log, content, label: Mutex::default(), damage, is_inherited: false.into() }
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -114,6 +117,7 @@ impl DatabaseFile {
         let mut content = self.content.write();
         for group in records.split_inclusive(|record| record.commit().is_some()) {
             content.write_group(group)?;
+            self.is_inherited.store(false, Ordering::Relaxed);
         }
         content.next = Some(next);
         Ok(content.pages.summary())
@@ -131,6 +135,10 @@ impl DatabaseFile {
 
     pub(crate) fn replace(&self, staged: Staged, next: Offset) -> io::Result<()> {
         let mut content = self.content.write();
+        if self.is_inherited.swap(false, Ordering::Relaxed) && self.path().exists() {
+            let kept = self.directory.keep_as("outdated.db")?;
+            tracing::warn!(path = %kept.display(), "a checkpoint replaces the local database, which is kept: delete it unless the cluster was rolled back");
+        }
         self.directory.rename("next", "db")?;
         content.pages.retire();
         *content = Content::new(staged, next, &self.damage);

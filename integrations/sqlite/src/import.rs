@@ -5,22 +5,30 @@ use std::path::Path;
 
 use rusqlite::{Connection, OpenFlags};
 
+use crate::config::ConnectionHook;
 use crate::directory::{LocalCopy, private_file};
 use crate::error::Error;
 use crate::limits::PAGE_BYTES;
 
 /// Returns a connection to a copy of the database at `path`, with this crate's page size. The copy is written to
-/// `scratch`, and has no name afterwards.
-pub(crate) fn open(path: &Path, scratch: &Path) -> Result<Connection, Error> {
+/// `scratch`, and has no name afterwards. Its schema may need the functions and collations of the `hook`.
+pub(crate) fn open(path: &Path, scratch: &Path, hook: Option<&ConnectionHook>) -> Result<Connection, Error> {
     if LocalCopy::of_file(path)?.is_some_and(|copy| !copy.is_intact) {
         return Err(Error::DamagedSource(path.to_owned()));
     }
     private_file().create(true).truncate(true).open(scratch).map_err(|error| Error::of_file(scratch, error))?;
+    let connect = |path: &Path| -> rusqlite::Result<Connection> {
+        let mut connection = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+        if let Some(hook) = hook {
+            hook.call(&mut connection)?;
+        }
+        Ok(connection)
+    };
     let copy = || -> rusqlite::Result<Connection> {
-        let source = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+        let source = connect(path)?;
         source.execute_batch(&format!("PRAGMA page_size = {PAGE_BYTES}"))?;
         source.execute("VACUUM INTO ?1", [scratch.to_string_lossy()])?;
-        let copy = Connection::open_with_flags(scratch, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+        let copy = connect(scratch)?;
         // SQLite opens the file with its first statement.
         copy.query_one("SELECT count(*) FROM sqlite_schema", [], |_| Ok(()))?;
         Ok(copy)

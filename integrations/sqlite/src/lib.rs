@@ -31,6 +31,7 @@ mod directory;
 mod error;
 mod file;
 mod group;
+mod health;
 mod import;
 mod label;
 mod limits;

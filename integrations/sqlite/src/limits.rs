@@ -20,6 +20,8 @@ pub(crate) const LONG_READ: Duration = Duration::from_millis(250);
 pub(crate) const GRACE: Duration = Duration::from_secs(2);
 /// Time for which a copy that has resigned leaves the election to the others.
 pub(crate) const RESIGNATION_PAUSE: Duration = Duration::from_secs(2);
+/// Largest number of primaries that one call deposes, so that its own copy can take the role.
+pub(crate) const HANDOVER_ATTEMPTS: usize = 4;
 /// Largest number of idle connections for reads.
 pub(crate) const IDLE_READERS: usize = 8;
 

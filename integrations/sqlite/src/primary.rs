@@ -16,6 +16,7 @@
 use std::future::pending;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use quipu_sdk::{Environment, Leadership, Lost, Offset, Replica, ReplicaError, View};
 use tokio::sync::watch;
@@ -25,6 +26,7 @@ use crate::config::ConnectionHook;
 use crate::error::Error;
 use crate::file::DatabaseFile;
 use crate::group::{Group, Queue, Work};
+use crate::health::Health;
 use crate::limits::RESIGNATION_PAUSE;
 use crate::machine::Machine;
 use crate::reads::Reads;
@@ -54,9 +56,10 @@ pub(crate) struct Candidate {
     pub(crate) file: Arc<DatabaseFile>,
     pub(crate) hook: Option<ConnectionHook>,
     pub(crate) reads: Arc<Reads>,
+    pub(crate) health: Arc<Health>,
     pub(crate) queue: Arc<Queue>,
     pub(crate) role: watch::Sender<Role>,
-    /// True while this copy leaves the election to the others, after the user has made it resign.
+    /// True while this copy leaves the election to the others, after the user has made it resign, or after a failure.
     pub(crate) has_resigned: watch::Sender<bool>,
 }
 
@@ -73,9 +76,10 @@ impl Candidate {
             self.role.send_replace(Role::Standby);
             let error = &reason as &dyn std::error::Error;
             tracing::info!(log = %self.replica.log(), error, "this copy is no longer the primary");
-            // A copy with a failing disk or hook must not win the next election.
+            // A copy with a failing disk or hook must not win the next election. A disk that fails also stops the replica.
+            self.health.note(&reason);
             if matches!(reason, Error::File { .. } | Error::Connect(_)) {
-                break reason;
+                self.has_resigned.send_replace(true);
             }
         };
         if !matches!(reason, Error::Closed | Error::Replica(ReplicaError::Closed)) {
@@ -177,8 +181,8 @@ impl Candidate {
         let (file, queue, reads) = (Arc::clone(&self.file), Arc::clone(&self.queue), Arc::clone(&self.reads));
         let hook = self.hook.clone();
         let job = move || {
-            // Like a read, a group that was given up keeps this copy from applying commits.
-            let _running = reads.begin();
+            // Like a read, a group that was given up keeps this copy from applying commits. Its closures have the limits.
+            let _running = reads.begin(Duration::MAX);
             running.execute(first, &queue, (&file, next), (idle_writer, hook.as_ref()))
         };
         tokio::select! {

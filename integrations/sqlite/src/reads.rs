@@ -8,14 +8,21 @@ use std::time::Duration;
 use quipu_sdk::environment::Clock;
 use tokio::sync::watch;
 
-use crate::limits::LONG_READ;
+use crate::limits::{GRACE, LONG_READ};
 
 /// See the module.
 pub(crate) struct Reads {
     clock: Arc<dyn Clock>,
     next: AtomicU64,
-    /// Start of each read, by its number.
-    running: watch::Sender<BTreeMap<u64, Duration>>,
+    /// The reads by their numbers.
+    running: watch::Sender<BTreeMap<u64, Running>>,
+}
+
+#[derive(Clone, Copy)]
+struct Running {
+    /// Monotonic time of its start.
+    began: Duration,
+    time_limit: Duration,
 }
 
 /// A read that runs until this is dropped.
@@ -26,17 +33,29 @@ impl Reads {
         Self { clock, next: AtomicU64::new(0), running: watch::Sender::default() }
     }
 
-    pub(crate) fn begin(&self) -> Read<'_> {
+    pub(crate) fn begin(&self, time_limit: Duration) -> Read<'_> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        self.running.send_modify(|running| _ = running.insert(number, self.clock.monotonic()));
+        let read = Running { began: self.clock.monotonic(), time_limit };
+        self.running.send_modify(|running| _ = running.insert(number, read));
         Read(self, number)
+    }
+
+    /// Returns the time limit of a closure that should have returned long ago, if there is one.
+    pub(crate) fn exceeded_limit(&self) -> Option<Duration> {
+        let now = self.clock.monotonic();
+        let is_overdue = |read: &&Running| now.saturating_sub(read.began) > read.time_limit.saturating_add(GRACE);
+        self.running.borrow().values().find(is_overdue).map(|read| read.time_limit)
     }
 
     /// Completes once a read has run for [`LONG_READ`].
     pub(crate) async fn long(&self) {
         let mut running = self.running.subscribe();
         loop {
-            let oldest = running.wait_for(|it| !it.is_empty()).await.ok().and_then(|it| it.values().next().copied());
+            let oldest = running
+                .wait_for(|it| !it.is_empty())
+                .await
+                .ok()
+                .and_then(|it| it.values().next().map(|read| read.began));
             let left = (oldest.unwrap_or_default() + LONG_READ).saturating_sub(self.clock.monotonic());
             if left.is_zero() {
                 return;

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | nothing | it begins with an empty database |
 //! | an intact database of this log | it continues there |
+//! | one whose next record was trimmed | its history cannot be checked: it gets another name, and a checkpoint its place |
 //! | a damaged one of this log | it is replaced, once the log has shown that it can rebuild it |
 //! | one of another log or history, or one that is ahead of the log | the start is refused |
 //! | one without a label | it gets another name; if the log is empty, the start is refused |
@@ -11,10 +12,11 @@
 //! Invariant: No database is erased that may have transactions which the log lacks.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quipu_sdk::{
-    Client, Consistency, Environment, LogConfig, LogError, Offset, ProducerConfig, ReadError, Replica, ReplicaError,
-    ResyncError, ResyncPosition, Writers,
+    Client, ComparisonPolicy, Consistency, Environment, LogConfig, LogError, Offset, ProducerConfig, ReadError,
+    Replica, ReplicaError, ResyncError, ResyncPosition, Writers,
 };
 
 use crate::blocking;
@@ -37,6 +39,8 @@ pub(crate) async fn start(
         .replica(&config.log, Machine::new(Arc::clone(&file), position)?)
         .name(name)
         .checkpoints(config.checkpoints)
+        // Each page is checked against the log, so that no checkpoint has to wait for a silent witness.
+        .comparisons(ComparisonPolicy { absence_timeout: Duration::ZERO, ..ComparisonPolicy::default() })
         .stall_timeout(config.time_limit.saturating_add(GRACE))
         .producer(ProducerConfig { compression: config.compression, ..ProducerConfig::default() });
     if config.creates_log {
@@ -107,7 +111,8 @@ async fn open_file(
         Found::Labelled(label, hashes) => {
             let position = label.position;
             if hashes.is_none() {
-                directory.keep_damaged().map_err(|error| Error::of_file(directory.database(), error))?;
+                // After a crash it may be newer than its label, and so than the offset that the log is checked for.
+                directory.keep_as("damaged.db").map_err(|error| Error::of_file(directory.database(), error))?;
             }
             Ok((DatabaseFile::open(directory, label, hashes)?, Some(position)))
         }

@@ -36,7 +36,8 @@ pub(crate) struct ListArguments {
 
 /// Let the replicas of a log store checkpoints again, after their states have differed.
 ///
-/// First stop each replica whose state is wrong, and delete its local state. If running replicas still differ, they
+/// First stop each replica whose state is wrong, and delete its local state. Leave the others running: they then store a
+/// new checkpoint. Start the stopped ones only after that, since an older one may have the wrong state. If running replicas still differ, they
 /// report that again, and store no checkpoint.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  quipu state resolve jobs")]
@@ -119,5 +120,6 @@ async fn resolve(arguments: &ResolveArguments, client: &Client) -> Result<(), Fa
         return Ok(writeln!(screen, "{log} has no divergence")?);
     }
     let names = diverged.join(", ");
-    Ok(writeln!(screen, "resolved the divergence of {}. Check with `quipu state list {log}`", escaped(&names))?)
+    writeln!(screen, "resolved the divergence of {}", escaped(&names))?;
+    Ok(writeln!(screen, "start no replica until `quipu checkpoint list {log}` shows a new checkpoint")?)
 }

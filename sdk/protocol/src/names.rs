@@ -78,6 +78,11 @@ name! {
     CursorName: "a cursor's name", 255, "has no control characters", |character| !character.is_control()
 }
 
+impl CursorName {
+    /// Beginning of the names through which the replicas of a state machine report to each other.
+    pub const STATE_REPORTS: &str = "state/";
+}
+
 name! {
     /// Name of the client of a resync session, for operators.
     SessionName: "a session name", 255, "has no control characters", |character| !character.is_control()

@@ -232,6 +232,9 @@ pub enum Lost {
         /// Time for which a method of the state machine, or a read, has not returned.
         waited: Duration,
     },
+    /// Most other replicas have another state than the leader's.
+    #[error("the state of the replica differs from that of most others")]
+    Outvoted,
     /// The leader's replica has stopped.
     #[error("the replica has stopped: {0}")]
     Stopped(ReplicaError),

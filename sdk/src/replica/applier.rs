@@ -244,6 +244,7 @@ impl<M: StateMachine> Applier<M> {
         let mut hashes = self.shared.hashes.lock();
         self.shared.generation.fetch_add(1, Ordering::SeqCst);
         hashes.clear();
+        *self.shared.changed_at.lock() = None;
     }
 
     fn on_replaced(&mut self, position: ResyncPosition) {

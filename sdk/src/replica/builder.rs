@@ -20,7 +20,7 @@ use super::state_lock::StateLock;
 use super::waiters::Waiters;
 use super::{
     CheckpointPolicy, ComparisonPolicy, Inner, MAX_BATCHES, Progress, Replica, Shared, StateMachine, StateReportKind,
-    View, checkpointing, comparison, health, progress,
+    View, checkpointing, comparison, health, progress, reports,
 };
 use crate::checkpoints::Listed;
 use crate::config::within;
@@ -38,7 +38,8 @@ const MAJORITY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The policies under which a simulation reaches checkpoints and comparisons.
 const EXERCISED_CHECKPOINTS: CheckpointPolicy =
     CheckpointPolicy { records: 5, bytes: 64 << 10, pause: Duration::from_millis(500) };
-const EXERCISED_COMPARISONS: ComparisonPolicy = ComparisonPolicy { records: 4, interval: Duration::from_millis(400) };
+const EXERCISED_COMPARISONS: ComparisonPolicy =
+    ComparisonPolicy { records: 4, interval: Duration::from_millis(400), absence_timeout: Duration::from_secs(3) };
 
 /// The way in which a replica begins.
 enum Beginning {
@@ -88,8 +89,8 @@ impl Client {
 }
 
 impl<M: StateMachine> ReplicaBuilder<M> {
-    /// Sets the name that operators and other replicas see: 1 to 237 bytes that no other replica of the
-    /// log has. Default: a random one.
+    /// Sets the name that operators and other replicas see: 1 to 231 bytes that no other replica of the
+    /// log should have. Default: a random one.
     pub fn name(self, name: impl Into<String>) -> Self {
         Self { name: name.into(), ..self }
     }
@@ -116,7 +117,8 @@ impl<M: StateMachine> ReplicaBuilder<M> {
     }
 
     /// Sets the time after which a replica counts as stalled if an `apply`, a `commit` or a read has not returned. It then
-    /// loses its leadership, is not ready, and reports that. Default: 30 s, at least 10 ms.
+    /// loses its leadership, is not ready, and reports that. One that cannot become current within this time, or
+    /// within 10 s if that is longer, counts as behind. Default: 30 s, at least 10 ms.
     pub fn stall_timeout(self, timeout: Duration) -> Self {
         Self { stall_timeout: timeout, ..self }
     }
@@ -144,10 +146,11 @@ impl<M: StateMachine> ReplicaBuilder<M> {
     /// If the cluster does not answer, the log does not exist, or the state cannot be brought up to date.
     pub async fn start(mut self) -> Result<Replica<M>, ReplicaError> {
         self.validate()?;
-        // This kind has the longest name.
-        StateReportKind::Unconfirmed.cursor_of(&self.name)?;
+        // This report has the longest name.
+        StateReportKind::Diverged.cursor_of(&reports::voter(&self.name, 0))?;
         let resync = ResyncConfig { name: self.name.parse()?, follow: false };
         let states = Arc::clone(&self.client.cluster().environment.states);
+        let _starting = states.starting(&self.log, &self.name);
         if states.is_exercised() {
             self.checkpoints = self.checkpoints.and(Some(EXERCISED_CHECKPOINTS));
             self.comparisons = self.comparisons.and(Some(EXERCISED_COMPARISONS));
@@ -189,6 +192,7 @@ impl<M: StateMachine> ReplicaBuilder<M> {
             spawn("replica-barriers", Box::pin(Arc::clone(&shared).request_barriers())),
             spawn("replica-progress", Box::pin(progress::run(Arc::clone(&shared)))),
             spawn("replica-stalls", Box::pin(health::watch_for_stalls(Arc::clone(&shared)))),
+            spawn("replica-currency", Box::pin(health::check_currency(Arc::clone(&shared)))),
             spawn("replica-problems", Box::pin(health::report_problems(Arc::clone(&shared)))),
         ];
         if let Some(policy) = comparisons {
@@ -211,7 +215,9 @@ impl<M: StateMachine> ReplicaBuilder<M> {
         let next = position.map_or(Offset::ZERO, |position| position.next);
         let mut hashes = Hashes::default();
         hashes.interval = self.comparisons.unwrap_or_default().interval;
+        let voter = reports::voter(&self.name, self.client.cluster().environment.random.next());
         Shared {
+            voter,
             client: self.client,
             log: self.log,
             log_id,
@@ -231,16 +237,21 @@ impl<M: StateMachine> ReplicaBuilder<M> {
             checkpointed: AtomicU64::new(next.get()),
             checkpoint_due: Notify::new(),
             upload: Semaphore::new(1),
-            unconfirmed: Mutex::default(),
             is_compared: self.comparisons.is_some(),
             generation: AtomicU64::new(0),
             hashes: Mutex::new(hashes),
+            changed_at: Mutex::default(),
+            voters: Mutex::default(),
+            absence_timeout: self.comparisons.unwrap_or_default().absence_timeout,
             divergence: watch::Sender::new(None),
             is_outvoted: false.into(),
             has_seen_divergence: false.into(),
             changing_since: Mutex::default(),
             stall_timeout: self.stall_timeout,
+            problems: Mutex::default(),
             problem_changed: Notify::new(),
+            currency_asked: Notify::new(),
+            must_resync: false.into(),
             must_rebuild: self.is_damaged.into(),
             leases: Mutex::default(),
             is_closing: false.into(),

@@ -82,6 +82,15 @@ pub(super) async fn run<M: StateMachine>(shared: Arc<Shared<M>>, policy: Checkpo
     }
 }
 
+/// Returns false for the failures of a checkpoint that pass by themselves, or are reported in another way.
+const fn needs_attention(error: &ReplicaError) -> bool {
+    match error {
+        ReplicaError::Unconfirmed { .. } => true,
+        ReplicaError::Diverged(_) | ReplicaError::Closed => false,
+        _ => !error.is_retryable(),
+    }
+}
+
 impl<M: StateMachine> Shared<M> {
     /// Writes a checkpoint. Returns `None` if the log has one at or after `needed_from`, by default the
     /// state's offset.
@@ -95,9 +104,7 @@ impl<M: StateMachine> Shared<M> {
             let written = shared.upload(needed_from).await;
             match &written {
                 Ok(_) => shared.set_unconfirmed(None),
-                Err(error @ (ReplicaError::Unrestorable { .. } | ReplicaError::Unconfirmed { .. })) => {
-                    shared.set_unconfirmed(Some(error));
-                }
+                Err(error) if needs_attention(error) => shared.set_unconfirmed(Some(error)),
                 Err(_) => {}
             }
             drop(report.send(written));
@@ -111,8 +118,11 @@ impl<M: StateMachine> Shared<M> {
         let candidate = self.candidate().await?;
         let offset = candidate.offset;
         self.unless_stopped(self.check_no_divergence()).await??;
+        // After a divergence, a checkpoint at the same offset may have the wrong state.
+        let may_be_wrong = self.has_seen_divergence.load(Ordering::Relaxed);
+        let needed_from = if may_be_wrong { offset.next() } else { needed_from.unwrap_or(offset) };
         let checkpoints = self.client.checkpoints(self.log());
-        let Some(upload) = checkpoints.upload_exclusively(offset, needed_from.unwrap_or(offset)).await? else {
+        let Some(upload) = checkpoints.upload_exclusively(offset, needed_from).await? else {
             self.on_checkpoint_at(offset);
             return Ok(None);
         };
@@ -170,6 +180,9 @@ impl<M: StateMachine> Shared<M> {
                               states write different fingerprints";
                 return Err(unrestorable(reason.into()));
             }
+            // The witness has to agree with these bytes, and not with an earlier hash of the same offset.
+            self.add_hash(offset, generation, hash);
+            self.report_hashes().await?;
             self.await_agreement(offset, generation).await?;
         }
         Ok(upload.finish().await?.checkpoint)

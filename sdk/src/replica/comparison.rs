@@ -10,9 +10,11 @@
 //! it reports the minority as diverged. On a quiet log, the others learn that at their next look at the reports.
 //!
 //! During a divergence all replicas repeat their reports. Those that nobody repeats are deleted, so that a process which
-//! has crashed and returned under another name does not vote twice.
+//! has crashed and returned does not vote twice. Until then, such votes may name a minority, but they take no replica out
+//! of service: see [`Voters`].
 
 use std::collections::{BTreeMap, VecDeque};
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -20,10 +22,12 @@ use std::time::Duration;
 use quipu_protocol::{Offset, OffsetRange, Timestamp};
 use tokio::sync::mpsc;
 
-use super::hashes::{self, Hashes, Verdict};
-use super::reports::{StateReport, StateReportKind};
+use super::hashes::{self, Hash, Hashes, Verdict};
+use super::reports::{StateReport, StateReportKind, name_of_voter};
+#[cfg(doc)]
+use super::voters::Voters;
 use super::{Image, Shared, StateMachine, blocking};
-use crate::{CursorError, ReadRecord, ReplicaError, StateDivergence};
+use crate::{CursorError, Denial, Lost, ReadRecord, ReplicaError, RequestError, StateDivergence};
 
 /// An interval is doubled until it is this many times as long as the hashing of the state.
 const INTERVAL_PER_HASHING: u32 = 50;
@@ -46,11 +50,14 @@ pub struct ComparisonPolicy {
     /// States that have changed are also compared after this time. Default: 2 s, from 1 ms to an hour. It is stretched, to
     /// at most 16 times as long, if the hashing would take more than 2 % of it.
     pub interval: Duration,
+    /// Time after its last report for which a silent replica still counts as running. No checkpoint is stored without a
+    /// witness meanwhile. Default: 2 minutes. A replica that was closed, or has started again under its name, is not awaited.
+    pub absence_timeout: Duration,
 }
 
 impl Default for ComparisonPolicy {
     fn default() -> Self {
-        Self { records: 100_000, interval: Duration::from_secs(2) }
+        Self { records: 100_000, interval: Duration::from_secs(2), absence_timeout: Duration::from_secs(120) }
     }
 }
 
@@ -114,6 +121,8 @@ pub(super) async fn run<M: StateMachine>(
     if shared.caught_up().await.is_err() {
         return;
     }
+    // If this fails, the earlier start counts as a replica that has crashed.
+    let _ = shared.delete_earlier_starts().await;
     // The first report makes the others wait for this replica before they store a checkpoint.
     let mut is_reported = false;
     let mut last_attempt = shared.now();
@@ -177,28 +186,53 @@ impl<M: StateMachine> Shared<M> {
 
     async fn add_hash_of(&self, Fingerprint { offset, generation, image }: Fingerprint, policy: ComparisonPolicy) {
         let began = self.now();
-        let Some(Ok(hash)) = blocking::start(self.environment(), || hashes::hash(image)).await else {
-            tracing::warn!(log = %self.log, %offset, "the fingerprint of the state could not be written");
-            // The next attempt would fail in the same way.
-            self.environment().clock.sleep(policy.interval * MAX_STRETCH).await;
-            return;
+        let hashed = blocking::start(self.environment(), || hashes::hash(image)).await;
+        let hash = match hashed.unwrap_or_else(|| Err(io::Error::other("it has panicked"))) {
+            Ok(hash) => hash,
+            Err(error) => {
+                tracing::warn!(log = %self.log, %offset, %error, "the fingerprint of the state could not be written");
+                self.set_unhashed(Some(&error));
+                // The next attempt would fail in the same way.
+                self.environment().clock.sleep(policy.interval * MAX_STRETCH).await;
+                return;
+            }
         };
+        self.set_unhashed(None);
         let interval = stretched(policy.interval, self.now().saturating_sub(began));
+        self.hashes.lock().interval = interval;
+        self.add_hash(offset, generation, hash);
+    }
+
+    /// Adds the `hash` of the state of this `generation` at `offset`. If that state has had another hash before, it has
+    /// changed without a record, and the next comparison reports this replica as diverged.
+    pub(super) fn add_hash(&self, offset: Offset, generation: u64, hash: Hash) {
         let mut hashes = self.hashes.lock();
-        hashes.interval = interval;
-        if generation == self.generation.load(Ordering::SeqCst) {
-            hashes.add(offset, hash);
+        if generation != self.generation.load(Ordering::SeqCst) {
+            return;
         }
+        let earlier = hashes.add(offset, hash);
+        if earlier.is_some_and(|earlier| earlier != hash) {
+            tracing::error!(log = %self.log, %offset, "the state has changed without a record: is its storage damaged?");
+            *self.changed_at.lock() = Some(offset);
+        }
+    }
+
+    /// Reports this replica as diverged if its state has changed without a record. That needs no other replica.
+    async fn report_change_without_record(&self) -> Result<(), CursorError> {
+        let Some(offset) = *self.changed_at.lock() else { return Ok(()) };
+        let content = offset.to_string().into_bytes();
+        self.client.write_state_report(self.log(), StateReportKind::Diverged, &self.voter, offset, content).await
     }
 
     /// Returns false if that has failed.
     async fn report_and_compare(&self) -> bool {
         let has_hashes = self.hashes.lock().last_offset().is_some();
-        let compared = async {
-            self.report_hashes().await?;
-            self.compare().await
+        let reported = unless_denied(self.report_hashes().await);
+        let compared = match reported {
+            Ok(()) => self.compare().await,
+            Err(error) => Err(error),
         };
-        if let Err(error) = compared.await {
+        if let Err(error) = compared {
             tracing::warn!(log = %self.log, %error, "the state was not compared with other replicas");
             return false;
         }
@@ -211,11 +245,21 @@ impl<M: StateMachine> Shared<M> {
     pub(super) async fn report_hashes(&self) -> Result<(), CursorError> {
         let own = self.hashes.lock().clone();
         let offset = own.last_offset().unwrap_or_else(|| *self.applied.borrow());
-        self.client.write_state_report(self.log(), StateReportKind::Hashes, &self.name, offset, own.encode()).await
+        self.client.write_state_report(self.log(), StateReportKind::Hashes, &self.voter, offset, own.encode()).await
     }
 
     pub(super) fn own_hashes_in<'a>(&self, reports: &'a [StateReport]) -> Option<&'a StateReport> {
-        reports.iter().find(|report| report.kind == StateReportKind::Hashes && report.replica == self.name)
+        reports.iter().find(|report| report.kind == StateReportKind::Hashes && report.author == self.voter)
+    }
+
+    /// Deletes the hashes of other voters with this name, so that no checkpoint waits for them. One that still runs reports again.
+    async fn delete_earlier_starts(&self) -> Result<(), CursorError> {
+        for report in self.client.state_reports(self.log()).await? {
+            if report.kind == StateReportKind::Hashes && report.replica == self.name && report.author != self.voter {
+                self.client.delete_state_report(self.log(), report.kind, &report.author).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Deletes the hashes that were not repeated during a divergence. All times are those of the log's leader.
@@ -233,7 +277,7 @@ impl<M: StateMachine> Shared<M> {
         }
         let dead: Vec<&StateReport> = old(StateReportKind::Hashes).collect();
         for report in dead {
-            self.client.delete_state_report(self.log(), report.kind, &report.replica).await?;
+            self.client.delete_state_report(self.log(), report.kind, &report.author).await?;
         }
         Ok(())
     }
@@ -241,19 +285,19 @@ impl<M: StateMachine> Shared<M> {
     /// Compares this replica's hashes with the reported ones, and brings [`divergence`](Self::divergence) up to date.
     /// Returns the reports.
     pub(super) async fn compare(&self) -> Result<Vec<StateReport>, CursorError> {
+        self.report_change_without_record().await?;
         let reports = self.client.state_reports(self.log()).await?;
         let mut all = hashes_in(&reports);
-        all.insert(self.name.clone(), self.hashes.lock().clone());
-        let verdict = hashes::vote(&self.name, &all);
+        all.insert(self.voter.clone(), self.hashes.lock().clone());
+        let verdict = hashes::vote(&self.voter, &all);
         let reported: Vec<&StateReport> =
             reports.iter().filter(|report| report.kind == StateReportKind::Diverged).collect();
 
-        let is_outvoted = |verdict: &Verdict| !verdict.majority.is_empty() && verdict.minority.contains(&self.name);
-        self.is_outvoted.store(verdict.as_ref().is_some_and(is_outvoted), Ordering::Relaxed);
+        self.note_whether_outvoted(verdict.as_ref(), &reports);
         self.set_divergence(divergence_of(verdict.as_ref(), &reported));
 
         if let Some(verdict) = verdict {
-            self.report_verdict(&verdict, &reported).await?;
+            unless_denied(self.report_verdict(&verdict, &reported).await)?;
         }
         self.delete_dead_votes(&reports).await?;
         let now = self.environment().clock.wall().get();
@@ -264,22 +308,42 @@ impl<M: StateMachine> Shared<M> {
         Ok(reports)
     }
 
+    /// Takes this replica out of service if more replicas with another state run than have its own.
+    fn note_whether_outvoted(&self, verdict: Option<&Verdict>, reports: &[StateReport]) {
+        let hashes = reports.iter().filter(|report| report.kind == StateReportKind::Hashes);
+        let concurrent =
+            self.voters.lock().concurrent(hashes.map(|report| (report.author.as_str(), report.reported_at)));
+        let Some(verdict) = verdict.filter(|verdict| verdict.minority.contains(&self.voter)) else {
+            self.is_outvoted.store(false, Ordering::SeqCst);
+            return;
+        };
+        let running = verdict.majority.iter().filter(|voter| concurrent.contains(*voter)).count();
+        if running > verdict.own_votes {
+            self.is_outvoted.store(true, Ordering::SeqCst);
+            self.end_leases(&Lost::Outvoted);
+        }
+    }
+
     /// Reports the minority. Then withdraws the reports about the majority, which stem from a tie before the last votes.
     async fn report_verdict(&self, verdict: &Verdict, reported: &[&StateReport]) -> Result<(), CursorError> {
-        let is_reported = |replica: &String| reported.iter().any(|report| report.replica == *replica);
+        let is_reported = |voter: &String| reported.iter().any(|report| report.author == *voter);
         let kind = StateReportKind::Diverged;
-        for replica in verdict.minority.iter().filter(|replica| !is_reported(replica)) {
+        for voter in verdict.minority.iter().filter(|voter| !is_reported(voter)) {
             let content = verdict.offsets.start().to_string().into_bytes();
-            self.client.write_state_report(self.log(), kind, replica, verdict.offsets.end(), content).await?;
+            self.client.write_state_report(self.log(), kind, voter, verdict.offsets.end(), content).await?;
         }
-        for replica in verdict.majority.iter().filter(|replica| is_reported(replica)) {
-            self.client.delete_state_report(self.log(), kind, replica).await?;
+        for voter in verdict.majority.iter().filter(|voter| is_reported(voter)) {
+            self.client.delete_state_report(self.log(), kind, voter).await?;
         }
         Ok(())
     }
 
     fn set_divergence(&self, divergence: Option<StateDivergence>) {
         let before = self.divergence.send_replace(divergence.clone());
+        if before.is_some() && divergence.is_none() {
+            // The newest checkpoint may be one that a wrong replica has stored while it was alone.
+            self.checkpoint_due.notify_one();
+        }
         let Some(divergence) = divergence.filter(|divergence| before.as_ref() != Some(divergence)) else { return };
         self.has_seen_divergence.store(true, Ordering::Relaxed);
         self.note_fault(format!("{divergence}: apply, restore or the fingerprint is not deterministic"));
@@ -292,26 +356,35 @@ impl<M: StateMachine> Shared<M> {
     }
 }
 
-/// The reported hashes, by the names of their replicas.
+/// A replica whose user may only read the log compares its state all the same, but has no vote.
+fn unless_denied(outcome: Result<(), CursorError>) -> Result<(), CursorError> {
+    match outcome {
+        Err(CursorError::Request(RequestError::Denied { denial: Denial::PermissionDenied { .. }, .. })) => Ok(()),
+        outcome => outcome,
+    }
+}
+
+/// The reported hashes, by their voters.
 pub(super) fn hashes_in(reports: &[StateReport]) -> BTreeMap<String, Hashes> {
     let of_hashes = reports.iter().filter(|report| report.kind == StateReportKind::Hashes);
-    of_hashes.map(|report| (report.replica.clone(), Hashes::decode(&report.content))).collect()
+    of_hashes.map(|report| (report.author.clone(), Hashes::decode(&report.content))).collect()
 }
 
 /// Joins a new `verdict` with the `reported` divergences that nobody has resolved.
 fn divergence_of(verdict: Option<&Verdict>, reported: &[&StateReport]) -> Option<StateDivergence> {
-    let mut minority: Vec<String> = reported.iter().map(|report| report.replica.clone()).collect();
+    let mut voters: Vec<&String> = reported.iter().map(|report| &report.author).collect();
     let mut offsets = reported.iter().min_by_key(|report| report.offset).map(|first| {
         let start = String::from_utf8_lossy(&first.content).parse().map_or(Offset::ZERO, Offset::new);
         OffsetRange::new(start.min(first.offset), first.offset)
     });
     if let Some(verdict) = verdict {
-        minority.retain(|replica| !verdict.majority.contains(replica));
-        minority.extend(verdict.minority.iter().cloned());
-        minority.sort();
-        minority.dedup();
+        voters.retain(|voter| !verdict.majority.contains(voter));
+        voters.extend(&verdict.minority);
         offsets.get_or_insert(verdict.offsets);
     }
+    let mut minority: Vec<String> = voters.into_iter().map(|voter| name_of_voter(voter).to_owned()).collect();
+    minority.sort();
+    minority.dedup();
     Some(StateDivergence { minority, offsets: offsets? })
 }
 
@@ -330,7 +403,8 @@ mod tests {
 
     /// The points among records with these timestamps, for intervals of 10 ms and for every 100 records.
     fn points(timestamps: &[i64]) -> Vec<u64> {
-        let policy = ComparisonPolicy { records: 100, interval: Duration::from_millis(10) };
+        let policy =
+            ComparisonPolicy { records: 100, interval: Duration::from_millis(10), ..ComparisonPolicy::default() };
         let mut points = ComparisonPoints::new(policy, mpsc::channel(1).0);
         let mut found = Vec::new();
         for (offset, timestamp) in (0..).map(Offset::new).zip(timestamps.iter().copied().map(Timestamp::new)) {

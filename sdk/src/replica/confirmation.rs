@@ -4,7 +4,8 @@
 //! 2. Another replica has to have the same hash as this one, at the checkpoint's offset or after it. This state stems from
 //!    that of the checkpoint, so the checkpoint and the records after it lead to a state on which both agree.
 //!
-//! A replica whose report does not change for three intervals counts as gone. The last one that runs needs no second step.
+//! A replica counts as gone if its report does not change for three intervals, and is older than the `absence_timeout`.
+//! The last one that runs needs no second step.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,7 +19,7 @@ use tokio::sync::mpsc;
 use super::blocking::PipeReader;
 use super::comparison::{NOTICE_INTERVALS, hashes_in};
 use super::hashes::{self, Hash, Hashes};
-use super::reports::{StateReport, StateReportKind};
+use super::reports::{StateReport, StateReportKind, name_of_voter};
 use super::{BoxError, Shared, StateMachine};
 use crate::ReplicaError;
 
@@ -52,6 +53,26 @@ struct Witness {
     silent_for: Duration,
 }
 
+/// Returns the witnesses that have reported `hashes`, one `pause` after they were as `before`.
+fn count_silence(
+    before: &BTreeMap<String, Witness>,
+    hashes: BTreeMap<String, Hashes>,
+    pause: Duration,
+) -> BTreeMap<String, Witness> {
+    let mut witnesses = BTreeMap::new();
+    for (voter, hashes) in hashes {
+        let unchanged = before.get(&voter).filter(|witness| witness.hashes == hashes);
+        let silent_for = unchanged.map_or(Duration::ZERO, |witness| witness.silent_for + pause);
+        witnesses.insert(voter, Witness { hashes, silent_for });
+    }
+    witnesses
+}
+
+fn names_of<'a>(voters: impl Iterator<Item = &'a String>) -> String {
+    let names: Vec<&str> = voters.map(|voter| name_of_voter(voter)).collect();
+    names.join(", ")
+}
+
 impl<M: StateMachine> Shared<M> {
     /// Returns the reports of all replicas. Fails if a divergence is not resolved.
     pub(super) async fn check_no_divergence(&self) -> Result<Vec<StateReport>, ReplicaError> {
@@ -81,12 +102,7 @@ impl<M: StateMachine> Shared<M> {
             let may_miss_others = self.has_seen_divergence.load(Ordering::Relaxed)
                 && waited < own.interval * NOTICE_INTERVALS + REPORT_DELAY;
             if others.is_empty() && !may_miss_others {
-                // If the log takes no reports, their absence says nothing.
-                if self.own_hashes_in(&reports).is_none() {
-                    self.report_hashes()
-                        .await
-                        .map_err(|error| unconfirmed(format!("replicas cannot report: {error}")))?;
-                }
+                // This replica has just reported, so the log takes reports, and others would have theirs.
                 return Ok(());
             }
 
@@ -94,31 +110,66 @@ impl<M: StateMachine> Shared<M> {
                 others.values().map(|other| other.interval.min(MAX_INTERVAL)).fold(own.interval, Duration::max);
             let patience = interval * SILENT_INTERVALS + REPORT_DELAY;
             if waited > patience * LAGGING_PER_SILENT {
-                let names = Vec::from_iter(others.into_keys()).join(", ");
+                let names = names_of(others.keys());
                 return Err(unconfirmed(format!("the replicas {names} have not reached it within {waited:.0?}")));
             }
             let pause = own.interval / POLLS_PER_INTERVAL + Duration::from_millis(1);
-            for (name, hashes) in others {
-                let unchanged = witnesses.remove(&name).filter(|witness| witness.hashes == hashes);
-                let silent_for = unchanged.map_or(Duration::ZERO, |witness| witness.silent_for + pause);
-                if silent_for > patience {
-                    point!("replica-counted-as-gone");
-                    self.client.delete_state_report(self.log(), StateReportKind::Hashes, &name).await?;
-                } else {
-                    witnesses.insert(name, Witness { hashes, silent_for });
-                }
+            witnesses = count_silence(&witnesses, others, pause);
+            if !witnesses.is_empty() && witnesses.values().all(|witness| witness.silent_for > patience) {
+                self.delete_absent(offset, witnesses.keys()).await?;
             }
             self.environment().clock.sleep(pause).await;
             waited += pause;
         }
     }
 
+    /// Deletes the hashes of the `silent` voters. Fails if one of them has reported within the `absence_timeout`.
+    async fn delete_absent(
+        &self,
+        offset: Offset,
+        silent: impl Iterator<Item = &String> + Send,
+    ) -> Result<(), ReplicaError> {
+        let silent: Vec<&String> = silent.collect();
+        // Its own report shows the time of the log's leader.
+        self.report_hashes().await?;
+        let reports = self.client.state_reports(self.log()).await?;
+        let Some(now) = self.own_hashes_in(&reports).map(|own| own.reported_at) else { return Ok(()) };
+
+        let timeout = self.absence_timeout;
+        let mut awaited = Vec::new();
+        for report in &reports {
+            if report.kind != StateReportKind::Hashes || !silent.contains(&&report.author) {
+                continue;
+            }
+            // A report from the future says nothing about its age, and must not be awaited until its time comes.
+            let age = Duration::from_millis(now.get().abs_diff(report.reported_at.get()));
+            if age < timeout {
+                awaited.push(&report.author);
+            } else {
+                point!("replica-counted-as-gone");
+                self.client.delete_state_report(self.log(), report.kind, &report.author).await?;
+            }
+        }
+        if awaited.is_empty() {
+            return Ok(());
+        }
+        let names = names_of(awaited.into_iter());
+        let reason =
+            format!("the replicas {names} are silent, and count as gone only {timeout:.0?} after their last report");
+        Err(ReplicaError::Unconfirmed { offset, reason })
+    }
+
     /// The hashes of the other replicas, except for those that have reported a stop since.
     fn running_others(&self, reports: &[StateReport]) -> BTreeMap<String, Hashes> {
         let mut others = hashes_in(reports);
-        others.remove(&self.name);
-        for report in reports.iter().filter(|report| report.kind == StateReportKind::Stopped) {
-            others.remove(&report.replica);
+        others.remove(&self.voter);
+        for stop in reports.iter().filter(|report| report.kind == StateReportKind::Stopped) {
+            // One that reports later has the same name, and runs.
+            let is_before_stop =
+                |report: &&StateReport| report.replica == stop.replica && report.reported_at <= stop.reported_at;
+            for report in reports.iter().filter(is_before_stop) {
+                others.remove(&report.author);
+            }
         }
         others
     }

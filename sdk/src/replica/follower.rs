@@ -245,11 +245,12 @@ impl<M: StateMachine> Follower<M> {
         }
     }
 
-    /// Applies records as they are appended. Returns if the next one was trimmed or lost, or if the state has to be rebuilt.
+    /// Applies records as they are appended. Returns if the next one was trimmed or lost, or if the state is in doubt.
     async fn follow(&mut self) -> Result<(), ReplicaError> {
         let mut source = Source { reader: Some(self.reader()?), check: None, patience: FIRST_PATIENCE };
         loop {
-            if self.shared.must_rebuild.load(Ordering::SeqCst) {
+            if self.shared.must_rebuild.load(Ordering::SeqCst) || self.shared.must_resync.swap(false, Ordering::SeqCst)
+            {
                 return Ok(());
             }
             self.request_checkpoint();

@@ -42,6 +42,8 @@ pub(super) struct Verdict {
     pub(super) majority: Vec<String>,
     /// The other replicas that have a hash at the offset of the vote.
     pub(super) minority: Vec<String>,
+    /// Number of replicas with the state of the one that votes, itself included.
+    pub(super) own_votes: usize,
 }
 
 pub(super) fn hash(fingerprint: Image) -> io::Result<Hash> {
@@ -64,21 +66,24 @@ pub(super) fn vote(name: &str, all: &BTreeMap<String, Hashes>) -> Option<Verdict
             camps.entry(*hash).or_default().push(replica.clone());
         }
     }
+    let own_votes = camps[&own.by_offset[&offset]].len();
     let mut camps = Vec::from_iter(camps.into_values());
     camps.sort_by_key(Vec::len);
     let has_majority = matches!(&camps[..], [.., second, first] if first.len() > second.len());
     let majority = if has_majority { camps.pop().unwrap_or_default() } else { Vec::new() };
     let mut minority = camps.concat();
     minority.sort();
-    Some(Verdict { offsets, majority, minority })
+    Some(Verdict { offsets, majority, minority, own_votes })
 }
 
 impl Hashes {
-    pub(super) fn add(&mut self, offset: Offset, hash: Hash) {
-        self.by_offset.insert(offset, hash);
+    /// Returns the hash that `offset` has had before.
+    pub(super) fn add(&mut self, offset: Offset, hash: Hash) -> Option<Hash> {
+        let earlier = self.by_offset.insert(offset, hash);
         if self.by_offset.len() > KEPT_HASHES {
             self.by_offset.pop_first();
         }
+        earlier
     }
 
     pub(super) fn clear(&mut self) {

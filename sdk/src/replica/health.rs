@@ -21,10 +21,47 @@ const MAX_PROBLEM_AGE_MS: i64 = 3_600_000;
 const MAX_SENTENCE_BYTES: usize = 1_000;
 /// Pause after a report has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Shortest time between two checks that the state is current.
+const CURRENCY_INTERVAL: Duration = Duration::from_secs(1);
+/// Shortest time after which such a check counts as failed. It has to outlast an election.
+const MIN_CURRENCY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The problems of a replica that its progress does not show. Each text is a sentence about that replica.
+#[derive(Default)]
+pub(super) struct Problems {
+    /// Reason for which the last checkpoint was not stored.
+    unconfirmed: Option<String>,
+    /// Reason for which the last fingerprint was not hashed.
+    unhashed: Option<String>,
+    /// See [`Replica::set_obstacle`](super::Replica::set_obstacle).
+    obstacle: Option<String>,
+    /// Monotonic time since which the replica tries to confirm that its state is current.
+    confirming_since: Option<Duration>,
+}
+
+/// Confirms that the state is current, whenever somebody asks. A replica that is idle and unobserved sends nothing.
+pub(super) async fn check_currency<M: StateMachine>(shared: Arc<Shared<M>>) {
+    let clock = &shared.environment().clock;
+    loop {
+        shared.currency_asked.notified().await;
+        if shared.caught_up().await.is_err() {
+            return;
+        }
+        shared.problems.lock().confirming_since = Some(shared.now());
+        while shared.barrier().await.is_err() {
+            if shared.unless_stopped(clock.sleep(CURRENCY_INTERVAL)).await.is_err() {
+                return;
+            }
+        }
+        shared.problems.lock().confirming_since = None;
+        clock.sleep(CURRENCY_INTERVAL).await;
+    }
+}
 
 /// Ends the leadership of a replica that has stalled. Its heartbeats would otherwise keep all others from taking over.
 pub(super) async fn watch_for_stalls<M: StateMachine>(shared: Arc<Shared<M>>) {
     let mut was_stalled = false;
+    let mut was_outdated = false;
     loop {
         let pause = shared.environment().clock.sleep(shared.stall_timeout / CHECKS_PER_TIMEOUT);
         if shared.unless_stopped(pause).await.is_err() {
@@ -37,10 +74,15 @@ pub(super) async fn watch_for_stalls<M: StateMachine>(shared: Arc<Shared<M>>) {
         if stall.is_some() && !was_stalled {
             tracing::error!(log = %shared.log, "a replica has stalled: its state machine or a read does not return");
         }
-        if stall.is_some() != was_stalled {
+        if shared.known_end() > *shared.applied.borrow() {
+            shared.currency_asked.notify_one();
+        }
+        let is_outdated = shared.outdated_for().is_some();
+        if stall.is_some() != was_stalled || is_outdated != was_outdated {
             shared.problem_changed.notify_one();
         }
         was_stalled = stall.is_some();
+        was_outdated = is_outdated;
     }
 }
 
@@ -74,6 +116,7 @@ impl<M: StateMachine> HasStateStatus for Shared<M> {
 
 impl<M: StateMachine> Shared<M> {
     pub(super) fn own_status(&self) -> StateStatus {
+        self.currency_asked.notify_one();
         let next = *self.applied.borrow();
         let lag = self.known_end().max(next).since(next);
         StateStatus { log: self.log.clone(), name: self.name.clone(), next, lag, problem: self.problem() }
@@ -88,16 +131,38 @@ impl<M: StateMachine> Shared<M> {
                 format!("has applied no record for {waited:.0?}: its state machine or a read does not return");
             return Some((StateProblem::Stalled, sentence));
         }
+        if let Some(obstacle) = self.problems.lock().obstacle.clone() {
+            return Some((StateProblem::Stalled, obstacle));
+        }
         let progress = self.progress.borrow().clone();
         if !matches!(progress, Progress::Live { .. }) {
             return Some((StateProblem::Behind, format!("is {progress}")));
+        }
+        if let Some(waited) = self.outdated_for() {
+            let sentence = format!(
+                "has not been current for {waited:.0?}: it applies records too slowly, or no majority answers it"
+            );
+            return Some((StateProblem::Behind, sentence));
         }
         if let Some(divergence) = self.divergence.borrow().clone() {
             let is_outvoted = self.is_outvoted.load(Ordering::Relaxed);
             let kind = if is_outvoted { StateProblem::Outvoted } else { StateProblem::Diverged };
             return Some((kind, format!("writes no checkpoint: {divergence}")));
         }
-        self.unconfirmed.lock().clone().map(|sentence| (StateProblem::Unconfirmed, sentence))
+        let problems = self.problems.lock();
+        let sentence = problems.unhashed.as_ref().or(problems.unconfirmed.as_ref())?;
+        Some((StateProblem::Unconfirmed, sentence.clone()))
+    }
+
+    /// Time for which the replica has tried to become current, if that is too long.
+    fn outdated_for(&self) -> Option<Duration> {
+        let since = self.problems.lock().confirming_since?;
+        let timeout = self.stall_timeout.max(MIN_CURRENCY_TIMEOUT);
+        Some(self.now().saturating_sub(since)).filter(|waited| *waited > timeout)
+    }
+
+    pub(super) fn is_unfit_to_lead(&self) -> bool {
+        self.stall().is_some() || self.problems.lock().obstacle.is_some() || self.is_outvoted.load(Ordering::SeqCst)
     }
 
     /// Time for which the present change of the state has lasted, if that is more than the `stall_timeout`.
@@ -115,10 +180,31 @@ impl<M: StateMachine> Shared<M> {
     /// Records the reason for which the last checkpoint was not stored; `None` after a success.
     pub(super) fn set_unconfirmed(&self, error: Option<&dyn Error>) {
         let sentence = error.map(|error| format!("stores no checkpoint: {}", with_causes(error)));
-        let has_changed = std::mem::replace(&mut *self.unconfirmed.lock(), sentence).is_some() != error.is_some();
-        if has_changed {
+        self.set_problem(&mut self.problems.lock().unconfirmed, sentence);
+    }
+
+    /// Records the reason for which the last fingerprint was not hashed; `None` after a success.
+    pub(super) fn set_unhashed(&self, error: Option<&dyn Error>) {
+        let sentence = error.map(|error| format!("is not compared: its fingerprint fails: {}", with_causes(error)));
+        if let Some(sentence) = &sentence {
+            self.note_fault(format!("a replica {sentence}"));
+        }
+        self.set_problem(&mut self.problems.lock().unhashed, sentence);
+    }
+
+    pub(super) fn set_obstacle(&self, obstacle: Option<String>) {
+        let must_resign = obstacle.is_some();
+        self.set_problem(&mut self.problems.lock().obstacle, obstacle);
+        if must_resign {
+            self.end_leases(&Lost::Resigned);
+        }
+    }
+
+    fn set_problem(&self, problem: &mut Option<String>, sentence: Option<String>) {
+        if problem.is_some() != sentence.is_some() {
             self.problem_changed.notify_one();
         }
+        *problem = sentence;
     }
 
     /// Records a fault that only the state machine's own code can have caused.
@@ -132,6 +218,9 @@ impl<M: StateMachine> Shared<M> {
             (StateProblem::Stopped, sentence) => Some((StateReportKind::Stopped, sentence)),
             (StateProblem::Stalled, sentence) => Some((StateReportKind::Stalled, sentence)),
             (StateProblem::Unconfirmed, sentence) => Some((StateReportKind::Unconfirmed, sentence)),
+            (StateProblem::Behind, sentence) if self.outdated_for().is_some() => {
+                Some((StateReportKind::Behind, sentence))
+            }
             (StateProblem::Behind | StateProblem::Outvoted | StateProblem::Diverged, _) => None,
         }
     }
@@ -158,7 +247,7 @@ impl<M: StateMachine> Shared<M> {
         for of_one_kind in reports.chunk_by(|one, other| one.kind == other.kind) {
             for (newer, report) in of_one_kind.iter().enumerate() {
                 if newer >= KEPT_REPORTS || (report.kind.is_repeated() && is_over(report)) {
-                    self.client.delete_state_report(self.log(), report.kind, &report.replica).await?;
+                    self.client.delete_state_report(self.log(), report.kind, &report.author).await?;
                 }
             }
         }
@@ -169,8 +258,9 @@ impl<M: StateMachine> Shared<M> {
     pub(super) async fn withdraw_reports(&self) -> Result<(), CursorError> {
         for report in self.client.state_reports(self.log()).await? {
             let stays = matches!(report.kind, StateReportKind::Stopped | StateReportKind::Diverged);
-            if report.replica == self.name && !stays {
-                self.client.delete_state_report(self.log(), report.kind, &self.name).await?;
+            let is_own = report.author == self.name || report.author == self.voter;
+            if is_own && !stays {
+                self.client.delete_state_report(self.log(), report.kind, &report.author).await?;
             }
         }
         Ok(())

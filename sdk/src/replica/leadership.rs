@@ -13,7 +13,7 @@ use super::waiters::Content;
 use super::{Progress, Replica, StateMachine, View};
 use crate::{Lost, ProposeError, ReplicaError, WriterError, WriterLease};
 
-/// Time between two looks at a replica that has stalled, and is to campaign.
+/// Time between two looks at a replica that is unfit to lead, and is to campaign.
 const STALL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The leadership of a replica: it holds the log's writer epoch. See [`Replica::campaign`]. Dropping it
@@ -52,17 +52,19 @@ impl<M: StateMachine> Replica<M> {
         self.caught_up().await?;
         while !shared.is_closing.load(Ordering::SeqCst) {
             self.caught_up().await?;
-            if shared.stall().is_some() {
+            if shared.is_unfit_to_lead() {
                 shared.environment().clock.sleep(STALL_POLL_INTERVAL).await;
                 continue;
             }
+            let applied = *shared.applied.borrow();
             let lease = shared.unless_stopped(shared.client.campaign(shared.log(), name)).await??;
             shared.add_lease(lease.state());
+            shared.check_end(applied, lease.writer().end);
             if shared.is_closing.load(Ordering::SeqCst) {
                 break;
             }
             // It may have stalled, or have begun to rebuild its state, during the campaign.
-            if shared.stall().is_some() || !matches!(*shared.progress.borrow(), Progress::Live { .. }) {
+            if shared.is_unfit_to_lead() || !matches!(*shared.progress.borrow(), Progress::Live { .. }) {
                 continue;
             }
             tokio::select! {

@@ -30,6 +30,7 @@ mod progress;
 mod proposer;
 mod reports;
 mod state_lock;
+mod voters;
 mod waiters;
 
 use std::fmt;
@@ -51,8 +52,10 @@ use crate::{
 };
 use barriers::SharedCalls;
 use hashes::Hashes;
+use health::Problems;
 use proposer::Proposer;
 use state_lock::{Locked, StateLock};
+use voters::Voters;
 use waiters::Waiters;
 
 pub use builder::ReplicaBuilder;
@@ -87,6 +90,8 @@ struct Shared<M: StateMachine> {
     log: LogName,
     log_id: LogId,
     name: String,
+    /// Its name in comparisons; see [`reports`].
+    voter: String,
     producer: ProducerConfig,
     resync: ResyncConfig,
     view: StateLock<View<M>>,
@@ -112,24 +117,32 @@ struct Shared<M: StateMachine> {
     checkpoint_due: Notify,
     /// One permit, for the checkpoint that is being written.
     upload: Semaphore,
-    /// Reason for which the last checkpoint was not stored, as a sentence about this replica.
-    unconfirmed: Mutex<Option<String>>,
     /// False if the replica takes part in no comparison.
     is_compared: bool,
     /// Number of times that the state was replaced as a whole.
     generation: AtomicU64,
     /// The last hashes of the present generation.
     hashes: Mutex<Hashes>,
+    /// Offset at which the present generation has had two different hashes.
+    changed_at: Mutex<Option<Offset>>,
+    voters: Mutex<Voters>,
+    /// See [`ComparisonPolicy::absence_timeout`].
+    absence_timeout: Duration,
     /// The divergence that nobody has resolved, as of the last comparison.
     divergence: watch::Sender<Option<StateDivergence>>,
-    /// True if most replicas had another state at the last comparison.
+    /// True once more running replicas were found to have another state than this one.
     is_outvoted: AtomicBool,
     /// True if it has learned of a divergence since its last checkpoint.
     has_seen_divergence: AtomicBool,
     /// Monotonic time at which the follower began the change of the state that it is making or waiting for.
     changing_since: Mutex<Option<Duration>>,
     stall_timeout: Duration,
+    problems: Mutex<Problems>,
     problem_changed: Notify,
+    /// Notified if somebody wants to know whether the state is current.
+    currency_asked: Notify,
+    /// True from an answer that the log ends before the state, until the follower has noticed it.
+    must_resync: AtomicBool,
     /// True from a call of `rebuild` until the follower has noticed it.
     must_rebuild: AtomicBool,
     leases: Mutex<Vec<Weak<LeaseState>>>,
@@ -200,9 +213,16 @@ impl<M: StateMachine> Replica<M> {
         self.inner.shared.caught_up().await
     }
 
-    /// Returns its offset, its lag and its most severe problem. Sends no request, and waits for nothing.
+    /// Returns its offset, its lag and its most severe problem, without a wait. It requests a barrier in the background, at
+    /// most one a second, so that a later call can tell if the replica is cut off or lags.
     pub fn status(&self) -> StateStatus {
         self.inner.shared.own_status()
+    }
+
+    /// Declares that the program cannot work with this replica, or with `None` that it can again. The replica counts as
+    /// [stalled](ReplicaBuilder::stall_timeout) meanwhile. The `obstacle` completes the sentence "This replica …".
+    pub fn set_obstacle(&self, obstacle: Option<String>) {
+        self.inner.shared.set_obstacle(obstacle);
     }
 
     /// Replaces the state by one that is built from the log again, for example after damage on the local disk.
@@ -342,14 +362,31 @@ impl<M: StateMachine> Shared<M> {
     async fn request_barriers(self: Arc<Self>) {
         let request = || async {
             let requested_at = self.now();
-            Ok((requested_at, self.client.barrier(self.log()).await?.end))
+            let applied = *self.applied.borrow();
+            let end = self.client.barrier(self.log()).await?.end;
+            self.check_end(applied, end);
+            Ok((requested_at, end))
         };
         self.barriers.serve(request).await;
     }
 
+    /// Takes the `end` of the log from the answer to a request that was sent with the state at `applied`. A log that ends
+    /// before that has gone back, as after a rollback of all its disks. A resync session then decides.
+    fn check_end(&self, applied: Offset, end: Offset) {
+        if end < applied {
+            self.report_waiting();
+            self.must_resync.store(true, Ordering::SeqCst);
+            self.news.notify_one();
+        }
+    }
+
     /// Waits until the state includes everything that was acknowledged before the call.
     async fn barrier(&self) -> Result<(), ReplicaError> {
+        let applied = *self.applied.borrow();
         let (requested_at, end) = self.unless_stopped(self.barriers.join()).await??;
+        if end < applied {
+            self.caught_up().await?;
+        }
         self.apply_until(end).await?;
         self.on_current_at(requested_at);
         Ok(())

@@ -2,9 +2,12 @@
 //!
 //! | cursor | position | metadata |
 //! |---|---|---|
-//! | `state/hashes/NAME` | the last offset at which the state was hashed | the last hashes |
-//! | `state/diverged/NAME` | the first offset at which it has differed | the last equal offset before, in decimal |
-//! | `state/stopped/NAME`, `state/stalled/NAME`, `state/unconfirmed/NAME` | the next offset to apply | a sentence |
+//! | `state/hashes/VOTER` | the last offset at which the state was hashed | the last hashes |
+//! | `state/diverged/VOTER` | the first offset at which it has differed | the last equal offset before, in decimal |
+//! | `state/stopped/NAME`, `state/stalled/NAME`, `state/behind/NAME`, `state/unconfirmed/NAME` | the next offset to apply | a sentence |
+//!
+//! A *voter* is one start of a replica: `NAME#NUMBER`, with a random number. So replicas that were given the same name are
+//! compared all the same.
 //!
 //! A replica repeats the report of its problem every minute. A report of a divergence stays until somebody resolves it.
 
@@ -15,7 +18,9 @@ use quipu_protocol::{CursorName, NameError, Offset, Timestamp};
 
 use crate::{Client, CursorDescription, CursorError, LogRef};
 
-const PREFIX: &str = "state/";
+const PREFIX: &str = CursorName::STATE_REPORTS;
+/// Stands between the name and the number of a voter.
+const VOTER_SEPARATOR: char = '#';
 
 /// One report of one replica; see [`Client::state_reports`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,6 +35,8 @@ pub struct StateReport {
     pub end: Offset,
     /// Its time, by the clock of the log's leader.
     pub reported_at: Timestamp,
+    /// The last part of its cursor's name: a voter, or the name of the replica.
+    pub(super) author: String,
     pub(super) content: Bytes,
 }
 
@@ -42,14 +49,17 @@ pub enum StateReportKind {
     Diverged,
     /// It has stopped for good.
     Stopped,
-    /// It has applied no record for long.
+    /// It has applied no record for long, or its program cannot work with it.
     Stalled,
+    /// It has lacked acknowledged records for long.
+    Behind,
     /// Its last checkpoint was not stored, because it is not known to be good.
     Unconfirmed,
 }
 
 impl StateReportKind {
-    const ALL: [Self; 5] = [Self::Hashes, Self::Diverged, Self::Stopped, Self::Stalled, Self::Unconfirmed];
+    const ALL: [Self; 6] =
+        [Self::Hashes, Self::Diverged, Self::Stopped, Self::Stalled, Self::Behind, Self::Unconfirmed];
 
     /// Time between two reports of a problem that lasts.
     pub const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
@@ -61,20 +71,27 @@ impl StateReportKind {
             Self::Diverged => "diverged",
             Self::Stopped => "stopped",
             Self::Stalled => "stalled",
+            Self::Behind => "behind",
             Self::Unconfirmed => "unconfirmed",
         }
     }
 
     /// Returns the kind and the replica of the report that the cursor with this `name` has, if it has one.
     pub fn of_cursor(name: &str) -> Option<(Self, &str)> {
-        let (word, replica) = name.strip_prefix(PREFIX)?.split_once('/')?;
-        let kind = Self::ALL.into_iter().find(|kind| kind.name() == word)?;
+        let (kind, author) = Self::with_author(name)?;
+        let replica = if kind.is_repeated() { author } else { name_of_voter(author) };
         Some((kind, replica))
+    }
+
+    fn with_author(cursor: &str) -> Option<(Self, &str)> {
+        let (word, author) = cursor.strip_prefix(PREFIX)?.split_once('/')?;
+        let kind = Self::ALL.into_iter().find(|kind| kind.name() == word)?;
+        Some((kind, author))
     }
 
     /// Returns true if only a running replica keeps such a report up to date.
     pub const fn is_repeated(self) -> bool {
-        matches!(self, Self::Stopped | Self::Stalled | Self::Unconfirmed)
+        matches!(self, Self::Stopped | Self::Stalled | Self::Behind | Self::Unconfirmed)
     }
 
     /// Returns true if a report of this kind and `age` tells of a problem that still exists.
@@ -82,9 +99,18 @@ impl StateReportKind {
         self == Self::Diverged || (self.is_repeated() && age < 3 * Self::REPEAT_INTERVAL)
     }
 
-    pub(super) fn cursor_of(self, replica: &str) -> Result<CursorName, NameError> {
-        format!("{PREFIX}{}/{replica}", self.name()).parse()
+    pub(super) fn cursor_of(self, author: &str) -> Result<CursorName, NameError> {
+        format!("{PREFIX}{}/{author}", self.name()).parse()
     }
+}
+
+/// Returns the voter of the replica `name`, for a start with this `random` number.
+pub(super) fn voter(name: &str, random: u64) -> String {
+    format!("{name}{VOTER_SEPARATOR}{:08x}", random >> 32)
+}
+
+pub(super) fn name_of_voter(voter: &str) -> &str {
+    voter.rsplit_once(VOTER_SEPARATOR).map_or(voter, |(name, _)| name)
 }
 
 impl StateReport {
@@ -95,8 +121,10 @@ impl StateReport {
 
     fn of(cursor: CursorDescription) -> Option<Self> {
         let (kind, replica) = StateReportKind::of_cursor(cursor.name.as_str())?;
+        let (_, author) = StateReportKind::with_author(cursor.name.as_str())?;
         Some(Self {
             replica: replica.to_owned(),
+            author: author.to_owned(),
             kind,
             offset: cursor.position?,
             end: cursor.range.end(),
@@ -115,18 +143,21 @@ impl Client {
     /// Declares that no replica of `log` with a wrong state runs any more, so that checkpoints are written again.
     /// Returns the replicas that were reported as diverged. May be repeated.
     ///
-    /// If running replicas still differ, they report that again, and write no checkpoint.
+    /// The replicas that run then store a new checkpoint. Start others only after that: an older one may stem from a wrong
+    /// state. If running replicas still differ, they report that again, and write no checkpoint.
     pub async fn resolve_divergence(&self, log: impl Into<LogRef<'_>>) -> Result<Vec<String>, CursorError> {
         let log: LogRef<'_> = log.into();
         let reports = self.state_reports(log).await?;
         let of_kind = |kind| reports.iter().filter(move |report| report.kind == kind);
-        let diverged: Vec<String> = of_kind(StateReportKind::Diverged).map(|report| report.replica.clone()).collect();
+        let mut diverged: Vec<String> =
+            of_kind(StateReportKind::Diverged).map(|report| report.replica.clone()).collect();
+        diverged.dedup();
         if diverged.is_empty() {
             return Ok(diverged);
         }
         // The hashes come first. Those of a replica that is gone would be taken for a new divergence.
         for report in of_kind(StateReportKind::Hashes).chain(of_kind(StateReportKind::Diverged)) {
-            self.delete_state_report(log, report.kind, &report.replica).await?;
+            self.delete_state_report(log, report.kind, &report.author).await?;
         }
         Ok(diverged)
     }
@@ -135,18 +166,18 @@ impl Client {
         &self,
         log: LogRef<'_>,
         kind: StateReportKind,
-        replica: &str,
+        author: &str,
         offset: Offset,
         content: Vec<u8>,
     ) -> Result<(), CursorError> {
-        let Ok(name) = kind.cursor_of(replica) else { return Ok(()) };
+        let Ok(name) = kind.cursor_of(author) else { return Ok(()) };
         let cursor = self.cursor(log, &name);
         cursor.commit_as(cursor.at(offset).with_metadata(content)).await
     }
 
     /// Keeps `report` from expiring. Fails if it has been deleted.
     pub(super) async fn renew_state_report(&self, log: LogRef<'_>, report: &StateReport) -> Result<(), CursorError> {
-        let Ok(name) = report.kind.cursor_of(&report.replica) else { return Ok(()) };
+        let Ok(name) = report.kind.cursor_of(&report.author) else { return Ok(()) };
         let cursor = self.cursor(log, &name);
         let commit = cursor.at(report.offset).with_metadata(report.content.clone());
         cursor.commit_as(commit.expecting(Some(report.offset))).await
@@ -156,9 +187,9 @@ impl Client {
         &self,
         log: LogRef<'_>,
         kind: StateReportKind,
-        replica: &str,
+        author: &str,
     ) -> Result<(), CursorError> {
-        let Ok(name) = kind.cursor_of(replica) else { return Ok(()) };
+        let Ok(name) = kind.cursor_of(author) else { return Ok(()) };
         self.cursor(log, &name).delete().await.map(drop)
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use prost::Message as _;
 use quipu_formats::stored;
+use quipu_protocol::access::Action;
 use quipu_protocol::{CursorName, LogId, Offset, Timestamp, v1};
 use quipu_raft::{
     Cursor, CursorAction, CursorAnswer, CursorHold, HoldState, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS,
@@ -22,6 +23,7 @@ pub(super) async fn commit_cursor(
     let commit = request.commit.ok_or_else(|| v1::Error::invalid_argument("commit", "it is missing"))?;
     let name = parse("cursor", &commit.cursor)?;
     let commit = stored::CommitCursor { request_id: request.request_id, ..command(commit)? };
+    authorize_change(permit, &name).await?;
     let log = Log::open(permit, request.log_id).await?;
     log.run_cursor(&name, CursorAction::Commit(log.check_commit(commit)?)).await?;
     Ok(v1::CommitCursorResponse { log_id: log.id().get() })
@@ -32,6 +34,7 @@ pub(super) async fn claim_cursor(
     request: v1::ClaimCursorRequest,
 ) -> Result<v1::ClaimCursorResponse, v1::Error> {
     let name = parse("cursor", &request.cursor)?;
+    authorize_change(permit, &name).await?;
     let log = Log::open(permit, request.log_id).await?;
     let claim = CursorAction::Claim(stored::ClaimCursor { generation: request.generation });
     let cursor = match log.run_cursor(&name, claim).await? {
@@ -80,6 +83,7 @@ pub(super) async fn delete_cursor(
     request: v1::DeleteCursorRequest,
 ) -> Result<v1::DeleteCursorResponse, v1::Error> {
     let name = parse("cursor", &request.cursor)?;
+    authorize_change(permit, &name).await?;
     let log = Log::open(permit, request.log_id).await?;
     let answer = log.run_cursor(&name, CursorAction::Delete(stored::DeleteCursor {})).await?;
     Ok(v1::DeleteCursorResponse { deleted: answer == CursorAnswer::Deleted { existed: true }, log_id: log.id().get() })
@@ -93,6 +97,15 @@ pub(super) async fn release_hold(
     let log = Log::open(permit, request.log_id).await?;
     let released = log.replica()?.release_hold(request.cursor, request.number).await;
     Ok(v1::ReleaseHoldResponse { released: released.map_err(|error| log.refused(error))?, log_id: log.id().get() })
+}
+
+/// The reports of replicas decide about their readiness and their checkpoints. So a user who may only read changes none.
+async fn authorize_change(permit: &Permit, cursor: &CursorName) -> Result<(), v1::Error> {
+    if cursor.as_str().starts_with(CursorName::STATE_REPORTS) {
+        let log = permit.log(0).name.clone();
+        permit.for_log(&[Action::Append, Action::Checkpoint], log).await?;
+    }
+    Ok(())
 }
 
 /// Decodes the commits that an append carries, and checks them.

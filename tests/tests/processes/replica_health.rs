@@ -7,7 +7,7 @@ use quipu_sdk::{
     CheckpointPolicy, Client, ClientConfig, ComparisonPolicy, LogConfig, LogName, Lost, Offset, ProducerConfig,
     Progress, Replica, ReplicaError, StateProblem, system,
 };
-use quipu_tests::{Cluster, History, Step, eventually, within};
+use quipu_tests::{Cluster, History, Secured, Step, eventually, within};
 
 use crate::replicas::{live, node_with_log, peek, propose, propose_each, read};
 
@@ -27,6 +27,23 @@ async fn named(cluster: &Cluster, log: &LogName, name: &'static str, history: Hi
 async fn checkpoint_offsets(cluster: &Cluster, log: &LogName) -> Vec<u64> {
     let listed = cluster.client().checkpoints(log).list().await.expect("a list");
     listed.iter().map(|checkpoint| checkpoint.offset.get()).collect()
+}
+
+async fn has_checkpoints(cluster: &Cluster, log: &LogName, count: usize) {
+    eventually(&format!("the log has {count} checkpoints"), async || {
+        let offsets = checkpoint_offsets(cluster, log).await;
+        if offsets.len() >= count { Ok(()) } else { Err(format!("{offsets:?}")) }
+    })
+    .await;
+}
+
+async fn have_reported(cluster: &Cluster, log: &LogName, replicas: usize, offset: Offset) {
+    eventually(&format!("{replicas} replicas have reported offset {offset}"), async || {
+        let reports = cluster.client().state_reports(log).await.expect("a list");
+        let count = reports.iter().filter(|report| report.offset == offset).count();
+        if count == replicas { Ok(()) } else { Err(format!("{reports:?}")) }
+    })
+    .await;
 }
 
 async fn doctor_finds(cluster: &Cluster, check: &str) {
@@ -85,9 +102,139 @@ async fn minority_is_named_and_no_checkpoint_is_stored_until_somebody_decides() 
     let refused = within(two.checkpoint()).await;
     assert!(matches!(refused, Err(ReplicaError::Diverged(_))), "the end of a replica decides nothing: {refused:?}");
     cluster.quipu(["state", "resolve", "orders"]).succeeds().await.shows("faulty");
-    within(two.checkpoint()).await.expect("is written");
+    has_checkpoints(&cluster, &log, 1).await;
     has_problem(&one, None).await;
     assert_eq!(read(&live(&cluster, &log, History::default()).await).await, ["a", "b", "c"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn checkpoint_that_may_be_wrong_is_superseded_once_the_divergence_is_resolved() {
+    let (cluster, log) = node_with_log(trimmed_log()).await;
+    let sound = named(&cluster, &log, "sound", History::default()).await;
+    propose_each(&sound, &["a", "b"]).await;
+    // As if a wrong replica had stored it while it was alone.
+    within(cluster.client().checkpoints(&log).put(Offset::new(2), b"a\nwrong")).await.expect("is stored");
+    let faulty = named(&cluster, &log, "faulty", History::default()).await;
+    within(sound.diverged()).await;
+    within(faulty.close()).await;
+
+    cluster.client().resolve_divergence(&log).await.expect("is resolved");
+    has_checkpoints(&cluster, &log, 2).await;
+    assert_eq!(read(&named(&cluster, &log, "faulty", History::default()).await).await, ["a", "b"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replica_that_has_just_fallen_silent_is_still_awaited_as_a_witness() {
+    let (cluster, log) = node_with_log(trimmed_log()).await;
+    let crashed = named(&cluster, &log, "crashed", History::default()).await;
+    have_reported(&cluster, &log, 1, Offset::ZERO).await;
+    drop(crashed);
+    let alone = named(&cluster, &log, "alone", History::diverging(0)).await;
+    propose(&alone, "a").await;
+
+    let refused = within(alone.checkpoint()).await.expect_err("has no witness").to_string();
+    assert!(refused.contains("crashed are silent"), "{refused}");
+    within(alone.close()).await;
+
+    let comparisons = ComparisonPolicy { absence_timeout: Duration::ZERO, ..ComparisonPolicy::default() };
+    let impatient = cluster.client().replica(&log, History::default()).comparisons(comparisons);
+    let impatient = within(impatient.start()).await.expect("starts");
+    within(impatient.checkpoint()).await.expect("is written");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn state_that_is_damaged_after_its_comparison_enters_no_checkpoint() {
+    for witnesses in [0, 1] {
+        let (cluster, log) = node_with_log(trimmed_log()).await;
+        let damaged = named(&cluster, &log, "damaged", History::default()).await;
+        let _witness =
+            if witnesses > 0 { Some(named(&cluster, &log, "sound", History::default()).await) } else { None };
+        propose(&damaged, "a").await;
+        have_reported(&cluster, &log, 1 + witnesses, Offset::new(1)).await;
+
+        damaged.peek(|history| history.damage()).await.expect("has a state");
+        let refused = within(damaged.checkpoint()).await;
+        assert!(matches!(refused, Err(ReplicaError::Diverged(_))), "{refused:?}");
+        doctor_finds(&cluster, "diverged-state").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicas_with_one_name_are_compared() {
+    let (cluster, log) = node_with_log(trimmed_log()).await;
+    let sound = named(&cluster, &log, "jobs", History::default()).await;
+    let faulty = named(&cluster, &log, "jobs", History::diverging(0)).await;
+    propose(&sound, "a").await;
+
+    assert_eq!(within(faulty.diverged()).await.minority, ["jobs"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn outvoted_leader_loses_its_leadership() {
+    let (cluster, log) = node_with_log(LogConfig { writers: quipu_sdk::Writers::Exclusive, ..trimmed_log() }).await;
+    let one = named(&cluster, &log, "one", History::default()).await;
+    let _two = named(&cluster, &log, "two", History::default()).await;
+    let faulty = named(&cluster, &log, "faulty", History::diverging(0)).await;
+    let leadership = within(faulty.campaign("faulty")).await.expect("is elected");
+    within(leadership.propose("a")).await.expect("is applied");
+
+    let reason = within(leadership.lost()).await;
+    assert!(matches!(reason, Lost::Outvoted), "{reason:?}");
+    within(one.campaign("one")).await.expect("takes over");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn image_or_fingerprint_that_fails_is_reported() {
+    for step in [Step::WriteImage, Step::WriteFingerprint] {
+        let (cluster, log) = node_with_log(trimmed_log()).await;
+        let policy = CheckpointPolicy { records: 1, ..CheckpointPolicy::default() };
+        let checkpoints = (step == Step::WriteImage).then_some(policy);
+        let replica = cluster.client().replica(&log, History::failing(step, 1)).checkpoints(checkpoints);
+        let replica = within(replica.start()).await.expect("starts");
+        propose(&replica, "a").await;
+
+        has_problem(&replica, Some(StateProblem::Unconfirmed)).await;
+        doctor_finds(&cluster, "unconfirmed-checkpoint").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replica_that_is_cut_off_is_not_ready_until_it_is_current_again() {
+    let (cluster, log) = node_with_log(trimmed_log()).await;
+    let replica = cluster.client().replica(&log, History::default()).stall_timeout(Duration::from_secs(10));
+    let replica = within(replica.start()).await.expect("starts");
+    has_problem(&replica, None).await;
+
+    cluster.node(1).pause();
+    has_problem(&replica, Some(StateProblem::Behind)).await;
+    cluster.node(1).goes_on();
+    has_problem(&replica, None).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn user_who_may_only_read_has_no_vote_and_resolves_nothing() {
+    let cluster = Secured::start(1).await;
+    cluster.succeeds(cluster.quipu(["log", "create", "orders"])).await;
+    let log: LogName = "orders".parse().expect("a name");
+    let secret = cluster.user_with_secret("viewer", "read", "orders").await;
+    let admin = cluster.admin().client(&cluster);
+    let service = within(admin.replica(&log, History::default()).name("service").start()).await.expect("starts");
+    let viewer = cluster.login("viewer", &secret).client(&cluster);
+    let dashboard = viewer.replica(&log, History::diverging(0)).name("dashboard");
+    let dashboard = within(dashboard.start()).await.expect("starts");
+    propose(&service, "a").await;
+
+    within(dashboard.diverged()).await;
+    let reports = within(admin.state_reports(&log)).await.expect("a list");
+    assert!(reports.iter().all(|report| report.replica == "service"), "{reports:?}");
+
+    let faulty = within(admin.replica(&log, History::diverging(0)).start()).await.expect("starts");
+    within(faulty.diverged()).await;
+    eventually("the viewer is refused", async || match viewer.resolve_divergence(&log).await {
+        Err(error) => Ok(error),
+        Ok(resolved) => Err(format!("{resolved:?}")),
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,10 +3,12 @@
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join;
-use quipu_sdk::{BoxError, LogConfig, Writers, system};
+use quipu_sdk::{BoxError, Consistency, LogConfig, StateProblem, Writers, system};
 use quipu_sqlite::rusqlite::functions::FunctionFlags;
 use quipu_sqlite::rusqlite::{self, Connection};
 use quipu_sqlite::{Config, ConnectionHook, Database, Error, LocalCopy};
@@ -72,7 +74,9 @@ async fn survives_flips(flips: usize) -> Result<(), BoxError> {
                 let writer = if random.below(3) == 0 { &sound } else { &victim };
                 let row = usize::try_from(random.below(ROWS as u64))?;
                 let rotate = "UPDATE t SET x = substr(x, 2) || substr(x, 1, 1) WHERE rowid = ?";
-                within(writer.become_primary()).await?;
+                if tolerate_damage(within(writer.become_primary()).await)?.is_none() {
+                    continue;
+                }
                 let written = within(writer.transaction(move |sql| sql.execute(rotate, [row as i64 + 1]))).await;
                 if tolerate_damage(written)?.is_some() {
                     let first = rows[row].remove(0);
@@ -107,7 +111,7 @@ fn flip_a_bit(path: &Path, choice: u64) -> std::io::Result<()> {
 /// Returns `None` for the errors of a call that has met damage, or the resignation that follows it.
 fn tolerate_damage<T>(outcome: Result<T, Error>) -> Result<Option<T>, Error> {
     match outcome {
-        Err(Error::Damaged(_) | Error::NotPrimary) => Ok(None),
+        Err(Error::Damaged(_) | Error::NotPrimary | Error::NotElected(_)) => Ok(None),
         outcome => outcome.map(Some),
     }
 }
@@ -148,12 +152,17 @@ async fn copy_that_is_ahead_of_its_log_or_of_another_history_is_never_erased() -
     let database = open(&cluster, "copy", |_| {}).await;
     within(database.primary()).await?;
     execute(&database, "INSERT INTO t VALUES (7)").await?;
+    let running = open(&cluster, "running", |config| config.is_candidate = false).await;
+    assert_eq!(number(&running, "SELECT x FROM t").await, 7);
     within(database.close()).await;
     drop(database);
     node.kill();
     fs::remove_dir_all(node.data_directory())?;
     fs::rename(last_night, node.data_directory())?;
     node.start().serves().await;
+
+    let stopped = within(running.read(|_| Ok(()))).await.expect_err("is ahead of its log");
+    assert!(matches!(running.status().problem, Some((StateProblem::Stopped, _))), "{stopped}");
 
     let before = LocalCopy::inspect(&directory)?.expect("a database");
     let is_refused = async || {
@@ -171,7 +180,21 @@ async fn copy_that_is_ahead_of_its_log_or_of_another_history_is_never_erased() -
     }
     is_refused().await;
     assert!(before.is_intact);
-    assert_eq!(Connection::open(&before.path)?.query_one("SELECT x FROM t", [], |row| row.get::<_, i64>(0))?, 7);
+    let only_row_in =
+        |path: &Path| Connection::open(path)?.query_one("SELECT x FROM t", [], |row| row.get::<_, i64>(0));
+    assert_eq!(only_row_in(&before.path)?, 7);
+
+    // After a trim, nothing shows that the copy has another history.
+    let checkpoint = within(other.checkpoint()).await?;
+    eventually("the log is trimmed", async || {
+        let range = cluster.client().offsets(&before.log, Consistency::Linearizable).await;
+        let start = range.map_err(|error| error.to_string())?.start();
+        if start == checkpoint.offset { Ok(()) } else { Err(format!("it starts at {start}")) }
+    })
+    .await;
+    let replaced = open(&cluster, "copy", |_| {}).await;
+    assert_eq!(number(&replaced, "SELECT count(*) FROM t").await, 5);
+    assert_eq!(only_row_in(&directory.join("quipu-cache.outdated.db"))?, 7);
     Ok(())
 }
 
@@ -226,12 +249,43 @@ async fn primary_whose_closure_does_not_return_is_replaced() -> Result<(), BoxEr
         standby.primary().await?;
         execute(&standby, "CREATE TABLE t (x)").await?;
         assert!(!stuck.is_primary());
+        is_ready(&stuck, false).await;
+        let refusal = stuck.become_primary().await;
+        assert!(matches!(refusal, Err(Error::NotElected(_))) && standby.is_primary(), "{refusal:?}");
         drop(end);
         Ok::<_, Error>(())
     };
     let (outcome, taken_over) = within(join(stuck.transaction(move |_| Ok(is_ended.recv())), takeover)).await;
     assert!(outcome.is_err_and(|error| error.has_no_side_effects()));
     Ok(taken_over?)
+}
+
+async fn is_ready(database: &Database, expected: bool) {
+    eventually(&format!("the readiness of a copy is {expected}"), async || {
+        let reason = database.status().why_not_ready();
+        if reason.is_none() == expected { Ok(()) } else { Err(format!("{reason:?}")) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_whose_hook_fails_is_not_ready_until_that_works_again() -> Result<(), BoxError> {
+    let cluster = Cluster::start(1).await;
+    let fails = Arc::new(AtomicBool::new(true));
+    let hook_fails = Arc::clone(&fails);
+    let hook = ConnectionHook::new(move |_| {
+        if hook_fails.load(Ordering::SeqCst) { Err(rusqlite::Error::InvalidQuery) } else { Ok(()) }
+    });
+    let database = open(&cluster, "copy", |config| config.on_connect = Some(hook)).await;
+    within(database.primary()).await?;
+    let failure = execute(&database, "CREATE TABLE t (x)").await;
+    assert!(matches!(failure, Err(Error::Connect(_))), "{failure:?}");
+    is_ready(&database, false).await;
+
+    fails.store(false, Ordering::SeqCst);
+    is_ready(&database, true).await;
+    within(database.primary()).await?;
+    Ok(execute(&database, "CREATE TABLE t (x)").await?)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -256,16 +310,24 @@ async fn hook_prepares_every_connection_and_a_refusal_names_it() -> Result<(), B
         connection
             .create_scalar_function("twice", 1, FunctionFlags::SQLITE_DETERMINISTIC, |call| Ok(2 * call.get::<i64>(0)?))
     });
-    let database = open(&cluster, "copy", |config: &mut Config| config.on_connect = Some(hook)).await;
+    let database = open(&cluster, "copy", |config: &mut Config| config.on_connect = Some(hook.clone())).await;
     within(database.primary()).await?;
-    execute(&database, "CREATE TABLE t (x); CREATE TABLE pad (bytes)").await?;
+    execute(&database, "CREATE TABLE t (x); CREATE INDEX doubled ON t (twice(x)); CREATE TABLE pad (bytes)").await?;
     for _ in 0..3 {
         execute(&database, "INSERT INTO pad VALUES (zeroblob(9000000)); INSERT INTO t VALUES (twice(1))").await?;
     }
     assert_eq!(number(&database, "SELECT twice(sum(x)) FROM t").await, 12);
     let refusal = execute(&database, "PRAGMA foreign_keys = OFF").await.expect_err("is refused");
     assert!(refusal.to_string().contains("Config::on_connect"), "{refusal}");
-    Ok(())
+
+    execute(&database, "DROP TABLE pad").await?;
+    let export = cluster.directory().join("export");
+    within(database.export(&export)).await?;
+    let log = "imported".parse()?;
+    let imported =
+        open(&cluster, "imported", |config| *config = Config { log, on_connect: Some(hook), ..config.clone() }).await;
+    within(imported.primary()).await?;
+    Ok(within(imported.import(export)).await?)
 }
 
 #[tokio::test(flavor = "multi_thread")]

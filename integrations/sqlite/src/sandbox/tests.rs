@@ -255,7 +255,7 @@ fn import_accepts_any_page_size_and_journal_and_replaces_no_table() {
         source
             .execute_batch(&format!("{pragmas}; CREATE TABLE t (x); INSERT INTO t VALUES (7); PRAGMA user_version = 3"))
             .unwrap();
-        let copy = crate::import::open(&path, &directory.path().join("scratch")).unwrap();
+        let copy = crate::import::open(&path, &directory.path().join("scratch"), None).unwrap();
         let mut primary = Primary::new();
         assert!(!primary.writer.import(&copy).unwrap());
         primary.run("DROP TABLE t").unwrap();

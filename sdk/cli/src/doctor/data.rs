@@ -170,14 +170,21 @@ fn state_finding(log: &str, kind: StateReportKind, replicas: &[&str]) -> Option<
             Problem,
             "stalled-state",
             "has stalled",
-            "A command or a query of that process does not end. See for how long:",
+            "That process cannot work with its state, usually because a command or a query does not end. See why:",
+            "state list",
+        ),
+        StateReportKind::Behind => (
+            Warning,
+            "lagging-state",
+            "lags behind",
+            "That process applies records more slowly than they arrive, so that its reads wait. See by how much:",
             "state list",
         ),
         StateReportKind::Unconfirmed => (
             Warning,
             "unconfirmed-checkpoint",
             "gets no checkpoint",
-            "The last one was not known to be good, so the log keeps growing. See why:",
+            "The last one has failed, or was not known to be good, so the log keeps growing. See why:",
             "state list",
         ),
     };

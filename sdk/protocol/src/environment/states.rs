@@ -43,15 +43,15 @@ pub struct StateStatus {
 pub enum StateProblem {
     /// It has stopped for good.
     Stopped,
-    /// A method of its state machine, or a read, has not returned for long.
+    /// A method of its state machine, or a read, has not returned for long. Or its program cannot work with it.
     Stalled,
-    /// It has not caught up with its log.
+    /// It has not caught up with its log, or has not been current for long.
     Behind,
     /// Its state differs from that of most other replicas.
     Outvoted,
     /// States of its log have differed, and nobody has resolved that. The log gets no checkpoint meanwhile.
     Diverged,
-    /// Its last checkpoint was not stored, because it is not known to be good.
+    /// Its last checkpoint was not stored, or its state cannot be compared.
     Unconfirmed,
 }
 
@@ -90,10 +90,23 @@ impl States {
         running.push(state);
     }
 
+    /// Adds a replica that is behind because it is being started, until the result is dropped.
+    #[must_use]
+    pub fn starting(&self, log: &LogName, name: &str) -> Arc<dyn HasStateStatus> {
+        let problem = Some((StateProblem::Behind, "is starting".to_owned()));
+        let status = StateStatus { log: log.clone(), name: name.to_owned(), next: Offset::ZERO, lag: 0, problem };
+        let starting: Arc<dyn HasStateStatus> = Arc::new(status);
+        self.add(Arc::downgrade(&starting));
+        starting
+    }
+
     /// Returns the status of each replica that is not closed, in the order of their starts.
     pub fn list(&self) -> Vec<StateStatus> {
         let running: Vec<Arc<dyn HasStateStatus>> = self.running.lock().iter().filter_map(Weak::upgrade).collect();
-        running.iter().filter_map(|state| state.status()).collect()
+        let mut statuses: Vec<StateStatus> = running.iter().filter_map(|state| state.status()).collect();
+        // Several layers may announce the same start.
+        statuses.dedup();
+        statuses
     }
 
     /// Returns a line for each replica that cannot serve; `None` if all of them can.
@@ -110,6 +123,12 @@ impl States {
     /// Changes the totals. Replicas call it.
     pub fn count(&self, change: impl FnOnce(&mut StateTotals)) {
         change(&mut self.totals.lock());
+    }
+}
+
+impl HasStateStatus for StateStatus {
+    fn status(&self) -> Option<StateStatus> {
+        Some(self.clone())
     }
 }
 

@@ -112,7 +112,11 @@ impl Program<'_> {
         let policy = CheckpointPolicy { records, pause: Duration::from_millis(500), ..CheckpointPolicy::default() };
         let producer = ProducerConfig { delivery_timeout: self.plan.session_timeout(), ..ProducerConfig::default() };
         let builder = self.context.client.replica(&self.log, Machine::open(self.context, on_disk));
-        let comparisons = ComparisonPolicy { records: 2 * records, interval: Duration::from_millis(400) };
+        let comparisons = ComparisonPolicy {
+            records: 2 * records,
+            interval: Duration::from_millis(400),
+            absence_timeout: Duration::from_secs(3),
+        };
         builder.name(self.name.as_str()).checkpoints(policy).comparisons(comparisons).producer(producer).start().await
     }
 

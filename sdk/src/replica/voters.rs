@@ -1,0 +1,44 @@
+//! Tells voters that run at the same time from the successive starts of one process. Does no I/O.
+//!
+//! A process that crashes again and again leaves a vote each time. But none of its earlier starts reports after the newest
+//! voter has appeared. So only the voters that do are known to be different processes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quipu_protocol::Timestamp;
+
+/// The time of each voter's report when this replica first saw it. All times are those of the log's leader.
+#[derive(Default)]
+pub(super) struct Voters(BTreeMap<String, Timestamp>);
+
+impl Voters {
+    /// Takes each voter with the time of its present report. Returns those that are known to have run at the same time.
+    pub(super) fn concurrent<'a>(&mut self, reports: impl Iterator<Item = (&'a str, Timestamp)>) -> BTreeSet<String> {
+        let present: BTreeMap<&str, Timestamp> = reports.collect();
+        self.0.retain(|voter, _| present.contains_key(voter.as_str()));
+        for (voter, reported_at) in &present {
+            self.0.entry((*voter).to_owned()).or_insert(*reported_at);
+        }
+        let newest = self.0.values().max();
+        let since_newest = present.iter().filter(|(_, reported_at)| Some(*reported_at) >= newest);
+        since_newest.map(|(voter, _)| (*voter).to_owned()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn earlier_starts_of_a_process_never_count_beside_its_last_one() {
+        let mut voters = Voters::default();
+        let mut concurrent = |reports: &[(&str, i64)]| {
+            let reports = reports.iter().map(|(voter, time)| (*voter, Timestamp::new(*time)));
+            Vec::from_iter(voters.concurrent(reports)).join(" ")
+        };
+        assert_eq!(concurrent(&[("other", 1), ("first", 2)]), "first");
+        assert_eq!(concurrent(&[("other", 3), ("first", 4)]), "first other");
+        assert_eq!(concurrent(&[("other", 3), ("first", 5), ("second", 6)]), "second");
+        assert_eq!(concurrent(&[("other", 7), ("first", 5), ("second", 8)]), "other second");
+    }
+}
