@@ -50,5 +50,6 @@ pub(crate) async fn main() -> Result<(), BoxError> {
     }
     // Includes every command that any copy has acknowledged.
     println!("state: {:?}", map.read(|map| map.0.clone()).await?);
+    map.close().await;
     Ok(())
 }

@@ -6,7 +6,7 @@
 //! | `quipu-cache.label` | its [label](crate::label) |
 //! | `quipu-cache.next` | a checkpoint that is being restored |
 //! | `quipu-cache.damaged.db` | the last database that has not matched its label at a start |
-//! | `quipu-cache.outdated.db` | the last one that a start has replaced by a checkpoint, because the log was trimmed |
+//! | `quipu-cache.outdated.db` | the last intact one that a checkpoint has replaced, because the log was trimmed |
 //! | `quipu-cache.import-…` | the source of a running import |
 //! | `quipu-cache.lock` | nothing: the running copy locks it |
 //!
@@ -112,12 +112,19 @@ impl Directory {
         Ok(path)
     }
 
-    /// Gives the database a second name with `extension`, which outlasts its replacement. Returns that path.
-    pub(crate) fn keep_as(&self, extension: &str) -> io::Result<PathBuf> {
-        let path = self.database.with_extension(extension);
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-            _ => fs::hard_link(&self.database, &path).map(|()| path),
+    /// Gives the database a second name, which outlasts its rebuild.
+    pub(crate) fn keep_damaged(&self) -> io::Result<()> {
+        self.remove("damaged.db")?;
+        let path = self.database.with_extension("damaged.db");
+        // Not every file system has links.
+        fs::hard_link(&self.database, &path).or_else(|_| fs::copy(&self.database, &path).map(drop))
+    }
+
+    /// Removes the file with `extension`, if there is one.
+    pub(crate) fn remove(&self, extension: &str) -> io::Result<()> {
+        match fs::remove_file(self.database.with_extension(extension)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed,
         }
     }
 
@@ -126,11 +133,8 @@ impl Directory {
         // A cleaner of temporary files may have removed the directory.
         create_directory_of(&self.database)?;
         // An existing file may have other permissions, or be a link.
-        let path = self.database.with_extension(extension);
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-            _ => private_file().create_new(true).open(path),
-        }
+        self.remove(extension)?;
+        private_file().create_new(true).open(self.database.with_extension(extension))
     }
 
     /// Renames the file with the extension `from`.

@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, Read, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
@@ -32,8 +32,6 @@ pub(crate) struct DatabaseFile {
     /// The file of the label, once this process has written one.
     label: Mutex<Option<File>>,
     damage: Arc<Damage>,
-    /// True while the file is as an earlier process has left it. No checksum of the log has confirmed its history then.
-    is_inherited: AtomicBool,
 }
 
 /// Tells whether the present file is damaged.
@@ -78,7 +76,6 @@ impl DatabaseFile {
         let file = private_file().open(path).map_err(|error| Error::of_file(path, error))?;
         let is_damaged = hashes.is_none();
         let opened = Self::new(directory, label.log, file, hashes.unwrap_or_default(), label.position.next);
-        opened.is_inherited.store(!is_damaged, Ordering::Relaxed);
         if is_damaged {
             opened.content.read().pages.retire();
             opened.damage.note();
@@ -89,7 +86,7 @@ impl DatabaseFile {
     fn new(directory: Directory, log: LogName, file: File, hashes: Hashes, next: Offset) -> Self {
         let damage = Arc::default();
         let content = RwLock::new(Content::new(Staged { file, hashes }, next, &damage));
-        Self { directory, log, content, label: Mutex::default(), damage, is_inherited: false.into() }
+        Self { directory, log, content, label: Mutex::default(), damage }
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -117,7 +114,6 @@ impl DatabaseFile {
         let mut content = self.content.write();
         for group in records.split_inclusive(|record| record.commit().is_some()) {
             content.write_group(group)?;
-            self.is_inherited.store(false, Ordering::Relaxed);
         }
         content.next = Some(next);
         Ok(content.pages.summary())
@@ -125,19 +121,33 @@ impl DatabaseFile {
 
     /// Writes a second file from `input`, for [`replace`](Self::replace). Reads continue meanwhile.
     pub(crate) fn stage(&self, input: &mut dyn Read, pages: u32) -> io::Result<Staged> {
+        if self.must_keep(&self.content.read()) {
+            // The present file will take its place. Without this, the disk would need room for three.
+            self.directory.remove("outdated.db")?;
+        }
         let file = self.directory.create_file("next")?;
         let mut output = BufWriter::with_capacity(WRITE_BUFFER_BYTES, &file);
-        let hashes = Hashes::of_stream(input, pages, &mut output)?;
-        output.flush()?;
+        let written = Hashes::of_stream(input, pages, &mut output).and_then(|hashes| output.flush().map(|()| hashes));
         drop(output);
-        Ok(Staged { file, hashes })
+        if written.is_err() {
+            // It may have filled the disk. The first error is the one to report.
+            let _ = self.directory.remove("next");
+        }
+        Ok(Staged { file, hashes: written? })
+    }
+
+    /// Returns true for an intact file with transactions. A checkpoint replaces that only after a trim, and nothing then
+    /// shows that the log still has the same history.
+    fn must_keep(&self, content: &Content) -> bool {
+        content.next > Some(Offset::ZERO) && self.damage.present.borrow().is_none() && self.path().exists()
     }
 
     pub(crate) fn replace(&self, staged: Staged, next: Offset) -> io::Result<()> {
         let mut content = self.content.write();
-        if self.is_inherited.swap(false, Ordering::Relaxed) && self.path().exists() {
-            let kept = self.directory.keep_as("outdated.db")?;
-            tracing::warn!(path = %kept.display(), "a checkpoint replaces the local database, which is kept: delete it unless the cluster was rolled back");
+        if self.must_keep(&content) {
+            self.directory.rename("db", "outdated.db")?;
+            let path = self.path().with_extension("outdated.db");
+            tracing::warn!(path = %path.display(), "a checkpoint replaces the local database: delete this file unless the cluster was rolled back");
         }
         self.directory.rename("next", "db")?;
         content.pages.retire();

@@ -112,7 +112,7 @@ async fn open_file(
             let position = label.position;
             if hashes.is_none() {
                 // After a crash it may be newer than its label, and so than the offset that the log is checked for.
-                directory.keep_as("damaged.db").map_err(|error| Error::of_file(directory.database(), error))?;
+                directory.keep_damaged().map_err(|error| Error::of_file(directory.database(), error))?;
             }
             Ok((DatabaseFile::open(directory, label, hashes)?, Some(position)))
         }

@@ -49,6 +49,7 @@ pub(crate) struct ResolveArguments {
 /// The reports of one replica.
 struct Row<'a> {
     newest: &'a StateReport,
+    kinds: Vec<StateReportKind>,
     problems: Vec<String>,
 }
 
@@ -69,17 +70,21 @@ async fn list(arguments: &ListArguments, client: &Client, now: Timestamp) -> Res
     };
     let mut rows: BTreeMap<&str, Row<'_>> = BTreeMap::new();
     for report in &reports {
-        let row = rows.entry(&report.replica).or_insert(Row { newest: report, problems: Vec::new() });
+        let row =
+            rows.entry(&report.replica).or_insert(Row { newest: report, kinds: Vec::new(), problems: Vec::new() });
         if (report.offset, report.reported_at) > (row.newest.offset, row.newest.reported_at) {
             row.newest = report;
         }
-        if report.kind.is_present_problem(age_of(report)) {
+        // Each start of a replica may have diverged.
+        let is_repetition = row.kinds.contains(&report.kind);
+        row.kinds.push(report.kind);
+        if report.kind.is_present_problem(age_of(report)) && !is_repetition {
             row.problems.push(sentence_of(report));
         }
     }
 
     let mut table = Table::new(["replica", " offset", " lag", "reported", "problem"]);
-    for (replica, Row { newest, problems }) in &rows {
+    for (replica, Row { newest, problems, .. }) in &rows {
         let lag = newest.end.max(newest.offset).since(newest.offset);
         if arguments.json {
             output::print_json(&json!({

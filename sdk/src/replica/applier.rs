@@ -19,6 +19,7 @@ use tokio::sync::mpsc;
 use super::blocking::{self, PipeReader};
 use super::comparison::{ComparisonPoints, Fingerprint};
 use super::state_lock::Locked;
+use super::voters::Standing;
 use super::{BoxError, Shared, StateMachine, View};
 use crate::{CheckpointDownload, CheckpointError, ReadRecord, ReplicaError, ResyncPosition};
 
@@ -245,6 +246,7 @@ impl<M: StateMachine> Applier<M> {
         self.shared.generation.fetch_add(1, Ordering::SeqCst);
         hashes.clear();
         *self.shared.changed_at.lock() = None;
+        *self.shared.standing.lock() = Standing::Open;
     }
 
     fn on_replaced(&mut self, position: ResyncPosition) {

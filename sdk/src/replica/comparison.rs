@@ -11,7 +11,7 @@
 //!
 //! During a divergence all replicas repeat their reports. Those that nobody repeats are deleted, so that a process which
 //! has crashed and returned does not vote twice. Until then, such votes may name a minority, but they take no replica out
-//! of service: see [`Voters`].
+//! of service: see [`voters`](super::voters).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -24,8 +24,7 @@ use tokio::sync::mpsc;
 
 use super::hashes::{self, Hash, Hashes, Verdict};
 use super::reports::{StateReport, StateReportKind, name_of_voter};
-#[cfg(doc)]
-use super::voters::Voters;
+use super::voters::Standing;
 use super::{Image, Shared, StateMachine, blocking};
 use crate::{CursorError, Denial, Lost, ReadRecord, ReplicaError, RequestError, StateDivergence};
 
@@ -39,6 +38,8 @@ const QUIET_INTERVALS: u32 = 8;
 const URGENT_INTERVALS: u32 = 2;
 /// Number of intervals within which each running replica has noticed a divergence or its end, and has reported again.
 pub(super) const NOTICE_INTERVALS: u32 = QUIET_INTERVALS + 2 * URGENT_INTERVALS;
+/// Number of times that a replica on a quiet log reports within the `absence_timeout`, about.
+const REPORTS_PER_ABSENCE: u32 = 4;
 /// Age at which the report of a divergence is renewed, so that its cursor does not expire. In ms.
 const RENEWAL_MS: i64 = 3_600_000;
 
@@ -150,9 +151,17 @@ pub(super) async fn run<M: StateMachine>(
             }
             None if has_open_question => false,
             // Its report may have been deleted, and another replica may have found a divergence.
-            None => shared.compare().await.is_ok_and(|reports| shared.own_hashes_in(&reports).is_some()),
+            None => {
+                let is_listed = shared.compare().await.is_ok_and(|reports| shared.own_hashes_in(&reports).is_some());
+                is_listed && !must_renew(policy, shared.now().saturating_sub(last_attempt))
+            }
         };
     }
+}
+
+/// Returns true if a report of this `age` has to be repeated, so that its replica does not count as gone.
+fn must_renew(policy: ComparisonPolicy, age: Duration) -> bool {
+    !policy.absence_timeout.is_zero() && age >= policy.absence_timeout / REPORTS_PER_ABSENCE
 }
 
 impl<M: StateMachine> Shared<M> {
@@ -256,6 +265,7 @@ impl<M: StateMachine> Shared<M> {
     async fn delete_earlier_starts(&self) -> Result<(), CursorError> {
         for report in self.client.state_reports(self.log()).await? {
             if report.kind == StateReportKind::Hashes && report.replica == self.name && report.author != self.voter {
+                *self.displaced_at.lock() = Some(self.now());
                 self.client.delete_state_report(self.log(), report.kind, &report.author).await?;
             }
         }
@@ -293,7 +303,9 @@ impl<M: StateMachine> Shared<M> {
         let reported: Vec<&StateReport> =
             reports.iter().filter(|report| report.kind == StateReportKind::Diverged).collect();
 
-        self.note_whether_outvoted(verdict.as_ref(), &reports);
+        let standing = self.update_standing(verdict.as_ref(), &reports, !reported.is_empty());
+        // A tie after a decision shows only that replicas have left.
+        let verdict = verdict.filter(|verdict| standing == Standing::Open || !verdict.majority.is_empty());
         self.set_divergence(divergence_of(verdict.as_ref(), &reported));
 
         if let Some(verdict) = verdict {
@@ -308,20 +320,22 @@ impl<M: StateMachine> Shared<M> {
         Ok(reports)
     }
 
-    /// Takes this replica out of service if more replicas with another state run than have its own.
-    fn note_whether_outvoted(&self, verdict: Option<&Verdict>, reports: &[StateReport]) {
+    /// Brings the [`Standing`] of this replica up to date, and returns it. `is_reported` tells whether a divergence is.
+    fn update_standing(&self, verdict: Option<&Verdict>, reports: &[StateReport], is_reported: bool) -> Standing {
         let hashes = reports.iter().filter(|report| report.kind == StateReportKind::Hashes);
         let concurrent =
             self.voters.lock().concurrent(hashes.map(|report| (report.author.as_str(), report.reported_at)));
-        let Some(verdict) = verdict.filter(|verdict| verdict.minority.contains(&self.voter)) else {
-            self.is_outvoted.store(false, Ordering::SeqCst);
-            return;
+        let standing = {
+            let mut standing = self.standing.lock();
+            let earlier = if is_reported { *standing } else { Standing::Open };
+            let decided = verdict.and_then(|verdict| Standing::decided_by(verdict, &self.voter, &concurrent));
+            *standing = decided.unwrap_or(earlier);
+            *standing
         };
-        let running = verdict.majority.iter().filter(|voter| concurrent.contains(*voter)).count();
-        if running > verdict.own_votes {
-            self.is_outvoted.store(true, Ordering::SeqCst);
+        if standing == Standing::Outvoted {
             self.end_leases(&Lost::Outvoted);
         }
+        standing
     }
 
     /// Reports the minority. Then withdraws the reports about the majority, which stem from a tie before the last votes.

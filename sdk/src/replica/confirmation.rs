@@ -85,6 +85,10 @@ impl<M: StateMachine> Shared<M> {
 
     /// The second step, for the state of this `generation` at `offset`.
     pub(super) async fn await_agreement(&self, offset: Offset, generation: u64) -> Result<(), ReplicaError> {
+        if offset == Offset::ZERO {
+            // No record was applied, and the others do not hash such a state.
+            return self.check_no_divergence().await.map(drop);
+        }
         let mut witnesses: BTreeMap<String, Witness> = BTreeMap::new();
         let mut waited = Duration::ZERO;
         loop {
@@ -98,10 +102,7 @@ impl<M: StateMachine> Shared<M> {
             if others.values().any(|other| own.agrees_from(other, offset)) {
                 return Ok(());
             }
-            // The end of a divergence deletes all hashes, so that a running replica may not have reported again yet.
-            let may_miss_others = self.has_seen_divergence.load(Ordering::Relaxed)
-                && waited < own.interval * NOTICE_INTERVALS + REPORT_DELAY;
-            if others.is_empty() && !may_miss_others {
+            if others.is_empty() && !self.may_miss_others(own.interval, waited) {
                 // This replica has just reported, so the log takes reports, and others would have theirs.
                 return Ok(());
             }
@@ -121,6 +122,17 @@ impl<M: StateMachine> Shared<M> {
             self.environment().clock.sleep(pause).await;
             waited += pause;
         }
+    }
+
+    /// Returns true if the hashes of a running replica may have been deleted, and not be reported again yet. The end of a
+    /// divergence deletes those of all, and a start those of the same name.
+    fn may_miss_others(&self, interval: Duration, waited: Duration) -> bool {
+        if self.absence_timeout.is_zero() && !self.has_seen_divergence.load(Ordering::Relaxed) {
+            return false;
+        }
+        let notice = interval * NOTICE_INTERVALS + REPORT_DELAY;
+        let has_just_displaced = self.displaced_at.lock().is_some_and(|time| self.now().saturating_sub(time) < notice);
+        has_just_displaced || (self.has_seen_divergence.load(Ordering::Relaxed) && waited < notice)
     }
 
     /// Deletes the hashes of the `silent` voters. Fails if one of them has reported within the `absence_timeout`.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use quipu_protocol::environment::{HasStateStatus, StateProblem, StateStatus};
 
 use super::reports::{StateReport, StateReportKind};
+use super::voters::Standing;
 use super::{Progress, Shared, StateMachine};
 use crate::{CursorError, Lost};
 
@@ -48,7 +49,7 @@ pub(super) async fn check_currency<M: StateMachine>(shared: Arc<Shared<M>>) {
             return;
         }
         shared.problems.lock().confirming_since = Some(shared.now());
-        while shared.barrier().await.is_err() {
+        while !shared.becomes_current_in_time().await {
             if shared.unless_stopped(clock.sleep(CURRENCY_INTERVAL)).await.is_err() {
                 return;
             }
@@ -140,13 +141,13 @@ impl<M: StateMachine> Shared<M> {
         }
         if let Some(waited) = self.outdated_for() {
             let sentence = format!(
-                "has not been current for {waited:.0?}: it applies records too slowly, or no majority answers it"
+                "has not been current for {waited:.0?}: it applies records too slowly, no majority answers it, or a \
+                 transaction stays open in its log"
             );
             return Some((StateProblem::Behind, sentence));
         }
         if let Some(divergence) = self.divergence.borrow().clone() {
-            let is_outvoted = self.is_outvoted.load(Ordering::Relaxed);
-            let kind = if is_outvoted { StateProblem::Outvoted } else { StateProblem::Diverged };
+            let kind = if self.is_outvoted() { StateProblem::Outvoted } else { StateProblem::Diverged };
             return Some((kind, format!("writes no checkpoint: {divergence}")));
         }
         let problems = self.problems.lock();
@@ -157,12 +158,25 @@ impl<M: StateMachine> Shared<M> {
     /// Time for which the replica has tried to become current, if that is too long.
     fn outdated_for(&self) -> Option<Duration> {
         let since = self.problems.lock().confirming_since?;
-        let timeout = self.stall_timeout.max(MIN_CURRENCY_TIMEOUT);
-        Some(self.now().saturating_sub(since)).filter(|waited| *waited > timeout)
+        Some(self.now().saturating_sub(since)).filter(|waited| *waited > self.currency_timeout())
+    }
+
+    fn currency_timeout(&self) -> Duration {
+        self.stall_timeout.max(MIN_CURRENCY_TIMEOUT)
+    }
+
+    /// A replica that keeps falling behind reaches each barrier too, but late.
+    async fn becomes_current_in_time(&self) -> bool {
+        let barrier = self.environment().clock.timeout(self.currency_timeout(), self.barrier());
+        matches!(barrier.await, Ok(Ok(())))
     }
 
     pub(super) fn is_unfit_to_lead(&self) -> bool {
-        self.stall().is_some() || self.problems.lock().obstacle.is_some() || self.is_outvoted.load(Ordering::SeqCst)
+        self.stall().is_some() || self.problems.lock().obstacle.is_some() || self.is_outvoted()
+    }
+
+    fn is_outvoted(&self) -> bool {
+        *self.standing.lock() == Standing::Outvoted
     }
 
     /// Time for which the present change of the state has lasted, if that is more than the `stall_timeout`.
@@ -228,12 +242,17 @@ impl<M: StateMachine> Shared<M> {
     /// Makes `problem` the only one that this replica has reported, and deletes the outdated reports of others.
     async fn report_problem(&self, problem: Option<&(StateReportKind, String)>) -> Result<(), CursorError> {
         if let Some((kind, sentence)) = problem {
-            let next = *self.applied.borrow();
+            let mut next = *self.applied.borrow();
+            if *kind == StateReportKind::Stopped
+                && let Ok(barrier) = self.client.barrier(self.log()).await
+            {
+                // It may have stopped because it is ahead of its log, and a cursor cannot be.
+                next = next.min(barrier.end);
+            }
             let content = sentence.as_bytes()[..sentence.len().min(MAX_SENTENCE_BYTES)].to_vec();
             self.client.write_state_report(self.log(), *kind, &self.name, next, content).await?;
         }
         let mut reports = self.client.state_reports(self.log()).await?;
-        reports.retain(|report| report.kind != StateReportKind::Diverged);
         reports.sort_by_key(|report| (report.kind, std::cmp::Reverse(report.reported_at)));
 
         let now = self.environment().clock.wall().get();

@@ -55,7 +55,7 @@ use hashes::Hashes;
 use health::Problems;
 use proposer::Proposer;
 use state_lock::{Locked, StateLock};
-use voters::Voters;
+use voters::{Standing, Voters};
 use waiters::Waiters;
 
 pub use builder::ReplicaBuilder;
@@ -130,8 +130,9 @@ struct Shared<M: StateMachine> {
     absence_timeout: Duration,
     /// The divergence that nobody has resolved, as of the last comparison.
     divergence: watch::Sender<Option<StateDivergence>>,
-    /// True once more running replicas were found to have another state than this one.
-    is_outvoted: AtomicBool,
+    standing: Mutex<Standing>,
+    /// Monotonic time at which it has deleted the hashes of another voter with its name, which may still run.
+    displaced_at: Mutex<Option<Duration>>,
     /// True if it has learned of a divergence since its last checkpoint.
     has_seen_divergence: AtomicBool,
     /// Monotonic time at which the follower began the change of the state that it is making or waiting for.

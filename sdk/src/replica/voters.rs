@@ -7,6 +7,32 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_protocol::Timestamp;
 
+use super::hashes::Verdict;
+
+/// What a divergence means for one replica. A decision lasts until the divergence is resolved, also if voters leave.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Standing {
+    /// There is no divergence, or no majority is certain.
+    #[default]
+    Open,
+    /// Most running replicas have had its state.
+    Confirmed,
+    /// More running replicas have had another state than its own.
+    Outvoted,
+}
+
+impl Standing {
+    /// Returns the standing of `voter`, if the `concurrent` voters of the majority suffice to decide it.
+    pub(super) fn decided_by(verdict: &Verdict, voter: &String, concurrent: &BTreeSet<String>) -> Option<Self> {
+        let running = verdict.majority.iter().filter(|other| concurrent.contains(*other)).count();
+        if verdict.majority.contains(voter) {
+            (running > verdict.minority.len()).then_some(Self::Confirmed)
+        } else {
+            (running > verdict.own_votes).then_some(Self::Outvoted)
+        }
+    }
+}
+
 /// The time of each voter's report when this replica first saw it. All times are those of the log's leader.
 #[derive(Default)]
 pub(super) struct Voters(BTreeMap<String, Timestamp>);

@@ -143,6 +143,21 @@ async fn replica_that_has_just_fallen_silent_is_still_awaited_as_a_witness() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn replica_on_a_quiet_log_keeps_reporting() {
+    let (cluster, log) = node_with_log(trimmed_log()).await;
+    let comparisons =
+        ComparisonPolicy { interval: Duration::from_millis(50), absence_timeout: Duration::from_secs(2), records: 100 };
+    let replica = cluster.client().replica(&log, History::default()).comparisons(comparisons);
+    let _replica = within(replica.start()).await.expect("starts");
+    have_reported(&cluster, &log, 1, Offset::ZERO).await;
+
+    let reported_at = async || cluster.client().state_reports(&log).await.expect("a list")[0].reported_at;
+    let first = reported_at().await;
+    eventually("it reports again", async || if reported_at().await > first { Ok(()) } else { Err(first.to_string()) })
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn state_that_is_damaged_after_its_comparison_enters_no_checkpoint() {
     for witnesses in [0, 1] {
         let (cluster, log) = node_with_log(trimmed_log()).await;
@@ -163,9 +178,12 @@ async fn state_that_is_damaged_after_its_comparison_enters_no_checkpoint() {
 async fn replicas_with_one_name_are_compared() {
     let (cluster, log) = node_with_log(trimmed_log()).await;
     let sound = named(&cluster, &log, "jobs", History::default()).await;
-    let faulty = named(&cluster, &log, "jobs", History::diverging(0)).await;
     propose(&sound, "a").await;
+    have_reported(&cluster, &log, 1, Offset::new(1)).await;
+    let faulty = named(&cluster, &log, "jobs", History::diverging(0)).await;
 
+    let refused = within(faulty.checkpoint()).await;
+    assert!(matches!(refused, Err(ReplicaError::Diverged(_))), "{refused:?}");
     assert_eq!(within(faulty.diverged()).await.minority, ["jobs"]);
 }
 
@@ -173,14 +191,22 @@ async fn replicas_with_one_name_are_compared() {
 async fn outvoted_leader_loses_its_leadership() {
     let (cluster, log) = node_with_log(LogConfig { writers: quipu_sdk::Writers::Exclusive, ..trimmed_log() }).await;
     let one = named(&cluster, &log, "one", History::default()).await;
-    let _two = named(&cluster, &log, "two", History::default()).await;
+    let two = named(&cluster, &log, "two", History::default()).await;
     let faulty = named(&cluster, &log, "faulty", History::diverging(0)).await;
     let leadership = within(faulty.campaign("faulty")).await.expect("is elected");
     within(leadership.propose("a")).await.expect("is applied");
 
     let reason = within(leadership.lost()).await;
     assert!(matches!(reason, Lost::Outvoted), "{reason:?}");
-    within(one.campaign("one")).await.expect("takes over");
+    drop(within(one.campaign("one")).await.expect("takes over"));
+
+    within(join(one.close(), two.close())).await;
+    let refused = within(faulty.checkpoint()).await;
+    assert!(matches!(refused, Err(ReplicaError::Diverged(_))), "{refused:?}");
+    assert!(
+        matches!(faulty.status().problem, Some((StateProblem::Outvoted, _))),
+        "the end of the others decides nothing"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

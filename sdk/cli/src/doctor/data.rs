@@ -177,7 +177,7 @@ fn state_finding(log: &str, kind: StateReportKind, replicas: &[&str]) -> Option<
             Warning,
             "lagging-state",
             "lags behind",
-            "That process applies records more slowly than they arrive, so that its reads wait. See by how much:",
+            "Its reads wait. It applies records too slowly, or a transaction stays open in the log. See by how much:",
             "state list",
         ),
         StateReportKind::Unconfirmed => (
