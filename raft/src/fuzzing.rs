@@ -40,7 +40,8 @@ impl Replica {
     /// Starts the replica on an empty disk.
     pub async fn start(environment: Environment) -> Self {
         let random = Arc::clone(&environment.random);
-        let (disk, kv) = (Arc::new(MemoryDisk::new(random.next())), Arc::new(MemoryKv::new()) as Arc<dyn Kv>);
+        let disk = Arc::new(MemoryDisk::new(random.next()));
+        let kv = Arc::new(MemoryKv::new()) as Arc<dyn Kv>;
         let owner = Owner { cluster: CLUSTER, node: NodeId::new(1), incarnation: Incarnation::new(1) };
         let config = JournalConfig { segment_bytes: 4 << 20, ..JournalConfig::default() };
         let opened = Journal::open(disk, Arc::clone(&kv), random, config, owner);

@@ -117,7 +117,7 @@ impl LogStore {
             self.key
         );
         assert!(
-            entries.iter().all(|it| (start..end).contains(&it.id.index.get())),
+            entries.iter().all(|entry| (start..end).contains(&entry.id.index.get())),
             "{}: a read keeps to its range",
             self.key
         );

@@ -64,7 +64,7 @@ impl Participant {
         if self.open.contains_key(&key.producer_id()) {
             return self.number_of(key) == Some(key.number);
         }
-        let is_late = self.ended.iter().any(|it| it.producer == key.producer_id() && key.number <= it.number);
+        let is_late = self.ended.iter().any(|ended| ended.producer == key.producer_id() && key.number <= ended.number);
         if is_late {
             point!("write-after-its-marker");
         }
@@ -91,8 +91,10 @@ impl Participant {
     /// Applies a marker. Returns the transaction if it was open.
     pub(crate) fn end(&mut self, key: &TransactionKey) -> Option<OpenTransaction> {
         let producer = key.producer_id();
-        let before = self.ended.iter().rposition(|it| it.producer == producer).and_then(|at| self.ended.remove(at));
-        self.ended.push_back(EndedTransaction { producer, number: key.number.max(before.map_or(0, |it| it.number)) });
+        let before =
+            self.ended.iter().rposition(|ended| ended.producer == producer).and_then(|at| self.ended.remove(at));
+        self.ended
+            .push_back(EndedTransaction { producer, number: key.number.max(before.map_or(0, |before| before.number)) });
         if self.ended.len() > REMEMBERED_MARKERS {
             self.ended.pop_front();
         }
@@ -118,7 +120,10 @@ impl Participant {
     pub(crate) fn from_snapshot(snapshot: Option<stored::Participant>) -> Self {
         let stored::Participant { open, ended } = snapshot.unwrap_or_default();
         Self {
-            open: open.into_iter().filter_map(|it| Some((it.key.as_ref()?.producer_id(), it))).collect(),
+            open: open
+                .into_iter()
+                .filter_map(|transaction| Some((transaction.key.as_ref()?.producer_id(), transaction)))
+                .collect(),
             ended: ended.into(),
         }
     }

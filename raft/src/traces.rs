@@ -33,7 +33,8 @@ impl Traces {
     /// Returns `None` for the catalog, and if the environment records no spans.
     pub(crate) fn of(key: ReplicaKey, environment: &Environment) -> Option<Self> {
         let spans = environment.spans.clone().filter(|_| key.group != LogId::CATALOG)?;
-        let (clock, random) = (Arc::clone(&environment.clock), Arc::clone(&environment.random));
+        let clock = Arc::clone(&environment.clock);
+        let random = Arc::clone(&environment.random);
         Some(Self { key, spans, clock, random })
     }
 

@@ -46,7 +46,8 @@ async fn append_at(client: &Client, log: &LogName, producer: &Producer, end: Off
 /// Returns the balance, and the log's end at which it is valid.
 async fn balance(client: &Client, log: &LogName) -> Result<(i64, Offset)> {
     let mut reader = client.reader(log, ReaderConfig::default())?;
-    let (mut balance, mut end) = (0, Offset::ZERO);
+    let mut balance = 0;
+    let mut end = Offset::ZERO;
     while let Some(record) = reader.next().await? {
         balance += std::str::from_utf8(record.value.as_deref().unwrap_or_default())?.parse::<i64>()?;
         end = record.offset.next();

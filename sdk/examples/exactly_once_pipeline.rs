@@ -24,7 +24,8 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
 /// Run it again after a crash, or for new records: it continues where it stopped.
 pub(crate) async fn run(client: &Client, input: &LogName, output: &LogName) -> Result<()> {
     let described = client.describe_log(input).await?;
-    let (id, name) = (described.log.id, "capitals".parse()?);
+    let id = described.log.id;
+    let name = "capitals".parse()?;
     let cursor = client.cursor(output, &name);
     let producer = client.producer(output, ProducerConfig::default())?;
 
@@ -60,7 +61,8 @@ pub(crate) async fn run(client: &Client, input: &LogName, output: &LogName) -> R
 async fn main() -> Result<()> {
     let address = std::env::args().nth(1).unwrap_or("127.0.0.1:7001".to_owned());
     let client = Client::new(ClientConfig::new([address]), system::environment())?;
-    let (input, output): (LogName, LogName) = ("words".parse()?, "capitals".parse()?);
+    let input: LogName = "words".parse()?;
+    let output: LogName = "capitals".parse()?;
     for log in [&input, &output] {
         client.create_log(log, LogConfig::default()).await?;
     }

@@ -69,7 +69,8 @@ async fn stand_by(
     requests: &mut Receiver<String>,
 ) -> Result<Option<Leadership<Store>>, BoxError> {
     let mut campaign = pin!(replica.campaign(name));
-    let (mut reports, mut shown) = (replica.progress(), None);
+    let mut reports = replica.progress();
+    let mut shown = None;
     loop {
         let progress = reports.borrow_and_update().clone();
         // A live replica reports four times a second, even at the same offset.

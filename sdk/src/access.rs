@@ -104,14 +104,14 @@ impl Access {
     pub async fn rotate_secret(&self, user: &UserName, secret: &Secret, keep_old: Duration) -> Result<(), AccessError> {
         // A SCRAM exchange offers one salt, which has to serve both secrets.
         let request = v1::ListUsersRequest { user: user.to_string(), after: String::new() };
-        let listed = match keep_old.is_zero() || user.is_admin() {
-            true => None,
-            false => self
-                .call(request, |mut client, request| async move { client.list_users(request).await })
+        let listed = if keep_old.is_zero() || user.is_admin() {
+            None
+        } else {
+            self.call(request, |mut client, request| async move { client.list_users(request).await })
                 .await?
                 .value
                 .users
-                .pop(),
+                .pop()
         };
         let salt = listed.map(|user| user.salt).filter(|salt| !salt.is_empty());
         let request = v1::RotateSecretRequest {
@@ -232,7 +232,8 @@ impl Access {
         let NodeResponse { address, value } = self.call(v1::ListJoinTokensRequest {}, list).await?;
         let token = |v1::JoinToken { id, node, hosts, creator, ends_at, key_id }| {
             let redeemed_for = (!key_id.is_empty()).then(|| KeyId::try_from(&key_id[..])).transpose()?;
-            let (node, ends_at) = (NodeId::new(node), Timestamp::new(ends_at));
+            let node = NodeId::new(node);
+            let ends_at = Timestamp::new(ends_at);
             Ok(JoinTokenDescription { id, node, hosts, creator, ends_at, redeemed_for })
         };
         value

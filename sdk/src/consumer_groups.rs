@@ -24,16 +24,20 @@ pub struct ConsumerGroupDescription {
 impl Client {
     /// Lists all consumer groups, sorted by id.
     pub async fn consumer_groups(&self) -> Result<Vec<ConsumerGroupSummary>, RequestError> {
-        let (mut groups, mut coordinator, mut after) = (Vec::<ConsumerGroupSummary>::new(), 0, String::new());
+        let mut groups = Vec::<ConsumerGroupSummary>::new();
+        let mut coordinator = 0;
+        let mut after = String::new();
         loop {
             let request = || v1::ListConsumerGroupsRequest { coordinator, after: after.clone(), limit: 0 };
             let call = |channel| async { service(channel).list_consumer_groups(request()).await };
             let page = self.cluster().call(Target::Any, call).await.map_err(CallError::into_request_error)?.value;
             // A page without new ids would be requested forever.
-            (coordinator, after) = match page.groups.last().filter(|last| page.more && last.group > after) {
-                Some(last) => (coordinator, last.group.clone()),
-                None => (coordinator + 1, String::new()),
-            };
+            if let Some(last) = page.groups.last().filter(|last| page.more && last.group > after) {
+                after = last.group.clone();
+            } else {
+                coordinator += 1;
+                after = String::new();
+            }
             groups.extend(page.groups);
             if coordinator >= page.coordinators {
                 groups.sort_by(|one, other| one.group.cmp(&other.group));

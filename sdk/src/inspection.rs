@@ -39,7 +39,7 @@ impl Client {
     /// Returns a page of logs. Needs no majority and wakes no log, so the answer may be slightly old.
     pub async fn inspect_logs(&self, query: LogQuery) -> Result<InspectedLogs, RequestError> {
         let LogQuery { pattern, selection, skip, limit, cursor_prefix } = query;
-        let pattern = pattern.map(|it| it.to_string()).unwrap_or_default();
+        let pattern = pattern.map(|pattern| pattern.to_string()).unwrap_or_default();
         let request = v1::InspectLogsRequest { pattern, selection: selection.into(), skip, limit, cursor_prefix };
         let call = |channel| async { client(channel).inspect_logs(request.clone()).await };
         decode(self.cluster().call(Target::Any, call).await.map_err(CallError::into_request_error)?)
@@ -60,7 +60,10 @@ impl Client {
 
 impl TryFromMessage<v1::InspectLogsResponse> for InspectedLogs {
     fn of(page: v1::InspectLogsResponse) -> Result<Self, MalformedResponse> {
-        let logs = page.logs.into_iter().map(|it| Ok((TryFromMessage::of(it.log.unwrap_or_default())?, it.content)));
+        let logs = page
+            .logs
+            .into_iter()
+            .map(|inspected| Ok((TryFromMessage::of(inspected.log.unwrap_or_default())?, inspected.content)));
         Ok(Self { logs: logs.collect::<Result<_, MalformedResponse>>()?, total: page.total, topics: page.topics })
     }
 }

@@ -161,8 +161,11 @@ impl LogDescription {
     /// Returns true if the log has no leader only because it is idle: a majority of its replicas is
     /// healthy and votes, and one of them or more sleep.
     pub fn is_asleep(&self) -> bool {
-        let voters =
-            || self.replicas.iter().filter(|it| it.state.is_healthy() && it.role == Some(ReplicaRole::Follower));
+        let voters = || {
+            self.replicas
+                .iter()
+                .filter(|replica| replica.state.is_healthy() && replica.role == Some(ReplicaRole::Follower))
+        };
         self.leader.is_none()
             && voters().count() * 2 > self.replicas.len()
             && voters().any(|replica| replica.state == ReplicaState::Asleep)

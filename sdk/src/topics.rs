@@ -149,7 +149,7 @@ impl Client {
         config: ProducerConfig,
     ) -> Result<TopicProducer, ConfigError> {
         config.validate()?;
-        let logs = topic.partitions.iter().map(|it| (it.log.clone(), it.log_id)).collect();
+        let logs = topic.partitions.iter().map(|partition| (partition.log.clone(), partition.log_id)).collect();
         Ok(TopicProducer::new(Arc::clone(self.cluster()), logs, config))
     }
 
@@ -162,7 +162,8 @@ impl Client {
 
     /// Lists all topics, sorted by name. Includes the plain logs whose names a topic could have.
     pub async fn list_topics(&self) -> Result<Vec<TopicSummary>, RequestError> {
-        let (mut topics, mut after) = (Vec::<TopicSummary>::new(), String::new());
+        let mut topics = Vec::<TopicSummary>::new();
+        let mut after = String::new();
         loop {
             let request = || v1::ListTopicsRequest { after: after.clone(), limit: 0 };
             let call = |channel| async { service(channel).list_topics(request()).await };
@@ -200,7 +201,11 @@ impl TryFromMessage<Option<v1::TopicSummary>> for TopicSummary {
             id: LogId::new(topic.id),
             partitions: topic.partitions,
             config: topic.config.unwrap_or_default(),
-            properties: topic.properties.into_iter().filter_map(|it| Some((it.name, it.value?))).collect(),
+            properties: topic
+                .properties
+                .into_iter()
+                .filter_map(|property| Some((property.name, property.value?)))
+                .collect(),
             is_plain_log: topic.is_plain_log,
         })
     }
@@ -214,7 +219,8 @@ impl TryFromMessage<v1::TopicChanged> for ChangedTopic {
 
 impl TryFromMessage<v1::DescribeTopicResponse> for TopicDescription {
     fn of(answer: v1::DescribeTopicResponse) -> Result<Self, MalformedResponse> {
-        let topic = TopicSummary::of(answer.topic.filter(|it| it.partitions as usize == answer.partitions.len()))?;
+        let topic =
+            TopicSummary::of(answer.topic.filter(|topic| topic.partitions as usize == answer.partitions.len()))?;
         let partitions = (0..).zip(answer.partitions).map(|(number, partition)| {
             let range = match partition.start.zip(partition.end) {
                 Some((start, end)) if start > end => return Err(MalformedResponse::Range { start, end }),

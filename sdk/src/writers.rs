@@ -78,7 +78,8 @@ impl Client {
     /// # }
     /// ```
     pub fn acquire_writer<'a>(&self, log: impl Into<LogRef<'a>>, holder: &str) -> AcquireWriter {
-        let (log, cluster): (LogRef<'_>, _) = (log.into(), self.cluster());
+        let log: LogRef<'_> = log.into();
+        let cluster = self.cluster();
         AcquireWriter {
             cluster: Arc::clone(cluster),
             log: log.name().clone(),

@@ -107,7 +107,8 @@ async fn answer_one(connection: Incoming, environment: &Environment, state: Arc<
         Accepted::new(state.shared.security.as_ref().filter(|_| state.paths == Paths::All), connection, Port::Http);
     let client = connection.client();
     let service = service_fn(move |request: Request<Body>| {
-        let (state, client) = (Arc::clone(&state), client.clone());
+        let state = Arc::clone(&state);
+        let client = client.clone();
         async move { Ok::<_, Infallible>(answer(&state, client, request).await) }
     });
     let served = http1::Builder::new()
@@ -235,7 +236,8 @@ async fn may_stop(state: &HttpState, query: Option<&str>) -> Response<Full<Bytes
     match state.shared.node.placement().may_stop(&nodes).await {
         Ok(groups) if groups.count == 0 => text(StatusCode::OK, "yes\n"),
         Ok(groups) => {
-            let named: Vec<String> = groups.first.iter().map(|it| format!("{}: {}\n", it.name, it.reason)).collect();
+            let named: Vec<String> =
+                groups.first.iter().map(|group| format!("{}: {}\n", group.name, group.reason)).collect();
             text(
                 StatusCode::SERVICE_UNAVAILABLE,
                 format!("no: logs and internal groups without a majority: {}\n{}", groups.count, named.concat()),
@@ -262,7 +264,9 @@ fn healthz(state: &HttpState) -> Response<Full<Bytes>> {
 /// them, because the node restarts them itself.
 fn failed_replicas(state: &HttpState) -> String {
     let failed = state.shared.node.failed_replicas().into_iter();
-    failed.map(|it| format!("replica {} of log {} does not run: {}\n", it.replica, it.log, it.reason)).collect()
+    failed
+        .map(|failure| format!("replica {} of log {} does not run: {}\n", failure.replica, failure.log, failure.reason))
+        .collect()
 }
 
 fn readyz(state: &HttpState) -> Response<Full<Bytes>> {

@@ -65,7 +65,9 @@ pub(crate) fn connections(
     let incoming = Box::pin(transport::incoming(listener));
     let state = (incoming, warnings);
     futures_util::stream::unfold(state, move |(mut incoming, mut warnings)| {
-        let (clock, permits, severed) = (Arc::clone(&clock), permits.clone(), severed.clone());
+        let clock = Arc::clone(&clock);
+        let permits = permits.clone();
+        let severed = severed.clone();
         async move {
             loop {
                 let connection = match incoming.next().await? {

@@ -54,7 +54,8 @@ pub fn raise_descriptor_limit() -> Option<u64> {
 /// CPU time of this process, microseconds.
 fn cpu_micros() -> u64 {
     let used = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
-    let (seconds, nanos) = (used.tv_sec.unsigned_abs(), used.tv_nsec.unsigned_abs());
+    let seconds = used.tv_sec.unsigned_abs();
+    let nanos = used.tv_nsec.unsigned_abs();
     seconds * 1_000_000 + nanos / 1_000
 }
 

@@ -116,7 +116,8 @@ impl Bundle<'_> {
             }
         }
         let scenario = quoted(&directory.join("scenario.json"));
-        let (program, seed) = (program(), self.scenario.seed);
+        let program = program();
+        let seed = self.scenario.seed;
         text += &format!(
             "\nRepeat the run on that commit:\n  {replay}\n\
              \nRepeat it on a commit where the seed gives another scenario:\n  \

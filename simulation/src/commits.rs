@@ -47,12 +47,12 @@ pub(crate) enum Change {
 
 impl std::fmt::Display for Change {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let indexes = |entries: &[Entry]| entries.iter().map(|it| it.id.index.get()).collect::<Vec<_>>();
+        let indexes = |entries: &[Entry]| entries.iter().map(|entry| entry.id.index.get()).collect::<Vec<_>>();
         match self {
             Self::Entries(entries) => write!(f, "entries {:?}", indexes(entries)),
             Self::Relocated(entries) => write!(f, "relocated {:?}", indexes(entries)),
             Self::Vote(vote) => write!(f, "vote in term {}", vote.term),
-            Self::Truncate(last) => write!(f, "truncated after {:?}", last.map(|it| it.index.get())),
+            Self::Truncate(last) => write!(f, "truncated after {:?}", last.map(|id| id.index.get())),
             Self::Purge(id) => write!(f, "purged through {id}"),
             Self::Committed(id) => write!(f, "committed {id}"),
             Self::Snapshot(state) => write!(f, "snapshot at {}", state.applied),
@@ -109,7 +109,8 @@ impl Commit {
     /// The commit at the start of `bytes`. Verifies no checksum.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let header = header(bytes)?;
-        let (mut start, mut frames) = (header.len(), Vec::new());
+        let mut start = header.len();
+        let mut frames = Vec::new();
         for item in header[COMMIT_HEADER..].chunks(DIRECTORY_ITEM) {
             frames.push(Frame::decode(bytes.get(start..start + size(item, 16)?)?, start)?);
             start += size(item, 16)?;
@@ -124,9 +125,13 @@ impl Frame {
     fn decode(bytes: &[u8], start: usize) -> Option<Self> {
         let [group, replica, index, term] = [24, 32, 40, 48].map(|at| number(bytes, at, 8));
         let id = |term, index| EntryId { term: Term::new(term), index: Index::new(index) };
-        let (term, index, flags) = (term?, index?, number(bytes, 17, 1)?);
-        let (first, is_present) = (FRAME_HEADER + size(bytes, 20)? * DESCRIPTOR, flags & 1 != 0);
-        let (mut at, mut entries) = (first, Vec::new());
+        let term = term?;
+        let index = index?;
+        let flags = number(bytes, 17, 1)?;
+        let first = FRAME_HEADER + size(bytes, 20)? * DESCRIPTOR;
+        let is_present = flags & 1 != 0;
+        let mut at = first;
+        let mut entries = Vec::new();
         for (descriptor, index) in bytes.get(FRAME_HEADER..first)?.chunks(DESCRIPTOR).zip(index..=u64::MAX) {
             let payload = bytes.get(at..at + size(descriptor, 8)?)?;
             entries.push(Entry::decode(id(number(descriptor, 0, 8)?, index), payload));
@@ -159,16 +164,20 @@ impl Entry {
     fn decode(id: EntryId, payload: &[u8]) -> Self {
         let mut entry = Self { id, hash: XxHash3_64::oneshot(payload), ..Self::default() };
         match Some(payload)
-            .filter(|it| it.len() <= DECODED_BYTES)
-            .and_then(|it| stored::Entry::decode(it).ok()?.payload)
+            .filter(|bytes| bytes.len() <= DECODED_BYTES)
+            .and_then(|bytes| stored::Entry::decode(bytes).ok()?.payload)
         {
-            Some(Payload::Membership(it)) => {
-                entry.voters = Some(it.configs.into_iter().map(|set| set.replicas).collect());
+            Some(Payload::Membership(membership)) => {
+                entry.voters = Some(membership.configs.into_iter().map(|set| set.replicas).collect());
             }
             Some(Payload::Command(command)) => {
-                if let Ok(Some(Command::Append(append))) = stored::LogCommand::decode(command).map(|it| it.command) {
-                    let batches =
-                        append.batches.iter().filter(|it| BatchHeader::parse(it).is_ok_and(|it| it.producer.is_none()));
+                if let Ok(Some(Command::Append(append))) =
+                    stored::LogCommand::decode(command).map(|decoded| decoded.command)
+                {
+                    let batches = append
+                        .batches
+                        .iter()
+                        .filter(|batch| BatchHeader::parse(batch).is_ok_and(|header| header.producer.is_none()));
                     entry.unnumbered = batches.map(|batch| XxHash3_64::oneshot(batch)).collect();
                 }
             }

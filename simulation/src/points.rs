@@ -110,10 +110,15 @@ impl<S: Subscriber> Layer<S> for PointLayer {
 
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let (POINT_TARGET, Ok(runtime)) = (event.metadata().target(), Handle::try_current()) else { return };
-        let origin = ORIGINS.with_borrow(|origins| origins.iter().rfind(|(id, _)| *id == runtime.id()).map(|it| it.1));
+        let origin = ORIGINS
+            .with_borrow(|origins| origins.iter().rfind(|(id, _)| *id == runtime.id()).map(|registered| registered.1));
         let mut point = Point::default();
         event.record(&mut point);
-        LISTENER.with_borrow(|listener| listener.iter().for_each(|it| it(origin.unwrap_or(Origin::Outside), &point)));
+        LISTENER.with_borrow(|listener| {
+            if let Some(listener) = listener {
+                listener(origin.unwrap_or(Origin::Outside), &point);
+            }
+        });
     }
 }
 

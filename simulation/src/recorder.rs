@@ -88,7 +88,8 @@ impl Recorder {
         if state.violations.len() >= MAX_VIOLATIONS {
             return;
         }
-        let (promise, details) = (violation.promise.clone(), violation.details.clone());
+        let promise = violation.promise.clone();
+        let details = violation.details.clone();
         state.happened(Event { at, what: EventKind::Violated { promise, details, node } });
         state.violations.push(violation);
     }

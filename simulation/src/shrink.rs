@@ -118,7 +118,7 @@ impl Part {
             Self::Nodes => (1..scenario.nodes).map(|nodes| with_nodes(scenario, nodes)).collect(),
             Self::Settings => plainer(scenario),
         };
-        proposed.into_iter().filter(|it| it != scenario && can_be_run(it)).collect()
+        proposed.into_iter().filter(|candidate| candidate != scenario && can_be_run(candidate)).collect()
     }
 }
 
@@ -270,11 +270,31 @@ fn plainer(scenario: &Scenario) -> Vec<Scenario> {
         |plain| plain.timing.tick_ms = 1,
     ];
     let jobs: [fn(&mut Job); 5] = [
-        |job| _ = append(job).map(|(it, ..)| *it = 0),
-        |job| _ = append(job).map(|(_, it, ..)| *it = 1),
-        |job| _ = append(job).map(|(_, _, it, ..)| *it = 16),
-        |job| _ = append(job).map(|(_, _, _, it, _)| *it = 1),
-        |job| _ = append(job).map(|(.., it)| *it = true),
+        |job| {
+            if let Some((compression, ..)) = append(job) {
+                *compression = 0;
+            }
+        },
+        |job| {
+            if let Some((_, batch_records, ..)) = append(job) {
+                *batch_records = 1;
+            }
+        },
+        |job| {
+            if let Some((_, _, value_bytes, ..)) = append(job) {
+                *value_bytes = 16;
+            }
+        },
+        |job| {
+            if let Some((_, _, _, in_flight, _)) = append(job) {
+                *in_flight = 1;
+            }
+        },
+        |job| {
+            if let Some((.., idempotent)) = append(job) {
+                *idempotent = true;
+            }
+        },
     ];
     for change in timings {
         let mut plain = scenario.clone();
@@ -283,7 +303,9 @@ fn plainer(scenario: &Scenario) -> Vec<Scenario> {
     }
     for change in jobs {
         let mut plain = scenario.clone();
-        plain.clients.iter_mut().flat_map(|client| &mut client.jobs).for_each(change);
+        for job in plain.clients.iter_mut().flat_map(|client| &mut client.jobs) {
+            change(job);
+        }
         proposed.push(plain);
     }
     proposed

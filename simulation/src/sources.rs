@@ -16,7 +16,9 @@ pub(crate) fn literals(directories: &[&str], opening: &str) -> BTreeSet<String> 
             continue;
         }
         if path.is_dir() {
-            open.extend(fs::read_dir(&path).expect("a readable directory").map(|it| it.expect("an entry").path()));
+            open.extend(
+                fs::read_dir(&path).expect("a readable directory").map(|entry| entry.expect("an entry").path()),
+            );
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             let text = fs::read_to_string(&path).expect("readable source");
             let code: String = text.lines().map(without_comment).collect::<Vec<_>>().join("\n");

@@ -51,7 +51,7 @@ async fn main() {
         eprintln!("partitions and power loss need root, iproute2 and /dev/fuse");
         std::process::exit(2);
     }
-    let rounds = std::env::args().nth(1).map_or(10, |it| it.parse().expect("a number of rounds"));
+    let rounds = std::env::args().nth(1).map_or(10, |argument| argument.parse().expect("a number of rounds"));
     let (cluster, environment) =
         (&Cluster::of(3).on_hosts().on_lossy_disk(2 << 30).start().await, &quipu_sdk::system::environment());
     for (number, fault) in

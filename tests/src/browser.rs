@@ -107,7 +107,7 @@ impl Browser {
             let Ok(found) = self.post("/element", json!({ "using": "xpath", "value": xpath })).await else {
                 return Err(self.script("document.body.innerText").await?.to_string());
             };
-            let id = found.as_object().and_then(|it| it.values().next()?.as_str()).expect("an id");
+            let id = found.as_object().and_then(|element| element.values().next()?.as_str()).expect("an id");
             self.post(&format!("/element/{id}/{action}"), body.clone()).await
         })
         .await;
@@ -126,7 +126,7 @@ impl Browser {
             let (mut head, mut body) = (String::new(), Vec::new());
             while connection.read_line(&mut head).await? > 2 {}
             let length =
-                head.to_lowercase().lines().find_map(|it| it.strip_prefix("content-length:")?.trim().parse().ok());
+                head.to_lowercase().lines().find_map(|line| line.strip_prefix("content-length:")?.trim().parse().ok());
             connection.take(length.unwrap_or(0)).read_to_end(&mut body).await?;
             io::Result::Ok(serde_json::from_slice::<Value>(&body)?["value"].take())
         };

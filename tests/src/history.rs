@@ -135,7 +135,9 @@ impl StateMachine for History {
     fn restore(&mut self, input: &mut dyn Read) -> Result<(), BoxError> {
         self.begin(Step::Restore)?;
         self.commands = io::read_to_string(input)?.lines().map(str::to_owned).collect();
-        if let Some(command) = self.unreadable.filter(|unreadable| self.commands.iter().any(|it| it == unreadable)) {
+        if let Some(command) =
+            self.unreadable.filter(|unreadable| self.commands.iter().any(|applied| applied == unreadable))
+        {
             return Err(format!("this version cannot restore {command:?}").into());
         }
         Ok(())

@@ -30,7 +30,7 @@ impl Minio {
         let cache =
             std::env::var_os("QUIPU_CACHE").map_or(Path::new(&variable("HOME")).join(".cache/quipu"), PathBuf::from);
         let places: Vec<PathBuf> = std::env::split_paths(&variable("PATH")).chain([cache.join("minio/bin")]).collect();
-        let Some(program) = places.iter().map(|it| it.join("minio")).find(|it| it.exists()) else {
+        let Some(program) = places.iter().map(|place| place.join("minio")).find(|path| path.exists()) else {
             not_tested("MinIO is missing (scripts/set-up minio)");
             return None;
         };

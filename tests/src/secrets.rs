@@ -48,7 +48,9 @@ impl Secrets {
 
     /// Marks the private keys that are below `directory` now.
     pub fn mark_keys(&self, directory: &Path) {
-        for path in files(directory).into_iter().filter(|path| path.extension().is_some_and(|it| it == "key")) {
+        for path in
+            files(directory).into_iter().filter(|path| path.extension().is_some_and(|extension| extension == "key"))
+        {
             let pem = fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
             let label = format!("the key in {}", path.strip_prefix(directory).expect("it is below").display());
             for line in pem.lines().filter(|line| !line.starts_with("-----")).take(PRIVATE_LINES) {
@@ -75,7 +77,8 @@ impl Secrets {
         assert!(!state.marked.is_empty(), "nothing is marked");
         let mut found: BTreeSet<String> =
             state.outputs.iter().flat_map(|(origin, output)| state.search(origin, output)).collect();
-        let is_exempt = |path: &Path| path.extension().is_some_and(|it| EXEMPT.iter().any(|exempt| it == *exempt));
+        let is_exempt =
+            |path: &Path| path.extension().is_some_and(|extension| EXEMPT.iter().any(|exempt| extension == *exempt));
         for path in files(directory).into_iter().filter(|path| !is_exempt(path)) {
             let origin = path.strip_prefix(directory).expect("it is below").display().to_string();
             found.extend(state.search(&origin, &unless_removed(&path, fs::read(&path)).unwrap_or_default()));

@@ -163,7 +163,9 @@ impl Secured {
     pub async fn status_shows(&self, what: &str, is_reached: impl Fn(&Node, NodeSecurity) -> bool) {
         eventually(what, async || {
             let status = self.client().status().await.map_err(|error| format!("{error:?}"))?;
-            let of = |node: &Node| status.nodes.iter().find(|it| it.id == node.id()).and_then(|it| it.security);
+            let of = |node: &Node| {
+                status.nodes.iter().find(|listed| listed.id == node.id()).and_then(|listed| listed.security)
+            };
             let shown = self.nodes().iter().all(|node| of(node).is_some_and(|security| is_reached(node, security)));
             if shown { Ok(()) } else { Err(format!("{:?}", self.nodes().iter().map(of).collect::<Vec<_>>())) }
         })

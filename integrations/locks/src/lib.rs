@@ -63,8 +63,8 @@ impl StateMachine for Machine {
 impl Service {
     /// Starts the process, and returns once it has caught up.
     pub async fn start(client: &Client, environment: &Environment) -> Result<Self, ReplicaError> {
-        let ((sender, state), log) =
-            (watch::channel(State::default()), "locks".parse::<LogName>().expect("a valid name"));
+        let (sender, state) = watch::channel(State::default());
+        let log = "locks".parse::<LogName>().expect("a valid name");
         let config = LogConfig { trim_to_checkpoint: true, ..LogConfig::default() };
         let replica = client.replica(&log, Machine(sender)).create_log(config).start().await?;
         replica.caught_up().await?;
@@ -100,7 +100,8 @@ async fn expire(replica: Replica<Machine>, state: watch::Receiver<State>, clock:
     let mut deadlines = BTreeMap::new();
     loop {
         let locks = state.borrow().locks.clone();
-        let (now, known) = (clock.monotonic(), std::mem::take(&mut deadlines));
+        let now = clock.monotonic();
+        let known = std::mem::take(&mut deadlines);
         for (name, Lock { renewal, ttl_ms, .. }) in locks {
             let deadline = known.get(&renewal).copied().unwrap_or(now + Duration::from_millis(ttl_ms.into()));
             deadlines.insert(renewal, deadline);

@@ -74,8 +74,10 @@ impl State {
                 let token = self.revision + 1;
                 let lock = self.locks.entry(name).or_insert(Lock { owner: owner.clone(), token, renewal: 0, ttl_ms });
                 if lock.owner == owner {
+                    self.revision = token;
+                    lock.renewal = token;
                     // A late copy of an old request must not shorten what a newer one was promised.
-                    (self.revision, lock.renewal, lock.ttl_ms) = (token, token, ttl_ms.max(lock.ttl_ms));
+                    lock.ttl_ms = ttl_ms.max(lock.ttl_ms);
                 }
                 Answer { ok: lock.owner == owner, value: Some(lock.owner.clone()), token: lock.token }
             }

@@ -50,7 +50,9 @@ pub async fn fetch_with_end(
     let (_, description) = log.describe().await?;
     let fetched = if let Some(segment) = description.segment_size.parse_file_name(name) {
         write_segment(log, &description, segment, output).await?
-    } else if let Some(file) = TimelineId::of_history_file(name).and_then(|it| history_file(&description.history, it)) {
+    } else if let Some(file) =
+        TimelineId::of_history_file(name).and_then(|timeline| history_file(&description.history, timeline))
+    {
         output.write_all(&file).await?;
         (Fetched::Written, None)
     } else {
@@ -82,9 +84,11 @@ async fn write_segment(
         return Ok((Fetched::Absent, None));
     }
     let mut reader = log.read(history, timeline, start, AtEnd::Stop)?;
-    let (mut written, mut ends) = (start, RecordEnds::new(start, *segment_size));
+    let mut written = start;
+    let mut ends = RecordEnds::new(start, *segment_size);
     // The last page waits until it is known whether its last record is whole.
-    let (last_page, mut held) = (Lsn::new(end.get() - PAGE_BYTES as u64), Vec::new());
+    let last_page = Lsn::new(end.get() - PAGE_BYTES as u64);
+    let mut held = Vec::new();
     while written < end
         && let Some(piece) = reader.next().await?
     {

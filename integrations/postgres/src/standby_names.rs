@@ -38,7 +38,10 @@ pub struct StandbyNames {
 impl StandbyNames {
     /// Parses a value that the server has accepted.
     pub fn parse(text: &str) -> Self {
-        let (mut count, mut names, mut name, mut is_quoted) = (1, Vec::<String>::new(), String::new(), false);
+        let mut count = 1;
+        let mut names = Vec::<String>::new();
+        let mut name = String::new();
+        let mut is_quoted = false;
         let mut characters = text.chars().chain([' ']).peekable();
         while let Some(character) = characters.next() {
             if character == '"' && !(is_quoted && characters.next_if_eq(&'"').is_some()) {
@@ -46,7 +49,9 @@ impl StandbyNames {
             } else if is_quoted || !(character.is_ascii_whitespace() || "(,)".contains(character)) {
                 name.push(character);
             } else {
-                names.extend(Some(std::mem::take(&mut name)).filter(|name| !name.is_empty()));
+                if !name.is_empty() {
+                    names.push(std::mem::take(&mut name));
+                }
                 if character == '(' {
                     count = names.last().and_then(|count| count.parse().ok()).unwrap_or(1);
                     names.clear();

@@ -255,7 +255,8 @@ impl Database {
     /// [`Error::NotEmpty`] if the database has a table, and those of [`transaction`](Self::transaction).
     pub async fn import(&self, path: impl Into<PathBuf>) -> Result<(), Error> {
         let extension = format!("import-{:x}", self.inner.environment.random.next());
-        let (path, scratch) = (path.into(), self.inner.file.path().with_extension(extension));
+        let path = path.into();
+        let scratch = self.inner.file.path().with_extension(extension);
         let hook = self.inner.config.on_connect.clone();
         let source =
             blocking::run(&self.inner.environment, move || import::open(&path, &scratch, hook.as_ref())).await?;

@@ -80,7 +80,9 @@ impl StateMachine for Machine {
         if record.index() == 0 {
             self.unfinished.clear();
         }
-        let (index, expected, commits) = (record.index(), self.unfinished.len(), record.commit().is_some());
+        let index = record.index();
+        let expected = self.unfinished.len();
+        let commits = record.commit().is_some();
         if index != expected {
             self.failure = Some(invalid(format!("a record has the index {index}: expected 0 or {expected}")));
             return;
@@ -96,7 +98,9 @@ impl StateMachine for Machine {
     }
 
     fn commit(&mut self, position: ResyncPosition) -> Result<(), BoxError> {
-        self.failure.take().map_or(Ok(()), Err)?;
+        if let Some(failure) = self.failure.take() {
+            return Err(failure.into());
+        }
         let file = self.file.as_ref().ok_or("a trial is never committed")?;
         match self.restored.take() {
             Some(staged) => file.replace(staged, position.next)?,

@@ -178,7 +178,9 @@ impl Candidate {
         next: Offset,
     ) -> Result<(Sandbox, Changes), Error> {
         let running = Arc::clone(group);
-        let (file, queue, reads) = (Arc::clone(&self.file), Arc::clone(&self.queue), Arc::clone(&self.reads));
+        let file = Arc::clone(&self.file);
+        let queue = Arc::clone(&self.queue);
+        let reads = Arc::clone(&self.reads);
         let hook = self.hook.clone();
         let job = move || {
             // Like a read, a group that was given up keeps this copy from applying commits. Its closures have the limits.

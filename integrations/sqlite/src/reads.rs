@@ -52,10 +52,10 @@ impl Reads {
         let mut running = self.running.subscribe();
         loop {
             let oldest = running
-                .wait_for(|it| !it.is_empty())
+                .wait_for(|reads| !reads.is_empty())
                 .await
                 .ok()
-                .and_then(|it| it.values().next().map(|read| read.began));
+                .and_then(|reads| reads.values().next().map(|read| read.began));
             let left = (oldest.unwrap_or_default() + LONG_READ).saturating_sub(self.clock.monotonic());
             if left.is_zero() {
                 return;

@@ -158,7 +158,9 @@ impl NodeClock {
         let clock = known.clocks.entry(peer).or_insert(PeerClock { at: now, estimate, source, received: now });
         clock.at = now;
         if estimate.error_ms <= clock.estimate.error_ms || now.saturating_sub(clock.received) > BEST_READING_LIFETIME {
-            (clock.estimate, clock.source, clock.received) = (estimate, source, now);
+            clock.estimate = estimate;
+            clock.source = source;
+            clock.received = now;
         }
         drop(known);
         self.skew();

@@ -111,7 +111,7 @@ impl GroupCoordinator {
             Some(group) => group.clone(),
             None => ReaderGroup::new(pattern),
         };
-        if let Some((member, known)) = group.members.iter().find(|(_, it)| it.request_id == join.request_id) {
+        if let Some((member, known)) = group.members.iter().find(|(_, known)| known.request_id == join.request_id) {
             return CoordinatorAnswer::Joined {
                 member: *member,
                 generation: known.joined,
@@ -139,10 +139,12 @@ impl GroupCoordinator {
         client.truncate((0..=MAX_CLIENT_BYTES).rev().find(|at| client.is_char_boundary(*at)).unwrap_or(0));
         let member = MemberId::new(self.next_member);
         self.next_member += 1;
-        let (request_id, user) = (join.request_id, owner.user().to_owned());
+        let request_id = join.request_id;
+        let user = owner.user().to_owned();
         group.members.insert(member, Member { client, session_ms, joined: generation, request_id, user });
         group.rebalance(generation);
-        (group.generation, self.generation) = (generation, generation);
+        group.generation = generation;
+        self.generation = generation;
         self.groups.insert(name, group);
         CoordinatorAnswer::Joined { member, generation, session_ms }
     }
@@ -160,16 +162,21 @@ impl GroupCoordinator {
         if group.members.is_empty() {
             let own = || self.beside(name).filter(|other| other.owner.user() == owner.user());
             owner.may_have(Quota::ReaderGroups, || own().count() + 1)?;
-            owner.may_have(Quota::GroupLogs, || own().map(|it| it.logs.len()).sum::<usize>() + matched.logs.len())?;
+            owner.may_have(Quota::GroupLogs, || {
+                own().map(|other| other.logs.len()).sum::<usize>() + matched.logs.len()
+            })?;
         }
         Ok(())
     }
 
     /// Checks that one more member and these logs are within the limits.
     fn has_room(&self, name: &ReaderGroupName, group: &ReaderGroup, matched: &Matched) -> Result<(), Refused> {
-        let within = |bound, limit: usize, actual: usize| match actual > limit {
-            true => Err(Refused::TooMany { bound, limit: limit as u64, actual: actual as u64 }),
-            false => Ok(()),
+        let within = |bound, limit: usize, actual: usize| {
+            if actual > limit {
+                Err(Refused::TooMany { bound, limit: limit as u64, actual: actual as u64 })
+            } else {
+                Ok(())
+            }
         };
         if !self.groups.contains_key(name) {
             within("reader_groups", MAX_GROUPS, self.groups.len() + 1)?;
@@ -189,7 +196,8 @@ impl GroupCoordinator {
 
     /// Number of logs that a group of `owner` may share, given those of all other groups.
     fn room_beside(&self, name: &ReaderGroupName, owner: &Owner) -> usize {
-        let (mut all, mut own) = (0, 0);
+        let mut all = 0;
+        let mut own = 0;
         for other in self.beside(name) {
             all += other.logs.len();
             own += if other.owner.user() == owner.user() { other.logs.len() } else { 0 };
@@ -236,7 +244,8 @@ impl GroupCoordinator {
             group.empty_since = self.time.now();
         }
         if group.rebalance(generation) || changed > 0 {
-            (group.generation, self.generation) = (generation, generation);
+            group.generation = generation;
+            self.generation = generation;
         }
         CoordinatorAnswer::Done(changed)
     }
@@ -255,7 +264,13 @@ impl GroupCoordinator {
 
 impl ReaderGroup {
     fn drop_members(&mut self, gone: &[u64]) -> usize {
-        gone.iter().filter(|member| self.members.remove(&MemberId::new(**member)).is_some()).count()
+        let mut removed = 0;
+        for member in gone {
+            if self.members.remove(&MemberId::new(*member)).is_some() {
+                removed += 1;
+            }
+        }
+        removed
     }
 
     fn return_logs(&mut self, member: MemberId, returned: &[stored::AssignedLog]) -> Result<usize, Refused> {

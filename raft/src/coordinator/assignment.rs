@@ -107,7 +107,7 @@ mod tests {
     }
 
     fn is_balanced(members: &[MemberId], wanted: &BTreeMap<LogId, MemberId>) -> bool {
-        let counts = members.iter().map(|member| wanted.values().filter(|it| *it == member).count());
+        let counts = members.iter().map(|member| wanted.values().filter(|holder| *holder == member).count());
         let counts: Vec<usize> = counts.collect();
         counts.iter().max().unwrap_or(&0) - counts.iter().min().unwrap_or(&0) <= 1
     }

@@ -74,7 +74,8 @@ pub(super) fn drop_members(group: &ReaderGroupName, members: &[MemberId]) -> Com
 
 /// Deletes a group with its members, if it still has this pattern.
 pub(super) fn delete_group(group: &ReaderGroupName, pattern: &LogPattern) -> Command {
-    let (groups, pattern) = (vec![group.to_string()], Some(pattern.to_string()));
+    let groups = vec![group.to_string()];
+    let pattern = Some(pattern.to_string());
     Command::DeleteGroups(stored::DeleteGroups { groups, pattern, if_empty: false })
 }
 
@@ -85,7 +86,8 @@ pub(super) fn delete_empty_groups(groups: Vec<String>) -> Command {
 
 /// Frees logs that `member` has returned.
 pub(super) fn return_logs(group: &ReaderGroupName, member: MemberId, logs: &[(LogId, Generation)]) -> Command {
-    let (group, member) = (group.as_str().to_owned(), member.get());
+    let group = group.as_str().to_owned();
+    let member = member.get();
     Command::ReturnLogs(stored::ReturnLogs { group, member, logs: assigned(logs) })
 }
 

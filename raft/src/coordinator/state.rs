@@ -113,7 +113,8 @@ impl GroupCoordinator {
     /// Takes the offsets and transactions of a coordinator from before a recovery. No offset stays above the `end` of its log.
     pub(crate) fn inherit(&mut self, former: Self, end: impl Fn(LogId) -> Offset) {
         self.transactions.inherit(former.transactions);
-        (self.time, self.consumers) = (former.time, former.consumers.recovered(former.time.now(), end));
+        self.time = former.time;
+        self.consumers = former.consumers.recovered(former.time.now(), end);
     }
 
     /// The transactions with pending offsets.
@@ -279,7 +280,8 @@ impl ReaderGroup {
         }
         let mut logs = BTreeMap::new();
         for stored::LogAssignment { log, member, generation, returning } in group.assignments {
-            let (member, generation) = (MemberId::new(member), Generation::new(generation));
+            let member = MemberId::new(member);
+            let generation = Generation::new(generation);
             // While there are members, every log is assigned.
             if !members.contains_key(&member) {
                 return Err(format!("log {log} is assigned to {member}, which is not a member"));

@@ -85,7 +85,13 @@ impl WriterSessions {
             return CoordinatorAnswer::Done(0);
         }
         point!("writer-session-ended");
-        CoordinatorAnswer::Done(command.numbers.iter().filter(|number| self.alive.remove(number).is_some()).count())
+        let mut ended = 0;
+        for number in &command.numbers {
+            if self.alive.remove(number).is_some() {
+                ended += 1;
+            }
+        }
+        CoordinatorAnswer::Done(ended)
     }
 
     pub(super) fn report_fence(&mut self, number: u64) -> CoordinatorAnswer {

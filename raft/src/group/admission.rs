@@ -40,7 +40,8 @@ impl Admission {
 
     /// Checks the vote that comes with a request.
     pub(crate) fn check_vote(&self, vote: &Vote) -> Result<(), String> {
-        let (term, sender) = (vote.leader_id.term, vote.leader_id.voted_for);
+        let term = vote.leader_id.term;
+        let sender = vote.leader_id.voted_for;
         if sender == self.key.replica.get() {
             return Err(format!("the request names its receiver, replica {sender}, as its sender"));
         }
@@ -64,10 +65,11 @@ impl Admission {
         let Some(applied) = applied else { return Ok(()) };
         let sent = request.prev_log_id.iter().chain(request.entries.iter().map(|entry| &entry.log_id));
         for sent in sent.map(types::entry_id).take_while(|sent| sent.index <= applied.index) {
-            let own = match sent.index == applied.index {
-                true => Some(applied),
+            let own = if sent.index == applied.index {
+                Some(applied)
+            } else {
                 // Purged, or unreadable at the moment.
-                false => self.journal.entry_id(self.key, sent.index).ok().flatten(),
+                self.journal.entry_id(self.key, sent.index).ok().flatten()
             };
             if let Some(own) = own.filter(|own| *own != sent) {
                 let group = self.key.group;
@@ -117,7 +119,7 @@ mod tests {
     async fn other_entries_than_the_applied_ones_are_an_error_unless_their_leader_is_deposed() {
         let replica = Replica::start(quipu_sdk::system::environment()).await;
         replica.answer(append(2, 2)).await;
-        replica.applied().wait_for(|applied| applied.is_some_and(|it| it.index.get() == 1)).await.unwrap();
+        replica.applied().wait_for(|applied| applied.is_some_and(|entry| entry.index.get() == 1)).await.unwrap();
         let reply::Kind::Appended(to_deposed) = replica.answer(append(1, 1)).await else { panic!("a refusal") };
         assert!(matches!(to_deposed.outcome, Some(appended::Outcome::Higher(_))), "{to_deposed:?}");
         assert!(matches!(replica.answer(append(3, 1)).await, reply::Kind::Refusal(_)));

@@ -66,8 +66,10 @@ impl<M: Machine> Group<M> {
     }
 
     async fn confirm_and_apply(&self) -> Result<(), BarrierError> {
-        let (raft, clock) = (&self.inner.raft, &self.inner.environment.clock);
-        let (asked, mark) = (clock.monotonic(), self.inner.acks.mark());
+        let raft = &self.inner.raft;
+        let clock = &self.inner.environment.clock;
+        let asked = clock.monotonic();
+        let mark = self.inner.acks.mark();
         // The reader may wait on a follower.
         self.inner.spare.release();
         // Sends heartbeats and returns the entry that has to be applied.
@@ -121,9 +123,10 @@ impl<M: Machine> Group<M> {
             _ if metrics.current_term < term.get() => return MajorityCheck::Pending,
             _ => return MajorityCheck::LeadershipLost,
         }
-        match self.inner.acks.has_majority_since(mark, quorum(metrics)) {
-            true => MajorityCheck::Passed,
-            false => MajorityCheck::Pending,
+        if self.inner.acks.has_majority_since(mark, quorum(metrics)) {
+            MajorityCheck::Passed
+        } else {
+            MajorityCheck::Pending
         }
     }
 

@@ -93,7 +93,8 @@ impl<M: Machine> Group<M> {
             let Some(to) = self.current_claims() else { return false };
             last.to = to;
         }
-        (last.made_at, last.version) = (now, version);
+        last.made_at = now;
+        last.version = version;
         for &(node, claim) in &last.to {
             if silence.is_some() && self.inner.acks.is_silent_to(Term::new(claim.term), claim.to) {
                 continue;
@@ -107,7 +108,8 @@ impl<M: Machine> Group<M> {
     /// Time of the `last` claims, if every member has followed since. No majority has to be counted then.
     fn accepted_by_all(&self, last: &LastClaims) -> Option<Duration> {
         let term = Term::new(last.to.first()?.1.term);
-        let are_accepted = last.to.iter().all(|(_, it)| self.inner.acks.has_answered_since(last.made_at, term, it.to));
+        let are_accepted =
+            last.to.iter().all(|(_, claim)| self.inner.acks.has_answered_since(last.made_at, term, claim.to));
         (are_accepted && self.holds_own_vote(term)).then_some(last.made_at)
     }
 

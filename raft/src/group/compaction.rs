@@ -44,7 +44,8 @@ pub(super) async fn run<M: Machine>(
     if let Some(compaction_point) = shared.unpurged() {
         scope(&environment, purge(raft.clone(), compaction_point)).await;
     }
-    let (mut checked, mut kept_back) = (None, None);
+    let mut checked = None;
+    let mut kept_back = None;
     loop {
         *idle_at.lock() = None;
         let seen = *applied.borrow();
@@ -109,8 +110,8 @@ async fn begin_purge(raft: Raft, compaction_point: EntryId) -> Option<u64> {
 async fn finish_purge(raft: Raft, kept_back: Option<u64>) {
     let Some(index) = kept_back else { return };
     let mut metrics = raft.metrics();
-    let is_postponed = |it: &RaftMetrics<TypeConfig>| {
-        it.state == ServerState::Leader && it.purged.map_or(0, |purged| purged.index + 1) < index
+    let is_postponed = |metrics: &RaftMetrics<TypeConfig>| {
+        metrics.state == ServerState::Leader && metrics.purged.map_or(0, |purged| purged.index + 1) < index
     };
     while is_postponed(&metrics.borrow_watched()) {
         if metrics.changed().await.is_err() {

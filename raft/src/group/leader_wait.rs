@@ -44,7 +44,8 @@ impl<M: Machine> Group<M> {
         if self.knows_leader(&metrics.borrow_and_update()) {
             return true;
         }
-        let (clock, term) = (&self.inner.environment.clock, metrics.borrow_watched().current_term);
+        let clock = &self.inner.environment.clock;
+        let term = metrics.borrow_watched().current_term;
         let left = self.inner.leader_wait.lock().time_left(term, clock.monotonic());
         if left.is_zero() {
             return false;
@@ -82,9 +83,10 @@ impl<M: Machine> Group<M> {
 /// Keeps the time of a leader's last message from waking the watchers of the server metrics. Each append changes it.
 pub(super) fn wake_for_roles_only(raft: &Raft) {
     let mut last = None;
-    raft.server_metrics().wake_only_if(move |it| {
-        let memberships = [&it.membership_config, &it.committed_membership_config].map(|members| *members.log_id());
-        let roles = (it.vote, it.state, it.current_leader, memberships);
+    raft.server_metrics().wake_only_if(move |metrics| {
+        let memberships =
+            [&metrics.membership_config, &metrics.committed_membership_config].map(|members| *members.log_id());
+        let roles = (metrics.vote, metrics.state, metrics.current_leader, memberships);
         last.replace(roles) != Some(roles)
     });
 }

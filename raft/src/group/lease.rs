@@ -105,7 +105,7 @@ impl<M: Machine> Group<M> {
         self.inner.lease.is_in_doubt.store(waited >= lease / 2, Ordering::Relaxed);
         let silence =
             if self.is_unable_to_replicate() { Some(Silence::ToAll) } else { silence(waited, lease, majority_as_of) };
-        self.inner.acks.set_silence(silence.map(|it| (Term::new(term()), it)));
+        self.inner.acks.set_silence(silence.map(|silence| (Term::new(term()), silence)));
         silence
     }
 
@@ -157,7 +157,8 @@ impl<M: Machine> Group<M> {
     /// # Errors
     /// If no majority has followed within the lease.
     pub(crate) async fn renew_lease(&self) -> Result<(), ProposeError> {
-        let (clock, lease) = (&self.inner.environment.clock, self.inner.quorum_timeout);
+        let clock = &self.inner.environment.clock;
+        let lease = self.inner.quorum_timeout;
         let expires_soon = |metrics: &RaftMetrics<TypeConfig>| {
             let is_alone = quorum(metrics).voters.iter().flatten().all(|voter| *voter == metrics.id);
             !is_alone && metrics.last_quorum_acked.is_some_and(|at| at.elapsed() > lease * 3 / 4)

@@ -183,7 +183,8 @@ impl<M: Machine> Group<M> {
         leader_wait::wake_for_roles_only(&raft);
         let (sender, stopped) = watch::channel(None);
         let supervisor = environment.tasks.spawn("group-supervisor", Box::pin(supervise(raft.clone(), key, sender)));
-        let (replica, step) = ((raft.clone(), purges), options.floor_step_bytes);
+        let replica = (raft.clone(), purges);
+        let step = options.floor_step_bytes;
         let idle_at = compaction::IdleAt::default();
         let compaction = compaction::run(replica, Arc::clone(&shared), environment.clone(), step, Arc::clone(&idle_at));
         let compaction = environment.tasks.spawn("group-compaction", Box::pin(compaction));
@@ -278,7 +279,7 @@ impl<M: Machine> Group<M> {
         self.renew_lease().await?;
         let patience = self
             .pace_followers(command.length() as u64, waited)
-            .map(|it| (self.inner.environment.clock.sleep(it), Arc::clone(&self.inner.spare)));
+            .map(|patience| (self.inner.environment.clock.sleep(patience), Arc::clone(&self.inner.spare)));
         let (responder, answer) = ProgressResponder::complete_only();
         let sent = self.inner.raft.client_write_ff(command, Some(responder)).await;
         sent.map_err(|fatal| ProposeError::Stopped(stop_reason(&fatal)))?;
@@ -364,8 +365,10 @@ impl<M: Machine> Group<M> {
 
     /// Lets a follower that nobody has read catch up to `max_age`, or to this moment. Gives up if its leader is silent.
     pub(crate) async fn catch_up_for_first_reader(&self, max_age: Duration) {
-        let (clock, readers) = (&self.inner.environment.clock, &self.inner.readers);
-        let (asked, _reader) = (clock.monotonic(), readers.wait());
+        let clock = &self.inner.environment.clock;
+        let readers = &self.inner.readers;
+        let asked = clock.monotonic();
+        let _reader = readers.wait();
         let is_done = |as_of| !readers.are_new() || as_of >= Some(asked.min(clock.monotonic().saturating_sub(max_age)));
         while readers.are_new()
             && let Some(left) =
@@ -376,7 +379,8 @@ impl<M: Machine> Group<M> {
     }
 
     async fn wait_until_age(&self, is_done: impl Fn(Option<Duration>) -> bool) {
-        let (mut applied, mut acks) = (self.applied(), self.inner.acks.changes());
+        let mut applied = self.applied();
+        let mut acks = self.inner.acks.changes();
         loop {
             let heartbeat = self.inner.heartbeats.notified();
             if is_done(self.staleness().as_of) {

@@ -65,7 +65,7 @@ impl LeaderNode {
         self.0.take_if(|(known, among, _)| *known != leader || !Arc::ptr_eq(among, members));
         self.0
             .get_or_insert_with(|| {
-                (leader, Arc::clone(members), members.membership().get_node(&leader).map(|it| it.node))
+                (leader, Arc::clone(members), members.membership().get_node(&leader).map(|member| member.node))
             })
             .2
     }

@@ -52,7 +52,8 @@ impl PeerSpace {
 
     /// True if `node` has lately reported enough space.
     pub(crate) fn has_space(&self, node: NodeId) -> bool {
-        let (now, last) = (self.0.clock.monotonic(), self.0.last.lock());
+        let now = self.0.clock.monotonic();
+        let last = self.0.last.lock();
         last.get(&node).is_some_and(|(at, low)| low.is_none() && now.saturating_sub(*at) < self.0.max_age)
     }
 

@@ -45,7 +45,8 @@ impl<M: Machine> Group<M> {
     /// Purges the entries of the snapshot. A leader postpones that while a follower may need them, and
     /// openraft forgets it if the leader steps down meanwhile.
     async fn purge_after_stop(&self) {
-        let (journal, key) = (&self.inner.journal, self.inner.key);
+        let journal = &self.inner.journal;
+        let key = self.inner.key;
         // A snapshot of another replica may not match the entries. The next start handles that.
         let is_own = |snapshot: &EntryId| journal.entry_id(key, snapshot.index).is_ok_and(|id| id == Some(*snapshot));
         if let Some(snapshot) = self.inner.shared.unpurged().filter(is_own) {

@@ -112,8 +112,8 @@ impl SpaceGate {
             return Ok(());
         }
         let lengths: Vec<u64> = commands.iter().map(|command| command.length() as u64 + ENTRY_OVERHEAD).collect();
-        let (committed, last) =
-            (request.leader_commit.map(|id| id.index), request.entries.last().map(|it| it.log_id.index));
+        let committed = request.leader_commit.map(|id| id.index);
+        let last = request.entries.last().map(|entry| entry.log_id.index);
         let mut refusals = self.refusals.lock();
         let has_room = self.journal.has_room(&lengths, Urgency::CanWait)
             || (last > committed

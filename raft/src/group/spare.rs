@@ -107,7 +107,9 @@ impl NextEntry {
 
 impl Pace {
     fn report_flushes(&mut self) {
-        self.flushes.drain(..).for_each(|report| report());
+        for report in self.flushes.drain(..) {
+            report();
+        }
     }
 
     /// Returns true if the pause has to end with this entry.
@@ -189,7 +191,7 @@ impl SpareFollower {
     pub(crate) async fn wait(&self, follower: ReplicaId, clock: &dyn Clock) {
         loop {
             let resumed = self.resumed.notified();
-            let Some(pause) = self.pace.lock().pause.filter(|it| it.follower == follower) else { return };
+            let Some(pause) = self.pace.lock().pause.filter(|pause| pause.follower == follower) else { return };
             match pause.until.saturating_sub(clock.monotonic()) {
                 Duration::ZERO => return self.resume(&mut self.pace.lock()),
                 left => drop(clock.timeout(left, resumed).await),

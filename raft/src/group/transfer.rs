@@ -33,13 +33,13 @@ impl<M: Machine> Group<M> {
             .transfer
             .lock()
             .as_ref()
-            .is_some_and(|it| it.term == self.inner.server_metrics.borrow_watched().vote.leader_id.term)
+            .is_some_and(|transfer| transfer.term == self.inner.server_metrics.borrow_watched().vote.leader_id.term)
     }
 
     /// Counts a beat of a leader, and repeats its transfer once in each election timeout.
     pub(super) fn continue_transfer(&self) {
         let mut transfer = self.inner.transfer.lock();
-        transfer.take_if(|it| it.term != self.inner.server_metrics.borrow_watched().vote.leader_id.term);
+        transfer.take_if(|transfer| transfer.term != self.inner.server_metrics.borrow_watched().vote.leader_id.term);
         let Some(Transfer { to, beats, .. }) = transfer.as_mut() else { return };
         *beats += 1;
         if beats.is_multiple_of(self.inner.beats_until_election) {

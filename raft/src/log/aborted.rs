@@ -78,7 +78,9 @@ impl Search {
             for (_, value) in page {
                 let row = AbortedRow::decode(value).ok().filter(|row| (row.previous..row.marker).contains(&after));
                 let row = row.ok_or_else(|| missing(after))?;
-                self.found.extend((row.first_offset < self.offsets.end).then_some(row));
+                if row.first_offset < self.offsets.end {
+                    self.found.push(row);
+                }
                 // Later transactions began after these offsets.
                 if row.stable_end >= self.offsets.end {
                     return Ok(self.found);

@@ -60,7 +60,8 @@ impl Activity {
     /// has none.
     pub(crate) fn set_last_sleep(&self, length: Option<Duration>, end: Offset) {
         let mut usage = self.usage.lock();
-        (usage.last_sleep, usage.end_at_start) = (length, end);
+        usage.last_sleep = length;
+        usage.end_at_start = end;
     }
 
     /// Records a request. Returns false if the replica is falling asleep.

@@ -85,7 +85,7 @@ impl LogCheckpoints {
     pub(crate) fn roots(&self) -> Vec<(CheckpointId, ChunkRef)> {
         self.kept
             .iter()
-            .map(|it| (it.id, ChunkRef { hash: it.root, bytes: it.bytes }))
+            .map(|checkpoint| (checkpoint.id, ChunkRef { hash: checkpoint.root, bytes: checkpoint.bytes }))
             .chain(self.archive.root())
             .collect()
     }
@@ -254,7 +254,8 @@ impl LogCheckpoints {
         root: Digest,
         created_at: Timestamp,
     ) -> Result<Checkpoint, CheckpointRefusal> {
-        let (id, keep) = (CheckpointId::new(commit.upload), commit.keep.clamp(1, MAX_KEPT_CHECKPOINTS));
+        let id = CheckpointId::new(commit.upload);
+        let keep = commit.keep.clamp(1, MAX_KEPT_CHECKPOINTS);
         let Some(upload) = self.uploads.iter().position(|upload| upload.id == id) else {
             return self.get(id).filter(|repeated| repeated.root == root).ok_or(CheckpointRefusal::Gone);
         };
@@ -291,11 +292,11 @@ impl LogCheckpoints {
 
     /// Encodes them for a snapshot; `None` if the log never had an upload.
     pub(super) fn snapshot(&self) -> Option<stored::Checkpoints> {
-        let upload = |it: &Upload| stored::Upload {
-            id: it.id.get(),
-            offset: it.offset.get(),
-            request_id: it.request_id,
-            until: it.until.get(),
+        let upload = |upload: &Upload| stored::Upload {
+            id: upload.id.get(),
+            offset: upload.offset.get(),
+            request_id: upload.request_id,
+            until: upload.until.get(),
         };
         (self.last_id.get() > 0).then(|| stored::Checkpoints {
             last_id: self.last_id.get(),
@@ -324,21 +325,26 @@ impl LogCheckpoints {
         }
         let [pass, unswept_since] = [pass, unswept_since].map(|id| (id > 0).then_some(CheckpointId::new(id)));
         let mut ids = BTreeSet::new();
-        for (id, offset) in kept.iter().map(|it| (it.id, it.offset)).chain(uploads.iter().map(|it| (it.id, it.offset)))
+        for (id, offset) in kept
+            .iter()
+            .map(|checkpoint| (checkpoint.id, checkpoint.offset))
+            .chain(uploads.iter().map(|upload| (upload.id, upload.offset)))
         {
             if !(1..=last_id).contains(&id) || !ids.insert(id) || !(state.start..=state.end).contains(&offset) {
                 return Err(refuse(format!("there cannot be one with the id {id} at offset {offset}")));
             }
         }
-        if !kept.is_sorted_by_key(|it| (it.offset, it.id)) || !uploads.is_sorted_by_key(|it| it.id) {
+        if !kept.is_sorted_by_key(|checkpoint| (checkpoint.offset, checkpoint.id))
+            || !uploads.is_sorted_by_key(|upload| upload.id)
+        {
             return Err(refuse("they are not sorted".to_owned()));
         }
         let kept: Result<_, _> = kept.into_iter().map(Checkpoint::try_from).collect();
-        let upload = |it: stored::Upload| Upload {
-            id: CheckpointId::new(it.id),
-            offset: Offset::new(it.offset),
-            request_id: it.request_id,
-            until: Timestamp::new(it.until),
+        let upload = |upload: stored::Upload| Upload {
+            id: CheckpointId::new(upload.id),
+            offset: Offset::new(upload.offset),
+            request_id: upload.request_id,
+            until: Timestamp::new(upload.until),
         };
         Ok(Self {
             last_id: CheckpointId::new(last_id),

@@ -203,7 +203,10 @@ impl LogReplica {
     /// See [`Group::start`].
     pub async fn start<N: Transport>(resources: Resources<N>, log: LogOptions) -> Result<Self, StartError> {
         let Resources { key, journal, kv, environment, .. } = &resources;
-        let (key, journal, kv, environment) = (*key, journal.clone(), Arc::clone(kv), &environment.clone());
+        let key = *key;
+        let journal = journal.clone();
+        let kv = Arc::clone(kv);
+        let environment = &environment.clone();
         let clock = log.clock.clone().unwrap_or_else(|| NodeClock::alone(Arc::clone(&environment.clock)));
         let machine = LogMachine::with_exclusive(log.exclusive);
         let group = Group::start(resources, machine).await?;

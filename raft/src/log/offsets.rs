@@ -80,7 +80,8 @@ impl OffsetRow {
             return Err(refuse(format!("{} records", row.records)));
         }
         let entry = EntryId { term: Term::new(row.term), index: Index::new(row.index) };
-        let (time, newest) = (Timestamp::new(row.time), Timestamp::new(row.newest));
+        let time = Timestamp::new(row.time);
+        let newest = Timestamp::new(row.newest);
         let clock = Timestamp::new(row.time.saturating_add(row.clock_ahead));
         let stored::OffsetRow { records, skipped, position, .. } = row;
         Ok(Self { entry, base, records, skipped, time, clock, position, newest })

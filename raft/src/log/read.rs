@@ -66,7 +66,7 @@ pub(super) fn hide_aborted(
     read: &mut ReadResult,
 ) -> Result<(), ReadError> {
     let mut transactional =
-        read.batches.iter_mut().filter(|it| BatchKind::of(it.shared()) == BatchKind::Transactional).peekable();
+        read.batches.iter_mut().filter(|batch| BatchKind::of(batch.shared()) == BatchKind::Transactional).peekable();
     if transactional.peek().is_none() {
         return Ok(());
     }
@@ -79,7 +79,8 @@ pub(super) fn hide_aborted(
     for batch in transactional {
         let base_offset = batch.base_offset().map_err(ReadError::storage)?;
         let header = BatchHeader { base_offset, ..BatchHeader::parse(batch.shared()).map_err(ReadError::storage)? };
-        let (producer, base) = (header.producer.map_or(0, |it| it.id.get()), base_offset.get());
+        let producer = header.producer.map_or(0, |producer| producer.id.get());
+        let base = base_offset.get();
         if markers.range((producer, 0)..=(producer, base)).next_back().is_some_and(|(_, marker)| base < *marker) {
             *batch = Marker::in_place_of(&header).into();
         }

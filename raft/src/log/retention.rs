@@ -24,7 +24,8 @@ pub(super) async fn enforce(
     kv: Arc<dyn Kv>,
     (clock, commands, is_due): (Arc<dyn Clock>, Commands, Arc<Notify>),
 ) {
-    let (stopped, mut roles) = (group.stopped(), group.watch_roles());
+    let stopped = group.stopped();
+    let mut roles = group.watch_roles();
     let mut stopped = std::pin::pin!(stopped);
     loop {
         let due = async {

@@ -125,7 +125,7 @@ impl LogView {
     pub(crate) fn times_of(&self, offset: Option<Offset>) -> Result<(Timestamp, Timestamp), ReadError> {
         let stamp = self.clock.stamp();
         self.view_rows(|log| {
-            match offset.map(|offset| offset.max(log.range().start())).filter(|it| log.range().contains(*it)) {
+            match offset.map(|offset| offset.max(log.range().start())).filter(|offset| log.range().contains(*offset)) {
                 Some(offset) => log.row(offset, &*self.kv, self.key()).map(|row| (row.time, row.clock)),
                 None => Ok((log.log_time().at(stamp), stamp.at)),
             }
@@ -170,9 +170,10 @@ impl LogView {
         let Self { state, journal, kv, .. } = self;
         loop {
             let archived = self.archived();
-            let read = match (archived.range.start()..archived.archive.end()).contains(&from) {
-                true => Box::pin(archived.read(from, max_bytes)).await,
-                false => read::read(state, journal, &**kv, from, max_bytes, isolation).await,
+            let read = if (archived.range.start()..archived.archive.end()).contains(&from) {
+                Box::pin(archived.read(from, max_bytes)).await
+            } else {
+                read::read(state, journal, &**kv, from, max_bytes, isolation).await
             };
             // A pass may have moved the records meanwhile.
             if read.is_ok() || self.archive().pass == archived.archive.pass {
@@ -222,7 +223,8 @@ impl LogView {
     /// Like [`local_checkpoints`](Self::local_checkpoints), or as the leader has reported them to a
     /// replica that has no space for its entries.
     pub(crate) fn newest_checkpoints(&self) -> LogCheckpoints {
-        let newer = self.state.reported().filter(|it| Some(it.applied) > self.applied().map(|id| id.index.get()));
+        let newer =
+            self.state.reported().filter(|retained| Some(retained.applied) > self.applied().map(|id| id.index.get()));
         let state = newer.and_then(|newer| stored::LogState::decode(newer.checkpoints).ok());
         state
             .and_then(|mut state| LogCheckpoints::from_snapshot(&mut state).ok())
@@ -246,7 +248,8 @@ impl LogView {
     /// If the offsets are out of range, or the rows cannot be read.
     pub fn bytes_of(&self, offsets: OffsetRange) -> Result<u64, ReadError> {
         self.view_rows(|log| {
-            let (range, from) = (log.local_range(), |offset| log.bytes_from(offset, &*self.kv, self.key()));
+            let range = log.local_range();
+            let from = |offset| log.bytes_from(offset, &*self.kv, self.key());
             if offsets.start() < range.start() || offsets.end() > range.end() {
                 return Ok(Err(ReadError::OutOfRange { range }));
             }
@@ -308,9 +311,8 @@ impl LogView {
         look: impl FnOnce(&LogMachine) -> Result<T, MachineError>,
     ) -> Result<T, ReadError> {
         let state = &self.state;
-        state.view(look).map_err(|error| match state.lacks_rows() {
-            true => RowsError::Kv(KvError::Lost).into(),
-            false => ReadError::storage(error),
+        state.view(look).map_err(|error| {
+            if state.lacks_rows() { RowsError::Kv(KvError::Lost).into() } else { ReadError::storage(error) }
         })
     }
 

@@ -104,7 +104,9 @@ impl Writer {
             self.recent.pop_front();
         }
         self.recent.push_back(Acquisition { request_id, epoch, end });
-        (self.epoch, self.holder, self.acquired_at) = (epoch, holder, now);
+        self.epoch = epoch;
+        self.holder = holder;
+        self.acquired_at = now;
         Ok(self.acquired(epoch, end))
     }
 
@@ -196,7 +198,8 @@ impl Writer {
             Some(stored::WriterLease { epoch, session: Some(session), request_id, user })
                 if epoch <= snapshot.epoch =>
             {
-                let (epoch, user) = (WriterEpoch::new(epoch), user.parse().ok());
+                let epoch = WriterEpoch::new(epoch);
+                let user = user.parse().ok();
                 Some((WriterLease { epoch, session: session.into(), user }, request_id))
             }
             Some(lease) => return Err(refuse(format!("a lease of epoch {} and {:?}", lease.epoch, lease.session))),

@@ -132,7 +132,8 @@ pub(crate) fn keys(kv: &dyn Kv) -> Result<Vec<ReplicaKey>, KvError> {
 fn read_state_key(key: &[u8]) -> Option<ReplicaKey> {
     let group = key.first_chunk::<8>()?;
     let replica = key.get(8..)?.try_into().ok()?;
-    let (group, replica) = (u64::from_be_bytes(*group), u64::from_be_bytes(replica));
+    let group = u64::from_be_bytes(*group);
+    let replica = u64::from_be_bytes(replica);
     Some(ReplicaKey { group: LogId::new(group), replica: ReplicaId::new(replica) })
 }
 

@@ -268,7 +268,7 @@ impl ReplicaTable {
 
 impl LocalReplicas {
     pub(crate) fn get(&self, log: LogId) -> Option<LocalLog> {
-        let asleep = |it: &Sleeper| LocalLog { replica: it.replica, state: LogState::Asleep(it.sleep) };
+        let asleep = |sleeper: &Sleeper| LocalLog { replica: sleeper.replica, state: LogState::Asleep(sleeper.sleep) };
         self.active.get(&log).cloned().or_else(|| self.asleep.get(&log).map(asleep))
     }
 
@@ -283,7 +283,7 @@ impl LocalReplicas {
 
     /// The sleeping replicas, by log.
     pub(crate) fn sleeping(&self) -> impl ExactSizeIterator<Item = ReplicaKey> {
-        self.asleep.iter().map(|(log, it)| ReplicaKey { group: *log, replica: it.replica })
+        self.asleep.iter().map(|(log, sleeper)| ReplicaKey { group: *log, replica: sleeper.replica })
     }
 
     pub(crate) fn sleeper(&mut self, log: LogId) -> Option<&mut Sleeper> {
@@ -292,7 +292,7 @@ impl LocalReplicas {
 
     /// True if `sleep` of the replica of `log` has not ended.
     pub(crate) fn still_sleeps(&self, log: LogId, sleep: SleepId) -> bool {
-        self.asleep.get(&log).is_some_and(|it| it.sleep == sleep)
+        self.asleep.get(&log).is_some_and(|sleeper| sleeper.sleep == sleep)
     }
 
     /// Gives `key` a state other than [`LogState::Asleep`].
@@ -343,21 +343,27 @@ impl LocalReplicas {
     }
 
     pub(crate) fn mark_returning(&mut self, log: LogId) {
-        self.returning.extend((!self.lost.contains_key(&log)).then_some(log));
+        if !self.lost.contains_key(&log) {
+            self.returning.insert(log);
+        }
     }
 
     /// Returns false if the replica of `log` was not joining or returning.
     pub(crate) fn mark_lost(&mut self, log: LogId) -> bool {
         let was_joining = self.joining.remove(&log);
         let was_returning = self.returning.remove(&log);
-        self.lost.extend((was_joining || was_returning).then_some((log, was_joining)));
+        if was_joining || was_returning {
+            self.lost.insert(log, was_joining);
+        }
         was_joining || was_returning
     }
 
     pub(crate) fn unmark_lost(&mut self, log: LogId) {
         let Some(was_joining) = self.lost.remove(&log) else { return };
         self.returning.insert(log);
-        self.joining.extend(was_joining.then_some(log));
+        if was_joining {
+            self.joining.insert(log);
+        }
         self.schedule_check(log, Duration::ZERO);
     }
 
@@ -386,14 +392,16 @@ impl LocalReplicas {
 
     /// Removes all replicas for good, and returns the active ones.
     pub(crate) fn close(&mut self) -> BTreeMap<LogId, LocalLog> {
-        self.signals.states.iter().for_each(Notify::notify_waiters);
+        for signal in &self.signals.states {
+            signal.notify_waiters();
+        }
         let closed = Self { is_closed: true, signals: Arc::clone(&self.signals), ..Self::default() };
         std::mem::replace(self, closed).active
     }
 
     /// Schedules a check of `log` if it sleeps, unless an earlier one is scheduled.
     pub(crate) fn schedule_check(&mut self, log: LogId, at: Duration) {
-        let sleeper = self.asleep.get_mut(&log).filter(|it| it.check_at.is_none_or(|before| at < before));
+        let sleeper = self.asleep.get_mut(&log).filter(|sleeper| sleeper.check_at.is_none_or(|before| at < before));
         let Some(sleeper) = sleeper else { return };
         if let Some(before) = sleeper.check_at.replace(at) {
             self.checks.remove(&(before, log));
@@ -428,8 +436,11 @@ impl LocalReplicas {
     pub(crate) fn set_size(&mut self, log: LogId, bytes: u64, hold: Option<DiskHold>) {
         let Some(sleeper) = self.asleep.get_mut(&log) else { return };
         self.sizes.remove(&(sleeper.bytes, log));
-        self.sizes.extend((bytes > 0).then_some((bytes, log)));
-        (sleeper.bytes, sleeper.hold) = (bytes, hold.map(Box::new));
+        if bytes > 0 {
+            self.sizes.insert((bytes, log));
+        }
+        sleeper.bytes = bytes;
+        sleeper.hold = hold.map(Box::new);
     }
 
     /// The sleeping replicas with records, the largest first.

@@ -66,7 +66,9 @@ impl CopyPace {
             return Err(wait);
         }
         for (rate, paid) in limits {
-            rate.iter().for_each(|rate| paid.charge(now, bytes, *rate));
+            if let Some(rate) = *rate {
+                paid.charge(now, bytes, rate);
+            }
         }
         Ok(())
     }

@@ -181,7 +181,8 @@ impl DiskHistory {
             saved: 0,
             recalled: 0,
         });
-        (journal.boot_count, journal.boot_tag) = (boot_count, PeerCommit::tag(from.boot));
+        journal.boot_count = boot_count;
+        journal.boot_tag = PeerCommit::tag(from.boot);
         journal.newest_boot.store(from.boot, Ordering::Relaxed);
         let reports = DiskReports {
             commit: Arc::clone(&journal.commit),
@@ -224,7 +225,8 @@ impl DiskHistory {
     /// Checks a node's disk against its recorded starts and commits.
     pub(crate) fn check(&self, from: &Introduction) -> Result<(), Refusal> {
         let older = |message: String| Err(refusal(refusal::Reason::OlderDisk, message));
-        let (node, incarnation) = (NodeId::new(from.node), Incarnation::new(from.incarnation));
+        let node = NodeId::new(from.node);
+        let incarnation = Incarnation::new(from.incarnation);
         let Some(remembered) = self.nodes.get(&node) else { return self.check_journal(from) };
         if remembered.removed.contains(&incarnation) {
             return Err(refusal(refusal::Reason::Removed, format!("node {node} was removed from the cluster")));
@@ -296,7 +298,9 @@ impl DiskHistory {
     pub(crate) fn mark_reverted(&mut self, node: NodeId, boot: u64) {
         let Some(remembered) = self.nodes.get_mut(&node) else { return };
         let disk = remembered.starts.iter().find(|(_, start)| start.boot == boot).map(|(disk, _)| *disk);
-        remembered.reverted.extend(disk);
+        if let Some(disk) = disk {
+            remembered.reverted.insert(disk);
+        }
     }
 
     /// Updates the records of a node from the catalog.
@@ -329,7 +333,8 @@ impl DiskHistory {
         let remembered = self.nodes.entry(node).or_default();
         remembered.retired.extend(disks);
         remembered.starts.retain(|disk, _| !remembered.retired.contains(disk));
-        for journal in disks.iter().filter_map(|disk| self.journals.remove(disk)) {
+        for disk in disks {
+            let Some(journal) = self.journals.remove(disk) else { continue };
             // No start has this number, so the disk's streams end. New ones are refused.
             journal.newest_boot.store(0, Ordering::Relaxed);
         }

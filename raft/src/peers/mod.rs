@@ -199,7 +199,8 @@ impl Peers {
     /// nodes are ignored.
     fn record_clocks(&self, node: NodeId, seen: ReportedClocks) {
         self.clock.record(node, seen.peer, Source::Direct);
-        let (me, addresses) = (self.node(), self.addresses.read());
+        let me = self.node();
+        let addresses = self.addresses.read();
         for (other, sight) in seen.others {
             if other != me && other != node && addresses.contains_key(&other) {
                 self.clock.record(other, sight, Source::Relayed);

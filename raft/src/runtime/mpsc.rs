@@ -71,7 +71,9 @@ impl<T: Send> MpscSender<SmallMpsc, T> for Sender<T> {
             };
             room.await;
         };
-        receiver.into_iter().for_each(Waker::wake);
+        if let Some(receiver) = receiver {
+            receiver.wake();
+        }
         Ok(())
     }
 
@@ -83,10 +85,11 @@ impl<T: Send> MpscSender<SmallMpsc, T> for Sender<T> {
 impl<T: Send> MpscWeakSender<SmallMpsc, T> for WeakSender<T> {
     fn upgrade(&self) -> Option<Sender<T>> {
         let mut state = self.0.state.lock();
-        (state.senders > 0).then(|| {
-            state.senders += 1;
-            Sender(Arc::clone(&self.0))
-        })
+        if state.senders == 0 {
+            return None;
+        }
+        state.senders += 1;
+        Some(Sender(Arc::clone(&self.0)))
     }
 }
 
@@ -97,7 +100,9 @@ impl<T> Channel<T> {
         let queue = state.queue.as_mut().expect("the receiver exists");
         let was_full = queue.len() == self.capacity;
         let Some(message) = queue.pop_front() else {
-            if let Some(waker) = waker.filter(|it| !state.receiver.as_ref().is_some_and(|known| known.will_wake(it))) {
+            if let Some(waker) =
+                waker.filter(|waker| !state.receiver.as_ref().is_some_and(|known| known.will_wake(waker)))
+            {
                 state.receiver = Some(waker.clone());
             }
             return Err(if state.senders == 0 { TryRecvError::Disconnected } else { TryRecvError::Empty });
@@ -147,7 +152,9 @@ impl<T> Drop for Sender<T> {
         state.senders -= 1;
         let receiver = if state.senders == 0 { state.receiver.take() } else { None };
         drop(state);
-        receiver.into_iter().for_each(Waker::wake);
+        if let Some(receiver) = receiver {
+            receiver.wake();
+        }
     }
 }
 

@@ -91,15 +91,15 @@ async fn description_contains_the_report_of_each_replica() {
     let described = cluster
         .eventually("every replica has caught up", async || {
             let described = cluster.node(3).describe_log(&log_name("orders"), None).await.expect("a description");
-            let done = |it: &ReplicaDescription| it.lag == 0 && it.end == 1;
+            let done = |replica: &ReplicaDescription| replica.lag == 0 && replica.end == 1;
             described.replicas.iter().all(done).then_some(described)
         })
         .await;
     assert_eq!((described.start, described.end), (0, 1));
-    let leads = |it: &&ReplicaDescription| it.role() == Role::Leader;
+    let leads = |replica: &&ReplicaDescription| replica.role() == Role::Leader;
     let leaders = described.replicas.iter().filter(leads);
-    assert_eq!(leaders.map(|it| it.node).collect::<Vec<_>>(), [described.leader]);
-    let nodes: BTreeSet<u64> = described.replicas.iter().map(|it| it.node).collect();
+    assert_eq!(leaders.map(|replica| replica.node).collect::<Vec<_>>(), [described.leader]);
+    let nodes: BTreeSet<u64> = described.replicas.iter().map(|replica| replica.node).collect();
     assert_eq!(nodes, [1, 2, 3].into());
 }
 

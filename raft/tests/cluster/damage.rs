@@ -71,7 +71,8 @@ async fn replaced(cluster: &Cluster, node: u64, old: u64) {
     cluster
         .eventually("a new replica runs in its place and votes", async || {
             let replica = described(cluster, node).await;
-            let votes = |it: &ReplicaDescription| it.state() == State::Running && it.role() == Role::Follower;
+            let votes =
+                |replica: &ReplicaDescription| replica.state() == State::Running && replica.role() == Role::Follower;
             (replica.replica != old && votes(&replica)).then_some(())
         })
         .await;
@@ -81,7 +82,7 @@ async fn replaced(cluster: &Cluster, node: u64, old: u64) {
 async fn described(cluster: &Cluster, node: u64) -> ReplicaDescription {
     let through = cluster.ids().into_iter().find(|id| *id != node).expect("another node");
     let described = cluster.node(through).describe_log(&log_name("orders"), None).await.expect("a description");
-    described.replicas.into_iter().find(|it| it.node == node).expect("its replica")
+    described.replicas.into_iter().find(|replica| replica.node == node).expect("its replica")
 }
 
 /// Waits until the node's replica has fetched entries and is intact again.
@@ -112,7 +113,7 @@ async fn scrub_finds_damage_on_a_follower_which_repairs_it_from_a_peer() {
     assert_eq!(after.replica, before.replica, "it is the same replica");
     assert_eq!(own_copy(&cluster, follower).await, all);
     let status = cluster.node(leader).reports().cluster_status().await;
-    let node = status.nodes.into_iter().find(|it| it.id == follower).expect("the node");
+    let node = status.nodes.into_iter().find(|node| node.id == follower).expect("the node");
     assert_eq!((node.damaged_replicas, node.refetched_entries > 0), (0, true));
 }
 
@@ -231,7 +232,7 @@ async fn leader_without_a_majority_replaces_no_damaged_replica() {
     let refused = cluster
         .eventually("its node has asked for a new replica", async || {
             let failed = cluster.node(damaged).failed_replicas();
-            failed.into_iter().find(|it| it.reason.contains("cannot be replaced yet"))
+            failed.into_iter().find(|replica| replica.reason.contains("cannot be replaced yet"))
         })
         .await;
     assert_eq!(refused.replica.get(), before.replica, "it was replaced");
@@ -259,10 +260,12 @@ async fn two_damaged_replicas_are_replaced_one_after_the_other() {
             let log = cluster.node(leader).describe_log(&log_name("orders"), None).await.ok()?;
             let (_, replica) = cluster.leader("orders").await;
             let membership = replica.group().status().membership;
-            let votes = |it: &ReplicaDescription| membership.is_voter(ReplicaId::new(it.replica));
-            let replaced = log.replicas.iter().filter(|it| !votes(it)).count();
+            let votes = |replica: &ReplicaDescription| membership.is_voter(ReplicaId::new(replica.replica));
+            let replaced = log.replicas.iter().filter(|replica| !votes(replica)).count();
             assert!(replaced <= 1, "{replaced} replicas are being replaced at once: {:?}", log.replicas);
-            let is_new = |node: &u64| log.replicas.iter().any(|it| it.node == *node && !old.contains(&it.replica));
+            let is_new = |node: &u64| {
+                log.replicas.iter().any(|replica| replica.node == *node && !old.contains(&replica.replica))
+            };
             (replaced == 0 && damaged.iter().all(is_new)).then_some(())
         })
         .await;

@@ -15,7 +15,7 @@ use crate::old_copies::ends_as_an_old_disk;
 /// Node and id of each of the log's replicas, as described.
 async fn described_replicas(cluster: &Cluster, through: u64, name: &str) -> Vec<(u64, u64)> {
     let described = cluster.node(through).describe_log(&log_name(name), None).await.expect("a description");
-    described.replicas.iter().map(|it| (it.node, it.replica)).collect()
+    described.replicas.iter().map(|replica| (replica.node, replica.replica)).collect()
 }
 
 /// Waits until the log's voters are the wanted replicas and all nodes are up. Then the
@@ -284,7 +284,10 @@ async fn cluster_continues_from_one_of_several_restored_snapshots() {
     }
 
     let recovered = cluster.recover_from(1).await.expect("the disk has a copy of the catalog");
-    assert!(matches!(&recovered.logs[..], [log] if log.survived.is_some_and(|it| it.end.get() == 3)), "{recovered:?}");
+    assert!(
+        matches!(&recovered.logs[..], [log] if log.survived.is_some_and(|survived| survived.end.get() == 3)),
+        "{recovered:?}"
+    );
     cluster.start(1).await;
     cluster.append("orders", "after the recovery").await;
     // Its snapshot is useless for this cluster now.

@@ -29,7 +29,8 @@ async fn leader_on_a_full_disk_refuses_appends_serves_reads_and_recovers_by_itse
     let refused = cluster.eventually("the followers are full", refusal).await;
     assert!(matches!(refused, AppendError::Command(CommandError::NoSpace { follower: Some(_), .. })), "{refused}");
     fill(leader);
-    let is_own = |it: &AppendError| matches!(it, AppendError::Command(CommandError::NoSpace { follower: None, .. }));
+    let is_own =
+        |error: &AppendError| matches!(error, AppendError::Command(CommandError::NoSpace { follower: None, .. }));
     let refused = cluster.eventually("the leader is full", async || refusal().await.filter(is_own)).await;
     assert!(
         matches!(refused, AppendError::Command(CommandError::NoSpace { free: 1000, bound, .. }) if bound > 256 << 20),
@@ -73,7 +74,7 @@ async fn leader_with_a_hanging_disk_hands_over_and_takes_part_again_later() {
             .eventually("another node takes appends", async || {
                 let replicas = cluster.replicas("orders").await;
                 let leads = |replica: &LogReplica| replica.group().status().role == Role::Leader;
-                let (_, leader) = replicas.into_iter().find(|(node, it)| *node != hung && leads(it))?;
+                let (_, leader) = replicas.into_iter().find(|(node, replica)| *node != hung && leads(replica))?;
                 leader.append(batch(&[b"meanwhile"])).await.ok().map(|appended| appended.range.end())
             })
             .await

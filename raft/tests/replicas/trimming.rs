@@ -226,7 +226,7 @@ async fn leader_that_steps_down_makes_the_purge_that_it_has_postponed() {
         cluster.switch.cut(leader);
         let mut successor = cluster.log(leader % 3 + 1).group().applied();
         let term = cluster.log(leader).group().status().term;
-        successor.wait_for(|applied| applied.is_some_and(|it| it.term > term)).await.unwrap();
+        successor.wait_for(|applied| applied.is_some_and(|entry| entry.term > term)).await.unwrap();
         let held = cluster.journal(leader).replica(key(leader)).unwrap();
         assert_eq!(held.purged, None, "the purge is postponed");
         cluster.switch.mend(leader);

@@ -71,7 +71,7 @@ impl BackupError {
     /// Adds the name of `log` to an error of the cluster.
     pub(crate) fn of_log(self, log: impl std::fmt::Display) -> Self {
         let Self::Cluster { source, is_retryable } = self else { return self };
-        let causes = std::iter::successors(Some(&*source as &dyn Error), |it| (*it).source());
+        let causes = std::iter::successors(Some(&*source as &dyn Error), |cause| (*cause).source());
         Self::Cluster {
             source: causes.fold(log.to_string(), |text, cause| format!("{text}: {cause}")).into(),
             is_retryable,

@@ -155,18 +155,21 @@ impl AccessCommand {
 
 async fn grant(change: &Change, access: &Access) -> Result<(), Failure> {
     if change.topic.is_some()
-        && let Some(action) = change.actions.0.iter().find(|it| matches!(it, Action::Group | Action::Transact))
+        && let Some(action) = change.actions.0.iter().find(|action| matches!(action, Action::Group | Action::Transact))
     {
         return Err(Failure::Usage(format!("the action {action} needs a pattern of ids instead of --topic")));
     }
-    let (user, text) = (&change.user, change.text());
+    let user = &change.user;
+    let text = change.text();
     let changed = access.grant(user, &change.permissions()).await?;
     let done = if changed { format!("granted {text} to {user}") } else { format!("no change: {user} has {text}") };
     Ok(writeln!(io::stdout(), "{done}")?)
 }
 
 async fn revoke(change: &Change, access: &Access) -> Result<(), Failure> {
-    let (user, text, revoked) = (&change.user, change.text(), change.permissions());
+    let user = &change.user;
+    let text = change.text();
+    let revoked = change.permissions();
     let changed = access.revoke(user, &revoked).await?;
     // The warnings come first: a closed standard output ends the command.
     if !changed {
@@ -215,7 +218,8 @@ async fn list(arguments: &ListArguments, access: &Access) -> Result<(), Failure>
     for (user, permissions) in users.map_err(Failure::from_access_query)? {
         for permission in &permissions {
             if arguments.json {
-                let (action, pattern) = (permission.action.name(), permission.pattern.as_str());
+                let action = permission.action.name();
+                let pattern = permission.pattern.as_str();
                 output::print_json(&json!({ "user": user.as_str(), "action": action, "pattern": pattern }))?;
             } else {
                 table.row([&user, &permission.action, &permission.pattern]);

@@ -153,7 +153,8 @@ async fn put(arguments: PutArguments, client: &Client) -> Result<(), Failure> {
 /// Writes the input to `upload`. Fails unless the input is whole.
 async fn copy(arguments: &PutArguments, upload: &mut CheckpointUpload) -> Result<(), Failure> {
     let mut input = Input::open(arguments.file.as_deref(), &arguments.command).await?;
-    let (bar, mut buffer) = (transfer_bar::measuring("checkpoint", input.size()), vec![0; 1 << 20]);
+    let bar = transfer_bar::measuring("checkpoint", input.size());
+    let mut buffer = vec![0; 1 << 20];
     let mut is_empty = true;
     loop {
         match input.read(&mut buffer).await {
@@ -175,13 +176,17 @@ async fn copy(arguments: &PutArguments, upload: &mut CheckpointUpload) -> Result
 async fn get(arguments: GetArguments, client: &Client) -> Result<(), Failure> {
     let log: LogArgument = arguments.log.parse()?;
     let checkpoints = client.checkpoints(&log);
-    let found = checkpoints.list().await?.into_iter().rfind(|it| arguments.id.is_none_or(|id| id == it.id.get()));
+    let found = checkpoints
+        .list()
+        .await?
+        .into_iter()
+        .rfind(|checkpoint| arguments.id.is_none_or(|id| id == checkpoint.id.get()));
     let checkpoint = found.ok_or_else(|| {
         let which = arguments.id.map(|id| format!(" {id}: see quipu checkpoint list")).unwrap_or_default();
         Failure::Refused(format!("{log} has no checkpoint{which}"))
     })?;
-    let (mut download, bar) =
-        (checkpoints.download(checkpoint), transfer_bar::measuring("checkpoint", Some(checkpoint.bytes)));
+    let mut download = checkpoints.download(checkpoint);
+    let bar = transfer_bar::measuring("checkpoint", Some(checkpoint.bytes));
     let Some(path) = &arguments.file else {
         while let Some(chunk) = download.next().await.map_err(of_download)? {
             std::io::stdout().write_all(&chunk)?;
@@ -216,7 +221,10 @@ async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure>
     let log: LogArgument = arguments.log.parse()?;
     let checkpoints = client.checkpoints(&log).list().await?;
     if arguments.json {
-        return Ok(checkpoints.into_iter().try_for_each(|it| output::print_json(&to_json(it, None)))?);
+        for checkpoint in checkpoints {
+            output::print_json(&to_json(checkpoint, None))?;
+        }
+        return Ok(());
     }
     if checkpoints.is_empty() {
         report(&format!("{log} has no checkpoint"));
@@ -236,7 +244,8 @@ async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure>
 }
 
 async fn delete(arguments: &DeleteArguments, client: &Client) -> Result<(), Failure> {
-    let (log, id) = (arguments.log.parse::<LogArgument>()?, CheckpointId::new(arguments.id));
+    let log = arguments.log.parse::<LogArgument>()?;
+    let id = CheckpointId::new(arguments.id);
     let what = match client.checkpoints(&log).delete(id).await {
         Ok(true) => "deleted",
         Ok(false) => "there is no",
@@ -249,7 +258,8 @@ async fn delete(arguments: &DeleteArguments, client: &Client) -> Result<(), Fail
 }
 
 async fn abort(arguments: &AbortArguments, client: &Client) -> Result<(), Failure> {
-    let (log, id) = (arguments.log.parse::<LogArgument>()?, CheckpointId::new(arguments.id));
+    let log = arguments.log.parse::<LogArgument>()?;
+    let id = CheckpointId::new(arguments.id);
     let what = match client.checkpoints(&log).abort_upload(id).await {
         Ok(true) => "aborted",
         Ok(false) => "there is no",

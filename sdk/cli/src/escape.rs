@@ -2,20 +2,28 @@
 
 /// Replaces control characters by escapes such as `\n`.
 pub(crate) fn escaped(text: &str) -> String {
-    text.chars().map(|it| if it.is_control() { it.escape_default().to_string() } else { it.to_string() }).collect()
+    text.chars()
+        .map(
+            |character| {
+                if character.is_control() { character.escape_default().to_string() } else { character.to_string() }
+            },
+        )
+        .collect()
 }
 
 /// Quotes a word if a shell needs that.
 pub fn quoted(word: &str) -> String {
-    let is_plain = !word.is_empty() && word.chars().all(|it| it.is_ascii_alphanumeric() || "/._-:,=".contains(it));
+    let is_plain = !word.is_empty()
+        && word.chars().all(|character| character.is_ascii_alphanumeric() || "/._-:,=".contains(character));
     if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 /// Returns `quipu VERB NAMES FLAGS` for a shell. No name is taken for a flag.
 pub fn command_line(verb: &str, names: &[&str], flags: &str) -> String {
     let words = names.iter().map(|name| quoted(name)).collect::<Vec<_>>().join(" ");
-    let parts = if names.iter().any(|it| it.starts_with('-')) { [flags, "--", &words] } else { [&words, flags, ""] };
-    parts.iter().filter(|it| !it.is_empty()).fold(format!("quipu {verb}"), |line, part| format!("{line} {part}"))
+    let parts =
+        if names.iter().any(|name| name.starts_with('-')) { [flags, "--", &words] } else { [&words, flags, ""] };
+    parts.iter().filter(|part| !part.is_empty()).fold(format!("quipu {verb}"), |line, part| format!("{line} {part}"))
 }
 
 #[cfg(test)]

@@ -98,9 +98,13 @@ impl Check {
 
 impl AsyncRead for Input {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let (before, has_space) = (buffer.filled().len(), buffer.remaining() > 0);
+        let before = buffer.filled().len();
+        let has_space = buffer.remaining() > 0;
         ready!(Pin::new(&mut self.bytes).poll_read(cx, buffer))?;
         let checked = ready!(self.check.poll(cx, has_space && buffer.filled().len() == before));
-        Poll::Ready(checked.inspect_err(|_| buffer.set_filled(before)))
+        if checked.is_err() {
+            buffer.set_filled(before);
+        }
+        Poll::Ready(checked)
     }
 }

@@ -41,7 +41,7 @@ pub(crate) async fn run(arguments: &LogLevelArguments, client: &Client) -> Resul
     // The client learns the nodes' addresses from this.
     let status = client.status().await?;
     let nodes: Vec<NodeId> = status.nodes.iter().map(|node| node.id).collect();
-    let down = |asked: NodeId| status.nodes.iter().any(|it| it.id == asked && it.state == NodeState::Down);
+    let down = |asked: NodeId| status.nodes.iter().any(|node| node.id == asked && node.state == NodeState::Down);
     let chosen = arguments.node.map(NodeId::new);
     if let Some(node) = chosen.filter(|node| !nodes.contains(node)) {
         let known: Vec<String> = nodes.iter().map(ToString::to_string).collect();

@@ -143,7 +143,11 @@ impl LeaveArguments {
                 ))),
                 _ if node.replicas == 0 => Ok(Progress::Waiting(format!("node {id} leaves the voters of the catalog"))),
                 NodePhase::Draining | NodePhase::Removing => {
-                    let largest = placement.moves.iter().filter(|it| it.from == node.id).max_by_key(|it| it.bytes);
+                    let largest = placement
+                        .moves
+                        .iter()
+                        .filter(|moving| moving.from == node.id)
+                        .max_by_key(|moving| moving.bytes);
                     let largest = largest
                         .map(|moving| format!("; {}: {}", moving.name, moves::progress(moving)))
                         .unwrap_or_default();

@@ -148,7 +148,8 @@ fn to_save(given: Profile) -> Result<Profile, Failure> {
     let absolute = |path: Option<PathBuf>| {
         path.map(std::path::absolute).transpose().map_err(|error| Failure::system("make a path absolute", &error))
     };
-    let (certs, secret_file) = (absolute(given.certs)?, absolute(given.secret_file)?);
+    let certs = absolute(given.certs)?;
+    let secret_file = absolute(given.secret_file)?;
     let profile = Profile { bootstrap: given.bootstrap, certs, user: given.user, secret_file };
     profile.check().map_err(Failure::Usage)?;
     Ok(profile)

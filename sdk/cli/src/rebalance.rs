@@ -135,10 +135,9 @@ fn to_json(plan: &RebalancePlan) -> Value {
         .nodes
         .iter()
         .map(|node| json!({ "id": node.id, "before": node.before.map(load), "after": node.after.map(load) }));
-    let steps = plan
-        .steps
-        .iter()
-        .map(|it| json!({ "log": it.log, "from": it.from, "to": it.to, "bytes": it.bytes, "goal": goal(it) }));
+    let steps = plan.steps.iter().map(
+        |step| json!({ "log": step.log, "from": step.from, "to": step.to, "bytes": step.bytes, "goal": goal(step) }),
+    );
     json!({
         "nodes": Value::from_iter(nodes),
         "steps": Value::from_iter(steps),

@@ -62,17 +62,20 @@ pub struct Pace {
 }
 
 fn speed(text: &str) -> Result<f64, &'static str> {
-    text.parse().ok().filter(|it| (0.001..=1e6).contains(it)).ok_or("expected a number from 0.001 to 1000000")
+    text.parse().ok().filter(|speed| (0.001..=1e6).contains(speed)).ok_or("expected a number from 0.001 to 1000000")
 }
 
 impl ReplayArguments {
     pub(crate) async fn run(self, connection: &ConnectionArguments, environment: &Environment) -> Result<(), Failure> {
-        let (source, target) = (connection.client(environment)?, connection.other_client(&self.to, environment)?);
-        let logs =
-            logs_of(self.into.as_ref().unwrap_or(&self.name), &target).await.map_err(|it| it.context("the target"))?;
+        let source = connection.client(environment)?;
+        let target = connection.other_client(&self.to, environment)?;
+        let logs = logs_of(self.into.as_ref().unwrap_or(&self.name), &target)
+            .await
+            .map_err(|failure| failure.context("the target"))?;
         let is_one_cluster = source.backup_calls().cluster_id().await? == target.backup_calls().cluster_id().await?;
         let mut playback = Playback::open(&self.name, self.pace, source, environment).await?;
-        let (given, needed) = (logs.len(), playback.partitions.len());
+        let given = logs.len();
+        let needed = playback.partitions.len();
         if given != needed {
             return Err(Failure::Refused(format!(
                 "the target has {given} partitions: expected {needed}, as in the source"
@@ -90,7 +93,9 @@ impl ReplayArguments {
             .collect::<Result<_, _>>()?;
         let bar =
             transfer_bar::styled(playback.offsets, "{bar:24.cyan} {human_pos} of {human_len} records, {eta} left");
-        let (clock, mut deliveries, began) = (&environment.clock, VecDeque::new(), environment.clock.monotonic());
+        let clock = &environment.clock;
+        let mut deliveries = VecDeque::new();
+        let began = environment.clock.monotonic();
         while let Some((partition, record)) = playback.next().await? {
             let timestamp = if self.keep_timestamps { record.timestamp } else { clock.wall() };
             deliveries.push_back(producers[partition].send(Record { timestamp, ..record }).await?);
@@ -112,7 +117,7 @@ impl ReplayArguments {
 /// The partitions of a topic, or the one log.
 async fn logs_of(name: &LogName, client: &Client) -> Result<Vec<(LogName, LogId)>, Failure> {
     Ok(match partitions::find(name.as_str(), client).await? {
-        Some(topic) => topic.partitions.into_iter().map(|it| (it.log, it.log_id)).collect(),
+        Some(topic) => topic.partitions.into_iter().map(|partition| (partition.log, partition.log_id)).collect(),
         None => vec![(name.clone(), client.describe_log(name).await?.log.id)],
     })
 }
@@ -144,7 +149,8 @@ impl Playback {
     /// # Errors
     /// If it cannot be read.
     pub async fn open(name: &LogName, pace: Pace, client: Client, environment: &Environment) -> Result<Self, Failure> {
-        let (since, mut partitions) = (pace.since.map(|it| it.timestamp(environment.clock.wall())), Vec::new());
+        let since = pace.since.map(|since| since.timestamp(environment.clock.wall()));
+        let mut partitions = Vec::new();
         for log in logs_of(name, &client).await? {
             let named = LogRef::new(&log.0, log.1);
             let range = client.offsets(named, Consistency::Linearizable).await?;
@@ -154,7 +160,7 @@ impl Playback {
             };
             partitions.push(Partition { log, next, end: range.end(), records: VecDeque::new() });
         }
-        let offsets = partitions.iter().map(|it| it.end.since(it.next)).sum();
+        let offsets = partitions.iter().map(|partition| partition.end.since(partition.next)).sum();
         let due = environment.clock.monotonic();
         let mut playback = Self {
             client,
@@ -191,7 +197,7 @@ impl Playback {
             reached.get().saturating_sub(timestamp.get()) as f64 / 1e3 / self.pace.speed
                 > self.pace.max_pause.as_secs_f64()
         };
-        self.reached = self.reached.filter(|it| !is_outlier(it)).max(Some(timestamp));
+        self.reached = self.reached.filter(|reached| !is_outlier(reached)).max(Some(timestamp));
         if let Some(pause) = self.due.checked_sub(clock.monotonic()) {
             clock.sleep(pause).await;
         }
@@ -207,15 +213,18 @@ impl Playback {
                 ReaderConfig { from: ReadFrom::Offset(*next), ..ReaderConfig::default() },
             )?;
             while room > 0
-                && let Some(record) = reader.next().await?.filter(|it| it.offset < *end)
+                && let Some(record) = reader.next().await?.filter(|record| record.offset < *end)
             {
-                let parts = record.headers.iter().map(|it| &it.value).chain([&record.key, &record.value]).flatten();
-                room = room.saturating_sub(parts.fold(size_of::<ReadRecord>(), |sum, it| sum + it.len()));
+                let parts =
+                    record.headers.iter().map(|header| &header.value).chain([&record.key, &record.value]).flatten();
+                room = room.saturating_sub(parts.fold(size_of::<ReadRecord>(), |sum, part| sum + part.len()));
                 *next = record.offset.next();
                 records.push_back(record);
             }
         }
-        self.heads.extend(records.front().map(|record| (record.timestamp, number)));
+        if let Some(record) = records.front() {
+            self.heads.insert((record.timestamp, number));
+        }
         Ok(())
     }
 }

@@ -30,7 +30,8 @@ impl Signals {
     }
 
     fn with_clock(clock: Arc<dyn Clock>) -> io::Result<Self> {
-        let (interrupt, terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+        let interrupt = signal(SignalKind::interrupt())?;
+        let terminate = signal(SignalKind::terminate())?;
         Ok(Self { interrupt, terminate, clock, requested_at: None })
     }
 

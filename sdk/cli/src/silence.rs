@@ -26,7 +26,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// Reports on standard error that `client` gets no response, once for each outage. Never ends.
 pub(super) async fn watch(client: Client, environment: Environment) {
     let clock = environment.clock;
-    let (mut is_reported, mut next_report) = (false, Duration::ZERO);
+    let mut is_reported = false;
+    let mut next_report = Duration::ZERO;
     loop {
         clock.sleep(CHECK_INTERVAL).await;
         let Some(silence) = client.silence() else {
@@ -36,7 +37,8 @@ pub(super) async fn watch(client: Client, environment: Environment) {
         let now = clock.monotonic();
         if let Some(message) = message(&silence).filter(|_| !is_reported && now >= next_report) {
             report(&message);
-            (is_reported, next_report) = (true, now + REPORT_INTERVAL);
+            is_reported = true;
+            next_report = now + REPORT_INTERVAL;
         }
     }
 }

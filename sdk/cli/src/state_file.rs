@@ -32,7 +32,7 @@ impl Partial {
         // Two downloads would mix their chunks. A file system without locks cannot prevent that.
         let is_taken = flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK);
         // The other one may also have renamed this file just before the lock.
-        let named = unless_missing(fs::metadata(&path).await)?.map(|it| it.ino());
+        let named = unless_missing(fs::metadata(&path).await)?.map(|metadata| metadata.ino());
         if is_taken || named != Some(file.metadata().await?.ino()) {
             return Err(io::Error::other(format!("another download writes {}: wait for its end", path.display())));
         }

@@ -48,7 +48,7 @@ async fn reader_gone(output: BorrowedFd<'_>) {
 }
 
 fn unread(output: BorrowedFd<'_>) -> u64 {
-    let is_pipe = rustix::fs::fstat(output).is_ok_and(|it| FileType::from_raw_mode(it.st_mode) == FileType::Fifo);
+    let is_pipe = rustix::fs::fstat(output).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo);
     if is_pipe { rustix::io::ioctl_fionread(output).unwrap_or_default() } else { 0 }
 }
 

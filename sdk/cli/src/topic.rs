@@ -256,7 +256,7 @@ fn partition_to_json(partition: &PartitionDescription) -> Value {
         "leader": partition.leader.map(NodeId::get),
         "replicas": nodes(&partition.replicas),
         "available": nodes(&partition.available),
-        "start": partition.range.map(|it| it.start().get()),
-        "end": partition.range.map(|it| it.end().get()),
+        "start": partition.range.map(|range| range.start().get()),
+        "end": partition.range.map(|range| range.end().get()),
     })
 }

@@ -110,7 +110,8 @@ async fn acquire(arguments: AcquireArguments, client: &Client) -> Result<(), Fai
         }
         (error, _) => Failure::from(error),
     })?;
-    let (epoch, end) = (acquired.epoch.get(), acquired.end.get());
+    let epoch = acquired.epoch.get();
+    let end = acquired.end.get();
     if arguments.json {
         output::print_json(&json!({ "epoch": epoch, "end": end }))?;
         return Ok(());
@@ -146,7 +147,8 @@ async fn show(arguments: &ShowArguments, client: &Client) -> Result<(), Failure>
 
 async fn watch(arguments: &WatchArguments, client: &Client) -> Result<(), Failure> {
     let log: LogArgument = arguments.name.parse()?;
-    let (mut changes, mut output) = (client.watch_writer(&log), std::io::stdout());
+    let mut changes = client.watch_writer(&log);
+    let mut output = std::io::stdout();
     loop {
         let WriterState { epoch, holder, is_leader } = changes.next().await?;
         match (epoch.get(), is_leader) {

@@ -45,7 +45,8 @@ pub(crate) async fn run(client: &Client, log: &LogName, directory: &Path) -> Res
             }
             Ok(Some(ResyncEvent::CaughtUp)) => {
                 bar.finish_and_clear();
-                let (received, plan) = (ByteCount(session.progress().done_bytes), session.plan());
+                let received = ByteCount(session.progress().done_bytes);
+                let plan = session.plan();
                 let checkpoint = if plan.checkpoint.is_some() { "a checkpoint and " } else { "" };
                 println!("live after {checkpoint}{} records: received {received}", plan.records.count());
             }
@@ -92,7 +93,8 @@ fn load(file: &Path) -> Result<Option<(ResyncPosition, Bytes)>> {
 
 /// Saves the state together with its position, for this node. Then stores it for nodes that have nothing.
 async fn save(client: &Client, log: &LogName, file: &Path, index: &Index, position: ResyncPosition) -> Result<()> {
-    let (state, new) = (index.encode(), file.with_extension("new"));
+    let state = index.encode();
+    let new = file.with_extension("new");
     let mut output = std::fs::File::create(&new)?;
     writeln!(output, "{}", serde_json::to_string(&position)?)?;
     output.write_all(&state)?;

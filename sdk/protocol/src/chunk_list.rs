@@ -108,7 +108,8 @@ impl ChunkList {
     /// True if a list of data chunks ends with its last entry. One hash in 512 ends a list.
     pub fn is_at_boundary(&self) -> bool {
         let is_boundary = |last: &ChunkRef| last.hash.as_bytes()[0] == 0 && last.hash.as_bytes()[1] < 128;
-        let (count, (least, most)) = (self.entries.len(), LIST_ENTRIES);
+        let count = self.entries.len();
+        let (least, most) = LIST_ENTRIES;
         count >= most || (count >= least && self.entries.last().is_some_and(is_boundary))
     }
 

@@ -78,7 +78,7 @@ impl From<v1::DiskUsage> for DiskUsage {
 impl From<DiskUsage> for v1::DiskUsage {
     fn from(usage: DiskUsage) -> Self {
         let DiskUsage { log, bytes, checkpoint_bytes, hold, delay } = usage;
-        let (hold_cursor, hold_until) = hold.map(|it| (it.cursor, it.until.get())).unwrap_or_default();
+        let (hold_cursor, hold_until) = hold.map(|hold| (hold.cursor, hold.until.get())).unwrap_or_default();
         let (uncounted_ms, trimmed_at) = RetentionDelay::fields(delay);
         Self { log, bytes, checkpoint_bytes, hold_cursor, hold_until, uncounted_ms, trimmed_at }
     }

@@ -57,7 +57,8 @@ impl LogPattern {
 
     /// Matches a name, or a pattern, in which only a `*` of this pattern matches a `*`.
     pub(crate) fn matches_text(&self, text: &str) -> bool {
-        let (pattern, name) = (self.0.as_bytes(), text.as_bytes());
+        let pattern = self.0.as_bytes();
+        let name = text.as_bytes();
         let (mut p, mut n) = (0, 0);
         // Position to continue from if the text after the last star does not match: the star then
         // covers one character more.
@@ -68,11 +69,15 @@ impl LogPattern {
                     star = Some((p + 1, n));
                     p += 1;
                 }
-                Some(&wanted) if (wanted == b'?' && name[n] != b'*') || wanted == name[n] => (p, n) = (p + 1, n + 1),
+                Some(&wanted) if (wanted == b'?' && name[n] != b'*') || wanted == name[n] => {
+                    p += 1;
+                    n += 1;
+                }
                 _ => {
                     let Some((after, taken)) = star else { return false };
                     star = Some((after, taken + 1));
-                    (p, n) = (after, taken + 1);
+                    p = after;
+                    n = taken + 1;
                 }
             }
         }

@@ -441,7 +441,8 @@ fn fitting(holds: &[v1::Hold]) -> usize {
 
 /// The holds that fit into a header, and the number of the others.
 fn within_a_header(mut holds: Vec<v1::Hold>) -> v1::RecordsHeld {
-    let (all, fitting) = (holds.len(), fitting(&holds));
+    let all = holds.len();
+    let fitting = fitting(&holds);
     holds.truncate(fitting);
     v1::RecordsHeld { holds, more: (all - fitting) as u64 }
 }
@@ -460,7 +461,8 @@ fn held(holds: &[v1::Hold]) -> String {
 pub(crate) fn one_of_each_kind() -> Vec<v1::Error> {
     let peer = |node: u64| v1::Peer { node, address: format!("127.0.0.1:700{node}") };
     let range = OffsetRange::new(Offset::new(5), Offset::new(9));
-    let (producer, node) = (ProducerId::new(7), NodeId::new(4));
+    let producer = ProducerId::new(7);
+    let node = NodeId::new(4);
     let errors = vec![
         v1::Error::not_leader(Some(peer(2)), vec![peer(1), peer(2)]),
         v1::Error::unknown_log("orders"),

@@ -92,9 +92,11 @@ pub fn channel(environment: &Environment, address: &str, options: ChannelOptions
         .keep_alive_timeout(options.keep_alive)
         .keep_alive_while_idle(true)
         .tcp_nodelay(true);
-    let (environment, address) = (environment.clone(), address.to_owned());
+    let environment = environment.clone();
+    let address = address.to_owned();
     let connector = tower::service_fn(move |_: Uri| {
-        let (environment, address) = (environment.clone(), address.clone());
+        let environment = environment.clone();
+        let address = address.clone();
         async move { connect(&environment, &address, options.node).await.map(TokioIo::new) }
     });
     Ok(endpoint.connect_with_connector_lazy(connector))
@@ -123,7 +125,7 @@ pub async fn secure(
         // Only the TLS of a node with `security.allow_plaintext` falls back to it.
         PeerIdentity::Plaintext => return Ok(connection),
         PeerIdentity::Certified(Certificate { subject: Subject::Node(found), .. })
-            if node.is_none_or(|it| it == found) =>
+            if node.is_none_or(|expected| expected == found) =>
         {
             return Ok(connection);
         }

@@ -59,7 +59,9 @@ pub(crate) struct Transfer {
 impl CheckpointDownload {
     pub(crate) fn new(checkpoints: Checkpoints, checkpoint: Checkpoint, session: Option<v1::SessionReport>) -> Self {
         let transfer = Arc::new(Transfer { remaining: checkpoint.bytes.into(), ..Transfer::default() });
-        let (chunks, copies, local) = (VecDeque::new(), Vec::new(), BTreeMap::new());
+        let chunks = VecDeque::new();
+        let copies = Vec::new();
+        let local = BTreeMap::new();
         Self { checkpoints, checkpoint, session, lists: None, chunks, copies, local, transfer, is_interrupted: false }
     }
 
@@ -90,10 +92,13 @@ impl CheckpointDownload {
     ) -> Result<(), CheckpointError> {
         let mut chunker = Chunker::new(self.read_lists().await?);
         let needed: BTreeSet<Digest> = self.chunks.iter().map(|chunk| chunk.hash).collect();
-        let (mut found, mut position) = (Vec::new(), copy.rewind().await?);
+        let mut found = Vec::new();
+        let mut position = copy.rewind().await?;
         while let Some(chunk) = chunker.read(&mut copy).await? {
             let hash = Digest::of(&chunk);
-            found.extend(needed.contains(&hash).then_some((hash, (self.copies.len(), position))));
+            if needed.contains(&hash) {
+                found.push((hash, (self.copies.len(), position)));
+            }
             position += chunk.len() as u64;
         }
         self.copies.push(Box::new(copy));
@@ -106,11 +111,13 @@ impl CheckpointDownload {
     /// output of an interrupted download: cut it to that size, and append the rest.
     pub async fn resume(&mut self, mut partial: impl AsyncRead + Unpin) -> Result<u64, CheckpointError> {
         self.read_lists().await?;
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         while let Some(chunk) = self.chunks.get(count)
             && read_if_equal(&mut partial, *chunk).await?.is_some()
         {
-            (count, bytes) = (count + 1, bytes + chunk.bytes);
+            count += 1;
+            bytes += chunk.bytes;
         }
         self.chunks.drain(..count);
         self.count_remaining();
@@ -124,7 +131,8 @@ impl CheckpointDownload {
             if let Some((_, lists)) = &mut self.lists {
                 let mut left: u64 = self.chunks.iter().chain(&*lists).map(|entry| entry.bytes).sum();
                 for entries in [&mut self.chunks, &mut *lists] {
-                    while let Some(rest) = entries.front().map(|entry| left - entry.bytes).filter(|&it| it >= bytes) {
+                    while let Some(rest) = entries.front().map(|entry| left - entry.bytes).filter(|&rest| rest >= bytes)
+                    {
                         entries.pop_front();
                         left = rest;
                     }
@@ -233,7 +241,8 @@ impl CheckpointDownload {
 
     /// Requests a chunk, checks its hash, and converts it with `accept`.
     async fn fetch<T>(&self, hash: Digest, accept: impl FnOnce(Bytes) -> Option<T>) -> Result<T, CheckpointError> {
-        let (Checkpoints { cluster, log, .. }, log_id) = (&self.checkpoints, self.checkpoints.log_id().await?);
+        let Checkpoints { cluster, log, .. } = &self.checkpoints;
+        let log_id = self.checkpoints.log_id().await?;
         // The session was created with the bytes of its records.
         let session = self.session.clone().map(|report| v1::SessionReport {
             done_bytes: self.received_bytes(),
@@ -243,7 +252,8 @@ impl CheckpointDownload {
                 .saturating_add(self.remaining_bytes()),
             ..report
         });
-        let (checkpoint, hash_bytes) = (self.checkpoint.id.get(), hash.to_bytes());
+        let checkpoint = self.checkpoint.id.get();
+        let hash_bytes = hash.to_bytes();
         let request = v1::ReadChunkRequest { log: log.to_string(), log_id, checkpoint, hash: hash_bytes, session };
         let call = |channel| async { CheckpointsClient::new(channel).read_chunk(request.clone()).await };
         let answer = cluster.call(Target::Follower(log.clone()), call).await;

@@ -63,7 +63,8 @@ impl Client {
     /// Returns a handle to the checkpoints of a log. Sends no request.
     pub fn checkpoints<'a>(&self, log: impl Into<LogRef<'a>>) -> Checkpoints {
         let log: LogRef<'_> = log.into();
-        let (cluster, log_id) = (Arc::clone(self.cluster()), Arc::new(log.id_on_wire().into()));
+        let cluster = Arc::clone(self.cluster());
+        let log_id = Arc::new(log.id_on_wire().into());
         Checkpoints { cluster, log: log.name().clone(), log_id, chunk_size: ChunkSize::default() }
     }
 }
@@ -105,7 +106,7 @@ impl Checkpoints {
         unless_from: Offset,
     ) -> Result<Option<CheckpointUpload>, CheckpointError> {
         let is_not_needed =
-            |kind: &Kind| matches!(kind, Kind::CheckpointRefused(it) if it.reason() == Reason::NotNeeded);
+            |kind: &Kind| matches!(kind, Kind::CheckpointRefused(refused) if refused.reason() == Reason::NotNeeded);
         match self.begin(self.log_id().await?, offset, Some(unless_from)).await {
             Ok(upload) => Ok(Some(upload)),
             Err(CallError::Refused { refusal, .. }) if refusal.error.kind.as_ref().is_some_and(is_not_needed) => {
@@ -186,7 +187,8 @@ impl Checkpoints {
         let NodeResponse { address, value } = self.cluster.call(target, call).await?;
         let v1::ListCheckpointsResponse { checkpoints, log_id, start, end, tombstones_from } = value;
         let is_inside = |checkpoint: &Checkpoint| (start..=end).contains(&checkpoint.offset.get());
-        let checkpoints: Option<_> = checkpoints.into_iter().map(|it| it.try_into().ok().filter(is_inside)).collect();
+        let checkpoints: Option<_> =
+            checkpoints.into_iter().map(|checkpoint| checkpoint.try_into().ok().filter(is_inside)).collect();
         let Some(checkpoints) = checkpoints.filter(|_| start <= end) else {
             let violation = format!("a checkpoint has no hash, or is outside of the offsets {start} to {end}");
             return Err(CallError::GivenUp(RequestError::Protocol { address, violation }));

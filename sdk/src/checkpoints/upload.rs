@@ -47,8 +47,9 @@ pub struct UploadedCheckpoint {
 impl CheckpointUpload {
     pub(super) fn new(checkpoints: Checkpoints, id: CheckpointId) -> Self {
         let size = checkpoints.chunk_size;
-        let (chunker, list, root) =
-            (Chunker::new(size), ChunkList::new(Level::List, size), ChunkList::new(Level::Root, size));
+        let chunker = Chunker::new(size);
+        let list = ChunkList::new(Level::List, size);
+        let root = ChunkList::new(Level::Root, size);
         Self { checkpoints, id, chunker, list, root, batch: Vec::new(), bytes: 0, sent_bytes: 0, is_interrupted: false }
     }
 
@@ -156,7 +157,8 @@ impl CheckpointUpload {
         if chunks.is_empty() {
             return Ok(Vec::new());
         }
-        let (Checkpoints { cluster, log, .. }, log_id) = (&self.checkpoints, self.checkpoints.log_id().await?);
+        let Checkpoints { cluster, log, .. } = &self.checkpoints;
+        let log_id = self.checkpoints.log_id().await?;
         let request =
             || v1::PutChunksRequest { log: log.to_string(), log_id, upload: self.id.get(), chunks: chunks.clone() };
         let call = |channel| async { CheckpointsClient::new(channel).put_chunks(request()).await };
@@ -165,8 +167,11 @@ impl CheckpointUpload {
     }
 
     async fn commit(&self, root: Digest) -> Result<Checkpoint, CheckpointError> {
-        let (Checkpoints { cluster, log, .. }, log_id) = (&self.checkpoints, self.checkpoints.log_id().await?);
-        let (upload, bytes, root) = (self.id.get(), self.bytes, root.to_bytes());
+        let Checkpoints { cluster, log, .. } = &self.checkpoints;
+        let log_id = self.checkpoints.log_id().await?;
+        let upload = self.id.get();
+        let bytes = self.bytes;
+        let root = root.to_bytes();
         let request =
             || v1::CommitCheckpointRequest { log: log.to_string(), log_id, upload, bytes, root: root.clone() };
         let call = |channel| async { CheckpointsClient::new(channel).commit_checkpoint(request()).await };

@@ -68,7 +68,9 @@ pub(super) async fn make(cluster: &Cluster) -> Contact {
             let Some((answer, address)) = asked.next().await else { break };
             open.remove(&address);
             let found = answer.map_or(0, |status| status.cluster_id);
-            clusters.extend((found != 0).then(|| (address, ClusterId::new(found))));
+            if found != 0 {
+                clusters.push((address, ClusterId::new(found)));
+            }
         }
     };
     // Later answers are not needed: every call names the cluster, and nodes of another one refuse.

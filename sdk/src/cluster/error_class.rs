@@ -113,11 +113,13 @@ pub(crate) fn of_error(address: &str, error: v1::Error) -> Failure {
         Retry::OtherNode => match error.kind {
             Some(Kind::UnknownLog(_)) => ErrorClass::UnknownLog(refusal(error)),
             Some(Kind::OtherCluster(v1::OtherCluster { cluster_id, expected, is_recovered })) => {
-                let (expected, found) = (ClusterId::new(expected), ClusterId::new(cluster_id));
+                let expected = ClusterId::new(expected);
+                let found = ClusterId::new(cluster_id);
                 let address = address.to_owned();
-                ErrorClass::OtherCluster(Box::new(match is_recovered {
-                    true => ClusterMismatch::Recovered { address, expected, found },
-                    false => ClusterMismatch::Moved { address, expected, found },
+                ErrorClass::OtherCluster(Box::new(if is_recovered {
+                    ClusterMismatch::Recovered { address, expected, found }
+                } else {
+                    ClusterMismatch::Moved { address, expected, found }
                 }))
             }
             _ => ErrorClass::OtherNode,

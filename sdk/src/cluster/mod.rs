@@ -125,8 +125,10 @@ impl Cluster {
             channels.shared(address)?;
         }
         let directory = Mutex::new(Directory::new(config.bootstrap.clone()));
-        let (discovery, discovering) = (watch::Sender::default(), Mutex::default());
-        let (searches, silence) = (Semaphore::new(new_leader::MAX_SEARCHES), Arc::default());
+        let discovery = watch::Sender::default();
+        let discovering = Mutex::default();
+        let searches = Semaphore::new(new_leader::MAX_SEARCHES);
+        let silence = Arc::default();
         Ok(Arc::new(Self {
             first_key: own_key(&environment),
             environment,

@@ -37,7 +37,8 @@ impl Cluster {
     /// Completes if the node at `address` is silent, and another one can serve `target`. Runs beside a
     /// call that has just begun, and gives up after `limit`.
     pub(super) async fn find_successor(self: Arc<Self>, target: Target, address: String, limit: Duration) -> Failure {
-        let (cluster, (report, found)) = (Arc::clone(&self), oneshot::channel());
+        let cluster = Arc::clone(&self);
+        let (report, found) = oneshot::channel();
         self.environment.clock.sleep(PING_AFTER).await;
         // In a task: a reader that is not polled would keep the lock or the permit.
         let search = async move {

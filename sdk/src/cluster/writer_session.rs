@@ -92,7 +92,8 @@ impl Cluster {
             let violation = "a new session has no id".to_owned();
             return Err(CallError::GivenUp(RequestError::Protocol { address: answer.address, violation }));
         };
-        let ((updates, state), (in_use, unused)) = (watch::channel(SessionState::default()), oneshot::channel());
+        let (updates, state) = watch::channel(SessionState::default());
+        let (in_use, unused) = oneshot::channel();
         let timeout = Duration::from_millis(timeout_ms);
         let heartbeats = Heartbeats { cluster: Arc::clone(self), id, timeout, updates };
         self.environment.tasks.spawn("writer-session", Box::pin(heartbeats.run(unused))).detach();
@@ -148,9 +149,13 @@ impl Heartbeats {
 
     /// Sends heartbeats until the session is lost.
     async fn send(&self) -> Lost {
-        let (cluster, target) = (&self.cluster, Target::Shard(self.id.shard));
-        let (mut connections, mut attempts, mut named) = (BTreeMap::new(), FuturesUnordered::new(), Vec::new());
-        let (mut acknowledged_at, mut failed_rounds) = (cluster.now(), 0_u32);
+        let cluster = &self.cluster;
+        let target = Target::Shard(self.id.shard);
+        let mut connections = BTreeMap::new();
+        let mut attempts = FuturesUnordered::new();
+        let mut named = Vec::new();
+        let mut acknowledged_at = cluster.now();
+        let mut failed_rounds = 0_u32;
         loop {
             let waited = cluster.now().saturating_sub(acknowledged_at);
             if waited >= cluster.config.retry_timeout.max(2 * self.timeout) {
@@ -182,7 +187,9 @@ impl Heartbeats {
                     Ok(answer) if !answer.alive => return Lost::SessionExpired,
                     Ok(answer) => {
                         self.on_acknowledged(sent_at, answer.fences);
-                        (acknowledged_at, failed_rounds, named) = (cluster.now(), 0, Vec::new());
+                        acknowledged_at = cluster.now();
+                        failed_rounds = 0;
+                        named = Vec::new();
                         cluster.directory.lock().set_leader(&target, &address);
                         connections.retain(|other, _| *other == address);
                     }
@@ -215,7 +222,8 @@ impl Heartbeats {
     }
 
     async fn attempt(&self, address: String, channel: Channel) -> Attempt {
-        let (mut client, sent_at) = (WriterSessionsClient::new(channel), self.cluster.now());
+        let mut client = WriterSessionsClient::new(channel);
+        let sent_at = self.cluster.now();
         let heartbeat = client.heartbeat(v1::WriterHeartbeatRequest { session: Some(self.id.into()) });
         let mut is_foreign = false;
         // A later answer would be of no use.
@@ -240,7 +248,8 @@ impl Heartbeats {
         let valid_until = sent_at + self.timeout - self.timeout / 10;
         self.updates.send_if_modified(|state| {
             let is_news = fences > state.fences || state.valid_until <= self.cluster.now();
-            (state.valid_until, state.fences) = (state.valid_until.max(valid_until), state.fences.max(fences));
+            state.valid_until = state.valid_until.max(valid_until);
+            state.fences = state.fences.max(fences);
             is_news
         });
     }

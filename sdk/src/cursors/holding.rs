@@ -114,7 +114,8 @@ async fn renew(
     duration: Duration,
     state: watch::Sender<HoldState>,
 ) {
-    let (clock, longest_pause) = (&cursor.cluster.environment.clock, duration / 4);
+    let clock = &cursor.cluster.environment.clock;
+    let longest_pause = duration / 4;
     loop {
         let began = clock.monotonic();
         // The first change ends the long pause, and the short one then collects further changes.

@@ -98,7 +98,8 @@ impl Cursor {
     /// Pass it to [`commit_as`](Self::commit_as), or to an append to the cursor's log
     /// ([`Producer::append_with`](crate::Producer::append_with)).
     pub fn at(&self, position: Offset) -> CursorCommit {
-        let (cursor, metadata) = (self.name.clone(), Bytes::new());
+        let cursor = self.name.clone();
+        let metadata = Bytes::new();
         CursorCommit { cursor, position, of: None, generation: 0, metadata, expected: None, hold_ms: 0 }
     }
 
@@ -113,7 +114,8 @@ impl Cursor {
     /// Retries until the outcome is known. A retry commits nothing twice.
     pub async fn commit_as(&self, commit: CursorCommit) -> Result<(), CursorError> {
         let request_id = self.cluster.environment.random.next().max(1);
-        let (log_id, commit) = (self.log_id().await?, commit.on_wire());
+        let log_id = self.log_id().await?;
+        let commit = commit.on_wire();
         let request =
             || v1::CommitCursorRequest { log: self.log.to_string(), commit: Some(commit.clone()), request_id, log_id };
         let call = |channel| async { CursorsClient::new(channel).commit_cursor(request()).await };

@@ -218,7 +218,8 @@ impl Holder {
         watch: &WriterWatch,
         epoch: WriterEpoch,
     ) -> Result<v1::DescribeWriterResponse, WriterError> {
-        let (mut session, verified) = (self.state.session_state.clone(), &self.state.verified_fences);
+        let mut session = self.state.session_state.clone();
+        let verified = &self.state.verified_fences;
         loop {
             let reported = session.wait_for(|session| session.fences != verified.load(Ordering::Acquire)).await;
             let Ok(fences) = reported.map(|session| session.fences) else { return std::future::pending().await };

@@ -58,7 +58,8 @@ pub(super) enum Vacancy {
 
 impl WriterWatch {
     pub(super) fn new(cluster: &Arc<Cluster>, log: LogRef<'_>) -> Self {
-        let (cluster, log_id) = (Arc::clone(cluster), log.id_on_wire());
+        let cluster = Arc::clone(cluster);
+        let log_id = log.id_on_wire();
         Self {
             cluster,
             log: log.name().clone(),
@@ -131,7 +132,8 @@ impl WriterWatch {
     /// Records that the holder of a [revoked](Vacancy::Revoked) lease was fenced. Each heartbeat that is
     /// sent from now on tells it so, and the earlier ones are valid for less than the session's timeout.
     pub(super) fn on_fence_reported(&mut self) {
-        let (lease, timeout) = (self.writer.as_ref().and_then(|it| it.lease), self.session.and_then(|it| it.1));
+        let lease = self.writer.as_ref().and_then(|writer| writer.lease);
+        let timeout = self.session.and_then(|session| session.1);
         self.fenced = lease.zip(timeout).map(|(lease, timeout)| (lease.epoch, self.cluster.now() + timeout));
     }
 
@@ -161,7 +163,8 @@ impl WriterWatch {
             biased;
             writer = writer => {
                 let writer = writer?;
-                (self.log_id, self.writer) = (writer.log_id, Some(writer));
+                self.log_id = writer.log_id;
+                self.writer = Some(writer);
             }
             session = session => self.session = Some(session?),
         }
@@ -189,7 +192,9 @@ impl WriterWatch {
     }
 
     async fn poll(&self, known: (u64, bool), wait_ms: u32) -> Result<v1::DescribeWriterResponse, WriterError> {
-        let (log, log_id, (known_epoch, known_has_lease)) = (&self.log, self.log_id, known);
+        let log = &self.log;
+        let log_id = self.log_id;
+        let (known_epoch, known_has_lease) = known;
         let request =
             || v1::DescribeWriterRequest { log: log.to_string(), log_id, wait_ms, known_epoch, known_has_lease };
         let call = |channel| async { RecordsClient::new(channel).describe_writer(request()).await };

@@ -59,8 +59,9 @@ impl AssignedLog {
         assignment: &Assignment,
         on_trimmed: OnTrimmed,
     ) -> Self {
+        let log = assignment.log.clone();
+        let generation = assignment.generation;
         // A node has assigned the log, so the client has a cluster.
-        let (log, generation) = (assignment.log.clone(), assignment.generation);
         let target = CommitTarget { positions, cluster: cluster.id().unwrap_or_default(), log, id, generation };
         let commits = Commits::new(cluster.environment.clone(), target.clone());
         let renewal = Renewal::new(Arc::clone(&cluster.environment.clock));
@@ -223,7 +224,7 @@ impl AssignedLog {
     /// Starts to read at `max(position, delivered)`, or at the log's start if both are `None`.
     fn reading(&self, position: Option<Position>) -> LogState {
         let config = ReaderConfig {
-            from: position.map(|it| it.next).max(self.delivered).map_or(ReadFrom::Start, ReadFrom::Offset),
+            from: position.map(|position| position.next).max(self.delivered).map_or(ReadFrom::Start, ReadFrom::Offset),
             follow: true,
             on_trimmed: self.on_trimmed,
             ..ReaderConfig::default()

@@ -93,9 +93,10 @@ pub(crate) async fn describe(cluster: &Arc<Cluster>, group: &ReaderGroupName) ->
     };
     let answer = cluster.call(Target::Coordinator(group.clone()), call).await;
     let answer = answer.map_err(|error| group_error_of(group, error))?;
-    let (address, found) = (answer.address, answer.value);
+    let address = answer.address;
+    let found = answer.value;
     let members: Result<Vec<GroupMember>, RequestError> =
-        found.members.into_iter().map(|it| member(it).map_err(|why| malformed(&address, why))).collect();
+        found.members.into_iter().map(|listed| member(listed).map_err(|why| malformed(&address, why))).collect();
     Ok(GroupDescription {
         name: group.clone(),
         pattern: found.pattern,
@@ -108,14 +109,17 @@ pub(crate) async fn describe(cluster: &Arc<Cluster>, group: &ReaderGroupName) ->
 
 /// Lists all groups, sorted by name.
 pub(crate) async fn list(cluster: &Arc<Cluster>) -> Result<Vec<GroupSummary>, GroupError> {
-    let (mut groups, mut coordinator, mut after) = (Vec::new(), 0, String::new());
+    let mut groups = Vec::new();
+    let mut coordinator = 0;
+    let mut after = String::new();
     loop {
         let request = || v1::ListReaderGroupsRequest { coordinator, after: after.clone(), limit: PAGE };
         let call = |channel| async {
             ReaderGroupsClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES).list(request()).await
         };
         let answer = cluster.call(Target::Any, call).await.map_err(crate::cluster::CallError::into_request_error)?;
-        let (address, page) = (answer.address, answer.value);
+        let address = answer.address;
+        let page = answer.value;
         let last = page.groups.last().map(|last| last.group.clone());
         for group in page.groups {
             groups.push(summary(group).map_err(|why| malformed(&address, why))?);

@@ -275,11 +275,14 @@ impl Membership {
         self.generation = Generation::new(answer.generation);
         let assignment = |assigned: v1::LogAssignment| {
             let log = assigned.log.parse().ok()?;
-            let (generation, is_revoked) = (Generation::new(assigned.generation), assigned.returning);
+            let generation = Generation::new(assigned.generation);
+            let is_revoked = assigned.returning;
             Some((LogId::new(assigned.log_id), Assignment { log, generation, is_revoked }))
         };
         let assignments: BTreeMap<LogId, Assignment> = answer.assignments.into_iter().filter_map(assignment).collect();
-        let is_held = |log: &LogId, at: &mut Generation| assignments.get(log).is_some_and(|it| it.generation == *at);
+        let is_held = |log: &LogId, at: &mut Generation| {
+            assignments.get(log).is_some_and(|assignment| assignment.generation == *at)
+        };
         self.released.logs.lock().retain(is_held);
         self.updates.send_if_modified(|state| {
             let changed = state.assignments != assignments;

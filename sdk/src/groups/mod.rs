@@ -136,7 +136,9 @@ impl ReaderGroup {
         let Self { cluster, name, pattern, positions, config } = self;
         let session = MembershipTask::join(Arc::clone(&cluster), name, pattern, &config).await?;
         let positions = Arc::new(PacedPositions::new(positions, Arc::clone(&cluster.environment.clock)));
-        let (assigned_logs, lost, ready) = (BTreeMap::new(), Vec::new(), ReadyLogs::default());
+        let assigned_logs = BTreeMap::new();
+        let lost = Vec::new();
+        let ready = ReadyLogs::default();
         Ok(GroupReader { cluster, session, positions, config, assigned_logs, lost, ready })
     }
 }
@@ -211,7 +213,8 @@ impl GroupReader {
             }
             let Self { session, assigned_logs, ready, .. } = self;
             let arrived = {
-                let (changed, arrived) = (pin!(session.changed()), poll_fn(|cx| poll_logs(assigned_logs, ready, cx)));
+                let changed = pin!(session.changed());
+                let arrived = poll_fn(|cx| poll_logs(assigned_logs, ready, cx));
                 if let Either::Left((arrived, _)) = select(arrived, changed).await { Some(arrived) } else { None }
             };
             match arrived {
@@ -263,7 +266,8 @@ impl GroupReader {
         self.follow()?;
         let settled = self.settle().await;
         self.follow()?;
-        settled.map(|()| Committed { lost: std::mem::take(&mut self.lost) })
+        settled?;
+        Ok(Committed { lost: std::mem::take(&mut self.lost) })
     }
 
     /// Returns the logs with a started commit that is not acknowledged yet.
@@ -322,7 +326,7 @@ impl GroupReader {
     fn follow(&mut self) -> Result<(), GroupError> {
         let assignments = self.session.latest_assignments()?;
         let is_mine = |id: &LogId, assigned: &AssignedLog| {
-            assignments.get(id).is_some_and(|it| it.generation == assigned.generation())
+            assignments.get(id).is_some_and(|assignment| assignment.generation == assigned.generation())
         };
         self.assigned_logs.retain(|id, assigned| {
             let stays = is_mine(id, assigned);
@@ -334,7 +338,8 @@ impl GroupReader {
         for (id, assignment) in assignments {
             let assigned = self.assigned_logs.entry(id).or_insert_with(|| {
                 self.ready.push(id);
-                let (cluster, positions) = (Arc::clone(&self.cluster), Arc::clone(&self.positions));
+                let cluster = Arc::clone(&self.cluster);
+                let positions = Arc::clone(&self.positions);
                 AssignedLog::new(cluster, positions, id, &assignment, self.config.on_trimmed)
             });
             if assigned.is_revoked() != assignment.is_revoked {

@@ -35,7 +35,8 @@ pub(super) struct PacedPositions {
 
 impl PacedPositions {
     pub(super) fn new(positions: Arc<dyn Positions>, clock: Arc<dyn Clock>) -> Self {
-        let (claims, commits) = (Arc::new(Semaphore::new(MAX_CLAIMS)), Arc::new(Semaphore::new(MAX_COMMITS)));
+        let claims = Arc::new(Semaphore::new(MAX_CLAIMS));
+        let commits = Arc::new(Semaphore::new(MAX_COMMITS));
         Self { positions, clock, claims, ended_claims: Arc::default(), commits }
     }
 }
@@ -47,8 +48,10 @@ impl Positions for PacedPositions {
         id: LogId,
         generation: Generation,
     ) -> BoxFuture<'static, Result<Option<Position>, PositionError>> {
-        let (positions, log) = (Arc::clone(&self.positions), log.clone());
-        let (claims, clock) = (Arc::clone(&self.claims), Arc::clone(&self.clock));
+        let positions = Arc::clone(&self.positions);
+        let log = log.clone();
+        let claims = Arc::clone(&self.claims);
+        let clock = Arc::clone(&self.clock);
         let ended = Arc::clone(&self.ended_claims);
         Box::pin(async move {
             let permit = claims.acquire().await;
@@ -73,7 +76,9 @@ impl Positions for PacedPositions {
         generation: Generation,
         position: Position,
     ) -> BoxFuture<'static, Result<(), PositionError>> {
-        let (positions, log, commits) = (Arc::clone(&self.positions), log.clone(), Arc::clone(&self.commits));
+        let positions = Arc::clone(&self.positions);
+        let log = log.clone();
+        let commits = Arc::clone(&self.commits);
         Box::pin(async move {
             let _permit = commits.acquire().await;
             positions.commit(&log, generation, position).await

@@ -63,7 +63,8 @@ impl Positions for CursorPositions {
         id: LogId,
         generation: Generation,
     ) -> BoxFuture<'static, Result<Option<Position>, PositionError>> {
-        let (cluster, log) = (Arc::clone(&self.cluster), log.clone());
+        let cluster = Arc::clone(&self.cluster);
+        let log = log.clone();
         let request = v1::ClaimCursorRequest {
             log: log.to_string(),
             cursor: self.cursor.to_string(),
@@ -85,7 +86,8 @@ impl Positions for CursorPositions {
         generation: Generation,
         position: Position,
     ) -> BoxFuture<'static, Result<(), PositionError>> {
-        let (cluster, log) = (Arc::clone(&self.cluster), log.clone());
+        let cluster = Arc::clone(&self.cluster);
+        let log = log.clone();
         let commit = v1::CursorCommit {
             cursor: self.cursor.to_string(),
             position: position.next.get(),

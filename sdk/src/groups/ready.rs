@@ -45,7 +45,9 @@ impl ReadyLogs {
         }
         let task = queue.task.take();
         drop(queue);
-        task.into_iter().for_each(Waker::wake);
+        if let Some(task) = task {
+            task.wake();
+        }
     }
 
     /// Makes the next [`push`](Self::push) wake `task`. Returns the number of logs that are ready now.

@@ -60,7 +60,8 @@ impl Driver {
     }
 
     pub(super) async fn run(self) {
-        let (serve, deadlines) = (pin!(self.serve()), pin!(self.deadlines()));
+        let serve = pin!(self.serve());
+        let deadlines = pin!(self.deadlines());
         select(serve, deadlines).await;
     }
 
@@ -165,7 +166,8 @@ impl Driver {
         };
         let number = self.shared.begin_stream(self.cluster.now());
         let clock = Arc::clone(&self.cluster.environment.clock);
-        let (log, silence) = (self.log.to_string(), Arc::clone(&self.cluster.silence));
+        let log = self.log.to_string();
+        let silence = Arc::clone(&self.cluster.silence);
         let requests =
             RequestStream::new(log, self.writer_epoch, Arc::clone(&self.shared), number, clock, silence, stream.load());
         let member = Arc::clone(&stream).join(requests);

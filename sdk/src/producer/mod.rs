@@ -234,7 +234,10 @@ impl Producer {
     }
 
     fn release_unless_accepted(&self, buffer_bytes: usize, taken: Result<(), SendError>) -> Result<(), SendError> {
-        taken.inspect_err(|_| self.handle.shared.buffer.add_permits(buffer_bytes))
+        if taken.is_err() {
+            self.handle.shared.buffer.add_permits(buffer_bytes);
+        }
+        taken
     }
 
     fn encode(&self, records: &[Record]) -> Result<Bytes, SendError> {

@@ -67,7 +67,8 @@ impl OpenBatch {
         let first = self.is_empty();
         self.builder.push(record)?;
         if first {
-            (self.ticket, self.since) = (ticket, now);
+            self.ticket = ticket;
+            self.since = now;
         }
         self.buffer_bytes += buffer_bytes;
         self.waiters.push(waiter);

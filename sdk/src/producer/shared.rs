@@ -81,7 +81,9 @@ impl Shared {
         state.closed.get_or_insert(reason);
         let wakers = [state.stream_waker.take(), state.driver_waker.take()];
         drop(state);
-        wakers.into_iter().flatten().for_each(Waker::wake);
+        for waker in wakers.into_iter().flatten() {
+            waker.wake();
+        }
     }
 
     /// Returns the reason why no more records are accepted.
@@ -141,7 +143,9 @@ impl Shared {
         // Lets the connection drop its requests.
         let stream = state.stream_waker.take();
         self.release(state);
-        stream.into_iter().for_each(Waker::wake);
+        if let Some(stream) = stream {
+            stream.wake();
+        }
     }
 
     /// Returns the next step for `stream`; `None` if the stream ends. Unless it is a request, the
@@ -174,6 +178,11 @@ impl Shared {
         if freed > 0 {
             self.buffer.add_permits(freed);
         }
-        stream.into_iter().chain(driver).for_each(Waker::wake);
+        if let Some(stream) = stream {
+            stream.wake();
+        }
+        if let Some(driver) = driver {
+            driver.wake();
+        }
     }
 }

@@ -130,7 +130,9 @@ impl Reader {
     /// Makes this reader a part of a resync session. Unless it follows its log, its reads are
     /// background reads, preferably from followers.
     pub(crate) fn in_session(mut self, report: v1::SessionReport) -> Self {
-        self.opener.iter_mut().for_each(|opener| opener.join_session(report.clone()));
+        if let Some(opener) = &mut self.opener {
+            opener.join_session(report.clone());
+        }
         self
     }
 
@@ -149,7 +151,9 @@ impl Reader {
 
     /// Makes this reader return an error after `retry_timeout`, even if it follows its log.
     pub(crate) fn with_time_limit(mut self) -> Self {
-        self.opener.iter_mut().for_each(StreamOpener::limit_time);
+        if let Some(opener) = &mut self.opener {
+            opener.limit_time();
+        }
         self
     }
 
@@ -254,7 +258,10 @@ impl Reader {
     async fn check_position(&mut self) -> Result<(), ReadError> {
         let Some((log, position)) = &self.unchecked else { return Ok(()) };
         if self.check.is_none() {
-            let (cluster, log, position, follow) = (Arc::clone(&self.cluster), log.clone(), *position, self.follow);
+            let cluster = Arc::clone(&self.cluster);
+            let log = log.clone();
+            let position = *position;
+            let follow = self.follow;
             self.check = Some(Box::pin(async move {
                 loop {
                     match saved_position::check(&cluster, &log, position).await {
@@ -317,7 +324,8 @@ impl Reader {
             Ok(record) => return Ok(record),
             Err(error) => error,
         };
-        let (offset, expected) = (decoder.position(), decoder.position());
+        let offset = decoder.position();
+        let expected = decoder.position();
         let address = self.stream.take().map(|open| open.address).unwrap_or_default();
         decoder.begin_stream();
         Err(match error {
@@ -340,7 +348,8 @@ impl Reader {
         };
         let (opener, opened) = opening.await;
         self.log_id = opener.log_id();
-        (self.opener, self.opening) = (Some(opener), None);
+        self.opener = Some(opener);
+        self.opening = None;
         let open = opened?;
         if let (None, Some(position)) = (&self.decoder, open.position) {
             self.begin_at(position);
@@ -404,7 +413,8 @@ impl Reader {
         self.until.get_or_insert(Offset::new(answer.end).max(self.at_least));
         // The replica of a later stream may lag behind.
         self.end = self.end.max(Some(Offset::new(answer.end)));
-        let (start, max_records) = (Offset::new(answer.start), self.max_records);
+        let start = Offset::new(answer.start);
+        let max_records = self.max_records;
         let decoder = self.decoder.get_or_insert_with(|| RecordDecoder::new(start, max_records));
         let v1::KeyCompaction { gaps_end, compacted_end, tombstones_from } = answer.compaction.unwrap_or_default();
         let offset = decoder.position();
@@ -452,7 +462,8 @@ impl ReadRecord {
     /// The [hash of these fields](Digest::of_fields): offset and timestamp as 8 bytes each,
     /// little-endian, key, value, and the key and value of each header.
     pub fn digest(&self) -> Digest {
-        let (offset, timestamp) = (self.offset.get().to_le_bytes(), self.timestamp.get().to_le_bytes());
+        let offset = self.offset.get().to_le_bytes();
+        let timestamp = self.timestamp.get().to_le_bytes();
         let headers = self.headers.iter().flat_map(|header| [Some(header.key.as_bytes()), header.value.as_deref()]);
         let fields = [Some(&offset[..]), Some(&timestamp[..]), self.key.as_deref(), self.value.as_deref()];
         Digest::of_fields(fields.into_iter().chain(headers))

@@ -75,7 +75,8 @@ impl StreamOpener {
     pub(super) fn join_session(&mut self, report: v1::SessionReport) {
         self.session = Some((report, 0));
         if !self.config.follow {
-            let (target, limit) = (Target::Follower(self.log.clone()), self.cluster.config.retry_timeout);
+            let target = Target::Follower(self.log.clone());
+            let limit = self.cluster.config.retry_timeout;
             self.retry = RetryLoop::new(Arc::clone(&self.cluster), target, Some(limit));
         }
     }
@@ -87,7 +88,9 @@ impl StreamOpener {
 
     /// Sets the number of bytes that the reader has received, for the reports of its session.
     pub(super) fn set_received(&mut self, bytes: u64) {
-        self.session.iter_mut().for_each(|(_, received)| *received = bytes);
+        if let Some((_, received)) = &mut self.session {
+            *received = bytes;
+        }
     }
 
     /// Opens a stream of at most `remaining` records at `position`, or at the configured position
@@ -230,7 +233,8 @@ impl StreamOpener {
 
     /// If no position is set, makes the next stream start at the log's end.
     pub(super) fn begin_at_end(&mut self) {
-        (self.config.from, self.place) = (ReadFrom::End, None);
+        self.config.from = ReadFrom::End;
+        self.place = None;
     }
 
     /// Returns the log's id, once it is known.

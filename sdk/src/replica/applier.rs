@@ -113,7 +113,9 @@ impl<M: StateMachine> Applier<M> {
             } else {
                 self.shared.waiters.lock().on_applied(series.outputs);
             }
-            series.undecodable.map_or(Ok(()), Err)?;
+            if let Some(error) = series.undecodable {
+                return Err(error);
+            }
         }
         Ok(())
     }
@@ -188,7 +190,8 @@ impl<M: StateMachine> Applier<M> {
         outage: Outage,
         on_chunk: impl FnMut(),
     ) -> Result<(), ReplicaError> {
-        let (environment, checkpoint) = (self.shared.environment(), *download.checkpoint());
+        let environment = self.shared.environment();
+        let checkpoint = *download.checkpoint();
         let position = self.position_at(checkpoint.offset);
         let (chunks, input) = blocking::pipe(environment);
         let mut view = self.lock().await?;
@@ -332,8 +335,9 @@ impl<M: StateMachine> View<M> {
     ) -> Result<Series<M::Output>, ReplicaError> {
         let mut series =
             Series { outputs: Vec::with_capacity(records.len()), bytes: 0, position: None, undecodable: None };
-        let (deadline, mut last) = (clock.monotonic() + SERIES_TIME, None);
-        while records.front().is_some_and(|it| until.is_none_or(|until| it.offset < until))
+        let deadline = clock.monotonic() + SERIES_TIME;
+        let mut last = None;
+        while records.front().is_some_and(|record| until.is_none_or(|until| record.offset < until))
             && let Some(record) = records.pop_front()
         {
             assert!(record.offset >= self.next, "a record does not follow the state");
@@ -348,20 +352,24 @@ impl<M: StateMachine> View<M> {
             self.is_valid = false;
             series.outputs.push((record.offset, record.timestamp, self.machine.apply(command)));
             series.bytes += size(&record) as u64;
-            (self.next, last) = (record.offset.next(), Some(record));
+            self.next = record.offset.next();
+            last = Some(record);
             if clock.monotonic() >= deadline {
                 break;
             }
         }
         series.position = last.map(|last| ResyncPosition::after(cluster, log, &last));
-        series.position.map_or(Ok(()), |position| self.commit(position))?;
+        if let Some(position) = series.position {
+            self.commit(position)?;
+        }
         Ok(series)
     }
 
     fn commit(&mut self, position: ResyncPosition) -> Result<(), ReplicaError> {
         let committed = self.machine.commit(position);
         committed.map_err(|source| ReplicaError::Commit { next: position.next, source: source.into() })?;
-        (self.next, self.is_valid) = (position.next, true);
+        self.next = position.next;
+        self.is_valid = true;
         Ok(())
     }
 }

@@ -26,7 +26,8 @@ impl<T: Clone> SharedCalls<T> {
 
     /// Returns the result of a call that begins after this future is first polled.
     pub(super) async fn join(&self) -> T {
-        let (mut last, first) = (self.last.subscribe(), self.begun.load(Ordering::SeqCst) + 1);
+        let mut last = self.last.subscribe();
+        let first = self.begun.load(Ordering::SeqCst) + 1;
         if self.wanted.fetch_max(first, Ordering::SeqCst) < first {
             self.on_wanted.notify_one();
         }

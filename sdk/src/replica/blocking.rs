@@ -27,7 +27,8 @@ pub(super) async fn in_place<T: Send + 'static>(
     environment: &Environment,
     job: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
-    let (mut job, mut result) = (Some(job), None);
+    let mut job = Some(job);
+    let mut result = None;
     environment
         .tasks
         .block_in_place(&mut || result = job.take().and_then(|job| catch_unwind(AssertUnwindSafe(job)).ok()));

@@ -99,7 +99,8 @@ impl<M: StateMachine> Shared<M> {
         needed_from: Option<Offset>,
     ) -> Result<Option<Checkpoint>, ReplicaError> {
         // In a task of its own: an upload that is left behind would block all replicas for minutes.
-        let (shared, (report, outcome)) = (Arc::clone(self), oneshot::channel());
+        let shared = Arc::clone(self);
+        let (report, outcome) = oneshot::channel();
         let task = async move {
             let written = shared.upload(needed_from).await;
             match &written {

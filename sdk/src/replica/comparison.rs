@@ -185,7 +185,8 @@ impl<M: StateMachine> Shared<M> {
             }
         }
         let view = self.valid_view().await.ok()?;
-        let (offset, generation) = (view.next, self.generation.load(Ordering::SeqCst));
+        let offset = view.next;
+        let generation = self.generation.load(Ordering::SeqCst);
         let Some(image) = blocking::start(self.environment(), move || view.machine.fingerprint()).await else {
             self.stop(ReplicaError::Panicked { offset });
             return None;

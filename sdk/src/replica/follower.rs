@@ -211,7 +211,8 @@ impl<M: StateMachine> Follower<M> {
         let mut retries = 0;
         loop {
             self.shared.report_resync(&mut session);
-            let (mut records, mut event) = (Records::default(), Some(session.next().await));
+            let mut records = Records::default();
+            let mut event = Some(session.next().await);
             while let Some(Ok(Some(ResyncEvent::Record(record)))) = event {
                 records.push(record);
                 event = if records.is_full() { None } else { session.next().now_or_never() };
@@ -221,7 +222,7 @@ impl<M: StateMachine> Follower<M> {
             match event {
                 None | Some(Ok(Some(ResyncEvent::Record(_)))) => continue,
                 Some(Ok(None | Some(ResyncEvent::CaughtUp))) => {
-                    return self.applier.skip_to(session.position().map(|it| it.next)).await;
+                    return self.applier.skip_to(session.position().map(|position| position.next)).await;
                 }
                 Some(Ok(Some(ResyncEvent::Checkpoint(mut download)))) => {
                     let report = || self.shared.report_resync(&mut session);
@@ -323,7 +324,8 @@ impl<M: StateMachine> Follower<M> {
 
     fn open(&self, source: &mut Source) -> Result<(), ReplicaError> {
         self.shared.waiters.lock().expect_other_writers();
-        (source.reader, source.check) = (Some(self.reader()?), None);
+        source.reader = Some(self.reader()?);
+        source.check = None;
         Ok(())
     }
 

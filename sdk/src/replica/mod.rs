@@ -286,7 +286,8 @@ impl<M: StateMachine> Replica<M> {
     /// state machine, without a limit. The state is not changed after this call.
     pub async fn close(&self) {
         let shared = &self.inner.shared;
-        let (clock, limit) = (&shared.environment().clock, shared.client.cluster().config.request_timeout);
+        let clock = &shared.environment().clock;
+        let limit = shared.client.cluster().config.request_timeout;
         shared.is_closing.store(true, Ordering::SeqCst);
         let leases: Vec<_> = shared.leases.lock().iter().filter_map(Weak::upgrade).collect();
         // A release that fails is retried in the background.
@@ -433,7 +434,9 @@ impl<M: StateMachine> Shared<M> {
         let mut leases = self.leases.lock();
         leases.retain(|lease| lease.strong_count() > 0);
         leases.push(Arc::downgrade(lease));
-        self.stopped.get().inspect(|reason| lease.end(Lost::Stopped((*reason).clone())));
+        if let Some(reason) = self.stopped.get() {
+            lease.end(Lost::Stopped(reason.clone()));
+        }
     }
 
     /// Stops the replica. The first reason stays.

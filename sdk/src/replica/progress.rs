@@ -76,7 +76,9 @@ impl fmt::Display for Progress {
             }
             Self::Stopped(error) => return write!(f, "stopped: {error}"),
         };
-        speed.map_or(Ok(()), |speed| write!(f, ", {}/s", ByteCount(speed)))?;
+        if let Some(speed) = *speed {
+            write!(f, ", {}/s", ByteCount(speed))?;
+        }
         write!(f, ", {:.1} s left", remaining_time.as_secs_f64())
     }
 }
@@ -159,6 +161,12 @@ impl<M: StateMachine> Shared<M> {
     }
 
     fn report(&self, progress: Progress, may_follow: impl FnOnce(&Progress) -> bool) {
-        self.progress.send_if_modified(|before| may_follow(before).then(|| *before = progress).is_some());
+        self.progress.send_if_modified(|before| {
+            if !may_follow(before) {
+                return false;
+            }
+            *before = progress;
+            true
+        });
     }
 }

@@ -65,7 +65,8 @@ impl<M: StateMachine> Proposer<M> {
     ) -> Result<M::Output, ProposeError> {
         let record = waiters::record(Offset::ZERO, self.shared.environment().clock.wall(), command);
         M::decode(&record).map_err(|error| ProposeError::Undecodable(error.into()))?;
-        let (command, (reply, output)) = (Content { key: record.key, value: record.value }, oneshot::channel());
+        let command = Content { key: record.key, value: record.value };
+        let (reply, output) = oneshot::channel();
         if self.proposals.send(Proposal { command, expected_end, reply }).await.is_err() {
             return Err(self.refusal.get().cloned().unwrap_or(ProposeError::Stopped(ReplicaError::Closed)));
         }
@@ -90,7 +91,8 @@ struct Appender<M: StateMachine> {
 
 impl<M: StateMachine> Appender<M> {
     async fn run(mut self, end: impl Future<Output = ProposeError>, refusal: Arc<SetOnce<ProposeError>>) {
-        let (mut end, mut outcomes) = (pin!(end), Outcomes::new());
+        let mut end = pin!(end);
+        let mut outcomes = Outcomes::new();
         let error = loop {
             tokio::select! {
                 biased;

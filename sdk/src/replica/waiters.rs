@@ -75,7 +75,8 @@ pub(super) struct Waiters<O> {
 
 impl<O> Waiters<O> {
     pub(super) fn new(next: Offset) -> Self {
-        let (unsettled, kept) = (BTreeMap::new(), BTreeMap::new());
+        let unsettled = BTreeMap::new();
+        let kept = BTreeMap::new();
         Self { next, unsettled, kept, acknowledged: VecDeque::new(), adjoining: (Offset::ZERO, 0), is_stopped: false }
     }
 
@@ -86,7 +87,8 @@ impl<O> Waiters<O> {
 
     /// Handles the acknowledgement of a batch.
     pub(super) fn on_appended(&mut self, Batch { timestamp, proposals, permit }: Batch<O>, range: OffsetRange) {
-        let (mut permit, count) = (Some(permit), self.adjoining.1.saturating_add(1));
+        let mut permit = Some(permit);
+        let count = self.adjoining.1.saturating_add(1);
         self.adjoining = (range.end(), if self.adjoining.0 == range.start() { count } else { 0 });
         let place = self.acknowledged.partition_point(|own| own.offset < range.start());
         let later: Vec<_> = self.acknowledged.drain(place..).collect();

@@ -156,7 +156,8 @@ impl Client {
         position: Option<ResyncPosition>,
         config: ResyncConfig,
     ) -> Result<ResyncSession, ResyncError> {
-        let (log, origin) = (log.into(), position.map_or(Origin::Empty, Origin::At));
+        let log = log.into();
+        let origin = position.map_or(Origin::Empty, Origin::At);
         Ok(ResyncSession {
             plan: plan::make(self, log, origin, &[], None).await?,
             client: self.clone(),
@@ -190,7 +191,7 @@ impl ResyncSession {
         match &self.step {
             // It has passed markers of transactions, which may be trimmed next.
             Step::Records(reader) | Step::Live(reader) => {
-                let next = reader.next_offset().filter(|next| *next > last.map_or(Offset::ZERO, |it| it.next));
+                let next = reader.next_offset().filter(|next| *next > last.map_or(Offset::ZERO, |last| last.next));
                 next.map(|next| ResyncPosition { next, ..self.first() }).or(last)
             }
             _ => last,
@@ -199,7 +200,8 @@ impl ResyncSession {
 
     /// Remembers the position before the reader is dropped.
     fn leave_reader(&mut self) {
-        (self.origin, self.last) = (self.position().map_or(self.origin, Origin::At), None);
+        self.origin = self.position().map_or(self.origin, Origin::At);
+        self.last = None;
         self.step = Step::Plan;
     }
 
@@ -232,7 +234,8 @@ impl ResyncSession {
                     None => self.begin_records(),
                 },
                 Step::Checkpoint(transfer) if transfer.is_complete.load(Ordering::Relaxed) => {
-                    (self.checkpoint_bytes, self.began) = (transfer.received.load(Ordering::Relaxed), began(transfer));
+                    self.checkpoint_bytes = transfer.received.load(Ordering::Relaxed);
+                    self.began = began(transfer);
                     self.origin = Origin::At(self.first());
                     self.begin_records();
                 }
@@ -265,26 +268,30 @@ impl ResyncSession {
     /// as it was: the session can then use records instead of a checkpoint.
     pub async fn restart_at(&mut self, position: Option<ResyncPosition>) -> Result<(), ResyncError> {
         self.end_plan();
-        (self.origin, self.last) = (position.map_or(Origin::Empty, Origin::At), None);
+        self.origin = position.map_or(Origin::Empty, Origin::At);
+        self.last = None;
         self.plan_again().await
     }
 
     /// Makes later plans avoid the checkpoint of this one, for example because the state cannot restore it.
     pub fn avoid_checkpoint(&mut self) {
-        self.damaged.extend(self.plan.checkpoint.map(|checkpoint| checkpoint.id));
+        if let Some(checkpoint) = self.plan.checkpoint {
+            self.damaged.push(checkpoint.id);
+        }
     }
 
     /// Returns the progress, and takes a sample for the speed. Call it between events, and between the
     /// chunks of a checkpoint.
     pub fn progress(&mut self) -> ResyncProgress {
-        let (plan, received) = (&self.plan, self.checkpoint_bytes);
+        let plan = &self.plan;
+        let received = self.checkpoint_bytes;
         let (phase, done_bytes, left) = match &self.step {
             Step::Plan | Step::Begin if plan.checkpoint.is_some() => (ResyncPhase::Checkpoint, 0, plan.bytes()),
             Step::Plan | Step::Begin => (ResyncPhase::Records, 0, plan.bytes()),
             Step::Checkpoint(transfer) => {
                 self.began = began(transfer);
                 let [received, remaining] =
-                    [&transfer.received, &transfer.remaining].map(|it| it.load(Ordering::Relaxed));
+                    [&transfer.received, &transfer.remaining].map(|counter| counter.load(Ordering::Relaxed));
                 (ResyncPhase::Checkpoint, received, remaining.saturating_add(plan.record_bytes))
             }
             Step::Records(reader) => {
@@ -296,7 +303,7 @@ impl ResyncSession {
         let now = self.client.cluster().now();
         let bytes_per_second = self.began.and_then(|began| self.speed.sample(began, now, done_bytes));
         let remaining_time =
-            plan::time_for(left, bytes_per_second.filter(|it| *it > 0).unwrap_or(plan.bytes_per_second));
+            plan::time_for(left, bytes_per_second.filter(|speed| *speed > 0).unwrap_or(plan.bytes_per_second));
         ResyncProgress {
             phase,
             done_bytes,
@@ -327,7 +334,10 @@ impl ResyncSession {
             self.damaged.clear();
         }
         self.plan = planned?;
-        (self.step, self.checkpoint_bytes, self.began, self.speed) = (Step::Begin, 0, None, Speed::default());
+        self.step = Step::Begin;
+        self.checkpoint_bytes = 0;
+        self.began = None;
+        self.speed = Speed::default();
         Ok(())
     }
 
@@ -335,7 +345,9 @@ impl ResyncSession {
     fn download(&mut self) -> Option<CheckpointDownload> {
         let download =
             CheckpointDownload::new(self.client.checkpoints(self.log()), self.plan.checkpoint?, Some(self.report(0)));
-        (self.step, self.origin, self.last) = (Step::Checkpoint(download.transfer()), Origin::Unknown, None);
+        self.step = Step::Checkpoint(download.transfer());
+        self.origin = Origin::Unknown;
+        self.last = None;
         Some(download)
     }
 
@@ -367,7 +379,7 @@ impl ResyncSession {
     /// The report for nodes, after so many bytes of the plan's records.
     fn report(&self, record_bytes: u64) -> v1::SessionReport {
         let [done_bytes, total_bytes] =
-            [record_bytes, self.plan.record_bytes].map(|it| it.saturating_add(self.checkpoint_bytes));
+            [record_bytes, self.plan.record_bytes].map(|bytes| bytes.saturating_add(self.checkpoint_bytes));
         v1::SessionReport { id: self.id, name: self.config.name.to_string(), done_bytes, total_bytes, yields: false }
     }
 

@@ -66,7 +66,7 @@ pub(super) async fn make(
     loop {
         let listed = client.checkpoints(log).listed().await;
         let mut listed = listed.map_err(|error| read_error(log.name(), error.with_maybe_done(false), None))?;
-        let skipped = listed.checkpoints.extract_if(.., |it| damaged.contains(&it.id)).last();
+        let skipped = listed.checkpoints.extract_if(.., |checkpoint| damaged.contains(&checkpoint.id)).last();
         // A trim may overtake the plan. Each repetition needs another one.
         let has_moved = start.replace(listed.range.start()) < Some(listed.range.start());
         match (Planner { client, name: log.name(), listed, lost }).plan(origin).await {
@@ -77,7 +77,7 @@ pub(super) async fn make(
                 | ResyncError::RecordsLost { .. }
                 | ResyncError::CheckpointGone),
             ) => {
-                return Err(skipped.map_or(error, |it| ResyncError::CheckpointDamaged { id: it.id }));
+                return Err(skipped.map_or(error, |checkpoint| ResyncError::CheckpointDamaged { id: checkpoint.id }));
             }
             planned => return planned,
         }
@@ -93,7 +93,8 @@ struct Planner<'a> {
 
 impl Planner<'_> {
     async fn plan(&self, origin: Origin) -> Result<ResyncPlan, ResyncError> {
-        let (start, newest) = (self.listed.range.start(), self.listed.checkpoints.last().copied());
+        let start = self.listed.range.start();
+        let newest = self.listed.checkpoints.last().copied();
         let has_state = matches!(origin, Origin::At(position) if position.next > Offset::ZERO);
         let start = if has_state { start.max(self.listed.tombstones_from) } else { start };
         let start = self.lost.map_or(start, |lost| start.max(lost.end()));
@@ -132,7 +133,8 @@ impl Planner<'_> {
 
     /// Checks that the state at `position` is made of this log, as far as the log can tell.
     async fn compare(&self, position: ResyncPosition) -> Result<(), ResyncError> {
-        let (Listed { log, range, .. }, ResyncPosition { cluster, next, .. }) = (&self.listed, position);
+        let Listed { log, range, .. } = &self.listed;
+        let ResyncPosition { cluster, next, .. } = position;
         let last_record = position.last_record.filter(|_| next > range.start());
         let saved = Position { cluster, log: position.log, next };
         let is_confirmed = match saved_position::check(self.client.cluster(), self.name, saved).await? {

@@ -18,7 +18,8 @@ impl Speed {
         if now.saturating_sub(newer.0) >= WINDOW {
             *older = std::mem::replace(newer, (now, bytes));
         }
-        let (time, moved) = (now.saturating_sub(older.0), bytes.saturating_sub(older.1));
+        let time = now.saturating_sub(older.0);
+        let moved = bytes.saturating_sub(older.1);
         (time >= SHORTEST).then(|| u64::try_from(u128::from(moved) * 1_000_000 / time.as_micros()).unwrap_or(u64::MAX))
     }
 }

@@ -26,16 +26,19 @@ impl Client {
 
     /// Lists the unfinished transactions, or the last ones of `all` ids: the oldest first, and without their logs.
     pub async fn transactions(&self, all: bool) -> Result<Vec<TransactionDescription>, RequestError> {
-        let (mut listed, mut coordinator, mut after) = (Vec::<TransactionDescription>::new(), 0, String::new());
+        let mut listed = Vec::<TransactionDescription>::new();
+        let mut coordinator = 0;
+        let mut after = String::new();
         loop {
             let request = || v1::ListTransactionsRequest { coordinator, after: after.clone(), all };
             let call = |channel| async { service(channel).list_transactions(request()).await };
             let page = self.cluster().call(Target::Any, call).await.map_err(CallError::into_request_error)?.value;
-            (coordinator, after) =
-                match page.transactions.last().filter(|last| page.more && last.transactional_id > after) {
-                    Some(last) => (coordinator, last.transactional_id.clone()),
-                    None => (coordinator + 1, String::new()),
-                };
+            if let Some(last) = page.transactions.last().filter(|last| page.more && last.transactional_id > after) {
+                after = last.transactional_id.clone();
+            } else {
+                coordinator += 1;
+                after = String::new();
+            }
             listed.extend(page.transactions);
             if coordinator >= page.coordinators {
                 listed.sort_by(|one, other| {

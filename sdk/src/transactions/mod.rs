@@ -66,8 +66,8 @@ impl Client {
         id: &TransactionalId,
         timeout: Duration,
     ) -> Result<TransactionalProducer, RequestError> {
-        let (timeout_ms, request_id) =
-            (timeout.as_millis().try_into().unwrap_or(u64::MAX), self.cluster().environment.random.next());
+        let timeout_ms = timeout.as_millis().try_into().unwrap_or(u64::MAX);
+        let request_id = self.cluster().environment.random.next();
         let request = || v1::InitTransactionsRequest { transactional_id: id.to_string(), timeout_ms, request_id };
         let call = |channel| async { service(channel).init_transactions(request()).await };
         let answer =
@@ -99,7 +99,8 @@ impl TransactionalProducer {
     }
 
     fn on_ended(&mut self, ended: v1::EndTransactionResponse) {
-        (self.current, self.is_unsettled) = (ended.next.and_then(reference), false);
+        self.current = ended.next.and_then(reference);
+        self.is_unsettled = false;
     }
 }
 
@@ -125,10 +126,12 @@ impl Transaction<'_> {
             return Err(TransactionError::Aborted);
         }
         let log: LogRef<'_> = log.into();
-        let (name, mut builder) = (log.name(), BatchBuilder::new(Compression::None));
+        let name = log.name();
+        let mut builder = BatchBuilder::new(Compression::None);
         let (log_id, sequence) = self.logs.get(name).copied().unwrap_or((log.id_on_wire(), Sequence::new(0)));
         records.iter().try_for_each(|record| builder.push(record))?;
-        let (count, TransactionRef { producer, epoch }) = (builder.count(), self.reference);
+        let count = builder.count();
+        let TransactionRef { producer, epoch } = self.reference;
         let batch = batch::in_transaction(
             builder.finish(None)?,
             Producer { id: ProducerId::new(producer), epoch: ProducerEpoch::new(epoch), sequence },
@@ -143,10 +146,10 @@ impl Transaction<'_> {
         let answer = self.producer.client.cluster().call(Target::Leader(name.clone()), call).await;
         let NodeResponse { address, value } = answer.map_err(|error| append_error(name, error))?;
         match value.outcome {
-            Some(Outcome::Appended(it)) if it.end.checked_sub(it.start) == Some(count.into()) => {
-                self.logs.insert(name.clone(), (it.log_id, sequence.advance(count)));
+            Some(Outcome::Appended(appended)) if appended.end.checked_sub(appended.start) == Some(count.into()) => {
+                self.logs.insert(name.clone(), (appended.log_id, sequence.advance(count)));
                 self.is_incomplete = false;
-                Ok(OffsetRange::new(Offset::new(it.start), Offset::new(it.end)))
+                Ok(OffsetRange::new(Offset::new(appended.start), Offset::new(appended.end)))
             }
             other => {
                 Err(RequestError::Protocol { address, violation: format!("{other:?} answers {count} records") }.into())

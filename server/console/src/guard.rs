@@ -21,7 +21,7 @@ const HEADERS: [(&str, &str); 6] = [
 
 /// Refuses a request that another site has caused, unless it follows a link. `address` is the node's own.
 pub(crate) fn check<B>(request: &Request<B>, address: &str, has_tls: bool) -> Result<(), String> {
-    let header = |name| request.headers().get(name).map(|it| it.to_str().unwrap_or("?"));
+    let header = |name| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
     let name_in = |address: &str| Some(address.parse::<Authority>().ok()?.host().to_ascii_lowercase());
     let host = header("host").unwrap_or_default();
     // The owner of any other name can point it at this machine (DNS rebinding). TLS rules that out.
@@ -54,7 +54,8 @@ pub(crate) fn protected<B>(mut response: Response<B>) -> Response<B> {
 
 /// Returns `path` if a redirect to it stays on this host, and otherwise `/`.
 pub(crate) fn local_path(path: &str) -> &str {
-    let is_local = matches!(path.as_bytes(), [b'/', b'a'..=b'z', ..]) && path.bytes().all(|it| it.is_ascii_graphic());
+    let is_local =
+        matches!(path.as_bytes(), [b'/', b'a'..=b'z', ..]) && path.bytes().all(|byte| byte.is_ascii_graphic());
     if is_local && path != "/login" { path } else { "/" }
 }
 
@@ -63,8 +64,9 @@ mod tests {
     use super::*;
 
     fn is_allowed(method: &str, headers: &[(&str, &str)]) -> bool {
-        let request =
-            headers.iter().fold(Request::builder().method(method), |it, (name, value)| it.header(*name, *value));
+        let request = headers
+            .iter()
+            .fold(Request::builder().method(method), |request, (name, value)| request.header(*name, *value));
         check(&request.body(()).expect("a request"), "db1:7001", false).is_ok()
     }
 

@@ -15,13 +15,18 @@ pub(crate) fn members(json: &str) -> impl Iterator<Item = (&str, &str)> {
     let bytes = json.as_bytes();
     let mut at = if json.starts_with(['{', '[']) { 0 } else { bytes.len() };
     let next = move || {
-        let (mut name, mut from, mut depth) = ("", at + 1, 0_usize);
+        let mut name = "";
+        let mut from = at + 1;
+        let mut depth = 0_usize;
         loop {
             at += 1;
             match bytes.get(at)? {
                 b'"' => at = end_of_string(bytes, at)?,
                 b'{' | b'[' => depth += 1,
-                b':' if depth == 0 => (name, from) = (json[from..at].trim_ascii(), at + 1),
+                b':' if depth == 0 => {
+                    name = json[from..at].trim_ascii();
+                    from = at + 1;
+                }
                 b',' | b'}' | b']' if depth == 0 => return Some((name, json[from..at].trim_ascii())),
                 b'}' | b']' => depth -= 1,
                 _ => {}
@@ -43,17 +48,21 @@ fn end_of_string(bytes: &[u8], mut at: usize) -> Option<usize> {
 
 /// Returns the value at a path such as `items.0.price`. A string loses its quotes.
 pub(crate) fn field<'a>(json: &'a str, path: &str) -> Option<Cow<'a, str>> {
-    let step = |json: &'a str, step: &str| match json.starts_with('[') {
-        true => Some(members(json).nth(step.parse::<usize>().ok()?)?.1),
-        false => Some(members(json).find(|(name, _)| unquoted(name) == step)?.1),
+    let step = |json: &'a str, step: &str| {
+        if json.starts_with('[') {
+            Some(members(json).nth(step.parse::<usize>().ok()?)?.1)
+        } else {
+            Some(members(json).find(|(name, _)| unquoted(name) == step)?.1)
+        }
     };
     path.split('.').try_fold(json, step).or_else(|| step(json, path)).map(unquoted)
 }
 
 fn unquoted(json: &str) -> Cow<'_, str> {
-    match json.contains('\\') {
-        true => serde_json::from_str(json).map_or(json.into(), Cow::Owned),
-        false => json.trim_matches('"').into(),
+    if json.contains('\\') {
+        serde_json::from_str(json).map_or(json.into(), Cow::Owned)
+    } else {
+        json.trim_matches('"').into()
     }
 }
 
@@ -66,7 +75,7 @@ mod tests {
         const PARTS: [char; 8] = ['{', '[', ']', '"', '\\', ':', ',', 'é'];
         for number in 0..1 << 18 {
             let text: String = (0..6).map(|place| PARTS[(number >> (3 * place)) & 7]).collect();
-            assert!(members(&text).flat_map(|it| members(it.1)).count() < 3, "{text}");
+            assert!(members(&text).flat_map(|member| members(member.1)).count() < 3, "{text}");
         }
     }
 
@@ -74,7 +83,7 @@ mod tests {
     fn fields_keep_their_digits_and_their_order() {
         let json = checked(br#" {"z": 123456789012345678901234.10, "a\"": [{}, {"b": "\u00e9,]:\\"}], "x.y": null}"#)
             .expect("JSON");
-        assert_eq!(members(json).map(|it| it.0).collect::<String>(), r#""z""a\"""x.y""#);
+        assert_eq!(members(json).map(|member| member.0).collect::<String>(), r#""z""a\"""x.y""#);
         assert_eq!(field(json, "z").as_deref(), Some("123456789012345678901234.10"));
         assert_eq!(field(json, "a\".1.b").as_deref(), Some("é,]:\\"));
         assert_eq!(field(json, "x.y").as_deref(), Some("null"));

@@ -85,7 +85,9 @@ impl Console {
     }
 
     async fn page(&self, request: &Request<Bytes>) -> Response<Bytes> {
-        let (path, is_post, clock) = (request.uri().path(), request.method() == Method::POST, &self.environment.clock);
+        let path = request.uri().path();
+        let is_post = request.method() == Method::POST;
+        let clock = &self.environment.clock;
         let fields =
             Fields::parse(if is_post { request.body() } else { request.uri().query().unwrap_or("").as_bytes() });
         let frame = Frame { node: self.config.node, path, user: None, is_post, is_done: fields.has("done") };
@@ -97,7 +99,7 @@ impl Console {
             Ok(Some(session)) => session,
             Ok(None) => {
                 return frame.login(
-                    if is_post { "/" } else { request.uri().path_and_query().map_or("/", |it| it.as_str()) },
+                    if is_post { "/" } else { request.uri().path_and_query().map_or("/", |target| target.as_str()) },
                     None,
                 );
             }

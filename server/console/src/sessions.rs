@@ -56,7 +56,10 @@ pub(crate) struct Session {
 
 impl Sessions {
     pub(crate) fn new(config: &ConsoleConfig, environment: Environment) -> Self {
-        let cookie = format!("__Host-quipu-{}", config.address.replace(|it: char| !it.is_ascii_alphanumeric(), "-"));
+        let cookie = format!(
+            "__Host-quipu-{}",
+            config.address.replace(|character: char| !character.is_ascii_alphanumeric(), "-")
+        );
         Self {
             address: config.address.clone(),
             certs: config.certs.clone(),
@@ -91,14 +94,14 @@ impl Sessions {
         };
         let tls = authorities_only(certs).and_then(|pem| SystemTls::from_pem(pem, Arc::clone(&self.environment.clock)));
         let tls = tls.map_err(|error| Failure::system("read the CAs", &error))?;
-        let (cookie, environment) =
-            (self.token(), Environment { tls: Some(Arc::new(tls)), ..self.environment.clone() });
+        let cookie = self.token();
+        let environment = Environment { tls: Some(Arc::new(tls)), ..self.environment.clone() };
         let session = self.connect(&cookie, Some(Login::new(user, &secret)), environment)?;
         if !session.is_valid().await? {
             return Err(wrong());
         }
         let mut open = self.open.lock();
-        let own: Vec<usize> = (0..open.len()).filter(|it| open[*it].user == session.user).collect();
+        let own: Vec<usize> = (0..open.len()).filter(|index| open[*index].user == session.user).collect();
         if own.len() >= MAX_SESSIONS_OF_A_USER || open.len() >= MAX_SESSIONS {
             open.remove(own.first().copied().unwrap_or(0));
         }
@@ -107,22 +110,25 @@ impl Sessions {
     }
 
     pub(crate) fn end(&self, session: &Session) {
-        self.open.lock().retain(|it| it.id != session.id);
+        self.open.lock().retain(|other| other.id != session.id);
     }
 
     fn find(&self, headers: &HeaderMap) -> Option<Arc<Session>> {
-        let (mut open, now) = (self.open.lock(), self.environment.clock.monotonic());
-        open.retain(|it| now < it.ends_at);
-        let mut cookies = headers.get_all(COOKIE).iter().flat_map(|it| it.as_bytes().split(|byte| *byte == b';'));
+        let mut open = self.open.lock();
+        let now = self.environment.clock.monotonic();
+        open.retain(|session| now < session.ends_at);
+        let mut cookies =
+            headers.get_all(COOKIE).iter().flat_map(|header| header.as_bytes().split(|byte| *byte == b';'));
         let id = Digest::of(
-            cookies.find_map(|it| it.trim_ascii().strip_prefix(self.cookie.as_bytes())?.strip_prefix(b"="))?,
+            cookies.find_map(|cookie| cookie.trim_ascii().strip_prefix(self.cookie.as_bytes())?.strip_prefix(b"="))?,
         );
-        open.iter().find(|it| it.id == id).cloned()
+        open.iter().find(|session| session.id == id).cloned()
     }
 
     fn connect(&self, cookie: &str, login: Option<Login>, environment: Environment) -> Result<Arc<Session>, Failure> {
-        let user = login.as_ref().map(|it| it.user().clone());
-        let (request_timeout, retry_timeout) = (Duration::from_secs(4), Duration::from_secs(6));
+        let user = login.as_ref().map(|login| login.user().clone());
+        let request_timeout = Duration::from_secs(4);
+        let retry_timeout = Duration::from_secs(6);
         let config = ClientConfig { login, request_timeout, retry_timeout, ..ClientConfig::new([&self.address]) };
         Ok(Arc::new(Session {
             id: Digest::of(cookie.as_bytes()),

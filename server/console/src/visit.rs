@@ -59,7 +59,7 @@ impl Visit<'_> {
 
     /// Also finds a plain log as `NAME/0`, which is its name in a consumer group.
     pub(crate) async fn find(&self, name: &LogName) -> Result<Option<(LogSummary, Option<LogContent>)>, Failure> {
-        let plain = name.as_str().strip_suffix("/0").filter(|it| !it.is_empty() && !it.contains('/'));
+        let plain = name.as_str().strip_suffix("/0").filter(|topic| !topic.is_empty() && !topic.contains('/'));
         for name in [name.as_str()].into_iter().chain(plain) {
             let query = LogQuery { pattern: Some(name.parse()?), limit: 1, ..LogQuery::default() };
             if let Some(found) = self.client.inspect_logs(query).await?.logs.pop() {

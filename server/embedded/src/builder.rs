@@ -155,7 +155,7 @@ impl Builder {
         };
         let network = Arc::new(Shortcut::new(Arc::clone(&environment.network), &config));
         let others = config.peers().values().map(String::as_str).chain(config.join());
-        let known = [config.advertised()].into_iter().chain(others.filter(|it| *it != config.advertised()));
+        let known = [config.advertised()].into_iter().chain(others.filter(|address| *address != config.advertised()));
         self.client.bootstrap.splice(..0, known.map(ToOwned::to_owned));
         let environment = Environment { network: network.clone(), ..environment };
         let client = Client::new(self.client.clone(), environment.clone())?;

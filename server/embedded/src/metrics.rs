@@ -18,7 +18,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) struct Gathered(watch::Receiver<MetricsSnapshot>);
 
 pub(crate) async fn gather(server: Arc<Server>, environment: &Environment) -> (Gathered, Task) {
-    let ((sender, last), clock) = (watch::channel(server.metrics().await), Arc::clone(&environment.clock));
+    let (sender, last) = watch::channel(server.metrics().await);
+    let clock = Arc::clone(&environment.clock);
     let gathering = async move {
         while clock.timeout(INTERVAL, sender.closed()).await.is_err() {
             sender.send_replace(server.metrics().await);

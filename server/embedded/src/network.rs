@@ -26,7 +26,8 @@ pub(crate) struct Shortcut {
 impl Shortcut {
     pub(crate) fn new(outer: Arc<dyn Network>, config: &ServerConfig) -> Self {
         let (connecting, arriving) = mpsc::channel(BACKLOG);
-        let (advertised, listen) = (config.advertised().to_owned(), config.listen().to_owned());
+        let advertised = config.advertised().to_owned();
+        let listen = config.listen().to_owned();
         Self { outer, advertised, listen, connecting, arriving: Mutex::new(Some(arriving)) }
     }
 }

@@ -129,9 +129,12 @@ async fn failed_disk_is_a_value_and_the_client_continues_with_the_others() {
     append(&one.client()).await;
     let (journal, unwritable) =
         (site.0.path().canonicalize().unwrap().join("1/journal"), File::open("/dev/null").unwrap());
-    let is_segment = |path: PathBuf| path.starts_with(&journal) && path.metadata().is_ok_and(|it| it.len() == 1 << 20);
-    for open in
-        fs::read_dir("/proc/self/fd").unwrap().flatten().filter(|it| it.path().read_link().is_ok_and(is_segment))
+    let is_segment =
+        |path: PathBuf| path.starts_with(&journal) && path.metadata().is_ok_and(|metadata| metadata.len() == 1 << 20);
+    for open in fs::read_dir("/proc/self/fd")
+        .unwrap()
+        .flatten()
+        .filter(|descriptor| descriptor.path().read_link().is_ok_and(is_segment))
     {
         // SAFETY: the journal keeps its segments open, and still owns a valid descriptor afterwards.
         unsafe { libc::dup2(unwritable.as_raw_fd(), open.file_name().to_str().unwrap().parse().unwrap()) };

@@ -174,7 +174,9 @@ fn check(files: &[PathBuf]) -> Result<(), Failure> {
         match draft {
             Ok(draft) => {
                 let mut missing = draft.missing();
-                missing.extend(draft.data_directory_is_open().then_some("data_dir"));
+                if draft.data_directory_is_open() {
+                    missing.push("data_dir");
+                }
                 let more =
                     if missing.is_empty() { String::new() } else { format!("; not set: {}", missing.join(", ")) };
                 writeln!(output, "{}: valid{more}", file.display())?;

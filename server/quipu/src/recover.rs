@@ -81,7 +81,8 @@ pub(crate) async fn run(arguments: RecoverArguments) -> Result<(), Failure> {
         }
         Err(error) => return Err(Failure::Refused(with_causes(&error))),
     };
-    let (node, summary) = (config.node(), summary(&logs));
+    let node = config.node();
+    let summary = summary(&logs);
     let Some(cluster) = cluster else {
         write_logs(logs.iter(), &mut quipu_output::for_people())?;
         return Ok(writeln!(io::stdout(), "node {node} of cluster {from} has {summary}; nothing was recovered")?);
@@ -106,7 +107,7 @@ fn write_logs<'a>(logs: impl Iterator<Item = &'a LogCopy>, output: &mut impl Wri
     }
     let mut table = Table::new(["log", " id", " committed", " end", "replica"]);
     for log in logs {
-        let ends = log.survived.map(|it| [it.committed_end, it.end].map(|end| end.to_string()));
+        let ends = log.survived.map(|survived| [survived.committed_end, survived.end].map(|end| end.to_string()));
         let [committed, end] = ends.unwrap_or_else(|| ["-", "lost"].map(str::to_owned));
         table.row([&log.name, &log.id, &committed, &end, &log.completeness]);
     }

@@ -98,7 +98,9 @@ impl UpArguments {
             ),
         })?;
         let mut arguments = vec![format!("--log={}", self.log)];
-        arguments.extend(self.config.iter().map(|file| format!("--config={}", file.display())));
+        if let Some(file) = &self.config {
+            arguments.push(format!("--config={}", file.display()));
+        }
         // The file overrides the defaults. The nodes report its errors.
         let file = self.config.as_ref().and_then(|file| Draft::new().file(file).ok()).unwrap_or_default().entries();
         let is_open = |key| file.iter().any(|entry| entry.key == key && matches!(entry.origin, Origin::Default));
@@ -160,8 +162,10 @@ async fn supervise(
         .enable_kafka(arguments.kafka_port)
         .await
         .map_err(|error| format!("{error}: choose others with --kafka-port"))?;
-    let (restart, kafka_hint) = (arguments.restart, Some(kafka_hint(cluster)));
-    let (awaited, failed_starts) = (BTreeMap::new(), BTreeMap::new());
+    let restart = arguments.restart;
+    let kafka_hint = Some(kafka_hint(cluster));
+    let awaited = BTreeMap::new();
+    let failed_starts = BTreeMap::new();
     let exports = cluster.certificates().map(|all| exports(&cluster.addresses(), &all.admin().to_string_lossy()));
     let supervisor =
         Supervisor { cluster, environment, restart, awaited, failed_starts, has_served: false, exports, kafka_hint };
@@ -268,7 +272,8 @@ impl Supervisor<'_> {
     }
 
     fn await_serving(&mut self, node: NodeId) {
-        let (clock, serving) = (Arc::clone(&self.environment.clock), self.cluster.serving(node));
+        let clock = Arc::clone(&self.environment.clock);
+        let serving = self.cluster.serving(node);
         let event = async move {
             match clock.timeout(SLOW_START, serving).await {
                 Ok(served) => served.map(|()| Event::Serves),
@@ -283,7 +288,8 @@ impl Supervisor<'_> {
             Event::Serves => {
                 self.has_served = true;
                 self.failed_starts.remove(&node);
-                let (pid, address) = (self.cluster.pid(node).unwrap_or_default(), self.cluster.address(node));
+                let pid = self.cluster.pid(node).unwrap_or_default();
+                let address = self.cluster.address(node);
                 print(&format!("node {node} pid {pid} address {address}"));
             }
             Event::IsSlow => {

@@ -71,8 +71,11 @@ impl Draft {
 
     /// Checks all values, and that none is missing.
     pub fn validate(mut self) -> Result<ServerConfig, ConfigError> {
-        if self.joins_from_listen() {
-            self.peers.extend(self.node.map(NodeId::new).zip(self.listen.clone()));
+        if self.joins_from_listen()
+            && let Some(node) = self.node
+            && let Some(listen) = &self.listen
+        {
+            self.peers.insert(NodeId::new(node), listen.clone());
         }
         self.check()?;
         let missing = |key, flag| ConfigError::Missing { key, flag };
@@ -144,7 +147,10 @@ fn check_listeners(listeners: &[(&str, Option<&str>)]) -> Result<(), ConfigError
 
 fn check_settings(settings: &Settings) -> Result<(), ConfigError> {
     for setting in SETTINGS.iter().chain(INTERNAL) {
-        let (key, unit, least, most) = (setting.key, setting.unit, setting.least, setting.most);
+        let key = setting.key;
+        let unit = setting.unit;
+        let least = setting.least;
+        let most = setting.most;
         let value = setting.get(settings);
         if !(least..=most).contains(&value) {
             return Err(ConfigError::OutOfRange { key, value, unit, least, most });

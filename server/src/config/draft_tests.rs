@@ -149,7 +149,8 @@ fn peers_need_addresses_that_others_can_connect_to() {
 
 #[test]
 fn node_without_certificates_listens_on_loopback_only_unless_it_is_insecure() {
-    let exposed = |draft: Draft| draft.validate().expect("is valid").check_exposure().err().map(|it| it.to_string());
+    let exposed =
+        |draft: Draft| draft.validate().expect("is valid").check_exposure().err().map(|error| error.to_string());
     let local = || Draft::new().node(1).peers_text("1=127.0.0.1:7001").expect("one peer");
     assert_eq!(exposed(local().http("localhost:7002").metrics("[::1]:7003")), None);
     let setters: [fn(Draft, String) -> Draft; 3] = [Draft::listen, Draft::http, Draft::metrics];

@@ -209,8 +209,11 @@ mod tests {
     #[test]
     fn variables_set_by_kubernetes_are_not_reported_as_unknown() {
         let draft = from(&OF_KUBERNETES).expect("none is a setting");
-        let unknown: Vec<&IgnoredVariable> =
-            draft.ignored_variables().iter().filter(|it| !it.is_of_kubernetes || it.nearest.is_some()).collect();
+        let unknown: Vec<&IgnoredVariable> = draft
+            .ignored_variables()
+            .iter()
+            .filter(|variable| !variable.is_of_kubernetes || variable.nearest.is_some())
+            .collect();
         assert_eq!((draft.ignored_variables().len(), unknown), (OF_KUBERNETES.len(), vec![]));
         // A setting of such a name would get its value from any service of a fitting name.
         let keys = SETTINGS.iter().map(|setting| setting.key).chain(keys::OTHERS);

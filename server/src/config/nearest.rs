@@ -15,7 +15,8 @@ pub(super) fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) 
 fn distance(a: &str, b: &str) -> usize {
     // Words from a file may have any length. Only this many characters are compared.
     const MAX_CHARS: usize = 64;
-    let (a, b): (Vec<char>, Vec<char>) = (a.chars().take(MAX_CHARS).collect(), b.chars().take(MAX_CHARS).collect());
+    let a: Vec<char> = a.chars().take(MAX_CHARS).collect();
+    let b: Vec<char> = b.chars().take(MAX_CHARS).collect();
     let mut rows = vec![vec![0; b.len() + 1]; a.len() + 1];
     for (i, row) in rows.iter_mut().enumerate() {
         row[0] = i;

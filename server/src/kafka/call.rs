@@ -126,7 +126,9 @@ impl Call {
         request: ByPartition<T>,
         handle: impl Fn(Partition, T) -> BoxFuture<'a, Result<R, Failure>>,
     ) -> ByPartition<Result<R, Failure>> {
-        let (mut numbers, mut running, mut outcomes) = (Vec::new(), Vec::new(), Vec::new());
+        let mut numbers = Vec::new();
+        let mut running = Vec::new();
+        let mut outcomes = Vec::new();
         for (key, partitions) in request {
             let mut topic = self.topic_for(actions[0], &key).await;
             numbers.push((key, partitions.iter().map(|(number, _)| *number).collect::<Vec<_>>()));
@@ -161,8 +163,10 @@ impl Call {
         actions: &'static [Action],
         asked: Vec<(TopicKey, Vec<i32>)>,
     ) -> ByPartition<Result<LogId, Failure>> {
-        let asked =
-            asked.into_iter().map(|(key, numbers)| (key, numbers.into_iter().map(|it| (it, ())).collect())).collect();
+        let asked = asked
+            .into_iter()
+            .map(|(key, numbers)| (key, numbers.into_iter().map(|number| (number, ())).collect()))
+            .collect();
         self.for_partitions(actions, asked, |partition, ()| Box::pin(ready(Ok(partition.id())))).await
     }
 
@@ -178,7 +182,8 @@ pub(super) fn respond<T, P, R>(
     partition: impl Fn(i32, T) -> P,
     topic: impl Fn(TopicKey, Vec<P>) -> R,
 ) -> Vec<R> {
-    let partitions = |outcomes: Vec<(i32, T)>| outcomes.into_iter().map(|(number, it)| partition(number, it)).collect();
+    let partitions =
+        |outcomes: Vec<(i32, T)>| outcomes.into_iter().map(|(number, outcome)| partition(number, outcome)).collect();
     outcomes.into_iter().map(|(key, outcomes)| topic(key, partitions(outcomes))).collect()
 }
 

@@ -26,39 +26,43 @@ const NO_OFFSET: i64 = -1;
 const UNSTABLE_OFFSET: i64 = -1_000;
 
 pub(super) async fn offset_commit(call: &Call, request: commit::Request) -> Result<commit::Response, Close> {
-    let offset = |it: commit::RequestPartition| (it.partition_index, (it.committed_offset, it.committed_metadata));
+    let offset = |partition: commit::RequestPartition| {
+        (partition.partition_index, (partition.committed_offset, partition.committed_metadata))
+    };
     let asked = request
         .topics
         .into_iter()
-        .map(|it| (it.name.into(), it.partitions.into_iter().map(offset).collect()))
+        .map(|topic| (topic.name.into(), topic.partitions.into_iter().map(offset).collect()))
         .collect();
     let sender = ConsumerId {
         member: request.member_id,
         instance: request.group_instance_id,
         generation: request.generation_id_or_member_epoch,
     };
-    let sender = Some(sender).filter(|it| it.generation >= 0);
+    let sender = Some(sender).filter(|sender| sender.generation >= 0);
     let store = |offsets| async { Ok(call.group(&request.group_id).await?.commit(sender, offsets, None).await?) };
     Ok(commit::Response { topics: commit_with(call, asked, store).await, throttle_time_ms: 0 })
 }
 
 pub(super) async fn txn_offset_commit(call: &Call, request: txn::Request) -> Result<txn::Response, Close> {
-    let offset = |it: txn::RequestPartition| (it.partition_index, (it.committed_offset, it.committed_metadata));
+    let offset = |partition: txn::RequestPartition| {
+        (partition.partition_index, (partition.committed_offset, partition.committed_metadata))
+    };
     let asked = request
         .topics
         .into_iter()
-        .map(|it| (it.name.into(), it.partitions.into_iter().map(offset).collect()))
+        .map(|topic| (topic.name.into(), topic.partitions.into_iter().map(offset).collect()))
         .collect();
     let sender = ConsumerId {
         member: request.member_id,
         instance: request.group_instance_id,
         generation: request.generation_id,
     };
-    let sender = Some(sender).filter(|it| it.generation >= 0 || !it.member.is_empty());
+    let sender = Some(sender).filter(|sender| sender.generation >= 0 || !sender.member.is_empty());
     let producer = TransactionalProducer { id: request.producer_id, epoch: request.producer_epoch.into() };
     let store = |offsets| async {
-        let (transaction, group) =
-            (call.transaction(&request.transactional_id).await?, call.group(&request.group_id).await?);
+        let transaction = call.transaction(&request.transactional_id).await?;
+        let group = call.group(&request.group_id).await?;
         let coordinator =
             GroupHandle::coordinator(&call.directory, &request.group_id).await.map_err(Failure::of_group)?;
         let key = transaction
@@ -90,8 +94,8 @@ async fn commit_with<F: Future<Output = Result<usize, Failure>>>(
     let outcomes = outcomes.await;
     let offsets = successes(&outcomes);
     let committed = if offsets.is_empty() { Ok(0) } else { store(offsets.into_iter().flatten().collect()).await };
-    let committed =
-        committed.map_err(|it| it.replacing(ErrorCode::GROUP_MAX_SIZE_REACHED, ErrorCode::INVALID_COMMIT_OFFSET_SIZE));
+    let committed = committed
+        .map_err(|failure| failure.replacing(ErrorCode::GROUP_MAX_SIZE_REACHED, ErrorCode::INVALID_COMMIT_OFFSET_SIZE));
     let partition = |partition_index, outcome: Result<Option<CommittedOffset>, Failure>| {
         let error_code = match outcome {
             Err(_) => code_of(&outcome),
@@ -110,7 +114,8 @@ pub(super) async fn offset_fetch(call: &Call, request: fetch::Request) -> Result
         return Ok(fetch::Response { topics, error_code, ..Default::default() });
     }
     check_count(request.groups.len())?;
-    let (mut groups, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut groups = Vec::new();
+    let mut seen = BTreeSet::new();
     for group in request.groups {
         if seen.insert(group.group_id.clone()) {
             groups.push(offsets_of(call, group.group_id, group.topics, request.require_stable).await);
@@ -135,14 +140,17 @@ async fn offsets_of(
         Ok(call.group(&group_id).await?.look(|group| group.map(read).unwrap_or_default()).await?)
     };
     let offsets = offsets.await;
-    let (error_code, (offsets, unstable)) = (code_of(&offsets), offsets.unwrap_or_default());
+    let error_code = code_of(&offsets);
+    let (offsets, unstable) = offsets.unwrap_or_default();
     let logs = match asked {
         Some(asked) => {
             let mut distinct = BTreeMap::<_, BTreeSet<i32>>::new();
-            asked.into_iter().for_each(|it| distinct.entry(it.name).or_default().extend(it.partition_indexes));
+            for topic in asked {
+                distinct.entry(topic.name).or_default().extend(topic.partition_indexes);
+            }
             call.logs_of(
                 &[Action::Monitor],
-                distinct.into_iter().map(|(name, it)| (name.into(), it.into_iter().collect())).collect(),
+                distinct.into_iter().map(|(name, numbers)| (name.into(), numbers.into_iter().collect())).collect(),
             )
             .await
         }
@@ -160,8 +168,8 @@ async fn offsets_of(
         let placeholder = if is_unstable { UNSTABLE_OFFSET } else { NO_OFFSET };
         fetch::ResponsePartition {
             partition_index,
-            committed_offset: committed.map_or(placeholder, |it| it.offset),
-            metadata: Some(committed.map(|it| it.metadata.clone()).unwrap_or_default()),
+            committed_offset: committed.map_or(placeholder, |committed| committed.offset),
+            metadata: Some(committed.map(|committed| committed.metadata.clone()).unwrap_or_default()),
             error_code: match code_of(&log) {
                 _ if is_unstable => ErrorCode::UNSTABLE_OFFSET_COMMIT,
                 ErrorCode::NONE | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => error_code,
@@ -178,7 +186,7 @@ pub(super) async fn offset_delete(call: &Call, request: delete::Request) -> Resu
     let asked = request
         .topics
         .into_iter()
-        .map(|it| (it.name.into(), it.partitions.iter().map(|it| it.partition_index).collect()))
+        .map(|topic| (topic.name.into(), topic.partitions.iter().map(|partition| partition.partition_index).collect()))
         .collect();
     let deleted = async {
         let group = call.group(&request.group_id).await?;

@@ -85,7 +85,8 @@ struct Requests<'a> {
 
 /// Serves a connection until it ends, and its batches are committed.
 pub(super) async fn serve(services: Services, incoming: Incoming, number: u64) -> Result<(), Close> {
-    let (shared, from) = (Arc::clone(&services.0), incoming.peer_address());
+    let shared = Arc::clone(&services.0);
+    let from = incoming.peer_address();
     let accepted = Accepted::of_kafka(shared.security.as_ref(), incoming);
     let login = Login::new(shared.security.clone().zip(accepted.client()));
     let link = Link {
@@ -132,7 +133,8 @@ impl Link {
         connection: WriteHalf<Accepted>,
         mut pending: mpsc::UnboundedReceiver<(usize, PendingResponse)>,
     ) -> Result<(), Close> {
-        let (mut connection, mut outcome) = (Some(connection), Ok(()));
+        let mut connection = Some(connection);
+        let mut outcome = Ok(());
         while let Some((bytes, response)) = pending.recv().await {
             let is_written = match (response.await, &mut connection) {
                 (Ok(response), Some(connection)) => {
@@ -156,17 +158,23 @@ impl Link {
 
 impl Requests<'_> {
     async fn read(mut self, responses: mpsc::UnboundedSender<(usize, PendingResponse)>) -> Result<(), Close> {
-        let (link, settings) = (self.link, &self.link.shared().settings);
+        let link = self.link;
+        let settings = &self.link.shared().settings;
         loop {
             self.login.check_not_failed()?;
-            link.wait_for_window(|it| {
-                (it.appends as u64) < settings.append_stream_appends && (it.bytes as u64) < settings.append_stream_bytes
+            link.wait_for_window(|window| {
+                (window.appends as u64) < settings.append_stream_appends
+                    && (window.bytes as u64) < settings.append_stream_bytes
             })
             .await;
-            let next = self.frames.next(|key| match self.login.is_complete() {
-                true if key == ApiKey::Produce.code() => MAX_BATCH_BYTES,
-                true => MAX_REQUEST_BYTES,
-                false => ANONYMOUS_BYTES,
+            let next = self.frames.next(|key| {
+                if !self.login.is_complete() {
+                    ANONYMOUS_BYTES
+                } else if key == ApiKey::Produce.code() {
+                    MAX_BATCH_BYTES
+                } else {
+                    MAX_REQUEST_BYTES
+                }
             });
             let limit = (self.last_key == Some(ApiKey::AddOffsetsToTxn)).then_some(IDLE_AFTER_OFFSETS);
             let Some(Some(frame)) = link.ended.run_until_cancelled(link.unless_idle(limit, next)).await else {
@@ -213,7 +221,7 @@ impl Requests<'_> {
             *bytes = request
                 .topic_data
                 .iter()
-                .fold(*bytes, |sum, it| sum + OUTCOME_BYTES * (1 + it.partition_data.len()))
+                .fold(*bytes, |sum, topic| sum + OUTCOME_BYTES * (1 + topic.partition_data.len()))
                 .min(MAX_BATCH_BYTES);
             let pieces = produce::produce(call, request, &self.unconfirmed).await;
             return Ok(Some(pieces.map(|pieces| Ok(Response { pieces: pieces?, _memory: None })).boxed()));

@@ -31,7 +31,8 @@ impl FrameReader {
             return Ok(None);
         }
         let mut front = &self.buffer[..];
-        let (length, limit) = (front.get_u32() as usize, limit(front.get_i16()));
+        let length = front.get_u32() as usize;
+        let limit = limit(front.get_i16());
         if length > limit {
             return Err(Close(match self.buffer[..LENGTH_BYTES] {
                 [0x16, 0x03, ..] => "the client uses TLS, and this node has no certificates".to_owned(),
@@ -42,7 +43,11 @@ impl FrameReader {
             }));
         }
         let is_complete = self.fill(LENGTH_BYTES + length).await;
-        let frame = is_complete.then(|| self.buffer.split_to(LENGTH_BYTES + length).freeze().slice(LENGTH_BYTES..));
+        let frame = if is_complete {
+            Some(self.buffer.split_to(LENGTH_BYTES + length).freeze().slice(LENGTH_BYTES..))
+        } else {
+            None
+        };
         if length > TRUSTED_BYTES {
             // An idle connection would keep the frame's memory.
             self.buffer = BytesMut::from(&self.buffer[..]);
@@ -60,8 +65,8 @@ impl FrameReader {
     /// Reads until the buffer has so many `bytes`. Returns false if the connection ends before.
     async fn fill(&mut self, bytes: usize) -> bool {
         while let Some(missing @ 1..) = bytes.checked_sub(self.buffer.len()) {
-            let (free, wanted) =
-                (self.buffer.capacity() - self.buffer.len(), missing.min(self.buffer.len().max(TRUSTED_BYTES)));
+            let free = self.buffer.capacity() - self.buffer.len();
+            let wanted = missing.min(self.buffer.len().max(TRUSTED_BYTES));
             if free < wanted.min(TRUSTED_BYTES) {
                 self.buffer.reserve(wanted + READ_BYTES);
             }

@@ -55,7 +55,8 @@ async fn join(
     // A restarted static member must not assign again. Older clients do that unless another member leads.
     let skip_assignment = joined.is_assigned && joined.leader == *member_id;
     if skip_assignment && call.header.version < 9 {
-        (joined.leader, joined.members) = (format!("former-{member_id}"), Vec::new());
+        joined.leader = format!("former-{member_id}");
+        joined.members = Vec::new();
     }
     let member = |(member_id, group_instance_id, metadata)| join_group::ResponseMember {
         member_id,
@@ -80,14 +81,18 @@ fn consumer_of(call: &Call, request: &join_group::Request) -> Result<Consumer, F
         return Err(Failure::new(ErrorCode::INVALID_SESSION_TIMEOUT, "see kafka.min_session_timeout_ms"));
     }
     let protocols = &request.protocols;
-    let mut names =
-        protocols.iter().map(|it| &it.name).chain([&request.protocol_type]).chain(&request.group_instance_id);
-    let bytes: usize = protocols.iter().map(|it| it.metadata.len()).sum();
+    let mut names = protocols
+        .iter()
+        .map(|protocol| &protocol.name)
+        .chain([&request.protocol_type])
+        .chain(&request.group_instance_id);
+    let bytes: usize = protocols.iter().map(|protocol| protocol.metadata.len()).sum();
     if protocols.len() > MAX_PROTOCOLS || bytes > MAX_METADATA_BYTES || names.any(|name| name.len() > MAX_NAME_BYTES) {
         return Err(Failure::new(ErrorCode::INVALID_REQUEST, "the member's protocols are too large"));
     }
     let subscription = protocols.first().filter(|_| request.protocol_type == "consumer");
-    let mut topics = subscription.and_then(|it| consumer::subscribed_topics(&it.metadata)).unwrap_or_default();
+    let mut topics =
+        subscription.and_then(|protocol| consumer::subscribed_topics(&protocol.metadata)).unwrap_or_default();
     topics.sort_unstable();
     Ok(Consumer {
         instance: request.group_instance_id.clone(),
@@ -97,7 +102,7 @@ fn consumer_of(call: &Call, request: &join_group::Request) -> Result<Consumer, F
         rebalance_ms: request.rebalance_timeout_ms.try_into().unwrap_or(session_ms),
         protocols: protocols
             .iter()
-            .map(|it| NamedBytes { name: it.name.clone(), bytes: it.metadata.clone() })
+            .map(|protocol| NamedBytes { name: protocol.name.clone(), bytes: protocol.metadata.clone() })
             .collect(),
         topics,
         ..Consumer::default()
@@ -110,8 +115,11 @@ pub(super) async fn sync_group(call: &Call, request: sync_group::Request) -> Res
         instance: request.group_instance_id,
         generation: request.generation_id,
     };
-    let assignments =
-        request.assignments.into_iter().map(|it| NamedBytes { name: it.member_id, bytes: it.assignment }).collect();
+    let assignments = request
+        .assignments
+        .into_iter()
+        .map(|assigned| NamedBytes { name: assigned.member_id, bytes: assigned.assignment })
+        .collect();
     let expected = ExpectedProtocol { protocol_type: request.protocol_type, name: request.protocol_name };
     let synced =
         async { Ok::<_, Failure>(call.group(&request.group_id).await?.sync(&sender, &expected, assignments).await?) };
@@ -160,7 +168,7 @@ pub(super) async fn leave_group(call: &Call, request: leave_group::Request) -> R
         error_code: Failure::of(id).code,
     };
     let members: Vec<_> = leaving.into_iter().zip(left.iter().flatten()).map(member).collect();
-    let error_code = members.first().filter(|_| is_single).map_or(Failure::of(&left).code, |it| it.error_code);
+    let error_code = members.first().filter(|_| is_single).map_or(Failure::of(&left).code, |member| member.error_code);
     Ok(leave_group::Response { error_code, members, throttle_time_ms: 0 })
 }
 
@@ -179,7 +187,8 @@ pub(super) async fn describe_groups(
     request: describe_groups::Request,
 ) -> Result<describe_groups::Response, Close> {
     check_count(request.groups.len())?;
-    let (mut groups, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut groups = Vec::new();
+    let mut seen = BTreeSet::new();
     for group_id in request.groups {
         if !seen.insert(group_id.clone()) {
             continue;
@@ -188,7 +197,7 @@ pub(super) async fn describe_groups(
             Ok(call
                 .group(&group_id)
                 .await?
-                .look(|group| group.filter(|it| !it.is_server_assigned).map(describe))
+                .look(|group| group.filter(|group| !group.is_server_assigned).map(describe))
                 .await?)
         }
         .await
@@ -245,17 +254,19 @@ pub(super) async fn list_groups(call: &Call, request: list_groups::Request) -> R
     let Ok(groups) = GroupHandle::list_local(&call.directory).await else {
         return Ok(list_groups::Response { error_code: ErrorCode::COORDINATOR_LOAD_IN_PROGRESS, ..Default::default() });
     };
-    let [states, types] =
-        [request.states_filter, request.types_filter].map(|it| it.iter().map(|it| it.to_lowercase()).collect());
+    let [states, types] = [request.states_filter, request.types_filter]
+        .map(|filter| filter.iter().map(|name| name.to_lowercase()).collect());
     let passes = |filter: &BTreeSet<String>, value: &str| filter.is_empty() || filter.contains(&value.to_lowercase());
-    let group = |it: v1::ConsumerGroupSummary| list_groups::ResponseGroup {
-        group_state: name_of(it.state(), it.is_server_assigned).to_owned(),
-        group_type: if it.is_server_assigned { "consumer" } else { "classic" }.to_owned(),
-        group_id: it.group,
-        protocol_type: it.protocol_type,
+    let group = |summary: v1::ConsumerGroupSummary| list_groups::ResponseGroup {
+        group_state: name_of(summary.state(), summary.is_server_assigned).to_owned(),
+        group_type: if summary.is_server_assigned { "consumer" } else { "classic" }.to_owned(),
+        group_id: summary.group,
+        protocol_type: summary.protocol_type,
     };
-    let groups =
-        groups.into_iter().map(group).filter(|it| passes(&states, &it.group_state) && passes(&types, &it.group_type));
+    let groups = groups
+        .into_iter()
+        .map(group)
+        .filter(|group| passes(&states, &group.group_state) && passes(&types, &group.group_type));
     Ok(list_groups::Response { groups: groups.collect(), ..Default::default() })
 }
 

@@ -35,7 +35,8 @@ pub(super) async fn consumer_group_heartbeat(
 
 async fn answer(call: &Call, request: heartbeat::Request) -> Result<heartbeat::Response, Failure> {
     check(&request)?;
-    let (group, joins) = (call.group(&request.group_id).await?, request.member_epoch == 0);
+    let group = call.group(&request.group_id).await?;
+    let joins = request.member_epoch == 0;
     let member = if joins && request.member_id.is_empty() {
         group.issue_member_id(&call.header.client_id).await?
     } else {
@@ -64,7 +65,8 @@ async fn answer(call: &Call, request: heartbeat::Request) -> Result<heartbeat::R
         owned.extend(partitions.iter().map(|number| TopicPartition { topic, number: number.cast_unsigned() }));
     }
     // A client sends all fields after it has missed an answer.
-    let (is_full, reports_owned) = (request.rebalance_timeout_ms >= 0, joins || request.topic_partitions.is_some());
+    let is_full = request.rebalance_timeout_ms >= 0;
+    let reports_owned = joins || request.topic_partitions.is_some();
     let member = Some(subscribe(call, member, request).await?);
     let (progress, state) = group.reconcile(&sender, Reconcile { member, reports_owned, owned }).await?;
     let topic = |(log, partitions)| heartbeat::Topic { topic_id: call.topic_id(log), partitions };
@@ -134,11 +136,13 @@ async fn subscribe(call: &Call, mut member: Consumer, request: heartbeat::Reques
         for topic in call.directory.topics().await? {
             tokio::task::consume_budget().await;
             let matches = regex.is_match(topic.name.as_str()) && !topic.name.as_log().is_audit();
-            topics.extend((matches && call.directory.may(Action::Read, &topic)).then_some(topic));
+            if matches && call.directory.may(Action::Read, &topic) {
+                topics.push(topic);
+            }
         }
     }
     let last: BTreeSet<_> =
-        topics.iter().map(|it| TopicPartition { topic: it.id().get(), number: it.count() - 1 }).collect();
+        topics.iter().map(|topic| TopicPartition { topic: topic.id().get(), number: topic.count() - 1 }).collect();
     subscription.last_partitions = last.into_iter().collect();
     Ok(Consumer { subscription: Some(subscription), ..member })
 }
@@ -149,14 +153,18 @@ pub(super) async fn consumer_group_describe(
     request: describe::Request,
 ) -> Result<describe::Response, Close> {
     check_count(request.group_ids.len())?;
-    let (mut groups, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut groups = Vec::new();
+    let mut seen = BTreeSet::new();
     for group_id in request.group_ids {
         if !seen.insert(group_id.clone()) {
             continue;
         }
         let found = async {
-            let group =
-                call.group(&group_id).await?.look(|group| group.filter(|it| it.is_server_assigned).cloned()).await?;
+            let group = call
+                .group(&group_id)
+                .await?
+                .look(|group| group.filter(|group| group.is_server_assigned).cloned())
+                .await?;
             group.ok_or_else(|| {
                 Failure::new(
                     ErrorCode::GROUP_ID_NOT_FOUND,
@@ -212,5 +220,5 @@ fn description(call: &Call, group: ConsumerGroup) -> describe::Group {
 
 fn by_topic(sorted: &[TopicPartition]) -> impl Iterator<Item = (LogId, Vec<i32>)> {
     let topics = sorted.chunk_by(|one, other| one.topic == other.topic);
-    topics.map(|topic| (LogId::new(topic[0].topic), topic.iter().map(|it| int(it.number)).collect()))
+    topics.map(|topic| (LogId::new(topic[0].topic), topic.iter().map(|partition| int(partition.number)).collect()))
 }

@@ -81,11 +81,10 @@ pub(super) async fn metadata(call: &Call, request: metadata::Request) -> Result<
             topic_id: call.topic_id(topic.id()),
             is_internal: topic.name.as_log().is_audit(),
             partitions: (0..).zip(&topic.partitions).map(|(number, log)| partition(number, *log, &locations)).collect(),
-            topic_authorized_operations: match request.include_topic_authorized_operations {
-                true => {
-                    OPERATIONS.iter().map(|(bit, action)| i32::from(call.directory.may(*action, &topic)) << bit).sum()
-                }
-                false => i32::MIN,
+            topic_authorized_operations: if request.include_topic_authorized_operations {
+                OPERATIONS.iter().map(|(bit, action)| i32::from(call.directory.may(*action, &topic)) << bit).sum()
+            } else {
+                i32::MIN
             },
         },
         Err((key, failure)) => metadata::ResponseTopic {
@@ -137,7 +136,7 @@ async fn find_or_create(
 
 /// A node that has lost its cluster would name only itself, and its clients would forget all others.
 async fn locate(call: &Call, groups: &BTreeSet<LogId>) -> Result<Locations, Close> {
-    let locations = Some(call.directory.locate(groups).await).filter(|it| it.has_majority);
+    let locations = Some(call.directory.locate(groups).await).filter(|locations| locations.has_majority);
     locations.ok_or_else(|| {
         Close("this node reaches no majority of the cluster: the client has to ask another one".to_owned())
     })
@@ -200,11 +199,11 @@ pub(super) async fn describe_cluster(
     }
     let locations = locate(call, &BTreeSet::new()).await?;
     let brokers = locations.brokers.iter().map(broker);
-    let brokers = brokers.map(|it| describe_cluster::Broker {
-        broker_id: it.node_id,
-        host: it.host,
-        port: it.port,
-        rack: it.rack,
+    let brokers = brokers.map(|broker| describe_cluster::Broker {
+        broker_id: broker.node_id,
+        host: broker.host,
+        port: broker.port,
+        rack: broker.rack,
         is_fenced: false,
     });
     Ok(describe_cluster::Response {
@@ -224,18 +223,22 @@ pub(super) async fn describe_cluster(
 pub(super) async fn describe_log_dirs(call: &Call, request: dirs::Request) -> Result<dirs::Response, Close> {
     let asked: Option<BTreeMap<String, BTreeSet<i32>>> = request
         .topics
-        .map(|topics| topics.into_iter().map(|it| (it.topic, it.partitions.into_iter().collect())).collect());
+        .map(|topics| topics.into_iter().map(|topic| (topic.topic, topic.partitions.into_iter().collect())).collect());
     let mut topics = Vec::new();
     for (name, sizes) in call.directory.local_sizes().await? {
-        let is_asked =
-            |number| asked.as_ref().is_none_or(|asked| asked.get(name.as_str()).is_some_and(|it| it.contains(&number)));
+        let is_asked = |number| {
+            asked.as_ref().is_none_or(|asked| asked.get(name.as_str()).is_some_and(|numbers| numbers.contains(&number)))
+        };
         let partition = |(number, bytes): (u32, u64)| dirs::ResponsePartition {
             partition_index: int(number),
             partition_size: bytes.cast_signed(),
             ..Default::default()
         };
-        let partitions: Vec<_> = sizes.into_iter().map(partition).filter(|it| is_asked(it.partition_index)).collect();
-        topics.extend((!partitions.is_empty()).then(|| dirs::ResponseTopic { name: name.to_string(), partitions }));
+        let partitions: Vec<_> =
+            sizes.into_iter().map(partition).filter(|partition| is_asked(partition.partition_index)).collect();
+        if !partitions.is_empty() {
+            topics.push(dirs::ResponseTopic { name: name.to_string(), partitions });
+        }
     }
     let directory = dirs::LogDir { log_dir: "/journal".to_owned(), topics, ..Default::default() };
     Ok(dirs::Response { results: vec![directory], ..Default::default() })
@@ -262,7 +265,8 @@ pub(super) async fn find_coordinator(
             leader(id).ok_or_else(|| Failure::new(ErrorCode::COORDINATOR_NOT_AVAILABLE, "it has no leader"))
         });
         let Failure { code: error_code, message: error_message } = Failure::of(&leader);
-        let (node_id, host, port) = leader.map_or((-1, String::new(), -1), |it| (it.node_id, it.host, it.port));
+        let (node_id, host, port) =
+            leader.map_or((-1, String::new(), -1), |broker| (broker.node_id, broker.host, broker.port));
         find_coordinator::Coordinator { key, node_id, host, port, error_code, error_message }
     };
     let coordinators: Vec<_> = found.into_iter().map(describe).collect();

@@ -53,7 +53,8 @@ pub(crate) async fn serve(listener: Box<dyn Listener>, services: Services, sever
         if !matches!(tokio::task::unconstrained(shared.node.ready()).now_or_never(), Some(Ok(()))) {
             continue;
         }
-        let (from, warnings) = (incoming.peer_address(), Arc::clone(&warnings));
+        let from = incoming.peer_address();
+        let warnings = Arc::clone(&warnings);
         accepted += 1;
         let served = severed.clone().run_until_cancelled_owned(connection::serve(services.clone(), incoming, accepted));
         let served = served.map(move |ended| {

@@ -19,10 +19,12 @@ const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 
 pub(super) async fn list_offsets(call: &Call, request: list_offsets::Request) -> Result<list_offsets::Response, Close> {
-    let asked = request
-        .topics
-        .into_iter()
-        .map(|it| (it.name.into(), it.partitions.iter().map(|it| (it.partition_index, it.timestamp)).collect()));
+    let asked = request.topics.into_iter().map(|topic| {
+        (
+            topic.name.into(),
+            topic.partitions.iter().map(|partition| (partition.partition_index, partition.timestamp)).collect(),
+        )
+    });
     let outcomes = call
         .for_partitions(&[Action::Monitor], asked.collect(), |partition, at| {
             offset_at(partition, at, isolation(request.isolation_level)).boxed()
@@ -63,11 +65,16 @@ async fn offset_at(
 
 /// Bisects the times. A search above the newest one reads nothing.
 async fn newest_record(partition: &Partition) -> Result<Option<(Offset, Timestamp)>, v1::Error> {
-    let (mut newest, mut low, mut high) = (None, -1, i64::MAX);
+    let mut newest = None;
+    let mut low = -1;
+    let mut high = i64::MAX;
     while low < high {
         let middle = i64::midpoint(low + 1, high);
         match partition.seek(Timestamp::new(middle)).await? {
-            Some(record) => (newest, low) = (Some(record), record.1.get()),
+            Some(record) => {
+                newest = Some(record);
+                low = record.1.get();
+            }
             None => high = middle - 1,
         }
     }
@@ -76,16 +83,19 @@ async fn newest_record(partition: &Partition) -> Result<Option<(Offset, Timestam
 
 /// No epoch has ended before the log's end, since clients read only committed records.
 pub(super) async fn offset_for_leader_epoch(call: &Call, request: epoch::Request) -> Result<epoch::Response, Close> {
-    let asked = request
-        .topics
-        .into_iter()
-        .map(|it| (it.topic.into(), it.partitions.iter().map(|it| (it.partition, it.leader_epoch)).collect()));
+    let asked = request.topics.into_iter().map(|topic| {
+        (
+            topic.topic.into(),
+            topic.partitions.iter().map(|partition| (partition.partition, partition.leader_epoch)).collect(),
+        )
+    });
     let end = |partition: Partition, epoch| {
         partition.confirmed_range().map(move |range| Ok((epoch, range?.end().get().cast_signed()))).boxed()
     };
     let outcomes = call.for_partitions(&[Action::Monitor], asked.collect(), end).await;
     let partition = |partition, outcome: Result<(i32, i64), _>| {
-        let (error_code, (leader_epoch, end_offset)) = (Failure::of(&outcome).code, outcome.unwrap_or((-1, -1)));
+        let error_code = Failure::of(&outcome).code;
+        let (leader_epoch, end_offset) = outcome.unwrap_or((-1, -1));
         epoch::ResponsePartition { error_code, partition, leader_epoch, end_offset }
     };
     let topics = respond(outcomes, partition, |key, partitions| epoch::ResponseTopic { topic: key.name, partitions });
@@ -96,10 +106,12 @@ pub(super) async fn delete_records(
     call: &Call,
     request: delete_records::Request,
 ) -> Result<delete_records::Response, Close> {
-    let asked = request
-        .topics
-        .into_iter()
-        .map(|it| (it.name.into(), it.partitions.iter().map(|it| (it.partition_index, it.offset)).collect()));
+    let asked = request.topics.into_iter().map(|topic| {
+        (
+            topic.name.into(),
+            topic.partitions.iter().map(|partition| (partition.partition_index, partition.offset)).collect(),
+        )
+    });
     let outcomes = call
         .for_partitions(&[Action::Delete], asked.collect(), |partition, to| trim(call, partition, to).boxed())
         .await;

@@ -35,7 +35,8 @@ pub(super) async fn produce(
         (acks, _) => Err(Failure::new(ErrorCode::INVALID_REQUIRED_ACKS, format!("acks={acks}: expected 0, 1 or all"))),
     };
     let timeout = Duration::from_millis(request.timeout_ms.clamp(TIMEOUT_MS.0, TIMEOUT_MS.1).unsigned_abs().into());
-    let (transaction, now) = (&transaction, call.clock().monotonic());
+    let transaction = &transaction;
+    let now = call.clock().monotonic();
     let (batches, received) = receive(request.topic_data, unconfirmed, now);
     let proposed = call.for_partitions(&[Action::Append], batches, |partition, (batch, position)| {
         Box::pin(async move {
@@ -45,7 +46,8 @@ pub(super) async fn produce(
         })
     });
     let topics = respond_to_all(proposed.await, received, Arc::clone(unconfirmed));
-    let (header, acks) = (call.header, request.acks);
+    let header = call.header;
+    let acks = request.acks;
     Box::pin(topics.map(move |responses| {
         if acks != 0 {
             return Ok(encode_response::<produce::Request>(
@@ -54,7 +56,11 @@ pub(super) async fn produce(
             ));
         }
         // Nothing else makes the client look for the leader again.
-        match responses.into_iter().flat_map(|topic| topic.partition_responses).find_map(|it| it.error_message) {
+        match responses
+            .into_iter()
+            .flat_map(|topic| topic.partition_responses)
+            .find_map(|partition| partition.error_message)
+        {
             Some(message) => Err(Close(format!("a batch with acks=0 has failed: {message}"))),
             None => Ok(Vec::new()),
         }

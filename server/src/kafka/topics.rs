@@ -25,10 +25,10 @@ pub(super) async fn create_topics(
     let mut topics = Vec::new();
     for topic in request.topics {
         let name = topic.name.clone();
-        let config = |it: configs::Described| create_topics::ResponseConfig {
-            name: it.name,
-            value: it.value,
-            config_source: it.config_source,
+        let config = |described: configs::Described| create_topics::ResponseConfig {
+            name: described.name,
+            value: described.value,
+            config_source: described.config_source,
             ..Default::default()
         };
         topics.push(match create(call, topic, request.validate_only).await {
@@ -36,7 +36,7 @@ pub(super) async fn create_topics(
                 name,
                 topic_id: if request.validate_only { Default::default() } else { call.topic_id(LogId::new(topic.id)) },
                 num_partitions: int(topic.partitions),
-                replication_factor: topic.config.and_then(|it| it.replicas?.try_into().ok()).unwrap_or(-1),
+                replication_factor: topic.config.and_then(|config| config.replicas?.try_into().ok()).unwrap_or(-1),
                 configs: Some(configs::of_topic(call, &topic).into_iter().map(config).collect()),
                 ..Default::default()
             },
@@ -58,14 +58,16 @@ async fn create(
 ) -> Result<v1::TopicSummary, Failure> {
     check_not_internal_to_kafka(&topic.name)
         .map_err(|error| Failure::new(ErrorCode::INVALID_TOPIC_EXCEPTION, error.message))?;
-    let (mut partitions, mut replicas) = (topic.num_partitions, i32::from(topic.replication_factor));
+    let mut partitions = topic.num_partitions;
+    let mut replicas = i32::from(topic.replication_factor);
     topic.assignments.sort_by_key(|assignment| assignment.partition_index);
     if let Some(first) = topic.assignments.first() {
         if (partitions, replicas) != (DEFAULT, DEFAULT) {
             return Err(Failure::new(ErrorCode::INVALID_REQUEST, "with an assignment, both counts have to be -1"));
         }
-        (partitions, replicas) = (int(topic.assignments.len()), int(first.broker_ids.len()));
-        if !topic.assignments.iter().map(|it| it.partition_index).eq(0..partitions) {
+        partitions = int(topic.assignments.len());
+        replicas = int(first.broker_ids.len());
+        if !topic.assignments.iter().map(|assignment| assignment.partition_index).eq(0..partitions) {
             return Err(Failure::new(
                 ErrorCode::INVALID_REPLICA_ASSIGNMENT,
                 "partitions are numbered from 0, without gaps",
@@ -77,13 +79,13 @@ async fn create(
     let defaults = with_defaults(call, &topic.name);
     let config = defaults.config.unwrap_or_default();
     let (change, properties) =
-        configs::parse(&config, topic.configs.into_iter().map(|it| (it.name, it.value)).collect())?;
+        configs::parse(&config, topic.configs.into_iter().map(|config| (config.name, config.value)).collect())?;
     let replicas = count(replicas, "replicas")?;
     let request = v1::CreateTopicRequest {
         partitions: count(partitions, "partitions")?.unwrap_or(defaults.partitions),
         config: Some(v1::LogConfig { replicas, ..change.applied_to(config).map_err(v1::Error::from)? }),
         properties,
-        placement: topic.assignments.iter().map(|it| nodes(&it.broker_ids)).collect(),
+        placement: topic.assignments.iter().map(|assignment| nodes(&assignment.broker_ids)).collect(),
         dry_run,
         ..defaults
     };
@@ -140,7 +142,7 @@ async fn grow(
     let request = v1::AlterTopicRequest {
         name: topic.name.clone(),
         partitions: topic.count.unsigned_abs(),
-        placement: topic.assignments.iter().flatten().map(|it| nodes(&it.broker_ids)).collect(),
+        placement: topic.assignments.iter().flatten().map(|assignment| nodes(&assignment.broker_ids)).collect(),
         dry_run,
         ..Default::default()
     };
@@ -163,7 +165,8 @@ pub(super) async fn delete_topics(
         let deleted = async {
             call.directory.refresh().await?;
             let topic = call.topic(&TopicKey { name: name.clone().unwrap_or_default(), id: topic_id.0 }).await?;
-            (name, topic_id) = (Some(topic.name.to_string()), call.topic_id(topic.id()));
+            name = Some(topic.name.to_string());
+            topic_id = call.topic_id(topic.id());
             let request = v1::DeleteTopicRequest { name: topic.name.to_string(), id: topic.id().get() };
             Ok(call.services.delete_topic(call.sender.clone(), request).await?)
         };

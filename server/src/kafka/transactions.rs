@@ -60,11 +60,14 @@ pub(super) async fn enlist(
     let transaction = call.transaction(id).await?;
     let sender = topics
         .iter()
-        .flat_map(|it| &it.partition_data)
-        .find_map(|it| BatchHeader::parse(it.records.0.first()?).ok()?.producer);
+        .flat_map(|topic| &topic.partition_data)
+        .find_map(|partition| BatchHeader::parse(partition.records.0.first()?).ok()?.producer);
     let Some(sender) = sender else { return Ok(None) };
-    let numbers = |it: &produce::RequestTopic| {
-        (TopicKey { name: it.name.clone(), id: it.topic_id.0 }, it.partition_data.iter().map(|it| it.index).collect())
+    let numbers = |topic: &produce::RequestTopic| {
+        (
+            TopicKey { name: topic.name.clone(), id: topic.topic_id.0 },
+            topic.partition_data.iter().map(|partition| partition.index).collect(),
+        )
     };
     let logs = successes(&call.logs_of(&[Action::Append], topics.iter().map(numbers).collect()).await);
     let key = transaction.enlist(sender.into(), &logs, call.header.version >= 12).await;
@@ -93,7 +96,7 @@ impl Enlisted {
 
 /// Adds all partitions, or none.
 pub(super) async fn add_partitions_to_txn(call: &Call, request: add::Request) -> Result<add::Response, Close> {
-    let asked = request.v3_and_below_topics.into_iter().map(|it| (it.name.into(), it.partitions)).collect();
+    let asked = request.v3_and_below_topics.into_iter().map(|topic| (topic.name.into(), topic.partitions)).collect();
     let logs = call.logs_of(&[Action::Append], asked).await;
     let added = async {
         let transaction = call.transaction(&request.v3_and_below_transactional_id).await?;
@@ -129,7 +132,8 @@ pub(super) async fn add_offsets_to_txn(
 }
 
 pub(super) async fn end_txn(call: &Call, request: end_txn::Request) -> Result<end_txn::Response, Close> {
-    let (sender, raises_epoch) = (producer(request.producer_id, request.producer_epoch), call.header.version >= 5);
+    let sender = producer(request.producer_id, request.producer_epoch);
+    let raises_epoch = call.header.version >= 5;
     let next = async {
         let end = End { commit: request.committed, raises_epoch, refuses_empty_commit: true };
         let connection = if raises_epoch { 0 } else { call.connection };
@@ -165,7 +169,7 @@ pub(super) async fn describe_producers(call: &Call, request: producers::Request)
     let asked = request
         .topics
         .into_iter()
-        .map(|it| (it.name.into(), it.partition_indexes.into_iter().map(|it| (it, ())).collect()));
+        .map(|topic| (topic.name.into(), topic.partition_indexes.into_iter().map(|number| (number, ())).collect()));
     let total = &tokio::sync::Mutex::new(0);
     let outcomes = call.for_partitions(&[Action::Read], asked.collect(), |partition, ()| {
         Box::pin(async move {
@@ -182,13 +186,13 @@ pub(super) async fn describe_producers(call: &Call, request: producers::Request)
             Ok(producers)
         })
     });
-    let producer = |it: ProducerState| producers::Producer {
-        producer_id: it.id.get(),
-        producer_epoch: it.epoch.get().into(),
-        last_sequence: it.last_sequence.map_or(-1, Sequence::get),
-        last_timestamp: it.last_append.get(),
+    let producer = |state: ProducerState| producers::Producer {
+        producer_id: state.id.get(),
+        producer_epoch: state.epoch.get().into(),
+        last_sequence: state.last_sequence.map_or(-1, Sequence::get),
+        last_timestamp: state.last_append.get(),
         coordinator_epoch: -1,
-        current_txn_start_offset: it.transaction_start.map_or(-1, |it| it.get().cast_signed()),
+        current_txn_start_offset: state.transaction_start.map_or(-1, |start| start.get().cast_signed()),
     };
     let partition = |partition_index, outcome: Result<Vec<_>, _>| {
         let Failure { code: error_code, message: error_message } = Failure::of(&outcome);
@@ -217,7 +221,8 @@ pub(super) async fn describe_transactions(
         let error_code = Failure::of(&found)
             .replacing(ErrorCode::INVALID_PRODUCER_ID_MAPPING, ErrorCode::TRANSACTIONAL_ID_NOT_FOUND)
             .code;
-        let (found, mut topics) = (found.unwrap_or_default(), BTreeMap::<_, Vec<_>>::new());
+        let found = found.unwrap_or_default();
+        let mut topics = BTreeMap::<_, Vec<_>>::new();
         for (topic, number) in
             found.logs.iter().filter_map(|log| call.directory.name_of(call.services.0.node.log_id(&log.parse().ok()?)?))
         {
@@ -230,7 +235,7 @@ pub(super) async fn describe_transactions(
             transaction_state: name_of(found.state()).to_owned(),
             transaction_timeout_ms: int(found.timeout_ms),
             transaction_start_time_ms: if found.state().is_unfinished() { began_at } else { -1 },
-            producer_id: found.producer.map_or(-1, |it| it.id),
+            producer_id: found.producer.map_or(-1, |producer| producer.id),
             producer_epoch: found.producer.map_or(-1, epoch_of),
             topics: topics.into_iter().map(|(topic, partitions)| describe::Topic { topic, partitions }).collect(),
         });
@@ -247,17 +252,18 @@ pub(super) async fn list_transactions(call: &Call, request: list::Request) -> Re
     let Ok(all) = TransactionHandle::list_local(&call.directory).await else {
         return refused(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
     };
-    let (states, producers) =
-        (BTreeSet::from_iter(request.state_filters), BTreeSet::from_iter(request.producer_id_filters));
+    let states = BTreeSet::from_iter(request.state_filters);
+    let producers = BTreeSet::from_iter(request.producer_id_filters);
     let mut transaction_states = Vec::new();
-    for it in all {
+    for transaction in all {
         tokio::task::consume_budget().await;
-        let (state, producer_id) = (name_of(it.state()), it.producer.unwrap_or_default().id);
-        let TransactionDescription { transactional_id, age_ms, .. } = it;
+        let state = name_of(transaction.state());
+        let producer_id = transaction.producer.unwrap_or_default().id;
+        let TransactionDescription { transactional_id, age_ms, .. } = transaction;
         if (states.is_empty() || states.contains(state))
             && (producers.is_empty() || producers.contains(&producer_id))
             && age_ms.cast_signed() > request.duration_filter
-            && pattern.as_ref().is_none_or(|it| it.is_match(&transactional_id))
+            && pattern.as_ref().is_none_or(|pattern| pattern.is_match(&transactional_id))
         {
             transaction_states.push(list::Transaction {
                 transactional_id,
@@ -266,7 +272,7 @@ pub(super) async fn list_transactions(call: &Call, request: list::Request) -> Re
             });
         }
     }
-    let unknown_state_filters = states.into_iter().filter(|it| !STATES.contains(&it.as_str())).collect();
+    let unknown_state_filters = states.into_iter().filter(|state| !STATES.contains(&state.as_str())).collect();
     Ok(list::Response { transaction_states, unknown_state_filters, ..Default::default() })
 }
 

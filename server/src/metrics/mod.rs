@@ -74,14 +74,16 @@ pub struct MetricsSnapshot {
 impl MetricsSnapshot {
     /// Returns the metrics as OpenMetrics text.
     pub fn into_text(self) -> String {
-        let (mut registry, mut text) = (Registry::default(), String::new());
+        let mut registry = Registry::default();
+        let mut text = String::new();
         registry.register_collector(Box::new(self));
         openmetrics::encode(&mut text, &registry).expect("a string accepts any text");
         text
     }
 
     pub(crate) async fn of(shared: &SharedNode, health: &Health, cpu_micros: Option<u64>) -> Self {
-        let (node, metrics) = (&shared.node, &shared.metrics);
+        let node = &shared.node;
+        let metrics = &shared.metrics;
         let catalog = node.replicas().into_iter().find(|(group, ..)| *group == LogId::CATALOG);
         let (skew, age_retention_held) = node.skew();
         let shown = usize::try_from(shared.settings.metrics_logs).unwrap_or(usize::MAX);
@@ -304,7 +306,7 @@ impl MetricsSnapshot {
         page.gauges(
             "quipu_log_applied_lag_entries",
             lag,
-            of(|log| log.status.as_ref().map_or(0, |it| behind(it.committed, it.applied))),
+            of(|log| log.status.as_ref().map_or(0, |status| behind(status.committed, status.applied))),
         )?;
         let lag = "Entries that the slowest replica has not fsynced, according to the leader";
         let led = shown().filter(|log| leads(log)).map(|log| ([("log", log.name.as_str())], furthest_behind(log)));
@@ -318,9 +320,9 @@ impl MetricsSnapshot {
         };
         page.gauges("quipu_log_holds", "Active holds of a log led here", of(|holds| Some(holds.len() as u64)))?;
         let records = "Records from the first held offset of a log led here to its end, which are not trimmed";
-        page.gauges("quipu_log_held_records", records, of(|holds| holds.iter().map(|it| it.records).max()))?;
+        page.gauges("quipu_log_held_records", records, of(|holds| holds.iter().map(|hold| hold.records).max()))?;
         let bytes = "Bytes of the batches with these records";
-        page.gauges("quipu_log_held_bytes", bytes, of(|holds| holds.iter().map(|it| it.bytes).max()))
+        page.gauges("quipu_log_held_bytes", bytes, of(|holds| holds.iter().map(|hold| hold.bytes).max()))
     }
 
     fn resyncs(&self, page: &mut Page<'_>) -> fmt::Result {
@@ -376,26 +378,26 @@ impl MetricsSnapshot {
     }
 
     fn transactions(&self, page: &mut Page<'_>) -> fmt::Result {
-        let it = self.transactions;
+        let transactions = self.transactions;
         page.gauge(
             "quipu_transactions_unfinished",
             "Transactions coordinated here that are open, or lack a marker",
-            it.unfinished as u64,
+            transactions.unfinished as u64,
         )?;
         page.gauge(
             "quipu_transaction_oldest_seconds",
             "Age of the oldest of these; 0 for none",
-            it.oldest.as_secs_f64(),
+            transactions.oldest.as_secs_f64(),
         )?;
         page.gauge(
             "quipu_transaction_unstable_records",
             "Offsets behind open transactions, in logs led here",
-            it.unstable_records,
+            transactions.unstable_records,
         )?;
         page.gauge(
             "quipu_transaction_held_up_readers",
             "Readers that wait here for such offsets",
-            it.held_up_readers as u64,
+            transactions.held_up_readers as u64,
         )
     }
 
@@ -415,8 +417,11 @@ impl MetricsSnapshot {
             self.groups_left_out as u64,
         )?;
         let lag = "Readable records from a cursor of a log led here to the end";
-        let labelled =
-            || self.cursors.iter().map(|it| ([("log", it.log.as_str()), ("cursor", it.cursor.as_str())], it));
+        let labelled = || {
+            self.cursors
+                .iter()
+                .map(|cursor| ([("log", cursor.log.as_str()), ("cursor", cursor.cursor.as_str())], cursor))
+        };
         page.gauges("quipu_cursor_lag_records", lag, labelled().map(|(labels, cursor)| (labels, cursor.records)))?;
         let held = labelled().filter_map(|(labels, cursor)| Some((labels, cursor.held_bytes?)));
         page.gauges("quipu_cursor_held_bytes", "Bytes of the batches that a cursor with an active hold keeps", held)?;

@@ -25,7 +25,8 @@ pub(super) struct SecurityMetrics {
 
 impl SecurityMetrics {
     pub(super) fn of(security: &Security) -> Self {
-        let (counters, get) = (&security.counters, |counter: &AtomicU64| counter.load(Ordering::Relaxed));
+        let counters = &security.counters;
+        let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Self {
             report: security.connections.report(),
             reload_fails: counters.reload_fails.load(Ordering::Relaxed),
@@ -45,8 +46,9 @@ impl SecurityMetrics {
         let required = report.is_some_and(|report| !report.allows_plaintext);
         page.gauge("quipu_tls_required", "1 if the node accepts calls over TLS only", u64::from(required))?;
         let seconds = |ms: i64| u64::try_from(ms / 1_000).unwrap_or(0);
-        let ends =
-            report.into_iter().flat_map(|it| [("node", it.certificate_expires_at), ("ca", it.authority_expires_at)]);
+        let ends = report
+            .into_iter()
+            .flat_map(|report| [("node", report.certificate_expires_at), ("ca", report.authority_expires_at)]);
         let ends = ends.map(|(certificate, ms)| ([("certificate", certificate)], seconds(ms)));
         page.gauges(
             "quipu_certificate_expiry_timestamp_seconds",

@@ -160,7 +160,11 @@ impl Caller {
         // No change of the rules helps a user to be a node, or a connection without TLS.
         if !matches!(need, Need::Node) && self.user().is_some() {
             // A client that cancels slow calls must not probe its permissions without a trace.
-            let cancelled = UnlessDisarmed::new(|| drop((!self.may(need)).then(|| call.deny(need, target))));
+            let cancelled = UnlessDisarmed::new(|| {
+                if !self.may(need) {
+                    drop(call.deny(need, target));
+                }
+            });
             let caught_up = call.security.catch_up().await;
             cancelled.disarm();
             caught_up?;
@@ -206,7 +210,9 @@ impl Caller {
             audit.check_progress()?;
         }
         let share = self.user().filter(|user| !call.security.rules().is_administrator(user)).cloned();
-        share.iter().try_for_each(|user| audit.reserve(user))?;
+        if let Some(user) = &share {
+            audit.reserve(user)?;
+        }
         let mut audited = AuditedCall { call: Arc::clone(call), target, result: None, share };
         if records_first {
             if !audited.record(Outcome::Begun, "") {
@@ -243,7 +249,11 @@ impl Caller {
     /// Charges `bytes` of records or chunks to the user's quota of stored bytes.
     pub(crate) fn store(&self, log: &LogName, bytes: u64) -> Result<(), v1::Error> {
         let Some((call, user)) = self.0.as_ref().zip(self.user()) else { return Ok(()) };
-        call.security.charge_stored(user, log, bytes).inspect_err(|error| self.record_over_quota(error))
+        let charged = call.security.charge_stored(user, log, bytes);
+        if let Err(error) = &charged {
+            self.record_over_quota(error);
+        }
+        charged
     }
 
     /// Charges `bytes` to the user's quota, and returns the time that they have to wait: at most a second.
@@ -284,7 +294,8 @@ impl Caller {
 
     /// Returns the rate and the wait; `None` without a quota.
     fn charge_within(&self, traffic: Traffic, bytes: u64, patience: Duration) -> Option<(&Security, u64, Duration)> {
-        let (rate, security) = (traffic.enforced(self.rate(traffic)?), &*self.0.as_ref()?.security);
+        let rate = traffic.enforced(self.rate(traffic)?);
+        let security = &*self.0.as_ref()?.security;
         let key = (self.user()?.clone(), traffic);
         Some((security, rate, security.quotas.reserve(key, rate, bytes, security.clock.monotonic(), patience)))
     }

@@ -181,7 +181,8 @@ impl Connection {
 impl Connections {
     /// `settings.max_connections` is the limit that the process can afford.
     pub(super) fn new(tls: Arc<dyn Tls>, clock: Arc<dyn Clock>, settings: Settings) -> Self {
-        let (rules, open) = (watch::Sender::default(), Mutex::default());
+        let rules = watch::Sender::default();
+        let open = Mutex::default();
         Self { tls, clock, settings, rules, open, closed_before_login: AtomicU64::new(0) }
     }
 
@@ -210,7 +211,7 @@ impl Connections {
         let mut open = self.open.lock();
         let pending = &open.pending[port as usize];
         let of_address = pending.by_address.get(&from.ip());
-        let crowded = of_address.filter(|it| it.len() as u64 >= self.max_pending_of_address(port));
+        let crowded = of_address.filter(|numbers| numbers.len() as u64 >= self.max_pending_of_address(port));
         let crowded = crowded.or(Some(&pending.all).filter(|all| all.len() as u64 >= self.max_pending(port)));
         if let Some(oldest) = crowded.and_then(BTreeSet::first).copied() {
             count(&self.closed_before_login);
@@ -325,7 +326,8 @@ impl Connections {
     /// Adopts `rules`, and closes the connections whose login has ended. Visits them only if something
     /// has changed or ended, and returns true then.
     pub(super) fn enforce(&self, rules: Option<Arc<AccessRules>>) -> bool {
-        let (trust_version, now) = (self.tls.trust_version(), self.clock.wall());
+        let trust_version = self.tls.trust_version();
+        let now = self.clock.wall();
         let mut open = self.open.lock();
         let has_other_authorities = std::mem::replace(&mut open.trust_version, trust_version) != trust_version;
         let changed = rules.filter(|rules| !Arc::ptr_eq(rules, &self.rules()));
@@ -333,11 +335,15 @@ impl Connections {
         if !has_changed && !has_other_authorities && open.next_end.is_none_or(|end| now < end) {
             return false;
         }
-        let (rules, mut next_end, mut ended) = (self.rules(), None, Vec::new());
+        let rules = self.rules();
+        let mut next_end = None;
+        let mut ended = Vec::new();
         for client in open.by_number.values() {
             let Some(login) = client.login() else { continue };
             let checked = match client.peer.get() {
-                Some(PeerIdentity::Certified(it)) if has_other_authorities && !self.tls.trusts(it) => {
+                Some(PeerIdentity::Certified(certificate))
+                    if has_other_authorities && !self.tls.trusts(certificate) =>
+                {
                     Err("the certificate is no longer trusted")
                 }
                 _ => client.check(&login, &rules, now),
@@ -353,7 +359,9 @@ impl Connections {
             }
         }
         open.next_end = next_end;
-        ended.into_iter().for_each(|number| open.close(number));
+        for number in ended {
+            open.close(number);
+        }
         true
     }
 
@@ -364,7 +372,8 @@ impl Connections {
 
     /// Reason why others refuse this node's certificate, if they do.
     pub(crate) fn defect_of_own_certificate(&self) -> Option<&'static str> {
-        let (own, now) = (self.tls.own()?, self.clock.wall());
+        let own = self.tls.own()?;
+        let now = self.clock.wall();
         if now > own.certificate.expires_at {
             return Some("the node's certificate has expired: issue a new one with `quipu certs node`");
         }

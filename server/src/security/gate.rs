@@ -65,11 +65,14 @@ impl Accepted {
         let client = Arc::clone(&registration.client);
         // The time for the login applies instead, and its end is counted.
         let connection = connection.close_if_silent_until(Box::pin(pending()));
-        let (gate, shaking) = (Box::new(Gate::new(Box::new(connection), registration)), Arc::clone(&client));
+        let gate = Box::new(Gate::new(Box::new(connection), registration));
+        let shaking = Arc::clone(&client);
         let handshake = async move {
             let accepted = security.connections.tls().accept(gate, shaking.from, protocol).await;
-            let Handshake { connection, peer } =
-                accepted.inspect_err(|error| security.on_failed_handshake(&shaking, error))?;
+            if let Err(error) = &accepted {
+                security.on_failed_handshake(&shaking, error);
+            }
+            let Handshake { connection, peer } = accepted?;
             security.on_handshake(&shaking, peer);
             Ok(connection)
         };
@@ -121,7 +124,8 @@ impl Gate {
         let client = Arc::clone(&registration.client);
         let end = async move {
             let Registration { connections, client } = &registration;
-            let (clock, timeout) = (connections.clock(), Duration::from_millis(connections.settings.login_timeout_ms));
+            let clock = connections.clock();
+            let timeout = Duration::from_millis(connections.settings.login_timeout_ms);
             let after_failure = async {
                 client.failed.cancelled().await;
                 clock.sleep(TIME_AFTER_FAILURE).await;
@@ -174,7 +178,8 @@ impl AsyncRead for Gate {
                 *left = BYTES_BEFORE_LOGIN;
             }
         }
-        let (is_paused, before) = (matches!(self.before_login, Some((0, _))), buffer.filled().len());
+        let is_paused = matches!(self.before_login, Some((0, _)));
+        let before = buffer.filled().len();
         let connection = ready!(self.poll_open(cx))?;
         if is_paused {
             return Poll::Pending;

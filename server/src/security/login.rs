@@ -158,14 +158,16 @@ impl Security {
     }
 
     pub(super) fn accept_login(&self, client: &Connection, login: Login, call: &str) -> Result<Principal, Rejection> {
-        let (principal, secret) = (login.principal.clone(), login.secret.as_ref().map(|it| it.stored_key.clone()));
+        let principal = login.principal.clone();
+        let secret = login.secret.as_ref().map(|secret| secret.stored_key.clone());
         let event = Event { principal: Some(&principal), key: client.key(), from: client.from, call, target: "" };
-        self.connections.log_in(client, login).inspect_err(|rejection| {
-            if let Rejection::TooManyConnections(limit) = rejection {
+        if let Err(rejection) = self.connections.log_in(client, login) {
+            if let Rejection::TooManyConnections(limit) = &rejection {
                 let message = format!("the user has {limit} connections, which is its quota");
                 self.audit.record_hourly(&event, Quota::Connections.name().into(), Outcome::OverQuota, &message);
             }
-        })?;
+            return Err(rejection);
+        }
         self.audit.record_hourly(
             &event,
             secret.or(client.key().map(KeyId::to_bytes)).unwrap_or_default(),
@@ -180,7 +182,8 @@ impl Security {
         let _alone = self.verifying.lock().await;
         // Lets the thread's other tasks run between two logins.
         tokio::task::yield_now().await;
-        let (rules, nobody) = (self.rules(), ScramCredentials::of_nobody());
+        let rules = self.rules();
+        let nobody = ScramCredentials::of_nobody();
         let known = rules.user(&name).into_iter().flat_map(|user| user.secrets(self.clock.wall()));
         // A failure always takes two derivations, so that its duration does not show if the user exists.
         let mut candidates = known.map(|(credentials, _)| credentials).chain([&nobody, &nobody]).take(2);

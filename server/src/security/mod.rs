@@ -148,7 +148,8 @@ impl Security {
             audit: audit::Audit::new(config.node(), Arc::clone(&environment.clock), disk),
             counters: Counters::default(),
         });
-        let (addresses, outside) = (config.peers().values().cloned().collect(), security.node.routed_environment());
+        let addresses = config.peers().values().cloned().collect();
+        let outside = security.node.routed_environment();
         let writer = Arc::clone(&security);
         let tasks = [
             environment.tasks.spawn("access-rules", Box::pin(Arc::clone(&security).follow_rules())),

@@ -52,30 +52,36 @@ impl Need {
     pub(super) fn is_met_by<'a>(&self, mut permissions: impl Iterator<Item = &'a Permission> + Clone) -> bool {
         match self {
             Self::Login | Self::Node => true,
-            Self::Log(actions, log) => permissions.any(|it| actions.iter().any(|action| it.allows(*action, log))),
-            Self::AnyLog(actions) => permissions.any(|it| actions.iter().any(|action| it.action.includes(*action))),
+            Self::Log(actions, log) => {
+                permissions.any(|permission| actions.iter().any(|action| permission.allows(*action, log)))
+            }
+            Self::AnyLog(actions) => {
+                permissions.any(|permission| actions.iter().any(|action| permission.action.includes(*action)))
+            }
             Self::Logs(action, pattern) | Self::Group(action, pattern, _) => {
-                permissions.any(|it| it.allows_all(*action, pattern))
+                permissions.any(|permission| permission.allows_all(*action, pattern))
             }
             Self::Topic(action, topic) => {
-                let (partitions, log) = (LogPattern::partitions_of(topic), topic.as_log());
-                permissions.any(|it| it.allows_all(*action, &partitions) || it.allows(*action, &log))
+                let partitions = LogPattern::partitions_of(topic);
+                let log = topic.as_log();
+                permissions
+                    .any(|permission| permission.allows_all(*action, &partitions) || permission.allows(*action, &log))
             }
-            Self::ConsumerGroup(group) => permissions.any(|it| it.allows_group(group)),
-            Self::SeeConsumerGroup(group) => {
-                permissions.any(|it| it.allows_group(group) || it.allows_all(Action::Monitor, &LogPattern::all()))
-            }
-            Self::Transaction(id) => permissions.any(|it| it.allows_transactions(id)),
-            Self::SeeTransaction(id) => {
-                permissions.any(|it| it.allows_transactions(id) || it.allows_all(Action::Monitor, &LogPattern::all()))
-            }
-            Self::Metrics => permissions.any(|it| it.allows_all(Action::Monitor, &LogPattern::all())),
+            Self::ConsumerGroup(group) => permissions.any(|permission| permission.allows_group(group)),
+            Self::SeeConsumerGroup(group) => permissions.any(|permission| {
+                permission.allows_group(group) || permission.allows_all(Action::Monitor, &LogPattern::all())
+            }),
+            Self::Transaction(id) => permissions.any(|permission| permission.allows_transactions(id)),
+            Self::SeeTransaction(id) => permissions.any(|permission| {
+                permission.allows_transactions(id) || permission.allows_all(Action::Monitor, &LogPattern::all())
+            }),
+            Self::Metrics => permissions.any(|permission| permission.allows_all(Action::Monitor, &LogPattern::all())),
             Self::Operate | Self::Manage | Self::Oneself(_) | Self::Owner(_) => {
-                permissions.any(|it| it.allows_all(Action::Administer, &LogPattern::all()))
+                permissions.any(|permission| permission.allows_all(Action::Administer, &LogPattern::all()))
             }
-            Self::Administer(patterns) => {
-                patterns.iter().all(|pattern| permissions.clone().any(|it| it.allows_all(Action::Administer, pattern)))
-            }
+            Self::Administer(patterns) => patterns.iter().all(|pattern| {
+                permissions.clone().any(|permission| permission.allows_all(Action::Administer, pattern))
+            }),
         }
     }
 

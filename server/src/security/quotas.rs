@@ -64,7 +64,8 @@ impl ByteQuotas {
         now: Duration,
         patience: Duration,
     ) -> Duration {
-        let (mut buckets, seconds) = (self.0.lock(), key.1.period_seconds());
+        let mut buckets = self.0.lock();
+        let seconds = key.1.period_seconds();
         let (known_rate, bucket) = buckets.entry(key).or_default();
         // A debt at the former rate would delay a raised quota.
         if std::mem::replace(known_rate, rate) != rate {

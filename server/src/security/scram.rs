@@ -50,7 +50,8 @@ impl Security {
             FirstMessage::parse(message).ok_or_else(|| invalid(MALFORMED))?;
         // The user or its salt may be newer than this node's rules.
         self.catch_up().await.or_else(|error| if self.has_fresh_rules() { Ok(()) } else { Err(error) })?;
-        let (rules, user) = (self.rules(), name.parse().ok());
+        let rules = self.rules();
+        let user = name.parse().ok();
         let (salt, iterations) = match user.as_ref().and_then(|user| rules.user(user)?.secret.as_ref()) {
             Some((credentials, _)) => (STANDARD.encode(&credentials.salt), credentials.iterations),
             None => (
@@ -60,7 +61,8 @@ impl Security {
         };
         let nonce = format!("{client_nonce}{:016x}{:016x}", random.next(), random.next());
         let answer = format!("r={nonce},s={salt},i={iterations}");
-        let (binding, transcript) = (STANDARD.encode(header), format!("{bare},{answer}"));
+        let binding = STANDARD.encode(header);
+        let transcript = format!("{bare},{answer}");
         Ok((ScramExchange { hash, user, binding, client_nonce: client_nonce.to_owned(), nonce, transcript }, answer))
     }
 
@@ -90,7 +92,8 @@ impl Security {
     }
 
     fn verify_scram(&self, exchange: &ScramExchange, signed: &str, proof: &[u8]) -> Option<(Login, Vec<u8>)> {
-        let (rules, name) = (self.rules(), exchange.user.as_ref()?);
+        let rules = self.rules();
+        let name = exchange.user.as_ref()?;
         rules.user(name)?.secrets(self.clock.wall()).find_map(|(credentials, _)| {
             let signature = credentials.verify_proof(exchange.hash, signed.as_bytes(), proof)?;
             let secret = VerifiedSecret { stored_key: credentials.sha256_stored_key.clone(), header: sha256(proof) };
@@ -104,7 +107,8 @@ impl ScramExchange {
     fn proof_in(&self, message: &[u8]) -> Option<(String, Vec<u8>)> {
         let (front, proof) = str::from_utf8(message).ok()?.rsplit_once(",p=")?;
         let mut fields = front.split(',');
-        let (binding, nonce) = (fields.next()?.strip_prefix("c=")?, fields.next()?.strip_prefix("r=")?);
+        let binding = fields.next()?.strip_prefix("c=")?;
+        let nonce = fields.next()?.strip_prefix("r=")?;
         // librdkafka before 2.6.1 sends its own nonce twice.
         let is_this = nonce.strip_suffix(&self.nonce).is_some_and(|rest| rest.is_empty() || rest == self.client_nonce);
         (is_this && binding == self.binding)
@@ -124,7 +128,8 @@ impl<'a> FirstMessage<'a> {
         let message = str::from_utf8(message).ok()?;
         let (identity, bare) = message.strip_prefix(['n', 'y'])?.strip_prefix(',')?.split_once(',')?;
         let mut fields = bare.split(',');
-        let (name, nonce) = (fields.next()?.strip_prefix("n=")?, fields.next()?.strip_prefix("r=")?);
+        let name = fields.next()?.strip_prefix("n=")?;
+        let nonce = fields.next()?.strip_prefix("r=")?;
         let is_oneself = identity.is_empty() || identity.strip_prefix("a=") == Some(name);
         is_oneself.then_some(Self { header: message.strip_suffix(bare)?, bare, name, nonce })
     }

@@ -49,14 +49,21 @@ impl Security {
         let limited = rules.user(name).map(|user| (user, user.limit(Quota::StoredBytes)));
         let Some((user, limit)) = limited.filter(|(_, limit)| *limit != Limit::Unlimited) else { return Ok(()) };
         let account = (name.clone(), user.sponsors_of(log));
-        let known =
-            self.stored_bytes.0.lock().get(&account).copied().filter(|it| self.clock.monotonic() < it.valid_until);
+        let known = self
+            .stored_bytes
+            .0
+            .lock()
+            .get(&account)
+            .copied()
+            .filter(|count| self.clock.monotonic() < count.valid_until);
         let fresh = match known {
             Some(known) if known.is_exact || known.stored < known.limit => None,
             _ => Some(self.count_stored(user, &account.1, limit, known.is_some())),
         };
         let mut counts = self.stored_bytes.0.lock();
-        counts.extend(fresh.map(|fresh| (account.clone(), fresh)));
+        if let Some(fresh) = fresh {
+            counts.insert(account.clone(), fresh);
+        }
         let Some(Count { stored, limit, .. }) = counts.get_mut(&account) else { return Ok(()) };
         if *stored >= *limit {
             count(&self.counters.throttled);

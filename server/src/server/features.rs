@@ -40,7 +40,10 @@ pub(super) fn check(config: &ServerConfig) -> Result<(), StartError> {
         ("telemetry.otlp_endpoint", config.otlp_endpoint(), "otlp", cfg!(feature = "otlp")),
     ];
     let missing = parts.into_iter().find(|(_, value, _, is_built)| value.is_some() && !is_built);
-    missing.map_or(Ok(()), |(key, _, feature, _)| Err(StartError::MissingFeature { key, feature }))
+    if let Some((key, _, feature, _)) = missing {
+        return Err(StartError::MissingFeature { key, feature });
+    }
+    Ok(())
 }
 
 /// Starts the export of the spans of traced appends, if there is a collector.
@@ -76,7 +79,8 @@ impl BoundPorts {
         severed: &CancellationToken,
     ) -> Ports {
         let [http, kafka] = [&self.http, &self.kafka].map(|bound| bound.as_ref().map(|bound| bound.address));
-        let (environment, mut accepting) = (&shared.environment, Vec::new());
+        let environment = &shared.environment;
+        let mut accepting = Vec::new();
         let pages = Arc::default();
         #[cfg(feature = "http")]
         {

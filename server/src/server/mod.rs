@@ -205,7 +205,8 @@ impl Server {
         let address = listener.local_address().map_err(unavailable)?;
         let ports = BoundPorts::new(&config, &environment).await?;
         let metrics = Arc::new(Metrics::default());
-        let (counted, reported) = (Arc::clone(&metrics), secured.clone());
+        let counted = Arc::clone(&metrics);
+        let reported = secured.clone();
         let process = ProcessInfo {
             version: version.clone(),
             cpu_micros: Arc::clone(&cpu_micros),
@@ -341,7 +342,8 @@ impl Server {
 
     /// Gathers the node's metrics, without those of its process.
     pub fn metrics(&self) -> BoxFuture<'static, MetricsSnapshot> {
-        let (shared, health) = (Arc::clone(&self.shared), self.health.clone());
+        let shared = Arc::clone(&self.shared);
+        let health = self.health.clone();
         Box::pin(async move { MetricsSnapshot::of(&shared, &health, None).await })
     }
 

@@ -35,7 +35,8 @@ impl Activity {
     /// Called several times a second. `syncing` is the time between two calls if a commit runs now, and else zero.
     pub(crate) fn observe(&self, now: Timestamp, counters: ServiceCounters, fsyncs: u64, syncing: Duration) {
         let at = (now.get() / STEP_MS + 1).saturating_mul(STEP_MS);
-        let (records, bytes) = (counters.appended_records, counters.appended_bytes);
+        let records = counters.appended_records;
+        let bytes = counters.appended_bytes;
         let History { samples, open } = &mut *self.history.lock();
         if let Some(ended) = open.take_if(|open| open.at != at) {
             samples.drain(..(samples.len() + 1).saturating_sub(STEPS));
@@ -56,8 +57,12 @@ impl Activity {
     }
 
     fn take_p99(&self) -> u64 {
-        let counts: Vec<u64> = self.latencies.iter().flatten().map(|it| it.swap(0, Ordering::Relaxed)).collect();
-        let (ignored, mut slower) = (counts.iter().sum::<u64>() / 100, 0);
+        let mut counts: Vec<u64> = Vec::new();
+        for bucket in self.latencies.iter().flatten() {
+            counts.push(bucket.swap(0, Ordering::Relaxed));
+        }
+        let ignored = counts.iter().sum::<u64>() / 100;
+        let mut slower = 0;
         let bucket = counts.iter().rposition(|count| {
             slower += count;
             slower > ignored
@@ -83,7 +88,8 @@ mod tests {
         }
         observe(1, 105);
         observe(2, 105);
-        let samples: Vec<_> = activity.samples().iter().map(|it| (it.at, it.records, it.p99_micros)).collect();
+        let samples: Vec<_> =
+            activity.samples().iter().map(|sample| (sample.at, sample.records, sample.p99_micros)).collect();
         assert_eq!(samples, [(10_000, 100, 20_480), (20_000, 0, 0)]);
         (3..999).for_each(|step| observe(step, 105));
         assert_eq!(activity.samples().len(), STEPS);

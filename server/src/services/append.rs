@@ -194,12 +194,9 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
         for queue in self.queues.values_mut().filter(|queue| queue.oldest_bytes.is_some() && !queue.is_stuck) {
             if queue.log.as_ref().is_some_and(CachedLog::lacks_majority) {
                 queue.is_stuck = true;
-                queue
-                    .pending
-                    .iter()
-                    .map(|it| it.bytes)
-                    .chain(queue.oldest_bytes)
-                    .for_each(|bytes| self.in_flight.remove(bytes));
+                for bytes in queue.pending.iter().map(|append| append.bytes).chain(queue.oldest_bytes) {
+                    self.in_flight.remove(bytes);
+                }
             }
         }
         cx.waker().wake_by_ref();
@@ -218,7 +215,8 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
                 {
                     return;
                 }
-                (self.worked, self.pause) = (Duration::ZERO, None);
+                self.worked = Duration::ZERO;
+                self.pause = None;
             }
             if let Some(request) = self.resumed.pop_front() {
                 self.in_flight.remove(request.encoded_len());
@@ -279,9 +277,10 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
         match proposed {
             Ok(outcome) => {
                 let append = InFlight { request: request.request, bytes, outcome, began };
-                match std::mem::replace(&mut queue.is_busy, true) {
-                    true => queue.pending.push_back(append),
-                    false => self.events.push(queue.await_oldest(append)),
+                if std::mem::replace(&mut queue.is_busy, true) {
+                    queue.pending.push_back(append);
+                } else {
+                    self.events.push(queue.await_oldest(append));
                 }
                 self.in_flight.add(bytes);
             }
@@ -306,7 +305,7 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
                     false
                 }
                 Event::LookedUp(id, Err(refusal)) => {
-                    while queue.parked.front().is_some_and(|it| it.log_id == id)
+                    while queue.parked.front().is_some_and(|request| request.log_id == id)
                         && let Some(request) = queue.parked.pop_front()
                     {
                         let outcome = Err(refusal.clone());
@@ -317,7 +316,8 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
                     true
                 }
                 Event::Completed(append, outcome) => {
-                    let (id, has_failed) = (queue.log.as_ref().expect("it was proposed there").id, outcome.is_err());
+                    let id = queue.log.as_ref().expect("it was proposed there").id;
+                    let has_failed = outcome.is_err();
                     if !queue.is_stuck {
                         self.in_flight.remove(append.bytes);
                     }
@@ -330,8 +330,12 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
                 self.events.push(queue.await_oldest(next));
                 continue;
             }
-            (queue.is_busy, queue.is_stuck, queue.oldest_bytes) = (false, false, None);
-            queue.parked.drain(..).rev().for_each(|request| self.resumed.push_front(request));
+            queue.is_busy = false;
+            queue.is_stuck = false;
+            queue.oldest_bytes = None;
+            for request in queue.parked.drain(..).rev() {
+                self.resumed.push_front(request);
+            }
             if has_failed {
                 // The replica may have been replaced: the log is looked up again.
                 self.queues.remove(&name);

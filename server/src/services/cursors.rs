@@ -51,8 +51,9 @@ pub(super) async fn get_cursor(
     let name: CursorName = parse("cursor", &request.cursor)?;
     let log = Log::open(permit, request.log_id).await?;
     let name = name.as_str();
-    let read =
-        log.replica()?.cursors(|cursors| cursors.get(name).map(|it| message(name, it, cursors.committed_at(it))));
+    let read = log
+        .replica()?
+        .cursors(|cursors| cursors.get(name).map(|cursor| message(name, cursor, cursors.committed_at(cursor))));
     let (cursor, range) = read.await.map_err(|error| log.unanswered(error))?;
     Ok(v1::GetCursorResponse { cursor, start: range.start().get(), end: range.end().get(), log_id: log.id().get() })
 }
@@ -65,7 +66,11 @@ pub(super) async fn list_cursors(
     let log = Log::open(permit, request.log_id).await?;
     let read = log.replica()?.cursors(|cursors| {
         let mut later = cursors.named(&request.prefix, &request.after);
-        let page = later.by_ref().take(limit).map(|(name, it)| message(name, it, cursors.committed_at(it))).collect();
+        let page = later
+            .by_ref()
+            .take(limit)
+            .map(|(name, cursor)| message(name, cursor, cursors.committed_at(cursor)))
+            .collect();
         (page, later.next().is_some())
     });
     let ((cursors, more), range) = read.await.map_err(|error| log.unanswered(error))?;

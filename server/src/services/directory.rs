@@ -60,7 +60,10 @@ impl Directory {
             };
             *last = (number, error);
         }
-        last.1.clone().map_or(Ok(()), Err)
+        if let Some(error) = &last.1 {
+            return Err(error.clone());
+        }
+        Ok(())
     }
 
     /// Calls `look`, and once more after a refresh if it finds nothing.
@@ -147,14 +150,15 @@ impl Directory {
     /// Size in bytes of each partition on this node that the caller may see.
     pub(crate) async fn local_sizes(&self) -> Result<Vec<(TopicName, Vec<(u32, u64)>)>, v1::Error> {
         let node = self.permit.node();
-        let sizes: BTreeMap<u64, u64> = node.reports().sizes().into_iter().map(|it| (it.log, it.bytes)).collect();
+        let sizes: BTreeMap<u64, u64> = node.reports().sizes().into_iter().map(|size| (size.log, size.bytes)).collect();
         let size = |topic: &Topic, number| {
             let (id, name) = topic.partition(number)?;
             let is_here = node.replicas_of(&name).iter().any(|replica| replica.node == node.id());
             is_here.then(|| (number, sizes.get(&id.get()).copied().unwrap_or(0)))
         };
-        let sizes =
-            |topic: Arc<Topic>| (topic.name.clone(), (0..topic.count()).filter_map(|it| size(&topic, it)).collect());
+        let sizes = |topic: Arc<Topic>| {
+            (topic.name.clone(), (0..topic.count()).filter_map(|number| size(&topic, number)).collect())
+        };
         Ok(self.topics().await?.into_iter().map(sizes).collect())
     }
 

@@ -20,9 +20,11 @@ pub(super) async fn inspect_logs(
         return Err(v1::Error::too_large("limit", MAX_INSPECTED as u64, request.limit.into()));
     }
     check_length("cursor_prefix", request.cursor_prefix.len(), 0..=CursorName::MAX_BYTES)?;
-    let (pattern, caller) = (parse_optional("pattern", &request.pattern)?, permit.caller());
+    let pattern = parse_optional("pattern", &request.pattern)?;
+    let caller = permit.caller();
     let sees = |log: &LogName| caller.sees(log.as_str());
-    let (selection, range) = (request.selection(), request.skip..request.skip.saturating_add(request.limit.into()));
+    let selection = request.selection();
+    let range = request.skip..request.skip.saturating_add(request.limit.into());
     let mut page = Box::pin(permit.node().reports().inspect_logs(
         selection,
         range,
@@ -31,7 +33,9 @@ pub(super) async fn inspect_logs(
         &sees,
     ))
     .await;
-    for (log, content) in page.logs.iter_mut().filter_map(|it| it.log.as_ref().zip(it.content.as_mut())) {
+    for (log, content) in
+        page.logs.iter_mut().filter_map(|inspected| inspected.log.as_ref().zip(inspected.content.as_mut()))
+    {
         if !log.name.parse().is_ok_and(|log| caller.may(&Need::Log(&[Action::Read, Action::Append], log))) {
             content.cursors.retain(|cursor| cursor.held_until != 0);
         }
@@ -47,7 +51,9 @@ pub(super) async fn inspect_node(
     let values = SETTINGS.iter().map(|setting| (setting, setting.get(&shared.settings)));
     let changed = values.filter(|(setting, value)| setting.default != *value);
     let mut settings: Vec<String> = changed.map(|(setting, value)| format!("{}={value}", setting.key)).collect();
-    settings.extend(shared.store_address.iter().map(|address| format!("archive.store={address}")));
+    if let Some(address) = &shared.store_address {
+        settings.push(format!("archive.store={address}"));
+    }
     Ok(v1::InspectNodeResponse {
         settings,
         activity: shared.metrics.activity.samples(),

@@ -180,7 +180,8 @@ impl Log {
     }
 
     pub(super) fn check_accepts_transactions(&self) -> Result<(), v1::Error> {
-        let (settings, name) = (self.replica.settings(), &self.name);
+        let settings = self.replica.settings();
+        let name = &self.name;
         let reason = if settings.writers == Writers::Exclusive {
             format!("{name} has an exclusive writer, and so accepts no transactions")
         } else if settings.transactions
@@ -194,7 +195,8 @@ impl Log {
     }
 
     fn limits(&self) -> BatchLimits {
-        let (settings, config) = (&self.shared.settings, self.replica.settings());
+        let settings = &self.shared.settings;
+        let config = self.replica.settings();
         BatchLimits {
             max_batch_bytes: in_memory(self.replica.max_batch_bytes()),
             max_decompressed_bytes: in_memory(settings.max_decompressed_bytes),

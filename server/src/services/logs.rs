@@ -155,10 +155,13 @@ pub(super) async fn status(permit: &Permit, request: v1::StatusRequest) -> Resul
         });
     }
     let mut answer = permit.node().reports().cluster_status().await;
-    answer.nodes.iter_mut().for_each(|node| node.largest_logs.retain(|usage| permit.caller().sees(&usage.log)));
+    for node in &mut answer.nodes {
+        node.largest_logs.retain(|usage| permit.caller().sees(&usage.log));
+    }
     for archive in answer.nodes.iter_mut().flat_map(|node| &mut node.archive) {
         if !permit.caller().sees(&archive.failing_log) {
-            (archive.failing_log, archive.failure) = Default::default();
+            archive.failing_log = String::new();
+            archive.failure = String::new();
         }
         archive.lost.retain(|lost| permit.caller().sees(&lost.log));
     }

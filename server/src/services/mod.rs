@@ -113,7 +113,9 @@ impl Login {
     /// the secret of a user without a certificate, as in HTTP.
     pub async fn sender(&self, call: &str, authorization: Option<&[u8]>) -> Result<Sender, v1::Error> {
         let caller = match &self.secured {
-            Some((security, it)) => Caller::log_in(Arc::clone(security), it.connection(), authorization, call).await?,
+            Some((security, registration)) => {
+                Caller::log_in(Arc::clone(security), registration.connection(), authorization, call).await?
+            }
             None => Caller::UNCHECKED,
         };
         Ok(Sender { caller, lane: Some(self.lane.clone()), span: None })

@@ -101,12 +101,16 @@ impl Partition {
         transaction: Option<v1::TransactionKey>,
         deadline: Duration,
     ) -> Result<(Offset, PendingAppend), v1::Error> {
-        let (shared, id, bytes) = (Arc::clone(self.permit.shared()), self.id, batch.len());
+        let shared = Arc::clone(self.permit.shared());
+        let id = self.id;
+        let bytes = batch.len();
         let began = shared.environment.clock.monotonic();
         let is_idempotent = BatchHeader::parse(&batch).is_ok_and(|header| header.producer.is_some());
         let proposed = self.propose(batch, position, transaction, deadline).await;
-        let Proposed { start, replica, outcome } =
-            proposed.inspect_err(|error| shared.metrics.append_errors.add(error))?;
+        if let Err(error) = &proposed {
+            shared.metrics.append_errors.add(error);
+        }
+        let Proposed { start, replica, outcome } = proposed?;
         let busy = shared.active_requests.token();
         let outcome = async move {
             let clock = &shared.environment.clock;
@@ -249,7 +253,8 @@ impl Partition {
             Err(BatchError::TooLarge { .. }) if most > INLINE_BYTES => {}
             inspected => return Ok(inspected?),
         }
-        let (_alone, (sender, inspected)) = (shared.expanding.lock().await, tokio::sync::oneshot::channel());
+        let _alone = shared.expanding.lock().await;
+        let (sender, inspected) = tokio::sync::oneshot::channel();
         shared
             .environment
             .tasks
@@ -266,7 +271,8 @@ impl Partition {
 
     /// Range that includes everything that was acknowledged before the call. The future may be paused.
     pub(crate) fn confirmed_range(&self) -> BoxFuture<'static, Result<LogRange, v1::Error>> {
-        let (shared, id) = (Arc::clone(self.permit.shared()), self.id);
+        let shared = Arc::clone(self.permit.shared());
+        let id = self.id;
         async move { shared.node.confirmed_range(id).await.ok_or_else(|| error_mapping::not_leader(None, Vec::new())) }
             .boxed()
     }
@@ -279,7 +285,8 @@ impl Partition {
     /// Returns true once the record at `offset` can be read or the range is no longer `known`, and false if the range
     /// has to be confirmed again. The future may be paused.
     pub(crate) fn wait_for_change(&self, offset: Offset, known: LogRange) -> BoxFuture<'static, bool> {
-        let (shared, id) = (Arc::clone(self.permit.shared()), self.id);
+        let shared = Arc::clone(self.permit.shared());
+        let id = self.id;
         let awaited = Awaited { offset, isolation: self.isolation, known_range: Some(known) };
         async move { shared.node.wait_for(id, awaited).await }.boxed()
     }
@@ -315,7 +322,13 @@ impl Partition {
             };
             read.map_err(|error| read::refusal(shared, self.name(), &replica, offset, error))
         });
-        let read = Box::pin(read).await.inspect_err(|error| shared.metrics.read_errors.add(error))?;
+        let read = match Box::pin(read).await {
+            Ok(read) => read,
+            Err(error) => {
+                shared.metrics.read_errors.add(&error);
+                return Err(error);
+            }
+        };
         let mut ahead = ahead.unwrap_or_else(|| ReadAhead::new(shared.fetch_ahead.clone()));
         let bytes = read.batches.iter().map(|batch| batch.len() as u64).sum();
         let (next, read) = if bytes > limit {
@@ -333,10 +346,13 @@ impl Partition {
     /// The first record of the local replica at or after a time.
     pub(crate) async fn seek(&self, at: Timestamp) -> Result<Option<(Offset, Timestamp)>, v1::Error> {
         let _turn = self.turn().await;
-        let (shared, mut replica) = (self.permit.shared(), self.open().await?);
+        let shared = self.permit.shared();
+        let mut replica = self.open().await?;
         let most = in_memory(shared.settings.max_decompressed_bytes);
         let sought = Box::pin(replica.seek(at, most)).await;
-        sought.map(|it| it.record).map_err(|error| read::refusal(shared, self.name(), &replica, Offset::ZERO, error))
+        sought
+            .map(|sought| sought.record)
+            .map_err(|error| read::refusal(shared, self.name(), &replica, Offset::ZERO, error))
     }
 
     /// The records before this offset are only in the object store.

@@ -23,12 +23,12 @@ use crate::security::Need;
 
 /// Generates a method for each row: `module::call(Request) -> Response = |request| rule;`.
 macro_rules! permissions {
-    ($($module:ident::$call:ident($request:ty) -> $response:ty = |$it:pat_param| $rule:expr;)*) => {
+    ($($module:ident::$call:ident($request:ty) -> $response:ty = |$binding:pat_param| $rule:expr;)*) => {
         impl Services {$(
             #[doc = concat!("Checks, meters, audits and answers a [`", stringify!($request), "`].")]
             pub async fn $call(&self, sender: Sender, request: $request) -> Result<$response, v1::Error> {
                 let rule: Rule = {
-                    let $it = &request;
+                    let $binding = &request;
                     $rule
                 };
                 let permit = Permit::obtain(&self.0, sender, rule, request.encoded_len()).await?;
@@ -70,7 +70,7 @@ impl Services {
         sender: Sender,
         settings: Vec<v1::TopicProperty>,
     ) -> Result<(), v1::Error> {
-        let changes: String = settings.iter().map(|it| format!(" {}={}", it.name, it.value())).collect();
+        let changes: String = settings.iter().map(|setting| format!(" {}={}", setting.name, setting.value())).collect();
         let permit =
             Permit::obtain(&self.0, sender, Rule::from(Need::Manage).audited(format!("brokers{changes}")), 0).await?;
         let answer = super::topics::change_defaults(&permit, settings).await;
@@ -84,134 +84,167 @@ const CURSORS: &[Action] = &[Read, Append];
 
 permissions! {
     append::append_one(v1::AppendRequest) -> v1::AppendResponse =
-        |it| log(&[Append], &it.log)?.costs(Cost::Data).in_lane();
-    read::offsets(v1::OffsetsRequest) -> v1::OffsetsResponse = |it| log(&[Monitor], &it.log)?.in_lane();
-    read::offset_at(v1::OffsetAtRequest) -> v1::OffsetAtResponse = |it| log(&[Read], &it.log)?;
+        |request| log(&[Append], &request.log)?.costs(Cost::Data).in_lane();
+    read::offsets(v1::OffsetsRequest) -> v1::OffsetsResponse = |request| log(&[Monitor], &request.log)?.in_lane();
+    read::offset_at(v1::OffsetAtRequest) -> v1::OffsetAtResponse = |request| log(&[Read], &request.log)?;
     logs::trim(v1::TrimRequest) -> v1::TrimResponse =
-        |it| log(&[Delete], &it.log)?.urgent(format!("{} to {}{}", it.log, it.to, if it.force { ", forced" } else { "" }));
+        |request| log(&[Delete], &request.log)?
+            .urgent(format!("{} to {}{}", request.log, request.to, if request.force { ", forced" } else { "" }));
     writers::acquire_writer(v1::AcquireWriterRequest) -> v1::AcquireWriterResponse =
-        |it| log(&[Append], &it.log)?.costs(Cost::Request);
+        |request| log(&[Append], &request.log)?.costs(Cost::Request);
     // Needs `append`, or being the user that has acquired the lease.
     writers::release_writer(v1::ReleaseWriterRequest) -> v1::ReleaseWriterResponse =
         |_| Rule::from(Need::Login).changes();
     writers::describe_writer(v1::DescribeWriterRequest) -> v1::DescribeWriterResponse =
-        |it| log(&[Monitor], &it.log)?.waits();
-    writers::resolve(v1::ResolveRequest) -> v1::ResolveResponse = |it| log(&[Append], &it.log)?.costs(Cost::Request);
+        |request| log(&[Monitor], &request.log)?.waits();
+    writers::resolve(v1::ResolveRequest) -> v1::ResolveResponse =
+        |request| log(&[Append], &request.log)?.costs(Cost::Request);
 
     logs::create_log(v1::CreateLogRequest) -> v1::CreateLogResponse =
-        |it| named(&[Create], &it.name)?.audited(format!("{} {}", it.name, it.config.unwrap_or_default()).trim_end().to_owned());
+        |request| named(&[Create], &request.name)?
+            .audited(format!("{} {}", request.name, request.config.unwrap_or_default()).trim_end().to_owned());
     logs::alter_log(v1::AlterLogRequest) -> v1::AlterLogResponse =
-        |it| named(&[Alter], &it.name)?.audited(format!("{} {}", it.name, it.change.unwrap_or_default())).urgent_if(frees_space(it.change));
+        |request| named(&[Alter], &request.name)?
+            .audited(format!("{} {}", request.name, request.change.unwrap_or_default()))
+            .urgent_if(frees_space(request.change));
     logs::delete_log(v1::DeleteLogRequest) -> v1::DeleteLogResponse =
-        |it| named(&[Delete], &it.name)?.urgent(it.name.clone());
+        |request| named(&[Delete], &request.name)?.urgent(request.name.clone());
     // Lists only the logs that the caller may monitor.
     logs::list_logs(v1::ListLogsRequest) -> v1::ListLogsResponse =
-        |it| log(&[Monitor], &it.pattern).unwrap_or(any_log(&[Monitor])).costs(Cost::Answer);
+        |request| log(&[Monitor], &request.pattern).unwrap_or(any_log(&[Monitor])).costs(Cost::Answer);
     logs::describe_log(v1::DescribeLogRequest) -> v1::DescribeLogResponse =
-        |it| named(&[Monitor], &it.name)?.costs(Cost::Answer);
+        |request| named(&[Monitor], &request.name)?.costs(Cost::Answer);
     // Names only the logs that the caller may monitor.
     logs::status(v1::StatusRequest) -> v1::StatusResponse =
-        |it| if it.addresses_only { Need::Login.into() } else { any_log(&[Monitor]).costs(Cost::Answer) };
+        |request| if request.addresses_only { Need::Login.into() } else { any_log(&[Monitor]).costs(Cost::Answer) };
     logs::allocate_producer(v1::AllocateProducerRequest) -> v1::AllocateProducerResponse =
-        |it| if it.log.is_empty() { any_log(&[Append]) } else { log(&[Append], &it.log)? }.changes();
+        |request| if request.log.is_empty() { any_log(&[Append]) } else { log(&[Append], &request.log)? }.changes();
 
-    topics::create_topic(v1::CreateTopicRequest) -> v1::TopicChanged = |it|
-        Rule::from(Need::Logs(Create, LogPattern::partitions_of(&parse("name", &it.name)?)))
-            .audited(topic_change(&it.name, it.partitions, it.config.unwrap_or_default(), &it.properties, it.dry_run));
+    topics::create_topic(v1::CreateTopicRequest) -> v1::TopicChanged = |request|
+        Rule::from(Need::Logs(Create, LogPattern::partitions_of(&parse("name", &request.name)?)))
+            .audited(topic_change(
+                &request.name,
+                request.partitions,
+                request.config.unwrap_or_default(),
+                &request.properties,
+                request.dry_run,
+            ));
     // These three need the action on `T/*`, or on `T` if that is a plain log. New partitions also need `create`.
-    topics::alter_topic(v1::AlterTopicRequest) -> v1::TopicChanged = |it| topic(Alter, &it.name)?
-        .audited(topic_change(&it.name, it.partitions, it.change.unwrap_or_default(), &it.properties, it.dry_run))
-        .urgent_if(it.partitions == 0 && it.properties.is_empty() && frees_space(it.change));
-    topics::delete_topic(v1::DeleteTopicRequest) -> v1::TopicChanged = |it| topic(Delete, &it.name)?.urgent(it.name.clone());
-    topics::describe_topic(v1::DescribeTopicRequest) -> v1::DescribeTopicResponse = |it|
-        topic(Monitor, &it.name)?.costs(Cost::Answer);
+    topics::alter_topic(v1::AlterTopicRequest) -> v1::TopicChanged =
+        |request| topic(Alter, &request.name)?
+            .audited(topic_change(
+                &request.name,
+                request.partitions,
+                request.change.unwrap_or_default(),
+                &request.properties,
+                request.dry_run,
+            ))
+            .urgent_if(request.partitions == 0 && request.properties.is_empty() && frees_space(request.change));
+    topics::delete_topic(v1::DeleteTopicRequest) -> v1::TopicChanged =
+        |request| topic(Delete, &request.name)?.urgent(request.name.clone());
+    topics::describe_topic(v1::DescribeTopicRequest) -> v1::DescribeTopicResponse = |request|
+        topic(Monitor, &request.name)?.costs(Cost::Answer);
     // Lists only the topics that the caller may monitor.
     topics::list_topics(v1::ListTopicsRequest) -> v1::ListTopicsResponse = |_| any_log(&[Monitor]).costs(Cost::Answer);
 
     // These two show only the groups and the topics that the caller may see.
     consumer_groups::list_consumer_groups(v1::ListConsumerGroupsRequest) -> v1::ListConsumerGroupsResponse = |_|
         any_log(&[Monitor, Action::Group]).costs(Cost::Answer);
-    consumer_groups::describe_consumer_group(v1::DescribeConsumerGroupRequest) -> v1::DescribeConsumerGroupResponse = |it|
-        Rule::from(Need::SeeConsumerGroup(parse("group", &it.group)?)).costs(Cost::Answer);
+    consumer_groups::describe_consumer_group(v1::DescribeConsumerGroupRequest) -> v1::DescribeConsumerGroupResponse =
+        |request| Rule::from(Need::SeeConsumerGroup(parse("group", &request.group)?)).costs(Cost::Answer);
     // Also needs `read` on each partition.
-    consumer_groups::seek_consumer_group(v1::SeekConsumerGroupRequest) -> v1::ConsumerGroupChanged = |it|
-        Rule::from(Need::ConsumerGroup(parse("group", &it.group)?)).audited(it.group.clone());
-    consumer_groups::delete_consumer_group(v1::DeleteConsumerGroupRequest) -> v1::ConsumerGroupChanged = |it|
-        Rule::from(Need::ConsumerGroup(parse("group", &it.group)?)).urgent(it.group.clone());
+    consumer_groups::seek_consumer_group(v1::SeekConsumerGroupRequest) -> v1::ConsumerGroupChanged = |request|
+        Rule::from(Need::ConsumerGroup(parse("group", &request.group)?)).audited(request.group.clone());
+    consumer_groups::delete_consumer_group(v1::DeleteConsumerGroupRequest) -> v1::ConsumerGroupChanged = |request|
+        Rule::from(Need::ConsumerGroup(parse("group", &request.group)?)).urgent(request.group.clone());
 
     transactions::init_transactions(v1::InitTransactionsRequest) -> v1::TransactionalProducer =
-        |it| transaction(&it.transactional_id)?.costs(Cost::Request);
+        |request| transaction(&request.transactional_id)?.costs(Cost::Request);
     // Also needs `transact` on the id.
     transactions::append_in_transaction(v1::AppendInTransactionRequest) -> v1::AppendResponse =
-        |it| log(&[Append], &it.log)?.costs(Cost::Data).in_lane();
+        |request| log(&[Append], &request.log)?.costs(Cost::Data).in_lane();
     transactions::end_transaction(v1::EndTransactionRequest) -> v1::EndTransactionResponse =
-        |it| transaction(&it.transactional_id)?.changes();
+        |request| transaction(&request.transactional_id)?.changes();
     // These three show only the ids and the logs that the caller may see.
     transactions::list_transactions(v1::ListTransactionsRequest) -> v1::ListTransactionsResponse =
         |_| any_log(&[Monitor, Action::Transact]).costs(Cost::Answer);
     transactions::describe_transaction(v1::DescribeTransactionRequest) -> v1::TransactionDescription =
-        |it| Rule::from(Need::SeeTransaction(parse("transactional_id", &it.transactional_id)?)).costs(Cost::Answer);
+        |request| Rule::from(Need::SeeTransaction(parse("transactional_id", &request.transactional_id)?))
+            .costs(Cost::Answer);
     transactions::abort_transaction(v1::AbortTransactionRequest) -> v1::TransactionDescription =
-        |it| transaction(&it.transactional_id)?.urgent(it.transactional_id.clone());
+        |request| transaction(&request.transactional_id)?.urgent(request.transactional_id.clone());
 
     cursors::commit_cursor(v1::CommitCursorRequest) -> v1::CommitCursorResponse =
-        |it| log(CURSORS, &it.log)?.costs(Cost::Request).in_lane();
+        |request| log(CURSORS, &request.log)?.costs(Cost::Request).in_lane();
     cursors::claim_cursor(v1::ClaimCursorRequest) -> v1::ClaimCursorResponse =
-        |it| log(CURSORS, &it.log)?.costs(Cost::Request).in_lane();
+        |request| log(CURSORS, &request.log)?.costs(Cost::Request).in_lane();
     cursors::get_cursor(v1::GetCursorRequest) -> v1::GetCursorResponse =
-        |it| log(CURSORS, &it.log)?.costs(Cost::Answer);
+        |request| log(CURSORS, &request.log)?.costs(Cost::Answer);
     cursors::list_cursors(v1::ListCursorsRequest) -> v1::ListCursorsResponse =
-        |it| log(CURSORS, &it.log)?.costs(Cost::Answer);
+        |request| log(CURSORS, &request.log)?.costs(Cost::Answer);
     cursors::delete_cursor(v1::DeleteCursorRequest) -> v1::DeleteCursorResponse =
-        |it| log(CURSORS, &it.log)?.urgent(format!("{} of {}", it.cursor, it.log)).costs(Cost::Request);
+        |request| log(CURSORS, &request.log)?
+            .urgent(format!("{} of {}", request.cursor, request.log))
+            .costs(Cost::Request);
     cursors::release_hold(v1::ReleaseHoldRequest) -> v1::ReleaseHoldResponse =
-        |it| log(CURSORS, &it.log)?.costs(Cost::Request);
+        |request| log(CURSORS, &request.log)?.costs(Cost::Request);
 
     checkpoints::begin_upload(v1::BeginUploadRequest) -> v1::BeginUploadResponse =
-        |it| log(&[Checkpoint], &it.log)?.costs(Cost::Request);
+        |request| log(&[Checkpoint], &request.log)?.costs(Cost::Request);
     checkpoints::put_chunks(v1::PutChunksRequest) -> v1::PutChunksResponse =
-        |it| log(&[Checkpoint], &it.log)?.costs(Cost::Data);
+        |request| log(&[Checkpoint], &request.log)?.costs(Cost::Data);
     checkpoints::commit_checkpoint(v1::CommitCheckpointRequest) -> v1::CommitCheckpointResponse =
-        |it| log(&[Checkpoint], &it.log)?.urgent(format!("{} of {}, {} bytes", it.upload, it.log, it.bytes));
+        |request| log(&[Checkpoint], &request.log)?
+            .urgent(format!("{} of {}, {} bytes", request.upload, request.log, request.bytes));
     checkpoints::abort_upload(v1::AbortUploadRequest) -> v1::AbortUploadResponse =
-        |it| log(&[Checkpoint], &it.log)?.changes();
+        |request| log(&[Checkpoint], &request.log)?.changes();
     checkpoints::list_checkpoints(v1::ListCheckpointsRequest) -> v1::ListCheckpointsResponse =
-        |it| log(&[Monitor], &it.log)?.costs(Cost::Answer);
+        |request| log(&[Monitor], &request.log)?.costs(Cost::Answer);
     checkpoints::delete_checkpoint(v1::DeleteCheckpointRequest) -> v1::DeleteCheckpointResponse =
-        |it| log(&[Delete], &it.log)?.urgent(format!("{} of {}", it.id, it.log));
+        |request| log(&[Delete], &request.log)?.urgent(format!("{} of {}", request.id, request.log));
     checkpoints::read_chunk(v1::ReadChunkRequest) -> Buffered<v1::ReadChunkResponse> =
-        |it| log(&[Read], &it.log)?.waits().costs(Cost::Answer);
+        |request| log(&[Read], &request.log)?.waits().costs(Cost::Answer);
 
     // Also needs `read` on all partitions of each topic that the pattern selects.
-    backups::check_readable(v1::CheckReadableRequest) -> v1::CheckReadableResponse = |it| read_all(&it.pattern)?;
-    backups::export_cluster(v1::ExportClusterRequest) -> v1::ExportClusterResponse = |_| administer().urgent("users".to_owned());
-    backups::import_cluster(v1::ImportClusterRequest) -> v1::ImportClusterResponse = |it|
-        administer().audited(format!("backup of the time {}", it.created_at));
-    backups::export_log(v1::ExportLogRequest) -> v1::ExportLogResponse = |it| log(&[Read], &it.log)?.costs(Cost::Answer);
+    backups::check_readable(v1::CheckReadableRequest) -> v1::CheckReadableResponse =
+        |request| read_all(&request.pattern)?;
+    backups::export_cluster(v1::ExportClusterRequest) -> v1::ExportClusterResponse = |_| administer()
+            .urgent("users".to_owned());
+    backups::import_cluster(v1::ImportClusterRequest) -> v1::ImportClusterResponse = |request|
+        administer().audited(format!("backup of the time {}", request.created_at));
+    backups::export_log(v1::ExportLogRequest) -> v1::ExportLogResponse =
+        |request| log(&[Read], &request.log)?.costs(Cost::Answer);
     // Returns only the groups and the offsets that the caller may see.
-    backups::cut_transactions(v1::CutTransactionsRequest) -> v1::CutTransactionsResponse = |_| any_log(&[Read]).costs(Cost::Answer);
-    backups::export_records(v1::ExportRecordsRequest) -> v1::ExportRecordsResponse = |it| log(&[Read], &it.log)?.costs(Cost::Answer);
-    backups::export_times(v1::ExportTimesRequest) -> v1::ExportTimesResponse = |it| log(&[Read], &it.log)?.costs(Cost::Answer);
-    backups::import_records(v1::ImportRecordsRequest) -> v1::ImportRecordsResponse = |it|
-        log(&[Action::Administer], &it.log)?.costs(Cost::Data);
-    backups::import_log(v1::ImportLogRequest) -> v1::ImportLogResponse = |it| log(&[Action::Administer], &it.log)?.audited(it.log.clone());
+    backups::cut_transactions(v1::CutTransactionsRequest) -> v1::CutTransactionsResponse = |_| any_log(&[Read])
+            .costs(Cost::Answer);
+    backups::export_records(v1::ExportRecordsRequest) -> v1::ExportRecordsResponse =
+        |request| log(&[Read], &request.log)?.costs(Cost::Answer);
+    backups::export_times(v1::ExportTimesRequest) -> v1::ExportTimesResponse =
+        |request| log(&[Read], &request.log)?.costs(Cost::Answer);
+    backups::import_records(v1::ImportRecordsRequest) -> v1::ImportRecordsResponse = |request|
+        log(&[Action::Administer], &request.log)?.costs(Cost::Data);
+    backups::import_log(v1::ImportLogRequest) -> v1::ImportLogResponse =
+        |request| log(&[Action::Administer], &request.log)?.audited(request.log.clone());
 
-    tiers::check_tier(v1::CheckTierRequest) -> v1::CheckTierResponse = |it| log(&[Action::Administer], &it.log)?.waits();
-    tiers::rekey_tier(v1::RekeyTierRequest) -> v1::CheckTierResponse = |it| log(&[Action::Administer], &it.log)?.changes();
-    tiers::refill_tier(v1::RefillTierRequest) -> v1::RefillTierResponse = |it|
-        log(&[Action::Administer], &it.log)?.costs(Cost::Data);
-    tiers::accept_loss(v1::AcceptLossRequest) -> v1::AcceptLossResponse = |it|
-        log(&[Action::Administer], &it.log)?.audited(format!("{} from {} to {}", it.log, it.start, it.end));
-    tiers::write_store_identity(v1::WriteStoreIdentityRequest) -> v1::WriteStoreIdentityResponse = |it|
-        administer().audited(if it.adopts { "adoption" } else { "new key" }.to_owned());
+    tiers::check_tier(v1::CheckTierRequest) -> v1::CheckTierResponse =
+        |request| log(&[Action::Administer], &request.log)?.waits();
+    tiers::rekey_tier(v1::RekeyTierRequest) -> v1::CheckTierResponse =
+        |request| log(&[Action::Administer], &request.log)?.changes();
+    tiers::refill_tier(v1::RefillTierRequest) -> v1::RefillTierResponse = |request|
+        log(&[Action::Administer], &request.log)?.costs(Cost::Data);
+    tiers::accept_loss(v1::AcceptLossRequest) -> v1::AcceptLossResponse = |request|
+        log(&[Action::Administer], &request.log)?
+            .audited(format!("{} from {} to {}", request.log, request.start, request.end));
+    tiers::write_store_identity(v1::WriteStoreIdentityRequest) -> v1::WriteStoreIdentityResponse = |request|
+        administer().audited(if request.adopts { "adoption" } else { "new key" }.to_owned());
 
-    resync::count_bytes(v1::CountBytesRequest) -> v1::CountBytesResponse = |it| log(&[Monitor], &it.log)?;
+    resync::count_bytes(v1::CountBytesRequest) -> v1::CountBytesResponse = |request| log(&[Monitor], &request.log)?;
     // Lists only the sessions of logs that the caller may monitor.
     resync::list_sessions(v1::ListSessionsRequest) -> v1::ListSessionsResponse =
         |_| any_log(&[Monitor]).costs(Cost::Answer);
 
     reader_groups::join_group(v1::JoinReaderGroupRequest) -> v1::JoinReaderGroupResponse =
-        |it| Rule::from(Need::Logs(Read, parse("pattern", &it.pattern)?)).changes();
+        |request| Rule::from(Need::Logs(Read, parse("pattern", &request.pattern)?)).changes();
     // These five need the same action on the group's pattern.
     reader_groups::renew_member(v1::ReaderHeartbeatRequest) -> v1::ReaderHeartbeatResponse = |_| any_log(&[Read]);
     reader_groups::leave_group(v1::LeaveReaderGroupRequest) -> v1::LeaveReaderGroupResponse =
@@ -221,7 +254,7 @@ permissions! {
     reader_groups::list_groups(v1::ListReaderGroupsRequest) -> v1::ListReaderGroupsResponse =
         |_| any_log(&[Monitor]).costs(Cost::Answer);
     reader_groups::delete_group(v1::DeleteReaderGroupRequest) -> v1::DeleteReaderGroupResponse =
-        |it| any_log(&[Read]).urgent(it.group.clone());
+        |request| any_log(&[Read]).urgent(request.group.clone());
 
     writer_sessions::open_session(v1::OpenWriterSessionRequest) -> v1::OpenWriterSessionResponse =
         |_| any_log(&[Append]);
@@ -236,50 +269,66 @@ permissions! {
 
     // These two name only the logs that the caller may monitor.
     placement::describe_placement(v1::DescribePlacementRequest) -> v1::DescribePlacementResponse =
-        |it| if it.log.is_empty() { any_log(&[Monitor]) } else { log(&[Monitor], &it.log)? }.costs(Cost::Answer);
+        |request| if request.log.is_empty() { any_log(&[Monitor]) } else { log(&[Monitor], &request.log)? }
+            .costs(Cost::Answer);
     placement::may_stop(v1::MayStopRequest) -> v1::MayStopResponse = |_| any_log(&[Monitor]).costs(Cost::Answer);
     // Urgent, because a full disk may need a move.
     placement::change_node(v1::ChangeNodeRequest) -> v1::PlacementChanged =
-        |it| Rule::from(Need::Manage).urgent(format!("node {}: {:?}, successor {}", it.node, it.phase(), it.successor));
+        |request| Rule::from(Need::Manage)
+            .urgent(format!("node {}: {:?}, successor {}", request.node, request.phase(), request.successor));
     placement::move_log(v1::MoveLogRequest) -> v1::PlacementChanged =
-        |it| Rule::from(Need::Manage).urgent(format!("{:.255} from node {} to node {}", it.log, it.from, it.to));
+        |request| Rule::from(Need::Manage)
+            .urgent(format!("{:.255} from node {} to node {}", request.log, request.from, request.to));
     placement::cancel_move(v1::CancelMoveRequest) -> v1::PlacementChanged =
-        |it| Rule::from(Need::Manage).urgent(format!("{:.255}", it.log));
+        |request| Rule::from(Need::Manage).urgent(format!("{:.255}", request.log));
     placement::lead_log(v1::LeadLogRequest) -> v1::PlacementChanged =
-        |it| log(&[Alter], &it.log)?.urgent(format!("{} to node {}", it.log, it.node));
+        |request| log(&[Alter], &request.log)?.urgent(format!("{} to node {}", request.log, request.node));
     placement::change_policy(v1::PlacementPolicy) -> v1::PlacementChanged =
-        |it| Rule::from(Need::Manage).urgent(format!("{it:?}"));
-    placement::plan_rebalance(v1::RebalanceRequest) -> v1::RebalancePlan = |_| Rule::from(Need::Manage).costs(Cost::Answer);
-    placement::rebalance(v1::RebalanceRequest) -> v1::PlacementChanged = |_| Rule::from(Need::Manage).urgent("all nodes".to_owned());
+        |request| Rule::from(Need::Manage).urgent(format!("{request:?}"));
+    placement::plan_rebalance(v1::RebalanceRequest) -> v1::RebalancePlan = |_| Rule::from(Need::Manage)
+            .costs(Cost::Answer);
+    placement::rebalance(v1::RebalanceRequest) -> v1::PlacementChanged = |_| Rule::from(Need::Manage)
+            .urgent("all nodes".to_owned());
 
     // Lists only the logs that the caller may monitor.
-    inspection::inspect_logs(v1::InspectLogsRequest) -> v1::InspectLogsResponse = |_| any_log(&[Monitor]).costs(Cost::Answer);
-    inspection::inspect_node(v1::InspectNodeRequest) -> v1::InspectNodeResponse = |_| Rule::from(Need::Metrics).costs(Cost::Answer);
+    inspection::inspect_logs(v1::InspectLogsRequest) -> v1::InspectLogsResponse = |_| any_log(&[Monitor])
+            .costs(Cost::Answer);
+    inspection::inspect_node(v1::InspectNodeRequest) -> v1::InspectNodeResponse = |_| Rule::from(Need::Metrics)
+            .costs(Cost::Answer);
     inspection::report_backup(v1::BackupReport) -> v1::ReportBackupResponse = |_| Rule::from(Need::Manage).changes();
 
     operator::change_log_filter(v1::ChangeLogFilterRequest) -> v1::ChangeLogFilterResponse =
-        |it| Rule::from(Need::Operate).urgent(it.filter.clone());
+        |request| Rule::from(Need::Operate).urgent(request.filter.clone());
 
     access::create_user(v1::CreateUserRequest) -> v1::AccessChanged =
-        |it| administer().audited(with_quotas(&it.user, it.quotas));
-    access::delete_user(v1::DeleteUserRequest) -> v1::AccessChanged = |it| administer().urgent(it.user.clone());
+        |request| administer().audited(with_quotas(&request.user, request.quotas));
+    access::delete_user(v1::DeleteUserRequest) -> v1::AccessChanged =
+        |request| administer().urgent(request.user.clone());
     access::rotate_secret(v1::RotateSecretRequest) -> v1::AccessChanged =
-        |it| administer().audited(format!("{}, old secret kept for {} ms", it.user, it.keep_old_ms)).urgent_if(it.keep_old_ms == 0);
+        |request| administer()
+            .audited(format!("{}, old secret kept for {} ms", request.user, request.keep_old_ms))
+            .urgent_if(request.keep_old_ms == 0);
     access::set_quotas(v1::SetQuotasRequest) -> v1::AccessChanged =
-        |it| administer().audited(with_quotas(&it.user, it.quotas));
-    access::list_users(v1::ListUsersRequest) -> v1::ListUsersResponse = |it| Need::Oneself(it.user.clone()).into();
-    access::grant(v1::ChangePermissionsRequest) -> v1::AccessChanged = |it| administer_patterns(it)?;
-    access::revoke(v1::ChangePermissionsRequest) -> v1::AccessChanged = |it| administer_patterns(it)?.urgent_if(true);
+        |request| administer().audited(with_quotas(&request.user, request.quotas));
+    access::list_users(v1::ListUsersRequest) -> v1::ListUsersResponse =
+        |request| Need::Oneself(request.user.clone()).into();
+    access::grant(v1::ChangePermissionsRequest) -> v1::AccessChanged = |request| administer_patterns(request)?;
+    access::revoke(v1::ChangePermissionsRequest) -> v1::AccessChanged =
+        |request| administer_patterns(request)?.urgent_if(true);
     access::check_permission(v1::CheckPermissionRequest) -> v1::CheckPermissionResponse =
-        |it| Need::Oneself(it.user.clone()).into();
+        |request| Need::Oneself(request.user.clone()).into();
     access::revoke_key(v1::RevokeKeyRequest) -> v1::AccessChanged =
-        |it| administer().urgent(KeyId::try_from(&it.key_id[..]).map(|key| key.to_string()).unwrap_or_default());
+        |request| administer()
+            .urgent(KeyId::try_from(&request.key_id[..]).map(|key| key.to_string()).unwrap_or_default());
     access::list_revoked_keys(v1::ListRevokedKeysRequest) -> v1::ListRevokedKeysResponse = |_| administer();
     access::create_join_token(v1::CreateJoinTokenRequest) -> v1::AccessChanged =
-        |it| administer().urgent(format!("token {}: node {}, hosts {:?}", join_token_id(&it.hash), it.node, it.hosts));
+        |request| administer()
+            .urgent(format!(
+                "token {}: node {}, hosts {:?}", join_token_id(&request.hash), request.node, request.hosts
+            ));
     access::list_join_tokens(v1::ListJoinTokensRequest) -> v1::ListJoinTokensResponse = |_| administer();
     access::revoke_join_token(v1::RevokeJoinTokenRequest) -> v1::AccessChanged =
-        |it| administer().urgent(format!("token {:.16}", it.id));
+        |request| administer().urgent(format!("token {:.16}", request.id));
     // The token is the permission.
     access::redeem_join_token(v1::RedeemJoinTokenRequest) -> v1::RedeemJoinTokenResponse =
         |_| Rule::default().changes();
@@ -311,9 +360,18 @@ fn topic_change(
     is_dry_run: bool,
 ) -> String {
     let mut parts = vec![name.to_owned(), settings.to_string()];
-    parts.extend((partitions > 0).then(|| format!("partitions {partitions}")));
-    parts.extend(properties.iter().take(PROPERTIES.len()).map(|it| format!("{:.64}={:.64}", it.name, it.value())));
-    parts.extend(is_dry_run.then(|| "dry run".to_owned()));
+    if partitions > 0 {
+        parts.push(format!("partitions {partitions}"));
+    }
+    parts.extend(
+        properties
+            .iter()
+            .take(PROPERTIES.len())
+            .map(|property| format!("{:.64}={:.64}", property.name, property.value())),
+    );
+    if is_dry_run {
+        parts.push("dry run".to_owned());
+    }
     parts.retain(|part| !part.is_empty());
     parts.join(", ")
 }
@@ -342,10 +400,12 @@ fn administer_patterns(request: &v1::ChangePermissionsRequest) -> Result<Rule, v
     }
     let permissions: Result<Vec<_>, _> = request.permissions.iter().map(Permission::try_from).collect();
     let permissions = permissions.map_err(|error| v1::Error::invalid_argument("permissions", error))?;
-    let described: Vec<String> = permissions.iter().map(|it| format!("{} on {}", it.action, it.pattern)).collect();
-    let rule = match permissions.is_empty() {
-        true => administer(),
-        false => Need::Administer(permissions.into_iter().map(|it| it.pattern).collect()).into(),
+    let described: Vec<String> =
+        permissions.iter().map(|permission| format!("{} on {}", permission.action, permission.pattern)).collect();
+    let rule = if permissions.is_empty() {
+        administer()
+    } else {
+        Need::Administer(permissions.into_iter().map(|permission| permission.pattern).collect()).into()
     };
     Ok(rule.audited(format!("{}: {}", request.user, described.join(", "))))
 }

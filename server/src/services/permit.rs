@@ -127,10 +127,11 @@ impl Permit {
     ) -> Result<Self, v1::Error> {
         let Rule { need, audited, cost, waits, changes, is_in_lane } = rule;
         let changes = changes || audited.is_some() || matches!(cost, Cost::Request | Cost::Data);
-        let audit = match sender.caller.is_unchecked() {
-            true => None,
+        let audit = if sender.caller.is_unchecked() {
+            None
+        } else {
             // Boxed, because it is large.
-            false => Box::pin(check(&sender.caller, need.as_ref(), audited, cost, bytes as u64)).await?,
+            Box::pin(check(&sender.caller, need.as_ref(), audited, cost, bytes as u64)).await?
         };
         let sender = Sender { lane: sender.lane.filter(|_| is_in_lane), ..sender };
         let busy = changes.then(|| shared.active_requests.token());
@@ -244,7 +245,9 @@ async fn check(
     if let Some(need) = need
         && let Err(error) = caller.authorize(need).await
     {
-        audit.into_iter().for_each(|audit| audit.finish(Some(error.clone())));
+        if let Some(audit) = audit {
+            audit.finish(Some(error.clone()));
+        }
         return Err(error);
     }
     Ok(audit)

@@ -14,7 +14,9 @@ pub(super) async fn describe_placement(
     let log = parse_optional::<LogName>("log", &request.log)?;
     let mut answer = permit.node().placement().describe(log.as_ref()).await.map_err(converted)?;
     answer.moves.retain(|moving| permit.caller().sees_group(&moving.name));
-    answer.blocked.iter_mut().for_each(|blocked| blocked.first.retain(|it| permit.caller().sees_group(&it.name)));
+    if let Some(blocked) = &mut answer.blocked {
+        blocked.first.retain(|group| permit.caller().sees_group(&group.name));
+    }
     Ok(answer)
 }
 

@@ -171,7 +171,9 @@ impl Stop {
 
     /// Extends the read by the offsets without records in `read`, which was made from `next` on.
     fn skip_gaps(&mut self, mut next: Offset, read: &ReadResult) {
-        if let Some(gaps_end) = read.compaction.map(|it| Offset::new(it.gaps_end)).filter(|end| next < *end) {
+        if let Some(gaps_end) =
+            read.compaction.map(|compaction| Offset::new(compaction.gaps_end)).filter(|end| next < *end)
+        {
             // The records that replace the removed ones may be newer than the read.
             self.end = self.end.map(|end| end.max(gaps_end));
         }
@@ -228,7 +230,7 @@ impl Reader {
         Ok(Self {
             background_bytes: background.then_some(background::BUSY_ANSWER_BYTES),
             ahead: ReadAhead::new(shared.read_ahead.clone()),
-            credit: session.as_ref().filter(|it| it.yields).map(|_| GrowthCredit::new(replica.view())),
+            credit: session.as_ref().filter(|session| session.yields).map(|_| GrowthCredit::new(replica.view())),
             session: session.and_then(|report| SessionRead::open(permit, report, phase)),
             shared: Arc::clone(shared),
             caller: permit.caller().clone(),

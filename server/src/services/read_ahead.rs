@@ -107,7 +107,8 @@ impl ReadAhead {
         };
         if portion.next < portion.range.end_for(log.isolation) {
             let view = log.view().clone();
-            let (next, isolation) = (portion.next, log.isolation);
+            let next = portion.next;
+            let isolation = log.isolation;
             let mut read = maybe_done(async move { view.read_as(isolation, next, bytes).await.ok() }.boxed());
             // The first poll submits it to the disk.
             (&mut read).now_or_never();

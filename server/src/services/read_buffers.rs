@@ -132,8 +132,9 @@ impl ReadBuffers {
     fn close_stalled(&self) {
         let Some(stalled_since) = self.clock.monotonic().checked_sub(STALLED_AFTER) else { return };
         let readers: Vec<Arc<SendQueue>> = self.readers.lock().values().filter_map(Weak::upgrade).collect();
-        let state = |it: &SendQueue| (it.progress_ms.load(Ordering::Relaxed), it.bytes.load(Ordering::Relaxed));
-        let mut stalled: Vec<_> = readers.iter().map(|it| (state(it), &it.connection)).collect();
+        let state =
+            |queue: &SendQueue| (queue.progress_ms.load(Ordering::Relaxed), queue.bytes.load(Ordering::Relaxed));
+        let mut stalled: Vec<_> = readers.iter().map(|queue| (state(queue), &queue.connection)).collect();
         stalled.retain(|((at, bytes), connection)| {
             *bytes > 0 && Duration::from_millis(*at) <= stalled_since && !connection.is_aborted()
         });
@@ -142,7 +143,8 @@ impl ReadBuffers {
         let mut closed = 0;
         for ((_, of_reader), connection) in stalled {
             if bytes > self.limit as u64 / 4 {
-                (bytes, closed) = (bytes - of_reader, closed + 1);
+                bytes -= of_reader;
+                closed += 1;
                 connection.abort();
             }
         }

@@ -66,8 +66,11 @@ pub(super) async fn renew_member(
     let group = ReaderGroup::find(permit, &request.group).await?;
     let member = MemberId::new(request.member);
     let need = group.authorize_member(member).await?;
-    let returned: Vec<_> =
-        request.returned.iter().map(|it| (LogId::new(it.log_id), Generation::new(it.generation))).collect();
+    let returned: Vec<_> = request
+        .returned
+        .iter()
+        .map(|returned| (LogId::new(returned.log_id), Generation::new(returned.generation)))
+        .collect();
     let wait = Duration::from_millis(request.wait_ms);
     let beat = group.replica.heartbeat(&group.name, member, Generation::new(request.generation), &returned, wait);
     let answer = tokio::select! {

@@ -54,7 +54,8 @@ impl Sent {
             return Ok(false);
         }
 
-        let (sent, limit) = (self.batch.clone(), in_memory(self.shared.settings.max_decompressed_bytes));
+        let sent = self.batch.clone();
+        let limit = in_memory(self.shared.settings.max_decompressed_bytes);
         let _alone = self.shared.expanding.lock().await;
         let compared =
             self.shared.environment.tasks.compute("inspect", move || have_same_records(&sent, &stored, limit));

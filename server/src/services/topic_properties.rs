@@ -57,7 +57,7 @@ pub(super) fn check(properties: &[v1::TopicProperty]) -> Result<(), v1::Error> {
         }
         let Some(value) = value else { continue };
         let (is_valid, expected) = match *values {
-            From(least) => (value.parse().is_ok_and(|it: i64| it >= least), format!("a number from {least}")),
+            From(least) => (value.parse().is_ok_and(|number: i64| number >= least), format!("a number from {least}")),
             OneOf(words) => (words.contains(&value.as_str()), words.join(" or ")),
         };
         if !is_valid || value.len() > MAX_VALUE_BYTES {

@@ -66,7 +66,7 @@ pub(super) async fn list_topics(
 ) -> Result<v1::ListTopicsResponse, v1::Error> {
     let limit = page_size(request.limit)?;
     let mut later =
-        newest(permit).await?.topics().await?.into_iter().filter(|it| it.name.as_str() > request.after.as_str());
+        newest(permit).await?.topics().await?.into_iter().filter(|topic| topic.name.as_str() > request.after.as_str());
     let topics = later.by_ref().take(limit).map(|topic| topic.summary()).collect();
     Ok(v1::ListTopicsResponse { topics, more: later.next().is_some() })
 }

@@ -103,10 +103,10 @@ async fn at_leader<T>(
 }
 
 fn state(session: Option<WriterSession>) -> v1::WriterSessionState {
-    let alive = |it: WriterSession| v1::WriterSessionState {
+    let alive = |session: WriterSession| v1::WriterSessionState {
         alive: true,
-        fences: it.fences,
-        timeout_ms: u64::try_from(it.timeout().as_millis()).unwrap_or(u64::MAX),
+        fences: session.fences,
+        timeout_ms: u64::try_from(session.timeout().as_millis()).unwrap_or(u64::MAX),
     };
     session.map(alive).unwrap_or_default()
 }

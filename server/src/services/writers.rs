@@ -56,8 +56,9 @@ pub(super) async fn describe_writer(
 ) -> Result<v1::DescribeWriterResponse, v1::Error> {
     let shared = permit.shared();
     let wait = wait(request.wait_ms)?;
-    let is_unchanged =
-        |it: &WriterStatus| it.epoch.get() == request.known_epoch && it.lease.is_some() == request.known_has_lease;
+    let is_unchanged = |status: &WriterStatus| {
+        status.epoch.get() == request.known_epoch && status.lease.is_some() == request.known_has_lease
+    };
     let log = Log::open(permit, request.log_id).await?;
     let described = shared.shutdown.run_until_cancelled(log.replica()?.writer_unless(is_unchanged, wait));
     let described = unless_disk_hangs(shared, async { Ok(described.await) }).await?;

@@ -51,7 +51,9 @@ impl Clock for MovedClock {
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
         let is_shortened = duration <= RETRY_PAUSE && self.is_founding.load(Ordering::Relaxed);
         let duration = if is_shortened { Duration::from_millis(1) } else { duration };
-        let (until, started, sender) = (self.monotonic().saturating_add(duration), self.started, self.ahead.clone());
+        let until = self.monotonic().saturating_add(duration);
+        let started = self.started;
+        let sender = self.ahead.clone();
         Box::pin(async move {
             let mut ahead = sender.subscribe();
             loop {

@@ -43,8 +43,8 @@ pub async fn cluster(nodes: u64) -> Cluster {
 pub async fn cluster_with(nodes: u64, settings: &[(&str, u64)]) -> Cluster {
     assert!(nodes > 0, "a cluster needs at least one node");
     let system = sdk::system::environment();
-    let (clock, network) =
-        (Arc::new(MovedClock::new(system.clock.wall())), MemoryNetwork::new(Arc::clone(&system.tasks)));
+    let clock = Arc::new(MovedClock::new(system.clock.wall()));
+    let network = MemoryNetwork::new(Arc::clone(&system.tasks));
     let environment = Environment { clock: clock.clone(), network: Arc::new(network.clone()), ..system };
     let nodes: Vec<_> = (1..=nodes).map(|id| Node::new(id, nodes, settings, &environment, &network)).collect();
     join_all(nodes.iter().map(Node::start)).await;

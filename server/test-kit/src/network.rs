@@ -67,11 +67,14 @@ impl Network for MemoryNetwork {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Connection>>> {
         Box::pin(async move {
             let port = || self.listening.lock().get(address).cloned().ok_or(io::ErrorKind::ConnectionRefused);
-            let (from, to, mut cut_off) = (self.machine, port()?.machine, self.cut_off.subscribe());
+            let from = self.machine;
+            let to = port()?.machine;
+            let mut cut_off = self.cut_off.subscribe();
             let is_up =
                 move |cut_off: &BTreeSet<u64>| from == to || !(cut_off.contains(&from) || cut_off.contains(&to));
             cut_off.wait_for(is_up).map(drop).await;
-            let ((ours, near), (far, theirs)) = (duplex(PIPE_BYTES), duplex(PIPE_BYTES));
+            let (ours, near) = duplex(PIPE_BYTES);
+            let (far, theirs) = duplex(PIPE_BYTES);
             port()?.backlog.send(theirs).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
             let link = async move {
                 let mut copying = pin!(copy_both_ways(near, far));
@@ -90,7 +93,8 @@ impl Network for MemoryNetwork {
 
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
-            let ((backlog, accepted), mut listening) = (mpsc::channel(BACKLOG), self.listening.lock());
+            let (backlog, accepted) = mpsc::channel(BACKLOG);
+            let mut listening = self.listening.lock();
             if listening.get(address).is_some_and(|other| !other.backlog.is_closed()) {
                 return Err(io::ErrorKind::AddrInUse.into());
             }
@@ -102,7 +106,8 @@ impl Network for MemoryNetwork {
 
 /// Each direction ends by itself, so that the last bytes of a side that has closed still arrive.
 async fn copy_both_ways(near: DuplexStream, far: DuplexStream) {
-    let ((from_near, to_near), (from_far, to_far)) = (split(near), split(far));
+    let (from_near, to_near) = split(near);
+    let (from_far, to_far) = split(far);
     let one_way = |mut from: ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStream>| async move {
         let _ = copy(&mut from, &mut to).await;
         let _ = to.shutdown().await;

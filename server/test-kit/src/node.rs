@@ -89,7 +89,8 @@ impl Node {
         machine.process = None;
         self.network.close(self.config.listen());
         let seed = self.environment.random.next();
-        (machine.disk, machine.kv) = (Arc::new(machine.disk.restore(seed)), Arc::new(machine.kv.lose_unflushed(seed)));
+        machine.disk = Arc::new(machine.disk.restore(seed));
+        machine.kv = Arc::new(machine.kv.lose_unflushed(seed));
         machine.disk.limit_bytes(machine.disk_limit);
     }
 
@@ -136,13 +137,14 @@ impl Node {
     /// Takes all free space of the disk, and waits until the node has noticed.
     pub async fn fill_disk(&self) {
         self.limit_disk(|disk| Some(disk.size()));
-        self.wait_while(|it| it.node().journal().low_space().is_none().then(|| "it has space".to_owned())).await;
+        self.wait_while(|server| server.node().journal().low_space().is_none().then(|| "it has space".to_owned()))
+            .await;
     }
 
     /// Ends [`fill_disk`](Self::fill_disk), and waits until the node has noticed.
     pub async fn free_disk(&self) {
         self.limit_disk(|_| None);
-        self.wait_while(|it| it.node().journal().low_space().map(|_| "it lacks space".to_owned())).await;
+        self.wait_while(|server| server.node().journal().low_space().map(|_| "it lacks space".to_owned())).await;
     }
 
     pub(crate) async fn serving(&self) {

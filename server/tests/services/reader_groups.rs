@@ -121,7 +121,9 @@ async fn returned_log_is_assigned_to_another_member() {
     assert_eq!(returning.len(), 1);
     assert!(node.beats(second.member, 0, Vec::new()).await.expect("a member").assignments.is_empty());
 
-    let returned = returning.iter().map(|it| v1::ReturnedLog { log_id: it.log_id, generation: it.generation });
+    let returned = returning
+        .iter()
+        .map(|assignment| v1::ReturnedLog { log_id: assignment.log_id, generation: assignment.generation });
     let kept = node.beats(first.member, asked.generation, returned.collect()).await.expect("a member");
     assert_eq!(kept.assignments.len(), 1);
     let given = node.beats(second.member, 0, Vec::new()).await.expect("a member");
@@ -345,7 +347,7 @@ async fn two_members_share_logs_and_the_remaining_one_continues_at_the_last_comm
     within(second.leave()).await.expect("left");
     let groups = within(client.reader_groups()).await.expect("listed");
     assert_eq!(groups.iter().map(|group| (group.name.as_str(), group.members)).collect::<Vec<_>>(), [(GROUP, 0)]);
-    let ends = positions.0.lock().values().map(|(_, end)| end.map(|it| it.next)).collect::<Vec<_>>();
+    let ends = positions.0.lock().values().map(|(_, end)| end.map(|position| position.next)).collect::<Vec<_>>();
     assert_eq!(ends, vec![Some(Offset::new(3)); 4], "nothing was skipped");
 }
 
@@ -411,7 +413,7 @@ async fn trimmed_records_are_skipped_and_counted_even_if_none_remains() {
         assert_eq!(next(&mut reader).await, (0, 2, 3), "{on_trimmed:?}");
         assert_eq!(within(reader.commit()).await.expect("committed").lost, []);
         let position = positions.0.lock().values().next().and_then(|(_, position)| *position);
-        assert_eq!(position.map(|it| it.next), Some(Offset::new(3)), "nothing is skipped twice");
+        assert_eq!(position.map(|position| position.next), Some(Offset::new(3)), "nothing is skipped twice");
         within(trimmed.append(vec![trimmed.record("d")])).await.expect("appended");
         assert_eq!(next(&mut reader).await, (1, 0, 4), "{on_trimmed:?}");
     }
@@ -430,7 +432,7 @@ async fn late_commit_does_not_move_back_the_position_of_another_member() {
     positions.0.lock().insert(id, (Generation::default(), Some(position)));
     let mut reader = within(member_with(&client, &positions, GroupConfig::default())).await.expect("joined");
     assert_eq!(within(reader.next()).await.expect("it reads").next, Offset::new(3));
-    let position = || positions.0.lock()[&id].1.map(|it| it.next);
+    let position = || positions.0.lock()[&id].1.map(|position| position.next);
 
     // Commit of a record that this member received before the other one had the log.
     assert_eq!(reader.commit_in_background(id, Offset::new(1)).lost, []);

@@ -102,7 +102,8 @@ async fn background_reads_are_complete_and_only_some_read_ahead() {
     for _ in 0..100 {
         node.append(LOG, batch_of(100_000)).await.expect("is appended");
     }
-    let gauge = || node.server.footprint().into_iter().find(|it| it.name == "read-ahead-readers").expect("a gauge");
+    let gauge =
+        || node.server.footprint().into_iter().find(|gauge| gauge.name == "read-ahead-readers").expect("a gauge");
     let mut streams = Vec::new();
     for _ in 0..gauge().bound + 2 {
         let mut stream = start(&node, v1::ReadRequest { background: true, ..read(From::Offset(0)) }).await;

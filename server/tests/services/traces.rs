@@ -115,7 +115,8 @@ async fn traced_append_has_spans_from_its_client_to_its_answer() {
         "fsynced, then applied"
     );
     assert!(collected["apply"].end_time_unix_nano <= collected["append"].end_time_unix_nano, "applied, then answered");
-    let keys = |name: &str| collected[name].attributes.iter().map(|it| it.key.clone()).collect::<Vec<_>>();
+    let keys =
+        |name: &str| collected[name].attributes.iter().map(|attribute| attribute.key.clone()).collect::<Vec<_>>();
     assert!(keys("append").contains(&"quipu.log".to_owned()), "{:?}", keys("append"));
     for key in ["quipu.group", "quipu.replica", "quipu.index", "quipu.term"] {
         assert!(keys("journal").contains(&key.to_owned()) && keys("apply").contains(&key.to_owned()), "{key}");

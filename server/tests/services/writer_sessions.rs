@@ -81,7 +81,10 @@ async fn invalid_requests_about_sessions_and_leases_are_refused_with_the_field_o
         ("request_id", release(&node, &[1; 15]).await.err()),
         ("request_id", release(&node, &[1; 17]).await.err()),
     ] {
-        assert!(matches!(&refusal, Some(Kind::InvalidArgument(it)) if it.field == field), "{field}: {refusal:?}");
+        assert!(
+            matches!(&refusal, Some(Kind::InvalidArgument(invalid)) if invalid.field == field),
+            "{field}: {refusal:?}"
+        );
     }
     let too_long = Some(Kind::TooLarge(v1::TooLarge { bound: "wait_ms".to_owned(), limit: 60_000, actual: 60_001 }));
     assert_eq!(watch(&node, session, 60_001).await.err(), too_long);

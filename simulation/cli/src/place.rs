@@ -19,7 +19,8 @@ use anyhow::Context as _;
 /// The build's target directory.
 pub(crate) fn target() -> anyhow::Result<PathBuf> {
     let binary = std::env::current_exe().context("cannot find the path of this binary")?;
-    let profile = binary.parent().filter(|it| !it.ends_with("deps")).or_else(|| binary.parent()?.parent());
+    let profile =
+        binary.parent().filter(|directory| !directory.ends_with("deps")).or_else(|| binary.parent()?.parent());
     let target = profile.and_then(Path::parent).context("this binary is not in a target directory of cargo")?;
     Ok(target.to_owned())
 }
@@ -48,8 +49,9 @@ pub(crate) fn scratch() -> anyhow::Result<(PathBuf, PathBuf)> {
 /// The root of the checkout around the current directory, or else of the one that was built.
 pub(crate) fn repository() -> &'static Path {
     static ROOT: LazyLock<PathBuf> = LazyLock::new(|| {
-        let (current, built) = (std::env::current_dir().unwrap_or_default(), Path::new(env!("CARGO_MANIFEST_DIR")));
-        let around = current.ancestors().find(|it| it.join("simulation/regressions.txt").exists());
+        let current = std::env::current_dir().unwrap_or_default();
+        let built = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let around = current.ancestors().find(|directory| directory.join("simulation/regressions.txt").exists());
         around.or(built.ancestors().nth(2)).expect("the crate lies in the repository").to_owned()
     });
     &ROOT

@@ -101,7 +101,8 @@ impl Pool {
     pub(crate) fn new(arguments: &PoolArguments) -> anyhow::Result<Self> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         static POOLS: AtomicU64 = AtomicU64::new(0);
-        let (process, pool) = (std::process::id(), POOLS.fetch_add(1, Ordering::Relaxed));
+        let process = std::process::id();
+        let pool = POOLS.fetch_add(1, Ordering::Relaxed);
         let work = place::simulation()?.join(format!("work-{process}-{pool}"));
         fs::create_dir_all(&work).with_context(|| format!("cannot make {}", work.display()))?;
         // The running binary itself, even if a newer one was built meanwhile.

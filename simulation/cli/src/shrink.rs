@@ -138,8 +138,10 @@ impl Shrinking {
 
 fn size(scenario: &Scenario) -> String {
     let jobs: usize = scenario.clients.iter().map(|client| client.jobs.len()).sum();
-    let (nodes, logs) = (counted(scenario.nodes, "node", "nodes"), scenario.logs.len() as u64);
+    let nodes = counted(scenario.nodes, "node", "nodes");
+    let logs = scenario.logs.len() as u64;
     let faults = counted((scenario.faults.len() + scenario.chain.len()) as u64, "fault", "faults");
-    let (jobs, logs) = (counted(jobs as u64, "job", "jobs"), counted(logs, "log", "logs"));
+    let jobs = counted(jobs as u64, "job", "jobs");
+    let logs = counted(logs, "log", "logs");
     format!("{faults}, {jobs}, {logs}, {nodes}, {} ms", scenario.timing.chaos_ms)
 }

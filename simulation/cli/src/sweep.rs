@@ -126,7 +126,10 @@ impl Sweep {
     }
 
     fn full_runs(&self) -> u64 {
-        [Family::Full, Family::Kafka].iter().filter_map(|it| Some(self.by_family.get(&it.to_string())?.seeds)).sum()
+        [Family::Full, Family::Kafka]
+            .iter()
+            .filter_map(|family| Some(self.by_family.get(&family.to_string())?.seeds))
+            .sum()
     }
 
     /// Appends this sweep to the recorded ones.
@@ -151,8 +154,10 @@ impl Sweep {
         let faults = counted(self.fired(), "fault", "faults");
         writeln!(output, "\n{}", counted(self.seeds, "seed", "seeds").bold())?;
         writeln!(output, "  {simulated} of processor time: {speed}")?;
-        let each =
-            self.by_family.iter().map(|(name, it)| format!("{name} {} × {} ms", it.seeds, it.cpu_ms / it.seeds.max(1)));
+        let each = self
+            .by_family
+            .iter()
+            .map(|(name, spent)| format!("{name} {} × {} ms", spent.seeds, spent.cpu_ms / spent.seeds.max(1)));
         writeln!(output, "  {}", each.collect::<Vec<_>>().join(", "))?;
         writeln!(output, "  {calls}, {faults}")?;
         let failures = counted(self.failures.len() as u64, "failure", "failures");

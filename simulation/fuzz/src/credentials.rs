@@ -25,7 +25,9 @@ pub fn run(input: &[u8]) {
     let (how, bytes) = choice(input);
     match (how % 5, str::from_utf8(bytes)) {
         (0, _) => header(bytes),
-        (1, Ok(uri)) => assert!(Subject::from_uri(uri).ok().is_none_or(|it| it.uri() == uri), "a subject has one URI"),
+        (1, Ok(uri)) => {
+            assert!(Subject::from_uri(uri).ok().is_none_or(|subject| subject.uri() == uri), "a subject has one URI");
+        }
         (2, _) => certificate(Bytes::copy_from_slice(bytes)),
         (3, Ok(pem)) => certificates(pem),
         (4, Ok(text)) => token(text),
@@ -35,14 +37,16 @@ pub fn run(input: &[u8]) {
 
 fn header(bytes: &[u8]) {
     let Some((user, secret)) = parse_basic_header(bytes) else { return };
-    let (scheme, written) = ("Basic".len(), basic_header(&user, &secret));
+    let scheme = "Basic".len();
+    let written = basic_header(&user, &secret);
     assert_eq!(written.as_bytes()[scheme..], bytes[scheme..], "a name and a secret have one encoding");
 }
 
 fn certificate(der: Bytes) {
     let (template, tls) = &*TRUSTED;
     certificates(&CertificateInfo { der: der.clone(), ..template.clone() }.pem());
-    let (subject, chain) = (Subject::User(UserName::admin()), Arc::from([der]));
+    let subject = Subject::User(UserName::admin());
+    let chain = Arc::from([der]);
     let presented = Certificate { subject, key: template.key, expires_at: template.expires_at, chain };
     assert!(!tls.trusts(&presented), "a certificate is trusted that the CA has not signed");
 }
@@ -61,7 +65,8 @@ fn token(text: &str) {
 
 /// A header, and the subjects, certificates and join token of a cluster.
 pub fn seeds() -> Vec<Vec<u8>> {
-    let (authority, secret) = (authority::generate(), Secret::generate(&*quipu_sdk::system::environment().random));
+    let authority = authority::generate();
+    let secret = Secret::generate(&*quipu_sdk::system::environment().random);
     let user: UserName = "ann@example.org".parse().expect("a name");
     let own = authority.certificate().clone();
     let mut seeds: Vec<(u8, Vec<u8>)> = vec![(0, basic_header(&user, &secret).into_bytes()), (2, own.der.to_vec())];

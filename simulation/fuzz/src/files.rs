@@ -76,7 +76,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
         let image = image::read(&image);
         // One of the seeds is an empty disk.
         let manifest = image.disk.content("journal/MANIFEST");
-        seeds.extend(manifest.map(|manifest| [&[SEALED], &manifest[..256]].concat()));
+        if let Some(manifest) = manifest {
+            seeds.push([&[SEALED], &manifest[..256]].concat());
+        }
     }
     seeds
 }

@@ -49,7 +49,8 @@ pub fn run(input: &[u8]) {
 
 /// Headers, commits, frames and rows of a real journal.
 pub fn seeds() -> Vec<Vec<u8>> {
-    let (disk, kv) = (Arc::new(MemoryDisk::new(1)), Arc::new(MemoryKv::new()));
+    let disk = Arc::new(MemoryDisk::new(1));
+    let kv = Arc::new(MemoryKv::new());
     let opened = fuzzing::open(disk.clone(), kv.clone(), Arc::new(Counting::default()), CONFIG, OWNER);
     let (journal, _): (Journal, _) = opened.expect("a new disk");
     replay::execute_steps(&journal, 30);

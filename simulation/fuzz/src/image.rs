@@ -94,7 +94,8 @@ pub(crate) fn read(input: &[u8]) -> Image {
     let mut rows = Batch::new();
     let count = input.byte().min(MAX_ROWS);
     for _ in 0..count {
-        let (key, value) = (usize::from(input.byte()), usize::from(input.byte()));
+        let key = usize::from(input.byte());
+        let value = usize::from(input.byte());
         rows.put(Space::Index, input.bytes(key).to_vec(), input.bytes(value).to_vec());
     }
     kv.write(rows).and_then(|()| kv.flush()).expect("memory accepts it");
@@ -106,7 +107,8 @@ pub(crate) fn read(input: &[u8]) -> Image {
         let path = path(input.byte());
         let mut content = vec![0; usize::from(input.byte().min(MAX_SECTORS)) * SECTOR];
         for _ in 0..input.byte() {
-            let (offset, length) = (input.short(), input.short());
+            let offset = input.short();
+            let length = input.short();
             let piece = input.bytes(length);
             let room = content.get_mut(offset..).unwrap_or_default();
             let fits = piece.len().min(room.len());

@@ -125,7 +125,8 @@ async fn exchange_on(connection: &mut Box<dyn Connection>, bytes: &[u8]) -> Vec<
     // The node may close the connection at any byte.
     let _ = connection.write_all(bytes).await;
     let _ = connection.flush().await;
-    let (mut received, mut polls) = (Vec::new(), 0);
+    let mut received = Vec::new();
+    let mut polls = 0;
     while polls < MAX_POLLS {
         tokio::select! {
             biased;
@@ -145,7 +146,8 @@ fn has_messages(received: &[u8]) -> bool {
     if !matches!(received, [0, 0, _, SETTINGS, ..]) {
         return false;
     }
-    let (mut rest, mut streams) = (Input(received), BTreeMap::<&[u8], Vec<u8>>::new());
+    let mut rest = Input(received);
+    let mut streams = BTreeMap::<&[u8], Vec<u8>>::new();
     while let [high, middle, low, kind, _flags, stream @ ..] = rest.bytes(9) {
         let payload = rest.bytes((usize::from(*high) << 16) | (usize::from(*middle) << 8) | usize::from(*low));
         if *kind == DATA {
@@ -174,7 +176,8 @@ fn list_topics() -> Vec<u8> {
 async fn log_in_by_sasl(client: &Environment, input: &[u8]) -> Vec<u8> {
     let (how, tokens) = choice(input);
     let mut connection = transport::connect(client, KAFKA_ADDRESS, None).await.expect("the node accepts connections");
-    let (mechanism, version) = (MECHANISMS[usize::from(how % 3)].to_owned(), i16::from(how / 3 % 4));
+    let mechanism = MECHANISMS[usize::from(how % 3)].to_owned();
+    let version = i16::from(how / 3 % 4);
     let handshake = encode(version.min(1), &sasl_handshake::Request { mechanism });
     let mut answer = exchange_on(&mut connection, &with_length(&handshake)).await;
     for token in tokens.split(|byte| *byte == b'\n').take(3) {
@@ -271,7 +274,8 @@ fn http2(path: &str, authorization: Option<&str>, message: &[u8]) -> Vec<u8> {
 
 /// Returns the first bytes that a client with TLS sends.
 fn client_hello() -> Vec<u8> {
-    let (tls, (near, mut far)) = (authority::tls(&authority::generate(), None), tokio::io::duplex(1 << 16));
+    let tls = authority::tls(&authority::generate(), None);
+    let (near, mut far) = tokio::io::duplex(1 << 16);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let mut hello = Vec::new();
     runtime.block_on(async {

@@ -209,7 +209,8 @@ fn access_commands(now: i64) -> Vec<Bytes> {
     let permission =
         |action: &str, pattern: &str| v1::Permission { action: action.to_owned(), pattern: pattern.to_owned() };
     let change = |request, user: &str, change| {
-        let (request_id, user) = (bytes(request, 16), user.to_owned());
+        let request_id = bytes(request, 16);
+        let user = user.to_owned();
         Command::ChangeAccess(stored::ChangeAccess {
             request_id,
             user,
@@ -246,7 +247,8 @@ fn leader_commands(now: i64) -> Vec<Bytes> {
     use stored::log_command::Command;
     let session = Some(v1::WriterSessionId { shard: 2, number: 1, fence_key: 5 });
     let acquire = |request: u8, if_epoch, session| {
-        let (holder, request_id) = ("leader".to_owned(), vec![request; 16].into());
+        let holder = "leader".to_owned();
+        let request_id = vec![request; 16].into();
         Command::AcquireWriter(stored::AcquireWriter { holder, request_id, if_epoch, session, user: "ann".to_owned() })
     };
     let upload = |request_id| {

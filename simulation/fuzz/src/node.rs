@@ -99,7 +99,8 @@ impl Node {
 
     /// Returns true if inputs have left so much data that the node should be replaced.
     pub(crate) fn is_worn(&self) -> bool {
-        self.disk.size() > DISK_BYTES || self.server.node().view_catalog(|it| it.logs().len()) > Some(MAX_LOGS)
+        self.disk.size() > DISK_BYTES
+            || self.server.node().view_catalog(|catalog| catalog.logs().len()) > Some(MAX_LOGS)
     }
 
     /// Runs `conversation` with the node.

@@ -39,7 +39,8 @@ pub fn run(input: &[u8]) {
 /// A piece: request and end of the message (1), length (1), bytes. Clock readings are left out,
 /// since they do not matter when pieces are assembled.
 fn piece(input: &mut Input<'_>) -> peer::Piece {
-    let (what, length) = (input.byte(), input.byte());
+    let what = input.byte();
+    let length = input.byte();
     peer::Piece {
         request: u64::from(what & 0b11),
         body: Bytes::copy_from_slice(input.bytes(length.into())),

@@ -44,7 +44,8 @@ pub fn run(input: &[u8]) {
     let held = holdings(&journal);
     drop(journal);
 
-    let (killed, kv) = (Arc::new(disk.kill(1)), Arc::new(kv.lose_unflushed(1)));
+    let killed = Arc::new(disk.kill(1));
+    let kv = Arc::new(kv.lose_unflushed(1));
     assert_holds(&killed, &kv, &held, "after a kill");
     let cut = Arc::new(killed.restore(2));
     assert_holds(&cut, &Arc::new(kv.lose_unflushed(2)), &held, "after a power cut");
@@ -91,7 +92,8 @@ fn read_all(journal: &Journal, key: ReplicaKey, state: &ReplicaState) -> Vec<Ent
         // The first index of an empty replica is not fixed. Its entries have no gaps, so that a
         // binary search finds the first one.
         None => {
-            let (mut absent, mut there) = (last.saturating_sub(MAX_ENTRIES), last);
+            let mut absent = last.saturating_sub(MAX_ENTRIES);
+            let mut there = last;
             if is_there(absent) {
                 there = absent;
             }
@@ -149,7 +151,9 @@ fn exercise(journal: &Journal, steps: &[u8], strict: bool) {
 
 /// Executes a step. Bits 0–1 select the operation, 2–3 the replica, 4–7 the position.
 fn execute_step(journal: &Journal, step: u8, strict: bool) {
-    let (what, which, offset) = (step & 3, usize::from(step >> 2 & 3), u64::from(step >> 4));
+    let what = step & 3;
+    let which = usize::from(step >> 2 & 3);
+    let offset = u64::from(step >> 4);
     let sound: Vec<_> = journal.replicas().into_iter().filter(|key| journal.damage(*key).is_none()).collect();
     let Some(key) = sound.get(which).copied() else { return };
     let state = journal.replica(key).unwrap_or_default();
@@ -190,7 +194,8 @@ pub(crate) fn execute_steps(journal: &Journal, steps: u64) {
     let key = |n: u64| ReplicaKey { group: LogId::new(n), replica: ReplicaId::new(10 * n + 1) };
     let id = |term, index| EntryId { term: Term::new(term), index: Index::new(index) };
     for step in 0..steps {
-        let (key, term) = (key(1 + step % 3), 1 + step / 7);
+        let key = key(1 + step % 3);
+        let term = 1 + step / 7;
         let last = journal.replica(key).and_then(|state| state.last).map_or(0, |last| last.index.get());
         let entry = |n: u64| Entry { id: id(term, last + 1 + n), payload: Bytes::from(format!("entry {step}.{n}")) };
         match step % 8 {
@@ -218,7 +223,8 @@ pub(crate) fn execute_steps(journal: &Journal, steps: u64) {
 pub fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     for steps in [0, 1, 4, 9, 20] {
-        let (disk, kv) = (Arc::new(MemoryDisk::new(1)), Arc::new(MemoryKv::new()));
+        let disk = Arc::new(MemoryDisk::new(1));
+        let kv = Arc::new(MemoryKv::new());
         let (journal, _) = open(&disk, &kv).expect("a new disk");
         execute_steps(&journal, steps);
         if steps == 9 {

@@ -140,7 +140,8 @@ fn placed(replica: &Replica, kind: request::Kind) -> request::Kind {
     let vote = |vote: peer::Vote| peer::Vote { ballot: vote.ballot.map(ballot), last: vote.last.map(id), ..vote };
     match kind {
         request::Kind::Append(append) => {
-            let (ballot, previous) = (append.ballot.map(ballot), Some(append.previous.map_or(own.committed, id)));
+            let ballot = append.ballot.map(ballot);
+            let previous = Some(append.previous.map_or(own.committed, id));
             let first = previous.map_or(0, |previous| previous.index.saturating_add(1));
             let entry = |(entry, ordinal): (peer::Entry, u64)| peer::Entry {
                 term: counted_from(own.term, entry.term),
@@ -182,8 +183,8 @@ fn placed(replica: &Replica, kind: request::Kind) -> request::Kind {
         request::Kind::NodeHeartbeat(mut heartbeat) => {
             for claim in &mut heartbeat.changed {
                 // Term 0 is the one before the replica's.
-                (claim.term, claim.matched) =
-                    (counted_from(own.term.saturating_sub(1), claim.term), claim.matched.map(id));
+                claim.term = counted_from(own.term.saturating_sub(1), claim.term);
+                claim.matched = claim.matched.map(id);
             }
             request::Kind::NodeHeartbeat(heartbeat)
         }
@@ -218,7 +219,8 @@ fn committed(replica: &Replica, own: &Progress, append: &peer::Append, said: pee
 /// Lets another replica be elected, and lets the replica follow it.
 async fn follows_a_later_leader(replica: &Replica) {
     let Progress { term, mut last, .. } = Progress::of(replica);
-    let (mut term, mut transfer_from) = (term + 1, None);
+    let mut term = term + 1;
+    let mut transfer_from = None;
     for _ in 0..4 {
         let ballot = Some(peer::Ballot { term, voted_for: LEADER, committed: false });
         // The leader before it agrees, so that no lease has to end first.

@@ -152,7 +152,8 @@ pub fn run(input: &[u8]) {
 
 fn call(node: &Node, input: &[u8]) {
     let (how, message) = choice(input);
-    let (sealed, which) = (how & SEALED != 0, usize::from(how & !SEALED) % (FIRST_OF_MORE + MORE.len()));
+    let sealed = how & SEALED != 0;
+    let which = usize::from(how & !SEALED) % (FIRST_OF_MORE + MORE.len());
     let message = Bytes::copy_from_slice(message);
     node.talk(async |channel| {
         let mut client = Grpc::new(channel.clone());
@@ -162,12 +163,14 @@ fn call(node: &Node, input: &[u8]) {
             let message = match *path {
                 _ if which == APPEND_ONE && sealed => seal(&message),
                 CREATE_TOPIC
-                    if v1::CreateTopicRequest::decode(&*message).is_ok_and(|it| is_slow_to_create(it.partitions)) =>
+                    if v1::CreateTopicRequest::decode(&*message)
+                        .is_ok_and(|request| is_slow_to_create(request.partitions)) =>
                 {
                     return;
                 }
                 ALTER_TOPIC
-                    if v1::AlterTopicRequest::decode(&*message).is_ok_and(|it| is_slow_to_create(it.partitions)) =>
+                    if v1::AlterTopicRequest::decode(&*message)
+                        .is_ok_and(|request| is_slow_to_create(request.partitions)) =>
                 {
                     return;
                 }
@@ -432,7 +435,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
 
 /// The calls for topics and consumer groups, and those of peers.
 fn topic_seeds() -> [Vec<u8>; 11] {
-    let (name, group) = (|| "events".to_owned(), || "consumers".to_owned());
+    let name = || "events".to_owned();
+    let group = || "consumers".to_owned();
     let properties = vec![v1::TopicProperty { name: "segment.bytes".to_owned(), value: Some("1024".to_owned()) }];
     let placement = vec![v1::PartitionNodes { nodes: vec![1] }];
     let offsets = vec![v1::PartitionOffset { topic: LOG.to_owned(), partition: 0, offset: 3, metadata: String::new() }];
@@ -454,7 +458,8 @@ fn topic_seeds() -> [Vec<u8>; 11] {
 
 /// The calls of a transaction.
 fn transaction_seeds() -> [(u8, Vec<u8>); 6] {
-    let (id, producer) = (|| "teller".to_owned(), v1::TransactionalProducer { id: 1, epoch: 0 });
+    let id = || "teller".to_owned();
+    let producer = v1::TransactionalProducer { id: 1, epoch: 0 };
     let batch =
         quipu_protocol::batch::Marker { producer: (1, 0), commits: true, timestamp: Timestamp::new(7) }.encode();
     [
@@ -477,7 +482,8 @@ fn transaction_seeds() -> [(u8, Vec<u8>); 6] {
 
 /// The calls of a backup and of a restore.
 fn backup_seeds() -> [(u8, Vec<u8>); 9] {
-    let (log, log_id) = (|| "restored".to_owned(), 0);
+    let log = || "restored".to_owned();
+    let log_id = 0;
     let config = Some(v1::LogConfig { restoring: Some(7), ..v1::LogConfig::default() });
     let mut builder = BatchBuilder::new(Compression::None);
     builder.push(&Record::new(Timestamp::new(7), Bytes::from("value"))).expect("room");
@@ -503,9 +509,10 @@ fn backup_seeds() -> [(u8, Vec<u8>); 9] {
 
 /// The calls of a leader and of a candidate.
 fn leadership_seeds() -> [(u8, Vec<u8>); 9] {
-    let (log, log_id) = (|| LOG.to_owned(), 0);
-    let (session, request_id) =
-        (Some(v1::WriterSessionId { shard: 2, number: 1, fence_key: 0 }), Bytes::from(vec![8; 16]));
+    let log = || LOG.to_owned();
+    let log_id = 0;
+    let session = Some(v1::WriterSessionId { shard: 2, number: 1, fence_key: 0 });
+    let request_id = Bytes::from(vec![8; 16]);
     let acquisition = v1::AcquireWriterRequest {
         log: log(),
         holder: "leader".to_owned(),
@@ -544,7 +551,8 @@ fn checkpoint_seeds() -> [Vec<u8>; 9] {
     let (list, root) = (list(Level::List, &data), list(Level::Root, &list(Level::List, &data)));
     let hash = Digest::of(&root).to_bytes();
     let chunks = [data, list, root].map(|data| v1::Chunk { hash: Digest::of(&data).to_bytes(), data }).into();
-    let (log, log_id) = (|| LOG.to_owned(), 0);
+    let log = || LOG.to_owned();
+    let log_id = 0;
     [
         v1::BeginUploadRequest { log: log(), log_id, offset: 3, request_id: 9, ..Default::default() }.encode_to_vec(),
         v1::PutChunksRequest { log: log(), log_id, upload: 1, chunks }.encode_to_vec(),

@@ -77,7 +77,9 @@ impl Ledger {
 
     /// A reader at the offset `from` has got this record next.
     pub(crate) fn on_read(&mut self, from: u64, record: usize, place: Place) -> Result<(), Violation> {
-        self.skipped.extend((from < place.1).then_some((place.0, from)..place));
+        if from < place.1 {
+            self.skipped.push((place.0, from)..place);
+        }
         self.on_stored(record, place).and(self.on_seen(self.transaction_of(record)))
     }
 
@@ -96,7 +98,9 @@ impl Ledger {
     ) -> Result<(), Violation> {
         let broken = |details| Err(Violation::new("backups-have-whole-transactions", details));
         let mut included = committed_before.clone();
-        included.extend(offset);
+        if let Some(offset) = offset {
+            included.insert(offset);
+        }
         for (place, record) in restored {
             let (transaction, original_place) = self.records[*record];
             if original_place != Some(*place) || !self.seen.contains(&transaction) {
@@ -121,7 +125,7 @@ impl Ledger {
         for (record, (transaction, place)) in self.records.iter().enumerate() {
             let known = self.transactions[*transaction];
             if (known == Known::Committed || self.seen.contains(transaction))
-                && place.and_then(|it| stored.get(&it)) != Some(&record)
+                && place.and_then(|place| stored.get(&place)) != Some(&record)
             {
                 return broken(format!("transaction {transaction} ({known:?}) lacks record {record} at {place:?}"));
             }

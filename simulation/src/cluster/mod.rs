@@ -97,7 +97,7 @@ impl Cluster<'_> {
                 scenario.has_relays().then(|| MessageFaults::new(scenario.seed, number, recorder.clone()));
             let host = Host {
                 message_faults,
-                identity: certificates.as_ref().map(|it| it.for_host(&host_name(number), number)),
+                identity: certificates.as_ref().map(|certificates| certificates.for_host(&host_name(number), number)),
                 closed: Arc::clone(&closed),
                 suspensions: Arc::clone(&suspensions),
                 ..Host::new(scenario.seed, number)
@@ -121,13 +121,16 @@ impl Cluster<'_> {
         if scenario.has_backups() {
             rollback::add(&mut sim, scenario, recorder)?;
         }
-        let second_processes = match scenario.has_second_processes() {
-            true => second_process::add(&mut sim, scenario, recorder, &rules, &suspensions, certificates.as_ref()),
-            false => BTreeMap::new(),
+        let second_processes = if scenario.has_second_processes() {
+            second_process::add(&mut sim, scenario, recorder, &rules, &suspensions, certificates.as_ref())
+        } else {
+            BTreeMap::new()
         };
         let links = Links::new(nodes.keys().map(|number| host_name(*number)));
         let random = Arc::new(SeededRandom::new(scenario.seed, RUN));
-        let (seed, clients, passed) = (scenario.seed, BTreeMap::new(), Arc::default());
+        let seed = scenario.seed;
+        let clients = BTreeMap::new();
+        let passed = Arc::default();
         let admin = certificates.map(|certificates| {
             let holder = certificates.issue(Subject::User(UserName::admin()), None);
             Identity { certificates, holder }
@@ -203,7 +206,9 @@ impl Cluster<'_> {
     /// again. Resets their connections.
     pub(crate) fn pass_address(&self, node: u64, passed: bool) {
         self.passed.set(address(node), passed);
-        self.clients.values().for_each(|host| host.resets.reset_all());
+        for host in self.clients.values() {
+            host.resets.reset_all();
+        }
     }
 
     /// Random number that follows from the run's seed.
@@ -282,11 +287,13 @@ fn add_other_cluster(
     let peers = [(NodeId::new(1), OTHER_ADDRESS.to_owned())].into();
     let config = with_settings(Draft::new().node(1).peers(peers), scenario)?;
     let names: Vec<String> = scenario.logs.iter().map(|log| log.name.clone()).collect();
-    let identity = certificates.map(|it| it.for_host(OTHER_HOST, 1));
+    let identity = certificates.map(|certificates| certificates.for_host(OTHER_HOST, 1));
     let host = Host { suspensions: Arc::clone(suspensions), identity, ..Host::new(scenario.seed, OTHER) };
     let seed = scenario.seed ^ OTHER;
     sim.host(OTHER_HOST, move || {
-        let (config, names, environment) = (config.clone(), names.clone(), host.environment());
+        let config = config.clone();
+        let names = names.clone();
+        let environment = host.environment();
         async move {
             let outside = plain_surroundings(environment.clone(), Arc::new(MemoryDisk::new(seed)));
             let server = Server::start(config, outside).await.expect("nothing keeps it from starting");

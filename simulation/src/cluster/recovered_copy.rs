@@ -181,7 +181,9 @@ async fn use_log(
     if let Some(last) = survived.committed_end.get().checked_sub(1).map(Offset::new) {
         let config = ReaderConfig { from: ReadFrom::Offset(last), on_trimmed: OnTrimmed::End, ..Default::default() };
         let record = client.reader(&log.name, config)?.next().await?;
-        restoration.shared.extend(record.filter(|it| it.offset == last).map(|it| (log.name.clone(), it)));
+        if let Some(record) = record.filter(|record| record.offset == last) {
+            restoration.shared.push((log.name.clone(), record));
+        }
     }
     let epoch = client.acquire_writer(&log.name, HOST).await?.epoch;
     restoration.numbers.push(epoch.get());

@@ -51,7 +51,8 @@ pub(super) fn add(sim: &mut turmoil::Sim<'_>, scenario: &Scenario, recorder: &Re
     });
     let recorder = recorder.clone();
     sim.host(HOST, move || {
-        let (rollback, recorder) = (Arc::clone(&rollback), recorder.clone());
+        let rollback = Arc::clone(&rollback);
+        let recorder = recorder.clone();
         async move {
             match Box::pin(rollback.run()).await {
                 Ok(()) => recorder.mark(now(), "backup-after-a-rollback"),
@@ -119,7 +120,9 @@ async fn read(client: &Client, log: &LogName) -> Result<Vec<Bytes>, Box<dyn Erro
     let mut reader = client.reader(log, ReaderConfig::default())?;
     let mut values = Vec::new();
     while let Some(record) = reader.next().await? {
-        values.extend(record.value);
+        if let Some(value) = record.value {
+            values.push(value);
+        }
     }
     Ok(values)
 }

@@ -57,7 +57,7 @@ pub(super) fn add(
     certificates: Option<&Arc<Certificates>>,
 ) -> BTreeMap<u64, Arc<SecondProcess>> {
     let add = |number: u64| {
-        let identity = certificates.map(|it| it.for_host(&host_name(number), number));
+        let identity = certificates.map(|certificates| certificates.for_host(&host_name(number), number));
         let host = Host { suspensions: Arc::clone(suspensions), identity, ..Host::new(scenario.seed, FIRST + number) };
         let second = Arc::new(SecondProcess {
             host,
@@ -86,8 +86,8 @@ impl SecondProcess {
         let Some(Start { config, disk }) = start else { return };
         points::come_from(Origin::SecondProcess);
         self.medium.clear();
-        let (disk, fast) =
-            (Arc::new(MemoryDisk::new(disk)), DiskBehaviour::new(Arc::clone(&self.host.random), (20, 200)));
+        let disk = Arc::new(MemoryDisk::new(disk));
+        let fast = DiskBehaviour::new(Arc::clone(&self.host.random), (20, 200));
         let kv: Arc<dyn Kv> = Arc::new(MemoryKv::new());
         let outside = NodeEnvironment {
             environment: self.host.environment(),

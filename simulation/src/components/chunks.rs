@@ -37,8 +37,10 @@ struct Run<'a> {
 }
 
 pub(super) fn run(script: &mut Script) -> Checked {
-    let (disk, contents) = (Arc::new(MemoryDisk::new(script.draw())), (0..8).map(|_| script.payload(200)).collect());
-    let (store, states) = (ChunkStore::new(Arc::clone(&disk) as _), vec![Uploads::default()]);
+    let disk = Arc::new(MemoryDisk::new(script.draw()));
+    let contents = (0..8).map(|_| script.payload(200)).collect();
+    let store = ChunkStore::new(Arc::clone(&disk) as _);
+    let states = vec![Uploads::default()];
     let mut run =
         Run { script, disk, store, contents, states, applied: 0, unsynced: Vec::new(), confirmed: BTreeMap::new() };
     while run.script.advance() {
@@ -63,7 +65,7 @@ impl Run<'_> {
     }
 
     fn chunks_of(&self, uploads: &[CheckpointId]) -> BTreeSet<Digest> {
-        uploads.iter().filter_map(|it| self.confirmed.get(it)).flatten().copied().collect()
+        uploads.iter().filter_map(|upload| self.confirmed.get(upload)).flatten().copied().collect()
     }
 
     fn step(&mut self) -> io::Result<()> {
@@ -71,8 +73,8 @@ impl Run<'_> {
         match self.script.below(12) {
             0 | 1 => self.begin_or_end_upload(),
             2..=5 if !running.is_empty() => {
-                let (upload, data) =
-                    (self.script.pick(&running), &self.contents[self.script.below(self.contents.len())]);
+                let upload = self.script.pick(&running);
+                let data = &self.contents[self.script.below(self.contents.len())];
                 let hash = Digest::of(data);
                 self.script.trace(format!("store {hash} for {upload}"));
                 self.store.store(LOG, upload, hash, data)?;
@@ -109,7 +111,8 @@ impl Run<'_> {
     fn collect(&mut self) -> io::Result<()> {
         self.script.trace(format!("collect as of state {}", self.applied));
         let Uploads { last, running, kept } = &self.states[self.applied];
-        let (named, mut garbage) = (self.chunks_of(kept), self.store.list(LOG)?);
+        let named = self.chunks_of(kept);
+        let mut garbage = self.store.list(LOG)?;
         garbage.retain(|hash| !named.contains(hash));
         if self.store.begin_collection(LOG, *last, running, kept.iter().copied().max().unwrap_or_default())? {
             self.store.remove(LOG, &garbage)?;
@@ -118,7 +121,8 @@ impl Run<'_> {
     }
 
     fn restart(&mut self) {
-        let (is_kill, seed) = (self.script.one_in(2), self.script.draw());
+        let is_kill = self.script.one_in(2);
+        let seed = self.script.draw();
         self.script.trace(if is_kill { "kill" } else { "power loss" });
         self.disk = Arc::new(if is_kill { self.disk.kill(seed) } else { self.disk.restore(seed) });
         self.store = ChunkStore::new(Arc::clone(&self.disk) as _);

@@ -179,8 +179,14 @@ impl SimulatedDisk {
             self.medium.on_write(clock::now(), &self.inner, self.path(*file), *offset, buffer);
         }
         let Operation::Sync { file } = operation else { return done };
-        let (medium, path) = (Arc::clone(&self.medium), self.path(*file));
-        Box::new(move |result| done(result.inspect(|_| medium.on_commit_synced(clock::now(), &path))))
+        let medium = Arc::clone(&self.medium);
+        let path = self.path(*file);
+        Box::new(move |result| {
+            if result.is_ok() {
+                medium.on_commit_synced(clock::now(), &path);
+            }
+            done(result);
+        })
     }
 
     /// Completion time of an operation that is submitted now.
@@ -220,11 +226,15 @@ impl SimulatedDisk {
 
 impl Disk for SimulatedDisk {
     fn open(&self, path: &str, access: Access) -> io::Result<FileId> {
-        self.inner.open(path, access).inspect(|file| drop(self.paths.lock().insert(*file, path.to_owned())))
+        let file = self.inner.open(path, access)?;
+        self.paths.lock().insert(file, path.to_owned());
+        Ok(file)
     }
 
     fn create(&self, path: &str, access: Access) -> io::Result<FileId> {
-        self.inner.create(path, access).inspect(|file| drop(self.paths.lock().insert(*file, path.to_owned())))
+        let file = self.inner.create(path, access)?;
+        self.paths.lock().insert(file, path.to_owned());
+        Ok(file)
     }
 
     fn close(&self, file: FileId) {
@@ -245,7 +255,9 @@ impl Disk for SimulatedDisk {
     }
 
     fn write_at(&self, file: FileId, offset: u64, buffer: &AlignedBuffer) -> io::Result<()> {
-        self.inner.write_at(file, offset, buffer).inspect(|()| self.medium.on_other_write(self.path(file)))
+        self.inner.write_at(file, offset, buffer)?;
+        self.medium.on_other_write(self.path(file));
+        Ok(())
     }
 
     fn allocate(&self, file: FileId, length: u64) -> io::Result<()> {
@@ -253,7 +265,9 @@ impl Disk for SimulatedDisk {
     }
 
     fn sync(&self, file: FileId) -> io::Result<()> {
-        self.inner.sync(file).inspect(|()| self.medium.on_stable(clock::now(), &self.inner, Some(&self.path(file))))
+        self.inner.sync(file)?;
+        self.medium.on_stable(clock::now(), &self.inner, Some(&self.path(file)));
+        Ok(())
     }
 
     fn list(&self, directory: &str) -> io::Result<Vec<String>> {
@@ -273,7 +287,9 @@ impl Disk for SimulatedDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.inner.rename(from, to).inspect(|()| self.medium.on_rename(clock::now(), from, to))
+        self.inner.rename(from, to)?;
+        self.medium.on_rename(clock::now(), from, to);
+        Ok(())
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
@@ -316,7 +332,8 @@ impl Disk for SimulatedDisk {
             return;
         }
         self.behaviour.under_way.fetch_add(1, Ordering::Relaxed);
-        let (inner, behaviour) = (Arc::clone(&self.inner), Arc::clone(&self.behaviour));
+        let inner = Arc::clone(&self.inner);
+        let behaviour = Arc::clone(&self.behaviour);
         let mut moves = behaviour.moves.subscribe();
         let completion = async move {
             tokio::time::sleep(due.saturating_sub(clock::now())).await;

@@ -73,7 +73,7 @@ impl Medium {
     /// The replicas that a recovery of `disk` has to find, if their states are certain.
     pub(crate) fn replicas(&self, disk: &MemoryDisk) -> Option<BTreeSet<ReplicaKey>> {
         let state = self.state.lock();
-        (!state.has_lied && !state.unsynced.iter().any(|it| it.is_on(disk))).then(|| state.replicas.clone())
+        (!state.has_lied && !state.unsynced.iter().any(|written| written.is_on(disk))).then(|| state.replicas.clone())
     }
 
     /// The replicas with the votes and last entries that a copy of `disk` would have, synced or not.
@@ -81,10 +81,12 @@ impl Medium {
         let state = self.state.lock();
         let mut replicas: BTreeMap<_, _> =
             state.replicas.iter().map(|key| (*key, self.rules.lock().stable(*key).0)).collect();
-        for frame in state.unsynced.iter().filter(|it| it.is_on(disk)).flat_map(|it| &it.commit.frames) {
+        for frame in
+            state.unsynced.iter().filter(|written| written.is_on(disk)).flat_map(|written| &written.commit.frames)
+        {
             let replica = replicas.entry(frame.key).or_default();
             match &frame.change {
-                Change::Entries(entries) => replica.last = entries.last().map(|it| it.id),
+                Change::Entries(entries) => replica.last = entries.last().map(|entry| entry.id),
                 Change::Truncate(last) => replica.last = last.or(replica.purged),
                 Change::Vote(vote) => replica.vote = Some(*vote),
                 _ => {}
@@ -96,7 +98,7 @@ impl Medium {
     pub(super) fn on_write(&self, now: Duration, disk: &MemoryDisk, path: String, offset: u64, bytes: &[u8]) {
         let (Some(commit), Ok(offset)) = (Commit::decode(bytes), offset.try_into()) else { return };
         let mut state = self.state.lock();
-        state.unsynced.retain(|it| it.commit.sequence < commit.sequence);
+        state.unsynced.retain(|written| written.commit.sequence < commit.sequence);
         let violated = |promise, fact: &str| {
             let details = format!("node {} writes commit {} to {path}, {fact}", self.node, commit.sequence);
             self.recorder.violated(now, Violation::new(promise, details), Some(self.node));
@@ -104,7 +106,7 @@ impl Medium {
         if commit.sequence <= state.sequence && !state.has_lied {
             violated("recovery-keeps-synced-commits", &format!("and had synced commit {}", state.sequence));
         }
-        if state.unsynced.iter().any(|it| it.path == path) && !state.has_lied {
+        if state.unsynced.iter().any(|written| written.path == path) && !state.has_lied {
             violated("commits-follow-synced-ones", "and has not synced the one before it");
         }
         if !segments::is_listed(disk, &path) {
@@ -127,13 +129,13 @@ impl Medium {
     /// The sync that follows a write has completed. It counts even if the disk has lost that write.
     pub(super) fn on_commit_synced(&self, now: Duration, path: &str) {
         self.state.lock().dirty.remove(path);
-        self.settle(now, |it| it.path == path);
+        self.settle(now, |written| written.path == path);
     }
 
     /// The file at `path` is stable as it is now. Without a path all are, as after a loss of power.
     pub(crate) fn on_stable(&self, now: Duration, disk: &MemoryDisk, path: Option<&str>) {
-        self.state.lock().dirty.retain(|it| path.is_some_and(|path| path != it));
-        self.settle(now, |it| path.is_none_or(|path| path == it.path) && it.is_on(disk));
+        self.state.lock().dirty.retain(|dirty_path| path.is_some_and(|path| path != dirty_path));
+        self.settle(now, |written| path.is_none_or(|path| path == written.path) && written.is_on(disk));
     }
 
     fn settle(&self, now: Duration, is_stable: impl FnMut(&mut Written) -> bool) {
@@ -143,7 +145,7 @@ impl Medium {
             for frame in commit.frames {
                 // An old copy runs until it reaches a peer. A founder whose frames it lacks writes its first entry again.
                 let is_first =
-                    matches!(&frame.change, Change::Entries(all) if all.iter().all(|it| it.id.index.get() == 0));
+                    matches!(&frame.change, Change::Entries(all) if all.iter().all(|entry| entry.id.index.get() == 0));
                 if is_first && state.has_lied && state.replicas.contains(&frame.key) {
                     continue;
                 }

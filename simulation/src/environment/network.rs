@@ -108,7 +108,8 @@ impl Network for SimulatedNetwork {
             let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
             let port = port.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "host:port is expected"))?;
             let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
-            let (resets, relays) = (Arc::clone(&self.resets), self.relays.clone());
+            let resets = Arc::clone(&self.resets);
+            let relays = self.relays.clone();
             Ok(Box::new(SimulatedListener { listener, resets, relays }) as Box<dyn Listener>)
         })
     }

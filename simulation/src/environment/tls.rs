@@ -106,7 +106,8 @@ impl Certificates {
         let mut registry = self.0.lock();
         registry.added += 1;
         let authority = registry.added + 1;
-        for certificate in registry.certificates.values_mut().filter(|it| authority_of(it) != FOREIGN) {
+        for certificate in registry.certificates.values_mut().filter(|certificate| authority_of(certificate) != FOREIGN)
+        {
             certificate.chain = signed_by(authority);
         }
         authority

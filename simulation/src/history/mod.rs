@@ -274,7 +274,9 @@ impl History {
     /// Gives all calls in progress of a crashed client an unknown outcome, and returns them.
     pub fn abandon(&self, now: Duration, client: u64) -> Vec<u64> {
         let mut operations = self.operations.lock();
-        let waiting = operations.iter_mut().filter(|it| it.client == client && it.outcome == Outcome::Pending);
+        let waiting = operations
+            .iter_mut()
+            .filter(|operation| operation.client == client && operation.outcome == Outcome::Pending);
         let abandoned = waiting.map(|operation| {
             operation.completed = Some(now);
             operation.outcome = Outcome::Unknown { why: "the client crashed".to_owned() };

@@ -51,8 +51,8 @@ impl Report {
     pub(super) fn trace(&self) -> String {
         self.events
             .iter()
-            .map(|it| format!("{it}\n"))
-            .chain(self.violation.iter().map(|it| format!("{it}\n")))
+            .map(|event| format!("{event}\n"))
+            .chain(self.violation.iter().map(|violation| format!("{violation}\n")))
             .collect()
     }
 }
@@ -113,7 +113,8 @@ impl Test {
     /// Creates the directory of a failure, beside the results of the build.
     pub(super) fn directory(&self, seed: u64) -> anyhow::Result<PathBuf> {
         let program = env::current_exe()?;
-        let build = program.ancestors().skip(1).find(|it| !it.ends_with("deps")).unwrap_or(Path::new("."));
+        let build =
+            program.ancestors().skip(1).find(|directory| !directory.ends_with("deps")).unwrap_or(Path::new("."));
         let directory = build
             .join("failures")
             .join(format!("{}-{seed}", self.name.as_deref().unwrap_or("main").replace("::", "-")));
@@ -126,8 +127,10 @@ impl Test {
 fn execute(scenario: Scenario, program: Arc<dyn Program>) -> anyhow::Result<Report> {
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
     let log = env::var("QUIPU_LOG").ok().map(|filter| filter.parse()).transpose().context("QUIPU_LOG")?;
-    let (recorder, (sender, finished)) = (Recorder::default(), mpsc::channel());
-    let (recording, limit) = (recorder.clone(), TIME_LIMIT + Duration::from_millis(10 * scenario.timing.chaos_ms));
+    let recorder = Recorder::default();
+    let (sender, finished) = mpsc::channel();
+    let recording = recorder.clone();
+    let limit = TIME_LIMIT + Duration::from_millis(10 * scenario.timing.chaos_ms);
     let finished_program = Arc::clone(&program);
     outside::fix_random_numbers();
     panics::listen(None);

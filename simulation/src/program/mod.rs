@@ -125,7 +125,10 @@ impl Simulation {
         R: Future<Output = Result<(), BoxError>> + Send,
     {
         let found = self.search(Arc::new(Modelled::new(model, main)));
-        found.unwrap_or_else(|error| panic!("cannot simulate: {error:#}")).map(Box::new).map_or(Ok(()), Err)
+        match found.unwrap_or_else(|error| panic!("cannot simulate: {error:#}")) {
+            Some(failure) => Err(Box::new(failure)),
+            None => Ok(()),
+        }
     }
 
     fn search(&self, program: Arc<dyn Program>) -> anyhow::Result<Option<Failure>> {
@@ -159,11 +162,13 @@ impl Simulation {
                 shrinking.delay_last_step()?;
             }
             shrinking.shrink(&[Part::Chaos])?;
-            failures.extend(describe(&test, &shrinking.best, &shrinking.report)?);
+            if let Some(failure) = describe(&test, &shrinking.best, &shrinking.report)? {
+                failures.push(failure);
+            }
             // A race may vanish with any change of its run. That of another seed often shrinks further.
             if runs_left == 0
                 || failures.len() == MAX_SHRUNK_SEEDS
-                || failures.iter().any(|it| it.story.len() <= SHORT_STORY)
+                || failures.iter().any(|failure| failure.story.len() <= SHORT_STORY)
             {
                 break;
             }
@@ -173,7 +178,7 @@ impl Simulation {
         {
             return describe(&test, &scenario, &Report { violation: coverage.violation(), ..report });
         }
-        Ok(failures.into_iter().min_by_key(|it| it.story.len()))
+        Ok(failures.into_iter().min_by_key(|failure| failure.story.len()))
     }
 
     fn chosen_seeds(&self) -> anyhow::Result<Range<u64>> {
@@ -217,7 +222,9 @@ impl Shrinking<'_> {
             length = length.min(steps.len()).div_ceil(2).max(1);
             for series in steps.rchunks(length) {
                 let mut smaller = self.best.clone();
-                smaller.steps_mut().for_each(|steps| steps.retain(|step| series.binary_search(step).is_err()));
+                for steps in smaller.steps_mut() {
+                    steps.retain(|step| series.binary_search(step).is_err());
+                }
                 self.take_first_that_fails(vec![smaller], "steps")?;
             }
         }
@@ -235,7 +242,8 @@ impl Shrinker for Shrinking<'_> {
             self.runs_left -= 1;
             let report = self.test.run(&scenario)?;
             if report.violation.as_ref().is_some_and(|violation| is_the_same(violation, &self.broken)) {
-                (self.best, self.report) = (scenario, report);
+                self.best = scenario;
+                self.report = report;
                 return Ok(true);
             }
         }
@@ -246,7 +254,8 @@ impl Shrinker for Shrinking<'_> {
 /// Writes the files of a run, if it has failed.
 fn describe(test: &Test, scenario: &Scenario, report: &Report) -> anyhow::Result<Option<Failure>> {
     let Report { violation: Some(violation), events, groups, .. } = report else { return Ok(None) };
-    let (directory, violations) = (test.directory(scenario.seed)?, report.violation.as_slice());
+    let directory = test.directory(scenario.seed)?;
+    let violations = report.violation.as_slice();
     let file = directory.join("scenario.json");
     let replay = format!("QUIPU_SCENARIO={} {}", bundle::quoted(&file), test.command());
     let heading =
@@ -268,7 +277,9 @@ fn describe(test: &Test, scenario: &Scenario, report: &Report) -> anyhow::Result
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "seed {} breaks {}\n", self.seed, self.promise)?;
-        self.story.iter().try_for_each(|line| writeln!(f, "{line}"))?;
+        for line in &self.story {
+            writeln!(f, "{line}")?;
+        }
         let page = self.directory.join("timeline.html");
         write!(f, "\n{}\n\ntimeline: {}\nreplay:   {}", self.details, page.display(), self.replay)
     }

@@ -7,7 +7,8 @@ const MAX_LINES: usize = 40;
 
 /// Lists faults, calls and notes, up to the answer to the last of the `wrong` calls.
 pub(super) fn of(events: &[Event], wrong: &[u64]) -> Vec<String> {
-    let is_last = |it: &Event| matches!(it.what, EventKind::Completed { operation, .. } if wrong.contains(&operation));
+    let is_last =
+        |event: &Event| matches!(event.what, EventKind::Completed { operation, .. } if wrong.contains(&operation));
     let events = events.iter().rposition(is_last).map_or(events, |last| &events[..=last]);
     let line = |event: &Event| {
         let text = match &event.what {

@@ -24,7 +24,9 @@ impl Run<'_> {
         }
         let limit = self.scenario.revocation_limit();
         let violations = self.access.lock().judge_uses(limit, &appended);
-        violations.into_iter().for_each(|violation| self.recorder.violated(self.now(), violation, None));
+        for violation in violations {
+            self.recorder.violated(self.now(), violation, None);
+        }
         self.check_audit();
     }
 
@@ -37,9 +39,12 @@ impl Run<'_> {
             return self.violated("every-copy-can-be-read", format!("the audit log: not within {READING_LIMIT:?}"));
         };
         let events = self.recorder.record().events;
-        let last_stop = events.iter().filter(|it| matches!(it.what, EventKind::Stopped { .. })).map(|it| it.at).max();
+        let last_stop =
+            events.iter().filter(|event| matches!(event.what, EventKind::Stopped { .. })).map(|event| event.at).max();
         let violations = self.access.lock().judge_audit(&audit, last_stop);
-        violations.into_iter().for_each(|violation| self.recorder.violated(self.now(), violation, None));
+        for violation in violations {
+            self.recorder.violated(self.now(), violation, None);
+        }
     }
 
     fn waiting_audit_records(&self) -> u64 {

@@ -17,10 +17,11 @@ impl Run<'_> {
         let stored: Vec<_> = disks.iter().map(|disk| chunk_files::durable(disk)).collect();
         // The last observation of the commit index may be older than the nodes' states.
         let applied =
-            self.cluster.nodes.values().filter_map(|it| Some(it.server()?.node().applied_archive(log)?.0.get()));
+            self.cluster.nodes.values().filter_map(|node| Some(node.server()?.node().applied_archive(log)?.0.get()));
         let committed = applied.max().max(self.always.committed().get(&log).copied());
         for (node, here) in self.cluster.nodes.values().zip(&stored) {
-            let Some((applied, archive, purges_before)) = node.server().and_then(|it| it.node().applied_archive(log))
+            let Some((applied, archive, purges_before)) =
+                node.server().and_then(|server| server.node().applied_archive(log))
             else {
                 continue;
             };
@@ -30,7 +31,8 @@ impl Run<'_> {
                 continue;
             }
             let named = chunk_files::named_by(&disks, log, &archive).unwrap_or_default();
-            let fewest = named.iter().map(|hash| stored.iter().filter(|it| it.contains(&(log, *hash))).count()).min();
+            let fewest =
+                named.iter().map(|hash| stored.iter().filter(|chunks| chunks.contains(&(log, *hash))).count()).min();
             if fewest.unwrap_or(0) < 2 - usize::from(self.copy_status.node().is_some()) {
                 self.violated("archives-are-on-a-majority", format!("a chunk of {archive:?} is on {fewest:?} disks"));
             }

@@ -55,7 +55,7 @@ impl Run<'_> {
 
     /// Checks that snapshots of a node's current states would lose nothing.
     pub(super) fn check_snapshots(&self, number: u64) {
-        if let Some(loss) = self.cluster.nodes[&number].server().and_then(|it| it.node().lossy_snapshot()) {
+        if let Some(loss) = self.cluster.nodes[&number].server().and_then(|server| server.node().lossy_snapshot()) {
             self.violated("snapshots-restore-their-state", format!("node {number}: {loss}"));
         }
     }
@@ -69,7 +69,7 @@ impl Run<'_> {
     fn audit_journal(&self, number: u64) -> bool {
         let node = &self.cluster.nodes[&number];
         let is_good = self.copy_status.node() != Some(number);
-        let Some(replicas) = node.medium.replicas(&node.disk()).filter(|it| is_good && !it.is_empty()) else {
+        let Some(replicas) = node.medium.replicas(&node.disk()).filter(|keys| is_good && !keys.is_empty()) else {
             return false;
         };
         for (kv, index) in [(node.copy_metadata(self.audit_seed()), "its index"), (MemoryKv::new(), "a new index")] {

@@ -27,7 +27,9 @@ impl Run<'_> {
             return self.violated("a-burst-is-served", "its logs were not written, or did not fall asleep".to_owned());
         }
         let catalog_leader = self.always.leaders().remove(&LogId::CATALOG);
-        self.cluster.nodes.values().for_each(|node| node.host.cpu.set_cost(Duration::from_micros(plan.poll_us)));
+        for node in self.cluster.nodes.values() {
+            node.host.cpu.set_cost(Duration::from_micros(plan.poll_us));
+        }
         match self.ask(JudgeTask::Burst(plan), BURST_LIMIT) {
             Some(JudgeResult::LongestAppend(longest)) if longest > APPEND_LIMIT => {
                 self.violated("a-bystander-is-served", format!("an append took {longest:?} during {plan:?}"));
@@ -50,7 +52,8 @@ impl Run<'_> {
     /// Restarts a follower of the catalog. The leaders of all awake logs then wake its replicas at once.
     fn restart_beside_awake_logs(&mut self) {
         let catalog = self.always.groups().find(|(group, _)| *group == LogId::CATALOG);
-        let follower = catalog.and_then(|(_, replicas)| replicas.values().find(|it| it.status.role != Role::Leader));
+        let follower =
+            catalog.and_then(|(_, replicas)| replicas.values().find(|replica| replica.status.role != Role::Leader));
         let Some(node) = follower.map(|replica| replica.node) else { return };
         self.restart(node);
         if !self.until(START_LIMIT, |run| run.cluster.nodes[&node].server().is_some()) {
@@ -60,7 +63,8 @@ impl Run<'_> {
 
     /// Returns true once no replica of a log has been awake for several election timeouts.
     fn comes_to_rest(&mut self) -> bool {
-        let (calm, mut awake_at) = (self.scenario.election_timeout() * STAYING_TIMEOUTS, self.now());
+        let calm = self.scenario.election_timeout() * STAYING_TIMEOUTS;
+        let mut awake_at = self.now();
         self.until(REST_LIMIT + calm, |run| {
             let mut servers = run.cluster.nodes.values().filter_map(|node| node.server());
             if servers.any(|server| server.node().has_awake_logs()) {

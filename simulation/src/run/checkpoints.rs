@@ -61,28 +61,35 @@ impl Run<'_> {
         let Some((_, log)) = self.checkpointed() else { return };
         let replicas =
             self.always.groups().filter(|(group, _)| *group == log).flat_map(|(_, replicas)| replicas.values());
-        let Some(leader) = replicas.filter(|it| it.status.role == Role::Leader).max_by_key(|it| it.status.term) else {
+        let Some(leader) =
+            replicas.filter(|replica| replica.status.role == Role::Leader).max_by_key(|replica| replica.status.term)
+        else {
             return;
         };
         let Some((_, kept)) =
-            self.cluster.nodes[&leader.node].server().and_then(|it| it.node().applied_checkpoints(log))
+            self.cluster.nodes[&leader.node].server().and_then(|server| server.node().applied_checkpoints(log))
         else {
             return;
         };
         let membership = &leader.status.membership;
-        let (known, earlier) = (&mut self.chunk_voters.0, std::mem::replace(&mut self.chunk_voters.1, kept.clone()));
-        let new: Vec<_> =
-            membership.replicas.iter().filter(|(id, _)| membership.is_voter(**id) && known.insert(**id)).collect();
+        let known = &mut self.chunk_voters.0;
+        let earlier = std::mem::replace(&mut self.chunk_voters.1, kept.clone());
+        let mut new = Vec::new();
+        for (id, node) in &membership.replicas {
+            if membership.is_voter(*id) && known.insert(*id) {
+                new.push((id, node));
+            }
+        }
         for (replica, node) in new {
             let Some(node) = self.cluster.nodes.get(&node.get()) else { continue };
             // A fault may have taken its disk since.
-            let is_there = node
-                .server()
-                .is_some_and(|it| it.node().journal().replicas_of(log).iter().any(|key| key.replica == *replica));
+            let is_there = node.server().is_some_and(|server| {
+                server.node().journal().replicas_of(log).iter().any(|key| key.replica == *replica)
+            });
             let named = kept
                 .iter()
-                .filter(|it| earlier.contains(it))
-                .filter_map(|it| chunk_files::named_by(&self.disks(), log, it));
+                .filter(|checkpoint| earlier.contains(checkpoint))
+                .filter_map(|checkpoint| chunk_files::named_by(&self.disks(), log, checkpoint));
             let stored = chunk_files::durable(&node.disk());
             if let Some(hash) = named.flatten().find(|hash| is_there && !stored.contains(&(log, *hash))) {
                 self.violated(
@@ -114,7 +121,7 @@ impl Run<'_> {
     fn difference(&self, log: LogId, kept: &[Checkpoint]) -> Option<String> {
         let disks = self.disks();
         let named: BTreeSet<Digest> =
-            kept.iter().filter_map(|it| chunk_files::named_by(&disks, log, it)).flatten().collect();
+            kept.iter().filter_map(|checkpoint| chunk_files::named_by(&disks, log, checkpoint)).flatten().collect();
         self.cluster.nodes.values().find_map(|node| {
             let has_replica = !node.server()?.node().journal().replicas_of(log).is_empty();
             let disk = node.disk();

@@ -16,7 +16,8 @@ impl Run<'_> {
     pub(super) fn check_cut_link(&mut self) {
         let mut jobs = self.scenario.clients.iter().flat_map(|client| &client.jobs);
         let has_transactions = jobs.any(|job| matches!(job, Job::Transactions { .. }));
-        let (seed, nodes) = (self.scenario.seed, self.scenario.nodes);
+        let seed = self.scenario.seed;
+        let nodes = self.scenario.nodes;
         if !has_transactions || nodes < 3 || !self.scenario.relays_connections() {
             return;
         }

@@ -52,12 +52,17 @@ impl Run<'_> {
     pub(super) fn listen(&self) {
         let nodes = self.cluster.nodes.clone();
         let hosts = self.cluster.links.hosts();
-        let (armed, crashed, recorder) = (Rc::clone(&self.armed), Rc::clone(&self.crashed), self.recorder.clone());
-        let (rules, suspensions) = (Arc::clone(&self.cluster.rules), Arc::clone(&self.cluster.suspensions));
-        let (chain, has_changed) = (Rc::clone(&self.chain), Rc::clone(&self.has_changed));
+        let armed = Rc::clone(&self.armed);
+        let crashed = Rc::clone(&self.crashed);
+        let recorder = self.recorder.clone();
+        let rules = Arc::clone(&self.cluster.rules);
+        let suspensions = Arc::clone(&self.cluster.suspensions);
+        let chain = Rc::clone(&self.chain);
+        let has_changed = Rc::clone(&self.has_changed);
         let reshaped = Rc::clone(&self.reshaped);
         points::listen(move |origin, reached| {
-            let (now, point) = (clock::now(), reached.name.as_str());
+            let now = clock::now();
+            let point = reached.name.as_str();
             recorder.mark(now, point);
             let node = if let Origin::Node(number) = origin { nodes.get(&number) } else { None };
             // A process that has crashed at a point runs until the end of the tick, without any effect.
@@ -69,10 +74,15 @@ impl Run<'_> {
             }
             has_changed.set(has_changed.get() || CHANGES.contains(&point));
             let Some(node) = node.filter(|node| node.is_up()) else { return };
-            reshaped.borrow_mut().extend(RESHAPES.contains(&point).then_some(node.number));
+            if RESHAPES.contains(&point) {
+                reshaped.borrow_mut().insert(node.number);
+            }
             let mut armed = armed.borrow_mut();
-            armed.extend(chain.borrow_mut().on_point(node.number, point));
-            let waits = |it: &ArmedCrash| it.node == node.number && it.point == point && it.reached.is_none();
+            if let Some(crash) = chain.borrow_mut().on_point(node.number, point) {
+                armed.push(crash);
+            }
+            let waits =
+                |crash: &ArmedCrash| crash.node == node.number && crash.point == point && crash.reached.is_none();
             let Some(position) = armed.iter().position(waits) else { return };
             if armed[position].skip > 0 {
                 armed[position].skip -= 1;

@@ -52,7 +52,8 @@ impl Run<'_> {
     }
 
     pub(super) fn check_failover(&mut self) {
-        let (lease, timing) = (self.scenario.election_timeout(), &self.scenario.timing);
+        let lease = self.scenario.election_timeout();
+        let timing = &self.scenario.timing;
         let step_ms = timing.latency_ms.max(timing.disk_us.1 / 1_000) + timing.tick_ms;
         if self.scenario.settings.get("raft.heartbeat_ms").is_none_or(|heartbeat_ms| STEPS * step_ms > *heartbeat_ms) {
             // On so slow a network or disk, a failover may take as long as a timeout.

@@ -54,14 +54,14 @@ pub(super) async fn leave_a_hung_disk(context: &Context, log: &str, leader: &Ato
     let mut reader = client.reader(&name, config).expect("a good configuration");
     let _ = environment.clock.timeout(SETTLING_TIME, reader.next()).await;
     // A log that sleeps has no leader.
-    let Some(node) = client.describe_log(&name).await.ok().and_then(|it| it.leader) else { return };
+    let Some(node) = client.describe_log(&name).await.ok().and_then(|description| description.leader) else { return };
     leader.store(node.get(), Ordering::Relaxed);
     environment.clock.sleep(SETTLING_TIME).await;
     append_until_acknowledged(context, log).await;
     environment.clock.sleep(HAND_OVER_TIME).await;
     append_until_acknowledged(context, log).await;
     let end = end_of(context, &name).await;
-    while reader.next().await.is_ok_and(|record| record.is_some_and(|it| it.offset.next() < end)) {}
+    while reader.next().await.is_ok_and(|record| record.is_some_and(|record| record.offset.next() < end)) {}
 }
 
 async fn end_of(context: &Context, log: &LogName) -> Offset {

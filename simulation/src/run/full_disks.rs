@@ -40,10 +40,13 @@ impl Run<'_> {
 
     fn fill_and_heal(&mut self) -> Result<(), String> {
         let Some(plan) = &self.scenario.full_disks else { return Ok(()) };
-        let (segment, nodes) = (self.scenario.settings["journal.segment_bytes"], self.scenario.nodes);
+        let segment = self.scenario.settings["journal.segment_bytes"];
+        let nodes = self.scenario.nodes;
         let disks = || plan.disks.iter().copied().filter(|(node, _)| *node <= nodes);
         self.remove_ended();
-        (1..=nodes).for_each(|node| self.start_if_down(node));
+        for node in 1..=nodes {
+            self.start_if_down(node);
+        }
         self.becomes_whole()?;
         // From here on, no replica may stop.
         self.may_stop.clear();
@@ -55,7 +58,8 @@ impl Run<'_> {
         let has_replica = |run: &Self, node: u64| {
             run.cluster.nodes[&node].server().is_some_and(|server| !server.node().journal().replicas_of(id).is_empty())
         };
-        let (low, most) = (self.low_space_bytes(), disks().map(|(_, segments)| segments).max().unwrap_or(0));
+        let low = self.low_space_bytes();
+        let most = disks().map(|(_, segments)| segments).max().unwrap_or(0);
         if plan.by_another_program {
             self.does(Task::Fill(FILLING, low + 8 * segment))?;
             self.becomes_whole()?;
@@ -70,7 +74,9 @@ impl Run<'_> {
             self.recorder.mark(self.now(), "disks-filled");
         }
         self.does(Task::Upload)?;
-        plan.restarts.iter().filter(|node| **node <= nodes).for_each(|node| self.restart(*node));
+        for node in plan.restarts.iter().filter(|node| **node <= nodes) {
+            self.restart(*node);
+        }
         self.does(Task::Free(plan.remedy))?;
         if plan.remedy == Remedy::Delete {
             self.recreated.lock().add_gone(id);
@@ -87,7 +93,11 @@ impl Run<'_> {
     }
 
     fn has_full_disk(&self) -> bool {
-        self.cluster.nodes.values().filter_map(|node| node.server()).any(|it| it.node().journal().low_space().is_some())
+        self.cluster
+            .nodes
+            .values()
+            .filter_map(|node| node.server())
+            .any(|server| server.node().journal().low_space().is_some())
     }
 
     fn does(&mut self, task: Task) -> Result<(), String> {
@@ -98,9 +108,10 @@ impl Run<'_> {
     }
 
     fn becomes_whole(&mut self) -> Result<(), String> {
-        match self.until(WHOLE_LIMIT, Self::is_whole) {
-            true => Ok(()),
-            false => Err(format!("after {WHOLE_LIMIT:?}: {}", self.what_is_missing())),
+        if self.until(WHOLE_LIMIT, Self::is_whole) {
+            Ok(())
+        } else {
+            Err(format!("after {WHOLE_LIMIT:?}: {}", self.what_is_missing()))
         }
     }
 }

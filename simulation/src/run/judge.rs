@@ -119,9 +119,12 @@ pub(super) fn new(cluster: &Cluster<'_>, shared: &Shared) -> (Judge, impl Fn(Hos
     let (questions, receiver) = mpsc::unbounded_channel();
     let verdict = Arc::new(Mutex::new(None));
     let receiver = Arc::new(tokio::sync::Mutex::new(receiver));
-    let (answer, addresses, shared) = (Arc::clone(&verdict), cluster.addresses(), shared.clone());
+    let answer = Arc::clone(&verdict);
+    let addresses = cluster.addresses();
+    let shared = shared.clone();
     let work = move |host: Host| -> BoxFuture<'static, ()> {
-        let (receiver, answer) = (Arc::clone(&receiver), Arc::clone(&answer));
+        let receiver = Arc::clone(&receiver);
+        let answer = Arc::clone(&answer);
         let context = Context::new(NUMBER, &host, &addresses, &shared);
         Box::pin(async move {
             let mut receiver = receiver.lock().await;
@@ -228,7 +231,8 @@ async fn execute(context: &Context, question: JudgeTask) -> JudgeResult {
 }
 
 async fn read_audit(context: &Context) -> Option<AuditLog> {
-    let (log, mut records) = (LogName::audit(), Vec::new());
+    let log = LogName::audit();
+    let mut records = Vec::new();
     let mut reader = context.client.reader(&log, ReaderConfig::default()).expect("a good configuration");
     loop {
         match reader.next().await {
@@ -322,11 +326,15 @@ fn known<'a>(context: &Context, log: &str, held: impl Iterator<Item = &'a (u64, 
         return known;
     }
     let mut learn = |offset: u64, value: u64| _ = known.entry(offset).or_insert(value);
-    held.for_each(|(offset, value)| learn(*offset, *value));
+    for (offset, value) in held {
+        learn(*offset, *value);
+    }
     let operations = context.shared.history.snapshot();
     for operation in operations.iter().filter(|operation| operation.log == log) {
         if let Outcome::Read { records } = &operation.outcome {
-            records.iter().for_each(|(offset, value)| learn(*offset, *value));
+            for (offset, value) in records {
+                learn(*offset, *value);
+            }
         }
     }
     for operation in operations.iter().filter(|operation| operation.log == log) {
@@ -336,7 +344,9 @@ fn known<'a>(context: &Context, log: &str, held: impl Iterator<Item = &'a (u64, 
             _ => None,
         };
         if let Some((values, start)) = landed {
-            (*start..).zip(values).for_each(|(offset, value)| learn(offset, *value));
+            for (offset, value) in (*start..).zip(values) {
+                learn(offset, *value);
+            }
         }
     }
     known

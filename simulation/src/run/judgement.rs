@@ -78,7 +78,9 @@ impl Run<'_> {
         let limit = READING_LIMIT;
         // The simulated network does not retransmit: a partition may have blocked a connection that has been
         // idle since. Its next use would wait for a timeout, and the following checks assume no fault.
-        self.cluster.nodes.values().for_each(|node| node.host.resets.reset_all());
+        for node in self.cluster.nodes.values() {
+            node.host.resets.reset_all();
+        }
         self.check_readiness();
         self.check_access();
         self.check_internal_groups();
@@ -103,7 +105,9 @@ impl Run<'_> {
         self.judge_recovered_copy(&copies);
         self.check_final_chunks();
         self.check_budgets();
-        (1..=self.scenario.nodes).for_each(|node| self.audit(node));
+        for node in 1..=self.scenario.nodes {
+            self.audit(node);
+        }
         match self.scenario.judgement {
             Judgement::Full => self.judge_with_patience(),
             Judgement::Brief | Judgement::Journals => self.check_full_disks(),
@@ -160,7 +164,9 @@ impl Run<'_> {
         let watched = self.scenario.election_timeout() * STAYING_TIMEOUTS;
         self.until(watched, |run| {
             // A wake-up needs an election.
-            run.sleeping_groups().iter().for_each(|group| _ = before.remove(group));
+            for group in &run.sleeping_groups() {
+                before.remove(group);
+            }
             false
         });
         self.cluster.links.undo(&self.cluster.sim, &cut);

@@ -25,7 +25,9 @@ impl Run<'_> {
         if self.scenario.kafka_jobs() == 0 || !is_chosen {
             return;
         }
-        (1..=self.scenario.nodes).for_each(|node| self.start_if_down(node));
+        for node in 1..=self.scenario.nodes {
+            self.start_if_down(node);
+        }
         self.until(WHOLE_LIMIT, Self::is_whole);
         self.ask_kafka(Task::Produce);
         self.cluster.suspend(PRODUCER_EXPIRY);

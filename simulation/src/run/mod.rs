@@ -212,7 +212,9 @@ impl<'a> Run<'a> {
             contact_first: scenario.has_another_cluster(),
         };
         for (number, plan) in (1..).zip(&scenario.clients) {
-            let (plan, shared, addresses) = (plan.clone(), shared.clone(), cluster.addresses());
+            let plan = plan.clone();
+            let shared = shared.clone();
+            let addresses = cluster.addresses();
             cluster
                 .add_client(move |host| workloads::run(number, host, addresses.clone(), plan.clone(), shared.clone()));
         }
@@ -357,7 +359,8 @@ impl<'a> Run<'a> {
         for node in self.cluster.nodes.keys().copied().collect::<Vec<_>>() {
             self.cluster.nodes[&node].disk().disarm();
             // An operator restarts a node whose replicas have given up.
-            let gave_up = self.cluster.nodes[&node].server().is_some_and(|it| !it.node().failed_replicas().is_empty());
+            let gave_up =
+                self.cluster.nodes[&node].server().is_some_and(|server| !server.node().failed_replicas().is_empty());
             if gave_up {
                 self.restart(node);
             }
@@ -454,7 +457,8 @@ impl<'a> Run<'a> {
         let simulated = self.now();
         let servers = self.cluster.nodes.values().filter_map(|node| node.server());
         let groups = servers.flat_map(|server| server.node().log_names()).collect();
-        let (recorder, history) = (self.recorder.clone(), self.history.clone());
+        let recorder = self.recorder.clone();
+        let history = self.history.clone();
         // Further events are not part of the run.
         let record = recorder.record();
         let operations = history.snapshot();

@@ -47,7 +47,7 @@ impl Run<'_> {
                 is_rotted: &|key| {
                     // The journal forgets the damage before the replica runs again.
                     let damage = raft.journal().damage(key);
-                    self.rotted.iter().any(|rot| rot.key == key && damage.is_none_or(|it| rot.explains(it)))
+                    self.rotted.iter().any(|rot| rot.key == key && damage.is_none_or(|damage| rot.explains(damage)))
                 },
                 restarts: &|key| raft.restarts(key),
                 entries: &|key, index| raft.journal().entry_id(key, index),
@@ -124,8 +124,8 @@ impl Run<'_> {
     pub(crate) fn leaders(&self) -> Vec<u64> {
         let mut leaders = BTreeSet::new();
         for (_, replicas) in self.always.groups() {
-            let leads = |it: &&Replica| it.status.role == Role::Leader;
-            leaders.extend(replicas.values().filter(leads).map(|it| it.node));
+            let leads = |replica: &&Replica| replica.status.role == Role::Leader;
+            leaders.extend(replicas.values().filter(leads).map(|replica| replica.node));
         }
         leaders.into_iter().filter(|node| self.cluster.nodes[node].is_up()).collect()
     }
@@ -173,7 +173,9 @@ impl Run<'_> {
                 };
                 let behind = status.durable < leader.last || status.applied < leader.last;
                 if behind || leader.committed < leader.last {
-                    let (durable, applied, last) = (status.durable, status.applied, leader.last);
+                    let durable = status.durable;
+                    let applied = status.applied;
+                    let last = leader.last;
                     return Some(format!(
                         "group {group}: replica {replica} has fsynced {durable:?}, applied {applied:?} of {last:?}"
                     ));
@@ -203,7 +205,9 @@ impl Run<'_> {
     pub(super) fn check_budgets(&mut self) {
         const BUDGETS: [&str; 4] = ["rounds-in-flight", "entries-in-flight", "append-queue-bytes", "waiting-commands"];
         for node in self.cluster.nodes.clone().values() {
-            let taken = || node.server()?.footprint().into_iter().find(|it| it.value > 0 && BUDGETS.contains(&it.name));
+            let taken = || {
+                node.server()?.footprint().into_iter().find(|usage| usage.value > 0 && BUDGETS.contains(&usage.name))
+            };
             if !self.until(CALM_LIMIT, |_| taken().is_none()) {
                 self.violated("budgets-are-returned", format!("node {}: {:?}", node.number, taken()));
             }

@@ -18,8 +18,10 @@ pub(super) type Backlogs = BTreeMap<(LogId, ReplicaId), u64>;
 
 /// The newest membership that is known to be committed.
 fn committed_membership(replicas: &BTreeMap<ReplicaId, Replica>) -> Option<&Membership> {
-    let newest =
-        replicas.values().map(|it| &it.status).max_by_key(|it| (it.membership.set_at, it.membership_committed))?;
+    let newest = replicas
+        .values()
+        .map(|replica| &replica.status)
+        .max_by_key(|status| (status.membership.set_at, status.membership_committed))?;
     newest.membership_committed.then_some(&newest.membership)
 }
 
@@ -41,7 +43,9 @@ impl Run<'_> {
         self.moved_away.extend(leaving.into_iter().flatten());
         let version = self.newest_catalog(|catalog| {
             for (group, replicas) in self.always.groups().filter(|_| catalog.cluster().is_some()) {
-                committed_membership(replicas).into_iter().for_each(|it| self.check_voters(catalog, group, it));
+                if let Some(membership) = committed_membership(replicas) {
+                    self.check_voters(catalog, group, membership);
+                }
             }
             catalog.version()
         });
@@ -80,7 +84,9 @@ impl Run<'_> {
     fn check_new_voters(&mut self) {
         let mut backlogs = std::mem::take(&mut self.backlogs);
         for (group, replicas) in self.always.groups() {
-            let Some(newest) = replicas.values().map(|it| &it.status).max_by_key(|it| it.membership.set_at) else {
+            let Some(newest) =
+                replicas.values().map(|replica| &replica.status).max_by_key(|status| status.membership.set_at)
+            else {
                 continue;
             };
             for id in newest.membership.replicas.keys() {
@@ -88,8 +94,9 @@ impl Run<'_> {
                     let before = newest.committed.min(newest.membership.set_at).map_or(0, |entry| entry.index.get());
                     backlogs.entry((group, *id)).or_insert(before);
                 } else if let Some(needed) = backlogs.remove(&(group, *id))
-                    && let Some(replica) =
-                        replicas.get(id).filter(|it| !it.unsure && Some(it.node) != self.copy_status.node())
+                    && let Some(replica) = replicas
+                        .get(id)
+                        .filter(|replica| !replica.unsure && Some(replica.node) != self.copy_status.node())
                     && replica.status.durable.max(replica.status.applied).map_or(0, |entry| entry.index.get()) < needed
                 {
                     let details =
@@ -129,7 +136,7 @@ impl Run<'_> {
 
     /// Returns true if the disk of `node` may hold a catalog without it. Its process ends only later.
     pub(super) fn is_being_removed(&self, node: u64) -> bool {
-        let phase = self.newest_catalog(|catalog| catalog.nodes().get(&NodeId::new(node)).map(|it| it.phase));
+        let phase = self.newest_catalog(|catalog| catalog.nodes().get(&NodeId::new(node)).map(|entry| entry.phase));
         matches!(phase, Some(None | Some(NodePhase::Removing)))
     }
 
@@ -145,14 +152,14 @@ impl Run<'_> {
 /// A node or a group that the planner still has to change.
 fn unsettled(catalog: &Catalog) -> Option<String> {
     let voters: BTreeSet<NodeId> =
-        catalog.nodes().iter().filter(|(_, it)| it.catalog_voter).map(|(id, _)| *id).collect();
+        catalog.nodes().iter().filter(|(_, entry)| entry.catalog_voter).map(|(id, _)| *id).collect();
     let log = catalog.logs().iter().find(|(_, log)| {
         let nodes: BTreeSet<NodeId> = log.wanted.iter().map(|place| place.node).collect();
         let is_placed =
             if log.is_internal() { nodes == voters } else { u32::try_from(nodes.len()).ok() == log.config.replicas };
         log.moving.is_some()
             || !is_placed
-            || nodes.iter().any(|node| catalog.nodes().get(node).is_none_or(|it| !it.is_active()))
+            || nodes.iter().any(|node| catalog.nodes().get(node).is_none_or(|entry| !entry.is_active()))
     });
     let is_planning = catalog.is_balancing() || catalog.nodes().values().any(|node| node.is_dead);
     log.map(|log| format!("{log:?}")).or_else(|| is_planning.then(|| "a node is dead, or is balanced".to_owned()))

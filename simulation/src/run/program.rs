@@ -29,14 +29,15 @@ impl Run<'_> {
     fn check_program(&mut self, program: &dyn Program) {
         let processes = 1..=self.scenario.clients.len() as u64;
         let healed: Vec<_> = processes.map(|number| (number, program.progress(number))).collect();
-        let running =
-            |run: &Self| -> Vec<_> { healed.iter().filter(|it| !run.finished.lock().contains(&(it.0, 0))).collect() };
+        let running = |run: &Self| -> Vec<_> {
+            healed.iter().filter(|process| !run.finished.lock().contains(&(process.0, 0))).collect()
+        };
         // The first step may have begun before the healing.
         let behind = |run: &Self| {
             running(run).into_iter().filter(|(number, then)| program.progress(*number).succeeded < then.succeeded + 2)
         };
         let error = |number| {
-            program.progress(number).last_error.map(|it| format!("; its last error: {it}")).unwrap_or_default()
+            program.progress(number).last_error.map(|error| format!("; its last error: {error}")).unwrap_or_default()
         };
         self.until(LIMIT, |run| behind(run).next().is_none());
         if let Some(&(number, _)) =

@@ -23,11 +23,11 @@ pub(super) fn obstacle(raft: &RaftNode, always: &Always, may_have_new_replicas: 
         return None;
     }
     let running = raft.replicas().into_iter().map(|(group, replica, _)| (group, replica));
-    let sleeping = raft.sleeping_replicas().into_iter().map(|it| (it.key.group, it.key.replica));
+    let sleeping = raft.sleeping_replicas().into_iter().map(|replica| (replica.key.group, replica.key.replica));
     let here: BTreeMap<LogId, ReplicaId> = running.chain(sleeping).collect();
     always.groups().find_map(|(group, replicas)| {
         let own = here.get(&group)?;
-        let memberships = || replicas.values().map(|it| &it.status.membership);
+        let memberships = || replicas.values().map(|replica| &replica.status.membership);
         if memberships().any(|membership| membership.is_voter(*own)) {
             return None;
         }
@@ -47,8 +47,14 @@ impl Run<'_> {
         let complaint = |run: &Self| {
             run.cluster.nodes.values().find_map(|node| {
                 let server = node.server()?;
-                let lost =
-                    server.node().readiness().absences().lost.first.pop().map(|it| format!("{} is lost", it.name));
+                let lost = server
+                    .node()
+                    .readiness()
+                    .absences()
+                    .lost
+                    .first
+                    .pop()
+                    .map(|absent| format!("{} is lost", absent.name));
                 Some(format!("node {}: {}", node.number, server.why_not_ready().or(lost)?))
             })
         };
@@ -73,7 +79,10 @@ impl Run<'_> {
         let server = self.cluster.nodes.values().find_map(|node| node.server())?;
         let voters = |group: LogId| -> Option<BTreeSet<NodeId>> {
             let (_, replicas) = self.always.groups().find(|(id, _)| *id == group)?;
-            let newest = replicas.values().map(|it| &it.status.membership).max_by_key(|it| it.set_at)?;
+            let newest = replicas
+                .values()
+                .map(|replica| &replica.status.membership)
+                .max_by_key(|membership| membership.set_at)?;
             Some(newest.replicas.iter().filter(|(id, _)| newest.is_voter(**id)).map(|(_, node)| *node).collect())
         };
         let of_catalog = voters(LogId::CATALOG).unwrap_or_default();

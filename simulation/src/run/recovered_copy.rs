@@ -13,7 +13,8 @@ const RESTORING_LIMIT: Duration = Duration::from_secs(60);
 impl Run<'_> {
     /// Waits until the backup was restored and used, if the run has one.
     pub(super) fn wait_for_recovered_copy(&mut self) {
-        if !self.until(RESTORING_LIMIT, |run| run.cluster.recovered_copy.as_ref().is_none_or(|it| !it.is_running())) {
+        if !self.until(RESTORING_LIMIT, |run| run.cluster.recovered_copy.as_ref().is_none_or(|copy| !copy.is_running()))
+        {
             self.violated("a-recovered-copy-stands-alone", format!("it was not used within {RESTORING_LIMIT:?}"));
         }
     }

@@ -46,11 +46,16 @@ impl Run<'_> {
     pub(super) fn is_resynced(&self, node: u64, boot: u64, targets: &BTreeMap<LogId, u64>) -> bool {
         let host = &self.cluster.nodes[&node];
         let Some(server) = host.server().filter(|_| host.serves()) else { return false };
-        let (raft, mut asleep) = (server.node(), self.sleeping_groups());
-        raft.replicas().iter().for_each(|(group, ..)| _ = asleep.remove(group));
+        let raft = server.node();
+        let mut asleep = self.sleeping_groups();
+        for (group, ..) in &raft.replicas() {
+            asleep.remove(group);
+        }
         raft.changing_count() == 0
             && raft.failed_replicas().is_empty()
-            && self.sleeping().all(|(_, it)| it.votes && reaches(it.last, targets.get(&it.key.group)))
+            && self
+                .sleeping()
+                .all(|(_, replica)| replica.votes && reaches(replica.last, targets.get(&replica.key.group)))
             && self.always.is_resynced(node, boot, targets, &asleep)
     }
 
@@ -65,8 +70,10 @@ impl Run<'_> {
         if self.scenario.has_operator() && self.ask(JudgeTask::LiftRates, WHOLE_LIMIT).is_none() {
             return self.violated("live-after-healing", format!("the policy was not changed within {WHOLE_LIMIT:?}"));
         }
-        let behind =
-            |run: &Self| run.sleeping().find(|(_, it)| !it.votes || !reaches(it.last, committed.get(&it.key.group)));
+        let behind = |run: &Self| {
+            run.sleeping()
+                .find(|(_, replica)| !replica.votes || !reaches(replica.last, committed.get(&replica.key.group)))
+        };
         let all_serve = |run: &Self| run.cluster.nodes.values().all(|node| node.serves());
         self.until(WHOLE_LIMIT, |run| all_serve(run) && behind(run).is_none());
         if let Some((node, replica)) = behind(self) {
@@ -84,10 +91,13 @@ impl Run<'_> {
         let mut names = self.history.created();
         names.retain(|name| !self.scenario.logs.iter().any(|log| log.name == *name && log.has_retention()));
         let logs: BTreeSet<_> = names.iter().filter_map(|name| server.node().log_id(&name.parse().ok()?)).collect();
-        let (calm, mut last_awake) = (self.scenario.election_timeout() * STAYING_TIMEOUTS, (self.now(), None));
+        let calm = self.scenario.election_timeout() * STAYING_TIMEOUTS;
+        let mut last_awake = (self.now(), None);
         let sleep = self.until(SLEEP_LIMIT, |run| {
             let servers = run.cluster.nodes.values().filter_map(|node| node.server());
-            if let Some(awake) = servers.flat_map(|it| it.node().replicas()).find(|(log, ..)| logs.contains(log)) {
+            if let Some(awake) =
+                servers.flat_map(|server| server.node().replicas()).find(|(log, ..)| logs.contains(log))
+            {
                 last_awake = (run.now(), Some(awake));
             }
             run.now() >= last_awake.0 + calm

@@ -59,7 +59,7 @@ impl Family {
     fn all() -> impl Iterator<Item = Self> {
         [Self::All, Self::Full, Self::Kafka, Self::Small]
             .into_iter()
-            .chain(FOCUSES.iter().map(|it| Self::Focus(it.name)))
+            .chain(FOCUSES.iter().map(|focus| Self::Focus(focus.name)))
     }
 
     const fn name(self) -> &'static str {
@@ -84,7 +84,7 @@ impl TryFrom<String> for Family {
 
     fn try_from(name: String) -> Result<Self, String> {
         Self::all()
-            .find(|it| it.name() == name)
+            .find(|family| family.name() == name)
             .ok_or_else(|| format!("{name}: expected one of {}", Self::names().join(", ")))
     }
 }

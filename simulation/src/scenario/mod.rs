@@ -338,11 +338,16 @@ impl Scenario {
             ("latency".to_owned(), format!("up to {} ms", self.timing.latency_ms)),
             ("disk".to_owned(), format!("{} to {} µs an operation", self.timing.disk_us.0, self.timing.disk_us.1)),
         ];
-        let step =
-            |it: &Step| format!("after {}: {:?} {:?}", it.after.as_deref().unwrap_or("that"), it.action, it.target);
-        lines.extend((1..).zip(&self.chain).map(|(number, it)| (format!("step {number}"), step(it))));
-        lines.extend(self.secured.then(|| ("TLS".to_owned(), "on".to_owned())));
-        lines.extend(self.burst.map(|it| ("burst".to_owned(), format!("{} logs, {} µs a poll", it.logs, it.poll_us))));
+        let step = |step: &Step| {
+            format!("after {}: {:?} {:?}", step.after.as_deref().unwrap_or("that"), step.action, step.target)
+        };
+        lines.extend((1..).zip(&self.chain).map(|(number, planned)| (format!("step {number}"), step(planned))));
+        if self.secured {
+            lines.push(("TLS".to_owned(), "on".to_owned()));
+        }
+        if let Some(burst) = self.burst {
+            lines.push(("burst".to_owned(), format!("{} logs, {} µs a poll", burst.logs, burst.poll_us)));
+        }
         lines.extend(self.settings.iter().map(|(key, value)| (key.clone(), value.to_string())));
         lines
     }
@@ -461,7 +466,8 @@ fn lasts_ms(chance: &mut StdRng, kind: Kind, settings: &BTreeMap<String, u64>) -
         return *[50, 300, 1_000, 3_000].choose(chance).expect("not empty");
     }
     // From a length that no node notices to one that changes everything.
-    let (heartbeat, election) = (settings["raft.heartbeat_ms"], settings["raft.election_timeout_max_ms"]);
+    let heartbeat = settings["raft.heartbeat_ms"];
+    let election = settings["raft.election_timeout_max_ms"];
     *[heartbeat / 2, 2 * heartbeat, election, 2 * election, 5 * election].choose(chance).expect("not empty")
 }
 

@@ -48,12 +48,12 @@ impl Scenario {
         let kinds: Vec<Kind> = kinds.into_iter().filter(|kind| nodes >= kind.least_nodes()).collect();
         let mut faults = plan(chance, &kinds, chaos_ms, &[800, 2_000], &settings);
         // Some outlast a session.
-        faults
-            .iter_mut()
-            .filter(|it| OF_PROCESSES.contains(&it.kind))
-            .for_each(|it| it.lasts_ms *= chance.random_range(1..=2));
+        for fault in faults.iter_mut().filter(|fault| OF_PROCESSES.contains(&fault.kind)) {
+            fault.lasts_ms *= chance.random_range(1..=2);
+        }
         let process = |_| {
-            let (pause_ms, mut at_us) = (pick(chance, &[50, 200, 500]), 0);
+            let pause_ms = pick(chance, &[50, 200, 500]);
+            let mut at_us = 0;
             let steps = std::iter::from_fn(|| {
                 let is_late = at_us / 1_000 > chaos_ms + LATE_PAUSE_MS;
                 at_us += chance.random_range(1..1_000 * if is_late { LATE_PAUSE_MS } else { pause_ms });

@@ -45,7 +45,8 @@ impl Scenario {
         if self.has_another_cluster() || self.has_second_processes() || chance.random_range(0..4) == 0 {
             return self;
         }
-        let (log, replicas) = (self.logs.len(), u32::try_from(self.nodes.min(3)).expect("at most three"));
+        let log = self.logs.len();
+        let replicas = u32::try_from(self.nodes.min(3)).expect("at most three");
         self.logs.push(LogPlan::without_retention("guarded".to_owned(), replicas));
         // Readers need new records also while their users may not append.
         let append = Job::Append {
@@ -81,7 +82,9 @@ impl Scenario {
         self.settings.insert("security.login_timeout_ms".to_owned(), LOGIN_TIMEOUT_MS);
         self.clients[0].jobs.push(Job::RevokeKeys);
         let mut kinds = vec![Kind::KeysRevoked, Kind::AuthorityRotated];
-        kinds.extend(self.has_exact_clocks().then_some(Kind::CertificatesExpire));
+        if self.has_exact_clocks() {
+            kinds.push(Kind::CertificatesExpire);
+        }
         let mut at_ms = 0;
         loop {
             at_ms += chance.random_range(100..=3_000);

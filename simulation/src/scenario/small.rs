@@ -30,29 +30,33 @@ const fn focus(name: &'static str, weight: usize, chaos_ms: u64, add: fn(Scenari
 }
 
 pub(super) const FOCUSES: &[Focus] = &[
-    focus("swarm", 12, 1_000, |it, _| it),
-    focus("minorities", 2, 2_500, |it, chance| it.with(Scenario::with_barriers).calm().splitting_five(chance)),
-    focus("lone-journal", 9, 15_000, |it, _| it.only(Component::Journal)),
-    focus("lone-chunks", 1, 4_000, |it, _| it.only(Component::Chunks)),
-    focus("replacements", 3, 4_000, |it, chance| {
-        let replaced = it.calm().trimming().and(Kind::EmptyDisk, chance.random_range(400..900), 100, chance.random());
+    focus("swarm", 12, 1_000, |scenario, _| scenario),
+    focus("minorities", 2, 2_500, |scenario, chance| {
+        scenario.with(Scenario::with_barriers).calm().splitting_five(chance)
+    }),
+    focus("lone-journal", 9, 15_000, |scenario, _| scenario.only(Component::Journal)),
+    focus("lone-chunks", 1, 4_000, |scenario, _| scenario.only(Component::Chunks)),
+    focus("replacements", 3, 4_000, |scenario, chance| {
+        let replaced =
+            scenario.calm().trimming().and(Kind::EmptyDisk, chance.random_range(400..900), 100, chance.random());
         replaced.and(pick(chance, &[Kind::EmptyDisk, Kind::LostMetadata]), 3_700, 100, chance.random())
     }),
-    focus("indexes", 2, 2_000, |it, chance| {
-        it.calm()
+    focus("indexes", 2, 2_000, |scenario, chance| {
+        scenario
+            .calm()
             .filling(chance)
             .often(chance, &[Kind::FailingMetadata, Kind::FailingMetadata, Kind::SlowDisk, Kind::Restart])
     }),
-    focus("repairs", 1, 5_000, |it, chance| it.calm().filling(chance).rotting(chance)),
-    focus("emergencies", 1, 500, |it, _| Scenario {
+    focus("repairs", 1, 5_000, |scenario, chance| scenario.calm().filling(chance).rotting(chance)),
+    focus("emergencies", 1, 500, |scenario, _| Scenario {
         judgement: Judgement::Journals,
-        ..it.calm().patient().with(Scenario::with_full_disks)
+        ..scenario.calm().patient().with(Scenario::with_full_disks)
     }),
-    focus("coordinators", 2, 4_000, |it, chance| {
+    focus("coordinators", 2, 4_000, |scenario, chance| {
         let clients = pick(chance, &[Scenario::with_replicas, Scenario::with_replicas, Scenario::with_reader_groups]);
-        it.with(clients).calm().with_leaders_cut_off(chance, 1_500)
+        scenario.with(clients).calm().with_leaders_cut_off(chance, 1_500)
     }),
-    focus("restarts", 4, 1_500, |it, chance| {
+    focus("restarts", 4, 1_500, |scenario, chance| {
         let clients = pick(
             chance,
             &[
@@ -64,84 +68,89 @@ pub(super) const FOCUSES: &[Focus] = &[
                 Scenario::with_retention,
             ],
         );
-        it.calm()
+        scenario
+            .calm()
             .with(clients)
             .often(chance, &[Kind::Restart, Kind::LostMetadata, Kind::PowerLossMany, Kind::EmptyDisk])
     }),
-    focus("laggards", 3, 1_800, |it, chance| {
-        let behind = it.calm().busy(chance, 600).and(Kind::Kill, chance.random_range(200..500), 1_100, chance.random());
+    focus("laggards", 3, 1_800, |scenario, chance| {
+        let behind =
+            scenario.calm().busy(chance, 600).and(Kind::Kill, chance.random_range(200..500), 1_100, chance.random());
         behind.and(Kind::LeaderTransferAll, 1_200, 0, 0)
     }),
-    focus("elections", 32, 1_500, |it, chance| it.calm().chained(chance, RAFT_POINTS)),
-    focus("lost-transfers", 1, 4_500, |it, chance| it.calm().losing_a_transfer(chance)),
-    focus("moving-uploads", 1, 4_000, |it, chance| it.calm().moving_during_uploads(chance)),
-    focus("old-disks", 3, 4_500, |it, chance| {
-        it.calm().and(Kind::OldDisk, 200, chance.random_range(600..1_200), chance.random())
+    focus("elections", 32, 1_500, |scenario, chance| scenario.calm().chained(chance, RAFT_POINTS)),
+    focus("lost-transfers", 1, 4_500, |scenario, chance| scenario.calm().losing_a_transfer(chance)),
+    focus("moving-uploads", 1, 4_000, |scenario, chance| scenario.calm().moving_during_uploads(chance)),
+    focus("old-disks", 3, 4_500, |scenario, chance| {
+        scenario.calm().and(Kind::OldDisk, 200, chance.random_range(600..1_200), chance.random())
     }),
-    focus("revocations", 3, 4_000, |it, chance| {
-        it.calm().with_busy_administrators().and(
+    focus("revocations", 3, 4_000, |scenario, chance| {
+        scenario.calm().with_busy_administrators().and(
             Kind::Partition,
             chance.random_range(500..1_000),
             3_500,
             chance.random(),
         )
     }),
-    focus("crashes", 10, 1_000, |it, chance| {
-        it.calm().busy(chance, 3_000).chained(chance, &["journal-written", "state-saved"])
+    focus("crashes", 10, 1_000, |scenario, chance| {
+        scenario.calm().busy(chance, 3_000).chained(chance, &["journal-written", "state-saved"])
     }),
-    focus("deposed-leaders", 4, 2_500, |it, chance| it.calm().busy(chance, 16).deposing(chance)),
-    focus("truncations", 4, 3_000, |it, chance| it.calm().filling(chance).deposing(chance)),
-    focus("relocations", 2, 3_500, |it, chance| it.calm().collecting_alone(chance)),
-    focus("metadata", 3, 2_500, |it, chance| it.calm().losing_metadata(chance)),
-    focus("resyncs", 3, 2_500, |it, chance| {
-        it.calm().with(Scenario::with_primaries).with(Scenario::with_late_appends).trimming().deposing(chance)
+    focus("deposed-leaders", 4, 2_500, |scenario, chance| scenario.calm().busy(chance, 16).deposing(chance)),
+    focus("truncations", 4, 3_000, |scenario, chance| scenario.calm().filling(chance).deposing(chance)),
+    focus("relocations", 2, 3_500, |scenario, chance| scenario.calm().collecting_alone(chance)),
+    focus("metadata", 3, 2_500, |scenario, chance| scenario.calm().losing_metadata(chance)),
+    focus("resyncs", 3, 2_500, |scenario, chance| {
+        scenario.calm().with(Scenario::with_primaries).with(Scenario::with_late_appends).trimming().deposing(chance)
     }),
-    focus("reads", 2, 600, |it, chance| it.with_many_readers().often(chance, &[Kind::SlowDisk])),
-    focus("memberships", 3, 5_000, |it, chance| {
-        it.calm().with(Scenario::with_an_operator).chained(chance, &["membership-step"]).deposing(chance)
+    focus("reads", 2, 600, |scenario, chance| scenario.with_many_readers().often(chance, &[Kind::SlowDisk])),
+    focus("memberships", 3, 5_000, |scenario, chance| {
+        scenario.calm().with(Scenario::with_an_operator).chained(chance, &["membership-step"]).deposing(chance)
     }),
-    focus("segments", 5, 2_500, |it, chance| it.filling(chance).chained(chance, STORAGE_POINTS)),
-    focus("full-disk", 2, 4_000, |it, chance| it.calm().filling(chance).without_space(chance)),
-    focus("damage", 6, 1_200, |it, chance| {
-        it.often(chance, &[Kind::BitFlip, Kind::BitFlip, Kind::BadSector, Kind::EmptyDisk])
+    focus("segments", 5, 2_500, |scenario, chance| scenario.filling(chance).chained(chance, STORAGE_POINTS)),
+    focus("full-disk", 2, 4_000, |scenario, chance| scenario.calm().filling(chance).without_space(chance)),
+    focus("damage", 6, 1_200, |scenario, chance| {
+        scenario.often(chance, &[Kind::BitFlip, Kind::BitFlip, Kind::BadSector, Kind::EmptyDisk])
     }),
-    focus("clocks", 2, 1_200, |it, chance| {
-        it.often(chance, &[Kind::ClockJump, Kind::Suspend]).with(Scenario::with_barriers)
+    focus("clocks", 2, 1_200, |scenario, chance| {
+        scenario.often(chance, &[Kind::ClockJump, Kind::Suspend]).with(Scenario::with_barriers)
     }),
-    focus("snapshots", 3, 2_000, |it, _| it.with(Scenario::with_branches)),
-    focus("trims", 3, 1_500, |it, chance| {
-        it.with(pick(chance, &[Scenario::with_trims, Scenario::with_retention])).with(Scenario::with_holds)
+    focus("snapshots", 3, 2_000, |scenario, _| scenario.with(Scenario::with_branches)),
+    focus("trims", 3, 1_500, |scenario, chance| {
+        scenario.with(pick(chance, &[Scenario::with_trims, Scenario::with_retention])).with(Scenario::with_holds)
     }),
-    focus("barriers", 3, 1_500, |it, chance| {
-        it.with(Scenario::with_barriers).often(chance, &[Kind::Pause, Kind::IsolatedLeader])
+    focus("barriers", 3, 1_500, |scenario, chance| {
+        scenario.with(Scenario::with_barriers).often(chance, &[Kind::Pause, Kind::IsolatedLeader])
     }),
-    focus("writers", 3, 1_500, |it, _| it.with(Scenario::with_primaries).with(Scenario::with_late_appends)),
-    focus("cursors", 2, 2_000, |it, _| it.with(Scenario::with_cursors)),
-    focus("deletions", 2, 2_000, |it, _| it.with(Scenario::with_recreated_logs)),
-    focus("sleep", 2, 2_500, |it, _| it.with(Scenario::with_sleep).with_few_logs()),
-    focus("checkpoints", 2, 3_000, |it, chance| {
-        it.calm()
+    focus("writers", 3, 1_500, |scenario, _| scenario.with(Scenario::with_primaries).with(Scenario::with_late_appends)),
+    focus("cursors", 2, 2_000, |scenario, _| scenario.with(Scenario::with_cursors)),
+    focus("deletions", 2, 2_000, |scenario, _| scenario.with(Scenario::with_recreated_logs)),
+    focus("sleep", 2, 2_500, |scenario, _| scenario.with(Scenario::with_sleep).with_few_logs()),
+    focus("checkpoints", 2, 3_000, |scenario, chance| {
+        scenario
+            .calm()
             .often(chance, &[Kind::EmptyDisk, Kind::SlowDisk])
             .with(Scenario::with_trims)
             .with(Scenario::with_checkpoints)
     }),
-    focus("groups", 1, 3_000, |it, _| it.with(Scenario::with_reader_groups)),
-    focus("leaderships", 1, 5_000, |it, _| it.calm().with(Scenario::with_replicas)),
-    focus("access", 1, 5_000, |it, chance| it.calm().with_leaders_cut_off(chance, 3_000).with(Scenario::with_security)),
-    focus("wal", 1, 3_000, |it, _| it.with(Scenario::with_wal)),
-    focus("moves", 1, 3_000, |it, _| it.trimming().with(Scenario::with_an_operator)),
-    focus("impostors", 1, 6_000, |it, _| it.calm().with(Scenario::with_a_lone_fault)),
-    focus("other-clusters", 1, 2_000, |it, _| {
-        it.calm().with(Scenario::with_addresses_that_pass).with(Scenario::with_a_recovered_copy)
+    focus("groups", 1, 3_000, |scenario, _| scenario.with(Scenario::with_reader_groups)),
+    focus("leaderships", 1, 5_000, |scenario, _| scenario.calm().with(Scenario::with_replicas)),
+    focus("access", 1, 5_000, |scenario, chance| {
+        scenario.calm().with_leaders_cut_off(chance, 3_000).with(Scenario::with_security)
     }),
-    focus("topics", 1, 2_000, |it, _| it.with_sleep().with_few_logs().with(Scenario::with_kafka)),
-    focus("idle-topics", 1, 4_000, |it, chance| {
-        it.calm().drowsy().with_leaders_cut_off(chance, 500).with(Scenario::with_kafka)
+    focus("wal", 1, 3_000, |scenario, _| scenario.with(Scenario::with_wal)),
+    focus("moves", 1, 3_000, |scenario, _| scenario.trimming().with(Scenario::with_an_operator)),
+    focus("impostors", 1, 6_000, |scenario, _| scenario.calm().with(Scenario::with_a_lone_fault)),
+    focus("other-clusters", 1, 2_000, |scenario, _| {
+        scenario.calm().with(Scenario::with_addresses_that_pass).with(Scenario::with_a_recovered_copy)
     }),
-    focus("stability", 1, 300, |it, _| it.patient()),
-    focus("archives", 0, 7_000, |it, chance| it.calm().archiving(chance)),
+    focus("topics", 1, 2_000, |scenario, _| scenario.with_sleep().with_few_logs().with(Scenario::with_kafka)),
+    focus("idle-topics", 1, 4_000, |scenario, chance| {
+        scenario.calm().drowsy().with_leaders_cut_off(chance, 500).with(Scenario::with_kafka)
+    }),
+    focus("stability", 1, 300, |scenario, _| scenario.patient()),
+    focus("archives", 0, 7_000, |scenario, chance| scenario.calm().archiving(chance)),
     focus("transactions", 0, 3_000, Scenario::transacting),
-    focus("unnoticed-copies", 0, 4_000, |it, chance| it.calm().busy(chance, 16).losing_last_writes(chance)),
+    focus("unnoticed-copies", 0, 4_000, |scenario, chance| scenario.calm().busy(chance, 16).losing_last_writes(chance)),
 ];
 
 /// From this seed on, one in so many has each focus without a weight. A weight would give the seeds of the seeded bugs other scenarios.
@@ -159,7 +168,8 @@ pub(super) fn focus_of(seed: u64) -> &'static Focus {
 
 impl Scenario {
     pub(super) fn small(seed: u64) -> Self {
-        let (chance, focus) = (&mut StdRng::seed_from_u64(seed), focus_of(seed));
+        let chance = &mut StdRng::seed_from_u64(seed);
+        let focus = focus_of(seed);
         let nodes = pick(chance, &[3, 3, 3, 3, 3, 3, 3, 5]);
         let timing = Timing {
             tick_ms: 5,
@@ -305,15 +315,17 @@ impl Scenario {
 
     /// Replaces all faults by one that stalls a node until it has twice looked for open transactions, 5 s apart.
     fn with_overdue_transactions(mut self, chance: &mut StdRng) -> Self {
-        (self.timing.chaos_ms, self.chain) = (11_000, Vec::new());
+        self.timing.chaos_ms = 11_000;
+        self.chain = Vec::new();
         self.calm().and(pick(chance, &[Kind::Hold, Kind::StalledDisk]), 1_500, 9_000, chance.random())
     }
 
     /// Replaces all faults by many of one kind, for effects that last only a moment or need a rare message.
     fn throughout(self, chance: &mut StdRng, kind: Kind, lasts_ms: u64) -> Self {
         let times = (600..self.timing.chaos_ms).step_by(200);
-        times
-            .fold(Self { chain: Vec::new(), ..self.calm() }, |it, at_ms| it.and(kind, at_ms, lasts_ms, chance.random()))
+        times.fold(Self { chain: Vec::new(), ..self.calm() }, |scenario, at_ms| {
+            scenario.and(kind, at_ms, lasts_ms, chance.random())
+        })
     }
 
     /// Adds about four faults of these kinds.
@@ -334,14 +346,17 @@ impl Scenario {
         self.logs.push(LogPlan::without_retention("quiet".to_owned(), 3));
         self.settings.extend([("log.floor_step_bytes".to_owned(), 1), ("storage.low_space_bytes".to_owned(), 2 << 20)]);
         self.clients[0].jobs = vec![append(chance, 0, 100_000, 40), append(chance, 1, 2_000, 200)];
-        self.clients[1].jobs.extend(chance.random_ratio(2, 3).then_some(Job::Trim { log: 0, keep: 5, pause_ms: 300 }));
+        if chance.random_ratio(2, 3) {
+            self.clients[1].jobs.push(Job::Trim { log: 0, keep: 5, pause_ms: 300 });
+        }
         Self { judgement: Judgement::Journals, ..self }
     }
 
     /// Splits five replicas for most of the run, so that a deposed leader may keep a follower. It falls silent about when
     /// its successor is elected, unless it is paused meanwhile.
     fn splitting_five(mut self, chance: &mut StdRng) -> Self {
-        (self.nodes, self.logs[0].replicas) = (5, 5);
+        self.nodes = 5;
+        self.logs[0].replicas = 5;
         self.clients[0].jobs.extend([Job::Repeat { log: 0, pause_ms: 100 }, Job::Barrier { log: 0, pause_ms: 20 }]);
         self.clients[1].jobs.push(Job::BarrierAtEachNode { log: 0, pause_ms: 100 });
         self = self.and(Kind::Partition, 300, 2_200, chance.random());
@@ -383,15 +398,18 @@ impl Scenario {
             self.timing.chaos_ms *= 2;
             // A node without peers writes them fastest.
             self.nodes = 1;
-            self.logs.iter_mut().for_each(|log| log.replicas = 1);
+            for log in &mut self.logs {
+                log.replicas = 1;
+            }
             self.settings.remove("log.floor_step_bytes");
             self.timing = Timing { latency_ms: 2, disk_us: (50, 1_000), ..self.timing };
         }
         self = self.often(chance, &[Kind::DiskFull]);
         self.faults.truncate(pick(chance, &[1, 3]));
-        self.faults
-            .iter_mut()
-            .for_each(|fault| (fault.at_ms, fault.lasts_ms) = (fault.at_ms / 8, self.timing.chaos_ms - 500));
+        for fault in &mut self.faults {
+            fault.at_ms /= 8;
+            fault.lasts_ms = self.timing.chaos_ms - 500;
+        }
         self
     }
 
@@ -402,7 +420,8 @@ impl Scenario {
         self.clients[0].jobs = vec![append(chance, 1, 200_000, 20), Job::Trim { log: 1, keep: 0, pause_ms: 50 }];
         self.clients[1].jobs = vec![append(chance, 0, 16, 100)];
         self.timing.disk_us = (1_000, 15_000);
-        let (at_ms, lasts_ms) = (chance.random_range(300..600), chance.random_range(1_000..2_500));
+        let at_ms = chance.random_range(300..600);
+        let lasts_ms = chance.random_range(1_000..2_500);
         self.and(Kind::DeposedLeader, at_ms, lasts_ms, chance.random())
     }
 
@@ -433,7 +452,8 @@ impl Scenario {
     /// Lets a leader hand over while it is cut off, for so long that its follower falls asleep. Only Kafka's clients
     /// never try the follower, which would wake it.
     fn losing_a_transfer(mut self, chance: &mut StdRng) -> Self {
-        (self.nodes, self.logs[0].replicas) = (2, 2);
+        self.nodes = 2;
+        self.logs[0].replicas = 2;
         self.clients.truncate(1);
         self.with(Self::with_kafka).calm().and(Kind::Partition, 600, 3_800, chance.random()).and(
             Kind::LeaderTransferAll,
@@ -451,8 +471,10 @@ impl Scenario {
 
     /// Takes acknowledged entries from one of the two nodes that have them.
     fn losing_last_writes(mut self, chance: &mut StdRng) -> Self {
-        (self.nodes, self.logs[0].replicas) = (3, 3);
-        let (at_ms, lasts_ms) = (chance.random_range(600..1_400), chance.random_range(10..200));
+        self.nodes = 3;
+        self.logs[0].replicas = 3;
+        let at_ms = chance.random_range(600..1_400);
+        let lasts_ms = chance.random_range(10..200);
         let (killed, copied) = chance.random();
         // Otherwise the third node is cut off. It has not restarted, and so asks for no veto as a candidate.
         if chance.random_ratio(1, 4) {
@@ -500,14 +522,17 @@ impl Scenario {
 }
 
 fn client(chance: &mut StdRng) -> ClientPlan {
-    let (log, local, pause_ms) = (0, chance.random(), 200);
+    let log = 0;
+    let local = chance.random();
+    let pause_ms = 200;
     let other = [
         Job::Read { log, max_records: 10, local, pause_ms },
         Job::Tail { log, local },
         Job::End { log, pause_ms },
         Job::Repeat { log, pause_ms },
     ];
-    let (value_bytes, pause_ms) = (pick(chance, &[16, 600]), pick(chance, &[40, 100, 200]));
+    let value_bytes = pick(chance, &[16, 600]);
+    let pause_ms = pick(chance, &[40, 100, 200]);
     ClientPlan { jobs: vec![append(chance, log, value_bytes, pause_ms), pick(chance, &other)] }
 }
 

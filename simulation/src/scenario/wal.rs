@@ -21,7 +21,8 @@ impl Scenario {
         if chance.random_range(0..ONE_IN_RECEIVING) > 0 {
             return self;
         }
-        let (log, replicas) = (self.logs.len(), u32::try_from(self.nodes.min(3)).expect("at most three"));
+        let log = self.logs.len();
+        let replicas = u32::try_from(self.nodes.min(3)).expect("at most three");
         self.logs.push(LogPlan { exclusive: true, ..LogPlan::without_retention(WAL.to_owned(), replicas) });
         let nearly_a_segment = SEGMENT_BYTES - chance.random_range(0..4_000_u64);
         let plan = WalPlan {
@@ -57,9 +58,11 @@ mod tests {
             .seeds(0)
             .take(600)
             .map(Scenario::draw)
-            .filter(|it| it.receivers() > 0)
+            .filter(|scenario| scenario.receivers() > 0)
             .collect();
         assert!((110..190).contains(&receiving.len()), "{} of 600", receiving.len());
-        assert!(receiving.iter().any(|it| it.secured) && receiving.iter().any(|it| !it.secured));
+        assert!(
+            receiving.iter().any(|scenario| scenario.secured) && receiving.iter().any(|scenario| !scenario.secured)
+        );
     }
 }

@@ -30,19 +30,23 @@ pub(crate) async fn prepare(context: &Context, plan: BurstPlan) {
 
 /// Uses all logs at once. Returns the longest time that an append of the bystander took meanwhile.
 pub(crate) async fn run(context: &Context, plan: BurstPlan) -> Duration {
-    let (client, bystander, own_log) = (&new_client(context), new_client(context), context.log(0));
+    let client = &new_client(context);
+    let bystander = new_client(context);
+    let own_log = context.log(0);
     let burst = async {
         if plan.by_member {
             return read_all(client, plan).await;
         }
         stream::iter(logs(plan)).for_each_concurrent(None, |log| async move { append(client, &log).await }).await;
     };
-    let (mut longest, mut began) = (Duration::ZERO, None);
+    let mut longest = Duration::ZERO;
+    let mut began = None;
     let appends = async {
         loop {
             let at = *began.insert(now());
             append(&bystander, &own_log).await;
-            (longest, began) = (longest.max(now() - at), None);
+            longest = longest.max(now() - at);
+            began = None;
             context.environment.clock.sleep(BYSTANDER_PAUSE).await;
         }
     };
@@ -56,7 +60,8 @@ pub(crate) async fn run(context: &Context, plan: BurstPlan) -> Duration {
 
 /// Reads a record of each log as a member of a reader group, which then vanishes.
 async fn read_all(client: &Client, plan: BurstPlan) {
-    let (group, pattern) = ("burst".parse().expect("a good name"), "burst/*".parse().expect("a good pattern"));
+    let group = "burst".parse().expect("a good name");
+    let pattern = "burst/*".parse().expect("a good pattern");
     let mut member = loop {
         if let Ok(member) = client.reader_group(&group, &pattern).join().await {
             break member;

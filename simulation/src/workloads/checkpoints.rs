@@ -128,7 +128,7 @@ pub(super) async fn uploads(context: &Context, log: &LogName) -> Option<Vec<Chec
     Some(
         holds
             .iter()
-            .filter_map(|it| it.hold.cursor.strip_prefix("upload ")?.parse().ok())
+            .filter_map(|usage| usage.hold.cursor.strip_prefix("upload ")?.parse().ok())
             .map(CheckpointId::new)
             .collect(),
     )
@@ -142,7 +142,9 @@ async fn list(context: &Context, log: &LogName) -> Option<Vec<Checkpoint>> {
     if listed.last().map(|newest| (newest.offset, newest.id)) < known {
         context.checkpoint_violated(log, format!("it has {listed:?}, and had one with the offset and id {known:?}"));
     }
-    listed.iter().for_each(|checkpoint| context.on_checkpoint(log, checkpoint));
+    for checkpoint in &listed {
+        context.on_checkpoint(log, checkpoint);
+    }
     Some(listed)
 }
 

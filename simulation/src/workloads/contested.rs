@@ -123,7 +123,8 @@ fn never_left(status: &Status) -> bool {
 pub(super) async fn cursor(context: &Context, log: LogName, pause_ms: u64) {
     let mut asking = NodeClient::new(context, log);
     // Last known position and generation.
-    let (mut position, mut generation) = (None, 0);
+    let mut position = None;
+    let mut generation = 0;
     while context.is_working() {
         context.pause(pause_ms * 2).await;
         let call = match context.below(10) {
@@ -167,7 +168,8 @@ fn last_known(call: CursorCall, answer: CursorAnswer, position: Option<u64>, gen
 }
 
 async fn ask_cursor(asking: &mut NodeClient<'_>, cursor: &str, call: CursorCall) -> Answered<CursorAnswer> {
-    let (log, cursor) = (asking.log.to_string(), cursor.to_owned());
+    let log = asking.log.to_string();
+    let cursor = cursor.to_owned();
     let answer_of = |cursor: Option<v1::Cursor>| match cursor {
         Some(v1::Cursor { position, generation, .. }) => CursorAnswer::Is { position, generation },
         None => CursorAnswer::Missing,
@@ -222,13 +224,15 @@ async fn ask_cursor(asking: &mut NodeClient<'_>, cursor: &str, call: CursorCall)
 pub(super) async fn hold(context: &Context, log: LogName, pause_ms: u64) {
     let mut asking = NodeClient::new(context, log);
     // Last known number of the cursor's hold.
-    let (mut cursor, mut known) = (name("held"), None);
+    let mut cursor = name("held");
+    let mut known = None;
     while context.is_working() {
         context.pause(pause_ms * 2).await;
         if cursor != name("held") {
             // No client needs the old hold any more.
             release(context, &mut asking, &cursor).await;
-            (cursor, known) = (name("held"), None);
+            cursor = name("held");
+            known = None;
         }
         let call = match (context.below(7), known) {
             (drawn @ 0..=2, _) => {
@@ -266,7 +270,8 @@ async fn ask(context: &Context, asking: &mut NodeClient<'_>, cursor: &str, call:
 }
 
 async fn ask_hold(asking: &mut NodeClient<'_>, cursor: &str, call: HoldCall) -> Answered<HoldAnswer> {
-    let (log, cursor) = (asking.log.to_string(), cursor.to_owned());
+    let log = asking.log.to_string();
+    let cursor = cursor.to_owned();
     let (position, hold_ms) = match call {
         HoldCall::Begin { offset, ends } => (offset, if ends { SHORT_MS } else { LONG_MS }),
         HoldCall::Move { offset } => (offset, 0),

@@ -48,7 +48,8 @@ pub(crate) async fn execute(context: &Context, task: Task) {
 }
 
 async fn attempt(context: &Context, task: Task) -> Option<()> {
-    let (client, filling) = (&context.client, name(FILLING));
+    let client = &context.client;
+    let filling = name(FILLING);
     let config = ProducerConfig {
         batch_bytes: BATCH_BYTES,
         delivery_timeout: Duration::from_secs(5),

@@ -164,8 +164,10 @@ impl Positions for CheckedPositions {
         id: LogId,
         generation: Generation,
     ) -> BoxFuture<'static, Result<Option<Position>, PositionError>> {
-        let (context, group, member, log_name) =
-            (self.context.clone(), self.group.clone(), self.member, log.to_string());
+        let context = self.context.clone();
+        let group = self.group.clone();
+        let member = self.member;
+        let log_name = log.to_string();
         let claim = self.inner.claim(log, id, generation);
         Box::pin(async move {
             let began = context.tick_began();
@@ -176,7 +178,7 @@ impl Positions for CheckedPositions {
                     log: &log_name,
                     generation: generation.get(),
                     member,
-                    found: found.map(|it| it.next.get()),
+                    found: found.map(|position| position.next.get()),
                     began,
                     ended: context.tick_began() + context.shared.tick,
                 };
@@ -194,8 +196,10 @@ impl Positions for CheckedPositions {
         generation: Generation,
         position: Position,
     ) -> BoxFuture<'static, Result<(), PositionError>> {
-        let (context, group, member, log_name) =
-            (self.context.clone(), self.group.clone(), self.member, log.to_string());
+        let context = self.context.clone();
+        let group = self.group.clone();
+        let member = self.member;
+        let log_name = log.to_string();
         let commit = self.inner.commit(log, generation, position);
         let session_ms = self.session_ms;
         Box::pin(async move {

@@ -238,7 +238,8 @@ impl Client<'_> {
     /// Copies an append without its answers.
     fn append_like(&self, append: &Append) -> Append {
         let Append { operation, identity, conditions, .. } = *append;
-        let (values, batch) = (append.values.clone(), append.batch.clone());
+        let values = append.values.clone();
+        let batch = append.batch.clone();
         Append { operation, values, identity, conditions, batch, answers: Answers::default() }
     }
 

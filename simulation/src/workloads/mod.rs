@@ -200,7 +200,8 @@ impl Context {
     pub(crate) fn invoke(&self, log: &str, call: Call) -> u64 {
         let text = call.to_string();
         let operation = self.shared.history.invoke(self.tick_began(), self.number, log, call);
-        let (client, log) = (self.number, log.to_owned());
+        let client = self.number;
+        let log = log.to_owned();
         self.shared.recorder.event(now(), EventKind::Invoked { operation, client, log, call: text });
         operation
     }
@@ -364,7 +365,9 @@ pub(crate) fn record(value: u64, bytes: usize) -> Record {
     // Neither constant nor random, so that compressing it does something. It repeats after 768 bytes.
     let period: Vec<u8> =
         (0..=u8::MAX).flat_map(|step| [value.to_le_bytes()[0] ^ step; 3]).take(content.len()).collect();
-    content.chunks_mut(period.len()).for_each(|chunk| chunk.copy_from_slice(&period[..chunk.len()]));
+    for chunk in content.chunks_mut(period.len()) {
+        chunk.copy_from_slice(&period[..chunk.len()]);
+    }
     content[..NUMBER_BYTES].copy_from_slice(&value.to_le_bytes());
     Record { timestamp: Timestamp::new(0), key: None, value: Some(Bytes::from(content)), headers: Vec::new() }
 }

@@ -155,7 +155,8 @@ pub(crate) async fn judge(context: &Context, copies: &BTreeMap<u64, Vec<(u64, u6
 
 /// Position of the cursor after the appends of a copy, if they make a chain.
 fn chain(copy: &[(u64, u64)], steps: &Steps) -> Result<Option<u64>, String> {
-    let (mut at, mut generation) = (None, 0);
+    let mut at = None;
+    let mut generation = 0;
     for (offset, step) in copy.iter().filter_map(|(offset, value)| Some((offset, steps.get(value)?))) {
         if step.expected != at {
             return Err(format!("{step:?} landed at {offset}, where the cursor was at {at:?}"));
@@ -163,7 +164,8 @@ fn chain(copy: &[(u64, u64)], steps: &Steps) -> Result<Option<u64>, String> {
         if step.generation < generation {
             return Err(format!("{step:?} landed at {offset}, after generation {generation}"));
         }
-        (at, generation) = (Some(step.next), step.generation);
+        at = Some(step.next);
+        generation = step.generation;
     }
     Ok(at)
 }

@@ -37,7 +37,10 @@ async fn change(context: &Context) -> Option<bool> {
         4..=6 => placement.move_log(&log, home, other?).await.ok(),
         7..=9 => {
             let is_cancelled = placement.cancel(one(context, before.moves.iter())?).await.ok()?;
-            is_cancelled.then(|| context.shared.recorder.mark(now(), "move-cancelled")).map(|()| true)
+            if is_cancelled {
+                context.shared.recorder.mark(now(), "move-cancelled");
+            }
+            is_cancelled.then_some(true)
         }
         10 => placement.lead(&log, home).await.ok(),
         11 => {

@@ -104,7 +104,8 @@ impl<M: Model> Process<M> {
         call: M::Call,
         execution: impl Future<Output = Result<M::Answer, E>>,
     ) -> Option<M::Answer> {
-        let (text, index) = (format!("{call:?}"), self.calls.lock().begin(self.number(), call));
+        let text = format!("{call:?}");
+        let index = self.calls.lock().begin(self.number(), call);
         let operation = index as u64;
         self.record(EventKind::Invoked { operation, client: self.number(), log: "the program".to_owned(), call: text });
         let outcome = execution.await.map_err(|error| error.to_string());
@@ -209,7 +210,8 @@ impl<M: Model> Calls<M> {
 
     fn on_error(&mut self, number: u64, error: String) {
         let machine = self.machine(number);
-        (machine.step, machine.progress.last_error) = (None, Some(error));
+        machine.step = None;
+        machine.progress.last_error = Some(error);
         machine.progress.failed += 1;
     }
 }
@@ -260,7 +262,7 @@ where
     }
 
     fn progress(&self, number: u64) -> Progress {
-        self.calls.lock().machines.get(&number).map(|it| it.progress.clone()).unwrap_or_default()
+        self.calls.lock().machines.get(&number).map(|machine| machine.progress.clone()).unwrap_or_default()
     }
 
     fn totals(&self) -> StateTotals {
@@ -279,11 +281,11 @@ where
         }
         let all = (0_u64..).zip(std::mem::take(&mut self.calls.lock().attempts));
         let (ids, attempts): (Vec<_>, Vec<_>) =
-            all.filter(|(_, it)| it.answer.is_some() || !M::is_read_only(&it.call)).unzip();
+            all.filter(|(_, attempt)| attempt.answer.is_some() || !M::is_read_only(&attempt.call)).unzip();
         match linearizable::search(self, &attempts, Bound { steps: 3_000_000, ..Bound::default() }) {
             Outcome::Linearizable { .. } => None,
             Outcome::Undecided => {
-                let unknown = attempts.iter().filter(|it| it.answer.is_none()).count();
+                let unknown = attempts.iter().filter(|attempt| attempt.answer.is_none()).count();
                 let details = format!(
                     "{unknown} of {} calls have no answer: shorten the run, or let calls wait longer",
                     ids.len()
@@ -294,7 +296,8 @@ where
                 let answered = candidates.into_iter().filter_map(|at| Some((at, attempts[at].answer.as_ref()?)));
                 let (at, (_, answer)) =
                     answered.min_by_key(|(_, (position, _))| *position).expect("only an answer can be wrong");
-                let (id, call) = (ids[at], &attempts[at].call);
+                let id = ids[at];
+                let call = &attempts[at].call;
                 let expected = state.clone().apply(call);
                 let details = format!(
                     "#{id} {call:?} returned {answer:?}, but the model returns {expected:?} in the state {state:?}"

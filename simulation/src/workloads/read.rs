@@ -18,7 +18,8 @@ pub(super) async fn some(context: Context, log: usize, max_records: u64, local: 
     let mut known_end = 0;
     while context.is_working() {
         context.pause(pause_ms).await;
-        let (from, max) = (context.below(known_end + 1), 1 + context.below(max_records));
+        let from = context.below(known_end + 1);
+        let max = 1 + context.below(max_records);
         let config = ReaderConfig {
             from: ReadFrom::Offset(Offset::new(from)),
             max_records: Some(max),

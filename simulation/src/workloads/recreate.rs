@@ -139,7 +139,9 @@ impl Log<'_> {
         self.is_nobodys(id).await;
         self.context.recreated(|recreated| recreated.departed.insert(self.known_as.clone(), held));
         if means_it && self.context.below(2) == 0 {
-            let (context, known_as, producer) = (self.context.clone(), self.known_as.clone(), producer.clone());
+            let context = self.context.clone();
+            let known_as = self.known_as.clone();
+            let producer = producer.clone();
             let meanwhile = async move {
                 for _ in 0..MAX_APPENDS {
                     late_append(&context, &known_as, id, &producer, number).await;
@@ -150,12 +152,14 @@ impl Log<'_> {
         self.delete(id).await;
         self.context.recreated(|recreated| recreated.gone.insert(id));
         // Late calls for this log, when the next one may already exist.
-        let (context, known_as) = (self.context.clone(), self.known_as.clone());
+        let context = self.context.clone();
+        let known_as = self.known_as.clone();
         if means_it {
             let late = async move { late_append(&context, &known_as, id, &producer, number).await };
             self.context.spawn(late).detach();
         }
-        let (context, name) = (self.context.clone(), self.name.clone());
+        let context = self.context.clone();
+        let name = self.name.clone();
         let late = async move { late_change(&context, &name, id, pause_ms).await };
         self.context.spawn(late).detach();
         Some(())
@@ -246,7 +250,8 @@ async fn late_append(context: &Context, known_as: &str, id: LogId, producer: &Pr
 /// deletion yet; the next log must not change.
 async fn late_change(context: &Context, name: &LogName, id: LogId, pause_ms: u64) {
     context.pause(pause_ms * 8).await;
-    let (client, meant) = (&context.client, LogRef::new(name, id));
+    let client = &context.client;
+    let meant = LogRef::new(name, id);
     let refused = match context.below(4) {
         0 => client.trim_past_holds(meant, Offset::new(u64::MAX)).await.is_err(),
         1 => client.acquire_writer(meant, "somebody who is late").await.is_err(),

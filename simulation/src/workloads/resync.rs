@@ -31,13 +31,16 @@ struct Replica<'a> {
 
 /// Runs one session after the other.
 pub(super) async fn run(context: Context, log: usize, pause_ms: u64) {
-    let (log, checkpoint, partial) = (context.log(log), Vec::new(), Vec::new());
+    let log = context.log(log);
+    let checkpoint = Vec::new();
+    let partial = Vec::new();
     let mut replica =
         Replica { context: &context, log, next: Offset::ZERO, position: None, checkpoint, partial, is_live: false };
     while context.is_working() {
         context.pause(pause_ms).await;
         if context.below(3) == 0 {
-            (replica.next, replica.position) = (Offset::ZERO, None);
+            replica.next = Offset::ZERO;
+            replica.position = None;
         }
         let had_checkpoint = context.newest_checkpoint(&replica.log).is_some();
         let longest = if context.below(2) == 0 { LONGEST_SESSION_MS } else { LONGEST_SESSION_MS / 10 };
@@ -113,7 +116,8 @@ impl Replica<'_> {
         if offset < self.next {
             self.violated(&format!("it gets a checkpoint at {offset}"));
         }
-        (self.next, self.checkpoint) = (offset, std::mem::take(&mut self.partial));
+        self.next = offset;
+        self.checkpoint = std::mem::take(&mut self.partial);
         Ok(())
     }
 

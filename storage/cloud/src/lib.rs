@@ -25,7 +25,9 @@ pub fn open(url: &str) -> Result<Arc<dyn Bucket>, String> {
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
     let prefix = Path::parse(prefix).map_err(|error| error.to_string())?;
-    if bucket.is_empty() || !bucket.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it)) {
+    if bucket.is_empty()
+        || !bucket.chars().all(|character| character.is_ascii_alphanumeric() || "._-".contains(character))
+    {
         return Err("expected the name of a bucket after the scheme, as in s3://bucket/prefix".to_owned());
     }
     let retry = RetryConfig { max_retries: 5, retry_timeout: Duration::from_secs(20), ..RetryConfig::default() };
@@ -97,7 +99,8 @@ impl Bucket for CloudBucket {
 
 /// Adds the first cause, such as a refused connection, which the client's message lacks.
 fn failure(error: Error) -> io::Error {
-    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |it| it.source());
-    let (message, cause) = (error.to_string(), causes.last().map(ToString::to_string).unwrap_or_default());
+    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |cause| cause.source());
+    let message = error.to_string();
+    let cause = causes.last().map(ToString::to_string).unwrap_or_default();
     io::Error::other(if message.contains(&cause) { message } else { format!("{message}: {cause}") }.replace('\n', " "))
 }

@@ -40,7 +40,8 @@ impl Directory {
             if name.split('/').any(|part| matches!(part, "" | "." | "..")) {
                 return Err(ErrorKind::InvalidFilename.into());
             }
-            let (root, thread) = (self.root.clone(), Arc::clone(&self.threads).acquire_owned().await);
+            let root = self.root.clone();
+            let thread = Arc::clone(&self.threads).acquire_owned().await;
             let done = self.environment.tasks.compute("object-file", move || {
                 let _thread = thread;
                 // A store that is not mounted is neither empty, nor is it created again.
@@ -61,7 +62,7 @@ impl Bucket for Directory {
             let written =
                 file.write_all(&data).and_then(|()| file.sync_all()).and_then(|()| fs::rename(&unfinished, path));
             written.inspect_err(|_| drop(fs::remove_file(&unfinished)))?;
-            path.ancestors().skip(1).take_while(|it| it.starts_with(root)).try_for_each(sync)
+            path.ancestors().skip(1).take_while(|ancestor| ancestor.starts_with(root)).try_for_each(sync)
         })
     }
 

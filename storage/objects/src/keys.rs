@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     fn keys(numbers: &[u8]) -> Keys {
-        numbers.iter().map(|it| STANDARD.encode([*it; 32]) + "\n").collect::<String>().parse().expect("keys")
+        numbers.iter().map(|number| STANDARD.encode([*number; 32]) + "\n").collect::<String>().parse().expect("keys")
     }
 
     #[test]

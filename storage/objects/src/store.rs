@@ -148,7 +148,8 @@ impl Store {
         name: &str,
         job: impl FnOnce(&Keys, String) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
-        let (keys, owned) = (Arc::clone(&self.keys), name.to_owned());
+        let keys = Arc::clone(&self.keys);
+        let owned = name.to_owned();
         let done = self.environment.tasks.compute("object-hash", move || job(&keys, owned)).await;
         done.unwrap_or_else(|| Err(StoreError::Unavailable(format!("process {name}: the program is ending"))))
     }

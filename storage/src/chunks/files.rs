@@ -71,9 +71,15 @@ impl Directory<'_> {
     pub(super) fn list(self) -> io::Result<Listing> {
         let mut listing = Listing::default();
         for name in unless_missing(self.disk.list(&self.path()))? {
-            listing.chunks.extend(name.parse::<Digest>());
-            listing.marks.extend(name.strip_prefix(MARK).and_then(|id| id.parse().ok()).map(CheckpointId::new));
-            listing.unfinished.extend(name.ends_with(UNFINISHED).then_some(name));
+            if let Ok(hash) = name.parse::<Digest>() {
+                listing.chunks.push(hash);
+            }
+            if let Some(mark) = name.strip_prefix(MARK).and_then(|id| id.parse().ok()).map(CheckpointId::new) {
+                listing.marks.push(mark);
+            }
+            if name.ends_with(UNFINISHED) {
+                listing.unfinished.push(name);
+            }
         }
         Ok(listing)
     }

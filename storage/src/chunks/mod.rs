@@ -84,7 +84,8 @@ impl ChunkStore {
             self.directory(log).create()?;
             let known = self.load(log)?;
             let mark = std::mem::take(&mut known.mark);
-            (known.forgotten, known.pins) = (mark, BTreeMap::new());
+            known.forgotten = mark;
+            known.pins = BTreeMap::new();
             self.raise_mark(log, mark)?;
         }
         self.directory(log).remove_unfinished(&listing)?;
@@ -201,7 +202,8 @@ impl ChunkStore {
         let has_ended = |upload: &CheckpointId| *upload <= last && !running.contains(upload);
         *forgotten = pins.keys().copied().filter(has_ended).fold(newest.max(*forgotten), Ord::max);
         pins.retain(|upload, _| !has_ended(upload));
-        let has_all_pins = |upload: &CheckpointId| pins.get(upload).map_or(*upload > *forgotten, |it| it.is_complete);
+        let has_all_pins =
+            |upload: &CheckpointId| pins.get(upload).map_or(*upload > *forgotten, |pinned| pinned.is_complete);
         Ok(last >= *forgotten && running.iter().all(has_all_pins))
     }
 
@@ -250,7 +252,8 @@ impl ChunkStore {
         let chunks = self.load(log)?;
         if id > chunks.mark {
             Directory { disk: &*disk, log }.move_mark(chunks.mark, id)?;
-            (chunks.mark, chunks.is_synced) = (id, false);
+            chunks.mark = id;
+            chunks.is_synced = false;
         }
         Ok(chunks)
     }

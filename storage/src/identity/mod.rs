@@ -187,7 +187,9 @@ pub fn decode(content: &[u8]) -> Result<stored::Identity, IdentityError> {
     let (mut head, rest) = content.split_at(HEAD_BYTES);
     let mut magic = [0; MAGIC.len()];
     head.copy_to_slice(&mut magic);
-    let (version, length, sum) = (head.get_u32_le(), head.get_u32_le(), head.get_u64_le());
+    let version = head.get_u32_le();
+    let length = head.get_u32_le();
+    let sum = head.get_u64_le();
     if magic != MAGIC {
         return Err(damaged("its magic number is wrong"));
     }

@@ -175,7 +175,8 @@ impl Change {
                     return None;
                 }
                 let terms = Terms::of(header.descriptors(frame).map(|(term, _)| Term::new(term)));
-                let (first, count) = (id.index, header.count);
+                let first = id.index;
+                let count = header.count;
                 if header.kind == Kind::Entries {
                     Self::Entries { first, count, terms }
                 } else {

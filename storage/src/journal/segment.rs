@@ -93,7 +93,8 @@ fn initialize(
 }
 
 fn fill(disk: &dyn Disk, file: FileId, segment: &Segment, writes: &AtomicU64) -> io::Result<()> {
-    let (chunk, mut byte) = (PREPARE_BYTES as u64, 0);
+    let chunk = PREPARE_BYTES as u64;
+    let mut byte = 0;
     while segment.bytes - byte >= chunk {
         disk.write_at(file, byte, &ZEROS)?;
         writes.fetch_add(1, Ordering::Relaxed);
@@ -150,7 +151,8 @@ pub(super) fn holds_commits(disk: &dyn Disk, id: u64) -> Result<bool, OpenError>
         }
         Ok(header) => header,
     };
-    let (first, available) = (start.get(ALIGNMENT..), header.bytes.saturating_sub(FIRST_COMMIT));
+    let first = start.get(ALIGNMENT..);
+    let available = header.bytes.saturating_sub(FIRST_COMMIT);
     Ok(first.and_then(|first| CommitHeader::decode(header.nonce, FIRST_COMMIT, first, available)).is_some())
 }
 
@@ -182,7 +184,8 @@ impl SegmentFile {
     /// Reads the sectors that hold `start..end` into `buffer`. Returns the buffer's
     /// offset in the segment.
     pub(super) fn read_sectors(&self, start: u64, end: u64, buffer: &mut AlignedBuffer) -> io::Result<u64> {
-        let (aligned, length) = (start / SECTOR * SECTOR, end.next_multiple_of(SECTOR) - start / SECTOR * SECTOR);
+        let aligned = start / SECTOR * SECTOR;
+        let length = end.next_multiple_of(SECTOR) - start / SECTOR * SECTOR;
         buffer.resize(usize::try_from(length).map_err(|_| io::ErrorKind::FileTooLarge)?);
         let read = self.disk.read_at(self.file, aligned, buffer)?;
         if (read as u64) < end - aligned {
@@ -290,7 +293,9 @@ impl SegmentFiles {
         let file = Arc::new(SegmentFile::open(&self.disk, segment)?);
         if opened.files.len() >= OPEN_FILES {
             let oldest = opened.files.iter().min_by_key(|(_, (used, _))| *used).map(|(id, _)| *id);
-            oldest.map(|id| opened.files.remove(&id));
+            if let Some(id) = oldest {
+                opened.files.remove(&id);
+            }
         }
         opened.files.insert(segment.id, (now, file.clone()));
         Ok(file)

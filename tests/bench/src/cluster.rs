@@ -105,6 +105,6 @@ pub(super) async fn restart(cluster: &mut LocalCluster, node: NodeId) -> Result<
 /// Returns the leader of `log` if all replicas have all records.
 pub(super) async fn leader_of_all(client: &Client, log: &LogName) -> Result<Option<NodeId>, Failure> {
     let log = client.describe_log(log).await?;
-    let all_follow = log.replicas.iter().all(|it| it.state == ReplicaState::Running && it.lag == 0);
+    let all_follow = log.replicas.iter().all(|replica| replica.state == ReplicaState::Running && replica.lag == 0);
     Ok(log.leader.filter(|_| all_follow))
 }

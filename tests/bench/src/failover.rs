@@ -129,7 +129,9 @@ impl<'a> Bench<'a> {
         self.cluster.signal(leader, fault.signal().0)?;
         let mut slowest = self.write().await?;
         // A node that shuts down slowly may still lead.
-        while fault == Fault::Term && self.client.describe_log(&self.log).await?.leader.is_none_or(|it| it == leader) {
+        while fault == Fault::Term
+            && self.client.describe_log(&self.log).await?.leader.is_none_or(|current| current == leader)
+        {
             slowest = slowest.max(self.write().await?);
         }
         restart(&mut self.cluster, leader).await?;

@@ -130,7 +130,8 @@ async fn measure(
 ) -> Result<Measured, Failure> {
     let (idle, mut phases) = (Duration::from_millis(arguments.idle_ms), Vec::new());
     let (first, last) = logs.split_at(logs.len() - if logs.len() > LAST_CREATIONS { LAST_CREATIONS } else { 0 });
-    for (name, logs) in [("creations", first), ("last creations", last)].into_iter().filter(|it| !it.1.is_empty()) {
+    for (name, logs) in [("creations", first), ("last creations", last)].into_iter().filter(|phase| !phase.1.is_empty())
+    {
         let create = async |at: usize| Ok(client.create_log(&logs[at], LogConfig::default()).await?);
         phases.push(Phase::run(name, logs.len(), CALLS_IN_FLIGHT, environment, create).await?);
     }

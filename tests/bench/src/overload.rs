@@ -124,14 +124,15 @@ pub(crate) async fn run(
 
     let [.., before, _, _, after] = &phases[..] else { unreachable!("all phases have run") };
     let normal_ms = (2.0 * before.latencies.milliseconds(50.0)).max(before.latencies.milliseconds(90.0));
-    let medians: Vec<_> = after.windows.iter().map(|it| (it.count() > 0).then(|| it.milliseconds(50.0))).collect();
+    let medians: Vec<_> =
+        after.windows.iter().map(|window| (window.count() > 0).then(|| window.milliseconds(50.0))).collect();
     let recovery = first_normal(&medians, normal_ms).map(|window| after.length * window / WINDOWS);
     if arguments.json {
         let mut result = json!({
             "logs": arguments.logs,
             "leader_changes": leader_changes,
             "normal_ms": normal_ms,
-            "recovery_ms": recovery.map(|it| it.as_millis()),
+            "recovery_ms": recovery.map(|time| time.as_millis()),
             "medians_afterwards_ms": medians,
         });
         for phase in &phases {
@@ -141,14 +142,14 @@ pub(crate) async fn run(
     }
     let mut table = Table::new(["phase", " offered/s", " acknowledged/s", " shed", " p50 ms", " p99 ms"]);
     for phase in &phases {
-        let [offered, rate] = [phase.offered, phase.acknowledged].map(|it| format!("{:.0}", phase.rate_of(it)));
+        let [offered, rate] = [phase.offered, phase.acknowledged].map(|count| format!("{:.0}", phase.rate_of(count)));
         let [p50, p99] = [50.0, 99.0].map(|percent| format!("{:.1}", phase.latencies.milliseconds(percent)));
         table.row([&phase.name, &offered, &rate, &grouped(phase.shed), &p50, &p99]);
     }
     let mut output = output::for_people();
     table.write(&mut output, "")?;
     writeln!(output, "\nLogs that have had an election: {}", grouped(leader_changes))?;
-    let recovery = recovery.map_or_else(|| format!("more than {:.2?}", after.length), |it| format!("{it:.2?}"));
+    let recovery = recovery.map_or_else(|| format!("more than {:.2?}", after.length), |time| format!("{time:.2?}"));
     Ok(writeln!(output, "Time until the median latency was at most {normal_ms:.1} ms again: {recovery}")?)
 }
 

@@ -30,7 +30,8 @@ async fn overload_benchmark_accounts_for_every_record_and_leaves_no_logs() {
     let arguments = ["overload", "--logs=5", "--backlog=1024", "--overload-ms=200", "--phase-ms=200", "--json"];
     let result = bench_of(&cluster, arguments).succeeds().await.json();
     for phase in ["few_in_flight", "before", "full_backlog", "overload", "afterwards"] {
-        let [offered, shed, records] = ["offered", "shed", "records"].map(|it| result[phase][it].as_u64().expect(it));
+        let [offered, shed, records] =
+            ["offered", "shed", "records"].map(|field| result[phase][field].as_u64().expect(field));
         assert_eq!(offered, shed + records, "{result}");
     }
     assert!(result["full_backlog"]["records"].as_u64() >= Some(1), "{result}");

@@ -212,7 +212,7 @@ impl Tree {
         let (mut seen, mut todo) = (BTreeSet::from([ROOT]), vec![ROOT]);
         while let Some(number) = todo.pop() {
             let Ok(directory) = self.directory(number) else { continue };
-            todo.extend(directory.names.values().copied().filter(|it| seen.insert(*it)));
+            todo.extend(directory.names.values().copied().filter(|child| seen.insert(*child)));
         }
         seen
     }
@@ -305,7 +305,7 @@ mod tests {
     fn power_loss_restores_the_synced_names_of_a_directory() {
         let mut tree = Tree::new(100);
         let below = tree.make_directory(ROOT, name("below")).unwrap();
-        let [old, new] = ["old", "new"].map(|it| tree.make_file(below, name(it)).unwrap());
+        let [old, new] = ["old", "new"].map(|file| tree.make_file(below, name(file)).unwrap());
         tree.sync(ROOT).unwrap();
         tree.sync(below).unwrap();
         tree.rename(below, name("new"), below, name("old")).unwrap();

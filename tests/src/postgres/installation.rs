@@ -101,8 +101,13 @@ fn programs() -> Option<PathBuf> {
     let has_server = |directory: &PathBuf| directory.join("initdb").exists();
     output_of("pg_config", &["--bindir"]).map(PathBuf::from).filter(has_server).or_else(|| {
         let versions = fs::read_dir("/usr/lib/postgresql").ok()?.flatten();
-        let versions = versions.filter_map(|it| Some((it.file_name().to_str()?.parse::<u32>().ok()?, it.path())));
-        versions.map(|(version, path)| (version, path.join("bin"))).filter(|it| has_server(&it.1)).max().map(|it| it.1)
+        let versions =
+            versions.filter_map(|entry| Some((entry.file_name().to_str()?.parse::<u32>().ok()?, entry.path())));
+        versions
+            .map(|(version, path)| (version, path.join("bin")))
+            .filter(|installed| has_server(&installed.1))
+            .max()
+            .map(|installed| installed.1)
     })
 }
 

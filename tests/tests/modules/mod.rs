@@ -31,9 +31,9 @@ fn components_of_a_node_use_only_those_above_them_in_its_table() {
     let rows = sources[&node.join("mod.rs")].lines().filter_map(|line| line.strip_prefix("//! | `")?.split('`').next());
     // Modules without a state come first.
     let order: Vec<PathBuf> =
-        ["config", "errors", "membership_plan"].into_iter().chain(rows).map(|it| node.join(it)).collect();
+        ["config", "errors", "membership_plan"].into_iter().chain(rows).map(|name| node.join(name)).collect();
     let rank = |module: &Path| {
-        order.iter().position(|it| it == module).unwrap_or_else(|| panic!("{} has no row", module.display()))
+        order.iter().position(|listed| listed == module).unwrap_or_else(|| panic!("{} has no row", module.display()))
     };
     let imports = Modules::read(&sources, "raft").imports();
     let imports: Vec<&Import> = imports.iter().filter(|import| import.importer.parent() == Some(node)).collect();

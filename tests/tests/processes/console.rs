@@ -8,7 +8,7 @@ async fn operator_finds_a_record_follows_a_tail_and_sees_a_node_go_and_return() 
     let Some((cluster, browser)) = open().await else { return };
     browser.shows("All is well").await;
     cluster.create("orders").await;
-    let orders: String = (0..3_000).map(|it| format!("k{it}={{\"customer\":{{\"id\":{it}}}}}\n")).collect();
+    let orders: String = (0..3_000).map(|number| format!("k{number}={{\"customer\":{{\"id\":{number}}}}}\n")).collect();
     cluster.quipu(["append", "orders", "--key-separator", "="]).input(orders).succeeds().await;
     follow(&browser, &["Logs", "orders", "Records"]).await;
     for (field, text, offset) in [("key", "k29", "29"), ("text", ":777}", "777"), ("field", "customer.id=123", "123")] {
@@ -175,7 +175,9 @@ async fn session_sees_only_the_logs_of_its_user_and_ends_with_it() {
     }
     follow(&browser, &["Logs", "orders", "Delete", "Delete orders"]).await;
     browser.shows("lacks the permission delete").await;
-    cluster.audit_shows("the denial", |it| it["user"] == "ann" && it["call"] == "quipu.v1.Cluster/DeleteLog").await;
+    cluster
+        .audit_shows("the denial", |record| record["user"] == "ann" && record["call"] == "quipu.v1.Cluster/DeleteLog")
+        .await;
     browser.follows("Logs").await;
     cluster.succeeds(cluster.quipu(["user", "delete", "ann"])).await;
     browser.shows("Log in").await;

@@ -32,7 +32,7 @@ async fn damage_on_a_stopped_follower_is_repaired_by_its_peers_after_a_restart()
 
     eventually("the replica is repaired", async || {
         let described = cluster.describe("orders").await;
-        let here = described.replicas.into_iter().find(|it| it.node == follower.id()).expect("its replica");
+        let here = described.replicas.into_iter().find(|replica| replica.node == follower.id()).expect("its replica");
         let whole = here.state == ReplicaState::Running && here.damaged_since.is_none() && here.refetched_entries > 0;
         if whole { Ok(()) } else { Err(format!("{here:?}")) }
     })

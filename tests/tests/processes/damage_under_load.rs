@@ -94,7 +94,8 @@ impl Story {
     /// replica does not run.
     async fn refetched(&self, node: &Node) -> Result<u64, String> {
         let description = self.cluster.client().describe_log(&self.log).await.map_err(|error| format!("{error:?}"))?;
-        let here = description.replicas.into_iter().find(|it| it.node == node.id()).ok_or("it has no replica")?;
+        let here =
+            description.replicas.into_iter().find(|replica| replica.node == node.id()).ok_or("it has no replica")?;
         let whole = here.state == ReplicaState::Running && here.damaged_since.is_none();
         if whole { Ok(here.refetched_entries) } else { Err(format!("{here:?}")) }
     }
@@ -126,7 +127,7 @@ impl Story {
         assert_eq!(metric(&http, "quipu_replicas_damaged").await, 0);
         let status = self.cluster.quipu(["status", "--json"]).succeeds().await.json();
         let nodes = status["nodes"].as_array().expect("a list of nodes");
-        let here = nodes.iter().find(|it| it["id"] == node.id().get()).expect("the node");
+        let here = nodes.iter().find(|listed| listed["id"] == node.id().get()).expect("the node");
         assert!(here["refetched"].as_u64().is_some_and(|refetched| refetched > before), "{here}");
         assert_eq!(here["damaged"], 0, "{here}");
         fetched

@@ -80,7 +80,8 @@ async fn trims(cluster: &Cluster, log: &str, to: u64) {
 }
 
 async fn keeps(cluster: &Cluster, log: &str, portions: Range<u64>) {
-    let [from, count] = [portions.start, portions.end - portions.start].map(|it| (it * PORTION).to_string());
+    let [from, count] =
+        [portions.start, portions.end - portions.start].map(|portions| (portions * PORTION).to_string());
     let read = cluster.quipu(["read", log, "--from", &from, "--max-records", &count]).succeeds().await;
     assert!(read.bytes() == portions.map(portion).collect::<String>().as_bytes(), "{log} has lost records");
 }

@@ -50,7 +50,9 @@ async fn play(fault: &str, cause: &str) {
     let finding = eventually(&format!("the doctor's first finding is {cause:?}"), async || {
         // Other tests share the disk.
         let report = shell("quipu doctor --json --ignore slow-fsync").run().await.exits_with(1).json();
-        Some(report["findings"][0].clone()).filter(|it| it.to_string().contains(cause)).ok_or(report.to_string())
+        Some(report["findings"][0].clone())
+            .filter(|finding| finding.to_string().contains(cause))
+            .ok_or(report.to_string())
     })
     .await;
     shell(finding["command"].as_str().expect("a command")).succeeds().await;

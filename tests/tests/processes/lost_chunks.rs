@@ -57,7 +57,9 @@ async fn replica_restores_an_older_checkpoint_if_the_newest_is_damaged() {
         stored.push(within(first.checkpoint()).await.expect("is written"));
     }
     let id = cluster.describe("orders").await.log.id;
-    let damage = |it: &Checkpoint| fs::write(directory(cluster.node(1), id).join(it.root.to_string()), "damaged");
+    let damage = |checkpoint: &Checkpoint| {
+        fs::write(directory(cluster.node(1), id).join(checkpoint.root.to_string()), "damaged")
+    };
 
     damage(&stored[1]).expect("is written");
     assert_eq!(within(start().await.read(History::commands)).await.expect("is read"), ["a", "b"]);

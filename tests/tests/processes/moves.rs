@@ -130,7 +130,7 @@ async fn growth_from_one_replica_to_three_can_be_undone_and_survives_the_loss_of
     cluster.quipu(["node", "policy", "--copy-rate", "off"]).succeeds().await;
     eventually("one copy is complete", async || {
         let moves = cluster.client().placement().describe(None).await.map_err(|error| error.to_string())?.moves;
-        if moves.iter().any(|it| it.copied_bytes >= it.bytes) { Ok(()) } else { Err(format!("{moves:?}")) }
+        if moves.iter().any(|moving| moving.copied_bytes >= moving.bytes) { Ok(()) } else { Err(format!("{moves:?}")) }
     })
     .await;
     cluster.node(others[1]).kill().erase_data();

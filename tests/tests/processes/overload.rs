@@ -65,8 +65,10 @@ async fn more_busy_logs_than_may_be_awake_are_all_served() {
 async fn replicas_without_a_majority_do_not_keep_waking_each_other() {
     let cluster = Cluster::of(5).with_http().setting("raft.sleep_after_ms", 500).start().await;
     let five = LogConfig { replicas: Some(5), ..LogConfig::default() };
-    let logs: Vec<LogName> =
-        stream::iter(0..20).then(async |it| cluster.create_with(&format!("many/{it}"), five).await).collect().await;
+    let logs: Vec<LogName> = stream::iter(0..20)
+        .then(async |number| cluster.create_with(&format!("many/{number}"), five).await)
+        .collect()
+        .await;
     append_to_each(cluster.client(), &logs, logs.len()).await;
     sleeps_and_stays_so(&cluster, cluster.nodes(), logs.len()).await;
 
@@ -91,8 +93,10 @@ async fn logs_without_a_majority_do_not_block_the_others_of_their_client() {
     // They fill the window of the stream, too.
     let cluster = Cluster::of(3).internal("server.append_stream_appends", 8).start().await;
     let two = LogConfig { replicas: Some(2), ..LogConfig::default() };
-    let pairs: Vec<LogName> =
-        stream::iter(0..90).then(async |it| cluster.create_with(&format!("pairs/{it}"), two).await).collect().await;
+    let pairs: Vec<LogName> = stream::iter(0..90)
+        .then(async |number| cluster.create_with(&format!("pairs/{number}"), two).await)
+        .collect()
+        .await;
     let healthy = create_logs(&cluster, 6).await;
     append_to_each(cluster.client(), &pairs, pairs.len()).await;
     cluster.node(3).kill();
@@ -109,7 +113,11 @@ async fn logs_without_a_majority_do_not_block_the_others_of_their_client() {
 }
 
 async fn create_logs(cluster: &Cluster, count: usize) -> Vec<LogName> {
-    stream::iter(0..count).map(async |it| cluster.create(&format!("many/{it}")).await).buffered(64).collect().await
+    stream::iter(0..count)
+        .map(async |number| cluster.create(&format!("many/{number}")).await)
+        .buffered(64)
+        .collect()
+        .await
 }
 
 /// Appends a record to each log, `at_once` logs at a time. Fails if none is acknowledged for long.

@@ -52,11 +52,11 @@ async fn status(cluster: &Cluster) -> Value {
 
 fn of<'a>(status: &'a Value, node: &Node) -> &'a Value {
     let nodes = status["nodes"].as_array().expect("a list of nodes");
-    nodes.iter().find(|it| it["id"] == node.id().get()).unwrap_or(&Value::Null)
+    nodes.iter().find(|listed| listed["id"] == node.id().get()).unwrap_or(&Value::Null)
 }
 
 fn names(problems: &Value) -> Vec<&str> {
-    problems["first"].as_array().into_iter().flatten().filter_map(|it| it["name"].as_str()).collect()
+    problems["first"].as_array().into_iter().flatten().filter_map(|problem| problem["name"].as_str()).collect()
 }
 
 /// The answers of `/readyz`, gRPC's health service, the metrics and `quipu status`.
@@ -106,7 +106,7 @@ async fn restarted_node_is_ready_only_after_it_has_fetched_what_it_missed() {
     append_and_sleep(&cluster, &logs, &cluster.nodes()[..2]).await;
     let durable_on = async |node: &Node, log: &LogName| {
         let replicas = cluster.describe(log.as_str()).await.replicas;
-        replicas.into_iter().find(|it| it.node == node.id()).expect("a replica").durable_index
+        replicas.into_iter().find(|replica| replica.node == node.id()).expect("a replica").durable_index
     };
     let missed = join_all(logs.iter().map(|log| durable_on(cluster.node(1), log))).await;
 
@@ -116,8 +116,13 @@ async fn restarted_node_is_ready_only_after_it_has_fetched_what_it_missed() {
 
     for (log, missed) in logs.iter().zip(missed) {
         let has = async || {
-            let here = cluster.describe(log.as_str()).await.replicas.into_iter().find(|it| it.node == restarted.id());
-            here.filter(|it| it.state.is_healthy()).ok_or_else(|| "it is being started or stopped".to_owned())
+            let here = cluster
+                .describe(log.as_str())
+                .await
+                .replicas
+                .into_iter()
+                .find(|replica| replica.node == restarted.id());
+            here.filter(|replica| replica.state.is_healthy()).ok_or_else(|| "it is being started or stopped".to_owned())
         };
         assert!(eventually("the replica is described", has).await.durable_index >= missed, "{log} lacks entries");
     }
@@ -160,8 +165,9 @@ async fn node_whose_new_disk_is_too_small_is_not_up_and_names_the_log() {
         let status = status(&cluster).await;
         let node = of(&status, small);
         assert_ne!(node["state"], "up", "{status}");
-        let reason = node["absent_replicas"]["first"].as_array().into_iter().flatten().find(|it| it["name"] == "large");
-        let is_named = reason.and_then(|it| it["reason"].as_str()).is_some_and(|why| why.contains("space"));
+        let reason =
+            node["absent_replicas"]["first"].as_array().into_iter().flatten().find(|absent| absent["name"] == "large");
+        let is_named = reason.and_then(|absent| absent["reason"].as_str()).is_some_and(|why| why.contains("space"));
         if is_named { Ok(()) } else { Err(status.to_string()) }
     })
     .await;
@@ -188,7 +194,7 @@ async fn lost_logs_are_named_and_block_neither_readiness_nor_the_next_replacemen
     let mut pair = None;
     for log in ["pair-1", "pair-2"] {
         let whole = cluster.is_whole(log, 2, &[].into()).await;
-        pair = pair.or(whole.replicas.iter().any(|it| it.node == replaced.id()).then_some(log));
+        pair = pair.or(whole.replicas.iter().any(|replica| replica.node == replaced.id()).then_some(log));
     }
     let pair = pair.expect("the replicas are spread evenly");
 

@@ -241,9 +241,13 @@ async fn new_replica_restores_a_large_checkpoint_after_a_trim_and_reports_it() {
     let second = start(&cluster, &log, history).await;
     gate.reached().await;
     let mut progress = second.progress();
-    reports(&mut progress, |it| matches!(it, Progress::Restoring { total_bytes, .. } if *total_bytes > 4 << 20)).await;
+    reports(
+        &mut progress,
+        |report| matches!(report, Progress::Restoring { total_bytes, .. } if *total_bytes > 4 << 20),
+    )
+    .await;
     drop(gate);
-    reports(&mut progress, |it| matches!(it, Progress::Live { next, .. } if next.get() == 11)).await;
+    reports(&mut progress, |report| matches!(report, Progress::Live { next, .. } if next.get() == 11)).await;
     assert!(peek(&second).await == peek(&first).await);
 }
 
@@ -342,11 +346,17 @@ async fn live_replica_reports_its_lag_and_its_age() {
     propose_each(&live(&cluster, &log, History::default()).await, &["a", "b", "c"]).await;
 
     let mut progress = slow.progress();
-    reports(&mut progress, |it| matches!(it, Progress::Live { next, lag: 3, age } if next.get() == 0 && *age > OLD))
-        .await;
+    reports(
+        &mut progress,
+        |report| matches!(report, Progress::Live { next, lag: 3, age } if next.get() == 0 && *age > OLD),
+    )
+    .await;
     drop(gate);
-    reports(&mut progress, |it| matches!(it, Progress::Live { next, lag: 0, age } if next.get() == 3 && *age < OLD))
-        .await;
+    reports(
+        &mut progress,
+        |report| matches!(report, Progress::Live { next, lag: 0, age } if next.get() == 3 && *age < OLD),
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -370,7 +380,7 @@ async fn closed_replica_keeps_its_state_and_refuses_calls_of_all_clones() {
     propose(&replica, "a").await;
     within(replica.close()).await;
 
-    reports(&mut progress, |it| matches!(it, Progress::Stopped(ReplicaError::Closed))).await;
+    reports(&mut progress, |report| matches!(report, Progress::Stopped(ReplicaError::Closed))).await;
     let refused = within(clone.propose("b")).await;
     assert!(matches!(refused, Err(ProposeError::Stopped(ReplicaError::Closed))), "{refused:?}");
     let stale = within(clone.read(History::commands)).await;

@@ -231,7 +231,7 @@ async fn session_reads_from_followers_plans_again_after_a_deletion_and_is_listed
     let Ok(Some(ResyncEvent::Checkpoint(mut download))) = session.next().await else { panic!("no checkpoint") };
     let mut state = Vec::new();
     download.write_to(&mut state).await.expect("is read");
-    assert_eq!((&state[..], session.position().map(|it| it.next.get())), (&b"newer"[..], Some(8)));
+    assert_eq!((&state[..], session.position().map(|position| position.next.get())), (&b"newer"[..], Some(8)));
     let mut events = Vec::new();
     while events.len() < 4 {
         events.push(match session.next().await.expect("an event") {

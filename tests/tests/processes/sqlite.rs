@@ -321,7 +321,7 @@ async fn lost_cluster_and_wrong_address_keep_the_local_database_which_another_cl
     assert!(fs::read(directory.join("quipu-cache.db"))? == before);
 
     let (new, standby) =
-        (open(&other, "new", |_| {}).await, open(&other, "standby", |it| it.is_candidate = false).await);
+        (open(&other, "new", |_| {}).await, open(&other, "standby", |config| config.is_candidate = false).await);
     within(new.primary()).await?;
     within(new.import(&exported)).await?;
     assert!(matches!(within(new.import(&exported)).await, Err(Error::NotEmpty)));

@@ -62,7 +62,7 @@ pub(crate) async fn transfer<'a>(
     let mut transaction = within(teller.begin()).await.expect("begins");
     for (log, amount) in logs.iter().zip([-amount, amount]) {
         let records = [("fee", 0), ("amount", amount)]
-            .map(|(key, it)| Record { key: Some(key.into()), ..transaction.record(it.to_string()) });
+            .map(|(key, value)| Record { key: Some(key.into()), ..transaction.record(value.to_string()) });
         within(transaction.append(log, &records)).await.expect("is appended");
     }
     transaction
@@ -73,7 +73,7 @@ async fn replica(cluster: &Cluster, log: &LogName) -> Replica<Balance> {
 }
 
 async fn balance(replica: &Replica<Balance>) -> i64 {
-    within(replica.read(|it| it.0)).await.expect("is read")
+    within(replica.read(|balance| balance.0)).await.expect("is read")
 }
 
 async fn reads(cluster: &Cluster, log: &str, expected: &str) {
@@ -182,7 +182,7 @@ async fn operator_sees_what_an_open_transaction_holds_up_and_aborts_it() {
         let page = format!("{:?}", http_get(&cluster.http_of(cluster.node(1)), "/metrics").await);
         ["transactions_unfinished 1", "unstable_records 5", "held_up_readers 2"]
             .iter()
-            .all(|it| page.contains(it))
+            .all(|metric| page.contains(metric))
             .then_some(())
             .ok_or(page)
     })
@@ -249,7 +249,7 @@ async fn no_aborted_record_appears_after_compaction_tiering_a_backup_or_a_recove
         logs.iter().zip([compacted, LogAlteration { local_retention_ms: Some(Some(1)), ..LogAlteration::default() }])
     {
         cluster.client().alter_log(log, change).await.expect("is altered");
-        crate::archive::archive(cluster, log.as_str(), |it| it.end == 12).await;
+        crate::archive::archive(cluster, log.as_str(), |summary| summary.end == 12).await;
     }
     cluster.quipu(["backup", "create", "--store", store, "--max-pause-ms", "800"]).succeeds().await;
     cluster.quipu(["restore", "--store", store, "--prefix", "all-"]).succeeds().await;

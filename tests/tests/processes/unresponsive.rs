@@ -29,7 +29,7 @@ async fn open_streams_leave_a_leader_whose_disk_hangs() {
         cluster.quipu(["tail", "orders", "--from", "start"]).spawn(),
         cluster.quipu(["group", "join", "billing", "orders"]).spawn(),
     ];
-    let mut outputs = readers.each_mut().map(|it| BufReader::new(it.stdout.take().expect("a pipe")).lines());
+    let mut outputs = readers.each_mut().map(|reader| BufReader::new(reader.stdout.take().expect("a pipe")).lines());
     let replica = within(cluster.client().replica(&log, History::default()).start()).await.expect("starts");
     // Each chooses a replica at random.
     let local = ReaderConfig { follow: true, consistency: Consistency::Local, ..ReaderConfig::default() };
@@ -156,7 +156,7 @@ async fn stalled_readers_share_a_limit_and_starve_no_other_reader() {
     }
     drop((stalled, paused));
     eventually("all memory is free", async || {
-        Some(used().await).filter(|it| *it > 0).map_or(Ok(()), |it| Err(it.to_string()))
+        Some(used().await).filter(|bytes| *bytes > 0).map_or(Ok(()), |bytes| Err(bytes.to_string()))
     })
     .await;
 }

@@ -72,8 +72,10 @@ async fn main(process: Process<Single>, mistake: Option<Mistake>) -> Result<(), 
 
 #[expect(clippy::print_stdout, reason = "--nocapture shows the story")]
 fn is_found(mistake: Mistake) {
-    let failure =
-        Simulation::default().seeds(0..100).run(Single::default(), move |it| main(it, Some(mistake))).unwrap_err();
+    let failure = Simulation::default()
+        .seeds(0..100)
+        .run(Single::default(), move |process| main(process, Some(mistake)))
+        .unwrap_err();
     println!("{failure}");
     assert_eq!(failure.promise, "program-is-linearizable");
     assert!(failure.story.len() <= 20 && failure.directory.join("timeline.html").exists());

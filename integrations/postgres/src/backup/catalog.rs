@@ -38,8 +38,10 @@ pub async fn delete(log: &WalLog, id: CheckpointId) -> Result<(), BackupError> {
 
 /// Deletes the backups that no restore to `time` or later needs. Returns their ids.
 pub async fn delete_before(log: &WalLog, time: Timestamp) -> Result<Vec<CheckpointId>, BackupError> {
-    let (backups, (_, description)) = (list(log).await?, log.describe().await?);
-    let reaches = |it: &BackupInfo| it.finished_at.is_some_and(|at| at <= time) && it.is_on(&description.history);
+    let backups = list(log).await?;
+    let (_, description) = log.describe().await?;
+    let reaches =
+        |backup: &BackupInfo| backup.finished_at.is_some_and(|at| at <= time) && backup.is_on(&description.history);
     let Some(needed) = backups.iter().rposition(reaches) else {
         tracing::warn!("no backup is that old yet; a new one also deletes those beyond the log's keep_checkpoints");
         return Ok(Vec::new());
@@ -48,7 +50,10 @@ pub async fn delete_before(log: &WalLog, time: Timestamp) -> Result<Vec<Checkpoi
     for backup in &backups[..needed] {
         match delete(log, backup.id).await {
             Err(error @ BackupError::InUse(_)) => tracing::warn!("{error}"),
-            outcome => deleted.push(outcome.map(|()| backup.id)?),
+            outcome => {
+                outcome?;
+                deleted.push(backup.id);
+            }
         }
     }
     Ok(deleted)
@@ -81,7 +86,8 @@ async fn stored(log: &WalLog) -> Result<Vec<(Checkpoint, BackupInfo)>, BackupErr
         let mut backups = Vec::new();
         for &checkpoint in &checkpoints {
             match read_summary(&all, checkpoint).await {
-                Ok(backup) => backups.extend(backup.map(|backup| (checkpoint, backup))),
+                Ok(Some(backup)) => backups.push((checkpoint, backup)),
+                Ok(None) => {}
                 // A new backup may have replaced it, and belongs into the result.
                 Err(error @ BackupError::Checkpoint(CheckpointError::Gone { .. })) => {
                     checkpoints = Some(all.list().await?).filter(|now| !now.contains(&checkpoint)).ok_or(error)?;
@@ -102,6 +108,7 @@ const fn is_unreadable(error: &BackupError) -> bool {
 
 async fn find(log: &WalLog, id: CheckpointId) -> Result<(Checkpoints, Checkpoint), BackupError> {
     let all = log.client().checkpoints(log.reference());
-    let checkpoint = all.list().await?.into_iter().find(|it| it.id == id).ok_or(BackupError::Unknown(id))?;
+    let checkpoint =
+        all.list().await?.into_iter().find(|checkpoint| checkpoint.id == id).ok_or(BackupError::Unknown(id))?;
     Ok((all, checkpoint))
 }

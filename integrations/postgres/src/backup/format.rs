@@ -48,7 +48,9 @@ struct Summary {
 /// Appends one piece to a backup.
 pub(super) async fn write_piece(upload: &mut CheckpointUpload, piece: &BackupPiece) -> Result<(), BackupError> {
     match piece {
-        BackupPiece::Archive(of) => write_frame(upload, b'a', &of.as_ref().map_or(0, |it| it.oid).to_be_bytes()).await,
+        BackupPiece::Archive(of) => {
+            write_frame(upload, b'a', &of.as_ref().map_or(0, |tablespace| tablespace.oid).to_be_bytes()).await
+        }
         BackupPiece::Data(bytes) => write_frame(upload, b'd', bytes).await,
         BackupPiece::Manifest(bytes) => write_frame(upload, b'm', bytes).await,
     }
@@ -88,13 +90,16 @@ async fn write_frame(upload: &mut CheckpointUpload, kind: u8, body: &[u8]) -> Re
 pub(super) async fn read_summary(all: &Checkpoints, checkpoint: Checkpoint) -> Result<Option<BackupInfo>, BackupError> {
     let malformed = |part| BackupError::Malformed { id: checkpoint.id, part };
     let mut last = tail(all, checkpoint, USUAL_TAIL_BYTES).await?;
-    let Some(mut footer) = last.last_chunk::<FOOTER_BYTES>().map(|it| &it[..]).filter(|it| it[4..11] == *MAGIC) else {
+    let Some(mut footer) =
+        last.last_chunk::<FOOTER_BYTES>().map(|footer| &footer[..]).filter(|footer| footer[4..11] == *MAGIC)
+    else {
         return Ok(None);
     };
     if footer[11] != VERSION {
         return Err(malformed("version"));
     }
-    let length = Some(footer.get_u32() as usize).filter(|&it| it <= MAX_BODY_BYTES).ok_or(malformed("length"))?;
+    let length =
+        Some(footer.get_u32() as usize).filter(|&length| length <= MAX_BODY_BYTES).ok_or(malformed("length"))?;
     if last.len() < length + FOOTER_BYTES {
         last = tail(all, checkpoint, length + FOOTER_BYTES).await?;
     }
@@ -120,7 +125,8 @@ pub(super) async fn read_summary(all: &Checkpoints, checkpoint: Checkpoint) -> R
 
 /// Returns at least the last `bytes` of a checkpoint, or all of it.
 async fn tail(all: &Checkpoints, checkpoint: Checkpoint, bytes: usize) -> Result<Vec<u8>, CheckpointError> {
-    let (mut download, mut tail) = (all.download(checkpoint), Vec::new());
+    let mut download = all.download(checkpoint);
+    let mut tail = Vec::new();
     download.skip_to_last(bytes as u64).await?;
     download.write_to(&mut tail).await?;
     Ok(tail)
@@ -142,7 +148,8 @@ impl BackupReader {
     /// Returns the next piece; `None` at the end. Dropping the future loses nothing.
     pub async fn next(&mut self) -> Result<Option<BackupPiece>, BackupError> {
         self.fill(HEADER_BYTES).await?;
-        let (kind, length) = (self.buffer[0], (&self.buffer[1..]).get_u32() as usize);
+        let kind = self.buffer[0];
+        let length = (&self.buffer[1..]).get_u32() as usize;
         if kind == b's' {
             return Ok(None);
         }
@@ -157,7 +164,7 @@ impl BackupReader {
             b'a' if length == 4 => BackupPiece::Archive(match body.get_u32() {
                 0 => None,
                 oid => {
-                    let tablespace = self.tablespaces.iter().find(|it| it.oid == oid);
+                    let tablespace = self.tablespaces.iter().find(|tablespace| tablespace.oid == oid);
                     Some(tablespace.ok_or_else(|| self.malformed("tablespace"))?.clone())
                 }
             }),

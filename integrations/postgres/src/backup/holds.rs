@@ -31,7 +31,7 @@ impl Download {
     /// Begins to hold a backup and its WAL.
     pub async fn begin(log: &WalLog, environment: &Environment, id: CheckpointId) -> Result<Self, BackupError> {
         let all = log.client().checkpoints(log.reference()).list().await?;
-        let offset = all.iter().find(|it| it.id == id).ok_or(BackupError::Unknown(id))?.offset;
+        let offset = all.iter().find(|checkpoint| checkpoint.id == id).ok_or(BackupError::Unknown(id))?.offset;
         let cursor = log.client().cursor(log.reference(), &unique(&download_prefix(id), environment));
         Ok(Self { hold: cursor.hold_and_renew(offset, DOWNLOAD_HOLD).await?, cursor, offset })
     }
@@ -76,7 +76,8 @@ pub(super) async fn check_unused(log: &WalLog, id: CheckpointId) -> Result<(), B
 pub(super) async fn await_downloads(log: &WalLog, environment: &Environment) -> Result<(), BackupError> {
     let config = log.client().describe_log(log.name()).await.map_err(WalLogError::from)?.log.config;
     let kept = config.keep_checkpoints.unwrap_or(KEPT_CHECKPOINTS) as usize;
-    let (all, clock) = (log.client().checkpoints(log.reference()).list().await?, &environment.clock);
+    let all = log.client().checkpoints(log.reference()).list().await?;
+    let clock = &environment.clock;
     let deadline = clock.monotonic() + DOWNLOAD_TIMEOUT;
     for displaced in &all[..(all.len() + 1).saturating_sub(kept).min(all.len())] {
         let mut is_reported = false;

@@ -118,7 +118,8 @@ impl Source {
 /// Returns the rows of the next result set.
 async fn rows(connection: &mut Connection) -> Result<Vec<Row>, ConnectionError> {
     const MAX_BYTES: usize = 4 << 20;
-    let (mut rows, mut bytes) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut bytes = 0;
     loop {
         match connection.next().await? {
             Response::Columns => {}

@@ -121,12 +121,17 @@ impl Attempt<'_> {
         let wal = in_time(self.environment, connection.into_wal(Position { lsn: from, ..end }, count)).await?;
         let log = self.wait_for(end).await?;
         let overlap = Overlap::read(self.log, &log, from, end).await?;
-        if overlap.is_some_and(|it| it.has(0, &wal)) { Ok(()) } else { Err(BackupError::Diverged { server: end }) }
+        if overlap.is_some_and(|overlap| overlap.has(0, &wal)) {
+            Ok(())
+        } else {
+            Err(BackupError::Diverged { server: end })
+        }
     }
 
     /// Waits until the log has the server's WAL before `needed`.
     async fn wait_for(&self, needed: Position) -> Result<Description, BackupError> {
-        let (clock, mut passed_at) = (&self.environment.clock, None);
+        let clock = &self.environment.clock;
+        let mut passed_at = None;
         loop {
             let (end, description) = self.log.describe().await?;
             self.check(&end, &description, needed)?;

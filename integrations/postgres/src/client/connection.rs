@@ -89,7 +89,8 @@ impl Connection {
     /// First discards the remaining responses to the previous command, which must not be in a `COPY`.
     pub async fn send(&mut self, command: &str) -> Result<(), ConnectionError> {
         self.finish().await?;
-        (self.is_busy, self.warning) = (true, None);
+        self.is_busy = true;
+        self.warning = None;
         self.wire.queue(b'Q', |body| {
             body.put_slice(command.as_bytes());
             body.put_u8(0);
@@ -138,7 +139,8 @@ impl Connection {
 
     /// Returns the remaining rows of the present command.
     async fn finish(&mut self) -> Result<Vec<Row>, ConnectionError> {
-        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut bytes = 0;
         while self.is_busy {
             let frame = self.wire.receive().await?;
             bytes += frame.body.len() + size_of::<Row>();
@@ -195,5 +197,9 @@ impl Connection {
 
 /// Returns the major version in a `server_version`, such as 18 for `18beta1`; 0 if there is none.
 pub fn major_version(server_version: &str) -> u32 {
-    server_version.split(|it: char| !it.is_ascii_digit()).next().and_then(|it| it.parse().ok()).unwrap_or(0)
+    server_version
+        .split(|character: char| !character.is_ascii_digit())
+        .next()
+        .and_then(|major| major.parse().ok())
+        .unwrap_or(0)
 }

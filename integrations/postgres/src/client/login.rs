@@ -76,14 +76,16 @@ impl Login<'_> {
     async fn attempt(&self, transport: Transport) -> Result<Wire, ConnectionError> {
         let address = self.info.address();
         let stream = self.connect(&address).await.map_err(|source| ConnectionError::Connect { address, source })?;
-        let (mut wire, mut binding) = (Wire::new(stream, MAX_BODY_BYTES), None);
+        let mut wire = Wire::new(stream, MAX_BODY_BYTES);
+        let mut binding = None;
         if transport == Transport::Tls {
             wire.queue_startup(|body| body.put_u32(TLS_REQUEST));
             wire.flush().await?;
             match wire.receive_byte().await? {
                 b'S' => {
                     let (stream, hash) = tls::handshake(wire.into_stream()?, self.info).await?;
-                    (wire, binding) = (Wire::new(stream, MAX_BODY_BYTES), hash);
+                    wire = Wire::new(stream, MAX_BODY_BYTES);
+                    binding = hash;
                 }
                 b'N' if self.info.sslmode < SslMode::Require => {}
                 b'N' => return Err(ConnectionError::NoTls),
@@ -118,7 +120,9 @@ impl Login<'_> {
             }
             Mode::Replication => parameters.push(["replication", "true"]),
         }
-        parameters.extend(info.options.as_deref().map(|options| ["options", options]));
+        if let Some(options) = info.options.as_deref() {
+            parameters.push(["options", options]);
+        }
         wire.queue_startup(|body| {
             body.put_u32(PROTOCOL_VERSION);
             for text in parameters.into_iter().flatten().chain([""]) {
@@ -150,7 +154,8 @@ impl Login<'_> {
     }
 
     async fn scram(&self, wire: &mut Wire, mut offer: Fields, binding: Option<Vec<u8>>) -> Result<(), ConnectionError> {
-        let offers_binding = std::iter::from_fn(|| offer.string().ok()).any(|it| it == sasl::SCRAM_SHA_256_PLUS);
+        let offers_binding =
+            std::iter::from_fn(|| offer.string().ok()).any(|mechanism| mechanism == sasl::SCRAM_SHA_256_PLUS);
         let (mechanism, binding) = match binding {
             Some(hash) if offers_binding => {
                 (sasl::SCRAM_SHA_256_PLUS, sasl::ChannelBinding::tls_server_end_point(hash))
@@ -189,12 +194,14 @@ impl Login<'_> {
 
     /// Reads the file for each login, so that a password can change while a receiver runs.
     fn saved_password(&self) -> Option<String> {
-        let (info, path) = (self.info, self.info.passfile.as_ref()?);
+        let info = self.info;
+        let path = self.info.passfile.as_ref()?;
         if fs::metadata(path).ok()?.permissions().mode() & 0o077 != 0 {
             tracing::warn!("ignoring {}, which other users can access: set its mode to 0600", path.display());
             return None;
         }
-        let (file, port) = (fs::read_to_string(path).ok()?, info.port.to_string());
+        let file = fs::read_to_string(path).ok()?;
+        let port = info.port.to_string();
         let database = if self.mode == Mode::Replication { "replication" } else { &info.dbname };
         let find = |host| syntax::password_in(&file, [host, &port, database, &info.user]);
         find(&info.host).or_else(|| find("localhost").filter(|_| info.is_unix_socket()))

@@ -55,7 +55,7 @@ impl FromStr for SlotName {
 
     fn from_str(text: &str) -> Result<Self, InvalidSlotName> {
         let is_valid =
-            (1..=63).contains(&text.len()) && text.bytes().all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'_'));
+            (1..=63).contains(&text.len()) && text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'));
         if is_valid { Ok(Self(text.to_owned())) } else { Err(InvalidSlotName(text.to_owned())) }
     }
 }

@@ -24,7 +24,8 @@ fn keyword_pairs(mut text: &str) -> Result<Pairs, SyntaxError> {
             return Err(SyntaxError("a keyword with other characters than letters and \"_\""));
         }
         let quoted = rest.trim_start().strip_prefix('\'');
-        let (mut characters, mut value) = (quoted.unwrap_or(rest.trim_start()).chars(), String::new());
+        let mut characters = quoted.unwrap_or(rest.trim_start()).chars();
+        let mut value = String::new();
         loop {
             match (characters.next(), quoted) {
                 (None, Some(_)) => return Err(SyntaxError("a quote without its end")),
@@ -78,7 +79,8 @@ fn percent_decoded(text: &str) -> Result<String, SyntaxError> {
 /// Returns the password of the first line of a password file that matches host, port, database and user.
 pub(super) fn password_in(file: &str, wanted: [&str; 4]) -> Option<String> {
     file.lines().filter(|line| !line.starts_with('#')).find_map(|line| {
-        let (mut fields, mut characters) = (vec![String::new()], line.chars());
+        let mut fields = vec![String::new()];
+        let mut characters = line.chars();
         while let Some(character) = characters.next() {
             match character {
                 ':' => fields.push(String::new()),

@@ -89,7 +89,8 @@ struct Trusted {
 
 impl Trusted {
     fn read(path: &Path) -> Result<Self, ConnectionError> {
-        let (certificates, mut roots) = (certificates(path)?, RootCertStore::empty());
+        let certificates = certificates(path)?;
+        let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates.iter().cloned());
         Ok(Self { certificates, roots })
     }
@@ -163,5 +164,7 @@ impl ServerCertVerifier for Verifier {
 }
 
 fn decoded(certificate: &[u8]) -> Result<x509_parser::certificate::X509Certificate<'_>, CertificateError> {
-    x509_parser::parse_x509_certificate(certificate).map(|(_, it)| it).map_err(|_| CertificateError::BadEncoding)
+    x509_parser::parse_x509_certificate(certificate)
+        .map(|(_, parsed)| parsed)
+        .map_err(|_| CertificateError::BadEncoding)
 }

@@ -109,15 +109,15 @@ fn table(backups: &[BackupInfo]) -> String {
         format!("{id:<6} {finished:<27} {timeline:<8} {start:<14} {end:<14} {bytes:>14}  {label}")
     };
     let header = ["ID", "FINISHED", "TIMELINE", "START", "END", "BYTES", "LABEL"].map(str::to_owned);
-    let rows = backups.iter().map(|it| {
+    let rows = backups.iter().map(|backup| {
         [
-            it.id.to_string(),
-            it.finished_at.and_then(time).unwrap_or_default(),
-            it.end.timeline.to_string(),
-            it.start.lsn.to_string(),
-            it.end.lsn.to_string(),
-            it.bytes.to_string(),
-            it.label.replace(char::is_control, " "),
+            backup.id.to_string(),
+            backup.finished_at.and_then(time).unwrap_or_default(),
+            backup.end.timeline.to_string(),
+            backup.start.lsn.to_string(),
+            backup.end.lsn.to_string(),
+            backup.bytes.to_string(),
+            backup.label.replace(char::is_control, " "),
         ]
     });
     [header].into_iter().chain(rows).map(row).collect::<Vec<_>>().join("\n")

@@ -105,7 +105,9 @@ async fn begins_alike(local: &Path, fetched: &Path, bytes: u64) -> io::Result<bo
     if local.metadata().await?.len() != fetched.metadata().await?.len() {
         return Ok(false);
     }
-    let (mut fetched, mut expected, mut actual) = (fetched.take(bytes), vec![0; BUFFER_BYTES], vec![0; BUFFER_BYTES]);
+    let mut fetched = fetched.take(bytes);
+    let mut expected = vec![0; BUFFER_BYTES];
+    let mut actual = vec![0; BUFFER_BYTES];
     loop {
         let count = fetched.read(&mut expected).await?;
         local.read_exact(&mut actual[..count]).await?;

@@ -25,7 +25,8 @@ pub struct InitArguments {
 
 impl InitArguments {
     pub(super) async fn run(&self, environment: &Environment) -> Result<Exit, Failure> {
-        let (source, slot) = (self.source.conninfo()?, &self.slot);
+        let source = self.source.conninfo()?;
+        let slot = &self.slot;
         let log = self.log_name.as_ref().map_or("NAME", LogName::as_str);
         let receive = format!("quipu-postgres receive --log {log} --slot {slot} --source CONNINFO");
         let steps = match Facts::read(&source, slot, environment).await {

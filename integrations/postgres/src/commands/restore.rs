@@ -76,7 +76,8 @@ impl RestoreArguments {
             hold: self.hold,
         };
         let backup = restore(&WalLog::open(client, &self.log.log_name).await?, environment, &config).await?;
-        let (directory, major) = (config.data_directory.display(), backup.server_version / 10_000);
+        let directory = config.data_directory.display();
+        let major = backup.server_version / 10_000;
         tracing::info!("restored backup {} to {directory}: start PostgreSQL {major} there", backup.id);
         advise(&config.recovery);
         Ok(())

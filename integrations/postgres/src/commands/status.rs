@@ -85,7 +85,8 @@ impl StatusArguments {
             (false, false) => "inactive",
             (false, true) => "left over on a standby (drop it)",
         };
-        let (retained, state) = (slot.retained_bytes.unwrap_or(0), slot.wal_status.as_deref().unwrap_or("none"));
+        let retained = slot.retained_bytes.unwrap_or(0);
+        let state = slot.wal_status.as_deref().unwrap_or("none");
         let safe = slot.safe_bytes.map(|bytes| format!(", lost after {bytes} more bytes")).unwrap_or_default();
         line("slot", format!("{}, {activity}, retains {retained} bytes, wal_status {state}{safe}", self.slot))
     }

@@ -58,7 +58,8 @@ pub fn steps(facts: &Facts, source: &Conninfo, slot: &SlotName, receive: &str) -
 
 /// Returns the changes for a server that has rejected the login of `source` for `reason`.
 pub fn login_steps(source: &Conninfo, reason: &str) -> Vec<Step> {
-    let (mut steps, role) = (Steps(Vec::new()), quoted(&source.user));
+    let mut steps = Steps(Vec::new());
+    let role = quoted(&source.user);
     steps.add(
         Need::Required,
         format!("the login failed: {reason}. Create the role if it is missing, and run init again."),
@@ -79,7 +80,9 @@ impl Steps {
     fn version(&mut self, facts: &Facts) {
         let number = facts.number("server_version_num");
         let (major, minor) = (number / 10_000, number % 10_000);
-        if let Some((_, fixed)) = FIXED_RELEASES.iter().find(|&&(it, fixed)| it == major && minor < fixed) {
+        if let Some((_, fixed)) =
+            FIXED_RELEASES.iter().find(|&&(fixed_major, fixed)| fixed_major == major && minor < fixed)
+        {
             let flaw = "may acknowledge commits without its synchronous standby right after a start";
             self.add(
                 Need::Required,
@@ -178,11 +181,11 @@ impl Steps {
     fn receiver(&mut self, facts: &Facts, slot: &SlotName, receive: &str) {
         let drop = format!("SELECT pg_drop_replication_slot('{slot}');");
         match facts.slot {
-            Some(it) if facts.is_standby && !it.is_active => {
+            Some(existing) if facts.is_standby && !existing.is_active => {
                 let reason = format!("this standby has the slot {slot}, which keeps WAL without a limit.");
                 self.add(Need::Required, reason, &[&drop]);
             }
-            Some(it) if !it.is_usable => {
+            Some(existing) if !existing.is_usable => {
                 let reason = format!("the slot {slot} is logical, or has lost WAL. Use another --slot, or drop it.");
                 self.add(Need::Required, reason, &[&drop]);
             }
@@ -198,7 +201,8 @@ impl Steps {
                 format!("SELECT pid, client_addr FROM pg_stat_replication WHERE lower(application_name) = '{slot}';");
             self.add(Need::Required, reason, &[&list]);
         }
-        let (name, value) = (&slot.to_string(), facts.setting("synchronous_standby_names"));
+        let name = &slot.to_string();
+        let value = facts.setting("synchronous_standby_names");
         let names = StandbyNames::parse(value);
         let flaw = match names.synchrony(name) {
             Synchrony::Required => None,
@@ -255,7 +259,7 @@ mod tests {
     fn check(facts: &Facts, expected: &[&str]) {
         let source = Conninfo::parse("host=db user=ann", |_| None).expect("valid");
         let steps = steps(facts, &source, &SlotName::default(), "RECEIVE");
-        let texts: Vec<_> = steps.iter().filter(|it| it.need == Need::Required).map(Step::to_string).collect();
+        let texts: Vec<_> = steps.iter().filter(|step| step.need == Need::Required).map(Step::to_string).collect();
         assert_eq!(texts.len(), expected.len(), "{texts:#?}");
         assert!(texts.iter().zip(expected).all(|(text, part)| text.contains(part)), "{texts:#?}");
     }

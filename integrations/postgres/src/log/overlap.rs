@@ -64,7 +64,9 @@ impl Overlap {
         let mut overlap = Self::default();
         while reader.position() < to.lsn {
             match reader.next().await {
-                Ok(Some(it)) => overlap.push(&it.bytes[..to.lsn.since_at_most(it.start.lsn, it.bytes.len())]),
+                Ok(Some(piece)) => {
+                    overlap.push(&piece.bytes[..to.lsn.since_at_most(piece.start.lsn, piece.bytes.len())]);
+                }
                 Ok(None) | Err(WalLogError::Missing { .. }) => return Ok(None),
                 Err(error) => return Err(error),
             }

@@ -65,7 +65,8 @@ impl WalReader {
                 Some(records) => records,
                 vacant => {
                     let offset = self.log.seek(wanted).await?;
-                    let (follow, max_records) = (self.at_end == AtEnd::Follow, self.log.records_from(offset));
+                    let follow = self.at_end == AtEnd::Follow;
+                    let max_records = self.log.records_from(offset);
                     if max_records == Some(0) {
                         break;
                     }
@@ -108,7 +109,8 @@ impl WalReader {
 
     /// Returns the part of `record` from `wanted` up to the next switch.
     fn cut(&mut self, record: Stored, wanted: Position) -> Result<WalPiece, WalLogError> {
-        let (start, time) = (record.key.start, record.timestamp);
+        let start = record.key.start;
+        let time = record.timestamp;
         if start > wanted {
             return Err(WalLogError::Missing { wanted, next: start });
         }

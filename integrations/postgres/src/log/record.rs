@@ -52,7 +52,8 @@ impl Description {
     fn decode(system: SystemId, value: Bytes) -> Option<Self> {
         let mut fields = Fields::new(value);
         let segment_size = SegmentSize::new(fields.u32().ok()?).ok()?;
-        let (timeline, server_version) = (TimelineId::new(fields.u32().ok()?)?, fields.string().ok()?);
+        let timeline = TimelineId::new(fields.u32().ok()?)?;
+        let server_version = fields.string().ok()?;
         Some(Self { system, segment_size, server_version, history: History::parse(timeline, fields.rest()).ok()? })
     }
 }
@@ -95,7 +96,8 @@ impl Key {
 
     fn decode(key: Bytes) -> Option<Self> {
         let mut fields = Fields::new(Some(key).filter(|key| key.len() == KEY_BYTES)?);
-        let (version, kind) = (fields.u8().ok()?, fields.u8().ok()?);
+        let version = fields.u8().ok()?;
+        let kind = fields.u8().ok()?;
         let kinds = [Kind::Wal, Kind::CompressedWal, Kind::Description, Kind::Fence];
         Some(Self {
             kind: kinds.into_iter().find(|&known| version == VERSION && known as u8 == kind)?,

@@ -161,11 +161,16 @@ impl WalLog {
     async fn search(&self, is_reached: impl Fn(&Stored) -> bool) -> Result<(Offset, Option<Key>), WalLogError> {
         let range = self.offsets().await?;
         // Records below `low` are not reached. `found` is the key at `high`, which is.
-        let (mut low, mut high, mut found) = (range.start(), range.end(), None);
+        let mut low = range.start();
+        let mut high = range.end();
+        let mut found = None;
         while low < high {
             let middle = low.advance(high.since(low) / 2);
             match self.record(middle).await {
-                Ok(record) if is_reached(&record) => (high, found) = (middle, Some(record.key)),
+                Ok(record) if is_reached(&record) => {
+                    high = middle;
+                    found = Some(record.key);
+                }
                 Ok(_) => low = middle.next(),
                 Err(WalLogError::Read(ReadError::BelowStart { start, .. })) => low = start.max(middle.next()),
                 Err(error) => return Err(error),

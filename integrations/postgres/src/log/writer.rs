@@ -95,7 +95,8 @@ impl WalWriter {
             min_timeline: self.description.history.timeline(),
             description_distance: self.description_distance.map_or(0, |distance| distance + 1),
         };
-        (self.next, self.description_distance) = (key.end(), Some(key.description_distance));
+        self.next = key.end();
+        self.description_distance = Some(key.description_distance);
         Record { key: Some(key.encode()), ..self.producer.record(value) }
     }
 }

@@ -51,11 +51,13 @@ pub async fn receive(
     progress: &watch::Sender<Progress>,
 ) -> Result<Infallible, ReceiveError> {
     let mut receiver = Receiver { client, environment, config, progress, log: None, served: None };
-    let (mut backoff, mut last_message) = (BACKOFF.0, String::new());
+    let mut backoff = BACKOFF.0;
+    let mut last_message = String::new();
     loop {
         let outcome = receiver.attempt().await;
         if progress.borrow().phase == Phase::Streaming {
-            (backoff, receiver.config.force) = (BACKOFF.0, false);
+            backoff = BACKOFF.0;
+            receiver.config.force = false;
             last_message.clear();
         }
         let is_waiting = outcome.as_ref().is_err_and(ReceiveError::is_waiting);
@@ -294,7 +296,7 @@ impl Receiver<'_> {
 
     fn holder(&self) -> String {
         let characters = self.config.name.char_indices().take_while(|(index, _)| *index < MAX_NAME_BYTES);
-        format!("{}{SLOT_MARK}{}", characters.map(|(_, it)| it).collect::<String>(), self.config.slot)
+        format!("{}{SLOT_MARK}{}", characters.map(|(_, character)| character).collect::<String>(), self.config.slot)
     }
 
     async fn in_time<T, E: From<ConnectionError>>(&self, step: impl Future<Output = Result<T, E>>) -> Result<T, E> {

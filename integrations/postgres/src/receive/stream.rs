@@ -90,7 +90,8 @@ impl Source {
             }
             SenderMessage::Wal { server_end, bytes, .. } => {
                 self.unsent.extend_from_slice(&bytes);
-                (self.written, self.server_end) = (self.written.advance(bytes.len()), server_end);
+                self.written = self.written.advance(bytes.len());
+                self.server_end = server_end;
             }
             SenderMessage::Keepalive { server_end, wants_reply, .. } => {
                 self.server_end = server_end;
@@ -126,7 +127,9 @@ impl<'a> Stream<'a> {
         environment: &'a Environment,
         progress: &'a watch::Sender<Progress>,
     ) -> Self {
-        let (in_flight, flushed, silence) = (VecDeque::new(), Lsn::ZERO, Duration::ZERO);
+        let in_flight = VecDeque::new();
+        let flushed = Lsn::ZERO;
+        let silence = Duration::ZERO;
         Self { source, writer, in_flight, flushed, silence, waited_ticks: 0, config, environment, progress }
     }
 
@@ -214,8 +217,10 @@ impl<'a> Stream<'a> {
         }
         self.waited_ticks += u64::from(!self.in_flight.is_empty());
         if self.waited_ticks % WARNING_TICKS.1 == WARNING_TICKS.0 {
-            let reason =
-                self.writer.last_failure().map_or("the log's leader does not answer".into(), |it| with_sources(&it));
+            let reason = self
+                .writer
+                .last_failure()
+                .map_or("the log's leader does not answer".into(), |failure| with_sources(&failure));
             tracing::warn!("commits wait for Quipu: {reason}");
         }
         self.source.wants_status = true;
@@ -224,7 +229,8 @@ impl<'a> Stream<'a> {
     }
 
     async fn send_status(&mut self) -> Result<(), ConnectionError> {
-        let (status, limit) = (self.status(), self.config.server_timeout);
+        let status = self.status();
+        let limit = self.config.server_timeout;
         let send = self.source.connection.send_copy_data(|body| status.encode(body));
         self.environment.clock.timeout(limit, send).await.unwrap_or(Err(ConnectionError::Timeout(limit)))
     }
@@ -240,7 +246,8 @@ impl<'a> Stream<'a> {
             progress.phase = Phase::Streaming;
             progress.timeline = Some(self.writer.position().timeline);
             progress.server_end = self.source.server_end.max(self.source.written);
-            (progress.written, progress.flushed) = (self.source.written, self.flushed);
+            progress.written = self.source.written;
+            progress.flushed = self.flushed;
         });
     }
 }

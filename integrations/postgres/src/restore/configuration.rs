@@ -61,7 +61,7 @@ pub(super) async fn prepare(
             append(&path, content).await?;
         }
     }
-    let is_raised = |&(name, limit): &(_, u32)| recorded(name).and_then(|it| it.parse().ok()).unwrap_or(0) < limit;
+    let is_raised = |&(name, limit): &(_, u32)| recorded(name).and_then(|text| text.parse().ok()).unwrap_or(0) < limit;
     let raised = LIMITS.into_iter().zip(limits).filter(is_raised).map(|(name, limit)| (name, limit.to_string()));
     append(&data.join(AUTO_FILE), &(recovery.lasting_settings() + &lines(raised))).await?;
     append(&data.join(recovery.signal_file()), &recovery.passing_settings()).await?;
@@ -70,7 +70,8 @@ pub(super) async fn prepare(
 
 /// Turns such lines into comments, in all configuration files. Returns false if a file is not in `data`.
 async fn disable_references(data: &Path, is_standby: bool) -> Result<bool, RestoreError> {
-    let (mut files, mut seen) = (vec![data.join(AUTO_FILE), data.join(MAIN_FILE)], BTreeSet::new());
+    let mut files = vec![data.join(AUTO_FILE), data.join(MAIN_FILE)];
+    let mut seen = BTreeSet::new();
     let mut is_complete = fs::try_exists(&files[1]).await.map_err(at(data))?;
     while let Some(path) = files.pop() {
         let content = match fs::read(&path).await {
@@ -85,7 +86,12 @@ async fn disable_references(data: &Path, is_standby: bool) -> Result<bool, Resto
             let is_kept = if name.starts_with("include") {
                 let found = included(&path, &name, &value).await;
                 is_complete &= found.is_some() || value.ends_with(".signal");
-                found.map(|found| files.extend(found)).is_some()
+                if let Some(found) = found {
+                    files.extend(found);
+                    true
+                } else {
+                    false
+                }
             } else {
                 let is_shared = name == "log_directory" && !is_inside(&value);
                 !(is_shared || is_in(&OF_THE_ORIGINAL) || (!is_standby && is_in(&OF_THE_PRIMARY)))
@@ -110,9 +116,13 @@ async fn included(file: &Path, directive: &str, value: &str) -> Option<Vec<PathB
     if directive != "include_dir" {
         return fs::try_exists(&path).await.ok()?.then(|| vec![path]);
     }
-    let (mut entries, mut files) = (fs::read_dir(path).await.ok()?, Vec::new());
+    let mut entries = fs::read_dir(path).await.ok()?;
+    let mut files = Vec::new();
     while let Some(entry) = entries.next_entry().await.ok()? {
-        files.extend(Some(entry.path()).filter(|path| path.extension().is_some_and(|it| it == "conf")));
+        let file = entry.path();
+        if file.extension().is_some_and(|extension| extension == "conf") {
+            files.push(file);
+        }
     }
     Some(files)
 }
@@ -124,8 +134,9 @@ fn is_inside(path: &str) -> bool {
 /// Returns the name in a line, in lower case, and its value up to the first quote in it.
 fn parse(line: &str) -> (String, String) {
     let line = line.trim_start();
-    let (name, rest) =
-        line.split_at(line.find(|it: char| !it.is_alphanumeric() && !"_.".contains(it)).unwrap_or(line.len()));
+    let (name, rest) = line.split_at(
+        line.find(|character: char| !character.is_alphanumeric() && !"_.".contains(character)).unwrap_or(line.len()),
+    );
     let rest = rest.trim_start_matches([' ', '\t', '=']);
     let value =
         rest.strip_prefix('\'').map_or_else(|| rest.split_whitespace().next(), |quoted| quoted.split('\'').next());

@@ -162,9 +162,11 @@ impl Layout {
             return Err(RestoreError::LaterTablespace { location: location.clone(), lsn: *lsn });
         }
         let absolute = |path: &Path| path::absolute(path).map_err(at(path));
-        let outside = || tablespaces.iter().filter(|it| Path::new(&it.location).is_absolute());
-        if let Some(old) =
-            config.tablespaces.keys().find(|&old| !later.contains_key(old) && outside().all(|it| it.location != *old))
+        let outside = || tablespaces.iter().filter(|tablespace| Path::new(&tablespace.location).is_absolute());
+        if let Some(old) = config
+            .tablespaces
+            .keys()
+            .find(|&old| !later.contains_key(old) && outside().all(|tablespace| tablespace.location != *old))
         {
             return Err(RestoreError::UnknownTablespace(old.clone()));
         }
@@ -205,9 +207,10 @@ impl Layout {
             let cleared = async {
                 let mut entries = fs::read_dir(directory).await?;
                 while let Some(entry) = entries.next_entry().await? {
-                    match entry.file_type().await?.is_dir() {
-                        true => fs::remove_dir_all(entry.path()).await?,
-                        false => fs::remove_file(entry.path()).await?,
+                    if entry.file_type().await?.is_dir() {
+                        fs::remove_dir_all(entry.path()).await?;
+                    } else {
+                        fs::remove_file(entry.path()).await?;
                     }
                 }
                 Ok(())

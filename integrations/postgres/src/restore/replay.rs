@@ -32,7 +32,8 @@ impl Replay {
     ) -> Result<Self, WalLogError> {
         let Description { history, segment_size, .. } = description;
         let mut reader = log.read(history, history.timeline(), from, AtEnd::Stop)?;
-        let (mut records, mut replay) = (RecordEnds::at_record(from, *segment_size), Self::default());
+        let mut records = RecordEnds::at_record(from, *segment_size);
+        let mut replay = Self::default();
         while replay.stop.is_none()
             && let Some(piece) = reader.next().await?
         {
@@ -97,7 +98,7 @@ pub(super) async fn check_not_abandoned(
     }
     let (earlier, then) = super::view(log, Some(timeline)).await?;
     let common = then.history.common_timeline(&newest.history);
-    let forks = [&then, newest].map(|it| common.and_then(|common| it.history.switch_from(common)));
+    let forks = [&then, newest].map(|description| common.and_then(|common| description.history.switch_from(common)));
     let Some(fork) = forks.into_iter().flatten().map(|fork| fork.lsn).min() else { return Ok(()) };
     match Replay::read(&earlier, &then, fork, &Target::Time(time)).await?.last_commit {
         Some(_) => Err(RestoreError::Abandoned { timeline, newest: newest.history.timeline() }),

@@ -35,7 +35,9 @@ impl Recovery {
             ("primary_conninfo", self.standby.clone().unwrap_or_default()),
         ];
         // A copy would consume the slots of the original's subscriptions.
-        settings.extend(self.standby.is_none().then(|| ("max_logical_replication_workers", "0".to_owned())));
+        if self.standby.is_none() {
+            settings.push(("max_logical_replication_workers", "0".to_owned()));
+        }
         settings.push(("include_if_exists", self.signal_file().to_owned()));
         format!("\n# Recovery from Quipu, written by `restore`.\n{}", lines(settings))
     }
@@ -73,7 +75,8 @@ pub(super) fn lines(settings: impl IntoIterator<Item = (&'static str, String)>) 
 }
 
 fn shell_word(word: &str) -> String {
-    let is_plain = !word.is_empty() && word.bytes().all(|it| it.is_ascii_alphanumeric() || b"/-_.:,=".contains(&it));
+    let is_plain =
+        !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/-_.:,=".contains(&byte));
     if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 

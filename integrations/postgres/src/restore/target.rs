@@ -31,7 +31,7 @@ impl Target {
     ) -> Result<BackupInfo, RestoreError> {
         let fits = |backup: &BackupInfo| backup.is_on(history) && self.may_follow(backup);
         if let Some(id) = wanted {
-            let backup = backups.into_iter().find(|it| it.id == id).ok_or(BackupError::Unknown(id))?;
+            let backup = backups.into_iter().find(|backup| backup.id == id).ok_or(BackupError::Unknown(id))?;
             return Some(backup).filter(fits).ok_or(RestoreError::Unfit(id));
         }
         if backups.is_empty() {
@@ -77,7 +77,7 @@ mod tests {
             }
         });
         let chosen = |target: Target, id: Option<u64>| {
-            target.choose(backups.to_vec(), &history, id.map(CheckpointId::new)).ok().map(|it| it.id.get())
+            target.choose(backups.to_vec(), &history, id.map(CheckpointId::new)).ok().map(|backup| backup.id.get())
         };
         assert_eq!(chosen(Target::End, None), Some(2), "3 is abandoned");
         assert_eq!(chosen(Target::End, Some(3)), None);

@@ -52,7 +52,8 @@ impl TargetTime {
         }
         // psql prints whole hours without minutes.
         let (hours, minutes) = zone[1..].split_once(':').unwrap_or((&zone[1..], "00"));
-        let number = |digits: &str, bound| digits.parse::<u64>().ok().filter(|&it| digits.len() == 2 && it < bound);
+        let number =
+            |digits: &str, bound| digits.parse::<u64>().ok().filter(|&number| digits.len() == 2 && number < bound);
         let offset = Duration::from_secs(number(hours, 24)? * 3_600 + number(minutes, 60)? * 60);
         Self::checked(match zone.as_bytes()[0] {
             b'+' => local.checked_sub(offset)?,

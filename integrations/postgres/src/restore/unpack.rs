@@ -36,7 +36,8 @@ impl Unpacker {
     /// Begins an archive whose entries go into `root`.
     pub(super) fn begin(&mut self, root: &Path) -> Result<(), RestoreError> {
         self.check_closed()?;
-        (self.root, self.is_open) = (root.to_owned(), true);
+        self.root = root.to_owned();
+        self.is_open = true;
         Ok(())
     }
 

@@ -33,7 +33,8 @@ pub(super) async fn run(peer: &mut Peer, log: &WalLog, options: BackupOptions) -
 
     queue_position(peer, backup.start);
     // Only the total size is known.
-    let others = backup.tablespaces.iter().map(|it| [text(it.oid), text(&it.location), text(0)]);
+    let others =
+        backup.tablespaces.iter().map(|tablespace| [text(tablespace.oid), text(&tablespace.location), text(0)]);
     let rows: Vec<_> = others.chain([[None, None, text(backup.bytes / 1_024)]]).collect();
     peer.result("SELECT", [("spcoid", Oid), ("spclocation", Text), ("size", Int8)], &rows);
 
@@ -80,8 +81,11 @@ struct Output<'a> {
 impl Output<'_> {
     fn begin_archive(&mut self, tablespace: Option<&Tablespace>) {
         let mut announcement = "n".into();
-        put_string(&mut announcement, &tablespace.map_or("base.tar".to_owned(), |it| format!("{}.tar", it.oid)));
-        put_string(&mut announcement, tablespace.map_or("", |it| &it.location));
+        put_string(
+            &mut announcement,
+            &tablespace.map_or("base.tar".to_owned(), |tablespace| format!("{}.tar", tablespace.oid)),
+        );
+        put_string(&mut announcement, tablespace.map_or("", |tablespace| &tablespace.location));
         self.begin(&announcement);
     }
 
@@ -127,7 +131,9 @@ impl Output<'_> {
 
     fn data(&mut self, bytes: &[u8]) {
         self.peer.wire.queue(b'd', |body| {
-            body.extend(self.is_single_copy.then_some(b'd'));
+            if self.is_single_copy {
+                body.put_u8(b'd');
+            }
             body.put_slice(bytes);
         });
     }

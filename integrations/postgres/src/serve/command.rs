@@ -53,14 +53,16 @@ impl FromStr for Command {
             "show" => Self::Show(tokens.value("a parameter")?),
             "timeline_history" => Self::TimelineHistory(tokens.value("a timeline from 1 on")?),
             "start_replication" => {
-                let slot = tokens.accept("slot").then(|| tokens.value("a slot")).transpose()?;
+                let slot = if tokens.accept("slot") { Some(tokens.value("a slot")?) } else { None };
                 tokens.physical()?;
                 let from = tokens.value("an LSN")?;
-                let timeline = tokens.accept("timeline").then(|| tokens.value("a timeline from 1 on")).transpose()?;
+                let timeline =
+                    if tokens.accept("timeline") { Some(tokens.value("a timeline from 1 on")?) } else { None };
                 Self::StartReplication { slot, from, timeline }
             }
             "create_replication_slot" => {
-                let (name, is_temporary) = (tokens.value("a slot")?, tokens.accept("temporary"));
+                let name = tokens.value("a slot")?;
+                let is_temporary = tokens.accept("temporary");
                 tokens.physical()?;
                 if !is_temporary {
                     return Err(CommandError::PermanentSlot);
@@ -116,7 +118,8 @@ struct Tokens(VecDeque<Token>);
 impl Tokens {
     fn split(text: &str) -> Result<Self, CommandError> {
         let is_word = |character: &char| character.is_alphanumeric() || "_/.$".contains(*character);
-        let (mut characters, mut tokens) = (text.chars().peekable(), VecDeque::new());
+        let mut characters = text.chars().peekable();
+        let mut tokens = VecDeque::new();
         while let Some(first) = characters.next() {
             if first == '\'' || first == '"' {
                 let mut content = String::new();
@@ -160,11 +163,12 @@ impl Tokens {
 
     /// Parses `(NAME value, NAME)` or `NAME value NAME`. A missing value is empty.
     fn options(&mut self) -> Result<Vec<(String, String)>, CommandError> {
-        let (is_list, mut options) = (self.accept_mark('('), Vec::new());
+        let is_list = self.accept_mark('(');
+        let mut options = Vec::new();
         while is_list || !self.0.is_empty() {
             let name = self.value("an option")?;
             let has_value = match self.0.front() {
-                Some(Token::Word(word)) => is_list || word.starts_with(|it: char| it.is_ascii_digit()),
+                Some(Token::Word(word)) => is_list || word.starts_with(|character: char| character.is_ascii_digit()),
                 Some(Token::Quoted(_)) => true,
                 Some(Token::Mark(_)) | None => false,
             };

@@ -36,7 +36,11 @@ impl<'a> Conversation<'a> {
         let log = WalLog::open(client, &config.log).await?;
         let (_, description) = log.describe().await?;
         for parameter in parameters(&description) {
-            peer.wire.queue(b'S', |body| parameter.iter().for_each(|text| put_string(body, text)));
+            peer.wire.queue(b'S', |body| {
+                for text in &parameter {
+                    put_string(body, text);
+                }
+            });
         }
         // A positive process id, from which clients derive the name of a slot, and a key for cancellations.
         peer.wire.queue(b'K', |body| body.put_u64(environment.random.next() >> 1 | 1 << 32));
@@ -104,7 +108,8 @@ impl<'a> Conversation<'a> {
                 if let Some(other) = &self.slot {
                     return Err(ServeError::SecondSlot(other.clone()));
                 }
-                let columns = ["slot_name", "consistent_point", "snapshot_name", "output_plugin"].map(|it| (it, Text));
+                let columns =
+                    ["slot_name", "consistent_point", "snapshot_name", "output_plugin"].map(|column| (column, Text));
                 peer.result("CREATE_REPLICATION_SLOT", columns, &[[text(&name), text("0/0"), None, None]]);
                 self.slot = Some(name);
             }

@@ -36,7 +36,8 @@ pub(super) async fn accept(
         match (fields.u32()?, &config.tls) {
             (CANCEL_REQUEST, _) => return Ok(None),
             (TLS_REQUEST, Some(tls)) if !asked_tls => {
-                (asked_tls, asked_gss) = (true, true);
+                asked_tls = true;
+                asked_gss = true;
                 wire.queue_byte(b'S');
                 wire.flush().await?;
                 let stream = tls.acceptor.accept(wire.into_stream()?).await.map_err(ServeError::Tls)?;
@@ -73,7 +74,8 @@ fn negotiate(peer: &mut Peer, version: u32, mut parameters: Fields) -> Result<()
     if version >> 16 != PROTOCOL_VERSION >> 16 {
         return Err(ServeError::Version(version));
     }
-    let (mut is_replication, mut extensions) = (false, Vec::new());
+    let mut is_replication = false;
+    let mut extensions = Vec::new();
     while let Some(name) = Some(parameters.string()?).filter(|name| !name.is_empty()) {
         let value = parameters.string()?.to_ascii_lowercase();
         if name == "replication" {
@@ -86,7 +88,9 @@ fn negotiate(peer: &mut Peer, version: u32, mut parameters: Fields) -> Result<()
         peer.wire.queue(b'v', |body| {
             body.put_u32(PROTOCOL_VERSION);
             body.put_u32(u32::try_from(extensions.len()).expect("a startup message is short"));
-            extensions.iter().for_each(|name| put_string(body, name));
+            for name in &extensions {
+                put_string(body, name);
+            }
         });
     }
     if is_replication { Ok(()) } else { Err(ServeError::NotReplication) }
@@ -101,7 +105,8 @@ async fn authenticate(
     let offer = binding.map(|_| scram::BOUND).into_iter().chain([scram::UNBOUND, ""]);
     queue_request(peer, SASL, &offer.flat_map(|name| [name, "\0"]).collect::<String>());
     let mut initial = Fields::new(response(peer).await?);
-    let (mechanism, length) = (initial.string()?, initial.u32()?);
+    let mechanism = initial.string()?;
+    let length = initial.u32()?;
     let nonce = format!("{:016x}{:016x}", environment.random.next(), environment.random.next());
     let exchange = verifier.begin(&mechanism, &initial.bytes(length as usize)?, binding, &nonce)?;
     queue_request(peer, SASL_CONTINUE, exchange.challenge());

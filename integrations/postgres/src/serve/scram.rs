@@ -50,7 +50,8 @@ pub(super) struct Exchange<'a> {
 impl Verifier {
     /// Derives the keys of `password`. The salt should be random.
     pub fn new(password: &str, salt: [u8; 16]) -> Result<Self, InvalidPassword> {
-        if !(1..=MAX_PASSWORD_BYTES).contains(&password.len()) || !password.bytes().all(|it| matches!(it, b' '..=b'~'))
+        if !(1..=MAX_PASSWORD_BYTES).contains(&password.len())
+            || !password.bytes().all(|byte| matches!(byte, b' '..=b'~'))
         {
             return Err(InvalidPassword);
         }
@@ -80,7 +81,7 @@ impl Verifier {
         let mut attributes = first.split(',');
         attributes.next().filter(|name| name.starts_with("n=")).ok_or(ScramError::Malformed("user name"))?;
         let nonce = attributes.next().and_then(|nonce| nonce.strip_prefix("r="));
-        let nonce = nonce.filter(|nonce| !nonce.is_empty() && nonce.bytes().all(|it| it.is_ascii_graphic()));
+        let nonce = nonce.filter(|nonce| !nonce.is_empty() && nonce.bytes().all(|byte| byte.is_ascii_graphic()));
         let nonce = format!("r={}{own_nonce}", nonce.ok_or(ScramError::Malformed("nonce"))?);
         Ok(Exchange {
             verifier: self,
@@ -102,8 +103,11 @@ impl Exchange<'_> {
     pub(super) fn finish(self, message: &[u8]) -> Result<String, ScramError> {
         let message = str::from_utf8(message).map_err(|_| ScramError::Malformed("encoding"))?;
         let (last, proof) = message.rsplit_once(",p=").ok_or(ScramError::Malformed("proof"))?;
-        let proof =
-            BASE64.decode(proof).ok().filter(|it| it.len() == KEY_BYTES).ok_or(ScramError::Malformed("proof"))?;
+        let proof = BASE64
+            .decode(proof)
+            .ok()
+            .filter(|decoded| decoded.len() == KEY_BYTES)
+            .ok_or(ScramError::Malformed("proof"))?;
         let mut attributes = last.split(',');
         if attributes.next() != Some(&self.binding) {
             return Err(ScramError::Binding);

@@ -98,7 +98,9 @@ impl Sender<'_> {
                 Some(piece) = pieces.next(), if phase == Phase::Sending => {
                     if let Some(piece) = piece? {
                         self.sent = piece.start.lsn.advance(piece.bytes.len());
-                        let (start, server_end, time) = (piece.start.lsn, self.server_end(), self.now());
+                        let start = piece.start.lsn;
+                        let server_end = self.server_end();
+                        let time = self.now();
                         self.queue(&SenderMessage::Wal { start, server_end, time, bytes: piece.bytes });
                     } else {
                         phase = Phase::Confirming { is_overdue: false };

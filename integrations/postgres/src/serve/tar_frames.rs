@@ -33,7 +33,11 @@ impl TarFrames {
             return Ok(self.split(length).filter(|_| length > 0));
         }
         if self.padding > 0 {
-            return Ok(self.split(self.padding).inspect(|_| self.padding = 0));
+            let padding = self.split(self.padding);
+            if padding.is_some() {
+                self.padding = 0;
+            }
+            return Ok(padding);
         }
         while let Some(header) = self.split(BLOCK_BYTES) {
             if header.iter().any(|&byte| byte != 0) {
@@ -53,7 +57,9 @@ impl TarFrames {
 /// Parses octal digits, or the base 256 of files from 8 GiB on.
 fn size(field: &[u8]) -> Option<usize> {
     match field {
-        [0x80, digits @ ..] => digits.iter().try_fold(0_usize, |sum, &it| sum.checked_mul(256)?.checked_add(it.into())),
+        [0x80, digits @ ..] => {
+            digits.iter().try_fold(0_usize, |sum, &digit| sum.checked_mul(256)?.checked_add(digit.into()))
+        }
         _ => usize::from_str_radix(str::from_utf8(field).ok()?.trim_matches([' ', '\0']), 8).ok(),
     }
 }

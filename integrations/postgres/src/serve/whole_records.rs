@@ -33,7 +33,8 @@ impl WholeRecords {
     pub(super) fn new(log: &WalLog, description: Description, from: Position) -> Result<Self, WalLogError> {
         let Description { history, segment_size, .. } = description;
         let ahead = log.read(&history, from.timeline, from.lsn, AtEnd::Follow)?;
-        let (ends, held) = (RecordEnds::new(from.lsn, segment_size), VecDeque::new());
+        let ends = RecordEnds::new(from.lsn, segment_size);
+        let held = VecDeque::new();
         Ok(Self { log: log.clone(), history, next: from, ahead, has_ended: false, ends, held, again: None })
     }
 

@@ -54,7 +54,7 @@ pub async fn serve_metrics(
                         // Both would use the operating system's clock.
                         .header_read_timeout(None)
                         .auto_date_header(false)
-                        .serve_connection(TokioIo::new(connection), service_fn(move |it| endpoint.respond(it)));
+                        .serve_connection(TokioIo::new(connection), service_fn(move |request| endpoint.respond(request)));
                     connections.push(environment.clock.timeout(CONNECTION_TIMEOUT, served));
                 }
                 Err(error) => {

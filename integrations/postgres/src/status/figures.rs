@@ -120,7 +120,8 @@ impl Status {
         environment: &Environment,
     ) -> Result<Self, BackupError> {
         let lag = |log: &LogStatus| {
-            let server = server.as_ref().filter(|it| it.system == log.system && it.timeline >= log.min_timeline);
+            let server =
+                server.as_ref().filter(|server| server.system == log.system && server.timeline >= log.min_timeline);
             server.map(|server| server.flushed_lsn.since(log.end_lsn))
         };
         let mut status = LogStatus::read(log, environment).await?;

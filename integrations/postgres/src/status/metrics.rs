@@ -30,7 +30,11 @@ pub(super) fn registry(
     gauge("receiver_waiting", "1 while it waits for another receiver", flag(progress.phase == Phase::Waiting));
     gauge("receiver_flushed_lsn", "End of the WAL that it has reported as flushed", number(progress.flushed.get()));
     gauge("receiver_pending_bytes", "WAL that waits for a majority", number(progress.written.since(progress.flushed)));
-    gauge("certificate_expiry_seconds", "Time until its certificate ends", certificate.map(|it| it.as_secs_f64()));
+    gauge(
+        "certificate_expiry_seconds",
+        "Time until its certificate ends",
+        certificate.map(|time_left| time_left.as_secs_f64()),
+    );
     gauge("log_up", "1 if the log was read", flag(status.is_some()));
     if let Some(Status { log, lag_bytes, lag_seconds, backups, .. }) = status {
         gauge("timeline", "Timeline of the log's end", Some(log.timeline.into()));
@@ -52,7 +56,11 @@ pub(super) fn registry(
     let Some(slot) = &server.slot else { return registry };
     gauge("slot_active", "1 while a receiver uses the slot", flag(slot.active));
     gauge("slot_retained_bytes", "WAL that the slot keeps on the server", slot.retained_bytes.and_then(number));
-    gauge("slot_safe_bytes", "WAL that can be written before the slot is lost", slot.safe_bytes.map(|it| it as f64));
+    gauge(
+        "slot_safe_bytes",
+        "WAL that can be written before the slot is lost",
+        slot.safe_bytes.map(|bytes| bytes as f64),
+    );
     gauge("slot_lost", "1 if the slot's wal_status is lost", flag(slot.wal_status.as_deref() == Some("lost")));
     registry
 }

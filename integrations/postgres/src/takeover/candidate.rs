@@ -52,7 +52,8 @@ impl<'a> Candidate<'a> {
         patience: Duration,
     ) -> Result<Self, ConnectionError> {
         let connect = |mode| Connection::connect(&config.source, mode, environment);
-        let (clock, start) = (&environment.clock, environment.clock.monotonic());
+        let clock = &environment.clock;
+        let start = environment.clock.monotonic();
         loop {
             match tokio::try_join!(connect(Mode::Sql), connect(Mode::Replication)) {
                 Ok((sql, replication)) => return Ok(Self { sql, replication, config, environment }),
@@ -107,7 +108,9 @@ impl<'a> Candidate<'a> {
         let query =
             format!("SELECT current_setting('synchronous_standby_names'), {}", namesakes_query(&self.config.slot));
         let row = in_time(self.environment, self.config.server_timeout, self.sql.query_row(&query)).await?;
-        let (value, namesakes, name): (String, u32, _) = (row.get(0)?, row.get(1)?, &self.config.slot.to_string());
+        let value: String = row.get(0)?;
+        let namesakes: u32 = row.get(1)?;
+        let name = &self.config.slot.to_string();
         if namesakes > 0 {
             tracing::warn!(
                 "other WAL senders of this server are called {name} ({namesakes}): \

@@ -29,7 +29,8 @@ pub(super) fn place(
     if history.timeline() < last {
         return Ok(Lineage::Earlier);
     }
-    let switches = history.timelines().filter(|&it| it >= last).filter_map(|it| history.switch_from(it));
+    let switches =
+        history.timelines().filter(|&timeline| timeline >= last).filter_map(|timeline| history.switch_from(timeline));
     Ok(switches.min_by_key(|switch| switch.lsn).map_or(Lineage::Same(replayed), Lineage::Later))
 }
 

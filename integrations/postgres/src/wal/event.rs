@@ -39,7 +39,8 @@ pub enum Event<'a> {
 impl<'a> Event<'a> {
     /// Interprets the first bytes of a record. Returns `None` for all other kinds of records.
     pub fn of(head: &'a [u8]) -> Option<Self> {
-        let (kind, manager) = (*head.get(16)? & 0xF0, *head.get(17)?);
+        let kind = *head.get(16)? & 0xF0;
+        let manager = *head.get(17)?;
         let text = |from: usize| data(head)?.get(from..)?.split(|&byte| byte == 0).next();
         match (manager, kind) {
             // Also of prepared transactions. The highest bit is a flag.

@@ -56,9 +56,9 @@ impl History {
             let mut fields = line.split_ascii_whitespace();
             let Some(first) = fields.next().filter(|field| !field.starts_with('#')) else { continue };
             let entry = first.parse().ok().zip(fields.next().and_then(|end| end.parse().ok()));
-            let ancestor = entry
-                .map(|(timeline, end)| Ancestor { timeline, end, line_start })
-                .filter(|it| it.timeline < timeline && ancestors.last().is_none_or(|last| last.timeline < it.timeline));
+            let ancestor = entry.map(|(timeline, end)| Ancestor { timeline, end, line_start }).filter(|ancestor| {
+                ancestor.timeline < timeline && ancestors.last().is_none_or(|last| last.timeline < ancestor.timeline)
+            });
             ancestors.push(ancestor.ok_or_else(|| HistoryError { timeline, line: line.trim_end().to_owned() })?);
         }
         Ok(Self { timeline, content, ancestors })
@@ -116,7 +116,7 @@ impl History {
     /// Two promotions can choose the same number, so the number alone does not identify a timeline.
     pub fn common_timeline(&self, other: &Self) -> Option<TimelineId> {
         let mut common = self.timelines().next().filter(|&root| other.timelines().next() == Some(root))?;
-        while let Some(switch) = self.switch_from(common).filter(|&it| other.switch_from(common) == Some(it)) {
+        while let Some(switch) = self.switch_from(common).filter(|&switch| other.switch_from(common) == Some(switch)) {
             common = switch.timeline;
         }
         Some(common)

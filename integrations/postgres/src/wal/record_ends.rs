@@ -45,7 +45,8 @@ enum Expected {
 impl RecordEnds {
     /// Starts at `start`, which may be any byte.
     pub fn new(start: Lsn, segment_size: SegmentSize) -> Self {
-        let (field, head) = (Vec::new(), Vec::new());
+        let field = Vec::new();
+        let head = Vec::new();
         Self { segment_size, next: start, complete: start, expected: Expected::Unknown, field, start: None, head }
     }
 
@@ -78,7 +79,8 @@ impl RecordEnds {
                 Expected::Rest(rest) => usize::try_from(rest).unwrap_or(PAGE_BYTES),
             };
             let (taken, later) = bytes.split_at(wanted.min(PAGE_BYTES - in_page).min(bytes.len()));
-            (bytes, self.next) = (later, self.next.advance(taken.len()));
+            bytes = later;
+            self.next = self.next.advance(taken.len());
             match self.expected {
                 Expected::Unknown if in_page >= header => {}
                 Expected::Rest(rest) if in_page >= header => {
@@ -100,10 +102,16 @@ impl RecordEnds {
                 }
             }
             match self.expected {
-                Expected::Unknown => (self.complete, self.start) = (self.next, None),
+                Expected::Unknown => {
+                    self.complete = self.next;
+                    self.start = None;
+                }
                 Expected::Rest(0) => {
-                    (self.complete, self.expected) = (self.next, Expected::Record);
-                    self.start.take().into_iter().for_each(|start| on_record(start, &self.head));
+                    self.complete = self.next;
+                    self.expected = Expected::Record;
+                    if let Some(start) = self.start.take() {
+                        on_record(start, &self.head);
+                    }
                 }
                 Expected::Record => self.start = None,
                 Expected::Rest(_) => {}
@@ -113,7 +121,8 @@ impl RecordEnds {
 
     /// A page that continues no record abandons an unfinished one, as a server does after a crash.
     fn after_header(&self, page: Lsn) -> Option<Expected> {
-        let (flags, address) = (u16::from_ne_bytes(self.at(2)?), u64::from_ne_bytes(self.at(8)?));
+        let flags = u16::from_ne_bytes(self.at(2)?);
+        let address = u64::from_ne_bytes(self.at(8)?);
         let rest = Expected::Rest(padded(u32::from_ne_bytes(self.at(16)?)));
         (address == page.get()).then_some(if flags & CONTINUES_RECORD == 0 { Expected::Record } else { rest })
     }

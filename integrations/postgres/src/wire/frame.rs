@@ -148,7 +148,8 @@ impl Wire {
 
     fn split_body(&mut self, length_index: usize, max_body_bytes: usize) -> Result<Option<Bytes>, WireError> {
         let Some(mut field) = self.input.get(length_index..length_index + 4) else { return Ok(None) };
-        let (length, limit) = (field.get_u32() as usize, max_body_bytes.saturating_add(4));
+        let length = field.get_u32() as usize;
+        let limit = max_body_bytes.saturating_add(4);
         if !(4..=limit).contains(&length) {
             return Err(WireError::Length { length, limit });
         }

@@ -28,7 +28,8 @@ impl ServerError {
 
     /// Decodes the body of a message.
     pub fn decode(body: Bytes) -> Result<Self, WireError> {
-        let (mut fields, mut error) = (Fields::new(body), Self::default());
+        let mut fields = Fields::new(body);
+        let mut error = Self::default();
         loop {
             match fields.u8()? {
                 0 => return Ok(error),

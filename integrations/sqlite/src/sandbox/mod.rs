@@ -85,7 +85,9 @@ impl Sandbox {
         };
         let connected = connect();
         let failure = overlay.lock().failure();
-        failure.map_or(Ok(()), |failure| Err(Error::from(failure)))?;
+        if let Some(failure) = failure {
+            return Err(Error::from(failure));
+        }
         let (connection, switches) = connected.map_err(|error: rusqlite::Error| Error::Connect(Arc::new(error)))?;
         Ok(Self { connection, overlay, shared, switches })
     }
@@ -162,7 +164,8 @@ impl Sandbox {
             connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false)?;
             let output = work(connection)?;
             let violation = connection.query_row("PRAGMA foreign_key_check", [], |row| {
-                let (table, parent): (String, String) = (row.get(0)?, row.get(2)?);
+                let table: String = row.get(0)?;
+                let parent: String = row.get(2)?;
                 Ok(format!("a row of {table} refers to a missing row of {parent}"))
             });
             match violation.optional()? {

@@ -61,7 +61,9 @@ impl AccessRules {
                 let delegate = actor.map(|actor| actor.user).filter(|name| !self.is_administrator(name));
                 self.change_user(user, |user| user.grant(parse(&granted)?, delegate.as_ref()))?
             }
-            Change::Revoke(revoked) => self.change_user(user, |user| parse(&revoked).map(|it| user.revoke(&it)))?,
+            Change::Revoke(revoked) => {
+                self.change_user(user, |user| parse(&revoked).map(|permissions| user.revoke(&permissions)))?
+            }
             Change::RevokeKey(id) => self.revoke_key(key(&id)?, now)?,
             Change::CreateToken(create) => self.create_token(create, actor, now)?,
             Change::RevokeToken(id) => {
@@ -72,7 +74,7 @@ impl AccessRules {
             Change::RedeemToken(redeem) => self.redeem_token(&redeem, now)?,
         };
         let mut tokens = std::mem::take(&mut self.tokens);
-        let has_lost_its_secret = |it: &Actor| rotates && it.key.is_none() && it.user.as_str() == user;
+        let has_lost_its_secret = |creator: &Actor| rotates && creator.key.is_none() && creator.user.as_str() == user;
         tokens.retain(|_, token| self.may_create_tokens(&token.creator) && !has_lost_its_secret(&token.creator));
         self.tokens = tokens;
         if self.applied.len() >= REMEMBERED_CHANGES {
@@ -90,7 +92,8 @@ impl AccessRules {
             return Err(ApiError::user_exists(name.as_str()));
         }
         at_most("max_users", MAX_USERS, self.users.len() + 1)?;
-        let (permissions, delegated) = (BTreeSet::new(), BTreeMap::new());
+        let permissions = BTreeSet::new();
+        let delegated = BTreeMap::new();
         let user = User { created_at: now, secret, old_secret: None, permissions, quotas, delegated };
         self.users.insert(name, Arc::new(user));
         Ok(true)
@@ -139,7 +142,7 @@ impl AccessRules {
         at_most("max_hosts", MAX_HOSTS, hosts.len())?;
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:".contains(&byte);
         if let Some(host) =
-            hosts.iter().find(|it| !(1..=MAX_HOST_BYTES).contains(&it.len()) || !it.bytes().all(is_plain))
+            hosts.iter().find(|host| !(1..=MAX_HOST_BYTES).contains(&host.len()) || !host.bytes().all(is_plain))
         {
             return Err(ApiError::invalid_argument(
                 "hosts",
@@ -194,8 +197,8 @@ impl User {
     }
 
     fn revoke(&mut self, permissions: &BTreeSet<Permission>) {
-        self.permissions.retain(|it| !permissions.contains(it));
-        self.delegated.retain(|it, _| !permissions.contains(it));
+        self.permissions.retain(|permission| !permissions.contains(permission));
+        self.delegated.retain(|permission, _| !permissions.contains(permission));
     }
 }
 

@@ -82,7 +82,7 @@ impl Actor {
 impl User {
     /// Returns true if it has `administer` on `*`.
     pub fn is_administrator(&self) -> bool {
-        self.permissions.iter().any(|it| it.allows_all(Action::Administer, &LogPattern::all()))
+        self.permissions.iter().any(|permission| permission.allows_all(Action::Administer, &LogPattern::all()))
     }
 
     /// The administrators of some logs who have allowed it to write to `log`.
@@ -166,7 +166,9 @@ impl AccessRules {
 
     /// The token with this hash, if it can be redeemed for `key` at `now`.
     pub fn token(&self, hash: &[u8], key: KeyId, now: Timestamp) -> Option<&JoinToken> {
-        self.tokens.get(hash).filter(|token| now < token.ends_at && token.redeemed_for.is_none_or(|it| it == key))
+        self.tokens
+            .get(hash)
+            .filter(|token| now < token.ends_at && token.redeemed_for.is_none_or(|redeemed_key| redeemed_key == key))
     }
 
     /// The tokens that have not ended at `now`, each with its id.
@@ -211,7 +213,8 @@ impl AccessRules {
         for stored::JoinToken { hash, node, hosts, ends_at, key_id, creator, creator_key_id } in stored.tokens {
             let creator = Actor::parse(&creator, &creator_key_id).ok_or("the creator of a join token is invalid")?;
             let redeemed_for = (!key_id.is_empty()).then(|| key(&key_id)).transpose()?;
-            let (node, ends_at) = (NodeId::new(node), Timestamp::new(ends_at));
+            let node = NodeId::new(node);
+            let ends_at = Timestamp::new(ends_at);
             rules.tokens.insert(hash, JoinToken { node, hosts, creator, ends_at, redeemed_for });
         }
         Ok(rules)
@@ -243,7 +246,8 @@ impl User {
         let secrets = user.secret.iter().chain(&user.old_secret).try_for_each(ScramCredentials::check);
         secrets.and(quotas.check()).map_err(|error| error.message)?;
         let permissions = user.permissions.iter().map(Permission::try_from).collect::<Result<_, _>>();
-        let delegated = |it: &stored::Delegated| Some((it.permission.as_ref()?.try_into().ok()?, it.by.parse().ok()?));
+        let delegated =
+            |grant: &stored::Delegated| Some((grant.permission.as_ref()?.try_into().ok()?, grant.by.parse().ok()?));
         Ok(Self {
             delegated: user.delegated.iter().map(delegated).collect::<Option<_>>().ok_or("a grant is invalid")?,
             created_at: Timestamp::new(user.created_at),

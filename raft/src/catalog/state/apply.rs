@@ -92,7 +92,10 @@ impl Machine for Catalog {
                     change,
                     Timestamp::new(command.stamp),
                 );
-                applied.inspect(|_| self.changed(Affected::NoLog)).map_or_else(Outcome::Error, Outcome::AccessChanged)
+                if applied.is_ok() {
+                    self.changed(Affected::NoLog);
+                }
+                applied.map_or_else(Outcome::Error, Outcome::AccessChanged)
             }
             Some(Command::ChangeAccess(_)) | None => {
                 return Err(unreadable(format!("entry {id:?} holds a command of a newer version")));
@@ -230,9 +233,10 @@ impl Catalog {
             // A request without a number of replicas agrees with any number.
             let replicas_agree = asked.replicas.is_none() || asked.replicas == log.config.replicas;
             let agree = replicas_agree && LogConfig { replicas: log.config.replicas, ..asked } == log.config;
-            return match agree {
-                true => Outcome::LogCreated(v1::CreateLogResponse { log: self.summary(id), created: false }),
-                false => Outcome::Error(ApiError::log_exists(name.as_str(), log.config)),
+            return if agree {
+                Outcome::LogCreated(v1::CreateLogResponse { log: self.summary(id), created: false })
+            } else {
+                Outcome::Error(ApiError::log_exists(name.as_str(), log.config))
             };
         }
         let owner: Option<UserName> = creation.owner.parse().ok();
@@ -378,9 +382,10 @@ impl Catalog {
 
     fn add_group(&mut self, kind: GroupKind, name: LogName, config: LogConfig, reachable: &[u64]) -> LogId {
         let reachable = reachable.iter().copied().map(NodeId::new).collect();
-        let nodes = match kind == GroupKind::ReaderGroups || name.is_audit() {
-            true => self.place_with_voters(&reachable),
-            false => self.place(config.replicas.unwrap_or_default() as usize, &reachable, &Loads::default()),
+        let nodes = if kind == GroupKind::ReaderGroups || name.is_audit() {
+            self.place_with_voters(&reachable)
+        } else {
+            self.place(config.replicas.unwrap_or_default() as usize, &reachable, &Loads::default())
         };
         self.add_group_on(nodes, kind, name, config)
     }
@@ -485,12 +490,15 @@ impl Catalog {
     /// wait for their records. Not a command: only a [recovery](crate::node::recover) calls this.
     pub(in crate::catalog) fn refound_internal_groups(&mut self, here: NodeId) {
         self.create_coordinators(&stored::CreateCoordinators::default());
-        let (name, mut groups) = (LogName::audit(), self.coordinators());
+        let name = LogName::audit();
+        let mut groups = self.coordinators();
         let lost = self.log_named(&name).filter(|(_, log)| log.replica_on(here).is_none());
         if let Some((id, config)) = lost.map(|(id, log)| (id, log.config)) {
             self.delete_log(&stored::DeleteLog { log: id.get(), name: name.to_string() });
             self.add_log(name.clone(), config, None, &[]);
-            groups.extend(self.names.get(&name));
+            if let Some(new_id) = self.names.get(&name) {
+                groups.push(*new_id);
+            }
         }
         for id in groups {
             let founder = Place { replica: self.next_replica(), node: here };
@@ -517,7 +525,8 @@ impl CatalogNode {
     /// Registers another start of the node's current disk. Returns true if other nodes have to act
     /// upon a change. An error is the reason why the disk is not the current one.
     fn started(&mut self, registration: &stored::RegisterNode) -> Result<bool, String> {
-        let (count, boot) = (BootCount::new(registration.boot_count), registration.boot);
+        let count = BootCount::new(registration.boot_count);
+        let boot = registration.boot;
         if count < self.boot_count || (count == self.boot_count && boot != self.boot && self.boot != 0) {
             return Err(format!(
                 "this disk reports {count} starts, and {} were registered: it is an old copy",
@@ -526,7 +535,8 @@ impl CatalogNode {
         }
         let moved = self.address != registration.address;
         self.address.clone_from(&registration.address);
-        (self.boot_count, self.boot) = (count, boot);
+        self.boot_count = count;
+        self.boot = boot;
         Ok(moved)
     }
 }

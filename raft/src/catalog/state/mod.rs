@@ -210,8 +210,13 @@ pub(crate) fn logs_matching(names: &BTreeMap<LogName, LogId>, pattern: &LogPatte
     let prefix = pattern.prefix();
     let later = names.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
     let mut looked_at = 0;
-    let later = later.take_while(|(name, _)| name.as_str().starts_with(prefix)).inspect(|_| looked_at += 1);
-    let mut logs: Vec<LogId> = later.filter(|(name, _)| pattern.matches(name)).map(|(_, id)| *id).collect();
+    let mut logs: Vec<LogId> = Vec::new();
+    for (name, id) in later.take_while(|(name, _)| name.as_str().starts_with(prefix)) {
+        looked_at += 1;
+        if pattern.matches(name) {
+            logs.push(*id);
+        }
+    }
     logs.sort_unstable();
     let left_out = logs.len().saturating_sub(limit) as u64;
     logs.truncate(limit);
@@ -281,7 +286,7 @@ impl Catalog {
 
     /// Returns true if `incarnation` is the current disk of `node`.
     pub fn has_disk(&self, node: NodeId, incarnation: Incarnation) -> bool {
-        self.nodes.get(&node).is_some_and(|it| it.incarnation == incarnation)
+        self.nodes.get(&node).is_some_and(|known| known.incarnation == incarnation)
     }
 
     /// Returns true if `node` has not joined since a [recovery](crate::node::recover). Groups continue without it.
@@ -291,7 +296,7 @@ impl Catalog {
 
     /// Returns true if `incarnation` is a replaced disk of `node`.
     pub fn has_replaced(&self, node: NodeId, incarnation: Incarnation) -> bool {
-        self.nodes.get(&node).is_some_and(|it| it.retired.contains(&incarnation))
+        self.nodes.get(&node).is_some_and(|known| known.retired.contains(&incarnation))
     }
 
     /// The logs and the coordinators.
@@ -352,7 +357,7 @@ impl Catalog {
     /// Name of a group for operators. That of the catalog or of a coordinator is in parentheses,
     /// which no log's name has.
     pub(crate) fn group_name(&self, id: LogId) -> String {
-        match (self.coordinators.iter().position(|it| *it == id), self.logs.get(&id)) {
+        match (self.coordinators.iter().position(|coordinator| *coordinator == id), self.logs.get(&id)) {
             _ if id == LogId::CATALOG => "(catalog)".to_owned(),
             (Some(position), _) => format!("(coordinator {})", position + 1),
             (None, Some(log)) => log.name.to_string(),
@@ -395,13 +400,13 @@ impl Catalog {
 
     /// Addresses of all nodes.
     pub fn peers(&self) -> Vec<NodeAddress> {
-        self.nodes.iter().map(|(node, it)| NodeAddress { node: *node, address: it.address.clone() }).collect()
+        self.nodes.iter().map(|(node, known)| NodeAddress { node: *node, address: known.address.clone() }).collect()
     }
 
     /// Addresses of the nodes that have a replica of `log`, as far as they are known.
     pub fn peers_of(&self, log: &CatalogLog) -> Vec<NodeAddress> {
         let peer = |place: &Place| {
-            let address = self.nodes.get(&place.node).map(|it| it.address.clone()).unwrap_or_default();
+            let address = self.nodes.get(&place.node).map(|node| node.address.clone()).unwrap_or_default();
             NodeAddress { node: place.node, address }
         };
         log.wanted.iter().map(peer).filter(|peer| !peer.address.is_empty()).collect()
@@ -479,7 +484,9 @@ impl Catalog {
                 catalog.names.insert(log.name.clone(), id);
             }
             catalog.loads.add(&log);
-            catalog.moving.extend(log.moving.is_some().then_some(id));
+            if log.moving.is_some() {
+                catalog.moving.insert(id);
+            }
             catalog.logs.insert(id, Box::new(log));
         }
         let coordinators = catalog.logs.iter().filter(|(_, log)| log.kind == GroupKind::ReaderGroups);
@@ -511,7 +518,7 @@ impl CatalogNode {
             catalog_voter: self.catalog_voter,
             boot_count: self.boot_count.get(),
             boot: self.boot,
-            retired: self.retired.iter().map(|it| it.get()).collect(),
+            retired: self.retired.iter().map(|incarnation| incarnation.get()).collect(),
             phase: self.phase.into(),
             zone: self.zone.clone(),
             kafka_address: self.kafka_address.clone(),

@@ -101,7 +101,9 @@ impl Catalog {
                 return Err(ApiError::invalid_argument("companion", "expected two nodes for a log with one replica"));
             }
         }
-        self.hand_placed.extend(request.by_operator.then_some(id));
+        if request.by_operator {
+            self.hand_placed.insert(id);
+        }
         let arriving: Vec<_> =
             to.into_iter().chain(companion).map(|node| Place { replica: self.next_replica(), node }).collect();
         self.changed(Affected::One(id));
@@ -203,7 +205,9 @@ impl Catalog {
         let id = LogId::new(request.log);
         let position = self.logs.get(&id).and_then(|log| log.position_of(NodeId::new(request.node)));
         let Some(position @ 1..) = position else { return false };
-        self.hand_placed.extend(request.by_operator.then_some(id));
+        if request.by_operator {
+            self.hand_placed.insert(id);
+        }
         self.change_places(id, |log| log.wanted.swap(0, position));
         self.changed(Affected::One(id));
         true

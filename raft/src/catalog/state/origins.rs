@@ -55,10 +55,10 @@ impl Origin {
     }
 
     pub(super) fn to_stored(&self) -> stored::Origin {
-        let log = |(log, it): (&LogId, &Survived)| stored::SurvivedLog {
+        let log = |(log, survived): (&LogId, &Survived)| stored::SurvivedLog {
             log: log.get(),
-            committed_end: it.committed_end.get(),
-            end: it.end.get(),
+            committed_end: survived.committed_end.get(),
+            end: survived.end.get(),
         };
         stored::Origin {
             cluster_id: self.cluster.get(),
@@ -69,9 +69,9 @@ impl Origin {
     }
 
     pub(super) fn from_stored(origin: stored::Origin) -> Self {
-        let log = |it: stored::SurvivedLog| {
-            let committed_end = Offset::new(it.committed_end.min(it.end));
-            (LogId::new(it.log), Survived { committed_end, end: Offset::new(it.end) })
+        let log = |survived: stored::SurvivedLog| {
+            let committed_end = Offset::new(survived.committed_end.min(survived.end));
+            (LogId::new(survived.log), Survived { committed_end, end: Offset::new(survived.end) })
         };
         Self {
             cluster: ClusterId::new(origin.cluster_id),

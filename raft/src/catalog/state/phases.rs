@@ -52,7 +52,8 @@ impl Catalog {
 
     /// Nodes that are being drained, and should have neither a replica nor a vote any more.
     pub(crate) fn emptied_nodes(&self) -> impl Iterator<Item = NodeId> {
-        let leaving = self.nodes.iter().filter(|(_, it)| matches!(it.phase, NodePhase::Draining | NodePhase::Removing));
+        let leaving =
+            self.nodes.iter().filter(|(_, node)| matches!(node.phase, NodePhase::Draining | NodePhase::Removing));
         leaving.filter(|(id, node)| !node.catalog_voter && self.replicas_on(**id) == 0).map(|(id, _)| *id)
     }
 
@@ -65,12 +66,10 @@ impl Catalog {
     }
 
     pub(super) fn check_active(&self, field: &str, id: NodeId) -> Result<(), ApiError> {
-        match self.node_named(field, id)?.is_active() {
-            true => Ok(()),
-            false => Err(ApiError::invalid_argument(
-                field,
-                format!("node {id} is drained or being drained: resume it first"),
-            )),
+        if self.node_named(field, id)?.is_active() {
+            Ok(())
+        } else {
+            Err(ApiError::invalid_argument(field, format!("node {id} is drained or being drained: resume it first")))
         }
     }
 
@@ -93,7 +92,9 @@ impl Catalog {
         if successor == Some(id) {
             return Err(ApiError::invalid_argument("successor", format!("node {id} cannot replace itself")));
         }
-        successor.map_or(Ok(()), |successor| self.check_active("successor", successor))?;
+        if let Some(successor) = successor {
+            self.check_active("successor", successor)?;
+        }
         let reachable: BTreeSet<NodeId> = request.reachable.iter().copied().map(NodeId::new).collect();
         if phase != NodePhase::Active {
             self.check_drain(id, &reachable)?;

@@ -36,9 +36,10 @@ impl Catalog {
     pub(crate) fn unissued_number_after(&self, known: u64, now: Timestamp, random: &dyn Random) -> u64 {
         let known = known.max(self.next_log).max(self.next_replica).max(SKIPPED_NUMBERS);
         let micros = u64::try_from(now.get()).unwrap_or(0).saturating_mul(1_000);
-        match known < micros && micros < MAX_MICROS {
-            true => micros,
-            false => known.saturating_add(SKIPPED_NUMBERS + random.next() % SKIPPED_NUMBERS),
+        if known < micros && micros < MAX_MICROS {
+            micros
+        } else {
+            known.saturating_add(SKIPPED_NUMBERS + random.next() % SKIPPED_NUMBERS)
         }
     }
 
@@ -51,7 +52,9 @@ impl Catalog {
         // Producer ids follow the catalog's time, which a wrong clock may have moved far ahead.
         let unissued = self.unissued_producer(origin.recovered_at, 0).get();
         self.next_producer = unissued.saturating_add_unsigned(SKIPPED_PRODUCERS + random.next() % SKIPPED_PRODUCERS);
-        self.origins.iter_mut().for_each(|older| older.limit_to(&origin));
+        for older in &mut self.origins {
+            older.limit_to(&origin);
+        }
         self.origins.push(origin);
         self.origins.drain(..self.origins.len().saturating_sub(MAX_ORIGINS));
 
@@ -61,7 +64,9 @@ impl Catalog {
             self.end_move(id, if from == Some(here.node) { to } else { from });
         }
         if let Some(node) = self.nodes.get_mut(&here.node) {
-            (node.phase, node.successor, node.is_dead) = (NodePhase::Active, None, false);
+            node.phase = NodePhase::Active;
+            node.successor = None;
+            node.is_dead = false;
         }
         let others: Vec<NodeId> = self.nodes.keys().copied().filter(|node| *node != here.node).collect();
         for node in others {

@@ -25,7 +25,7 @@ impl Catalog {
         if self.backups.contains(&report) {
             return false;
         }
-        self.backups.retain(|it| (&it.store, &it.pattern) != (&report.store, &report.pattern));
+        self.backups.retain(|known| (&known.store, &known.pattern) != (&report.store, &report.pattern));
         self.backups.push(report);
         self.backups.drain(..self.backups.len().saturating_sub(MAX_BACKUP_REPORTS));
         self.changed(Affected::NoLog);

@@ -102,7 +102,8 @@ impl Catalog {
     /// The topic of that name.
     pub fn topic(&self, name: &str) -> Option<Arc<Topic>> {
         self.topics.by_name.get(name).cloned().or_else(|| {
-            let (name, id) = (name.parse().ok()?, *self.names.get(name)?);
+            let id = *self.names.get(name)?;
+            let name = name.parse().ok()?;
             let topic = Topic::new(name, self.logs.get(&id)?.config, Vec::new());
             Some(Arc::new(Topic { partitions: vec![id], is_plain_log: true, ..topic }))
         })
@@ -133,12 +134,13 @@ impl Catalog {
     /// Checks that a new plain log may have this name.
     pub(super) fn check_no_topic(&self, name: &LogName) -> Result<(), ApiError> {
         let topic = name.as_partition().map_or(name.as_str(), |(topic, _)| topic);
-        match self.topics.by_name.contains_key(topic) {
-            true => Err(ApiError::invalid_argument(
+        if self.topics.by_name.contains_key(topic) {
+            Err(ApiError::invalid_argument(
                 "log",
                 format!("the name {name} belongs to the topic {topic}: choose another one"),
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 
@@ -200,9 +202,10 @@ impl Catalog {
         let predecessor = self.topics.deleted.iter().rfind(|deleted| deleted.name == request.name);
         topic.resumes_below = ProducerId::new(predecessor.map_or(0, |deleted| deleted.next_producer));
         self.check_growth(&topic, request.partitions, &request.placement, by)?;
-        let summary = match request.dry_run {
-            true => v1::TopicSummary { partitions: request.partitions, ..topic.summary() },
-            false => self.store_topic(topic, request.partitions, request.placement, has_default_replicas, by),
+        let summary = if request.dry_run {
+            v1::TopicSummary { partitions: request.partitions, ..topic.summary() }
+        } else {
+            self.store_topic(topic, request.partitions, request.placement, has_default_replicas, by)
         };
         Ok(v1::TopicChanged { topic: Some(summary), changed: true })
     }
@@ -245,9 +248,10 @@ impl Catalog {
         let had_default_replicas = self.has_default_replicas(present.id());
         let has_default_replicas = change.replicas.map_or(had_default_replicas, |replicas| replicas.is_none());
         let changed = topic != *present || count != topic.count() || has_default_replicas != had_default_replicas;
-        let summary = match request.dry_run || !changed {
-            true => v1::TopicSummary { partitions: count, ..topic.summary() },
-            false => self.store_topic(topic, count, request.placement, has_default_replicas, by),
+        let summary = if request.dry_run || !changed {
+            v1::TopicSummary { partitions: count, ..topic.summary() }
+        } else {
+            self.store_topic(topic, count, request.placement, has_default_replicas, by)
         };
         Ok(v1::TopicChanged { topic: Some(summary), changed })
     }
@@ -276,8 +280,9 @@ impl Catalog {
         let replicas = self.config(&topic.name.as_log(), topic.config)?.replicas.unwrap_or_default() as usize;
         let usable: BTreeSet<u64> =
             self.active_nodes().filter(|node| !self.lacks_disk(*node)).map(NodeId::get).collect();
-        let is_valid = |it: &v1::PartitionNodes| {
-            it.nodes.len() == replicas && usable.iter().filter(|node| it.nodes.contains(node)).count() == replicas
+        let is_valid = |partition: &v1::PartitionNodes| {
+            partition.nodes.len() == replicas
+                && usable.iter().filter(|node| partition.nodes.contains(node)).count() == replicas
         };
         if placement.is_empty() || (placement.len() as u64 == more && placement.iter().all(is_valid)) {
             return Ok(());
@@ -314,7 +319,9 @@ impl Catalog {
             let id = self.add_group_on(nodes, GroupKind::Records, name.clone(), config);
             self.names.insert(name, id);
             self.owners.add(id, by.owner.clone());
-            self.hand_placed.extend(chosen.map(|_| id));
+            if chosen.is_some() {
+                self.hand_placed.insert(id);
+            }
             self.changed(Affected::One(id));
             loads.add(&self.logs[&id]);
             topic.partitions.push(id);
@@ -330,7 +337,8 @@ impl Catalog {
     /// Deletes the log of a partition, and creates an empty one in its place. Nodes propose that only for a lost log.
     pub(super) fn replace_partition(&mut self, topic: &Topic, number: u32) -> Result<(), ApiError> {
         let (lost, name) = topic.partition(number).ok_or_else(|| ApiError::unknown_log(topic.name.as_str()))?;
-        let (config, owner) = (self.config(&name, topic.config)?, self.owners.of(lost).cloned());
+        let config = self.config(&name, topic.config)?;
+        let owner = self.owners.of(lost).cloned();
         let has_default_replicas = self.has_default_replicas(lost);
         self.remove_log(lost);
         self.add_log(name.clone(), config, owner, &[]);
@@ -342,7 +350,9 @@ impl Catalog {
     }
 
     fn delete_topic(&mut self, topic: &Topic) -> v1::TopicChanged {
-        topic.partitions.iter().for_each(|id| self.remove_log(*id));
+        for id in &topic.partitions {
+            self.remove_log(*id);
+        }
         let Topics { by_name, deleted, .. } = &mut self.topics;
         by_name.remove(&topic.name);
         deleted.push_back(stored::DeletedTopic { name: topic.name.to_string(), next_producer: self.next_producer });
@@ -364,10 +374,10 @@ impl Topics {
     }
 
     pub(super) fn to_stored(&self) -> (Vec<stored::Topic>, Vec<stored::DeletedTopic>, Vec<v1::TopicProperty>) {
-        let topic = |it: &Arc<Topic>| stored::Topic {
-            summary: Some(it.summary()),
-            creation: it.creation,
-            resumes_below: it.resumes_below.get(),
+        let topic = |topic: &Arc<Topic>| stored::Topic {
+            summary: Some(topic.summary()),
+            creation: topic.creation,
+            resumes_below: topic.resumes_below.get(),
         };
         (self.by_name.values().map(topic).collect(), self.deleted.clone().into(), listed(&self.defaults))
     }
@@ -399,7 +409,9 @@ impl Topics {
 fn changed(mut properties: BTreeMap<String, String>, changes: Vec<v1::TopicProperty>) -> BTreeMap<String, String> {
     for v1::TopicProperty { name, value } in changes {
         properties.remove(&name);
-        properties.extend(value.map(|value| (name, value)));
+        if let Some(value) = value {
+            properties.insert(name, value);
+        }
     }
     properties
 }

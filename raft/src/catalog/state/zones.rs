@@ -47,7 +47,9 @@ impl Catalog {
         let choose = || {
             let (chosen, _) = *left.iter().min_by_key(|(node, neighbours)| rank(*node, *neighbours))?;
             left.retain(|(node, _)| *node != chosen);
-            left.iter_mut().for_each(|(node, neighbours)| *neighbours += self.in_zone_of(*node, [chosen]));
+            for (node, neighbours) in &mut left {
+                *neighbours += self.in_zone_of(*node, [chosen]);
+            }
             Some(chosen)
         };
         std::iter::from_fn(choose).take(count).collect()

@@ -58,7 +58,7 @@ fn alteration_out_of_range_is_refused_and_changes_nothing() {
     ] {
         let refused = error(story.apply(alter_log(id, change)));
         assert!(
-            matches!(&refused, v1::error::Kind::InvalidArgument(it) if it.field == field && it.reason.contains(bound)),
+            matches!(&refused, v1::error::Kind::InvalidArgument(invalid) if invalid.field == field && invalid.reason.contains(bound)),
             "{refused:?}"
         );
     }

@@ -152,7 +152,8 @@ fn internal_groups_get_a_replica_on_each_voter_of_the_catalog_as_nodes_join() {
         }
     }
     assert_eq!(coordinators(&story).map(|log| log.founders.clone()).collect::<Vec<_>>(), founders);
-    let mut ids: Vec<_> = coordinators(&story).chain([&log]).flat_map(|log| &log.wanted).map(|it| it.replica).collect();
+    let mut ids: Vec<_> =
+        coordinators(&story).chain([&log]).flat_map(|log| &log.wanted).map(|place| place.replica).collect();
     let places = ids.len();
     ids.sort_unstable();
     ids.dedup();
@@ -228,7 +229,7 @@ fn replica_ids_are_never_reused() {
             if disk == 0 {
                 story.created(name, 3);
             }
-            for place in story.log(name).wanted.iter().filter(|it| disk == 0 || it.node == NodeId::new(1)) {
+            for place in story.log(name).wanted.iter().filter(|place| disk == 0 || place.node == NodeId::new(1)) {
                 seen.insert(place.replica);
                 places += 1;
             }

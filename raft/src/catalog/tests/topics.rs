@@ -9,15 +9,17 @@ impl Story {
     fn change_topic(&mut self, id: u64, change: Change) -> Result<bool, String> {
         let version = self.catalog.version();
         match self.apply(Command::ChangeTopic(ChangeTopic { change: Some(change), id, ..ChangeTopic::default() })) {
-            Outcome::TopicChanged(it) => Ok(it.changed),
+            Outcome::TopicChanged(response) => Ok(response.changed),
             Outcome::Error(error) if version == self.catalog.version() => Err(error.message),
             other => panic!("{other:?}"),
         }
     }
 
     fn alter_topic(&mut self, partitions: u32, policy: &str) -> Result<bool, String> {
-        let (setting, mut change) =
-            (quipu_protocol::LOG_SETTINGS.iter().find(|it| it.name == "cleanup_policy").unwrap(), Default::default());
+        let (setting, mut change) = (
+            quipu_protocol::LOG_SETTINGS.iter().find(|setting| setting.name == "cleanup_policy").unwrap(),
+            Default::default(),
+        );
         setting.alter(&mut change, setting.parse(policy)?);
         let request = AlterTopic { name: "t".into(), partitions, change: Some(change), ..Default::default() };
         self.change_topic(self.id("t/0").get(), Change::Alter(request))
@@ -65,11 +67,11 @@ fn topics_and_logs_never_share_a_name() {
     }
     let id = story.id("t/0");
     assert!(
-        matches!(story.apply(alter_log(id, Default::default())), Outcome::Error(it) if it.message.contains("quipu topic"))
+        matches!(story.apply(alter_log(id, Default::default())), Outcome::Error(error) if error.message.contains("quipu topic"))
     );
     story.apply(delete_log(id, &"t/0".parse().unwrap()));
     assert!(story.catalog.topic("t").unwrap().id() > id, "a deleted partition is replaced");
-    assert_eq!(story.catalog.topics().iter().map(|it| it.name.as_str()).collect::<Vec<_>>(), ["a", "t"]);
+    assert_eq!(story.catalog.topics().iter().map(|topic| topic.name.as_str()).collect::<Vec<_>>(), ["a", "t"]);
 }
 
 #[test]

@@ -21,7 +21,7 @@ pub(super) struct Topic {
 pub(super) fn topics_of<'a>(members: impl Iterator<Item = &'a Consumer>) -> BTreeMap<u64, Topic> {
     let mut topics = BTreeMap::<_, Topic>::new();
     for (position, member) in members.enumerate() {
-        for last in member.subscription.iter().flat_map(|it| &it.last_partitions) {
+        for last in member.subscription.iter().flat_map(|subscription| &subscription.last_partitions) {
             let topic = topics.entry(last.topic).or_default();
             topic.partitions = topic.partitions.max(last.number.saturating_add(1));
             topic.shares.insert(position, Vec::new());
@@ -33,10 +33,17 @@ pub(super) fn topics_of<'a>(members: impl Iterator<Item = &'a Consumer>) -> BTre
 /// Returns the assignor that most members prefer, and the sorted target of each member.
 pub(super) fn assign(members: &[&Consumer]) -> (&'static str, Vec<Vec<TopicPartition>>) {
     let mut topics = topics_of(members.iter().copied());
-    let [uniform, range] =
-        ASSIGNORS.map(|name| members.iter().flat_map(|it| &it.subscription).filter(|it| it.assignor == name).count());
+    let [uniform, range] = ASSIGNORS.map(|name| {
+        members
+            .iter()
+            .flat_map(|member| &member.subscription)
+            .filter(|subscription| subscription.assignor == name)
+            .count()
+    });
     if range > uniform {
-        topics.values_mut().for_each(Topic::share_in_ranges);
+        for topic in topics.values_mut() {
+            topic.share_in_ranges();
+        }
     } else {
         share_uniformly(&mut topics, members);
     }
@@ -51,9 +58,10 @@ pub(super) fn assign(members: &[&Consumer]) -> (&'static str, Vec<Vec<TopicParti
 }
 
 fn share_uniformly(topics: &mut BTreeMap<u64, Topic>, members: &[&Consumer]) {
-    let (mut loads, mut kept) = (vec![0; members.len()], BTreeSet::new());
+    let mut loads = vec![0; members.len()];
+    let mut kept = BTreeSet::new();
     for (position, member) in members.iter().enumerate() {
-        for partition in member.progress.iter().flat_map(|it| &it.target) {
+        for partition in member.progress.iter().flat_map(|progress| &progress.target) {
             let topic = topics.get_mut(&partition.topic).filter(|topic| partition.number < topic.partitions);
             if let Some(share) = topic.and_then(|topic| topic.shares.get_mut(&position)) {
                 share.push(partition.number);
@@ -63,7 +71,9 @@ fn share_uniformly(topics: &mut BTreeMap<u64, Topic>, members: &[&Consumer]) {
         }
     }
     for (id, topic) in &mut *topics {
-        for number in (0..topic.partitions).filter(|it| !kept.contains(&TopicPartition { topic: *id, number: *it })) {
+        for number in
+            (0..topic.partitions).filter(|number| !kept.contains(&TopicPartition { topic: *id, number: *number }))
+        {
             topic.give(number, &mut loads);
         }
     }
@@ -83,7 +93,8 @@ fn share_uniformly(topics: &mut BTreeMap<u64, Topic>, members: &[&Consumer]) {
 
 impl Topic {
     fn share_in_ranges(&mut self) {
-        let (mut numbers, members) = (0..self.partitions, self.shares.len());
+        let mut numbers = 0..self.partitions;
+        let members = self.shares.len();
         for (served, share) in self.shares.values_mut().enumerate() {
             let count = numbers.len().div_ceil(members - served);
             share.extend(numbers.by_ref().take(count));

@@ -68,7 +68,12 @@ impl ConsumerGroup {
 
     /// The metadata of `member` for the protocol of this generation.
     pub fn metadata_of(&self, member: &Consumer) -> Bytes {
-        member.protocols.iter().find(|it| it.name == self.protocol).map(|it| it.bytes.clone()).unwrap_or_default()
+        member
+            .protocols
+            .iter()
+            .find(|protocol| protocol.name == self.protocol)
+            .map(|protocol| protocol.bytes.clone())
+            .unwrap_or_default()
     }
 
     /// The static member with this instance id.
@@ -104,8 +109,12 @@ impl ConsumerGroup {
     }
 
     pub(super) fn usage(&self) -> Usage {
-        let partitions: usize =
-            self.members.values().map_while(|it| it.progress.as_ref()).map(|it| it.target.len()).sum();
+        let partitions: usize = self
+            .members
+            .values()
+            .map_while(|member| member.progress.as_ref())
+            .map(|progress| progress.target.len())
+            .sum();
         Usage {
             groups: 1,
             members: self.members.len(),
@@ -118,22 +127,30 @@ impl ConsumerGroup {
     pub(super) fn join(&mut self, join: Join, fits: Fits<'_>) -> Result<i32, Refused> {
         let mut member = join.member.unwrap_or_default();
         self.check_protocols(&join.protocol_type, &member.protocols)?;
-        let before = match join.is_new && !self.members.contains_key(&member.id) {
-            true => member.instance.as_deref().and_then(|instance| self.static_member(instance)).cloned(),
-            false => Some(self.member(&member.id, member.instance.as_deref())?.clone()),
+        let before = if join.is_new && !self.members.contains_key(&member.id) {
+            member.instance.as_deref().and_then(|instance| self.static_member(instance)).cloned()
+        } else {
+            Some(self.member(&member.id, member.instance.as_deref())?.clone())
         };
-        let others = || self.members.values().filter(|other| before.as_ref().is_none_or(|it| it.id != other.id));
-        member.protocols.iter_mut().for_each(|protocol| protocol.bytes = owned(&protocol.bytes));
-        member.assignment = before.as_ref().map(|it| it.assignment.clone()).unwrap_or_default();
+        let others =
+            || self.members.values().filter(|other| before.as_ref().is_none_or(|before| before.id != other.id));
+        for protocol in &mut member.protocols {
+            protocol.bytes = owned(&protocol.bytes);
+        }
+        member.assignment = before.as_ref().map(|before| before.assignment.clone()).unwrap_or_default();
         let bytes = self.bytes + bytes_of(&member) - before.as_ref().map_or(0, bytes_of);
         fits(Usage { members: others().count() + 1, bytes, ..self.usage() })?;
 
         let continues = before.as_ref().is_some_and(|before| self.continues_with(before, &member));
         if self.members.is_empty() {
-            (self.protocol_type, self.delay_ms) = (join.protocol_type, join.delay_ms);
+            self.protocol_type = join.protocol_type;
+            self.delay_ms = join.delay_ms;
             self.is_server_assigned = false;
         }
-        if before.and_then(|before| self.members.remove(&before.id)).is_some_and(|before| before.id == self.leader) {
+        if let Some(before) = before
+            && let Some(removed) = self.members.remove(&before.id)
+            && removed.id == self.leader
+        {
             self.leader.clone_from(&member.id);
         }
         if !continues {
@@ -163,7 +180,11 @@ impl ConsumerGroup {
     /// Returns true if this generation stays valid although a member joins again.
     fn continues_with(&self, before: &Consumer, now: &Consumer) -> bool {
         let is_unchanged = before.id == now.id && before.protocols == now.protocols;
-        let has_same_protocols = before.protocols.iter().map(|it| &it.name).eq(now.protocols.iter().map(|it| &it.name));
+        let has_same_protocols = before
+            .protocols
+            .iter()
+            .map(|protocol| &protocol.name)
+            .eq(now.protocols.iter().map(|protocol| &protocol.name));
         match self.state {
             Empty | PreparingRebalance => false,
             CompletingRebalance => is_unchanged,
@@ -184,11 +205,15 @@ impl ConsumerGroup {
         if self.current(sender)?.id != self.leader || self.state != CompletingRebalance {
             return Ok(0);
         }
-        let assignments: BTreeMap<String, Bytes> = assignments.into_iter().map(|it| (it.name, it.bytes)).collect();
+        let assignments: BTreeMap<String, Bytes> =
+            assignments.into_iter().map(|assignment| (assignment.name, assignment.bytes)).collect();
         let of = |member: &Consumer| assignments.get(&member.id).map_or(&[][..], |bytes| bytes);
-        let bytes = self.members.values().fold(self.bytes, |sum, it| sum + of(it).len() - it.assignment.len());
+        let bytes =
+            self.members.values().fold(self.bytes, |sum, member| sum + of(member).len() - member.assignment.len());
         fits(Usage { bytes, ..self.usage() })?;
-        self.members.values_mut().for_each(|member| member.assignment = owned(of(member)));
+        for member in self.members.values_mut() {
+            member.assignment = owned(of(member));
+        }
         self.bytes = bytes;
         self.enter(Stable);
         Ok(self.members.len())
@@ -205,17 +230,23 @@ impl ConsumerGroup {
         let producer = commit.transaction.map(|key| key.producer_id());
         match sender {
             Some(sender) => {
-                self.check_committer(sender, producer.is_some()).inspect_err(|_| point!("consumer-commit-fenced"))?;
+                if let Err(refused) = self.check_committer(sender, producer.is_some()) {
+                    point!("consumer-commit-fenced");
+                    return Err(refused);
+                }
             }
             None if !self.members.is_empty() && producer.is_none() => return Err(ConsumerRefusal::NotEmpty.into()),
             None => {}
         }
-        let offsets: BTreeMap<_, _> = commit.offsets.into_iter().map(|it| (LogId::new(it.log), it)).collect();
-        let (mut usage, mut bytes, count) = (self.usage(), self.bytes, offsets.len());
+        let offsets: BTreeMap<_, _> =
+            commit.offsets.into_iter().map(|offset| (LogId::new(offset.log), offset)).collect();
+        let mut usage = self.usage();
+        let mut bytes = self.bytes;
+        let count = offsets.len();
         for (log, offset) in &offsets {
             let before = producer.map_or(self.offsets.get(log), |producer| self.pending.get(&(producer, *log)));
             usage.offsets += usize::from(before.is_none());
-            bytes = bytes + offset.metadata.len() - before.map_or(0, |it| it.metadata.len());
+            bytes = bytes + offset.metadata.len() - before.map_or(0, |before| before.metadata.len());
         }
         fits(Usage { bytes: usage.bytes + bytes - self.bytes, ..usage })?;
         self.bytes = bytes;
@@ -304,21 +335,37 @@ impl ConsumerGroup {
 
     fn take_pending(&mut self, is_meant: impl Fn(&(i64, LogId)) -> bool) -> Vec<CommittedOffset> {
         let keys: Vec<_> = self.pending.keys().copied().filter(is_meant).collect();
-        keys.iter().filter_map(|key| self.pending.remove(key)).inspect(|it| self.bytes -= it.metadata.len()).collect()
+        let mut taken = Vec::new();
+        for key in &keys {
+            if let Some(offset) = self.pending.remove(key) {
+                self.bytes -= offset.metadata.len();
+                taken.push(offset);
+            }
+        }
+        taken
     }
 
     pub(super) fn delete_offsets(&mut self, logs: &BTreeSet<u64>) -> usize {
         self.take_pending(|(_, log)| logs.contains(&log.get()));
         let before = self.offsets.len();
-        self.bytes -=
-            self.offsets.values().filter(|it| logs.contains(&it.log)).map(|it| it.metadata.len()).sum::<usize>();
+        self.bytes -= self
+            .offsets
+            .values()
+            .filter(|offset| logs.contains(&offset.log))
+            .map(|offset| offset.metadata.len())
+            .sum::<usize>();
         self.offsets.retain(|_, offset| !logs.contains(&offset.log));
         before - self.offsets.len()
     }
 
     /// Removes members, and returns the number of those that it had.
     pub(super) fn remove(&mut self, members: &[String]) -> usize {
-        let removed: Vec<Consumer> = members.iter().filter_map(|id| self.members.remove(id)).collect();
+        let mut removed: Vec<Consumer> = Vec::new();
+        for id in members {
+            if let Some(member) = self.members.remove(id) {
+                removed.push(member);
+            }
+        }
         self.bytes -= removed.iter().map(bytes_of).sum::<usize>();
         if !removed.is_empty() && self.is_server_assigned {
             self.assign_targets();
@@ -338,8 +385,8 @@ impl ConsumerGroup {
                 self.remove(&[leader])
             }
             PreparingRebalance if step == self.step => {
-                let late = self.members.values().filter(|it| !it.has_joined && it.instance.is_none());
-                let removed = self.remove(&late.map(|it| it.id.clone()).collect::<Vec<_>>());
+                let late = self.members.values().filter(|member| !member.has_joined && member.instance.is_none());
+                let removed = self.remove(&late.map(|member| member.id.clone()).collect::<Vec<_>>());
                 if self.state == PreparingRebalance {
                     self.complete_joins();
                 }
@@ -351,7 +398,9 @@ impl ConsumerGroup {
 
     fn prepare_rebalance(&mut self) {
         if self.state != PreparingRebalance {
-            self.members.values_mut().for_each(|member| member.has_joined = false);
+            for member in self.members.values_mut() {
+                member.has_joined = false;
+            }
             self.enter(PreparingRebalance);
         }
     }
@@ -364,12 +413,14 @@ impl ConsumerGroup {
     }
 
     fn complete_joins(&mut self) {
-        let leader = self.members.get(&self.leader).into_iter().chain(self.members.values()).find(|it| it.has_joined);
+        let leader =
+            self.members.get(&self.leader).into_iter().chain(self.members.values()).find(|member| member.has_joined);
         self.delay_ms = 0;
         if leader.is_none() && !self.members.is_empty() {
             return self.enter(PreparingRebalance);
         }
-        (self.leader, self.protocol) = leader.map(|it| (it.id.clone(), self.elect_protocol(it))).unwrap_or_default();
+        (self.leader, self.protocol) =
+            leader.map(|leader| (leader.id.clone(), self.elect_protocol(leader))).unwrap_or_default();
         self.generation = self.generation.saturating_add(1);
         self.enter(if self.members.is_empty() { Empty } else { CompletingRebalance });
     }
@@ -377,15 +428,20 @@ impl ConsumerGroup {
     /// Each member votes for the first of its protocols that all support. The `leader` breaks ties.
     fn elect_protocol(&self, leader: &Consumer) -> String {
         let names = leader.protocols.iter().map(|protocol| &protocol.name);
-        let common: Vec<&String> = names.filter(|name| self.members.values().all(|it| supports(it, name))).collect();
-        let votes: Vec<_> =
-            self.members.values().filter_map(|it| it.protocols.iter().find(|it| common.contains(&&it.name))).collect();
+        let common: Vec<&String> =
+            names.filter(|name| self.members.values().all(|member| supports(member, name))).collect();
+        let votes: Vec<_> = self
+            .members
+            .values()
+            .filter_map(|member| member.protocols.iter().find(|protocol| common.contains(&&protocol.name)))
+            .collect();
         let count = |name: &&String| votes.iter().filter(|vote| vote.name == **name).count();
         common.into_iter().rev().max_by_key(count).cloned().unwrap_or_default()
     }
 
     pub(super) fn enter(&mut self, state: State) {
-        (self.state, self.step) = (state, self.step.wrapping_add(1));
+        self.state = state;
+        self.step = self.step.wrapping_add(1);
     }
 
     pub(super) fn to_stored(&self, id: &str) -> stored::ConsumerGroup {
@@ -405,7 +461,10 @@ impl ConsumerGroup {
             pending: self
                 .pending
                 .iter()
-                .map(|((producer, _), it)| stored::PendingOffset { producer: *producer, offset: Some(it.clone()) })
+                .map(|((producer, _), offset)| stored::PendingOffset {
+                    producer: *producer,
+                    offset: Some(offset.clone()),
+                })
                 .collect(),
             retention_ms: self.retention_ms,
             last_arrival: self.last_arrival,
@@ -420,15 +479,15 @@ impl ConsumerGroup {
             protocol_type: stored.protocol_type,
             protocol: stored.protocol,
             leader: stored.leader,
-            members: stored.members.into_iter().map(|it| (it.id.clone(), it)).collect(),
-            offsets: stored.offsets.into_iter().map(|it| (LogId::new(it.log), it)).collect(),
+            members: stored.members.into_iter().map(|member| (member.id.clone(), member)).collect(),
+            offsets: stored.offsets.into_iter().map(|offset| (LogId::new(offset.log), offset)).collect(),
             owner: Owner::from_stored(stored.owner),
             step: stored.step,
             is_server_assigned: stored.is_server_assigned,
             pending: stored
                 .pending
                 .into_iter()
-                .filter_map(|it| it.offset.map(|offset| ((it.producer, LogId::new(offset.log)), offset)))
+                .filter_map(|pending| pending.offset.map(|offset| ((pending.producer, LogId::new(offset.log)), offset)))
                 .collect(),
             delay_ms: stored.delay_ms,
             used_at: Timestamp::new(stored.used_at),
@@ -440,20 +499,23 @@ impl ConsumerGroup {
             .members
             .values()
             .map(bytes_of)
-            .chain(group.offsets.values().chain(group.pending.values()).map(|it| it.metadata.len()))
+            .chain(group.offsets.values().chain(group.pending.values()).map(|offset| offset.metadata.len()))
             .sum::<usize>();
         group
     }
 }
 
 fn supports(member: &Consumer, protocol: &str) -> bool {
-    member.protocols.iter().any(|it| it.name == protocol)
+    member.protocols.iter().any(|supported| supported.name == protocol)
 }
 
 pub(super) fn bytes_of(member: &Consumer) -> usize {
     let names = [&member.id, &member.client, &member.host].into_iter().chain(&member.instance).chain(&member.topics);
-    let protocols = member.protocols.iter().map(|it| it.name.len() + it.bytes.len());
-    let subscription = member.subscription.as_ref().map(|it| it.regex.len() + size_of_val(&it.last_partitions[..]));
+    let protocols = member.protocols.iter().map(|protocol| protocol.name.len() + protocol.bytes.len());
+    let subscription = member
+        .subscription
+        .as_ref()
+        .map(|subscription| subscription.regex.len() + size_of_val(&subscription.last_partitions[..]));
     names.map(String::len).chain(protocols).chain(subscription).map(|bytes| bytes + NAME_BYTES).sum::<usize>()
         + member.assignment.len()
 }

@@ -63,7 +63,8 @@ impl ConsumerGroups {
         now: Timestamp,
     ) -> Result<CoordinatorAnswer, Refused> {
         let stored::ConsumerGroupCommand { group: id, sender, owner, action } = command;
-        let (action, owner) = (action.ok_or(Refused::UnknownGroup)?, Owner::from_stored(owner));
+        let action = action.ok_or(Refused::UnknownGroup)?;
+        let owner = Owner::from_stored(owner);
         let exists = self.groups.contains_key(&id);
         let leaves_a_group = match &action {
             Action::Delete(_) => false,
@@ -84,23 +85,24 @@ impl ConsumerGroups {
         let fits = |after: Usage| self.accounts.check(&owner, before, after);
         let answer = match action {
             Action::Join(join) => group.join(join, &fits).map(CoordinatorAnswer::Admitted),
-            Action::Assign(it) => {
-                group.assign(&sender.unwrap_or_default(), it.assignments, &fits).map(CoordinatorAnswer::Done)
+            Action::Assign(assign) => {
+                group.assign(&sender.unwrap_or_default(), assign.assignments, &fits).map(CoordinatorAnswer::Done)
             }
             Action::Commit(commit) => group.commit(sender.as_ref(), commit, &fits).map(CoordinatorAnswer::Done),
-            Action::Reconcile(it) => {
-                group.reconcile(&sender.unwrap_or_default(), &it, &fits).map(|()| CoordinatorAnswer::Done(1))
+            Action::Reconcile(heartbeat) => {
+                group.reconcile(&sender.unwrap_or_default(), &heartbeat, &fits).map(|()| CoordinatorAnswer::Done(1))
             }
             Action::Leave(leave) => Ok(CoordinatorAnswer::Done(group.remove(&leave.members))),
             Action::TimeOut(step) => Ok(CoordinatorAnswer::Done(group.time_out(step))),
-            Action::DeleteOffsets(it) => {
-                Ok(CoordinatorAnswer::Done(group.delete_offsets(&it.logs.into_iter().collect())))
+            Action::DeleteOffsets(delete) => {
+                Ok(CoordinatorAnswer::Done(group.delete_offsets(&delete.logs.into_iter().collect())))
             }
             Action::Delete(_) if group.members.is_empty() && group.pending.is_empty() => Ok(CoordinatorAnswer::Done(1)),
             Action::Delete(_) => Err(ConsumerRefusal::NotEmpty.into()),
         };
         if answer.is_ok() {
-            (group.used_at, group.owner) = (now, owner);
+            group.used_at = now;
+            group.owner = owner;
             if let Some(open) = transaction.map(|key| self.transactions.on_write(key, 0, String::new()))
                 && !open.groups.contains(&id)
             {
@@ -150,7 +152,8 @@ impl ConsumerGroups {
 
     /// Removes the groups that have expired by `now`, and the offsets of deleted logs.
     pub(super) fn sweep(&mut self, deleted_logs: &[u64], now: Timestamp) -> CoordinatorAnswer {
-        let (deleted, before): (BTreeSet<u64>, _) = (deleted_logs.iter().copied().collect(), self.groups.len());
+        let deleted: BTreeSet<u64> = deleted_logs.iter().copied().collect();
+        let before = self.groups.len();
         self.accounts = Accounts::default();
         for (id, mut group) in std::mem::take(&mut self.groups) {
             group.delete_offsets(&deleted);
@@ -165,18 +168,21 @@ impl ConsumerGroups {
     pub(super) fn recovered(self, now: Timestamp, end: impl Fn(LogId) -> Offset) -> Self {
         let mut groups = self.to_stored();
         for group in &mut groups {
-            (group.members, group.state, group.used_at) = (Vec::new(), 0, now.get());
-            group
-                .offsets
-                .iter_mut()
-                .chain(group.pending.iter_mut().flat_map(|it| &mut it.offset))
-                .for_each(|it| it.offset = it.offset.min(end(LogId::new(it.log)).get().cast_signed()));
+            group.members = Vec::new();
+            group.state = 0;
+            group.used_at = now.get();
+            let pending_offsets = group.pending.iter_mut().flat_map(|pending| &mut pending.offset);
+            for committed in group.offsets.iter_mut().chain(pending_offsets) {
+                committed.offset = committed.offset.min(end(LogId::new(committed.log)).get().cast_signed());
+            }
         }
         Self::from_stored(groups, self.transactions)
     }
 
     fn take(&mut self, id: &str) -> Option<ConsumerGroup> {
-        self.groups.remove(id).inspect(|group| self.accounts.subtract(&group.owner, group.usage()))
+        let group = self.groups.remove(id)?;
+        self.accounts.subtract(&group.owner, group.usage());
+        Some(group)
     }
 
     fn put(&mut self, id: String, group: ConsumerGroup) {

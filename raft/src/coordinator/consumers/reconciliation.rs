@@ -49,22 +49,27 @@ impl ConsumerGroup {
             return self.leave(sender);
         }
         let before = self.known_as(sender, heartbeat)?.cloned();
-        let progress = before.as_ref().and_then(|it| it.progress.clone()).unwrap_or_default();
+        let progress = before.as_ref().and_then(|before| before.progress.clone()).unwrap_or_default();
         let member = Consumer {
             id: sender.member.clone(),
             progress: Some(progress),
             ..heartbeat.member.clone().unwrap_or_default()
         };
         let members = || {
-            self.members.values().filter(|other| before.as_ref().is_none_or(|it| it.id != other.id)).chain([&member])
+            self.members
+                .values()
+                .filter(|other| before.as_ref().is_none_or(|before| before.id != other.id))
+                .chain([&member])
         };
         let bytes = self.bytes + bytes_of(&member) - before.as_ref().map_or(0, bytes_of);
         let partitions: usize = assignors::topics_of(members()).values().map(|topic| topic.partitions as usize).sum();
         fits(Usage { members: members().count(), bytes: bytes + partitions * PARTITION_BYTES, ..self.usage() })?;
 
-        (self.bytes, self.is_server_assigned, self.protocol_type) = (bytes, true, "consumer".to_owned());
-        let is_same =
-            before.and_then(|it| self.members.remove(&it.id)).is_some_and(|it| it.subscription == member.subscription);
+        self.bytes = bytes;
+        self.is_server_assigned = true;
+        self.protocol_type = "consumer".to_owned();
+        let removed = before.and_then(|before| self.members.remove(&before.id));
+        let is_same = removed.is_some_and(|removed| removed.subscription == member.subscription);
         self.members.insert(member.id.clone(), member);
         if !is_same {
             self.assign_targets();
@@ -85,24 +90,29 @@ impl ConsumerGroup {
             return match sender
                 .instance
                 .as_deref()
-                .and_then(|it| self.static_member(it))
-                .filter(|it| it.id != sender.member)
+                .and_then(|instance| self.static_member(instance))
+                .filter(|other| other.id != sender.member)
             {
                 None => Ok(known),
-                Some(away) if known.is_none() && away.progress.as_ref().is_some_and(|it| it.epoch == WILL_RETURN) => {
+                Some(away)
+                    if known.is_none()
+                        && away.progress.as_ref().is_some_and(|progress| progress.epoch == WILL_RETURN) =>
+                {
                     Ok(Some(away))
                 }
                 Some(_) => Err(ConsumerRefusal::UnreleasedInstance.into()),
             };
         }
         let member = self.member(&sender.member, sender.instance.as_deref())?;
-        let missed_an_answer = |it: &MemberProgress| {
-            sender.generation == it.previous_epoch
+        let missed_an_answer = |progress: &MemberProgress| {
+            sender.generation == progress.previous_epoch
                 && heartbeat.reports_owned
-                && heartbeat.owned.iter().all(|owned| has(&it.assigned, owned))
+                && heartbeat.owned.iter().all(|owned| has(&progress.assigned, owned))
         };
-        let is_current =
-            member.progress.as_ref().is_some_and(|it| sender.generation == it.epoch || missed_an_answer(it));
+        let is_current = member
+            .progress
+            .as_ref()
+            .is_some_and(|progress| sender.generation == progress.epoch || missed_an_answer(progress));
         if is_current { Ok(Some(member)) } else { Err(ConsumerRefusal::FencedEpoch.into()) }
     }
 
@@ -110,8 +120,11 @@ impl ConsumerGroup {
     fn leave(&mut self, sender: &ConsumerId) -> Result<(), Refused> {
         if self.member(&sender.member, sender.instance.as_deref())?.instance.is_none() || sender.generation == LEAVES {
             self.remove(std::slice::from_ref(&sender.member));
-        } else if let Some(progress) = self.members.get_mut(&sender.member).and_then(|it| it.progress.as_mut()) {
-            (progress.epoch, progress.previous_epoch, progress.revoked) = (WILL_RETURN, WILL_RETURN, Vec::new());
+        } else if let Some(progress) = self.members.get_mut(&sender.member).and_then(|member| member.progress.as_mut())
+        {
+            progress.epoch = WILL_RETURN;
+            progress.previous_epoch = WILL_RETURN;
+            progress.revoked = Vec::new();
             self.update_state();
         }
         Ok(())
@@ -120,13 +133,15 @@ impl ConsumerGroup {
     /// The next step of a member towards its target.
     fn advance(&self, mut member: MemberProgress, heartbeat: &Reconcile) -> MemberProgress {
         let may_read = |some: &[TopicPartition]| {
-            !some.is_empty() && (!heartbeat.reports_owned || heartbeat.owned.iter().any(|it| has(some, it)))
+            !some.is_empty()
+                && (!heartbeat.reports_owned || heartbeat.owned.iter().any(|partition| has(some, partition)))
         };
         if may_read(&member.revoked) || self.has_arrived(&member) {
             return member;
         }
         let released = std::mem::take(&mut member.revoked);
-        let (kept, lost): (Vec<_>, Vec<_>) = member.assigned.iter().partition(|it| has(&member.target, it));
+        let (kept, lost): (Vec<_>, Vec<_>) =
+            member.assigned.iter().partition(|partition| has(&member.target, partition));
         if may_read(&lost) {
             // Until its epoch ends, it could still commit offsets of the released ones.
             let mut revoked = [lost, released].concat();
@@ -139,11 +154,15 @@ impl ConsumerGroup {
         if member.epoch != self.generation {
             member.previous_epoch = std::mem::replace(&mut member.epoch, self.generation);
         }
-        let held =
-            self.members.values().flat_map(|it| &it.progress).flat_map(|it| it.assigned.iter().chain(&it.revoked));
-        let awaited: BTreeSet<_> =
-            held.filter(|it| has(&member.target, it) && !has(&kept, it) && !has(&released, it)).collect();
-        member.assigned = member.target.iter().filter(|it| !awaited.contains(it)).copied().collect();
+        let held = self
+            .members
+            .values()
+            .flat_map(|other| &other.progress)
+            .flat_map(|progress| progress.assigned.iter().chain(&progress.revoked));
+        let awaited: BTreeSet<_> = held
+            .filter(|partition| has(&member.target, partition) && !has(&kept, partition) && !has(&released, partition))
+            .collect();
+        member.assigned = member.target.iter().filter(|partition| !awaited.contains(partition)).copied().collect();
         member
     }
 
@@ -156,22 +175,26 @@ impl ConsumerGroup {
         let mut members: Vec<_> = self.members.values_mut().collect();
         // Static members come first, as in Kafka. So their ranges do not depend on the ids of the others.
         members.sort_by_cached_key(|member| (member.instance.is_none(), member.instance.clone()));
-        let (assignor, targets) = assignors::assign(&members.iter().map(|it| &**it).collect::<Vec<_>>());
-        members
-            .into_iter()
-            .zip(targets)
-            .for_each(|(member, target)| member.progress.get_or_insert_default().target = target);
-        (self.generation, self.protocol) = (self.generation.saturating_add(1), assignor.to_owned());
+        let (assignor, targets) = assignors::assign(&members.iter().map(|member| &**member).collect::<Vec<_>>());
+        for (member, target) in members.into_iter().zip(targets) {
+            member.progress.get_or_insert_default().target = target;
+        }
+        self.generation = self.generation.saturating_add(1);
+        self.protocol = assignor.to_owned();
         self.update_state();
     }
 
     fn update_state(&mut self) {
-        let is_stable = self.members.values().flat_map(|it| &it.progress).all(|it| self.has_arrived(it));
-        self.enter(match is_stable {
-            _ if self.members.is_empty() => Empty,
-            true => Stable,
-            false => CompletingRebalance,
-        });
+        let is_stable =
+            self.members.values().flat_map(|member| &member.progress).all(|progress| self.has_arrived(progress));
+        let state = if self.members.is_empty() {
+            Empty
+        } else if is_stable {
+            Stable
+        } else {
+            CompletingRebalance
+        };
+        self.enter(state);
     }
 }
 

@@ -168,8 +168,8 @@ impl Story {
         self.group()
             .members
             .values()
-            .flat_map(|it| &it.progress)
-            .map(|it| it.target.iter().copied().collect())
+            .flat_map(|member| &member.progress)
+            .map(|progress| progress.target.iter().copied().collect())
             .collect()
     }
 }
@@ -190,12 +190,15 @@ fn no_two_members_read_a_partition_while_they_come_go_and_miss_answers() {
             let answer =
                 story.heartbeat((&at.to_string(), if event == 1 { -1 } else { *epoch }), assignor, &sizes, owned);
             if event != 2 {
-                clients[at] = answer.map(|it| (it.epoch, it.assigned)).unwrap_or_default();
+                clients[at] = answer.map(|progress| (progress.epoch, progress.assigned)).unwrap_or_default();
             }
-            let all: Vec<_> = clients.iter().flat_map(|it| &it.1).collect();
+            let all: Vec<_> = clients.iter().flat_map(|client| &client.1).collect();
             assert_eq!(all.len(), BTreeSet::from_iter(&all).len(), "{clients:?}");
         }
-        assert_eq!((story.group().state, clients.iter().map(|it| it.1.len()).sum()), (Stable, (3 + sizes[1]) as usize));
+        assert_eq!(
+            (story.group().state, clients.iter().map(|client| client.1.len()).sum()),
+            (Stable, (3 + sizes[1]) as usize)
+        );
     }
 }
 
@@ -217,7 +220,7 @@ fn uniform_is_even_and_moves_partitions_only_to_a_new_member() {
     for (member, share) in [("b", 6), ("c", 4), ("d", 3)] {
         let before = story.targets();
         story.heartbeat((member, 0), "", &[12], &[]).unwrap();
-        assert!(story.targets().iter().all(|it| it.len() == share));
+        assert!(story.targets().iter().all(|target| target.len() == share));
         assert!(story.targets().iter().zip(before).all(|(now, before)| now.is_subset(&before)));
     }
 }

@@ -53,7 +53,9 @@ impl Accounts {
     fn change(&mut self, owner: &Owner, usage: Usage, with: fn(usize, usize) -> usize) {
         self.total = self.total.combine(usage, with);
         let own = self.by_user.remove(owner.user()).unwrap_or_default().combine(usage, with);
-        self.by_user.extend((own.groups > 0).then(|| (owner.user().to_owned(), own)));
+        if own.groups > 0 {
+            self.by_user.insert(owner.user().to_owned(), own);
+        }
     }
 
     /// Checks that a group of `owner`, which the sums do not include, may grow from `before` to `after`. A
@@ -62,7 +64,8 @@ impl Accounts {
         let growth = after.combine(before, usize::saturating_sub);
         let grown =
             |sum: Usage| sum.combine(after, |sum, part| sum + part).combine(growth, |sum, growth| sum * growth.min(1));
-        let (all, own) = (grown(self.total), grown(self.by_user.get(owner.user()).copied().unwrap_or_default()));
+        let all = grown(self.total);
+        let own = grown(self.by_user.get(owner.user()).copied().unwrap_or_default());
         owner.may_have(Quota::ReaderGroups, || own.groups)?;
         owner.may_have(Quota::GroupMembers, || own.members)?;
         owner.may_have(Quota::GroupLogs, || own.offsets)?;

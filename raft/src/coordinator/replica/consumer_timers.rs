@@ -42,7 +42,9 @@ impl ConsumerTimers {
     /// Returns true once for an issued id.
     pub(super) fn redeem(&self, member: &str) -> bool {
         let mut issued = self.issued.lock();
-        issued.iter().rposition(|id| id == member).and_then(|at| issued.remove(at)).is_some()
+        let Some(position) = issued.iter().rposition(|id| id == member) else { return false };
+        issued.remove(position);
+        true
     }
 
     /// A member without a timer gets one at the next check.
@@ -73,13 +75,17 @@ impl ConsumerTimers {
 
 impl GroupTimers {
     fn check_revocations(&mut self, group: &ConsumerGroup, now: Duration) -> Option<Action> {
-        let (known, mut members) = (std::mem::take(&mut self.revocations), Vec::new());
+        let known = std::mem::take(&mut self.revocations);
+        let mut members = Vec::new();
         for member in group.members.values() {
-            let Some(progress) = member.progress.as_ref().filter(|it| !it.revoked.is_empty()) else { continue };
+            let Some(progress) = member.progress.as_ref().filter(|progress| !progress.revoked.is_empty()) else {
+                continue;
+            };
             let key = (member.id.clone(), progress.epoch);
             let since = known.get(&key).copied().unwrap_or(now);
-            members
-                .extend((now > since + Duration::from_millis(member.rebalance_ms.into())).then(|| member.id.clone()));
+            if now > since + Duration::from_millis(member.rebalance_ms.into()) {
+                members.push(member.id.clone());
+            }
             self.revocations.insert(key, since);
         }
         (!members.is_empty()).then_some(Action::Leave(Leave { members }))
@@ -94,8 +100,10 @@ impl GroupTimers {
             self.grown_at = now;
         }
         let sessions = group.members.values().zip(self.heartbeats.values());
-        let members: Vec<_> =
-            sessions.filter(|(it, last)| now > **last + ms(it.session_ms)).map(|(it, _)| it.id.clone()).collect();
+        let members: Vec<_> = sessions
+            .filter(|(member, last)| now > **last + ms(member.session_ms))
+            .map(|(member, _)| member.id.clone())
+            .collect();
         if !members.is_empty() {
             return Some(Action::Leave(Leave { members }));
         }

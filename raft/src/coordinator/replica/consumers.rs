@@ -163,10 +163,9 @@ impl CoordinatorReplica {
         sender: &ConsumerId,
         heartbeat: Reconcile,
     ) -> Result<(stored::MemberProgress, State), CoordinatorError> {
-        if !self
-            .group()
-            .view(|it| it.consumers.all().get(id).is_some_and(|group| group.is_unchanged_by(sender, &heartbeat)))
-        {
+        if !self.group().view(|coordinator| {
+            coordinator.consumers.all().get(id).is_some_and(|group| group.is_unchanged_by(sender, &heartbeat))
+        }) {
             self.change_consumers(id, owner, Some(sender.clone()), Action::Reconcile(heartbeat)).await?;
         }
         self.inner
@@ -260,8 +259,10 @@ impl Shared {
 
     /// Proposes what is due in consumer groups, until the replica stops.
     pub(super) async fn expire_consumers(self) {
-        let (mut applied, clock) = (self.group.applied(), &self.environment.clock);
-        let (mut sweep_at, mut deletions) = (Duration::ZERO, 0);
+        let mut applied = self.group.applied();
+        let clock = &self.environment.clock;
+        let mut sweep_at = Duration::ZERO;
+        let mut deletions = 0;
         while !self.group.is_stopped() {
             applied.mark_unchanged();
             let usage = self.group.view(|coordinator| coordinator.consumers.usage());
@@ -289,7 +290,8 @@ impl Shared {
 
     async fn end_waits(&self) -> Result<(), CoordinatorError> {
         let term = self.settle().await?;
-        let due = self.group.view(|it| self.consumer_timers.check(it.consumers.all(), term, self.now()));
+        let due =
+            self.group.view(|coordinator| self.consumer_timers.check(coordinator.consumers.all(), term, self.now()));
         let proposals = due.into_iter().map(|(group, action)| {
             if let Action::Leave(leave) = &action {
                 tracing::info!(group, members = ?leave.members, "removing consumers that miss heartbeats");
@@ -302,14 +304,16 @@ impl Shared {
 
     /// `swept` is the catalog's number of deletions at the last sweep.
     async fn sweep(&self, swept: &mut u64) -> Result<(), CoordinatorError> {
-        let (stamp, deletions) = (self.stamps.stamp(), self.catalog.view(Catalog::deletions));
+        let stamp = self.stamps.stamp();
+        let deletions = self.catalog.view(Catalog::deletions);
         let (has_expired, logs): (bool, BTreeSet<LogId>) = self.group.view(|coordinator| {
             let mut groups = coordinator.consumers.all().values();
             let logs = groups.clone().filter(|_| deletions != *swept).flat_map(ConsumerGroup::logs).collect();
             (groups.any(|group| group.has_expired(coordinator.time.at(stamp))), logs)
         });
-        let deleted_logs: Vec<u64> =
-            self.catalog.view(|it| logs.into_iter().filter(|log| it.is_deleted(*log)).map(LogId::get).collect());
+        let deleted_logs: Vec<u64> = self
+            .catalog
+            .view(|catalog| logs.into_iter().filter(|log| catalog.is_deleted(*log)).map(LogId::get).collect());
         if has_expired || !deleted_logs.is_empty() {
             self.done(Command::SweepConsumerGroups(stored::SweepConsumerGroups { deleted_logs })).await?;
         }
@@ -333,7 +337,9 @@ fn generation_of(group: &ConsumerGroup, member: &Consumer) -> JoinedGeneration {
         generation: group.generation,
         protocol: group.protocol.clone(),
         leader: group.leader.clone(),
-        members: members.map(|it| (it.id.clone(), it.instance.clone(), group.metadata_of(it))).collect(),
+        members: members
+            .map(|member| (member.id.clone(), member.instance.clone(), group.metadata_of(member)))
+            .collect(),
         is_assigned: group.state == State::Stable,
     }
 }

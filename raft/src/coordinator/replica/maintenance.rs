@@ -29,7 +29,8 @@ const ORPHANS_AT_ONCE: usize = 1_000;
 
 /// Runs until the replica stops.
 pub(in crate::coordinator) async fn run(shared: Shared) {
-    let (mut applied, mut known) = (shared.group.applied(), shared.catalog.applied());
+    let mut applied = shared.group.applied();
+    let mut known = shared.catalog.applied();
     let mut maintenance = Maintenance { shared, matching: Matching::default() };
     loop {
         applied.mark_unchanged();

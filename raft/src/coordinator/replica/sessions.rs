@@ -52,7 +52,8 @@ impl CoordinatorReplica {
     /// Receives a heartbeat of a writer session. Returns the session; `None` if it has ended.
     pub async fn renew_session(&self, number: u64) -> Result<Option<WriterSession>, CoordinatorError> {
         let shared = &self.inner.shared;
-        let (term, began) = (shared.leads()?, shared.environment.clock.monotonic());
+        let term = shared.leads()?;
+        let began = shared.environment.clock.monotonic();
         let renew = |timers: &mut SessionTimers, sessions: &WriterSessions, now| match sessions.get(number) {
             Some(session) if !timers.on_heartbeat(number, session.timeout(), now) => {
                 Err(CoordinatorError::Unavailable {

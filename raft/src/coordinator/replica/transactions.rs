@@ -62,8 +62,10 @@ impl CoordinatorReplica {
 
     /// Waits briefly while the transaction of `id` is decided, but not complete. Returns false if it stays so.
     pub async fn wait_for_markers(&self, id: &str) -> bool {
-        let is_ending =
-            || self.group().view(|it| it.transactions.all().get(id).is_some_and(|row| row.state().is_ending()));
+        let is_ending = || {
+            self.group()
+                .view(|coordinator| coordinator.transactions.all().get(id).is_some_and(|row| row.state().is_ending()))
+        };
         let mut applied = self.group().applied();
         let ended = async { while is_ending() && applied.changed().await.is_ok() {} };
         let _ = self.inner.shared.environment.clock.timeout(MARKER_WAIT, ended).await;
@@ -76,8 +78,10 @@ impl CoordinatorReplica {
         key: &TransactionKey,
         participants: &[u64],
     ) -> Result<u64, CoordinatorError> {
-        let includes = |row: &TransactionalId| participants.iter().all(|it| row.participants.binary_search(it).is_ok());
-        let verified = self.confirmed(|it| match it.transactions.all().get(&key.transactional_id) {
+        let includes = |row: &TransactionalId| {
+            participants.iter().all(|participant| row.participants.binary_search(participant).is_ok())
+        };
+        let verified = self.confirmed(|coordinator| match coordinator.transactions.all().get(&key.transactional_id) {
             None => Err(Reason::UnknownId),
             Some(row) if row.producer != key.producer => Err(Reason::Fenced),
             Some(row) if row.state() == TransactionState::Open && includes(row) => Ok(row.number),
@@ -93,16 +97,22 @@ impl CoordinatorReplica {
         key: &TransactionKey,
     ) -> Result<(TransactionState, i64), CoordinatorError> {
         let is_meant = |row: &&TransactionalId| (row.number, row.begun_by) == (key.number, key.producer);
-        let state = self.confirmed(|it| {
-            it.transactions.all().get(&key.transactional_id).filter(is_meant).map(|row| (row.state(), row.decided_at))
+        let state = self.confirmed(|coordinator| {
+            coordinator
+                .transactions
+                .all()
+                .get(&key.transactional_id)
+                .filter(is_meant)
+                .map(|row| (row.state(), row.decided_at))
         });
         Ok(state.await?.unwrap_or((TransactionState::Aborted, 0)))
     }
 
     /// The last transaction of `id`, with the names of all its logs.
     pub async fn describe_transaction(&self, id: &str) -> Result<TransactionDescription, CoordinatorError> {
-        let found = self
-            .confirmed(|it| it.transactions.all().get(id).map(|row| (self.summary(it, row), row.participants.clone())));
+        let found = self.confirmed(|coordinator| {
+            coordinator.transactions.all().get(id).map(|row| (self.summary(coordinator, row), row.participants.clone()))
+        });
         let (summary, participants) = found.await?.ok_or(Refused::from(Reason::UnknownId))?;
         let logs = self.inner.shared.catalog.view(|catalog| {
             let coordinators = catalog.coordinators();
@@ -118,19 +128,24 @@ impl CoordinatorReplica {
         after: &str,
         all: bool,
     ) -> Result<Vec<TransactionDescription>, CoordinatorError> {
-        self.confirmed(|it| {
-            let later = it.transactions.all().range::<str, _>((Bound::Excluded(after), Bound::Unbounded));
-            later.filter(|(_, row)| all || row.state().is_unfinished()).map(|(_, row)| self.summary(it, row)).collect()
+        self.confirmed(|coordinator| {
+            let later = coordinator.transactions.all().range::<str, _>((Bound::Excluded(after), Bound::Unbounded));
+            later
+                .filter(|(_, row)| all || row.state().is_unfinished())
+                .map(|(_, row)| self.summary(coordinator, row))
+                .collect()
         })
         .await
     }
 
     pub(crate) fn local_transaction(&self, id: &str) -> Option<TransactionalId> {
-        self.group().view(|it| it.transactions.all().get(id).cloned())
+        self.group().view(|coordinator| coordinator.transactions.all().get(id).cloned())
     }
 
     pub(crate) fn unfinished_transactions(&self) -> Vec<TransactionDescription> {
-        self.group().view(|it| it.transactions.unfinished().map(|row| self.summary(it, row)).collect())
+        self.group().view(|coordinator| {
+            coordinator.transactions.unfinished().map(|row| self.summary(coordinator, row)).collect()
+        })
     }
 
     fn summary(&self, coordinator: &GroupCoordinator, row: &TransactionalId) -> TransactionDescription {

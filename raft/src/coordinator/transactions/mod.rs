@@ -116,7 +116,8 @@ impl TransactionalIds {
             Action::Abort(number) => row.abort(number),
             Action::Complete(number) => row.complete(number),
         }
-        (answer.number, row.used_at) = (row.number, now.get());
+        answer.number = row.number;
+        row.used_at = now.get();
         self.last_number = self.last_number.max(row.number);
         self.commits = commits;
         self.put(row.0);
@@ -166,12 +167,16 @@ impl TransactionalIds {
     /// Takes the outcomes of a coordinator from before a recovery, and fences all its producers.
     pub(super) fn inherit(&mut self, former: Self) {
         self.last_number = self.last_number.max(former.last_number);
-        former.rows.into_values().for_each(|row| self.put(Row(row).recovered()));
+        for row in former.rows.into_values() {
+            self.put(Row(row).recovered());
+        }
     }
 
     pub(super) fn from_stored(rows: Vec<TransactionalId>, last_number: u64, commits: u64) -> Self {
         let mut ids = Self { last_number, commits, ..Self::default() };
-        rows.into_iter().for_each(|row| ids.put(TransactionalId { number: row.number.min(last_number), ..row }));
+        for row in rows {
+            ids.put(TransactionalId { number: row.number.min(last_number), ..row });
+        }
         ids
     }
 }

@@ -37,7 +37,9 @@ impl Row {
             self.raise_epoch();
             self.previous = sender;
         }
-        (self.timeout_ms, self.owner, self.request_id) = (init.timeout_ms, init.owner, init.request_id);
+        self.timeout_ms = init.timeout_ms;
+        self.owner = init.owner;
+        self.request_id = init.request_id;
         Ok(())
     }
 
@@ -57,7 +59,10 @@ impl Row {
         }
         if self.state() != Open {
             self.set_state(Open);
-            (self.number, self.begun_by, self.began_at, self.previous) = (number, sender, now.get(), None);
+            self.number = number;
+            self.begun_by = sender;
+            self.began_at = now.get();
+            self.previous = None;
         }
         self.participants.extend(participants);
         self.participants.sort_unstable();
@@ -69,7 +74,7 @@ impl Row {
     pub(super) fn end(&mut self, sender: Sender, end: End) -> Result<bool, Refused> {
         let End { commit, raises_epoch, refuses_empty_commit } = end;
         let has_begun = sender.is_some() && sender == self.begun_by;
-        let has_same_id = sender.map(|it| it.id) == self.producer.map(|it| it.id);
+        let has_same_id = sender.map(|sender| sender.id) == self.producer.map(|producer| producer.id);
         let never_began =
             self.may_continue(sender) || (has_same_id && self.begun_by < sender && sender < self.producer);
         if !has_begun && !never_began {
@@ -111,7 +116,7 @@ impl Row {
 
     /// The producer for a client. It gets the `spare` id if its epochs are used up.
     pub(super) fn issue(&mut self, spare: i64) -> Result<TransactionalProducer, Refused> {
-        match self.producer.filter(|it| it.epoch < LAST_EPOCH) {
+        match self.producer.filter(|producer| producer.epoch < LAST_EPOCH) {
             Some(producer) => Ok(producer),
             None if spare > 0 => Ok(*self.producer.insert(TransactionalProducer { id: spare, epoch: 0 })),
             None => Err(Refused::NeedsProducerId),
@@ -135,12 +140,14 @@ impl Row {
     }
 
     fn is_held_by(&self, sender: Sender) -> bool {
-        sender == self.producer && sender.is_some_and(|it| it.epoch < LAST_EPOCH)
+        sender == self.producer && sender.is_some_and(|sender| sender.epoch < LAST_EPOCH)
     }
 
     fn raise_epoch(&mut self) {
         self.previous = self.producer;
-        self.producer =
-            self.producer.map(|it| TransactionalProducer { epoch: it.epoch.saturating_add(1).min(LAST_EPOCH), ..it });
+        self.producer = self.producer.map(|producer| TransactionalProducer {
+            epoch: producer.epoch.saturating_add(1).min(LAST_EPOCH),
+            ..producer
+        });
     }
 }

@@ -141,7 +141,9 @@ impl AckTracker {
     /// Returns true, once, if an earlier answer of `replica` stands in for a heartbeat.
     fn take_answer(&self, term: Term, replica: u64) -> bool {
         let mut ahead = self.answered_ahead.lock();
-        ahead.iter().position(|it| *it == (term, replica)).map(|position| ahead.swap_remove(position)).is_some()
+        let Some(position) = ahead.iter().position(|answered| *answered == (term, replica)) else { return false };
+        ahead.swap_remove(position);
+        true
     }
 
     /// True if `replica` has accepted a request that the leader of `term` sent at `since` or later.

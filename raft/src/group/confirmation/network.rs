@@ -86,10 +86,10 @@ impl<T: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for AckClient<T
             let heartbeat = input
                 .next()
                 .await
-                .filter(|it| !self.acks.is_silent_to(Term::new(it.vote.leader_id.term), self.replica));
+                .filter(|heartbeat| !self.acks.is_silent_to(Term::new(heartbeat.vote.leader_id.term), self.replica));
             match heartbeat {
-                Some(it) if self.acks.take_answer(Term::new(it.vote.leader_id.term), self.replica) => {
-                    Ok(stream::iter([Ok(Ok(it.prev_log_id))]).boxed())
+                Some(heartbeat) if self.acks.take_answer(Term::new(heartbeat.vote.leader_id.term), self.replica) => {
+                    Ok(stream::iter([Ok(Ok(heartbeat.prev_log_id))]).boxed())
                 }
                 heartbeat => self.send(stream::iter(heartbeat), option).await,
             }
@@ -119,13 +119,15 @@ impl<T: NetStreamAppend<TypeConfig>> AckClient<T> {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         let under_way = Arc::new(Mutex::new(VecDeque::new()));
-        let (sent, acks) = (Arc::clone(&under_way), Arc::clone(&self.acks));
+        let sent = Arc::clone(&under_way);
+        let acks = Arc::clone(&self.acks);
         let input = input.inspect(move |request| {
             let term = Term::new(request.vote.leader_id.term);
             let has_entries = !request.entries.is_empty();
             sent.lock().push_back(InFlight { term, request: acks.on_send(), has_entries });
         });
-        let (replica, acks) = (self.replica, Arc::clone(&self.acks));
+        let replica = self.replica;
+        let acks = Arc::clone(&self.acks);
         let purges = self.purges.clone();
         let answers = self.client.stream_append(input, option);
         Box::pin(async move {

@@ -130,7 +130,7 @@ impl Cursors {
     pub(crate) fn recover(&mut self, number: u64, ends: &[stored::LogEnd]) {
         self.last_hold = self.last_hold.max(number);
         for Known { cursor, .. } in self.known.values_mut() {
-            if let Some(other) = ends.iter().find(|it| cursor.of == Some(LogId::new(it.log))) {
+            if let Some(other) = ends.iter().find(|log_end| cursor.of == Some(LogId::new(log_end.log))) {
                 cursor.position = cursor.position.map(|position| position.min(Offset::new(other.end)));
             }
         }
@@ -184,7 +184,8 @@ impl Cursors {
         user: &str,
         range: OffsetRange,
     ) -> Option<(String, CursorRefusal)> {
-        let (mut fresh, mut fresh_holds) = (0, 0);
+        let mut fresh = 0;
+        let mut fresh_holds = 0;
         for stored::CarriedCommit { cursor, commit } in carried {
             fresh += usize::from(!self.known.contains_key(cursor));
             fresh_holds += usize::from(commit.as_ref().is_some_and(|commit| self.adds_hold(cursor, commit)));
@@ -254,8 +255,10 @@ impl Cursors {
         self.change(name, user, now, |known| {
             let cursor = &mut known.cursor;
             cursor.hold = hold.or(cursor.hold);
-            (cursor.position, cursor.of) = (Some(Offset::new(commit.position)), log(commit.of));
-            (cursor.generation, cursor.metadata) = (commit.generation, commit.metadata);
+            cursor.position = Some(Offset::new(commit.position));
+            cursor.of = log(commit.of);
+            cursor.generation = commit.generation;
+            cursor.metadata = commit.metadata;
             if commit.request_id != 0 {
                 if known.recent.len() == REMEMBERED_COMMITS {
                     known.recent.pop_front();
@@ -283,7 +286,9 @@ impl Cursors {
     fn insert(&mut self, name: String, known: Known) {
         self.bytes += bytes_of(&name, &known.cursor);
         self.by_time.insert((known.cursor.committed_at, name.clone()));
-        self.holding.extend(holds::expiry(&known.cursor).map(|until| (until, name.clone())));
+        if let Some(until) = holds::expiry(&known.cursor) {
+            self.holding.insert((until, name.clone()));
+        }
         self.known.insert(name, known);
         assert_eq!(self.known.len(), self.by_time.len(), "every cursor is in the order of times once");
     }
@@ -341,13 +346,15 @@ impl Cursors {
             }),
         };
         snapshot.cursors = self.known.iter().map(cursor).collect();
-        (snapshot.cursor_bytes, snapshot.last_hold) = (self.written, self.last_hold);
+        snapshot.cursor_bytes = self.written;
+        snapshot.last_hold = self.last_hold;
     }
 
     /// Takes the cursors out of a snapshot that contains the log's start and end.
     pub(crate) fn from_snapshot(state: &mut stored::LogState) -> Result<Self, MachineError> {
         let refuse = |reason: String| MachineError::new("the cursors of a log's snapshot", reason);
-        let (snapshot, written) = (std::mem::take(&mut state.cursors), state.cursor_bytes);
+        let snapshot = std::mem::take(&mut state.cursors);
+        let written = state.cursor_bytes;
         if snapshot.len() > MAX_CURSORS {
             return Err(refuse(format!("{} cursors", snapshot.len())));
         }

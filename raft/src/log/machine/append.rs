@@ -40,7 +40,8 @@ impl LogMachine {
             return Err(unknown("a commit that an append carries"));
         }
         let mut conditions = conditions.into_iter().peekable();
-        let (base, position) = (self.end, self.bytes);
+        let base = self.end;
+        let position = self.bytes;
         let mut newest = Timestamp::new(i64::MIN);
         let mut skipped = Vec::new();
         let mut outcomes = Vec::with_capacity(batches.len());
@@ -67,7 +68,8 @@ impl LogMachine {
             outcomes.push(outcome);
         }
         if self.end > base {
-            let (records, time) = (self.end.since(base), self.time.now());
+            let records = self.end.since(base);
+            let time = self.time.now();
             let clock = self.time.by_clock(time);
             self.history.appended_at = clock;
             self.times.push(base, newest);

@@ -48,7 +48,7 @@ impl Story {
     }
 
     fn kept(&self) -> Vec<(u64, u64)> {
-        self.log.checkpoints().kept().iter().map(|it| (it.id.get(), it.offset.get())).collect()
+        self.log.checkpoints().kept().iter().map(|checkpoint| (checkpoint.id.get(), checkpoint.offset.get())).collect()
     }
 }
 
@@ -168,12 +168,12 @@ fn snapshot_with_an_impossible_checkpoint_is_refused() {
     story.put(5, false);
     story.begin(6, 0).unwrap();
     let spoilers: [fn(&mut stored::Checkpoints); 6] = [
-        |it| it.last_id = 2,
-        |it| it.last_id = u64::MAX,
-        |it| it.kept.reverse(),
-        |it| it.kept[0].root.truncate(31),
-        |it| it.uploads[0].id = 1,
-        |it| it.uploads[0].offset = 11,
+        |checkpoints| checkpoints.last_id = 2,
+        |checkpoints| checkpoints.last_id = u64::MAX,
+        |checkpoints| checkpoints.kept.reverse(),
+        |checkpoints| checkpoints.kept[0].root.truncate(31),
+        |checkpoints| checkpoints.uploads[0].id = 1,
+        |checkpoints| checkpoints.uploads[0].offset = 11,
     ];
     for spoil in spoilers {
         let mut state = stored::LogState::decode(story.log.snapshot()).unwrap();

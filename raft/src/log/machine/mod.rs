@@ -190,7 +190,8 @@ impl LogMachine {
     /// Moves the log's start forward. If cursors hold records before `trim.to`, the command
     /// decides: nothing is trimmed, or only the records before the first hold are, or these holds end.
     fn trim(&mut self, trim: &stored::Trim) -> LogReply {
-        let (mut to, past_before) = (Offset::new(trim.to).min(self.stable_end()), Offset::new(trim.past_before));
+        let mut to = Offset::new(trim.to).min(self.stable_end());
+        let past_before = Offset::new(trim.past_before);
         let mut holds = self.holds();
         let is_abandoned = |hold: &Hold| !hold.is_shared && trim.deleted_users.contains(&hold.owner);
         let has_lapsed = |hold: &Hold| hold.offset < past_before || is_abandoned(hold);
@@ -409,7 +410,8 @@ impl Machine for LogMachine {
                 if append.producer_id <= 0 || append.sequence < 0 || epoch < 0 {
                     return Err(refuse(&"no producer has such an append"));
                 }
-                let (id, sequence) = (ProducerId::new(append.producer_id), Sequence::new(append.sequence));
+                let id = ProducerId::new(append.producer_id);
+                let sequence = Sequence::new(append.sequence);
                 let producer = Producer { id, epoch: ProducerEpoch::new(epoch), sequence };
                 Ok(LogReply::Resolved(self.producers.resolve(producer, self.time.now(), &append.user)))
             }
@@ -461,7 +463,7 @@ impl Machine for LogMachine {
         }
         let transactions = Participant::from_snapshot(state.transactions.take());
         if state.last_abort > state.end
-            || transactions.open().values().any(|it| !(state.start..state.end).contains(&it.first_offset))
+            || transactions.open().values().any(|open| !(state.start..state.end).contains(&open.first_offset))
         {
             return Err(refuse("a transaction is outside of the log".to_owned()));
         }
@@ -526,7 +528,9 @@ impl Machine for LogMachine {
     }
 
     fn still_needed(&self) -> Option<peer::Retained> {
-        let (start, end, checkpoints) = (self.start.get(), self.end.get(), self.checkpoints.snapshot());
+        let start = self.start.get();
+        let end = self.end.get();
+        let checkpoints = self.checkpoints.snapshot();
         let state = stored::LogState { start, end, checkpoints, ..stored::LogState::default() };
         Some(peer::Retained { applied: 0, start, checkpoints: state.encode_to_vec().into() })
     }

@@ -72,8 +72,10 @@ impl LogMachine {
         &mut self,
         commit: stored::CommitArchive,
     ) -> Result<Result<CheckpointAnswer, CheckpointRefusal>, MachineError> {
-        let (end, compacted_end) =
-            commit.archive.as_ref().map_or((0, 0), |it| (it.end, it.compaction.unwrap_or_default().compacted_end));
+        let (end, compacted_end) = commit
+            .archive
+            .as_ref()
+            .map_or((0, 0), |archive| (archive.end, archive.compaction.unwrap_or_default().compacted_end));
         let imported_start = commit.imported_start;
         let fits = match imported_start {
             Some(start) => {
@@ -91,7 +93,8 @@ impl LogMachine {
         }
         let answer = self.checkpoints.run(&Action::CommitArchive(commit), self.range(), self.time)?;
         if let (Some(start), Ok(_)) = (imported_start, answer) {
-            (self.start, self.end) = (self.start.max(Offset::new(start)), Offset::new(end));
+            self.start = self.start.max(Offset::new(start));
+            self.end = Offset::new(end);
             self.bytes = self.bytes.max(self.archive().bytes_from(Offset::ZERO));
             self.history.appended_at = self.time.by_clock(self.time.now());
             self.rows = Default::default();
@@ -141,7 +144,8 @@ impl Planner<'_> {
 
         let min_lag = Duration::from_millis(config.min_compaction_lag_ms.unwrap_or(0));
         let new = from..self.end_of(from..limit, |row| now.age(row) >= min_lag)?;
-        let (bytes, all) = (self.bytes(new.clone())?, self.bytes(log.start..new.end)?);
+        let bytes = self.bytes(new.clone())?;
+        let all = self.bytes(log.start..new.end)?;
         let ratio = config.min_dirty_ratio.unwrap_or(LogConfig::MIN_DIRTY_RATIO);
         let is_dirty = u128::from(bytes) * u128::from(LogConfig::WHOLE_RATIO) >= u128::from(all) * u128::from(ratio);
         let wait_ms = if bytes >= self.step_bytes {

@@ -81,7 +81,8 @@ impl LogMachine {
         }
         let mut state = stored::LogState::decode(import.state.clone())
             .map_err(|error| MachineError::new("the state of a backup", error))?;
-        (state.start, state.end) = (self.start.get(), self.end.get());
+        state.start = self.start.get();
+        state.end = self.end.get();
         let omitted: BTreeSet<&String> = import.omitted_cursors.iter().collect();
         state.cursors.retain(|cursor| !omitted.contains(&cursor.name));
         for cursor in &mut state.cursors {
@@ -103,10 +104,12 @@ impl LogMachine {
         }
         // Room for the counters to grow.
         check_number(state.cursor_bytes.max(state.last_hold))?;
-        let (cursors, writer) =
-            (Cursors::from_snapshot(&mut state)?, Writer::from_snapshot(state.writer, Offset::ZERO)?);
+        let cursors = Cursors::from_snapshot(&mut state)?;
+        let writer = Writer::from_snapshot(state.writer, Offset::ZERO)?;
         let numbered_after = check_number(import.numbered_after.max(writer.status().epoch.get() + 1))?;
-        (self.cursors, self.writer, self.restored_by) = (cursors, writer, import.restored_by);
+        self.cursors = cursors;
+        self.writer = writer;
+        self.restored_by = import.restored_by;
         self.history.restored_at = self.time.by_clock(self.time.now());
         self.recover(&stored::RecoverLog { numbered_after, ..Default::default() }).map(drop)
     }

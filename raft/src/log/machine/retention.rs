@@ -112,7 +112,8 @@ impl LogMachine {
         key: ReplicaKey,
     ) -> Result<Option<Offset>, MachineError> {
         let range = self.local_range();
-        let (mut start, stable_end) = (range.start(), self.stable_end());
+        let mut start = range.start();
+        let stable_end = self.stable_end();
         for _ in 0..MAX_ROWS {
             if start >= stable_end {
                 break;
@@ -157,22 +158,25 @@ impl LogMachine {
         kv: &dyn Kv,
         key: ReplicaKey,
     ) -> Result<Option<Duration>, MachineError> {
-        let (retention, start) = (Retention::of(config), self.local_range().start());
+        let retention = Retention::of(config);
+        let start = self.local_range().start();
         if !retention.is_some() || self.local_range().is_empty() {
             return Ok(None);
         }
         if self.next_trim(config, clock, kv, key)?.is_some() {
             return Ok(Some(Duration::ZERO));
         }
-        let (now, oldest) = (Now::of(self.log_time(), clock.stamp()), self.row(start, kv, key)?);
+        let now = Now::of(self.log_time(), clock.stamp());
+        let oldest = self.row(start, kv, key)?;
         let hold_end = self.holds().iter().filter(|hold| hold.offset <= start).map(|hold| hold.until).max();
         let held = hold_end.map(|end| milliseconds(end.get().saturating_sub(now.log.get())));
-        let expires =
-            match retention.is_exceeded_by(&oldest, oldest.end() == self.local_range().end(), self.bytes(), now) {
-                // Kept by a hold, or because the clock may be wrong.
-                true => Some(held.unwrap_or_default()),
-                false => retention.age.map(|most| most.saturating_sub(now.age(&oldest))),
-            };
+        let expires = if retention.is_exceeded_by(&oldest, oldest.end() == self.local_range().end(), self.bytes(), now)
+        {
+            // Kept by a hold, or because the clock may be wrong.
+            Some(held.unwrap_or_default())
+        } else {
+            retention.age.map(|most| most.saturating_sub(now.age(&oldest)))
+        };
         let passed = milliseconds(now.log.get().saturating_sub(self.time().get()));
         let time_due = retention.age.map(|most| time_step(most).saturating_sub(passed));
         Ok(expires.into_iter().chain(time_due).min().map(|left| left.max(CHECK_INTERVAL)))
@@ -191,7 +195,8 @@ impl LogMachine {
         let (start, end) = (self.local_range().start(), self.local_range().end());
         // Checked before any other row is read: the answer is the same as long as the hold is
         // active.
-        let first: Vec<Hold> = self.holds().into_iter().filter(|it| it.offset <= start && it.until > now.log).collect();
+        let first: Vec<Hold> =
+            self.holds().into_iter().filter(|hold| hold.offset <= start && hold.until > now.log).collect();
         if start < end && !first.is_empty() {
             let has_no_limit = first.iter().any(|hold| hold.is_checkpoint);
             if has_no_limit || !self.is_over(&self.row(start, kv, key)?, retention.bytes, most) {
@@ -222,12 +227,14 @@ impl LogMachine {
         kv: &dyn Kv,
         key: ReplicaKey,
     ) -> Result<Option<RetentionDelay>, MachineError> {
-        let (range, now) = (self.local_range(), Now::of(self.log_time(), stamp));
+        let range = self.local_range();
+        let now = Now::of(self.log_time(), stamp);
         if range.is_empty() {
             return Ok(None);
         }
         let row = self.row(range.start(), kv, key)?;
-        let (age, by_clock) = (now.age(&row), now.age_by_clock(&row));
+        let age = now.age(&row);
+        let by_clock = now.age_by_clock(&row);
         if age > most || by_clock <= most {
             return Ok(None);
         }

@@ -38,10 +38,14 @@ impl LogMachine {
     }
 
     pub(in crate::log) fn producer_states(&self) -> Vec<ProducerState> {
-        let complete = |it: ProducerState| ProducerState {
-            last_append: self.time.by_clock(it.last_append),
-            transaction_start: self.transactions.open().get(&it.id.get()).map(|open| Offset::new(open.first_offset)),
-            ..it
+        let complete = |producer: ProducerState| ProducerState {
+            last_append: self.time.by_clock(producer.last_append),
+            transaction_start: self
+                .transactions
+                .open()
+                .get(&producer.id.get())
+                .map(|open| Offset::new(open.first_offset)),
+            ..producer
         };
         self.producers.states().map(complete).collect()
     }

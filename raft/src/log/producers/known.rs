@@ -102,7 +102,8 @@ impl Known {
         if self.appends.is_empty() && self.ended.is_some() && self.epoch != ProducerEpoch::new(i16::MAX) {
             return;
         }
-        let (next, appends) = (self.next(), std::mem::take(&mut self.appends));
+        let next = self.next();
+        let appends = std::mem::take(&mut self.appends);
         self.ended = Some(EndedEpoch { epoch: self.epoch, next, appends });
     }
 

@@ -154,7 +154,7 @@ impl Producers {
         self.known.iter().map(|(id, known)| ProducerState {
             id: *id,
             epoch: known.epoch,
-            last_sequence: known.appends.back().map(|it| it.last),
+            last_sequence: known.appends.back().map(|append| append.last),
             last_append: known.last_append,
             transaction_start: None,
         })

@@ -39,7 +39,8 @@ impl Proposer {
         let Self { queue, group, journal, clock, .. } = &self;
         let options = queue.options();
         let mut in_flight = InFlight::new();
-        let (window, mut bytes_in_flight) = (journal.window_bytes(), 0);
+        let window = journal.window_bytes();
+        let mut bytes_in_flight = 0;
         let mut stopped = std::pin::pin!(group.stopped());
         let mut patience = clock.sleep(options.patience);
         // Time from which on an entry may be proposed for commands alone.
@@ -167,13 +168,18 @@ pub(in crate::log) fn space_shortage(
     journal: &Journal,
     options: &LogOptions,
 ) -> Option<CommandError> {
-    let (own, peers) = (journal.low_space(), options.peer_space.as_ref().filter(|space| space.is_any_low()));
-    let status = (own.is_some() || peers.is_some()).then(|| group.status()).filter(|it| it.role == Role::Leader)?;
+    let own = journal.low_space();
+    let peers = options.peer_space.as_ref().filter(|space| space.is_any_low());
+    let status =
+        (own.is_some() || peers.is_some()).then(|| group.status()).filter(|status| status.role == Role::Leader)?;
     let shortage = own.map(CommandError::from).or_else(|| {
         let (node, low) = peers?.needed_follower(&status.membership, group.key().replica, |_| true)?;
         Some(CommandError::NoSpace { follower: Some(node), free: low.free, bound: low.bound })
     });
-    shortage.inspect(|_| quipu_protocol::point!("low-space-refused"))
+    if shortage.is_some() {
+        quipu_protocol::point!("low-space-refused");
+    }
+    shortage
 }
 
 /// The shortage of a follower that a majority needs because those with space do not catch up.
@@ -208,8 +214,12 @@ pub(super) fn answer(
         Ok((of_batches, of_commands)) => {
             assert_eq!((of_batches.len(), of_commands.len()), (appends.len(), commands.len()), "each has an outcome");
             // A caller that has gone treats the outcome as unknown.
-            commands.into_iter().zip(of_commands).for_each(|(answer, it)| drop(answer.send(Ok(it))));
-            appends.into_iter().zip(of_batches).for_each(|(answer, it)| drop(answer.send(outcome(it))));
+            for (answer, command_outcome) in commands.into_iter().zip(of_commands) {
+                drop(answer.send(Ok(command_outcome)));
+            }
+            for (answer, batch_outcome) in appends.into_iter().zip(of_batches) {
+                drop(answer.send(outcome(batch_outcome)));
+            }
         }
         Err(error) => {
             refuse(commands, &error.clone().into());

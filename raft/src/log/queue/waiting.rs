@@ -90,7 +90,9 @@ impl AppendQueue {
                 break;
             }
             // The command was not proposed and no caller waits: drop it.
-            taken.extend(queue.commands.pop_front().filter(|waiting| !waiting.answer.is_closed()));
+            if let Some(waiting) = queue.commands.pop_front().filter(|waiting| !waiting.answer.is_closed()) {
+                taken.push(waiting);
+            }
         }
         queue.commands_due = queue.commands.iter().fold(None, |due, waiting| earlier(due, waiting.due));
         taken
@@ -103,7 +105,8 @@ impl AppendQueue {
         is_kept: impl Fn(&stored::CursorCommand) -> bool,
     ) {
         let waiting = std::mem::take(&mut self.lock().commands);
-        let (mut kept, refused): (VecDeque<_>, VecDeque<_>) = waiting.into_iter().partition(|it| is_kept(&it.command));
+        let (mut kept, refused): (VecDeque<_>, VecDeque<_>) =
+            waiting.into_iter().partition(|queued| is_kept(&queued.command));
         refuse(refused.into_iter().map(|waiting| waiting.answer), error);
         let mut queue = self.lock();
         kept.append(&mut queue.commands);

@@ -291,7 +291,8 @@ impl<M: Machine> Shared<M> {
         let mut next = Index::new(0);
         if let Some(from) = from {
             machine.install(&from.snapshot).map_err(io::Error::other)?;
-            (membership, next) = (from.membership, from.applied.index.next());
+            membership = from.membership;
+            next = from.applied.index.next();
         }
         let mut applied = None;
         while next <= to.index {
@@ -311,7 +312,8 @@ impl<M: Machine> Shared<M> {
                         machine.apply(id, &command.body()).map_err(io::Error::other)?;
                     }
                 }
-                (next, applied) = (id.index.next(), Some(id));
+                next = id.index.next();
+                applied = Some(id);
             }
             if let Some(applied) = applied {
                 // Its rows are saved, or are not needed.

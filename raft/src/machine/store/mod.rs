@@ -110,7 +110,8 @@ impl<M: Machine> Shared<M> {
         kv: Arc<dyn Kv>,
         save_state_bytes: u64,
     ) -> Result<Arc<Self>, LoadError> {
-        let (key, journal) = (log.key(), log.journal().clone());
+        let key = log.key();
+        let journal = log.journal().clone();
         let in_journal = compaction::load(&journal, key).await.map_err(|error| LoadError::Snapshot(Arc::new(error)))?;
         let compaction_point = in_journal.as_ref().map(|saved| saved.applied);
         // Read before the stored state is examined.
@@ -291,7 +292,8 @@ impl<M: Machine> Shared<M> {
     fn apply(&self, entry: types::Entry) -> io::Result<AnyReply> {
         let mut state = self.state.write();
         let log_id = entry.log_id();
-        let (found, next) = (log_id.index, state.applied.map_or(0, |applied| applied.index + 1));
+        let found = log_id.index;
+        let next = state.applied.map_or(0, |applied| applied.index + 1);
         assert!(found == next, "entry {found} was applied where entry {next} is next");
         let cost = ENTRY_COST + command_bytes(&entry.payload);
         let reply = match entry.payload {

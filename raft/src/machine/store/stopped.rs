@@ -61,7 +61,8 @@ impl<M: Machine> Shared<M> {
 
     /// The last membership in the journal, committed or not. Reads the entries that are not applied.
     pub(crate) async fn newest_membership(&self, journal: &Journal) -> io::Result<StoredMembership> {
-        let (key, mut newest) = (self.key(), self.membership());
+        let key = self.key();
+        let mut newest = self.membership();
         let end = journal.replica(key).and_then(|held| held.last).map_or(0, |last| last.index.next().get());
         let mut next = self.applied.borrow().map_or(0, |applied| applied.index.next().get());
         while next < end {
@@ -90,7 +91,8 @@ impl<M: Machine> Shared<M> {
         key: ReplicaKey,
         look: impl FnOnce(&M) -> T,
     ) -> io::Result<(T, M, StoredMembership)> {
-        let (mut state, log) = (machine.blank(), LogStore::new(key, journal.clone(), MAX_LOAD_BYTES));
+        let mut state = machine.blank();
+        let log = LogStore::new(key, journal.clone(), MAX_LOAD_BYTES);
         let opened = Self::open(&log, machine, kv, u64::MAX).await.map_err(io::Error::other)?;
         let applied = *opened.applied.borrow();
         let snapshot = opened.state.read().machine.snapshot();
@@ -125,7 +127,8 @@ impl<M: Machine> Shared<M> {
 
     /// State after the last entry in the journal, committed or not. `machine` has applied nothing.
     pub(crate) async fn last_state(machine: M, journal: &Journal, key: ReplicaKey) -> io::Result<M> {
-        let (mut state, saved) = (machine.blank(), compaction::load(journal, key).await?);
+        let mut state = machine.blank();
+        let saved = compaction::load(journal, key).await?;
         Self::advance(&mut state, journal, key, saved, journal.replica(key).and_then(|held| held.last)).await?;
         Ok(state)
     }

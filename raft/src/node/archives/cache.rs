@@ -68,7 +68,8 @@ impl<T: Clone + Send + Sync + 'static> Cache<T> {
                 }
                 let (sender, loaded) = oneshot::channel();
                 state.loads.insert(key, loaded.shared());
-                let (state, turns) = (Arc::clone(&self.state), Arc::clone(&self.turns));
+                let state = Arc::clone(&self.state);
+                let turns = Arc::clone(&self.turns);
                 context.spawn("archive-load", async move {
                     let _turn = turns.acquire().await;
                     let loaded = load.await;

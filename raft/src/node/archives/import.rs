@@ -34,7 +34,8 @@ impl Archives {
     pub async fn import(&self, log: &LogReplica, records: ImportedRecords) -> Result<Offset, ArchiveError> {
         let ImportedRecords { expected_end, start, gaps_end, .. } = records;
         let batches = self.compute(move || check(records)).await??;
-        let (_only, _awake) = (log.lock_for_pass().ok_or(ArchiveError::Overtaken)?, log.activity().keep_awake());
+        let _only = log.lock_for_pass().ok_or(ArchiveError::Overtaken)?;
+        let _awake = log.activity().keep_awake();
         let mut writer = ArchiveWriter::begin(self, log).await?;
         if writer.before.end != expected_end {
             writer.abort().await;
@@ -59,11 +60,13 @@ impl Archives {
 }
 
 fn check(records: ImportedRecords) -> Result<Vec<Bytes>, ArchiveError> {
-    let (mut end, mut batches) = (records.expected_end, Vec::new());
+    let mut end = records.expected_end;
+    let mut batches = Vec::new();
     for batch in batch::split(records.batches) {
         let (header, batch) = batch?;
         BatchHeader::parse_intact(&batch)?;
-        let (base, next) = (header.base_offset.get(), end.max(records.start));
+        let base = header.base_offset.get();
+        let next = end.max(records.start);
         let mut expected = next;
         let mut follows = base >= end && header.end().get() > next && base <= next.max(records.gaps_end);
         batch::visit(&batch, |record| {

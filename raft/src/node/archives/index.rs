@@ -73,12 +73,12 @@ impl Index {
             let hashes: Result<Vec<Digest>, _> = hashes.iter().map(|hash| hash[..].try_into()).collect();
             let hashes = hashes
                 .ok()
-                .filter(|it| !it.is_empty())
+                .filter(|hashes| !hashes.is_empty())
                 .ok_or_else(|| ArchiveError::invalid("an extent has no hash"))?;
             self.extents.push(Extent {
                 span: span.unwrap_or_default(),
                 hashes,
-                object: Some(object).filter(|it| !it.is_empty()),
+                object: Some(object).filter(|name| !name.is_empty()),
             });
         }
         Ok(())
@@ -113,9 +113,13 @@ pub(super) fn encode(extents: &[Extent]) -> (stored::Archive, Vec<(Digest, Bytes
         root: if extents.is_empty() { Bytes::new() } else { add(root.encode(), 0).hash.to_bytes() },
         root_bytes: root.bytes(),
         pages,
-        end: extents.last().map_or(0, |it| it.span.end),
-        stored_end: extents.iter().take_while(|it| it.object.is_some()).last().map_or(0, |it| it.span.end),
-        stored_bytes: extents.iter().filter(|it| it.object.is_some()).map(|it| it.span.bytes).sum(),
+        end: extents.last().map_or(0, |extent| extent.span.end),
+        stored_end: extents
+            .iter()
+            .take_while(|extent| extent.object.is_some())
+            .last()
+            .map_or(0, |extent| extent.span.end),
+        stored_bytes: extents.iter().filter(|extent| extent.object.is_some()).map(|extent| extent.span.bytes).sum(),
         outline: outline(extents),
         ..Default::default()
     };
@@ -123,7 +127,8 @@ pub(super) fn encode(extents: &[Extent]) -> (stored::Archive, Vec<(Digest, Bytes
 }
 
 fn pages(extents: &[Extent]) -> Vec<Bytes> {
-    let (mut pages, mut page) = (Vec::new(), Vec::new());
+    let mut pages = Vec::new();
+    let mut page = Vec::new();
     for (count, Extent { span, hashes, object }) in (1..).zip(extents) {
         let extent = stored::Extent {
             span: Some(*span),
@@ -142,12 +147,12 @@ fn pages(extents: &[Extent]) -> Vec<Bytes> {
 /// Exact where a retention limit is about to act: at the start, and at the first extent on the replicas.
 fn outline(extents: &[Extent]) -> Vec<Span> {
     let mut spans = Vec::new();
-    let stored = extents.iter().take_while(|it| it.object.is_some()).count();
+    let stored = extents.iter().take_while(|extent| extent.object.is_some()).count();
     for mut rest in [&extents[..stored], &extents[stored..]] {
         let before = spans.len();
         while !rest.is_empty() {
             let (some, later) = rest.split_at(rest.len().min(1 << ((spans.len() - before) / SPANS_PER_SIZE)));
-            spans.extend(some.iter().map(|it| it.span).reduce(joined));
+            spans.extend(some.iter().map(|extent| extent.span).reduce(joined));
             rest = later;
         }
     }
@@ -181,6 +186,6 @@ mod tests {
         chunks[..archive.pages as usize].iter().for_each(|(_, page)| index.add_page(page.clone()).expect("a page"));
         assert!(index.extents == extents[..49_990] && archive.outline.len() < 64);
         assert_eq!(archive.outline.iter().map(|span| span.bytes).sum::<u64>(), archive.stored_bytes);
-        assert!(encode(&extents[10..]).1.iter().filter(|it| !chunks.contains(it)).count() <= 5);
+        assert!(encode(&extents[10..]).1.iter().filter(|chunk| !chunks.contains(chunk)).count() <= 5);
     }
 }

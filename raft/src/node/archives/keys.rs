@@ -119,7 +119,8 @@ impl KeyMap {
         let end = self.new.end.get();
         archive.end = archive.end.max(end);
         let compaction = archive.compaction.get_or_insert_default();
-        (compaction.compacted_end, compaction.gaps_end) = (end, compaction.gaps_end.max(end));
+        compaction.compacted_end = end;
+        compaction.gaps_end = compaction.gaps_end.max(end);
         compaction.tombstones_from = compaction.tombstones_from.max(self.removed_end.get());
         let marks = &mut archive.tombstones;
         marks.retain(|mark| mark.end > self.expired.get());

@@ -97,7 +97,8 @@ impl Archives {
 
     /// Fails unless each of `objects` is damaged, or missing for a majority of the log's voters.
     async fn check_are_lost(&self, log: &LogReplica, objects: Vec<StoredObject>) -> Result<(), ArchiveError> {
-        let (store, id) = (self.store()?, self.known_store().await?);
+        let store = self.store()?;
+        let id = self.known_store().await?;
         let missing = find_missing(store, id, objects.clone()).await?;
         let missing: Vec<String> = missing.into_iter().map(|lost| lost.object.name).collect();
         let is_missing = BTreeSet::from_iter(&missing);

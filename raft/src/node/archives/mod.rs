@@ -119,7 +119,8 @@ impl Archives {
     }
 
     fn due(&self) -> BTreeMap<LogId, (LogReplica, Work)> {
-        let running: Vec<_> = self.table.lock().active().values().filter_map(|it| it.state.log().cloned()).collect();
+        let running: Vec<_> =
+            self.table.lock().active().values().filter_map(|here| here.state.log().cloned()).collect();
         let with_work = |log: LogReplica| match log.next_pass(&log.settings()) {
             Ok(Due::Now(work)) => Some((log.key().group, (log, work))),
             _ => None,
@@ -130,12 +131,13 @@ impl Archives {
     async fn run_passes(self: &Arc<Self>, at_once: usize, is_ours: impl Fn(&Work) -> bool) {
         loop {
             self.context.clock().sleep(CHECK_INTERVAL).await;
-            let (mut due, now) = (self.due(), self.context.clock().monotonic());
+            let mut due = self.due();
+            let now = self.context.clock().monotonic();
             self.failures.lock().retain(|id, _| due.contains_key(id));
             self.delayed.lock().retain(|_, until| now < *until + UNDELAYED);
             due.retain(|id, _| self.delayed.lock().get(id).is_none_or(|until| *until <= now));
             due.retain(|id, (_, work)| {
-                is_ours(work) && self.failures.lock().get(id).is_none_or(|it| it.retry_at <= now)
+                is_ours(work) && self.failures.lock().get(id).is_none_or(|failure| failure.retry_at <= now)
             });
             let logs: Vec<LogReplica> = due.into_values().map(|(log, _)| log).collect();
             stream::iter(logs).for_each_concurrent(at_once, |log| self.attempt(log)).await;
@@ -156,7 +158,7 @@ impl Archives {
         if matches!(error, ArchiveError::Overtaken) || !log.group().leads() {
             return;
         }
-        let delay = before.as_ref().map_or(CHECK_INTERVAL, |it| MAX_RETRY_DELAY.min(it.delay * 2));
+        let delay = before.as_ref().map_or(CHECK_INTERVAL, |failure| MAX_RETRY_DELAY.min(failure.delay * 2));
         if before.is_none() {
             tracing::warn!(log = self.catalog.log_name(id), %error, "cannot compact or upload a log; retrying");
         }

@@ -67,8 +67,14 @@ impl<'a> Pass<'a, '_> {
         // Planned again: the commit of a former leader may have been applied since.
         let keys = match self.log.next_pass(&self.writer.config)? {
             Due::Now(Work::Compact { new, expired, .. }) => Some(self.compact(new, expired).await?),
-            Due::Now(Work::Upload { offsets, .. }) => self.upload(offsets).await.map(|()| None)?,
-            _ => self.keep(Offset::ZERO..self.writer.before.end()).await.map(|()| None)?,
+            Due::Now(Work::Upload { offsets, .. }) => {
+                self.upload(offsets).await?;
+                None
+            }
+            _ => {
+                self.keep(Offset::ZERO..self.writer.before.end()).await?;
+                None
+            }
         };
         let mut archive = self.writer.finish(self.old).await?;
         if let Some(keys) = &keys {
@@ -87,7 +93,9 @@ impl<'a> Pass<'a, '_> {
             let keys = Arc::clone(&keys);
             let add = move || {
                 let mut keys = keys.lock();
-                batches.iter().for_each(|batch| keys.add(batch));
+                for batch in &batches {
+                    keys.add(batch);
+                }
                 keys.end()
             };
             rest.end = self.owner.compute(add).await?;
@@ -112,14 +120,15 @@ impl<'a> Pass<'a, '_> {
                 (kept == batches, kept)
             };
             let (is_unchanged, kept) = self.owner.compute(filter).await?;
-            match extent
-                .filter(|it| is_unchanged && it.object.is_none() && span.bytes >= self.writer.extent_bytes() / 2)
-            {
+            match extent.filter(|extent| {
+                is_unchanged && extent.object.is_none() && span.bytes >= self.writer.extent_bytes() / 2
+            }) {
                 Some(extent) => self.writer.keep(extent).await?,
                 None => self.writer.add(&kept, span).await?,
             }
         }
-        self.keep(rest.start..self.writer.before.end()).await.map(|()| keys)
+        self.keep(rest.start..self.writer.before.end()).await?;
+        Ok(keys)
     }
 
     async fn upload(&mut self, mut offsets: Range<Offset>) -> Result<(), ArchiveError> {
@@ -154,7 +163,8 @@ impl<'a> Pass<'a, '_> {
                 return Ok(None);
             }
             let extents = &self.old.extents;
-            if let Some(extent) = extents.get(extents.partition_point(|it| it.span.end <= offsets.start.get())) {
+            if let Some(extent) = extents.get(extents.partition_point(|extent| extent.span.end <= offsets.start.get()))
+            {
                 let batches = batch::split(self.owner.load(self.log.key().group, extent).await?);
                 let batches = batches.map(|batch| batch.map(|(_, batch)| batch)).collect::<Result<_, _>>()?;
                 break Portion { batches, span: extent.span, extent: Some(extent) };

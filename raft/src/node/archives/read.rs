@@ -81,8 +81,8 @@ impl Archives {
         since: Option<Timestamp>,
     ) -> Result<Option<Bytes>, ArchiveError> {
         let index = self.cached_index(log, archive).await?;
-        let mut later = index.extents[index.extents.partition_point(|it| it.span.end <= from.get())..].iter();
-        let Some(extent) = later.find(|it| since.is_none_or(|since| it.span.newest >= since.get())) else {
+        let mut later = index.extents[index.extents.partition_point(|extent| extent.span.end <= from.get())..].iter();
+        let Some(extent) = later.find(|extent| since.is_none_or(|since| extent.span.newest >= since.get())) else {
             return Ok(None);
         };
         let batches = self.cached(log, extent).await?;
@@ -109,7 +109,8 @@ impl Archives {
 
     async fn cached_index(self: &Arc<Self>, log: LogId, archive: &Archive) -> Result<Arc<Index>, ArchiveError> {
         let Some((_, root)) = archive.root() else { return Ok(Arc::default()) };
-        let (archives, archive) = (Arc::clone(self), archive.clone());
+        let archives = Arc::clone(self);
+        let archive = archive.clone();
         let load = async move {
             let index = archives.load_index(log, &archive).await?;
             let bytes = index.extents.len() as u64 * INDEX_BYTES_PER_EXTENT;
@@ -129,7 +130,8 @@ impl Archives {
     }
 
     async fn cached(self: &Arc<Self>, log: LogId, extent: &Extent) -> Result<Bytes, ArchiveError> {
-        let (archives, owned) = (Arc::clone(self), extent.clone());
+        let archives = Arc::clone(self);
+        let owned = extent.clone();
         let load = async move { Ok((archives.load(log, &owned).await?, owned.span.bytes)) };
         // Extents of different archives may begin with the same chunk.
         let hash = quipu_protocol::Digest::of_fields(extent.hashes.iter().map(|hash| Some(&hash.as_bytes()[..])));

@@ -79,12 +79,15 @@ impl Archives {
     /// Deletes the objects of deleted logs, while this node leads the catalog.
     pub(super) async fn sweep_deleted_logs(&self) {
         let clock = self.context.clock();
-        let (mut seen, mut pause, mut due) = (None, CHECK_INTERVAL, Duration::ZERO);
+        let mut seen = None;
+        let mut pause = CHECK_INTERVAL;
+        let mut due = Duration::ZERO;
         while self.has_store() {
             clock.sleep(CHECK_INTERVAL).await;
-            let deletions = self.catalog.replica().filter(Group::leads).map(|it| it.view(Catalog::deletions));
+            let deletions = self.catalog.replica().filter(Group::leads).map(|replica| replica.view(Catalog::deletions));
             if std::mem::replace(&mut seen, deletions) != deletions {
-                (pause, due) = (CHECK_INTERVAL, Duration::ZERO);
+                pause = CHECK_INTERVAL;
+                due = Duration::ZERO;
             }
             if deletions.is_none_or(|count| count == 0) || clock.monotonic() < due {
                 continue;
@@ -102,7 +105,7 @@ impl Archives {
         self.check_store().await?;
         for name in store.list(&self.directory()).await? {
             if let Ok(log) = name.parse().map(LogId::new)
-                && self.catalog.view(|it| it.is_deleted(log)) == Some(true)
+                && self.catalog.view(|catalog| catalog.is_deleted(log)) == Some(true)
             {
                 let directory = self.directory_of(log);
                 self.delete(&directory, store.list(&directory).await?).await?;

@@ -94,10 +94,10 @@ pub(crate) async fn check_caller(context: &NodeContext, caller: &Introduction) {
 
 /// Fails if the `answer` at the address of the peer `by` comes from a cluster that was recovered from `own`.
 fn check_not_recovered(own: ClusterId, by: NodeId, answer: &Introduction) -> Result<(), Fatal> {
-    match answer.node == by.get() && answer.recovered_from.contains(&own.get()) {
-        true => Err(Fatal::Recovered { own, theirs: ClusterId::new(answer.cluster_id), by }),
-        false => Ok(()),
+    if answer.node == by.get() && answer.recovered_from.contains(&own.get()) {
+        return Err(Fatal::Recovered { own, theirs: ClusterId::new(answer.cluster_id), by });
     }
+    Ok(())
 }
 
 /// Answers for which a round waits.
@@ -171,7 +171,9 @@ async fn ask(context: &NodeContext, own: ClusterId, wait: Wait) -> BTreeMap<Node
         .collect();
     let mut answers = BTreeMap::new();
     while let Some((other, answer)) = asked.next().await {
-        answers.extend(answer.map(|answer| (other, answer)));
+        if let Some(answer) = answer {
+            answers.insert(other, answer);
+        }
         if wait == Wait::UntilSame && classify(own, others.len(), &answers) == PeerClusters::Same {
             break;
         }
@@ -181,8 +183,11 @@ async fn ask(context: &NodeContext, own: ClusterId, wait: Wait) -> BTreeMap<Node
 
 /// The peers that belong to another cluster.
 fn foreign(own: ClusterId, answers: &BTreeMap<NodeId, Introduction>) -> BTreeMap<NodeId, ClusterId> {
-    let members = answers.iter().filter(|(node, it)| it.node == node.get() && it.cluster_id != 0);
-    members.map(|(node, it)| (*node, ClusterId::new(it.cluster_id))).filter(|(_, cluster)| *cluster != own).collect()
+    let members = answers.iter().filter(|(node, answer)| answer.node == node.get() && answer.cluster_id != 0);
+    members
+        .map(|(node, answer)| (*node, ClusterId::new(answer.cluster_id)))
+        .filter(|(_, cluster)| *cluster != own)
+        .collect()
 }
 
 /// Names the peers that belong to other clusters than `own`, if there are any.
@@ -202,7 +207,7 @@ pub(crate) fn list(members: impl Iterator<Item = (NodeId, ClusterId)>) -> String
 fn classify(own: ClusterId, others: usize, answers: &BTreeMap<NodeId, Introduction>) -> PeerClusters {
     // Answers under another number are ignored: one node with two addresses would count twice.
     // A node without a cluster may still become a peer.
-    if answers.iter().any(|(node, it)| it.node == node.get() && ClusterId::new(it.cluster_id) == own) {
+    if answers.iter().any(|(node, answer)| answer.node == node.get() && ClusterId::new(answer.cluster_id) == own) {
         return PeerClusters::Same;
     }
     let mut strangers: BTreeMap<ClusterId, Vec<NodeId>> = BTreeMap::new();
@@ -255,7 +260,7 @@ mod tests {
         let member =
             |node, cluster: ClusterId| Introduction { node, cluster_id: cluster.get(), ..Introduction::default() };
         let answers = [member(2, OTHER), member(3, THIRD), member(4, OWN), member(5, NONE)];
-        let answers = answers.map(|it| (NodeId::new(it.node), it)).into();
+        let answers = answers.map(|answer| (NodeId::new(answer.node), answer)).into();
         let report = report(OWN, &foreign(OWN, &answers)).expect("two are of other clusters");
         assert!(report.contains(&OWN.to_string()), "{report}");
         assert!(report.contains(&format!("node 2 to {OTHER}, node 3 to {THIRD}. ")), "{report}");

@@ -193,29 +193,31 @@ fn decide(me: &Introduction, answers: &BTreeMap<NodeId, Option<Introduction>>) -
     }
     let said = || answers.iter().filter_map(|(node, answer)| Some((*node, answer.as_ref()?)));
     let clusters: BTreeMap<u64, NodeId> =
-        said().filter(|(_, it)| it.cluster_id != 0).map(|(node, it)| (it.cluster_id, node)).collect();
+        said().filter(|(_, answer)| answer.cluster_id != 0).map(|(node, answer)| (answer.cluster_id, node)).collect();
     if clusters.len() > 1 {
-        let members = said().filter(|(_, it)| it.cluster_id != 0);
-        let members = members.map(|(node, it)| (node, ClusterId::new(it.cluster_id)));
+        let members = said().filter(|(_, answer)| answer.cluster_id != 0);
+        let members = members.map(|(node, answer)| (node, ClusterId::new(answer.cluster_id)));
         let reason =
             format!("the listed peers belong to different clusters: {}. {MERGE}", cluster_check::list(members));
         return Decision::Divided { reason };
     }
     if let Some((cluster, via)) = clusters.into_iter().next() {
-        let mine = |it: &Founder| it.node == me.node && it.incarnation == me.incarnation;
-        return match said().find(|(_, it)| it.cluster_id == cluster && it.founders.iter().any(mine)) {
-            Some((_, it)) => Decision::Create { cluster: ClusterId::new(cluster), founders: founders_of(&it.founders) },
+        let mine = |founder: &Founder| founder.node == me.node && founder.incarnation == me.incarnation;
+        return match said().find(|(_, answer)| answer.cluster_id == cluster && answer.founders.iter().any(mine)) {
+            Some((_, answer)) => {
+                Decision::Create { cluster: ClusterId::new(cluster), founders: founders_of(&answer.founders) }
+            }
             None => Decision::Join { via },
         };
     }
     if let Some((silent, _)) = answers.iter().find(|(_, answer)| answer.is_none()) {
         return wait(format!("node {silent} does not answer"));
     }
-    if let Some((other, _)) = said().find(|(_, it)| it.configured != me.configured) {
+    if let Some((other, _)) = said().find(|(_, answer)| answer.configured != me.configured) {
         return wait(format!("node {other} lists other nodes for the new cluster"));
     }
     let mut founders: Founders =
-        said().map(|(node, it)| (node, (Incarnation::new(it.incarnation), it.address.clone()))).collect();
+        said().map(|(node, answer)| (node, (Incarnation::new(answer.incarnation), answer.address.clone()))).collect();
     founders.insert(NodeId::new(me.node), (Incarnation::new(me.incarnation), me.address.clone()));
     Decision::Create { cluster: cluster_id(&founders), founders }
 }
@@ -225,7 +227,9 @@ fn wait(reason: String) -> Decision {
 }
 
 fn founders_of(founders: &[Founder]) -> Founders {
-    let founder = |it: &Founder| (NodeId::new(it.node), (Incarnation::new(it.incarnation), it.address.clone()));
+    let founder = |founder: &Founder| {
+        (NodeId::new(founder.node), (Incarnation::new(founder.incarnation), founder.address.clone()))
+    };
     founders.iter().map(founder).collect()
 }
 
@@ -252,7 +256,7 @@ fn create_cluster(context: &NodeContext, cluster: ClusterId, founders: &Founders
     context.remember_cluster(|identity| {
         identity.cluster_id = cluster.get();
         identity.catalog_replica = identity.node;
-        let peer = |it: &stored::Node| stored::NodeAddress { node: it.id, address: it.address.clone() };
+        let peer = |node: &stored::Node| stored::NodeAddress { node: node.id, address: node.address.clone() };
         identity.peers = nodes.iter().map(peer).collect();
         identity.founders = nodes;
     })
@@ -305,8 +309,8 @@ fn joined_as(context: &NodeContext, joined: Joined) -> Result<(), Fatal> {
     context.remember_cluster(|identity| {
         identity.cluster_id = joined.cluster_id;
         identity.catalog_replica = joined.catalog_replica;
-        let peer = |it: peer::NodeAddress| stored::NodeAddress { node: it.node, address: it.address };
-        identity.peers = joined.nodes.into_iter().filter(|it| !it.address.is_empty()).map(peer).collect();
+        let peer = |peer: peer::NodeAddress| stored::NodeAddress { node: peer.node, address: peer.address };
+        identity.peers = joined.nodes.into_iter().filter(|node| !node.address.is_empty()).map(peer).collect();
         identity.recovered_from = joined.recovered_from;
         identity.founders.clear();
     })

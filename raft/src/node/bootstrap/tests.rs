@@ -33,13 +33,13 @@ fn all_founders_decide_alike() {
     let decisions: Vec<Decision> = nodes
         .iter()
         .map(|me| {
-            let others = nodes.iter().filter(|it| it.node != me.node);
-            let others: Vec<_> = others.map(|it| (it.node, Some(it.clone()))).collect();
+            let others = nodes.iter().filter(|other| other.node != me.node);
+            let others: Vec<_> = others.map(|other| (other.node, Some(other.clone()))).collect();
             decide(me, &answers(&others))
         })
         .collect();
     assert!(matches!(&decisions[0], Decision::Create { founders, .. } if founders.len() == 3));
-    assert!(decisions.iter().all(|it| *it == decisions[0]), "{decisions:?}");
+    assert!(decisions.iter().all(|decision| *decision == decisions[0]), "{decisions:?}");
 }
 
 #[test]

@@ -70,7 +70,8 @@ impl CatalogClient {
     /// Like [`change_and_wait`](Self::change_and_wait), for a client that can ask any node. A node that has lost touch
     /// with the catalog's leader gives up early.
     pub(crate) async fn change_unless_cut_off(&self, command: Command) -> Result<Outcome, CatalogError> {
-        let (clock, timeout) = (self.context.clock(), self.context.config().group.election_max);
+        let clock = self.context.clock();
+        let timeout = self.context.config().group.election_max;
         let as_of = self.replica().and_then(|catalog| catalog.staleness().as_of);
         let changed = self.change_and_wait(command);
         if as_of.is_none_or(|as_of| clock.monotonic() < as_of + 2 * timeout) {

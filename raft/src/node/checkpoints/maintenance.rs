@@ -69,7 +69,9 @@ struct Tracked {
 impl Schedule {
     /// Schedules a pass for a known log, unless it has an earlier one.
     fn add(&mut self, log: LogId, at: Duration) {
-        let Some(tracked) = self.logs.get_mut(&log).filter(|it| it.due_at.is_none_or(|due| at < due)) else { return };
+        let Some(tracked) = self.logs.get_mut(&log).filter(|tracked| tracked.due_at.is_none_or(|due| at < due)) else {
+            return;
+        };
         if let Some(later) = tracked.due_at.replace(at) {
             self.due.remove(&(later, log));
         }
@@ -78,14 +80,16 @@ impl Schedule {
 
     /// Begins the next pass, or returns the time until one is due.
     fn take(&mut self, now: Duration) -> Result<(LogId, LogCheckpoints), Option<Duration>> {
-        (self.now, self.current) = (now, None);
+        self.now = now;
+        self.current = None;
         let (at, log) = self.due.first().copied().ok_or(None)?;
         if at > now {
             return Err(at.checked_sub(now));
         }
         self.due.pop_first();
         let tracked = self.logs.entry(log).or_default();
-        (tracked.due_at, self.current) = (None, Some(log));
+        tracked.due_at = None;
+        self.current = Some(log);
         Ok((log, tracked.state.clone()))
     }
 }
@@ -100,7 +104,8 @@ pub(super) struct Pinning<'a> {
 impl Drop for Pinning<'_> {
     fn drop(&mut self) {
         // An unknown log may have been deleted.
-        let is_late = self.chunks.schedule.lock().logs.get(&self.log).is_none_or(|it| it.state.has_ended(self.upload));
+        let is_late =
+            self.chunks.schedule.lock().logs.get(&self.log).is_none_or(|tracked| tracked.state.has_ended(self.upload));
         if is_late {
             self.chunks.track(self.log);
         }
@@ -116,7 +121,7 @@ impl Chunks {
             return;
         }
         let before = std::mem::replace(&mut self.schedule.lock().logs.entry(log).or_default().state, state.clone());
-        let archived_end = self.schedule.lock().logs.get(&log).map(|it| it.archived_end).unwrap_or_default();
+        let archived_end = self.schedule.lock().logs.get(&log).map(|tracked| tracked.archived_end).unwrap_or_default();
         view.on_archive_stored(archived_end);
         if (before.last_id(), before.roots(), before.running()) != (state.last_id(), state.roots(), state.running()) {
             self.check_soon(log);
@@ -141,7 +146,7 @@ impl Chunks {
 
     /// Same as [`has_checked`](Self::has_checked) for all checkpoints that were [followed](Self::follow).
     pub(crate) fn has_checked_all(&self, log: LogId) -> bool {
-        let is_checked = |it: &Tracked| it.state.roots().iter().all(|(id, _)| it.checked.contains(id));
+        let is_checked = |tracked: &Tracked| tracked.state.roots().iter().all(|(id, _)| tracked.checked.contains(id));
         self.schedule.lock().logs.get(&log).is_none_or(is_checked)
     }
 
@@ -153,7 +158,7 @@ impl Chunks {
     pub(super) fn backlog(&self) -> (u64, u64) {
         let schedule = self.schedule.lock();
         let logs: BTreeSet<LogId> = schedule.due.iter().map(|(_, log)| *log).chain(schedule.current).collect();
-        let missing: usize = logs.iter().filter_map(|log| schedule.logs.get(log)).map(|it| it.missing).sum();
+        let missing: usize = logs.iter().filter_map(|log| schedule.logs.get(log)).map(|tracked| tracked.missing).sum();
         (missing as u64, logs.len() as u64)
     }
 
@@ -174,9 +179,11 @@ impl Checkpoints {
         loop {
             self.context.clock().sleep(WATCH_INTERVAL).await;
             let mut running: Vec<_> =
-                self.table.lock().active().values().filter_map(|it| it.state.log().cloned()).collect();
+                self.table.lock().active().values().filter_map(|here| here.state.log().cloned()).collect();
             running.retain(|replica| replica.newest_checkpoints().last_id().get() != 0);
-            running.iter().for_each(|replica| self.chunks.follow(replica));
+            for replica in &running {
+                self.chunks.follow(replica);
+            }
             // The next round repeats what has not been committed by then.
             let ended = join_all(running.iter().map(super::upload::end_futile_uploads));
             let _ = self.context.clock().timeout(WATCH_INTERVAL, ended).await;
@@ -188,7 +195,11 @@ impl Checkpoints {
         let chunks = &self.chunks;
         let clock = self.context.clock();
         match chunks.on_disk(|store| store.logs()).await {
-            Ok(logs) => logs.into_iter().for_each(|log| chunks.track(log)),
+            Ok(logs) => {
+                for log in logs {
+                    chunks.track(log);
+                }
+            }
             Err(error) => tracing::warn!(%error, "cannot list the directories of chunks"),
         }
         loop {
@@ -225,7 +236,10 @@ impl Checkpoints {
         let chunks = &self.chunks;
         if self.catalog.view(|catalog| catalog.is_deleted(log)) == Some(true) || self.catalog.is_elsewhere(log) {
             // The log may be moved back.
-            chunks.update(log, |tracked| (tracked.checked, tracked.archived_end) = (Vec::new(), Offset::ZERO));
+            chunks.update(log, |tracked| {
+                tracked.checked = Vec::new();
+                tracked.archived_end = Offset::ZERO;
+            });
             while !chunks.on_disk(move |store| store.remove_log(log)).await? {}
             let mut schedule = chunks.schedule.lock();
             if schedule.logs.get(&log).is_some_and(|tracked| tracked.due_at.is_none()) {
@@ -260,20 +274,36 @@ impl Checkpoints {
             pass.restore(*hash, Room::of(frees_space)).await?;
         }
         chunks.on_disk(move |store| store.sync(log)).await?;
-        chunks.update(log, |it| (it.checked, it.missing, it.named) = (ids, pass.lost.len(), pass.named.len()));
+        chunks.update(log, |tracked| {
+            tracked.checked = ids;
+            tracked.missing = pass.lost.len();
+            tracked.named = pass.named.len();
+        });
         if pass.lost.is_empty() && state.archive().root().is_some() {
-            chunks.update(log, |it| it.archived_end = state.archive().end());
+            chunks.update(log, |tracked| tracked.archived_end = state.archive().end());
             self.table.lock().schedule_check(log, self.context.clock().monotonic());
         }
-        pass.lost.first().map_or(Ok(()), |hash| Err(CheckpointError::ChunkMissing(*hash)))
+        if let Some(hash) = pass.lost.first() {
+            return Err(CheckpointError::ChunkMissing(*hash));
+        }
+        Ok(())
     }
 
     /// Counts the files of each log again and again, to notice chunks that were removed from outside.
     pub(super) async fn count_files(self: Arc<Self>) {
-        let (chunks, clock, [after_all, after_log, for_file]) = (&self.chunks, self.context.clock(), COUNT_PAUSES);
+        let chunks = &self.chunks;
+        let clock = self.context.clock();
+        let [after_all, after_log, for_file] = COUNT_PAUSES;
         // A log whose pass is due has its own delay between retries.
-        let expected =
-            |log| chunks.schedule.lock().logs.get(&log).filter(|it| it.due_at.is_none()).map_or(0, |it| it.named);
+        let expected = |log| {
+            chunks
+                .schedule
+                .lock()
+                .logs
+                .get(&log)
+                .filter(|tracked| tracked.due_at.is_none())
+                .map_or(0, |tracked| tracked.named)
+        };
         loop {
             clock.sleep(after_all).await;
             let logs: Vec<LogId> = chunks.schedule.lock().logs.keys().copied().collect();
@@ -352,7 +382,9 @@ impl Pass<'_> {
             Err(CheckpointError::ChunkMissing(_)) => self.fetcher.read_quietly(hash).await?,
             fetched => Some(fetched?),
         };
-        self.lost.extend(data.is_none().then_some(hash));
+        if data.is_none() {
+            self.lost.push(hash);
+        }
         let context = &self.fetcher.owner.context;
         let bytes = data.as_ref().map_or(0, Bytes::len) as u64;
         context.peers().copy_pace().admit(&*context.environment().clock, bytes, || Some(false)).await;

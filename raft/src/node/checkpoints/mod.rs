@@ -129,7 +129,8 @@ impl Checkpoints {
     pub fn counters(&self) -> ChunkCounters {
         let chunks = &self.chunks;
         let (missing, unchecked_logs) = chunks.backlog();
-        let [fetched_bytes, removed] = [&chunks.fetched_bytes, &chunks.removed].map(|it| it.load(Ordering::Relaxed));
+        let [fetched_bytes, removed] =
+            [&chunks.fetched_bytes, &chunks.removed].map(|counter| counter.load(Ordering::Relaxed));
         ChunkCounters { fetched_bytes, removed, missing, unchecked_logs }
     }
 }
@@ -217,7 +218,8 @@ impl Chunks {
         work: impl FnOnce(&mut ChunkStore) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let turn = Arc::clone(&self.turns).acquire_owned().await;
-        let (store, (done, result)) = (Arc::clone(&self.store), oneshot::channel());
+        let store = Arc::clone(&self.store);
+        let (done, result) = oneshot::channel();
         let task = move || {
             drop(done.send(work(&mut store.lock())));
             drop(turn);
@@ -238,7 +240,9 @@ impl Chunks {
             let bytes = store.bytes(log)?;
             let mut sizes = sizes.lock();
             sizes.remove(&log);
-            sizes.extend((bytes > 0).then_some((log, bytes)));
+            if bytes > 0 {
+                sizes.insert(log, bytes);
+            }
             Ok(())
         });
         measured.await

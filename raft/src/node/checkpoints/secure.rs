@@ -42,7 +42,9 @@ impl Checkpoints {
             Chunks::Whole(whole) => work(whole.upload).pin_whole(whole).await?,
             Chunks::Shared(shared) => return self.share(key, *shared).await,
             Chunks::Kept(kept) => {
-                state.log().into_iter().for_each(|replica| self.chunks.follow(replica));
+                if let Some(replica) = state.log() {
+                    self.chunks.follow(replica);
+                }
                 return Ok(self.chunks.has_checked(log, &kept.checkpoints));
             }
         };
@@ -54,7 +56,8 @@ impl Checkpoints {
 
     /// Makes a future voter secure the chunks that the replica `key` has of an upload.
     async fn share(&self, key: ReplicaKey, Shared { upload, node, replica }: Shared) -> Result<bool, CheckpointError> {
-        let (node, to) = (NodeId::new(node), ReplicaKey { replica: ReplicaId::new(replica), ..key });
+        let node = NodeId::new(node);
+        let to = ReplicaKey { replica: ReplicaId::new(replica), ..key };
         if to == key {
             return Ok(true);
         }
@@ -127,7 +130,9 @@ impl Work<'_> {
         wanted = chunks
             .on_disk(move |store| {
                 wanted.retain(|(hash, size)| {
-                    store.pinned(log, upload, *hash).is_none_or(|it| size.is_some_and(|size| size != it))
+                    store
+                        .pinned(log, upload, *hash)
+                        .is_none_or(|pinned_size| size.is_some_and(|size| size != pinned_size))
                 });
                 Ok(wanted)
             })

@@ -111,7 +111,10 @@ impl Checkpoints {
         // Without a majority, the caller gets an error instead of waiting for chunks.
         log.linearizable_range().await?;
         if let Err(error) = renew(log, upload).await {
-            let repeated = log.local_checkpoints().get(upload).filter(|it| (it.root, it.bytes) == (root, bytes));
+            let repeated = log
+                .local_checkpoints()
+                .get(upload)
+                .filter(|checkpoint| (checkpoint.root, checkpoint.bytes) == (root, bytes));
             return repeated.map(Some).ok_or(error);
         }
         let _same_voters = log.voters_lock().read_owned().await;
@@ -196,7 +199,9 @@ impl Checkpoints {
                 match answers.next().await {
                     Some((replica, _, Ok(Ok(is_complete)))) => {
                         working.insert(replica);
-                        complete.extend(is_complete.then_some(replica));
+                        if is_complete {
+                            complete.insert(replica);
+                        }
                     }
                     Some((replica, node, Ok(Err(low)))) => {
                         let shortage = CheckpointError::NoSpace(convert::receive_low_space(low));
@@ -229,7 +234,8 @@ impl Checkpoints {
         chunks: Chunks,
     ) -> Result<Result<bool, LowSpace>, String> {
         let permit = self.chunks.permit_to_call(node).await;
-        let (peers, (answer, answered)) = (Arc::clone(self.context.peers()), oneshot::channel());
+        let peers = Arc::clone(self.context.peers());
+        let (answer, answered) = oneshot::channel();
         self.context.spawn("secure-chunks", async move {
             let secured = peers.secure_chunks(node, key, chunks, SECURE_TIMEOUT).await;
             drop(permit);
@@ -246,13 +252,15 @@ impl Checkpoints {
         step: &MembershipChange,
     ) -> Result<Option<OwnedRwLockWriteGuard<()>>, NotReady> {
         let local = self.table.lock().get(group);
-        let (MembershipChange::SetVoters { voters }, Some(log)) = (step, local.as_ref().and_then(|it| it.state.log()))
+        let (MembershipChange::SetVoters { voters }, Some(log)) =
+            (step, local.as_ref().and_then(|here| here.state.log()))
         else {
             return Ok(None);
         };
         let lock = log.voters_lock().write_owned().await;
         let status = log.group().status();
-        let added: Vec<ReplicaId> = voters.iter().copied().filter(|it| !status.membership.is_voter(*it)).collect();
+        let added: Vec<ReplicaId> =
+            voters.iter().copied().filter(|voter| !status.membership.is_voter(*voter)).collect();
         if added.is_empty() {
             return Ok(Some(lock));
         }

@@ -75,7 +75,8 @@ impl Comparisons {
 
     /// Cancels the comparisons of a log whose replica is removed.
     pub(crate) fn cancel(&self, log: LogId) {
-        self.uncompared.send_modify(|peers| peers.retain(|_, it| !it.logs.remove(&log) || !it.logs.is_empty()));
+        self.uncompared
+            .send_modify(|peers| peers.retain(|_, pending| !pending.logs.remove(&log) || !pending.logs.is_empty()));
     }
 
     async fn compare_with(&self, peer: NodeId) {
@@ -84,7 +85,9 @@ impl Comparisons {
         }
         // A peer that is down costs one empty request, however many logs wait for it.
         if self.context.peers().compare(peer, Vec::new(), ANSWER_TIMEOUT).await.is_err() {
-            return self.uncompared.send_modify(|peers| _ = peers.entry(peer).and_modify(|it| it.is_silent = true));
+            return self
+                .uncompared
+                .send_modify(|peers| _ = peers.entry(peer).and_modify(|pending| pending.is_silent = true));
         }
         let mut logs = Vec::new();
         let mut again = Vec::new();
@@ -98,7 +101,12 @@ impl Comparisons {
                 break;
             };
             let asked = |logs: Vec<u64>| logs.into_iter().map(LogId::new).filter(|log| page.binary_search(log).is_ok());
-            again.extend(asked(reply.newer).filter(|log| !self.mark_behind(*log)).chain(asked(reply.undecided)));
+            for log in asked(reply.newer) {
+                if !self.mark_behind(log) {
+                    again.push(log);
+                }
+            }
+            again.extend(asked(reply.undecided));
         }
         again.extend(pages.flatten());
         if !again.is_empty() {
@@ -115,7 +123,9 @@ impl Comparisons {
         let mut reply = CompareReply::default();
         for LastEntry { group, last } in replicas {
             let log = LogId::new(*group);
-            reply.without_vote.extend((!self.votes_in(log)).then_some(*group));
+            if !self.votes_in(log) {
+                reply.without_vote.push(*group);
+            }
             let own = self.context.journal().replicas_of(log).pop().and_then(|key| self.context.last_entry(key));
             match rank(own.map(convert::send_entry_id)).cmp(&rank(*last)) {
                 // The log may have moved away. Without entries, this node must not confirm those of the peer.
@@ -160,11 +170,13 @@ impl Comparisons {
             let log = catalog.logs().get(&log)?;
             let mut electorates: [Vec<NodeId>; 2] =
                 [log.established().collect(), log.staying().map(|place| place.node).collect()];
-            electorates.iter_mut().for_each(|nodes| nodes.retain(|node| !catalog.lacks_disk(*node)));
+            for nodes in &mut electorates {
+                nodes.retain(|node| !catalog.lacks_disk(*node));
+            }
             Some(electorates)
         });
         let uncompared = self.uncompared.borrow();
-        let is_silent = |node: &&NodeId| uncompared.get(node).is_some_and(|it| it.is_silent);
+        let is_silent = |node: &&NodeId| uncompared.get(node).is_some_and(|pending| pending.is_silent);
         let is_short = |nodes: &Vec<NodeId>| 2 * nodes.iter().filter(is_silent).count() >= nodes.len();
         electorates.flatten().is_some_and(|electorates| electorates.iter().all(is_short))
     }

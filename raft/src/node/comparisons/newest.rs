@@ -85,7 +85,9 @@ impl Comparisons {
         for (log, readers) in page {
             let (Some(own), others) = (self.sleeping_entry(log), self.catalog.other_nodes_of(log)) else { continue };
             questions.insert(log.get(), Question { missing: others.len().div_ceil(2), readers });
-            others.into_iter().for_each(|peer| requests.entry(peer).or_default().push(own));
+            for peer in others {
+                requests.entry(peer).or_default().push(own);
+            }
         }
         let peers = self.context.peers();
         let ask = |(peer, replicas): (NodeId, Vec<LastEntry>)| async move {
@@ -101,7 +103,9 @@ impl Comparisons {
             let Some((replicas, reply)) = answers.next().await else { return };
             let Ok(mut newer) = reply.map(|reply| [reply.newer, reply.without_vote].concat()) else { continue };
             newer.sort_unstable();
-            for LastEntry { group, .. } in replicas.into_iter().filter(|it| newer.binary_search(&it.group).is_err()) {
+            for LastEntry { group, .. } in
+                replicas.into_iter().filter(|asked| newer.binary_search(&asked.group).is_err())
+            {
                 questions.entry(group).and_modify(|question| question.missing -= 1);
             }
         }
@@ -111,7 +115,9 @@ impl Comparisons {
 impl Question {
     fn answer_if_confirmed(&mut self) -> bool {
         if self.missing == 0 {
-            self.readers.drain(..).for_each(|reader| _ = reader.send(()));
+            for reader in self.readers.drain(..) {
+                let _ = reader.send(());
+            }
         }
         self.missing == 0
     }

@@ -119,8 +119,8 @@ impl NodeContext {
             unattributed_damage: recovered
                 .damage
                 .iter()
-                .map(|(_, it)| *it)
-                .find(|it| it.part == DamagedPart::Unattributed),
+                .map(|(_, damage)| *damage)
+                .find(|damage| damage.part == DamagedPart::Unattributed),
             activity: Arc::new(JournalActivity::new(Arc::clone(&environment.clock))),
             config,
             environment,

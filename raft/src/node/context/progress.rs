@@ -87,7 +87,10 @@ impl Progress {
         let reached = stage.wait_for(|stage| stage.ready || stage.fatal.is_some()).await;
         // The sender is in `self`, so it exists.
         let fatal = reached.ok().and_then(|stage| stage.fatal.clone());
-        fatal.map_or(Ok(()), Err)
+        if let Some(fatal) = fatal {
+            return Err(fatal);
+        }
+        Ok(())
     }
 
     pub(crate) async fn failed(&self) -> Fatal {

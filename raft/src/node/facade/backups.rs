@@ -37,7 +37,7 @@ impl RaftNode {
         let number = self
             .parts
             .catalog
-            .view(|it| it.unissued_number_after(known, environment.clock.wall(), &*environment.random));
+            .view(|catalog| catalog.unissued_number_after(known, environment.clock.wall(), &*environment.random));
         import.numbered_after = number.unwrap_or(known);
         for piece in in_pieces(import) {
             match self.parts.catalog.change(Command::ImportCluster(piece)).await? {

@@ -121,7 +121,7 @@ impl Components {
         // A node that joined its cluster has no list of founders.
         let founders = identity.founders.iter().filter(|founder| founder.catalog_voter);
         let founders: Vec<Place> = founders
-            .map(|it| Place { replica: ReplicaId::new(it.catalog_replica), node: NodeId::new(it.id) })
+            .map(|founder| Place { replica: ReplicaId::new(founder.catalog_replica), node: NodeId::new(founder.id) })
             .collect();
         let role = prepare_start(self.context.journal(), key, &founders).await.map_err(|error| fatal(&error))?;
         if let Err(damage) = self.repair.before_start(key).await {

@@ -86,14 +86,14 @@ impl PeersRpc for PeersService {
     type RelayStream = Pin<Box<dyn Stream<Item = Result<RelayMessage, Status>> + Send>>;
 
     async fn hello(&self, request: Request<HelloRequest>) -> Result<Response<HelloReply>, Status> {
-        let from = of_its_sender(request, |it| &it.from)?.from.unwrap_or_default();
+        let from = of_its_sender(request, |message| &message.from)?.from.unwrap_or_default();
         bootstrap::check_caller(&self.parts.context, &from).await;
         let refusal = self.peers().check_disk(&from).err();
         Ok(Response::new(HelloReply { from: Some(self.peers().me()), refusal }))
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
-        let outcome = match of_its_sender(request, |it| &it.from)?.from {
+        let outcome = match of_its_sender(request, |message| &message.from)?.from {
             Some(from) => self.parts.members.add_node(from).await,
             None => Err(refusal(refused::Reason::Malformed, "the call has no introduction")),
         };
@@ -106,7 +106,7 @@ impl PeersRpc for PeersService {
 
     async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeReply>, Status> {
         let certified = certified(&request);
-        let request = of_its_sender(request, |it| &it.from)?;
+        let request = of_its_sender(request, |message| &message.from)?;
         let outcome = match self.admit(request.from.as_ref(), request.to) {
             Ok(()) => {
                 let from = request.from.map_or(0, |from| from.node);
@@ -118,7 +118,7 @@ impl PeersRpc for PeersService {
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
-        let request = of_its_sender(request, |it| &it.from)?;
+        let request = of_its_sender(request, |message| &message.from)?;
         let outcome = match self.admit(request.from.as_ref(), request.to) {
             Ok(()) => status_reply::Outcome::Report(self.parts.reports.answer(&request).await),
             Err(refusal) => status_reply::Outcome::Refusal(refusal),
@@ -127,7 +127,7 @@ impl PeersRpc for PeersService {
     }
 
     async fn fetch(&self, request: Request<FetchRequest>) -> Result<Response<FetchReply>, Status> {
-        let request = of_its_sender(request, |it| &it.from)?;
+        let request = of_its_sender(request, |message| &message.from)?;
         let range = Index::new(request.first)..Index::new(request.end);
         let outcome = match self.admit(request.from.as_ref(), request.to) {
             Ok(()) => match self.parts.repair.entries_for_peer(LogId::new(request.group), range).await {
@@ -140,7 +140,7 @@ impl PeersRpc for PeersService {
     }
 
     async fn confirm_down(&self, request: Request<ConfirmDownRequest>) -> Result<Response<ConfirmDownReply>, Status> {
-        let request = of_its_sender(request, |it| &it.from)?;
+        let request = of_its_sender(request, |message| &message.from)?;
         let confirmed = async {
             self.admit(request.from.as_ref(), request.to)?;
             self.parts.leadership.confirm_down(NodeId::new(request.node), &request.groups).await
@@ -152,7 +152,7 @@ impl PeersRpc for PeersService {
     }
 
     async fn compare(&self, request: Request<CompareRequest>) -> Result<Response<CompareReply>, Status> {
-        let request = of_its_sender(request, |it| &it.from)?;
+        let request = of_its_sender(request, |message| &message.from)?;
         let compared = self.admit(request.from.as_ref(), request.to).and_then(|()| {
             self.peers().resume_links(NodeId::new(request.from.map_or(0, |from| from.node)));
             self.parts.replicas.comparisons().compare_for_peer(&request.replicas)
@@ -162,7 +162,7 @@ impl PeersRpc for PeersService {
     }
 
     async fn locate(&self, request: Request<LocateRequest>) -> Result<Response<LocateReply>, Status> {
-        let request = of_its_sender(request, |it| &it.from)?;
+        let request = of_its_sender(request, |message| &message.from)?;
         Ok(Response::new(match self.admit(request.from.as_ref(), request.to) {
             Ok(()) => LocateReply { replicas: self.parts.reports.local_leaders(&request).await, refusal: None },
             Err(refusal) => LocateReply { replicas: Vec::new(), refusal: Some(refusal) },
@@ -170,7 +170,7 @@ impl PeersRpc for PeersService {
     }
 
     async fn transact(&self, request: Request<TransactRequest>) -> Result<Response<TransactReply>, Status> {
-        let request = of_its_sender(request, |it| &it.from)?;
+        let request = of_its_sender(request, |message| &message.from)?;
         Ok(Response::new(match self.admit(request.from.as_ref(), request.to) {
             Ok(()) => self.parts.transactions.answer(request).await,
             Err(refusal) => TransactReply { refusal: Some(refusal), ..TransactReply::default() },
@@ -178,7 +178,7 @@ impl PeersRpc for PeersService {
     }
 
     async fn fetch_chunk(&self, request: Request<FetchChunkRequest>) -> Result<Response<FetchChunkReply>, Status> {
-        let request = of_its_sender(request, |it| &it.from)?;
+        let request = of_its_sender(request, |message| &message.from)?;
         let fetched = async {
             self.admit(request.from.as_ref(), request.to)?;
             Ok(self.parts.checkpoints.chunk_for_peer(LogId::new(request.group), &request.hash).await?)
@@ -193,7 +193,7 @@ impl PeersRpc for PeersService {
         &self,
         request: Request<SecureChunksRequest>,
     ) -> Result<Response<SecureChunksReply>, Status> {
-        let SecureChunksRequest { from, to, group, replica, chunks } = of_its_sender(request, |it| &it.from)?;
+        let SecureChunksRequest { from, to, group, replica, chunks } = of_its_sender(request, |message| &message.from)?;
         let secured = async {
             self.admit(from.as_ref(), to)?;
             let key = ReplicaKey { group: LogId::new(group), replica: ReplicaId::new(replica) };
@@ -214,7 +214,7 @@ impl PeersRpc for PeersService {
         &self,
         request: Request<ConfirmStoreRequest>,
     ) -> Result<Response<ConfirmStoreReply>, Status> {
-        let ConfirmStoreRequest { from, to, claim } = of_its_sender(request, |it| &it.from)?;
+        let ConfirmStoreRequest { from, to, claim } = of_its_sender(request, |message| &message.from)?;
         let confirmed = async {
             self.admit(from.as_ref(), to)?;
             let checked = Box::pin(self.parts.tiers().check_claim(&claim.unwrap_or_default())).await;

@@ -46,15 +46,18 @@ impl RaftNode {
         self.parts.catalog.refresh().await?;
         let id = id.or(self.log_id(name)).ok_or_else(|| ChangeLogError::Unknown { name: name.to_string() })?;
         let refusal = self.parts.catalog.view(|catalog| {
-            let was_left_behind =
-                catalog.origins().last().is_some_and(|it| id.get() <= it.numbered_after && !it.logs.contains_key(&id));
+            let was_left_behind = catalog
+                .origins()
+                .last()
+                .is_some_and(|origin| id.get() <= origin.numbered_after && !origin.logs.contains_key(&id));
             catalog.check_no_partition(id, "delete").err().filter(|_| !was_left_behind)
         });
         let Some(refusal) = refusal.flatten() else { return Ok(Some(id)) };
         let replicas = self.describe_log(name, Some(id)).await.map(|log| log.replicas).unwrap_or_default();
-        match replicas.iter().any(|replica| replica.state() == v1::replica_description::State::Lost) {
-            true => Ok(Some(id)),
-            false => Err(ChangeLogError::Refused(refusal)),
+        if replicas.iter().any(|replica| replica.state() == v1::replica_description::State::Lost) {
+            Ok(Some(id))
+        } else {
+            Err(ChangeLogError::Refused(refusal))
         }
     }
 

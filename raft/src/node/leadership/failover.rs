@@ -95,12 +95,16 @@ impl Leadership {
         let mut states = BTreeMap::from([(*replica, own)]);
         while !is_successor(*replica, voters, &states) {
             let Some(answer) = answers.next().await else { return };
-            states.extend(answer.get(group).copied());
+            if let Some((voter, state)) = answer.get(group).copied() {
+                states.insert(voter, state);
+            }
         }
         // One of the remaining voters may have a newer log, but may also never answer.
         let remaining = async {
             while let Some(answer) = answers.next().await {
-                states.extend(answer.get(group).copied());
+                if let Some((voter, state)) = answer.get(group).copied() {
+                    states.insert(voter, state);
+                }
             }
         };
         let _ = self.context.clock().timeout(self.context.config().group.heartbeat, remaining).await;

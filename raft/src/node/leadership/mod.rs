@@ -92,7 +92,8 @@ impl Leadership {
     fn replicas_by_urgency(&self) -> Vec<(LogId, LocalReplica)> {
         let mut replicas = self.context.peers().registry().all();
         let logs = self.table.lock();
-        replicas.sort_by_cached_key(|(group, _)| logs.active().get(group).is_some_and(|it| it.state.log().is_some()));
+        replicas
+            .sort_by_cached_key(|(group, _)| logs.active().get(group).is_some_and(|here| here.state.log().is_some()));
         replicas
     }
 

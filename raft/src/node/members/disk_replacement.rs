@@ -141,7 +141,9 @@ impl Members {
         let clock = self.context.clock();
         let began = clock.monotonic();
         let mut addresses = vec![former.address.clone()];
-        addresses.extend(self.context.peers().address(node).filter(|address| *address != former.address));
+        if let Some(address) = self.context.peers().address(node).filter(|address| *address != former.address) {
+            addresses.push(address);
+        }
         let asked = addresses.into_iter().map(|address| async move {
             let answer = self.context.peers().hello(node, &address, ANSWER_TIMEOUT).await.ok()?;
             // A recovered copy of the disk has its incarnation.
@@ -183,16 +185,18 @@ fn replaced_by(catalog: &Catalog, new: &stored::RegisterNode) -> Option<CatalogN
 /// Name of a log that has no majority without the disk of `node`.
 fn log_lost_without(catalog: &Catalog, node: NodeId) -> Option<String> {
     let mut small = catalog.logs().iter().filter(|(_, log)| log.established().count() <= 2);
-    small.find(|(_, log)| log.established().any(|it| it == node)).map(|(id, _)| catalog.group_name(*id))
+    small
+        .find(|(_, log)| log.established().any(|established| established == node))
+        .map(|(id, _)| catalog.group_name(*id))
 }
 
 /// The node whose disk was replaced last, unless that is `node`. A new disk gets a new replica
 /// of the catalog, and replica ids only grow. Disks that were never started do not count: a
 /// [recovery](crate::node::recovery) registers such disks.
 fn last_replaced(catalog: &Catalog, node: NodeId) -> Option<NodeId> {
-    let was_started = |it: &CatalogNode| it.boot_count != BootCount::default();
-    let replaced = catalog.nodes().iter().filter(|(_, it)| !it.retired.is_empty() && was_started(it));
-    let (last, _) = replaced.max_by_key(|(_, it)| it.catalog_replica)?;
+    let was_started = |member: &CatalogNode| member.boot_count != BootCount::default();
+    let replaced = catalog.nodes().iter().filter(|(_, member)| !member.retired.is_empty() && was_started(member));
+    let (last, _) = replaced.max_by_key(|(_, member)| member.catalog_replica)?;
     (*last != node).then_some(*last)
 }
 

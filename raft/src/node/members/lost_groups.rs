@@ -69,19 +69,23 @@ impl Members {
 
     /// Decides which of `groups` are lost. Returns true if one was not known to be.
     async fn check_lost(&self, groups: &[LogId]) -> bool {
-        let (mut logs, mut questions) = (Vec::new(), BTreeMap::<NodeId, Vec<u64>>::new());
+        let mut logs = Vec::new();
+        let mut questions = BTreeMap::<NodeId, Vec<u64>>::new();
         for group in groups.iter().copied() {
             match self.catalog.log(group) {
                 None => self.table.lock().forget_absence(group),
                 Some(log) => {
-                    log.wanted.iter().for_each(|place| questions.entry(place.node).or_default().push(group.get()));
+                    for place in &log.wanted {
+                        questions.entry(place.node).or_default().push(group.get());
+                    }
                     logs.push((group, log));
                 }
             }
         }
         let lacks_disk =
-            |node: &NodeId| self.catalog.view(|it| it.nodes().get(node).is_some_and(CatalogNode::lacks_disk));
-        let diskless: BTreeSet<NodeId> = questions.keys().copied().filter(|it| lacks_disk(it) == Some(true)).collect();
+            |node: &NodeId| self.catalog.view(|catalog| catalog.nodes().get(node).is_some_and(CatalogNode::lacks_disk));
+        let diskless: BTreeSet<NodeId> =
+            questions.keys().copied().filter(|node| lacks_disk(node) == Some(true)).collect();
         let asked = questions.iter().filter(|(node, _)| !diskless.contains(*node));
         let asked = asked.map(|(node, groups)| self.reports.report_of(*node, groups, ANSWER_TIMEOUT));
         let reports = join_all(asked).await.into_iter().flatten().flat_map(|report| report.replicas);
@@ -120,7 +124,8 @@ fn is_lost(log: &CatalogLog, standings: &[Standing]) -> bool {
     // Ids only grow. A higher one than all wanted ones is missing in this copy of the catalog.
     let newest = log.wanted.iter().map(|place| place.replica.get()).max();
     let may_vote = |voter: &&u64| {
-        Some(**voter) > newest || replicas().any(|(id, it)| id == **voter && matches!(it, Standing::Intact(_)))
+        Some(**voter) > newest
+            || replicas().any(|(id, standing)| id == **voter && matches!(standing, Standing::Intact(_)))
     };
     let founders = [VoterSet { replicas: log.founders.iter().map(|place| place.replica.get()).collect() }];
     !replicas().any(|(id, standing)| {

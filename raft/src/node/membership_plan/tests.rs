@@ -15,7 +15,7 @@ fn id(replica: u64) -> ReplicaId {
 
 /// Replica r is on node r mod 10.
 fn places(replicas: &[u64]) -> BTreeMap<ReplicaId, NodeId> {
-    replicas.iter().map(|it| (id(*it), NodeId::new(it % 10))).collect()
+    replicas.iter().map(|replica| (id(*replica), NodeId::new(replica % 10))).collect()
 }
 
 fn set(replicas: &[u64]) -> BTreeSet<ReplicaId> {
@@ -43,7 +43,7 @@ impl Group {
             applied: Some(entry(LAST)),
             membership: Membership { set_at: Some(entry(0)), voters: vec![set(voters)], replicas: places(voters) },
             membership_committed: true,
-            matched: voters.iter().map(|it| (id(*it), Some(entry(LAST)))).collect(),
+            matched: voters.iter().map(|voter| (id(*voter), Some(entry(LAST)))).collect(),
         };
         Self { status, wanted: WantedMembership { voters: places(wanted), learners: BTreeMap::new() } }
     }

@@ -132,14 +132,13 @@ impl Balance {
                 node.load.replicas += 1;
                 node.load.leaders += u64::from(position == 0);
                 node.load.bytes += bytes;
-                node.logs.extend(is_movable.then_some(logs.len()));
+                if is_movable {
+                    node.logs.insert(logs.len());
+                }
             }
-            logs.extend(is_movable.then(|| Log {
-                id: *id,
-                nodes: homes,
-                bytes,
-                is_hand_placed: catalog.is_hand_placed(*id),
-            }));
+            if is_movable {
+                logs.push(Log { id: *id, nodes: homes, bytes, is_hand_placed: catalog.is_hand_placed(*id) });
+            }
         }
         Self { nodes, logs, steps: Vec::new(), candidates: BTreeMap::new() }
     }
@@ -176,14 +175,20 @@ impl Balance {
         }
         let targets = (0..self.nodes.len()).filter(|to| self.allows(Goal::Zones, log, from, *to));
         let to = targets.min_by_key(|to| rank(from, *to))?;
-        (self.neighbours(log, from, to) < neighbours).then(|| self.relocate(Goal::Zones, log, from, to))
+        if self.neighbours(log, from, to) >= neighbours {
+            return None;
+        }
+        self.relocate(Goal::Zones, log, from, to);
+        Some(())
     }
 
     fn move_replica(&mut self, from: usize, to: usize) -> Option<()> {
         let [more, less] = [from, to].map(|node| self.nodes[node].load);
         // Logs of this size even out the bytes as well.
         let ideal = more.bytes.saturating_sub(less.bytes) / (more.replicas - less.replicas);
-        self.choose(Goal::Replicas, from, to, ideal).map(|log| self.relocate(Goal::Replicas, log, from, to))
+        let log = self.choose(Goal::Replicas, from, to, ideal)?;
+        self.relocate(Goal::Replicas, log, from, to);
+        Some(())
     }
 
     fn swap_replicas(&mut self, from: usize, to: usize) -> Option<()> {
@@ -194,10 +199,15 @@ impl Balance {
         let large = self.choose(Goal::Bytes, from, to, gap / 2 + returned)?;
         // The gain has to be worth the copies, and must not merely reverse the gap.
         let gain = self.logs[large].bytes.saturating_sub(returned);
-        (gain > returned.max(gap / 1_000) && gain <= gap / 4 * 3).then(|| {
-            self.relocate(Goal::Bytes, large, from, to);
-            small.into_iter().for_each(|small| self.relocate(Goal::Bytes, small, to, from));
-        })
+        let is_worthwhile = gain > returned.max(gap / 1_000) && gain <= gap / 4 * 3;
+        if !is_worthwhile {
+            return None;
+        }
+        self.relocate(Goal::Bytes, large, from, to);
+        if let Some(small) = small {
+            self.relocate(Goal::Bytes, small, to, from);
+        }
+        Some(())
     }
 
     fn move_leader(&mut self, from: usize, to: usize) -> Option<()> {
@@ -248,7 +258,9 @@ impl Balance {
     fn relocate(&mut self, goal: Goal, log: usize, from: usize, to: usize) {
         let Log { nodes, bytes, .. } = &mut self.logs[log];
         let load = NodeLoad { replicas: 1, leaders: u64::from(nodes.first() == Some(&from)), bytes: *bytes };
-        nodes.iter_mut().filter(|node| **node == from).for_each(|node| *node = to);
+        for node in nodes.iter_mut().filter(|node| **node == from) {
+            *node = to;
+        }
         self.nodes[from].logs.remove(&log);
         self.nodes[to].logs.insert(log);
         self.nodes[to].space -= load.bytes;

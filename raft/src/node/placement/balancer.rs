@@ -108,8 +108,10 @@ impl Placement {
     pub async fn rebalance(&self) -> Result<bool, PlacementError> {
         self.catalog.refresh().await?;
         let survey = self.reports.survey().await;
-        let refuse = |why| Err(v1::Error::invalid_argument("nodes", format!("cannot balance while {why}")));
-        self.read(|catalog| obstacle(catalog, &survey).map_or(Ok(()), refuse))?;
+        self.read(|catalog| match obstacle(catalog, &survey) {
+            Some(why) => Err(v1::Error::invalid_argument("nodes", format!("cannot balance while {why}"))),
+            None => Ok(()),
+        })?;
         self.change(Command::SetBalancing(true)).await
     }
 

@@ -111,9 +111,11 @@ impl Placement {
     /// If one of them does not exist, or the catalog's leader does not answer.
     pub async fn may_stop(&self, nodes: &BTreeSet<NodeId>) -> Result<v1::GroupProblems, PlacementError> {
         self.catalog.refresh().await?;
-        self.read(|catalog| match nodes.is_empty() {
-            true => Err(v1::Error::invalid_argument("nodes", "expected at least one node")),
-            false => nodes.iter().try_for_each(|node| catalog.node_named("nodes", *node).map(drop)),
+        self.read(|catalog| {
+            if nodes.is_empty() {
+                return Err(v1::Error::invalid_argument("nodes", "expected at least one node"));
+            }
+            nodes.iter().try_for_each(|node| catalog.node_named("nodes", *node).map(drop))
         })?;
         Ok(self.reports.needing(nodes).await)
     }
@@ -207,9 +209,10 @@ impl Placement {
             let mut blocked = waiting.iter().enumerate().filter_map(|(position, id)| {
                 let log = catalog.logs().get(id).filter(|log| plan::is_waiting(catalog, log))?;
                 let bytes = sizes.get(position).copied().flatten().unwrap_or(0);
-                match lost.contains(id) {
-                    true => Some((*id, plan::Obstacle::Lost)),
-                    false => Some((*id, plan::next_move(catalog, log, survey, bytes).err()?)),
+                if lost.contains(id) {
+                    Some((*id, plan::Obstacle::Lost))
+                } else {
+                    Some((*id, plan::next_move(catalog, log, survey, bytes).err()?))
                 }
             });
             let named = blocked.by_ref().take(MAX_NAMED);

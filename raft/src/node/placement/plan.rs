@@ -77,8 +77,9 @@ pub(super) fn next_move(catalog: &Catalog, log: &CatalogLog, survey: &Survey, by
     let successor = from.and_then(|node| catalog.nodes().get(&node)?.successor);
     let choose = |chosen: Option<NodeId>| {
         let taken = || nodes().chain(chosen);
-        let candidates =
-            || survey.keys().copied().filter(|node| belongs(catalog, log, *node) && taken().all(|it| it != *node));
+        let candidates = || {
+            survey.keys().copied().filter(|node| belongs(catalog, log, *node) && taken().all(|other| other != *node))
+        };
         let fitting = candidates().filter(|node| has_space(catalog, survey, *node, bytes));
         let neighbours = |node: NodeId| catalog.in_zone_of(node, taken().filter(|other| Some(*other) != from));
         match fitting.min_by_key(|node| (Some(*node) != successor, neighbours(*node), catalog.replicas_on(*node))) {
@@ -115,8 +116,7 @@ pub(super) fn is_outage(catalog: &Catalog, survey: &Survey) -> bool {
 
 fn belongs(catalog: &Catalog, log: &CatalogLog, node: NodeId) -> bool {
     let has_substitute = || catalog.nodes().iter().any(|(id, node)| node.is_usable() && log.replica_on(*id).is_none());
-    catalog.nodes().get(&node).is_some_and(|node| match log.is_internal() {
-        true => node.catalog_voter,
-        false => node.is_active() && !(node.is_dead && has_substitute()),
+    catalog.nodes().get(&node).is_some_and(|node| {
+        if log.is_internal() { node.catalog_voter } else { node.is_active() && !(node.is_dead && has_substitute()) }
     })
 }

@@ -49,10 +49,11 @@ impl Backlog {
     fn update(&mut self, catalog: &Catalog) -> bool {
         let changed = self.version.replace(catalog.version()).and_then(|version| catalog.changed_since(version));
         for id in changed.unwrap_or_else(|| catalog.logs().keys().chain(&self.waiting).copied().collect()) {
-            match catalog.logs().get(&id).is_some_and(|log| is_waiting(catalog, log)) {
-                true => self.waiting.insert(id),
-                false => self.waiting.remove(&id),
-            };
+            if catalog.logs().get(&id).is_some_and(|log| is_waiting(catalog, log)) {
+                self.waiting.insert(id);
+            } else {
+                self.waiting.remove(&id);
+            }
         }
         !self.waiting.is_empty() || catalog.moves().next().is_some()
     }
@@ -76,7 +77,8 @@ impl Placement {
             let (version, is_balancing) = catalog.view(|catalog| (catalog.version(), catalog.is_balancing()));
             let is_switched = std::mem::replace(&mut was_balancing, is_balancing) != is_balancing;
             if catalog.status().role != Role::Leader {
-                (backlog, balancer) = Default::default();
+                backlog = Backlog::default();
+                balancer = Balancer::default();
             } else if catalog.view(|catalog| backlog.update(catalog))
                 || is_switched
                 || balancer.has_steps()

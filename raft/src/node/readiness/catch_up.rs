@@ -76,8 +76,10 @@ impl Readiness {
             }
             let last = LastEntry { group: group.get(), last: self.context.last_entry(key).map(convert::send_entry_id) };
             let others: Vec<NodeId> =
-                log.wanted.iter().map(|it| it.node).filter(|node| !self.context.is_me(*node)).collect();
-            others.iter().for_each(|node| questions.entry(*node).or_default().push(last));
+                log.wanted.iter().map(|place| place.node).filter(|node| !self.context.is_me(*node)).collect();
+            for node in &others {
+                questions.entry(*node).or_default().push(last);
+            }
             asked.push((key, others));
         }
         let answers = questions.into_iter().map(|(node, entries)| async move {

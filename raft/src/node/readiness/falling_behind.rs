@@ -20,7 +20,8 @@ use crate::node::table::LogState;
 impl Readiness {
     /// Watches the node's contact with its cluster, until the node ends.
     pub(crate) async fn watch_contact(&self) {
-        let (clock, limit) = (self.context.clock(), self.context.election_limit());
+        let clock = self.context.clock();
+        let limit = self.context.election_limit();
         let mut had_contact = false;
         loop {
             let began = clock.monotonic();

@@ -143,7 +143,7 @@ impl Readiness {
         });
         let absent: Vec<GroupProblem> = of_catalog.iter().cloned().chain(of_logs).take(MAX_NAMED).collect();
         let count = all().count() + usize::from(of_catalog.is_some());
-        let is_joining = !logs.joining.is_empty() || of_catalog.is_some_and(|it| !it.votes);
+        let is_joining = !logs.joining.is_empty() || of_catalog.is_some_and(|problem| !problem.votes);
         let lost_first = internal.iter().filter(|group| logs.lost.contains_key(*group));
         let lost = lost_first.chain(logs.lost.keys().filter(|group| !internal.contains(group)));
         let lost = lost.take(MAX_NAMED).map(|group| problem(*group, LOST)).collect();
@@ -191,8 +191,9 @@ impl Readiness {
             return Some(problem(LogId::CATALOG, JOINING));
         };
         let should_vote =
-            catalog.view(|it| it.nodes().get(&self.context.config().node).is_none_or(|node| node.catalog_voter));
-        let (membership, own) = (catalog.status().membership, catalog.key().replica);
+            catalog.view(|state| state.nodes().get(&self.context.config().node).is_none_or(|node| node.catalog_voter));
+        let membership = catalog.status().membership;
+        let own = catalog.key().replica;
         // A drain passes the vote to another node. Until that has it, the lost replica counts for majorities.
         let has_lost_voter = membership
             .replicas
@@ -213,7 +214,8 @@ impl Readiness {
         }
         let votes = |group: &LogId| {
             let local = self.context.peers().registry().get(*group);
-            let local = local.filter(|local| logs.active().get(group).is_some_and(|it| it.replica == local.replica));
+            let local =
+                local.filter(|local| logs.active().get(group).is_some_and(|active| active.replica == local.replica));
             local.is_some_and(|local| local.endpoint.status().membership.is_settled_voter(local.replica))
         };
         let joining = logs.active().keys().copied().filter(|group| logs.joining.contains(group));

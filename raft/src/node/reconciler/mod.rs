@@ -210,14 +210,18 @@ impl Reconciler {
         let peers = self.context.peers();
         for (id, disks) in catalog.view(|catalog| catalog.removed().clone()) {
             peers.refuse_removed(id, &disks);
-            disks.iter().for_each(|disk| self.context.journal().remove_peer(*disk));
+            for disk in &disks {
+                self.context.journal().remove_peer(*disk);
+            }
             if !nodes.contains_key(&id) && !self.context.is_me(id) {
                 peers.forget_node(id);
             }
         }
         for (id, node) in &nodes {
             peers.update_node(*id, node.incarnation, node.boot_count, node.boot, &node.retired);
-            node.retired.iter().for_each(|disk| self.context.journal().remove_peer(*disk));
+            for disk in &node.retired {
+                self.context.journal().remove_peer(*disk);
+            }
             let moved = match self.nodes.get(id) {
                 Some(before) => before.address != node.address,
                 // The configured address is newer than the one that the catalog had before.

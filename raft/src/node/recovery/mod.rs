@@ -256,7 +256,8 @@ impl Recovery {
             if identity.journal_cluster_id == 0 {
                 identity.journal_cluster_id = former;
             }
-            identity.recovered_from = catalog.origins().iter().map(|it| it.cluster.get()).chain([former]).collect();
+            identity.recovered_from =
+                catalog.origins().iter().map(|origin| origin.cluster.get()).chain([former]).collect();
             identity.peers.clear();
             identity.founders.clear();
         });
@@ -268,8 +269,12 @@ impl Recovery {
         for group in catalog.coordinators() {
             let Some(key) = self.replica_here(catalog, group) else { continue };
             let mut state = GroupCoordinator::numbered_after(origin.numbered_after);
-            let former =
-                self.context.journal().replicas_of(group).into_iter().rfind(|it| *it != key && self.is_intact(*it));
+            let former = self
+                .context
+                .journal()
+                .replicas_of(group)
+                .into_iter()
+                .rfind(|other| *other != key && self.is_intact(*other));
             if let Some(former) = former {
                 let former = Shared::last_state(GroupCoordinator::default(), self.context.journal(), former).await?;
                 state.inherit(former, |log| origin.survived(log).end);

@@ -101,9 +101,10 @@ impl Recovery {
         }
         if !self.is_intact(key) {
             // A founder without entries has slept since the log was created.
-            return Ok(match log.founders.iter().any(|place| place.replica == replica) {
-                true => copy(Completeness::Complete, Some(Survived::default())),
-                false => copy(Completeness::Resyncing, None),
+            return Ok(if log.founders.iter().any(|place| place.replica == replica) {
+                copy(Completeness::Complete, Some(Survived::default()))
+            } else {
+                copy(Completeness::Resyncing, None)
             });
         }
         let machine = LogMachine::with_exclusive(log.config.writers == Writers::Exclusive);

@@ -136,6 +136,9 @@ fn recoveries_of_one_backup_get_different_numbers_even_with_a_wrong_clock() {
     assert_eq!(number(1_800_000_000_000), 1_800_000_000_000_000);
     for wrong in [i64::MIN, 0, 1_000, i64::MAX] {
         let numbers = [number(wrong), number(wrong)];
-        assert!(numbers[0] != numbers[1] && numbers.iter().all(|it| (1 << 40..1 << 53).contains(it)), "{numbers:?}");
+        assert!(
+            numbers[0] != numbers[1] && numbers.iter().all(|number| (1 << 40..1 << 53).contains(number)),
+            "{numbers:?}"
+        );
     }
 }

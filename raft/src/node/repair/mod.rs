@@ -157,7 +157,10 @@ impl Repair {
     }
 
     fn note_repaired(&self, key: ReplicaKey) {
-        self.table.update_repair_status(key, |status| (status.since, status.is_beyond_repair) = (None, false));
+        self.table.update_repair_status(key, |status| {
+            status.since = None;
+            status.is_beyond_repair = false;
+        });
     }
 
     /// Updates the reason for which a damaged replica of a log does not run.

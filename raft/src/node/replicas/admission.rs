@@ -78,7 +78,8 @@ impl WakeAdmission {
 
     /// Ends a wake-up in time, and allows one more up to the configured number.
     pub(super) fn end_in_time(&self, permit: OwnedSemaphorePermit) {
-        if self.withheld.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1)).is_ok() {
+        if self.withheld.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |withheld| withheld.checked_sub(1)).is_ok()
+        {
             self.requests.add_permits(1);
         }
         drop(permit);

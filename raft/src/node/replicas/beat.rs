@@ -54,7 +54,8 @@ impl Visit {
 impl Replicas {
     /// Beats until the node ends.
     pub(crate) async fn run_beats(self: Arc<Self>) {
-        let (clock, options) = (self.context.clock(), &self.context.config().group);
+        let clock = self.context.clock();
+        let options = &self.context.config().group;
         let mut elections = Elections::new(options);
         let mut heartbeats = HeartbeatSender::new(Arc::clone(self.context.peers()));
         let mut visit = Visit::default();
@@ -74,7 +75,9 @@ impl Replicas {
     fn beat_without_logs(&self) {
         let coordinators: Vec<_> =
             self.table.lock().active().values().filter_map(|here| here.state.coordinator().cloned()).collect();
-        self.catalog.replica().inspect(beat_alone);
+        if let Some(catalog) = self.catalog.replica() {
+            beat_alone(&catalog);
+        }
         for coordinator in coordinators {
             beat_alone(coordinator.group());
         }
@@ -83,13 +86,16 @@ impl Replicas {
     /// Visits all replicas. The logs were left out of the last `skipped` beats.
     fn beat(&self, beat: u64, skipped: u64, elections: &mut Elections, heartbeats: &mut HeartbeatSender) -> Visit {
         let states: Vec<LogState> = self.table.lock().active().values().map(|here| here.state.clone()).collect();
-        let (now, options) = (self.context.clock().monotonic(), &self.context.config().group);
+        let now = self.context.clock().monotonic();
+        let options = &self.context.config().group;
         let mut leaders = LeaderNodes::new(options);
         let catalog =
             self.catalog.replica().map(|catalog| (beat_internal(&catalog, &mut leaders, heartbeats, now), catalog));
-        let coordinators = states.iter().filter_map(LogState::coordinator);
-        let coordinators: Vec<_> =
-            coordinators.map(|it| (beat_internal(it.group(), &mut leaders, heartbeats, now), it)).collect();
+        let mut coordinators = Vec::new();
+        for coordinator in states.iter().filter_map(LogState::coordinator) {
+            let standing = beat_internal(coordinator.group(), &mut leaders, heartbeats, now);
+            coordinators.push((standing, coordinator));
+        }
 
         let mut most_missed = 0;
         let mut uncovered = Vec::new();
@@ -115,10 +121,11 @@ impl Replicas {
         let is_calm = uncovered.is_empty() && overdue.is_empty();
         let spare = options.beats_to_spare(most_missed).min(options.max_heartbeat_stride() - 1).min(MAX_SKIPPED_BEATS);
         let stride = (uncovered.len().div_ceil(LOGS_PER_BEAT) as u64).clamp(1, options.max_heartbeat_stride());
-        uncovered
-            .into_iter()
-            .filter(|group| group.key().group.get() % stride == beat % stride)
-            .for_each(Group::send_heartbeats);
+        for group in uncovered {
+            if group.key().group.get() % stride == beat % stride {
+                group.send_heartbeats();
+            }
+        }
 
         if let Some((standing, catalog)) = catalog {
             catalog.allow_campaign(leaders.needs_election(standing));

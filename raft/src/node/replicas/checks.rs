@@ -69,7 +69,9 @@ impl Replicas {
     async fn check(self: &Arc<Self>, key: ReplicaKey, sleep: SleepId, permit: OwnedSemaphorePermit) {
         let Some(log) = self.catalog.log(key.group) else { return };
         let view = self.load_view(key, &log).await;
-        view.iter().for_each(|view| self.chunks.follow(view));
+        if let Some(view) = &view {
+            self.chunks.follow(view);
+        }
         let work = view.as_ref().map_or(Work::Replicate, |view| self.work_of(view, &log));
         let usage = view.as_ref().and_then(|view| view.disk_usage().ok());
         let record_bytes = view.as_ref().map_or(0, LogView::record_bytes);
@@ -97,12 +99,15 @@ impl Replicas {
         if let Some((bytes, hold)) = usage {
             logs.set_size(key.group, bytes, hold);
         }
-        logs.with_cursors.extend(reports_cursors.then_some(key.group));
+        if reports_cursors {
+            logs.with_cursors.insert(key.group);
+        }
         let sleeping = u32::try_from(logs.sleeping().len()).unwrap_or(u32::MAX);
         let retry_delay = self.context.config().group.election_max + RETRY_DELAY_PER_REPLICA * sleeping;
         let Some(sleeper) = logs.sleeper(key.group) else { return };
         let rested_at = sleeper.since.map(|since| since + self.context.config().group.election_max).unwrap_or_default();
-        (sleeper.record_bytes, sleeper.is_applied) = (record_bytes, is_applied);
+        sleeper.record_bytes = record_bytes;
+        sleeper.is_applied = is_applied;
         sleeper.range = range;
         let waits_for_space = is_full && sleeper.since.is_some_and(|since| now < since + MIN_SLEEP_WITHOUT_SPACE);
         let should_lead = match work {

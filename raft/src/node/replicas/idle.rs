@@ -69,9 +69,10 @@ impl Replicas {
             let timing = &self.context.config().group;
             // A log without a majority must not keep the others asleep.
             let _ = clock.timeout(timing.election_max, replica.group().leader_known()).await;
-            match clock.monotonic().saturating_sub(replica.activity().started()) < timing.election_min {
-                true => self.wake_admission.end_in_time(permit),
-                false => self.wake_admission.end_slow(permit),
+            if clock.monotonic().saturating_sub(replica.activity().started()) < timing.election_min {
+                self.wake_admission.end_in_time(permit);
+            } else {
+                self.wake_admission.end_slow(permit);
             }
         };
         tokio::select! {
@@ -152,7 +153,8 @@ impl Replicas {
                 if is_cut_off && !group.is_compacting() && self.fall_asleep(replica, limit, None) {
                     return point!("slept-without-leader");
                 }
-                (pause, retry_delay) = (retry_delay, interval.min(retry_delay * 3 / 2));
+                pause = retry_delay;
+                retry_delay = interval.min(retry_delay * 3 / 2);
             } else if is_leaderless && !group.is_compacting() && self.fall_asleep(replica, limit, None) {
                 return point!("slept-without-leader");
             } else {
@@ -228,7 +230,10 @@ impl Replicas {
         if request.last.is_some_and(|last| replica.group().waits_for_space(last.index)) {
             // It counts as a member that is down, and catches up after a comparison.
             self.chunks.follow(&replica);
-            return request.decided.then(|| self.fall_asleep(&replica, Duration::ZERO, None));
+            if !request.decided {
+                return None;
+            }
+            return Some(self.fall_asleep(&replica, Duration::ZERO, None));
         }
         let last = replica.group().quiet_at().filter(|last| Some(convert::send_entry_id(*last)) == request.last);
         let (Some(last), Some(limit)) = (last, self.sleep_after(&replica)) else { return Some(false) };
@@ -303,7 +308,8 @@ impl Replicas {
             logs.joining.remove(&key.group);
         }
         if let Some(sleeper) = logs.set_asleep(key, now + pause) {
-            (sleeper.since, sleeper.ended_term) = (Some(now), decision.map(|decision| decision.last.term));
+            sleeper.since = Some(now);
+            sleeper.ended_term = decision.map(|decision| decision.last.term);
         }
         drop(logs);
         if decision.is_none_or(|decision| !decision.is_unanimous) {

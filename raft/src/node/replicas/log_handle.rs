@@ -46,17 +46,18 @@ impl Replicas {
             None => self.load_view(key, &self.catalog.log(key.group)?).await?,
         };
         let mut logs = self.table.lock();
-        logs.still_sleeps(key.group, sleep).then(|| {
-            logs.cache_view(view.clone());
-            view
-        })
+        if !logs.still_sleeps(key.group, sleep) {
+            return None;
+        }
+        logs.cache_view(view.clone());
+        Some(view)
     }
 
     /// Waits until `sleep` has ended. Ends it if the replica is known to lack entries.
     async fn wait_for_wake_up(self: &Arc<Self>, key: ReplicaKey, sleep: SleepId) {
         let is_behind = |here: Option<LocalLog>| match here.map(|here| here.state) {
             Some(LogState::Asleep(current)) if current == sleep => {
-                self.table.lock().sleeper(key.group).is_some_and(|it| it.is_behind).then_some(true)
+                self.table.lock().sleeper(key.group).is_some_and(|sleeper| sleeper.is_behind).then_some(true)
             }
             _ => Some(false),
         };

@@ -95,7 +95,8 @@ impl Replicas {
 
     /// `None` once the replica has stopped.
     async fn wait_while_running(&self, replica: &LogReplica, awaited: Awaited) -> Option<bool> {
-        let (group, timeout) = (replica.group(), self.context.config().group.election_max);
+        let group = replica.group();
+        let timeout = self.context.config().group.election_max;
         let is_replaced = async {
             let mut roles = group.watch_roles();
             while roles.leader().is_none_or(|(_, node)| self.context.is_me(node)) && !group.is_cut_off_for(timeout) {
@@ -137,14 +138,16 @@ impl Replicas {
         self.comparisons.hurry();
         let is_newest = self.comparisons.is_newest(key.group).await;
         // The peers may have been asked about the entries of a later sleep.
-        (is_newest && self.table.lock().still_sleeps(key.group, sleep)).then(|| {
-            point!("range-confirmed-asleep");
-            range.offsets
-        })
+        if !is_newest || !self.table.lock().still_sleeps(key.group, sleep) {
+            return None;
+        }
+        point!("range-confirmed-asleep");
+        Some(range.offsets)
     }
 
     async fn wake_detached(self: &Arc<Self>, key: ReplicaKey, sleep: SleepId) -> Option<()> {
-        let (replicas, (sender, woken)) = (Arc::clone(self), oneshot::channel());
+        let replicas = Arc::clone(self);
+        let (sender, woken) = oneshot::channel();
         self.context.spawn("wake-for-reader", async move {
             let _ = sender.send(replicas.wake_in_turn(key, sleep, None).await.ok());
         });
@@ -163,7 +166,8 @@ impl Replicas {
     }
 
     pub(super) fn range_of(&self, view: &LogView, log: &CatalogLog) -> SleepingRange {
-        let (key, membership) = (view.key(), view.membership());
+        let key = view.key();
+        let membership = view.membership();
         let nodes: BTreeSet<NodeId> = log.wanted.iter().map(|place| place.node).collect();
         let is_settled = match self.context.last_entry(key) {
             // The log has never been used.

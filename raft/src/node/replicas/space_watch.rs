@@ -28,7 +28,8 @@ impl Replicas {
         let hook = Arc::clone(&is_back);
         self.context.journal().set_space_hook(Box::new(move || hook.notify_one()));
         let mut was_low = false;
-        let (mut since, mut written) = (self.context.clock().monotonic(), 0);
+        let mut since = self.context.clock().monotonic();
+        let mut written = 0;
         let mut restarts = Restarts::default();
         loop {
             // The space may have run out and come back since the last check.
@@ -50,7 +51,8 @@ impl Replicas {
                 restarts.run(&self, false).await;
                 // The transfers continue without this task.
                 let _ = clock.timeout(interval, self.leadership.hand_over_to_nodes_with_space()).await;
-                (was_low, interval) = (true, interval / FASTER_WHILE_LOW);
+                was_low = true;
+                interval /= FASTER_WHILE_LOW;
             } else {
                 // Replicas whose entries are not durable yet are retried with the next check.
                 was_low = !restarts.run(&self, was_low).await && was_low;

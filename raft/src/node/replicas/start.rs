@@ -29,8 +29,12 @@ impl Replicas {
         let founder = log.founders.iter().position(|place| place.replica == key.replica);
         let is_new = founder == Some(0) && stored_log.is_none() && self.context.progress().is_ready();
         // Partitions come in numbers, and many are never used.
-        let is_partition =
-            || self.catalog.view(|it| it.topic_of(key.group)).flatten().is_some_and(|(topic, _)| !topic.is_plain_log);
+        let is_partition = || {
+            self.catalog
+                .view(|catalog| catalog.topic_of(key.group))
+                .flatten()
+                .is_some_and(|(topic, _)| !topic.is_plain_log)
+        };
         let is_new = is_new && !is_partition();
         let may_have_missed = !self.context.progress().has_caught_up();
         let mut logs = self.table.lock();
@@ -68,7 +72,7 @@ impl Replicas {
         let mut logs = self.table.lock();
         if logs.still_sleeps(key.group, sleep) {
             let now = self.context.clock().monotonic();
-            let slept = logs.sleeper(key.group).and_then(|it| Some(now.saturating_sub(it.since?)));
+            let slept = logs.sleeper(key.group).and_then(|sleeper| Some(now.saturating_sub(sleeper.since?)));
             logs.set(key, LogState::Starting);
             drop(logs);
             self.wake_ups.fetch_add(1, Ordering::Relaxed);
@@ -137,7 +141,9 @@ impl Replicas {
         }
         self.publish(group, LogState::Running(replica.clone()));
         // The log may have been altered during the start.
-        self.catalog.log(key.group).inspect(|log| replica.follow(log.config));
+        if let Some(log) = self.catalog.log(key.group) {
+            replica.follow(log.config);
+        }
         if matches!(cause, Cause::NeverSleeps) {
             role.take(group).await;
         } else {

@@ -82,10 +82,12 @@ impl Contacts {
         node: NodeId,
         request: LocateRequest,
     ) -> Option<NodeReplicas> {
-        let (clock, groups) = (context.clock(), request.groups.clone());
+        let clock = context.clock();
+        let groups = request.groups.clone();
         let patience = self.0.lock().entry(node).or_default().begin_question(&request, clock.monotonic());
         if let Some(patience) = patience {
-            let (contacts, peers) = (Arc::clone(self), Arc::clone(context.peers()));
+            let contacts = Arc::clone(self);
+            let peers = Arc::clone(context.peers());
             let (sender, answer) = oneshot::channel();
             context.spawn("locate", async move {
                 let _ = sender.send(contacts.await_answer(&peers, node, request).await);

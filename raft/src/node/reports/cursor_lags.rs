@@ -34,7 +34,7 @@ impl Reports {
         for log in logs {
             let Some(log) = self.observe(log).await.filter(|log| log.is_last_leader) else { continue };
             let cursors: Vec<_> = log.view.local_cursors(|cursors| {
-                cursors.named("", "").map(|(name, it)| (name.to_owned(), it.of, it.position)).collect()
+                cursors.named("", "").map(|(name, cursor)| (name.to_owned(), cursor.of, cursor.position)).collect()
             });
             // Unreadable rows are restored soon.
             let holds = log.view.hold_usages().unwrap_or_default();
@@ -49,7 +49,9 @@ impl Reports {
                 };
                 let records = range.map(|range| behind(position, range));
                 let held_bytes = holds.iter().find(|usage| usage.hold.cursor == cursor).map(|usage| usage.bytes);
-                lags.extend(records.map(|records| CursorLag { log: log.name.clone(), cursor, records, held_bytes }));
+                if let Some(records) = records {
+                    lags.push(CursorLag { log: log.name.clone(), cursor, records, held_bytes });
+                }
             }
         }
         (lags, left_out)

@@ -54,7 +54,9 @@ impl Reports {
         };
         let awake = active.iter().filter_map(|(id, here)| Some((*id, here.state.log()?.record_bytes())));
         let mut sizes = self.chunks.sizes().clone();
-        asleep.into_iter().chain(awake).for_each(|(log, bytes)| *sizes.entry(log).or_default() += bytes);
+        for (log, bytes) in asleep.into_iter().chain(awake) {
+            *sizes.entry(log).or_default() += bytes;
+        }
         sizes.into_iter().map(|(log, bytes)| LogSize { log: log.get(), bytes }).collect()
     }
 

@@ -32,12 +32,12 @@ impl Reports {
         pattern: Option<&LogPattern>,
         sees: &(dyn Fn(&LogName) -> bool + Sync),
     ) -> v1::InspectLogsResponse {
-        let mut nodes = self.catalog.view(|it| it.nodes().keys().copied().collect()).unwrap_or_default();
+        let mut nodes = self.catalog.view(|catalog| catalog.nodes().keys().copied().collect()).unwrap_or_default();
         let mut sizes = BTreeMap::<LogId, u64>::new();
         if matches!(selection, LogSelection::BySize | LogSelection::Awake | LogSelection::WithCursors) {
             let asked = StatusRequest { selection: selection.into(), ..StatusRequest::default() };
-            let selected = self.ask_each(&mut nodes, asked).await.into_iter().flat_map(|it| it.selected);
-            sizes.extend(selected.map(|it| (LogId::new(it.log), it.bytes)));
+            let selected = self.ask_each(&mut nodes, asked).await.into_iter().flat_map(|report| report.selected);
+            sizes.extend(selected.map(|size| (LogId::new(size.log), size.bytes)));
         }
         // `sees` may read the catalog itself.
         let named = self.catalog.view(|catalog| {
@@ -49,21 +49,23 @@ impl Reports {
             });
             selected.map(|(name, id)| (name.clone(), *id)).collect::<Vec<_>>()
         });
-        let mut ids: Vec<LogId> = named.into_iter().flatten().filter(|it| sees(&it.0)).map(|it| it.1).collect();
+        let mut ids: Vec<LogId> =
+            named.into_iter().flatten().filter(|(name, _)| sees(name)).map(|(_, id)| id).collect();
         if selection == LogSelection::BySize {
             ids.sort_by_cached_key(|id| Reverse(sizes.get(id).copied().unwrap_or(0)));
         }
-        let [start, end] = [page.start, page.end].map(|it| usize::try_from(it).unwrap_or(usize::MAX));
+        let [start, end] = [page.start, page.end].map(|bound| usize::try_from(bound).unwrap_or(usize::MAX));
         let page = ids.iter().take(end).skip(start);
         let inspected: Vec<u64> = page.clone().map(|id| id.get()).collect();
         nodes.retain(|_| !inspected.is_empty());
         let asked = StatusRequest { inspected, cursor_prefix, ..StatusRequest::default() };
         let mut contents: Vec<_> =
-            self.ask_each(&mut nodes, asked).await.into_iter().flat_map(|it| it.contents).collect();
-        contents.sort_by_key(|it| (it.applied_index, self.context.is_me(NodeId::new(it.node))));
-        let mut foremost: BTreeMap<u64, _> = contents.into_iter().map(|it| (it.id, it)).collect();
+            self.ask_each(&mut nodes, asked).await.into_iter().flat_map(|report| report.contents).collect();
+        contents.sort_by_key(|content| (content.applied_index, self.context.is_me(NodeId::new(content.node))));
+        let mut foremost: BTreeMap<u64, _> = contents.into_iter().map(|content| (content.id, content)).collect();
         let topics = page.clone().filter_map(|id| self.catalog.view(|catalog| catalog.topic_of(*id))?);
-        let topics: BTreeSet<_> = topics.filter(|it| !it.0.is_plain_log).map(|it| it.0.name.to_string()).collect();
+        let topics: BTreeSet<_> =
+            topics.filter(|(topic, _)| !topic.is_plain_log).map(|(topic, _)| topic.name.to_string()).collect();
         let summaries = page.filter_map(|id| self.catalog.view(|catalog| catalog.summary(*id))?);
         let logs = summaries.map(|log| v1::InspectedLog { content: foremost.remove(&log.id), log: Some(log) });
         v1::InspectLogsResponse { logs: logs.collect(), total: ids.len() as u64, topics: topics.into_iter().collect() }
@@ -103,7 +105,7 @@ impl Reports {
             LogSelection::Awake => Default::default(),
             LogSelection::WithCursors => {
                 awake.retain(|_, here| {
-                    here.state.log().is_some_and(|log| log.local_cursors(|it| it.totals().count > 0))
+                    here.state.log().is_some_and(|log| log.local_cursors(|cursors| cursors.totals().count > 0))
                 });
                 self.table.lock().with_cursors.clone()
             }
@@ -114,18 +116,22 @@ impl Reports {
 
 /// Unreadable rows are restored soon. Until then the sizes are 0.
 fn content(log: &LogView, prefix: &str, most: usize) -> v1::LogContent {
-    let (range, writer, holds) = (log.range(), log.local_writer(), log.hold_usages().unwrap_or_default());
-    let holds: BTreeMap<&str, _> = holds.iter().map(|it| (it.hold.cursor.as_str(), it)).collect();
+    let range = log.range();
+    let writer = log.local_writer();
+    let holds = log.hold_usages().unwrap_or_default();
+    let holds: BTreeMap<&str, _> = holds.iter().map(|usage| (usage.hold.cursor.as_str(), usage)).collect();
     let cursors = log.local_cursors(|cursors| {
-        let holding = holds.keys().filter(|it| it.starts_with(prefix)).filter_map(|it| Some((*it, cursors.get(it)?)));
-        let others = cursors.named(prefix, "").filter(|(name, it)| it.of.is_none() && !holds.contains_key(name));
-        let inspected = holding.chain(others).filter_map(|(name, it)| {
+        let holding =
+            holds.keys().filter(|name| name.starts_with(prefix)).filter_map(|name| Some((*name, cursors.get(name)?)));
+        let others =
+            cursors.named(prefix, "").filter(|(name, cursor)| cursor.of.is_none() && !holds.contains_key(name));
+        let inspected = holding.chain(others).filter_map(|(name, cursor)| {
             Some(v1::InspectedCursor {
                 name: name.to_owned(),
-                position: it.position?.get(),
-                committed_at: cursors.committed_at(it).get(),
-                held_until: holds.get(name).map_or(0, |it| it.hold.until.get()),
-                held_bytes: holds.get(name).map_or(0, |it| it.bytes),
+                position: cursor.position?.get(),
+                committed_at: cursors.committed_at(cursor).get(),
+                held_until: holds.get(name).map_or(0, |usage| usage.hold.until.get()),
+                held_bytes: holds.get(name).map_or(0, |usage| usage.bytes),
             })
         });
         inspected.take(most).collect()
@@ -139,7 +145,14 @@ fn content(log: &LogView, prefix: &str, most: usize) -> v1::LogContent {
         bytes: log.retained().unwrap_or_default().bytes,
         age_ms: (log.archive().end() <= range.start()).then(age).flatten().unwrap_or(0),
         cursors,
-        checkpoints: log.local_checkpoints().kept().iter().rev().take(most).map(|it| (*it).into()).collect(),
+        checkpoints: log
+            .local_checkpoints()
+            .kept()
+            .iter()
+            .rev()
+            .take(most)
+            .map(|checkpoint| (*checkpoint).into())
+            .collect(),
         writer: writer.holder,
         writer_epoch: writer.epoch.get(),
         ..v1::LogContent::default()

@@ -88,7 +88,9 @@ impl Reports {
         let questions = self.catalog.view(|catalog| {
             let mut questions: BTreeMap<_, _> = catalog.nodes().keys().map(|node| (*node, request.clone())).collect();
             for (id, log) in groups.iter().filter_map(|id| catalog.logs().get_key_value(id)) {
-                log.wanted.iter().for_each(|place| questions.entry(place.node).or_default().groups.push(id.get()));
+                for place in &log.wanted {
+                    questions.entry(place.node).or_default().groups.push(id.get());
+                }
             }
             for voter in catalog.voters().filter(|_| !groups.is_empty()) {
                 questions.entry(voter).or_default().groups.push(LogId::CATALOG.get());
@@ -101,7 +103,8 @@ impl Reports {
             .map(|(node, request)| async move { Some((node, self.ask_for_leaders(node, request).await?)) });
         let replies: Replies = join_all(asked).await.into_iter().flatten().collect();
         let combined = self.catalog.view(|catalog| {
-            let (nodes, logs) = (catalog.nodes(), catalog.logs());
+            let nodes = catalog.nodes();
+            let logs = catalog.logs();
             self.contacts.prune(logs.len(), |node| nodes.contains_key(&node), |id| logs.contains_key(&LogId::new(id)));
             combine(catalog, groups, &replies)
         });
@@ -109,7 +112,8 @@ impl Reports {
         locations.has_majority |=
             self.readiness.had_majority_within(LogId::CATALOG, self.context.config().group.election_min);
         // Its registration may not be committed yet.
-        let (here, own) = (self.context.config().node, &self.context.config().bootstrap);
+        let here = self.context.config().node;
+        let own = &self.context.config().bootstrap;
         locations
             .brokers
             .insert(here, Broker { address: own.kafka_address.clone(), zone: own.zone.clone(), is_late: false });
@@ -184,7 +188,7 @@ impl Reports {
             LogState::Coordinator(replica) => self.has_leader(replica.group()),
             _ => false,
         };
-        let vote = self.context.journal().replica(key).and_then(|it| it.vote).filter(|vote| vote.committed);
+        let vote = self.context.journal().replica(key).and_then(|replica| replica.vote).filter(|vote| vote.committed);
         let leader = log.wanted.iter().find(|place| vote.is_some_and(|vote| vote.voted_for == Some(place.replica)));
         let apart_from = log.wanted.iter().find(|place| self.context.peers().has_detour_to(place.node));
         self.comparisons.votes_in(group).then(|| LocatedReplica {
@@ -198,7 +202,8 @@ impl Reports {
 
     /// Returns true if a running replica has just received a heartbeat, or leads a majority.
     fn has_leader<M: Machine>(&self, group: &Group<M>) -> bool {
-        let (now, timeout) = (self.context.clock().monotonic(), self.context.config().group.election_min);
+        let now = self.context.clock().monotonic();
+        let timeout = self.context.config().group.election_min;
         let follows = group.last_heartbeat().is_some_and(|at| now < at + timeout);
         follows || group.majority_age().is_some_and(|age| age < timeout)
     }

@@ -16,8 +16,9 @@ impl Reports {
     /// count may be too low.
     pub(crate) fn lost_groups(&self, reported: &[GroupProblems]) -> GroupProblems {
         let internal = self.catalog.view(Catalog::internal_groups).unwrap_or_default();
-        let order = |it: &GroupProblem| (!internal.contains(&LogId::new(it.group)), it.group);
-        let named: BTreeMap<_, _> = reported.iter().flat_map(|lost| &lost.first).map(|it| (order(it), it)).collect();
+        let order = |problem: &GroupProblem| (!internal.contains(&LogId::new(problem.group)), problem.group);
+        let named: BTreeMap<_, _> =
+            reported.iter().flat_map(|lost| &lost.first).map(|problem| (order(problem), problem)).collect();
         let count = reported.iter().map(|lost| lost.count).fold(named.len() as u64, u64::max);
         GroupProblems { count, first: named.into_values().take(MAX_NAMED).cloned().collect() }
     }
@@ -26,14 +27,15 @@ impl Reports {
     /// Visits all logs only while a node is down.
     pub(super) fn groups_without_majority(&self, nodes: &[NodeStatus], lost: &GroupProblems) -> GroupProblems {
         let down: BTreeSet<NodeId> =
-            nodes.iter().filter(|it| it.state() == State::Down).map(|it| NodeId::new(it.id)).collect();
+            nodes.iter().filter(|node| node.state() == State::Down).map(|node| NodeId::new(node.id)).collect();
         let mut absent: BTreeMap<LogId, BTreeSet<NodeId>> = BTreeMap::new();
         for NodeStatus { id, absent_replicas, .. } in nodes {
-            for replica in absent_replicas.iter().flat_map(|it| &it.first).filter(|it| !it.votes) {
+            for replica in absent_replicas.iter().flat_map(|problems| &problems.first).filter(|replica| !replica.votes)
+            {
                 absent.entry(LogId::new(replica.group)).or_default().insert(NodeId::new(*id));
             }
         }
-        let lost: BTreeSet<LogId> = lost.first.iter().map(|it| LogId::new(it.group)).collect();
+        let lost: BTreeSet<LogId> = lost.first.iter().map(|problem| LogId::new(problem.group)).collect();
         let mut short = self.catalog.view(|catalog| short_of_majority(catalog, &down, &absent)).unwrap_or_default();
         // A group that is still growing has fewer voters than the catalog lists.
         let recently = self.context.config().group.election_max;
@@ -74,11 +76,12 @@ impl Reports {
         let mut absent: BTreeSet<(LogId, NodeId)> = BTreeSet::new();
         for node in &status.nodes {
             let id = NodeId::new(node.id);
-            let named = node.absent_replicas.iter().flat_map(|it| &it.first);
+            let named = node.absent_replicas.iter().flat_map(|problems| &problems.first);
             absent.extend(named.map(|replica| (LogId::new(replica.group), id)));
             // Any replica may be among those that the report does not name. A node that lacks the catalog
             // does not know its other replicas.
-            let has_unnamed = node.absent_replicas.as_ref().is_some_and(|it| it.count > it.first.len() as u64);
+            let has_unnamed =
+                node.absent_replicas.as_ref().is_some_and(|problems| problems.count > problems.first.len() as u64);
             if node.state() == State::Down
                 || has_unnamed
                 || absent.contains(&(LogId::CATALOG, id))
@@ -95,7 +98,7 @@ impl Reports {
             }
         }
         let lost: BTreeSet<LogId> =
-            status.lost.iter().flat_map(|it| &it.first).map(|it| LogId::new(it.group)).collect();
+            status.lost.iter().flat_map(|problems| &problems.first).map(|problem| LogId::new(problem.group)).collect();
         let short = |group: LogId, sets: Vec<BTreeSet<NodeId>>| {
             let votes = |node: &&NodeId| !unusable.contains(node) && !absent.contains(&(group, **node));
             let mut affected = sets.iter().filter(|set| !set.is_disjoint(stopping) && !lost.contains(&group));
@@ -131,9 +134,11 @@ fn short_of_majority(
     absent: &BTreeMap<LogId, BTreeSet<NodeId>>,
 ) -> Vec<(LogId, BTreeSet<NodeId>)> {
     // After a recovery, groups continue without the nodes that have not joined again.
-    let has_disk = |node: &NodeId| catalog.nodes().get(node).is_some_and(|it| !it.lacks_disk());
+    let has_disk = |node: &NodeId| catalog.nodes().get(node).is_some_and(|member| !member.lacks_disk());
     let short = |group: LogId, nodes: Vec<NodeId>| {
-        let lacks = |node: &NodeId| down.contains(node) || absent.get(&group).is_some_and(|it| it.contains(node));
+        let lacks = |node: &NodeId| {
+            down.contains(node) || absent.get(&group).is_some_and(|absent_nodes| absent_nodes.contains(node))
+        };
         let voters = || nodes.iter().copied().filter(has_disk);
         (2 * voters().filter(|node| !lacks(node)).count() <= voters().count())
             .then(|| (group, nodes.iter().copied().filter(lacks).collect()))
@@ -149,8 +154,8 @@ fn short_of_majority(
 
 /// Each set of nodes that may have to form a majority of `log`: before, after and during its move.
 pub(super) fn electorates(catalog: &Catalog, log: &CatalogLog) -> Vec<BTreeSet<NodeId>> {
-    let with_disk = |nodes: &mut dyn Iterator<Item = NodeId>| nodes.filter(|it| !catalog.lacks_disk(*it)).collect();
-    let without = |node| with_disk(&mut log.wanted.iter().map(|place| place.node).filter(|it| Some(*it) != node));
+    let with_disk = |nodes: &mut dyn Iterator<Item = NodeId>| nodes.filter(|node| !catalog.lacks_disk(*node)).collect();
+    let without = |node| with_disk(&mut log.wanted.iter().map(|place| place.node).filter(|other| Some(*other) != node));
     match &log.moving {
         None => vec![without(None)],
         Some(moving) if moving.companion.is_some() => vec![with_disk(&mut log.established()), without(None)],

@@ -83,7 +83,9 @@ impl Reports {
         let clock = self.context.peers().clock();
         let mut report = NodeReport::default();
         for group in groups.iter().copied().map(LogId::new) {
-            report.replicas.extend(self.replica_report(group).await);
+            if let Some(replica) = self.replica_report(group).await {
+                report.replicas.push(replica);
+            }
         }
         report.voters = groups.iter().filter_map(|group| self.voters_of(LogId::new(*group))).collect();
         let mut status = v1::NodeStatus {
@@ -298,7 +300,7 @@ impl Reports {
     /// Status of the cluster, as this node sees it, with a report from each node.
     pub async fn cluster_status(&self) -> v1::StatusResponse {
         let (mut nodes, logs) = self.catalog.view(|catalog| (catalog.peers(), catalog.count())).unwrap_or_default();
-        if self.context.peers().cluster().is_some() && !nodes.iter().any(|it| self.context.is_me(it.node)) {
+        if self.context.peers().cluster().is_some() && !nodes.iter().any(|peer| self.context.is_me(peer.node)) {
             // Its copy of the catalog is incomplete, and its own report says so.
             nodes
                 .push(NodeAddress { node: self.context.config().node, address: self.context.config().address.clone() });
@@ -313,7 +315,9 @@ impl Reports {
         let lost = self.lost_groups(&lost);
         let reachable =
             nodes.iter().filter(|node| node.state() != NodeState::Down).map(|node| NodeId::new(node.id)).collect();
-        let origin = |catalog: &Catalog| catalog.origins().last().map(|it| (it.cluster.get(), it.recovered_at.get()));
+        let origin = |catalog: &Catalog| {
+            catalog.origins().last().map(|origin| (origin.cluster.get(), origin.recovered_at.get()))
+        };
         let (recovered_from, recovered_at) = self.catalog.view(origin).flatten().unwrap_or_default();
         v1::StatusResponse {
             cluster_id: self.context.peers().cluster().map_or(0, ClusterId::get),
@@ -321,7 +325,7 @@ impl Reports {
             recovered_at,
             without_majority: Some(self.groups_without_majority(&nodes, &lost)),
             zone_risks: Some(self.zone_risks()),
-            moves: self.moves(&reachable, &lost.first.iter().map(|it| LogId::new(it.group)).collect()).await,
+            moves: self.moves(&reachable, &lost.first.iter().map(|problem| LogId::new(problem.group)).collect()).await,
             lost: Some(lost),
             nodes,
             logs: logs as u64,
@@ -339,23 +343,25 @@ impl Reports {
             reports[node].iter().flat_map(|report| &report.status).any(|status| status.age_retention_held)
         };
         let replicas = || reports.iter().filter_map(|(node, report)| Some((*node, report.as_ref()?.replicas.first()?)));
-        let leaders = replicas().filter(|(_, it)| it.replica.as_ref().is_some_and(|it| it.role() == Role::Leader));
-        let leader = leaders.max_by_key(|(_, it)| it.log.as_ref().map(|log| log.term));
-        let foremost =
-            leader.or_else(|| replicas().max_by_key(|(_, it)| (it.log.as_ref().map(|log| log.end), it.last_index)));
-        let foremost = foremost.map(|(_, it)| it.clone()).unwrap_or_default();
+        let leaders = replicas()
+            .filter(|(_, report)| report.replica.as_ref().is_some_and(|replica| replica.role() == Role::Leader));
+        let leader = leaders.max_by_key(|(_, report)| report.log.as_ref().map(|log| log.term));
+        let foremost = leader.or_else(|| {
+            replicas().max_by_key(|(_, report)| (report.log.as_ref().map(|log| log.end), report.last_index))
+        });
+        let foremost = foremost.map(|(_, report)| report.clone()).unwrap_or_default();
         let describe = |place: &Place| {
             let unknown = |state: State, lag| v1::ReplicaDescription { state: state.into(), lag, ..Default::default() };
             let reported = reports[&place.node].as_ref().map(|report| report.replicas.first()?.replica.clone());
             let described = match reported {
                 None => unknown(State::Unreachable, 0),
-                Some(Some(it)) if it.replica == place.replica.get() => {
-                    v1::ReplicaDescription { lag: foremost.last_index.saturating_sub(it.durable_index), ..it }
+                Some(Some(replica)) if replica.replica == place.replica.get() => {
+                    v1::ReplicaDescription { lag: foremost.last_index.saturating_sub(replica.durable_index), ..replica }
                 }
                 Some(_) => unknown(State::Starting, foremost.last_index),
             };
             let address =
-                peers.iter().find(|it| it.node == place.node).map(|it| it.address.clone()).unwrap_or_default();
+                peers.iter().find(|peer| peer.node == place.node).map(|peer| peer.address.clone()).unwrap_or_default();
             v1::ReplicaDescription { replica: place.replica.get(), node: place.node.get(), address, ..described }
         };
         let origin = |origin: &Origin| {

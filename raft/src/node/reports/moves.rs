@@ -52,9 +52,10 @@ impl Reports {
                 bytes: moving.bytes,
                 copied_bytes: 0,
                 elapsed_ms: u64::try_from(now.get().saturating_sub(moving.began_at.get())).unwrap_or(0),
-                obstacle: match lost.contains(&id) {
-                    true => LOST.to_owned(),
-                    false => obstacle(catalog, &catalog.logs()[&id], moving, reachable).unwrap_or_default(),
+                obstacle: if lost.contains(&id) {
+                    LOST.to_owned()
+                } else {
+                    obstacle(catalog, &catalog.logs()[&id], moving, reachable).unwrap_or_default()
                 },
             };
             let of_companions = catalog.moves().filter_map(|(id, moving)| {
@@ -79,7 +80,7 @@ impl Reports {
             .into_iter()
             .flatten()
             .flat_map(|report| report.replicas)
-            .filter_map(|it| Some(it.log?.bytes.saturating_add(it.checkpoint_bytes)))
+            .filter_map(|replica| Some(replica.log?.bytes.saturating_add(replica.checkpoint_bytes)))
             .max()
     }
 
@@ -117,7 +118,7 @@ impl Reports {
             bytes: disk.records.saturating_add(disk.checkpoints),
             space: if status.low_space.is_some() { 0 } else { space },
             leaders_to_return: report.leaders_to_return,
-            lost: report.lost.iter().flat_map(|lost| &lost.first).map(|it| LogId::new(it.group)).collect(),
+            lost: report.lost.iter().flat_map(|lost| &lost.first).map(|problem| LogId::new(problem.group)).collect(),
         })
     }
 

@@ -37,7 +37,9 @@ impl Reports {
         };
         let mut observed = Vec::with_capacity(logs.len());
         for log in logs {
-            observed.extend(self.observe(log).await);
+            if let Some(log) = self.observe(log).await {
+                observed.push(log);
+            }
         }
         observed
     }

@@ -60,7 +60,8 @@ impl Tiers {
             return Ok(response);
         }
 
-        let (store, id) = (self.archives().store()?, self.archives().known_store().await?);
+        let store = self.archives().store()?;
+        let id = self.archives().known_store().await?;
         check_identity(store, id).await?;
         let found =
             if reads { find_unreadable(store, id, objects).await? } else { find_missing(store, id, objects).await? };
@@ -235,7 +236,8 @@ impl Tiers {
         let missing: Vec<String> =
             found.iter().filter(|lost| !lost.is_damaged).map(|lost| lost.object.name.clone()).collect();
         if !missing.is_empty() {
-            let (witnesses, id) = (Witnesses::of(&log.view().membership()), self.archives().known_store().await?);
+            let witnesses = Witnesses::of(&log.view().membership());
+            let id = self.archives().known_store().await?;
             self.archives().confirm_absent(&witnesses, id, &missing).await?;
         }
         Ok(found)

@@ -43,7 +43,8 @@ struct Schedule {
 
 impl Tiers {
     pub(crate) async fn watch(self) {
-        let (clock, findings) = (self.context.clock(), self.archives().findings());
+        let clock = self.context.clock();
+        let findings = self.archives().findings();
         let mut schedule = Schedule::default();
         loop {
             clock.sleep(MIN_PAUSE).await;
@@ -64,7 +65,8 @@ impl Tiers {
 
     /// Fails if the store cannot be used.
     async fn round(&self, schedule: &mut Schedule) -> Result<(), ArchiveError> {
-        let (clock, findings) = (self.context.clock(), self.archives().findings());
+        let clock = self.context.clock();
+        let findings = self.archives().findings();
         self.archives().check_store().await?;
         findings.set_store_problem(None);
         self.search_suspects().await;
@@ -118,7 +120,8 @@ impl Tiers {
 
     /// Lists the objects of a log, reads the `suspects` and the first damaged one, and records which are lost.
     async fn search(&self, id: LogId, suspects: &BTreeSet<String>) -> Result<(), ArchiveError> {
-        let (archives, findings) = (self.archives(), self.archives().findings());
+        let archives = self.archives();
+        let findings = self.archives().findings();
         let node = self.context.config().node;
         if self.catalog.log(id).is_none_or(|log| log.replica_on(node).is_none()) {
             findings.set_lost_objects(id, Vec::new());
@@ -131,13 +134,15 @@ impl Tiers {
         let damaged: BTreeSet<&String> =
             known.iter().filter(|lost| lost.is_damaged).map(|lost| &lost.object.name).collect();
 
-        let (store, store_id) = (archives.store()?, archives.known_store().await?);
+        let store = archives.store()?;
+        let store_id = archives.known_store().await?;
         let mut lost = find_missing(store, store_id, objects.clone()).await?;
         let missing: BTreeSet<String> = lost.iter().map(|lost| lost.object.name.clone()).collect();
         // The other damaged objects stay lost until the first one is mended, so that a search reads little.
         let mut is_one_confirmed = false;
         for object in objects.into_iter().filter(|object| !missing.contains(&object.name)) {
-            let (is_damaged, is_suspected) = (damaged.contains(&object.name), suspects.contains(&object.name));
+            let is_damaged = damaged.contains(&object.name);
+            let is_suspected = suspects.contains(&object.name);
             if is_damaged && is_one_confirmed && !is_suspected {
                 lost.push(LostObject { object, is_damaged });
             } else if is_damaged || is_suspected {

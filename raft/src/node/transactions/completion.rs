@@ -45,8 +45,11 @@ impl Transactions {
     }
 
     async fn complete_due(&self) {
-        let (clock, turns) = (self.context.clock(), &Semaphore::new(AT_ONCE));
-        let (mut running, mut begun, mut deadlines) = (FuturesUnordered::new(), BTreeSet::new(), BTreeMap::new());
+        let clock = self.context.clock();
+        let turns = &Semaphore::new(AT_ONCE);
+        let mut running = FuturesUnordered::new();
+        let mut begun = BTreeSet::new();
+        let mut deadlines = BTreeMap::new();
         let mut check = clock.sleep(CHECK_INTERVAL);
         loop {
             let due: Vec<Job> = tokio::select! {
@@ -61,11 +64,15 @@ impl Transactions {
                 }
                 () = self.on_decided.notified() => self.take_decided(),
             };
-            running.extend(due.into_iter().filter(|job| begun.insert(job.clone())).map(|job| async move {
-                // After a failure, the next check finds it again.
-                let _ = self.complete(&job, turns).await;
-                job
-            }));
+            for job in due {
+                if begun.insert(job.clone()) {
+                    running.push(async move {
+                        // After a failure, the next check finds it again.
+                        let _ = self.complete(&job, turns).await;
+                        job
+                    });
+                }
+            }
         }
     }
 
@@ -77,12 +84,17 @@ impl Transactions {
 
     /// The `deadlines` are monotonic times, so that a clock that is set back delays no abort.
     fn due(&self, deadlines: &mut BTreeMap<Job, Duration>) -> Vec<Job> {
-        let (now, known, mut due) = (self.context.clock().monotonic(), std::mem::take(deadlines), Vec::new());
-        for it in self.led_coordinators().iter().flat_map(CoordinatorReplica::unfinished_transactions) {
-            let (is_decided, job) = (it.state().is_ending(), (it.transactional_id, it.number));
-            let left = Duration::from_millis(it.timeout_ms.saturating_sub(it.age_ms));
+        let now = self.context.clock().monotonic();
+        let known = std::mem::take(deadlines);
+        let mut due = Vec::new();
+        for transaction in self.led_coordinators().iter().flat_map(CoordinatorReplica::unfinished_transactions) {
+            let is_decided = transaction.state().is_ending();
+            let job = (transaction.transactional_id, transaction.number);
+            let left = Duration::from_millis(transaction.timeout_ms.saturating_sub(transaction.age_ms));
             let deadline = known.get(&job).copied().unwrap_or(now.saturating_add(left));
-            due.extend((is_decided || deadline <= now).then(|| job.clone()));
+            if is_decided || deadline <= now {
+                due.push(job.clone());
+            }
             deadlines.insert(job, deadline);
         }
         due
@@ -99,7 +111,8 @@ impl Transactions {
         let row = row().filter(|row| row.state().is_ending())?;
         point!("transaction-decided");
         let key = TransactionKey { transactional_id: id.clone(), producer: row.begun_by, number: *number };
-        let (mut left, mut delay) = (row.participants.iter().copied().map(LogId::new).collect(), FIRST_RETRY_DELAY);
+        let mut left = row.participants.iter().copied().map(LogId::new).collect();
+        let mut delay = FIRST_RETRY_DELAY;
         while coordinator.group().leads() && !coordinator.group().is_stopped() {
             let turn = turns.acquire().await;
             self.send_markers(&key, row.state(), row.decided_at, &mut left).await;

@@ -87,7 +87,7 @@ impl Transactions {
         participants: &[LogId],
         adds: bool,
     ) -> Result<TransactionKey, v1::Error> {
-        let known = |group: &LogId| participant(&self.state(*group)?, |it| it.number_of(&key))?;
+        let known = |group: &LogId| participant(&self.state(*group)?, |transactions| transactions.number_of(&key))?;
         let numbers: BTreeSet<_> = participants.iter().map(known).collect();
         let number = match Vec::from_iter(numbers)[..] {
             // A participant refuses a number that is outdated.
@@ -222,7 +222,8 @@ impl Transactions {
 
     /// Sorts `groups` by the nodes that probably lead them. Omits those without one.
     async fn by_leader(&self, groups: &BTreeSet<LogId>) -> BTreeMap<NodeId, Vec<LogId>> {
-        let (mut sorted, mut unknown) = (BTreeMap::<_, Vec<_>>::new(), BTreeSet::new());
+        let mut sorted = BTreeMap::<_, Vec<_>>::new();
+        let mut unknown = BTreeSet::new();
         for group in groups {
             match self.leaders.lock().get(group) {
                 Some(node) => sorted.entry(*node).or_default().push(*group),
@@ -235,7 +236,7 @@ impl Transactions {
             if leaders.len() >= MAX_LEADERS {
                 leaders.clear();
             }
-            for (group, node) in located.into_iter().filter_map(|(group, it)| Some((group, it.leader?))) {
+            for (group, node) in located.into_iter().filter_map(|(group, location)| Some((group, location.leader?))) {
                 leaders.insert(group, node);
                 sorted.entry(node).or_default().push(group);
             }
@@ -244,10 +245,8 @@ impl Transactions {
     }
 
     fn coordinator_id(&self, transactional_id: &str) -> Option<LogId> {
-        let (hash, all) = (
-            transactional_id.parse::<TransactionalId>().ok()?.stable_hash(),
-            self.catalog.view(Catalog::coordinators)?,
-        );
+        let hash = transactional_id.parse::<TransactionalId>().ok()?.stable_hash();
+        let all = self.catalog.view(Catalog::coordinators)?;
         all.get(crate::shard::number_of(hash, &all)).copied()
     }
 
@@ -257,7 +256,8 @@ impl Transactions {
 
     fn led_coordinators(&self) -> Vec<CoordinatorReplica> {
         let all = self.catalog.view(Catalog::coordinators).unwrap_or_default().into_iter();
-        all.filter_map(|id| self.state(id)?.coordinator().filter(|it| it.group().leads()).cloned()).collect()
+        all.filter_map(|id| self.state(id)?.coordinator().filter(|coordinator| coordinator.group().leads()).cloned())
+            .collect()
     }
 
     fn state(&self, group: LogId) -> Option<LogState> {
@@ -277,9 +277,9 @@ fn request(step: Step, key: &TransactionKey, participants: &[LogId]) -> Transact
 /// Calls `look` with the open transactions of a replica that leads.
 fn participant<T>(state: &LogState, look: impl FnOnce(&Participant) -> T) -> Option<T> {
     match state {
-        LogState::Running(log) if log.group().leads() => Some(log.group().view(|it| look(it.transactions()))),
+        LogState::Running(log) if log.group().leads() => Some(log.group().view(|machine| look(machine.transactions()))),
         LogState::Coordinator(replica) if replica.group().leads() => {
-            Some(replica.group().view(|it| look(it.offset_transactions())))
+            Some(replica.group().view(|machine| look(machine.offset_transactions())))
         }
         _ => None,
     }

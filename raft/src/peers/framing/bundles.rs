@@ -30,7 +30,8 @@ pub(crate) fn single(kind: frame::Kind) -> Vec<Frame> {
 /// Takes pieces from `next` until it has none, or until they have [`PIECE_BYTES`] or number
 /// [`MAX_BUNDLE_PIECES`].
 pub(crate) fn collect(mut next: impl FnMut() -> Option<Piece>) -> Vec<Frame> {
-    let (mut bundle, mut bytes) = (Vec::new(), 0);
+    let mut bundle = Vec::new();
+    let mut bytes = 0;
     while bytes < PIECE_BYTES
         && bundle.len() < MAX_BUNDLE_PIECES
         && let Some(piece) = next()

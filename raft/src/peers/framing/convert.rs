@@ -44,9 +44,10 @@ pub(crate) fn ballot(vote: &Vote) -> peer::Ballot {
 pub(crate) fn vote(ballot: Option<peer::Ballot>) -> Result<Vote, Unreadable> {
     let ballot = ballot.ok_or_else(|| unreadable("a message", "it has no ballot"))?;
     bounded("term", ballot.term)?;
-    Ok(match ballot.committed {
-        true => Vote::new_committed(ballot.term, ballot.voted_for),
-        false => Vote::new(ballot.term, ballot.voted_for),
+    Ok(if ballot.committed {
+        Vote::new_committed(ballot.term, ballot.voted_for)
+    } else {
+        Vote::new(ballot.term, ballot.voted_for)
     })
 }
 
@@ -230,7 +231,8 @@ pub(crate) fn receive_vote_reply(reply: peer::VoteReply) -> Result<VoteResponse<
 }
 
 pub(crate) fn send_election_state(key: ReplicaKey, state: &ElectionState) -> peer::ElectionState {
-    let (group, replica) = (key.group.get(), key.replica.get());
+    let group = key.group.get();
+    let replica = key.replica.get();
     peer::ElectionState { group, replica, ballot: Some(ballot(&state.vote)), last: state.last.as_ref().map(sent_id) }
 }
 

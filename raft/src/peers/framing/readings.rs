@@ -86,7 +86,7 @@ impl Readings {
             // Both clocks were rounded down to the millisecond.
             error_ms: i64::try_from(error_ms).unwrap_or(i64::MAX).saturating_add(half_ms + 2),
         };
-        let others = reading.others.iter().map(|it| (NodeId::new(it.node), seen(it.wall_ms, it.error_ms)));
+        let others = reading.others.iter().map(|other| (NodeId::new(other.node), seen(other.wall_ms, other.error_ms)));
         Some(ReportedClocks { peer: seen(reading.wall_ms, 0), others: others.collect() })
     }
 }

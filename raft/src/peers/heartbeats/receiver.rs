@@ -29,15 +29,20 @@ impl HeartbeatReceiver {
         let catalog = peers.registry().get(LogId::CATALOG).filter(|local| !local.endpoint.is_stalled());
         let catalog = catalog.ok_or_else(|| refusal(Reason::NotNow, "the node has not started, or its disk hangs"))?;
         let now = peers.environment().clock.monotonic();
-        let (mut is_read, mut newly_read) = (false, Vec::new());
+        let mut is_read = false;
+        let mut newly_read = Vec::new();
         let mut is_accepted = |claim: &Claim| {
-            let as_of = majority_as_of.and_then(|it| it.checked_sub(Duration::from_millis(claim.further_ms)));
+            let as_of = majority_as_of.and_then(|as_of| as_of.checked_sub(Duration::from_millis(claim.further_ms)));
             let local = peers.registry().get(LogId::new(claim.group));
-            if let Some(readers) = local.as_ref().map(|it| it.endpoint.readers()).filter(|it| it.include_clients()) {
+            if let Some(readers) =
+                local.as_ref().map(|local| local.endpoint.readers()).filter(|readers| readers.include_clients())
+            {
                 is_read = true;
-                newly_read.extend(readers.are_new().then_some(claim.group));
+                if readers.are_new() {
+                    newly_read.push(claim.group);
+                }
             }
-            local.is_some_and(|it| it.replica.get() == claim.to && it.endpoint.accept_claim(claim, as_of, now))
+            local.is_some_and(|local| local.replica.get() == claim.to && local.endpoint.accept_claim(claim, as_of, now))
         };
         let refused = self.claims.values().filter(|claim| !is_accepted(claim)).map(|claim| claim.to).collect();
         let stamp = peers.environment().random.next().max(1);

@@ -73,8 +73,8 @@ impl HeartbeatSender {
     /// Sends the heartbeats of the beat that began at `now`.
     pub(crate) fn send(&mut self, now: Duration) {
         self.receivers.retain(|_, receiver| !receiver.pending.is_empty());
-        for (&node, receiver) in self.receivers.iter_mut().filter(|(_, it)| !it.is_in_flight) {
-            let claims = receiver.pending.iter().map(|it| (it.claim, it.majority_as_of)).collect();
+        for (&node, receiver) in self.receivers.iter_mut().filter(|(_, receiver)| !receiver.is_in_flight) {
+            let claims = receiver.pending.iter().map(|pending| (pending.claim, pending.majority_as_of)).collect();
             let kind = Some(request::Kind::NodeHeartbeat(receiver.next_heartbeat(claims, now)));
             let body = Buffers::encode(Request { kind, ..Request::default() });
             let call = self.peers.link(node, StreamKind::Control).call(FLOW, body, StreamKind::Control);
@@ -83,13 +83,14 @@ impl HeartbeatSender {
                 _ => (node, None),
             });
             self.in_flight.push(answer.boxed());
-            (receiver.is_in_flight, receiver.can_wait) = (true, false);
+            receiver.is_in_flight = true;
+            receiver.can_wait = false;
         }
     }
 
     /// Cost of the last heartbeats, in unchanged claims. `None` if a peer needs the next one without delay.
     pub(crate) fn avoidable_cost(&self) -> Option<usize> {
-        self.receivers.values().map(|it| it.can_wait.then_some(it.cost)).sum()
+        self.receivers.values().map(|receiver| receiver.can_wait.then_some(receiver.cost)).sum()
     }
 
     /// Passes answers to the leaders. Never completes.
@@ -104,8 +105,13 @@ impl HeartbeatSender {
             receiver.echo = answer.stamp;
             receiver.can_wait = answer.refused.is_empty() && !answer.is_read;
             receiver.refused.extend(answer.refused);
-            pending.filter(|it| !receiver.refused.contains(&it.claim.to)).for_each(|it| it.on_accepted());
-            for leader in answer.newly_read.into_iter().filter_map(|it| self.peers.registry().get(LogId::new(it))) {
+            for sent in pending {
+                if !receiver.refused.contains(&sent.claim.to) {
+                    sent.on_accepted();
+                }
+            }
+            for leader in answer.newly_read.into_iter().filter_map(|group| self.peers.registry().get(LogId::new(group)))
+            {
                 leader.endpoint.spare_follower().release();
             }
         }

@@ -30,7 +30,8 @@ pub(super) fn handle<M: Machine>(group: &Group<M>, requests: Requests) -> Answer
 
 /// Appends overlap up to the journal's window: only writing them shows that the space is low.
 fn pipelined<M: Machine>(group: &Group<M>, requests: Requests) -> Answers {
-    let (raft, journal) = (group.raft().clone(), group.space_gate().journal().clone());
+    let raft = group.raft().clone();
+    let journal = group.space_gate().journal().clone();
     let window = usize::try_from(journal.window_bytes()).unwrap_or(usize::MAX).min(MAX_APPEND_BYTES_IN_FLIGHT);
     let pipeline = Pipeline {
         raft,
@@ -111,10 +112,12 @@ pub(super) async fn append(raft: &Raft, request: AppendEntriesRequest<TypeConfig
 
 /// Appends do not overlap, so that each one finds the space that the others have left.
 fn one_at_a_time<M: Machine>(group: &Group<M>, requests: Requests) -> Answers {
-    let (raft, gate) = (group.raft().clone(), Arc::clone(group.space_gate()));
+    let raft = group.raft().clone();
+    let gate = Arc::clone(group.space_gate());
     let environment = group.environment().clone();
     let answers = futures_util::stream::unfold(Some(requests), move |requests| {
-        let (raft, gate) = (raft.clone(), Arc::clone(&gate));
+        let raft = raft.clone();
+        let gate = Arc::clone(&gate);
         scope(&environment, async move {
             let mut requests = requests?;
             let request = requests.next().await?;

@@ -113,9 +113,14 @@ impl<M: Machine> Endpoint for Group<M> {
         if let Err(why) = self.admission().check_append(&request) {
             return refused_as_malformed(why);
         }
-        let (raft, missed_beats) = (self.raft().clone(), self.missed_beats());
+        let raft = self.raft().clone();
+        let missed_beats = self.missed_beats();
         Box::pin(self.scope(async move {
-            appends::append(&raft, request).await.inspect(|answer| missed_beats.on_answer(answer))
+            let outcome = appends::append(&raft, request).await;
+            if let Ok(answer) = &outcome {
+                missed_beats.on_answer(answer);
+            }
+            outcome
         }))
     }
 
@@ -255,7 +260,8 @@ impl<M: Machine> Endpoint for Group<M> {
     }
 
     fn change_membership(&self, change: MembershipChange, term: Term) -> ReplyFuture<()> {
-        let (raft, group) = (self.raft().clone(), self.clone());
+        let raft = self.raft().clone();
+        let group = self.clone();
         Box::pin(self.scope(async move {
             // A new leader refuses changes until a majority has acknowledged it.
             group.wait_for_leader().await;
@@ -296,8 +302,10 @@ impl<M: Machine> Endpoint for Group<M> {
     fn election_state(&self) -> ReplyFuture<ElectionState> {
         let raft = self.raft().clone();
         Box::pin(self.scope(async move {
-            let state =
-                raft.with_raft_state(|it| ElectionState { vote: *it.vote_ref(), last: it.log_ids.last().copied() });
+            let state = raft.with_raft_state(|state| ElectionState {
+                vote: *state.vote_ref(),
+                last: state.log_ids.last().copied(),
+            });
             state.await.map_err(|fatal| fatal.to_string())
         }))
     }

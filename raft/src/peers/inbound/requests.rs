@@ -59,7 +59,7 @@ impl Address {
     pub(super) async fn answer(&self, peers: &Arc<Peers>, kind: request::Kind) -> Result<reply::Kind, Refusal> {
         let key = ReplicaKey { group: self.group, replica: self.to };
         let control = || peers.registry().sleep_control().ok_or_else(|| stopped("the node has ended".to_owned()));
-        let id = |it: peer::EntryId| EntryId { term: Term::new(it.term), index: Index::new(it.index) };
+        let id = |entry: peer::EntryId| EntryId { term: Term::new(entry.term), index: Index::new(entry.index) };
         if let request::Kind::CheckCandidate(candidate) = kind {
             let agrees = control()?.accepts_candidate(key, candidate.last.map(id));
             return agrees.map(reply::Kind::Agrees).ok_or_else(|| stopped("the replica cannot lead".to_owned()));
@@ -112,7 +112,8 @@ async fn try_answer(endpoint: &dyn Endpoint, kind: request::Kind) -> Result<repl
     let malformed = |error: convert::Unreadable| refusal(refused::Reason::Malformed, error.to_string());
     Ok(match kind {
         request::Kind::Append(mut append) => {
-            let (heartbeat, retained) = (append.heartbeat, append.retained.take());
+            let heartbeat = append.heartbeat;
+            let retained = append.retained.take();
             // The converted request names no entry that this replica lacks.
             let commit = append.commit.map_or(0, |id| id.index);
             let answer = endpoint.append(convert::receive_append(append).map_err(malformed)?).await.map_err(stopped)?;

@@ -295,7 +295,11 @@ impl InboundStream {
             self.peers.record_clocks(self.node, seen);
         }
         match self.incoming.take(piece).map_err(|error| error.to_string())? {
-            Arrived::Part { request, needs_receipt } => self.receipts.extend(needs_receipt.then_some(request)),
+            Arrived::Part { request, needs_receipt } => {
+                if needs_receipt {
+                    self.receipts.push(request);
+                }
+            }
             Arrived::Abandoned { .. } => {}
             Arrived::Whole { request, body } => self.handle(request, body),
         }
@@ -399,7 +403,8 @@ impl InboundStream {
     fn lane_ended(&mut self, number: u64) {
         let Some(lane) = self.lanes.get_mut(&number) else { return };
         lane.entrance = None;
-        let (key, unanswered) = (lane.key, std::mem::take(&mut lane.unanswered));
+        let key = lane.key;
+        let unanswered = std::mem::take(&mut lane.unanswered);
         let (group, _, to) = key;
         let is_current = self.current_lanes.get(&key) == Some(&number);
         let is_here = self.peers.registry().get(group).is_some_and(|local| local.replica == to);
@@ -466,7 +471,7 @@ fn lane(
                 let local = Arc::downgrade(&endpoint);
                 let kind = move |answer| match answer {
                     Ok(answer) => reply::Kind::Appended(peer::Appended {
-                        is_unread: local.upgrade().is_some_and(|it| it.readers().are_absent()),
+                        is_unread: local.upgrade().is_some_and(|endpoint| endpoint.readers().are_absent()),
                         ..convert::send_appended(answer)
                     }),
                     Err(why) => reply::Kind::Refusal(stopped(why)),

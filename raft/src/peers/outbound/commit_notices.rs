@@ -84,9 +84,12 @@ impl Told {
 impl CommitNotices {
     /// Returns what has to be sent for the next `append` of the stream, in order.
     pub(super) fn on_append(&mut self, append: Append, now: Duration) -> [Option<Combined>; 2] {
-        let covers = |it: &mut Combined| it.append.prev_log_id == append.prev_log_id && it.append.vote == append.vote;
+        let covers = |waiting: &mut Combined| {
+            waiting.append.prev_log_id == append.prev_log_id && waiting.append.vote == append.vote
+        };
         let replaces = self.waiting.take_if(covers).map_or(0, |replaced| replaced.replaces + 1);
-        let (uncovered, mut next) = (self.waiting.take(), Combined { append, replaces });
+        let uncovered = self.waiting.take();
+        let mut next = Combined { append, replaces };
         if let Some(last) = next.append.entries.last() {
             self.is_in_change = matches!(&last.payload, EntryPayload::Membership(members)
                 if members.get_joint_config().len() > 1 || members.non_write_voter_ids().next().is_some());
@@ -138,7 +141,7 @@ mod tests {
         let entries = (1..=entries).map(|at| openraft::Entry::new_blank(id(previous + at))).collect();
         let append = Append { vote: Vote::new(1, 1), prev_log_id: Some(id(previous)), entries, leader_commit: None };
         let sent = notices.on_append(append, Duration::from_micros(micros));
-        sent.into_iter().flatten().map(|it| (it.append.entries.len(), it.replaces)).collect()
+        sent.into_iter().flatten().map(|combined| (combined.append.entries.len(), combined.replaces)).collect()
     }
 
     fn busy() -> CommitNotices {
@@ -170,7 +173,7 @@ mod tests {
         let mut notices = busy();
         assert_eq!([sent(&mut notices, 1_000, 2, 0), sent(&mut notices, 1_900, 2, 0)], [[], []]);
         assert_eq!(notices.deadline(), Some(Duration::from_millis(2)));
-        assert_eq!(notices.flush().map(|it| it.replaces), Some(1));
+        assert_eq!(notices.flush().map(|notice| notice.replaces), Some(1));
         assert_eq!(sent(&mut notices, 2_100, 2, 0), [(0, 0)]);
     }
 

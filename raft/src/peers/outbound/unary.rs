@@ -130,7 +130,10 @@ impl Peers {
         let request = ConfirmDownRequest { from: Some(self.me()), to: node.get(), node: down.get(), groups };
         let reply = self.within(&address, deadline, client.confirm_down(request)).await?;
         self.resume_links(node);
-        reply.refusal.map_or(Ok(reply.replicas), |refusal| Err(self.refused(&address, refusal)))
+        if let Some(refusal) = reply.refusal {
+            return Err(self.refused(&address, refusal));
+        }
+        Ok(reply.replicas)
     }
 
     /// Compares the last entries of local replicas with those on `node`.
@@ -144,7 +147,10 @@ impl Peers {
         let request = CompareRequest { from: Some(self.me()), to: node.get(), replicas };
         let mut reply = self.within(&address, deadline, client.compare(request)).await?;
         self.resume_links(node);
-        reply.refusal.take().map_or(Ok(reply), |refusal| Err(self.refused(&address, refusal)))
+        if let Some(refusal) = reply.refusal.take() {
+            return Err(self.refused(&address, refusal));
+        }
+        Ok(reply)
     }
 
     /// Leaders of groups, as the replicas on `node` know them.
@@ -158,7 +164,10 @@ impl Peers {
         let mut client = client.max_decoding_message_size(MAX_MESSAGE_BYTES);
         let request = LocateRequest { from: Some(self.me()), to: node.get(), ..request };
         let reply = self.within(&address, deadline, client.locate(request)).await?;
-        reply.refusal.map_or(Ok(reply.replicas), |refusal| Err(self.refused(&address, refusal)))
+        if let Some(refusal) = reply.refusal {
+            return Err(self.refused(&address, refusal));
+        }
+        Ok(reply.replicas)
     }
 
     /// One step of a transaction.
@@ -172,7 +181,10 @@ impl Peers {
         let mut client = client.max_decoding_message_size(MAX_MESSAGE_BYTES);
         let request = TransactRequest { from: Some(self.me()), to: node.get(), ..request };
         let mut reply = self.within(&address, deadline, client.transact(request)).await?;
-        reply.refusal.take().map_or(Ok(reply), |refusal| Err(self.refused(&address, refusal)))
+        if let Some(refusal) = reply.refusal.take() {
+            return Err(self.refused(&address, refusal));
+        }
+        Ok(reply)
     }
 
     /// The chunk `hash` of the log `group`, if `node` has an intact copy.
@@ -205,12 +217,16 @@ impl Peers {
         deadline: Duration,
     ) -> Result<Result<bool, v1::LowSpace>, UnaryError> {
         let (address, mut client) = self.client_of(node)?;
-        let (group, replica) = (key.group.get(), key.replica.get());
+        let group = key.group.get();
+        let replica = key.replica.get();
         let request =
             SecureChunksRequest { from: Some(self.me()), to: node.get(), group, replica, chunks: Some(chunks) };
         let reply = self.within(&address, deadline, client.secure_chunks(request)).await?;
         let secured = reply.low_space.map_or(Ok(reply.is_complete), Err);
-        reply.refusal.map_or(Ok(secured), |refusal| Err(self.refused(&address, refusal)))
+        if let Some(refusal) = reply.refusal {
+            return Err(self.refused(&address, refusal));
+        }
+        Ok(secured)
     }
 
     /// Succeeds if `node` finds `claim` true.
@@ -223,7 +239,10 @@ impl Peers {
         let (address, mut client) = self.client_of(node)?;
         let request = ConfirmStoreRequest { from: Some(self.me()), to: node.get(), claim: Some(claim) };
         let reply = self.within(&address, deadline, client.confirm_store(request)).await?;
-        reply.refusal.map_or(Ok(()), |refusal| Err(self.refused(&address, refusal)))
+        if let Some(refusal) = reply.refusal {
+            return Err(self.refused(&address, refusal));
+        }
+        Ok(())
     }
 
     /// Ends the pauses of the links to `node`, which has just sent a message. Requests for votes

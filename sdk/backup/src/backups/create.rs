@@ -153,7 +153,8 @@ impl Run<'_> {
 
     /// Returns the manifest, and the ids and names of the logs that existed at the start.
     async fn copy(&self, options: &CreateOptions) -> Result<(Manifest, BTreeMap<u64, String>), BackupError> {
-        let (pattern, max_pause_ms) = (options.pattern.as_ref(), options.max_pause_ms);
+        let pattern = options.pattern.as_ref();
+        let max_pause_ms = options.max_pause_ms;
         let rounds = Rounds { backups: self.backups, client: self.client, copier: self.copier, pattern, max_pause_ms };
         let copied = tokio::select! {
             biased;

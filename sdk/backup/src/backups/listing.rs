@@ -64,7 +64,8 @@ fn check_topics_are_whole(topics: &[TopicSummary], logs: &[LogSummary]) -> Resul
     for topic in topics {
         let listed = partitions.get(topic.name.as_str()).copied().unwrap_or(0);
         if listed < topic.partitions {
-            let (name, all) = (&topic.name, topic.partitions);
+            let name = &topic.name;
+            let all = topic.partitions;
             return Err(BackupError::Overtaken(format!("only {listed} of the {all} partitions of {name} were listed")));
         }
     }

@@ -128,8 +128,8 @@ impl<'a> Restore<'a> {
             .list_topics()
             .await?
             .into_iter()
-            .filter(|it| !it.is_plain_log)
-            .map(|it| it.name.to_string())
+            .filter(|topic| !topic.is_plain_log)
+            .map(|topic| topic.name.to_string())
             .chain(self.topics())
             .collect();
         let wanted: BTreeSet<String> =
@@ -170,8 +170,8 @@ impl<'a> Restore<'a> {
         let topics = self.topics();
         let plain: Vec<_> = logs
             .iter()
-            .filter(|it| !present.contains(&it.name) && !topics.contains(&owner(&it.name, &topics)))
-            .map(|it| (it.name.clone(), it.config))
+            .filter(|log| !present.contains(&log.name) && !topics.contains(&owner(&log.name, &topics)))
+            .map(|log| (log.name.clone(), log.config))
             .collect();
         let create = |(name, config): (String, LogConfig)| async move {
             Ok(self.client.create_log(&name.parse()?, config).await.map(drop)?)
@@ -227,7 +227,8 @@ impl<'a> Restore<'a> {
         saved: &SavedLog,
         ids: &BTreeMap<u64, v1::RestoredLog>,
     ) -> Result<(), BackupError> {
-        let (calls, report) = (self.client.backup_calls(), &self.backups.report);
+        let calls = self.client.backup_calls();
+        let report = &self.backups.report;
         let v1::ExportLogResponse { mut end, checkpoints, .. } = self.state_of(log).await?;
         let cut = &self.selection.cuts[&saved.id];
         let request = |expected_end, batches| v1::ImportRecordsRequest {

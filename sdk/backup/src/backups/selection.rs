@@ -111,7 +111,8 @@ impl Backups {
         }
         for log in &selection.manifest.logs {
             if let Some((end, backup)) = earlier.ends.get(&log.name).filter(|(end, _)| *end > log.state.end) {
-                let (name, start) = (&log.name, log.state.end);
+                let name = &log.name;
+                let start = log.state.end;
                 unknown.push(format!(
                     "the range {start}..{end} of {name}: the log has lost it, and backup {backup} has it"
                 ));
@@ -192,7 +193,8 @@ impl Selection {
         }
 
         if is_time && is_later(log.state.trimmed_at) && log.state.start > 0 {
-            let (name, start) = (&log.name, log.state.start);
+            let name = &log.name;
+            let start = log.state.start;
             unknown.push(format!("the records of {name} before offset {start}: it was trimmed after that point"));
         }
 

@@ -126,7 +126,8 @@ mod tests {
     }
 
     fn choose(flags: Profile, variables: &[(&str, &str)], profile: Profile) -> Choice {
-        let variable = |name: &str| variables.iter().find(|(it, _)| *it == name).map(|(_, it)| OsString::from(*it));
+        let variable =
+            |name: &str| variables.iter().find(|(known, _)| *known == name).map(|(_, text)| OsString::from(*text));
         Choice { values: flags, ..Choice::default() }.or(Choice::of_variables(variable)).or_profile(profile)
     }
 

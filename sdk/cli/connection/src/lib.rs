@@ -125,15 +125,14 @@ impl ConnectionFlags {
     /// Creates a client of a second cluster: that of a profile, or at addresses without TLS. It gets no login of the first.
     pub fn other_client(&self, target: &str, environment: &Environment) -> Result<Client, ConnectError> {
         let values = Profile::default();
-        let choice = match target.contains(':') {
-            true => Choice {
+        let choice = if target.contains(':') {
+            Choice {
                 profile: None,
                 values: Profile { bootstrap: target.split(',').map(str::to_owned).collect(), ..values },
                 has_secret_variable: false,
-            },
-            false => {
-                Self::with_profile(Choice { profile: Some(target.to_owned()), values, has_secret_variable: false })?
             }
+        } else {
+            Self::with_profile(Choice { profile: Some(target.to_owned()), values, has_secret_variable: false })?
         };
         let (config, environment) = self.prepare_choice(&choice, environment)?;
         Ok(Client::new(config, environment)?)

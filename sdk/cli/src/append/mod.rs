@@ -389,7 +389,10 @@ async fn append_at(
         }
         appended = input.producer.append_at(expected, records) => appended,
     };
-    let range = range.inspect_err(|error| progress.may_be_topic = may_be_topic(error))?;
+    if let Err(error) = &range {
+        progress.may_be_topic = may_be_topic(error);
+    }
+    let range = range?;
     *progress =
         Progress { appended: range.count(), first: Some(range.start()), end: range.end(), ..Progress::default() };
     Ok(())
@@ -398,7 +401,8 @@ async fn append_at(
 /// Reads all lines as records of one batch. Stops at the first line that exceeds the limits of a
 /// batch.
 async fn gather(input: &mut Input<'_, impl AsyncBufRead + Unpin>, max_records: u32) -> Result<Vec<Record>, Failure> {
-    let (mut records, mut bytes) = (Vec::new(), 0);
+    let mut records = Vec::new();
+    let mut bytes = 0;
     while let Some(record) = input.next().await? {
         if records.len() as u64 >= u64::from(max_records) {
             let why = format!(

@@ -51,7 +51,8 @@ impl TopicAppender {
             0 if self.appended == 0 => failure,
             0 => failure.context(stored),
             unknown => {
-                let (lines, why) = (counted(unknown, "line", "lines"), failure.message().unwrap_or_default());
+                let lines = counted(unknown, "line", "lines");
+                let why = failure.message().unwrap_or_default();
                 Failure::OutcomeUnknown(format!("{stored}; the outcome of {lines} is unknown: {why}"))
             }
         })

@@ -55,7 +55,9 @@ impl Definitions {
             return Ok(Self { hides_users: true, ..found });
         }
         match client.access().users().await {
-            Ok(users) => found.users = users.into_iter().map(|it| (it.name, (it.quotas, it.permissions))).collect(),
+            Ok(users) => {
+                found.users = users.into_iter().map(|user| (user.name, (user.quotas, user.permissions))).collect();
+            }
             Err(AccessError::Request(error)) if is_denied(&error) => {
                 crate::report("users are left out: they need an administrator");
                 found.hides_users = true;
@@ -77,21 +79,22 @@ impl Definitions {
 
     pub(super) fn to_toml(&self) -> String {
         let mut file = File {
-            logs: self.logs.iter().map(|(name, it)| (name.to_string(), settings(&it.1))).collect(),
+            logs: self.logs.iter().map(|(name, (_, config))| (name.to_string(), settings(config))).collect(),
             ..File::default()
         };
         for (name, (_, topic)) in &self.topics {
             let table = file.topics.entry(name.to_string()).or_insert(settings(&topic.config));
             table.insert("partitions".to_owned(), topic.partitions.into());
-            table.extend(
-                (!topic.properties.is_empty()).then(|| ("properties".to_owned(), topic.properties.clone().into())),
-            );
+            if !topic.properties.is_empty() {
+                table.insert("properties".to_owned(), topic.properties.clone().into());
+            }
         }
         for (name, (quotas, permissions)) in &self.users {
-            let set =
-                Quota::ALL.iter().filter_map(|it| Some((it.name().to_owned(), value(quota_text(quotas.get(*it)?)))));
+            let set = Quota::ALL
+                .iter()
+                .filter_map(|quota| Some((quota.name().to_owned(), value(quota_text(quotas.get(*quota)?)))));
             let permissions: Vec<String> =
-                permissions.iter().map(|it| format!("{} {}", it.action, it.pattern)).collect();
+                permissions.iter().map(|permission| format!("{} {}", permission.action, permission.pattern)).collect();
             file.users.insert(name.to_string(), set.chain([("permissions".to_owned(), permissions.into())]).collect());
         }
         toml::to_string(&file).expect("it consists of tables")
@@ -124,7 +127,7 @@ fn config(table: &Table) -> Result<LogConfig, String> {
         };
         let setting = LOG_SETTINGS
             .iter()
-            .find(|it| it.has_flag() && it.name == key)
+            .find(|setting| setting.has_flag() && setting.name == key)
             .ok_or_else(|| format!("unknown setting {key:?}: {hint}"))?;
         setting.set(&mut config, setting.parse(&text(value)).map_err(|reason| format!("{key} = {value}: {reason}"))?);
     }
@@ -134,7 +137,8 @@ fn config(table: &Table) -> Result<LogConfig, String> {
 
 fn topic(mut table: Table) -> Result<TopicConfig, String> {
     let most = TopicName::MAX_PARTITIONS;
-    let partitions = table.remove("partitions").and_then(|it| it.try_into().ok()).filter(|it| (1..=most).contains(it));
+    let partitions =
+        table.remove("partitions").and_then(|count| count.try_into().ok()).filter(|count| (1..=most).contains(count));
     let properties: Table = table
         .remove("properties")
         .map_or_else(|| Ok(Table::new()), Value::try_into)
@@ -149,7 +153,7 @@ fn topic(mut table: Table) -> Result<TopicConfig, String> {
 fn user(mut table: Table) -> Result<(Quotas, Vec<Permission>), String> {
     let listed: Vec<String> = table
         .remove("permissions")
-        .and_then(|it| it.try_into().ok())
+        .and_then(|list| list.try_into().ok())
         .ok_or(r#"expected permissions = ["ACTION PATTERN", …]"#)?;
     let permission = |text: &String| {
         let (action, pattern) = text.split_once(' ').unwrap_or((text, ""));
@@ -158,15 +162,15 @@ fn user(mut table: Table) -> Result<(Quotas, Vec<Permission>), String> {
     };
     let mut quotas = Quotas::default();
     for (key, value) in &table {
-        let names = || Quota::ALL.iter().map(|it| it.name()).collect::<Vec<_>>().join(", ");
+        let names = || Quota::ALL.iter().map(|quota| quota.name()).collect::<Vec<_>>().join(", ");
         let quota = Quota::ALL
             .iter()
-            .find(|it| it.name() == key)
+            .find(|quota| quota.name() == key)
             .ok_or_else(|| format!("unknown quota {key:?}: expected {}", names()))?;
         let limit = if text(value) == "unlimited" {
             Some(Quotas::UNLIMITED)
         } else {
-            text(value).parse().ok().filter(|it| *it > 0)
+            text(value).parse().ok().filter(|limit| *limit > 0)
         };
         quotas.set(
             *quota,
@@ -179,8 +183,8 @@ fn user(mut table: Table) -> Result<(Quotas, Vec<Permission>), String> {
 fn settings(config: &LogConfig) -> Table {
     config
         .settings()
-        .filter(|(it, _)| it.has_flag())
-        .map(|(it, number)| (it.name.to_owned(), value(it.text(number))))
+        .filter(|(setting, _)| setting.has_flag())
+        .map(|(setting, number)| (setting.name.to_owned(), value(setting.text(number))))
         .collect()
 }
 

@@ -63,15 +63,15 @@ impl ApplyArguments {
             return Err(refused("it is empty, so that --delete would delete everything".to_owned()));
         }
         let present = Definitions::of_cluster(client, |log| log.config).await?;
-        let (mut steps, deletions) =
-            (plan::changes(&present, &wanted).map_err(refused)?, plan::deletions(&present, &wanted));
+        let mut steps = plan::changes(&present, &wanted).map_err(refused)?;
+        let deletions = plan::deletions(&present, &wanted);
         if self.delete {
             steps.extend(deletions);
         } else if !deletions.is_empty() {
             crate::report(&format!("not in the file, and kept: {}. --delete --dry-run names them", deletions.len()));
         }
-        let (is_refused, count) =
-            (!self.shorten && steps.iter().any(|it| it.keeps_less), counted(steps.len() as u64, "change", "changes"));
+        let is_refused = !self.shorten && steps.iter().any(|step| step.keeps_less);
+        let count = counted(steps.len() as u64, "change", "changes");
         let mut output = output::for_people();
         for Step { text, operation, .. } in steps {
             if !self.dry_run && !is_refused {

@@ -57,7 +57,7 @@ pub(super) fn changes(present: &Definitions, wanted: &Definitions) -> Result<Vec
     for (name, (_, config)) in &wanted.logs {
         let topic = name.as_partition().map_or(name.as_str(), |(topic, _)| topic);
         match present.logs.get(name) {
-            None if [present, wanted].iter().any(|it| it.topics.contains_key(topic)) => {
+            None if [present, wanted].iter().any(|definitions| definitions.topics.contains_key(topic)) => {
                 return Err(format!("log {name}: the name belongs to the topic {topic}"));
             }
             None => {
@@ -94,8 +94,8 @@ pub(super) fn deletions(present: &Definitions, wanted: &Definitions) -> Vec<Step
     let logs = present.logs.iter().filter(|(name, _)| !wanted.logs.contains_key(*name));
     let topics = present.topics.iter().filter(|(name, _)| !wanted.topics.contains_key(*name));
     let users = present.users.keys().filter(|name| !wanted.users.contains_key(*name));
-    logs.map(|(name, it)| Operation::DeleteLog(name.clone(), it.0).step(&format!("- log {name}")))
-        .chain(topics.map(|(name, it)| Operation::DeleteTopic(name.clone(), it.0).step(&format!("- topic {name}"))))
+    logs.map(|(name, (id, _))| Operation::DeleteLog(name.clone(), *id).step(&format!("- log {name}")))
+        .chain(topics.map(|(name, (id, _))| Operation::DeleteTopic(name.clone(), *id).step(&format!("- topic {name}"))))
         .chain(users.map(|name| Operation::DeleteUser(name.clone()).step(&format!("- user {name}"))))
         .collect()
 }
@@ -113,7 +113,9 @@ fn topic_change(name: &TopicName, before: &TopicConfig, after: &TopicConfig) -> 
         .filter(|key| before.properties.get(*key) != after.properties.get(*key));
     let properties = keys.map(|key| (key.clone(), after.properties.get(key).cloned())).collect();
     let change = TopicAlteration { partitions: (new > old).then_some(new), change: difference.change, properties };
-    difference.parts.extend((new > old).then(|| format!("partitions {old} -> {new} (keys move)")));
+    if new > old {
+        difference.parts.push(format!("partitions {old} -> {new} (keys move)"));
+    }
     difference.parts.extend(
         change.properties.iter().map(|(key, value)| format!("{key} -> {}", value.as_deref().unwrap_or("default"))),
     );
@@ -122,30 +124,33 @@ fn topic_change(name: &TopicName, before: &TopicConfig, after: &TopicConfig) -> 
 
 /// Revocations come last, so that no client is locked out in between.
 fn user_changes(present: &Definitions, wanted: &Definitions) -> Vec<Step> {
-    let (mut steps, mut revocations) = (Vec::new(), Vec::new());
+    let mut steps = Vec::new();
+    let mut revocations = Vec::new();
     for (name, (quotas, permissions)) in &wanted.users {
         let (limits, granted) = present.users.get(name).cloned().unwrap_or_default();
-        let changed = Quota::ALL.iter().filter(|it| limits.get(**it) != quotas.get(**it));
+        let changed = Quota::ALL.iter().filter(|quota| limits.get(**quota) != quotas.get(**quota));
         let changed: String = changed
-            .map(|it| format!("{} {}, ", it.name(), quotas.get(*it).map_or("default".to_owned(), quota_text)))
+            .map(|quota| format!("{} {}, ", quota.name(), quotas.get(*quota).map_or("default".to_owned(), quota_text)))
             .collect();
         if !present.users.contains_key(name) {
             steps.push(Operation::CreateUser(name.clone(), *quotas).step(&format!("+ user {name}: {changed}")));
         } else if !changed.is_empty() {
             steps.push(Operation::SetQuotas(name.clone(), *quotas).step(&format!("~ user {name}: {changed}")));
         }
-        let text = |sign, it: &Permission| format!("{sign} permission of {name}: {} {}", it.action, it.pattern);
+        let text = |sign, permission: &Permission| {
+            format!("{sign} permission of {name}: {} {}", permission.action, permission.pattern)
+        };
         steps.extend(
             permissions
                 .iter()
-                .filter(|it| !granted.contains(it))
-                .map(|it| Operation::Grant(name.clone(), it.clone()).step(&text('+', it))),
+                .filter(|permission| !granted.contains(permission))
+                .map(|permission| Operation::Grant(name.clone(), permission.clone()).step(&text('+', permission))),
         );
         revocations.extend(
             granted
                 .iter()
-                .filter(|it| !permissions.contains(it))
-                .map(|it| Operation::Revoke(name.clone(), it.clone()).step(&text('-', it))),
+                .filter(|permission| !permissions.contains(permission))
+                .map(|permission| Operation::Revoke(name.clone(), permission.clone()).step(&text('-', permission))),
         );
     }
     steps.extend(revocations);
@@ -163,13 +168,13 @@ struct Difference {
 impl Difference {
     fn of(subject: String, before: &LogConfig, after: &LogConfig) -> Result<Self, String> {
         let mut difference = Self { subject, ..Self::default() };
-        for setting in LOG_SETTINGS.iter().filter(|it| it.has_flag()) {
+        for setting in LOG_SETTINGS.iter().filter(|setting| setting.has_flag()) {
             let [old, new] = [before, after].map(|config| setting.get(config).unwrap_or(setting.default));
             if old == new || (setting.get(after).is_none() && KEPT_IF_OMITTED.contains(&setting.name)) {
                 continue;
             }
-            let [from, to] = [old, new].map(|it| {
-                if it == 0 && setting.default == 0 { setting.default_text.to_owned() } else { setting.text(it) }
+            let [from, to] = [old, new].map(|number| {
+                if number == 0 && setting.default == 0 { setting.default_text.to_owned() } else { setting.text(number) }
             });
             if !setting.is_alterable() {
                 return Err(format!("{}: {} is {from}, and cannot change", difference.subject, setting.name));
@@ -219,9 +224,10 @@ mod tests {
             ("cleanup_policy = 'compact,delete'", "cleanup_policy = 'compact'", Some(false)),
             ("", "trim_to_checkpoint = 'on'", Some(true)),
         ] {
-            let [old, new] = [before, after].map(|it| Definitions::parse(&format!("[logs.a]\n{it}")).expect("valid"));
+            let [old, new] =
+                [before, after].map(|settings| Definitions::parse(&format!("[logs.a]\n{settings}")).expect("valid"));
             assert_eq!(
-                changes(&old, &new).expect("possible").first().map(|it| it.keeps_less),
+                changes(&old, &new).expect("possible").first().map(|step| step.keeps_less),
                 expected,
                 "{before} to {after}"
             );

@@ -60,7 +60,9 @@ impl CreateArguments {
         let is_fast = self.fast || self.follow;
         let mut options =
             CreateOptions { pattern: self.pattern, is_full: self.full, is_fast, max_pause_ms: self.max_pause_ms };
-        let (mut older, mut recent, mut thinned_at) = (Vec::new(), Vec::new(), clock.monotonic());
+        let mut older = Vec::new();
+        let mut recent = Vec::new();
+        let mut thinned_at = clock.monotonic();
         let mut is_first = true;
         let mut has_succeeded = false;
         loop {

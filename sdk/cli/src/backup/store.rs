@@ -30,7 +30,7 @@ impl StoreArguments {
         environment: &Environment,
     ) -> Result<(Backups, ProgressBar), Failure> {
         let location = Location { address: self.store.clone(), key_file: self.key_file.clone() };
-        if let Some(directory) = location.directory().filter(|it| !is_new && !it.exists()) {
+        if let Some(directory) = location.directory().filter(|directory| !is_new && !directory.exists()) {
             return Err(Failure::Refused(format!("there is no store {}: check --store", directory.display())));
         }
         let store = if is_new { location.create(cloud, environment) } else { location.open(cloud, environment) };

@@ -51,17 +51,22 @@ pub struct ReadArguments {
 
 pub(crate) async fn run(arguments: &ReadArguments, client: &Client, environment: &Environment) -> Result<(), Failure> {
     let log: LogArgument = arguments.log.parse()?;
-    let (mut counts, started) = (Counts::default(), environment.clock.monotonic());
+    let mut counts = Counts::default();
+    let started = environment.clock.monotonic();
     let elapsed = || environment.clock.monotonic().saturating_sub(started);
     let estimate = if arguments.resync {
         resync(client, &log, &mut counts, elapsed).await?
     } else {
-        read(arguments, client, &log, &mut counts).await.map(|()| None)?
+        read(arguments, client, &log, &mut counts).await?;
+        None
     };
-    let (Counts { records, bytes }, elapsed) = (counts, elapsed());
-    let remaining = estimate.map(|(at, estimated)| [estimated, elapsed.saturating_sub(at)].map(|it| it.as_secs_f64()));
+    let Counts { records, bytes } = counts;
+    let elapsed = elapsed();
+    let remaining =
+        estimate.map(|(at, estimated)| [estimated, elapsed.saturating_sub(at)].map(|duration| duration.as_secs_f64()));
 
-    let (rate, megabytes) = (per_second(records, elapsed), per_second(bytes, elapsed) / 1e6);
+    let rate = per_second(records, elapsed);
+    let megabytes = per_second(bytes, elapsed) / 1e6;
     if arguments.json {
         output::print_json(&json!({
             "log": log.name.as_str(),

@@ -78,7 +78,8 @@ pub(crate) struct RetireArguments {
 impl InitArguments {
     pub(super) fn run(self, now: Timestamp) -> Result<(), Failure> {
         let created = Ca::create(&self.directory, Validity::starting(now, self.valid))?;
-        let (path, until) = (self.directory.display(), utc(created.authority.certificate().expires_at));
+        let path = self.directory.display();
+        let until = utc(created.authority.certificate().expires_at);
         writeln!(std::io::stdout(), "created a CA in {path}, valid until {until}")?;
         report(&format!(
             "next: `quipu certs node N --ca {path} --out DIR` for each node, \
@@ -91,7 +92,8 @@ impl InitArguments {
 impl RotateArguments {
     pub(super) fn run(self, now: Timestamp) -> Result<(), Failure> {
         let rotated = Ca::rotate(&self.directory, Validity::starting(now, self.valid))?;
-        let (path, until) = (self.directory.display(), utc(rotated.authority.certificate().expires_at));
+        let path = self.directory.display();
+        let until = utc(rotated.authority.certificate().expires_at);
         writeln!(std::io::stdout(), "added a new CA to {path}, valid until {until}")?;
         report(&format!(
             "next: `quipu certs trust --ca {path} --out DIR` for every node and client. \

@@ -28,7 +28,7 @@ impl Directory {
     /// Locks the directory at `path`. Creates it if it is missing.
     pub(super) fn create(path: &Path) -> Result<Self, Failure> {
         let missing: Vec<&Path> =
-            path.ancestors().take_while(|it| !it.as_os_str().is_empty() && !it.exists()).collect();
+            path.ancestors().take_while(|ancestor| !ancestor.as_os_str().is_empty() && !ancestor.exists()).collect();
         let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
         let created = created.and_then(|()| missing.into_iter().try_for_each(sync_parent));
         created.map_err(|error| Failure::system(format_args!("create {}", path.display()), &error))?;

@@ -107,7 +107,8 @@ impl NodeArguments {
         if out.join(AUTHORITY_KEY_FILE).exists() {
             report(&format!("{} has the CA's key, with which anybody can act as any node or user", out.display()));
         }
-        let (out, node) = (out.display(), self.node);
+        let out = out.display();
+        let node = self.node;
         report(&format!("next: copy {out} to node {node}, and pass it to `quipu serve --certs`"));
         Ok(())
     }
@@ -129,10 +130,12 @@ impl UserArguments {
 
 impl IssueArguments {
     fn run(&self, holder: &Holder, now: Timestamp) -> Result<(), Failure> {
-        let (ca, validity) = (Ca::read(&self.ca)?, Validity::starting(now, self.valid));
+        let ca = Ca::read(&self.ca)?;
+        let validity = Validity::starting(now, self.valid);
         let ca_ends = ca.authority.certificate().expires_at;
         if ca_ends < now {
-            let (path, ended) = (self.ca.display(), utc(ca_ends));
+            let path = self.ca.display();
+            let ended = utc(ca_ends);
             return Err(Failure::Refused(format!("the CA expired at {ended}: run `quipu certs rotate-ca {path}`")));
         }
         print_issued(&holder.issue(&ca, &self.out, validity)?, &self.out)?;
@@ -220,11 +223,13 @@ pub(super) fn trust(trusted: &[CertificateInfo], out: &Path) -> Result<(), Failu
 
 /// Returns the refusal to replace the certificate of another holder.
 pub(super) fn occupied(out: &Path, other: &CertificateInfo) -> Failure {
-    let (out, holder) = (out.display(), holder(other));
+    let out = out.display();
+    let holder = holder(other);
     Failure::Refused(format!("{out} has the certificate of {holder}: choose another directory with --out"))
 }
 
 pub(super) fn print_issued(certificate: &CertificateInfo, out: &Path) -> Result<(), Failure> {
-    let (holder, until) = (holder(certificate), utc(certificate.expires_at));
+    let holder = holder(certificate);
+    let until = utc(certificate.expires_at);
     Ok(writeln!(std::io::stdout(), "wrote the certificate of {holder} to {}, valid until {until}", out.display())?)
 }

@@ -113,16 +113,17 @@ impl TokensArguments {
     pub(super) async fn run(self, client: &Client) -> Result<(), Failure> {
         let tokens = client.access().join_tokens().await.map_err(Failure::from_access_query)?;
         let mut table = Table::new(["id", " node", "hosts", "creator", "ends", "redeemed for the key"]);
-        for it in &tokens {
-            let key = it.redeemed_for.map(|key| key.to_string());
+        for token in &tokens {
+            let key = token.redeemed_for.map(|key| key.to_string());
             if self.json {
                 output::print_json(&json!({
-                    "id": it.id, "node": it.node.get(), "hosts": it.hosts, "creator": it.creator,
-                    "ends_at_ms": it.ends_at.get(), "key_id": key,
+                    "id": token.id, "node": token.node.get(), "hosts": token.hosts, "creator": token.creator,
+                    "ends_at_ms": token.ends_at.get(), "key_id": key,
                 }))?;
             }
-            let (hosts, key) = (it.hosts.join(","), key.unwrap_or_else(|| "-".to_owned()));
-            table.row([&it.id, &it.node, &hosts, &it.creator, &utc(it.ends_at), &key]);
+            let hosts = token.hosts.join(",");
+            let key = key.unwrap_or_else(|| "-".to_owned());
+            table.row([&token.id, &token.node, &hosts, &token.creator, &utc(token.ends_at), &key]);
         }
         match (self.json, tokens.is_empty()) {
             (true, _) => {}
@@ -139,8 +140,10 @@ impl RevokeTokenArguments {
         if self.id.len() != 16 || !self.id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(Failure::Usage("expected the 16 digits of an id from `quipu certs tokens`".to_owned()));
         }
-        let (access, id) = (client.access(), self.id.to_lowercase());
-        let known = access.join_tokens().await.map_err(Failure::from_access_query)?.into_iter().find(|it| it.id == id);
+        let access = client.access();
+        let id = self.id.to_lowercase();
+        let known =
+            access.join_tokens().await.map_err(Failure::from_access_query)?.into_iter().find(|token| token.id == id);
         if !access.revoke_join_token(&id).await? {
             return Err(Failure::Refused(format!("there is no join token {id}: see `quipu certs tokens`")));
         }
@@ -165,7 +168,8 @@ impl JoinArguments {
             (Some(file), _) => read_text(file)?,
             (None, Some(token)) => token,
             (None, None) => {
-                let (input, mut line) = (std::io::stdin(), String::new());
+                let input = std::io::stdin();
+                let mut line = String::new();
                 if input.is_terminal() {
                     report("paste the token of `quipu certs token`, and press Enter");
                 }
@@ -184,7 +188,8 @@ pub(super) async fn redeem(
     addresses: &[String],
     environment: &Environment,
 ) -> Result<(), Failure> {
-    let (directory, authorities) = (Directory::of_holder(out)?, token.authorities_pem());
+    let directory = Directory::of_holder(out)?;
+    let authorities = token.authorities_pem();
     if let Some(other) = directory.certificate().filter(|former| !matches!(former.subject, Some(Subject::Node(_)))) {
         return Err(occupied(out, &other));
     }

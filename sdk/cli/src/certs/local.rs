@@ -61,7 +61,8 @@ impl LocalCertificates {
     /// If a file cannot be written, or the CA of existing certificates is lost.
     pub fn renew(&self, clock: &Arc<dyn Clock>) -> Result<(), Failure> {
         let _lock = Directory::create(&self.root)?;
-        let (now, holders) = (clock.wall(), self.holders());
+        let now = clock.wall();
+        let holders = self.holders();
         let soon = Validity::starting(now, RENEW_WITHIN).until;
         let lasts = |path: &Path, holder: &Holder| {
             let own = SystemTls::open(path, Arc::clone(clock)).ok().and_then(|tls| tls.own());
@@ -71,7 +72,8 @@ impl LocalCertificates {
         if due.is_empty() {
             return Ok(());
         }
-        let (path, of_ca) = (self.root.join("ca"), Validity::starting(now, Validity::AUTHORITY));
+        let path = self.root.join("ca");
+        let of_ca = Validity::starting(now, Validity::AUTHORITY);
         // A second CA would lock out the clients that have a copy of their files.
         let had_ca = path.join(AUTHORITIES_FILE).exists()
             || holders.iter().any(|(directory, _)| directory.join(CERTIFICATE_FILE).exists());

@@ -229,7 +229,7 @@ fn local_certificates_are_renewed_only_if_they_expire_soon_or_are_unusable() {
     let mut scratch = Scratch::new();
     let all = ["certs/node-1", "certs/node-2", "certs/admin"];
     scratch.renew_local().expect("they are made");
-    assert_eq!(all.map(|it| scratch.path(it).join("ca.key").exists()), [true, false, false]);
+    assert_eq!(all.map(|directory| scratch.path(directory).join("ca.key").exists()), [true, false, false]);
     // The CA nearly expires on day 3,640.
     for (day, damaged, renewed, cas) in [
         (300, None, [false; 3], 1),
@@ -237,14 +237,17 @@ fn local_certificates_are_renewed_only_if_they_expire_soon_or_are_unusable() {
         (340, None, [true, false, true], 1),
         (3_640, None, [true; 3], 2),
     ] {
-        let before = all.map(|it| (it, scratch.certificate(it).key));
+        let before = all.map(|directory| (directory, scratch.certificate(directory).key));
         scratch.day = day;
         if let Some(file) = damaged {
             fs::write(scratch.path(file), "").expect("is written");
         }
         scratch.renew_local().expect("they are renewed");
-        assert_eq!(before.map(|(it, key)| scratch.certificate(it).key != key), renewed, "day {day}");
-        assert!(all.iter().all(|it| scratch.is_usable(it) && scratch.trusted(it).len() == cas), "day {day}");
+        assert_eq!(before.map(|(directory, key)| scratch.certificate(directory).key != key), renewed, "day {day}");
+        assert!(
+            all.iter().all(|directory| scratch.is_usable(directory) && scratch.trusted(directory).len() == cas),
+            "day {day}"
+        );
     }
 }
 

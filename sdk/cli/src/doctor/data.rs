@@ -32,7 +32,7 @@ pub(super) fn check(survey: &Survey) -> Vec<Finding> {
 
 fn majorities(Survey { status, .. }: &Survey) -> Vec<Finding> {
     let names = |problems: &GroupProblems| {
-        let named: Vec<&str> = problems.first.iter().take(5).map(|it| it.name.as_str()).collect();
+        let named: Vec<&str> = problems.first.iter().take(5).map(|problem| problem.name.as_str()).collect();
         match (named.join(", "), problems.count.saturating_sub(named.len() as u64)) {
             (named, 0) => named,
             (named, more) if named.is_empty() => counted(more, "log", "logs"),
@@ -106,10 +106,11 @@ fn growth(survey: &Survey) -> Vec<Finding> {
     });
     let per_day = |content: &LogContent| u128::from(content.bytes) * 86_400_000 / u128::from(content.age_ms);
     let mut logs: Vec<_> = unlimited.map(|(log, content)| (log, content, per_day(content))).collect();
-    logs.sort_by_key(|it| Reverse(it.2));
+    logs.sort_by_key(|&(_, _, rate)| Reverse(rate));
     let total: u128 = logs.iter().map(|(log, _, rate)| rate * u128::from(log.config.replicas.unwrap_or(1))).sum();
     let finding = || {
-        let ((log, content, rate), free) = (logs.first()?, nodes.iter().filter_map(|node| node.disk?.free).min()?);
+        let (log, content, rate) = logs.first()?;
+        let free = nodes.iter().filter_map(|node| node.disk?.free).min()?;
         let left = (u128::from(free) * nodes.len() as u128 * 86_400_000).checked_div(total)?;
         let full = utc(Timestamp::new(survey.now.get() + i64::try_from(left).ok().filter(|ms| *ms < HORIZON_MS)?))?;
         let limit = content.bytes.saturating_add(free / 2 / logs.len() as u64);
@@ -122,7 +123,8 @@ fn growth(survey: &Survey) -> Vec<Finding> {
 }
 
 fn holds(survey: &Survey) -> Vec<Finding> {
-    let cursors = survey.logs.values().flat_map(|(log, content)| content.cursors.iter().map(move |it| (log, it)));
+    let cursors =
+        survey.logs.values().flat_map(|(log, content)| content.cursors.iter().map(move |cursor| (log, cursor)));
     let forgotten = cursors.filter(|(_, cursor)| cursor.held_bytes > 0).filter_map(|(log, cursor)| {
         let is_costly = log.config.retention_bytes.is_some_and(|kept| cursor.held_bytes / 2 > kept);
         let idle = Some(survey.since(cursor.committed_at)).filter(|idle| *idle > if is_costly { MAX_COSTLY_HOLD } else { HOUR })?;
@@ -193,9 +195,12 @@ fn state_finding(log: &str, kind: StateReportKind, replicas: &[&str]) -> Option<
 }
 
 fn groups(survey: &Survey) -> Vec<Finding> {
-    let readers = survey.reader_groups.iter().filter(|it| it.members == 0).map(|it| it.name.as_str());
-    let consumers =
-        survey.consumer_groups.iter().filter(|it| it.members == 0 && it.lag > 0).map(|it| it.group.as_str());
+    let readers = survey.reader_groups.iter().filter(|group| group.members == 0).map(|group| group.name.as_str());
+    let consumers = survey
+        .consumer_groups
+        .iter()
+        .filter(|group| group.members == 0 && group.lag > 0)
+        .map(|group| group.group.as_str());
     let finding = |name| {
         Warning.of("group", name, format!("the group {name} has no members")).advice(
             "Start its readers. Delete it only if it is not needed: Kafka's consumers lose their offsets.",
@@ -207,15 +212,16 @@ fn groups(survey: &Survey) -> Vec<Finding> {
 
 fn transaction(survey: &Survey) -> Vec<Finding> {
     let Some(held_up) = &survey.transaction else { return Vec::new() };
-    let (it, id) = (&held_up.transaction, &held_up.transaction.transactional_id);
-    let [age, left] =
-        [it.age_ms, it.timeout_ms.saturating_sub(it.age_ms)].map(|ms| TimeSpan(Duration::from_millis(ms)));
+    let transaction = &held_up.transaction;
+    let id = &held_up.transaction.transactional_id;
+    let [age, left] = [transaction.age_ms, transaction.timeout_ms.saturating_sub(transaction.age_ms)]
+        .map(|ms| TimeSpan(Duration::from_millis(ms)));
     let finding = Warning.of(
         "transaction",
         id,
-        format!("a transaction of {id} is {} after {age}, and holds up {}", it.state(), held_up.summary()),
+        format!("a transaction of {id} is {} after {age}, and holds up {}", transaction.state(), held_up.summary()),
     );
-    vec![if it.state().is_ending() {
+    vec![if transaction.state().is_ending() {
         finding.advice(
             "Its outcome is final, but one of its logs does not store it. Find that log:",
             command_line("transaction describe", &[id], ""),
@@ -223,7 +229,7 @@ fn transaction(survey: &Survey) -> Vec<Finding> {
     } else {
         finding.advice(
             format!("It times out in {left}. If its producer is gone for good, discard its records:"),
-            command_line("transaction abort", &[id], &format!("--number {}", it.number)),
+            command_line("transaction abort", &[id], &format!("--number {}", transaction.number)),
         )
     }]
 }
@@ -233,9 +239,9 @@ fn backup(survey: &Survey) -> Vec<Finding> {
         .nodes
         .values()
         .flat_map(|node| &node.backups)
-        .filter(|it| it.pattern.is_empty())
-        .max_by_key(|it| it.created_at);
-    let (title, store) = match newest.map(|it| (survey.since(it.created_at), quoted(&it.store))) {
+        .filter(|backup| backup.pattern.is_empty())
+        .max_by_key(|backup| backup.created_at);
+    let (title, store) = match newest.map(|backup| (survey.since(backup.created_at), quoted(&backup.store))) {
         Some((age, store)) if age > MAX_BACKUP_AGE => (format!("the last backup is {} old", TimeSpan(age)), store),
         None if !survey.nodes.is_empty() && survey.status.logs > 0 => {
             ("the cluster has no backup".to_owned(), "STORE".to_owned())
@@ -250,7 +256,8 @@ fn backup(survey: &Survey) -> Vec<Finding> {
 
 fn users(survey: &Survey) -> Vec<Finding> {
     let found = survey.users.iter().filter_map(|user| {
-        let permission = user.permissions.iter().find(|it| it.allows_all(Action::Administer, &LogPattern::all()))?;
+        let permission =
+            user.permissions.iter().find(|permission| permission.allows_all(Action::Administer, &LogPattern::all()))?;
         Some(Warning.of("administrator", &user.name, format!("the user {} may do everything", user.name)).advice(
             "A leak of its login exposes all logs. Grant it the actions that it needs, then:",
             command_line("access revoke", &[user.name.as_str(), "administer", permission.pattern.as_str()], ""),

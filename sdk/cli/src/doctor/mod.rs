@@ -53,7 +53,9 @@ impl DoctorArguments {
         let scope = Scope::new(connection.timeout().unwrap_or(Duration::from_secs(5)));
         let survey = Survey::take(&client, &connection.prepare(environment)?.1, &self.site, &scope).await?;
         let mut findings = findings(&survey, &self.site);
-        findings.retain(|it| !self.ignore.iter().any(|ignored| ignored == it.check || *ignored == it.name()));
+        findings.retain(|finding| {
+            !self.ignore.iter().any(|ignored| ignored == finding.check || *ignored == finding.name())
+        });
         let printed =
             if self.json { output::print_json(&json!({ "findings": findings })) } else { print(&survey, &findings) };
         match findings.len() {
@@ -80,7 +82,7 @@ fn print(survey: &Survey, findings: &[Finding]) -> std::io::Result<()> {
     for finding in findings {
         let color = if finding.severity == Severity::Problem { AnsiColors::Red } else { AnsiColors::Yellow };
         let [title, reason, name] =
-            [&finding.title, &finding.reason, &format!("[{}]", finding.name())].map(|it| escaped(it));
+            [&finding.title, &finding.reason, &format!("[{}]", finding.name())].map(|text| escaped(text));
         writeln!(output, "{}: {} {}\n  {reason}", finding.severity.name().color(color), title.bold(), name.dimmed())?;
         writeln!(output, "  $ {}\n", escaped(&finding.command).cyan())?;
     }

@@ -87,7 +87,8 @@ fn cut_link(node: &NodeStatus, _: &Survey, _: &Site) -> Option<Finding> {
 
 fn full_disk(node: &NodeStatus, survey: &Survey, _: &Site) -> Option<Finding> {
     let severity = if node.low_space.is_some() { Problem } else { Warning };
-    let (finding, disk) = (severity.of("full-disk", node.id, disks::shortage(node)?), node.disk.unwrap_or_default());
+    let finding = severity.of("full-disk", node.id, disks::shortage(node)?);
+    let disk = node.disk.unwrap_or_default();
     let Some(largest) = node.largest_logs.first().filter(|log| log.bytes > disk.other_files.max(disk.checkpoints))
     else {
         return Some(finding.advice(
@@ -95,7 +96,8 @@ fn full_disk(node: &NodeStatus, survey: &Survey, _: &Site) -> Option<Finding> {
             "quipu status --disks",
         ));
     };
-    let (log, size) = (&largest.log, ByteCount(largest.bytes));
+    let log = &largest.log;
+    let size = ByteCount(largest.bytes);
     Some(match &largest.hold {
         Some(hold) => finding.advice(
             format!("A hold keeps most of {log}, which has {size}. Without it, its reader may have to resync."),
@@ -114,14 +116,16 @@ fn replicas(
     site: &Site,
 ) -> Option<Finding> {
     let count = counted(Some(absent.count).filter(|count| *count > 0)?, "replica", "replicas");
-    let example = absent.first.first().map(|it| format!("{}: {}. ", it.name, it.reason)).unwrap_or_default();
-    Some(match node.state == NodeState::Resyncing || node.low_space.is_some() {
-        true => Problem
+    let example =
+        absent.first.first().map(|replica| format!("{}: {}. ", replica.name, replica.reason)).unwrap_or_default();
+    Some(if node.state == NodeState::Resyncing || node.low_space.is_some() {
+        Problem
             .of("resync", id, format!("node {id} is behind with {count}"))
-            .advice(format!("{example}It catches up by itself. Stop no other node until then."), "quipu top"),
-        false => Problem
+            .advice(format!("{example}It catches up by itself. Stop no other node until then."), "quipu top")
+    } else {
+        Problem
             .of("failed-replicas", id, format!("node {id} lacks {count}"))
-            .advice(format!("{example}Check its log and its disk."), filled(&site.restart_command, node)),
+            .advice(format!("{example}Check its log and its disk."), filled(&site.restart_command, node))
     })
 }
 
@@ -134,8 +138,9 @@ fn slow_disk(NodeStatus { id, disk_stalled, .. }: &NodeStatus, survey: &Survey, 
         )
     } else {
         let samples = survey.nodes.get(id)?.activity.iter().rev().take(FSYNC_SAMPLES);
-        let (ms, count) =
-            samples.fold((0, 0), |(ms, count), it| (it.fsync_ms.saturating_add(ms), it.fsyncs.saturating_add(count)));
+        let (ms, count) = samples.fold((0, 0), |(ms, count), sample| {
+            (sample.fsync_ms.saturating_add(ms), sample.fsyncs.saturating_add(count))
+        });
         let mean = ms.checked_div(count).filter(|mean| *mean > MAX_FSYNC_MS && ms >= MIN_SYNCING_MS)?;
         Warning.of("slow-fsync", id, format!("an fsync on node {id} takes about {mean} ms"))
     };
@@ -198,9 +203,10 @@ fn archive(NodeStatus { id, archive, .. }: &NodeStatus, _: &Survey, _: &Site) ->
 
 fn clock(node: &NodeStatus, survey: &Survey, _: &Site) -> Option<Finding> {
     // One wrong clock also shifts the medians of its peers.
-    let largest = survey.status.nodes.iter().filter_map(|it| Some(it.clock_ahead_ms?.unsigned_abs())).max()?;
+    let largest = survey.status.nodes.iter().filter_map(|other| Some(other.clock_ahead_ms?.unsigned_abs())).max()?;
     let ms = node.clock_ahead_ms.filter(|ms| ms.unsigned_abs() > MAX_SKEW_MS.max(largest / 4 * 3))?;
-    let (skew, side) = (TimeSpan(Duration::from_millis(ms.unsigned_abs())), if ms < 0 { "behind" } else { "ahead" });
+    let skew = TimeSpan(Duration::from_millis(ms.unsigned_abs()));
+    let side = if ms < 0 { "behind" } else { "ahead" };
     Some(Warning.of("clock", node.id, format!("the clock of node {} is {skew} {side}", node.id)).advice(
         "With a large skew, a node trims no log by age, and misjudges certificates.",
         filled("ssh {host} sudo timedatectl set-ntp true", node),
@@ -225,7 +231,7 @@ fn authority(node: &NodeStatus, survey: &Survey, _: &Site) -> Option<Finding> {
 }
 
 fn plaintext(node: &NodeStatus, _: &Survey, site: &Site) -> Option<Finding> {
-    node.security.filter(|it| it.allows_plaintext)?;
+    node.security.filter(|security| security.allows_plaintext)?;
     Some(Warning.of("plaintext", node.id, format!("node {} accepts clients without a login", node.id)).advice(
         "They may do everything. Remove security.allow_plaintext, and restart it.",
         filled(&site.restart_command, node),
@@ -235,7 +241,7 @@ fn plaintext(node: &NodeStatus, _: &Survey, site: &Site) -> Option<Finding> {
 /// Names each version or setting that is not equal on all nodes. The node with the rarest value should change.
 fn differences(survey: &Survey, site: &Site) -> Vec<Finding> {
     let described = survey.status.nodes.iter().filter_map(|node| {
-        let settings = survey.nodes.get(&node.id)?.settings.iter().filter_map(|it| it.split_once('='));
+        let settings = survey.nodes.get(&node.id)?.settings.iter().filter_map(|setting| setting.split_once('='));
         // Versions are compared without build metadata, such as `+unoptimized`.
         let version = node.version.split_once('+').map_or(node.version.as_str(), |(release, _)| release);
         Some((node, settings.chain([("version", version)]).collect()))

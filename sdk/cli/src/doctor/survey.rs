@@ -93,12 +93,17 @@ impl Parts<'_> {
         if !is_wanted || self.scope.refused.lock().contains_key(name) {
             return None;
         }
-        let (list, reason) =
-            match self.environment.clock.timeout(self.scope.timeout, call).await.map(|it| it.map_err(E::into)) {
-                Ok(Ok(part)) => return Some(part),
-                Ok(Err(Failure::Refused(reason))) => (&self.scope.refused, reason),
-                _ => (&self.unchecked, "no answer came in time".to_owned()),
-            };
+        let (list, reason) = match self
+            .environment
+            .clock
+            .timeout(self.scope.timeout, call)
+            .await
+            .map(|outcome| outcome.map_err(E::into))
+        {
+            Ok(Ok(part)) => return Some(part),
+            Ok(Err(Failure::Refused(reason))) => (&self.scope.refused, reason),
+            _ => (&self.unchecked, "no answer came in time".to_owned()),
+        };
         list.lock().insert(name, reason);
         None
     }
@@ -124,12 +129,13 @@ impl Survey {
         let parts = &Parts { scope, environment, unchecked: Mutex::default() };
         let (down, up): (Vec<_>, Vec<_>) = status.nodes.iter().partition(|node| node.state == NodeState::Down);
         let unavailable: BTreeSet<_> =
-            status.without_majority.first.iter().chain(&status.lost.first).map(|it| it.group).collect();
+            status.without_majority.first.iter().chain(&status.lost.first).map(|problem| problem.group).collect();
         let has_catalog = !unavailable.contains(&LogId::CATALOG.get());
         let logs = |selection, limit| {
             parts.get("logs", true, client.inspect_logs(LogQuery { selection, limit, ..LogQuery::default() }))
         };
-        let (placement, access) = (client.placement(), client.access());
+        let placement = client.placement();
+        let access = client.access();
         let (outages, nodes, largest, with_cursors, few_copies, placement, reader_groups, consumer_groups, users) = tokio::join!(
             join_all(down.iter().map(|node| outage(node, environment, site))),
             join_all(up.iter().map(|node| parts.get(
@@ -156,7 +162,7 @@ impl Survey {
         let logs = with_cursors.into_iter().chain(few_copies).chain(largest).flat_map(|page| page.logs);
         Ok(Self {
             now: environment.clock.wall(),
-            placement: placement.map(|it| it.nodes).unwrap_or_default(),
+            placement: placement.map(|placement| placement.nodes).unwrap_or_default(),
             nodes: up.iter().zip(nodes).filter_map(|(node, facts)| Some((node.id, facts?))).collect(),
             outages: down.iter().map(|node| node.id).zip(outages).collect(),
             logs: logs.filter_map(|(log, content)| Some((log.id, (log, content?)))).collect(),
@@ -185,9 +191,10 @@ impl Survey {
 }
 
 async fn old_transaction(client: &Client) -> Result<Option<HeldUp>, Failure> {
-    let is_old = |it: &TransactionDescription| it.age_ms > OLD_TRANSACTION_MS;
+    let is_old = |transaction: &TransactionDescription| transaction.age_ms > OLD_TRANSACTION_MS;
     let Some(oldest) = client.transactions(false).await?.into_iter().find(is_old) else { return Ok(None) };
-    Ok(Some(HeldUp::by(client, &oldest.transactional_id.parse()?).await?).filter(|it| is_old(&it.transaction)))
+    Ok(Some(HeldUp::by(client, &oldest.transactional_id.parse()?).await?)
+        .filter(|held_up| is_old(&held_up.transaction)))
 }
 
 /// Connects to a node that is down. The kernel accepts a connection even for a process that is stopped.
@@ -224,7 +231,7 @@ async fn outage(node: &NodeStatus, environment: &Environment, site: &Site) -> Ou
 
 /// Tries the discard port, which a running machine refuses, unless a firewall hides it.
 async fn machine_answers(node: &NodeStatus, environment: &Environment) -> bool {
-    let address = format!("{}:9", node.address.rsplit_once(':').map_or("", |it| it.0));
+    let address = format!("{}:9", node.address.rsplit_once(':').map_or("", |(host, _)| host));
     let connected = environment.clock.timeout(PROBE_TIMEOUT, environment.network.connect(&address)).await;
-    connected.is_ok_and(|it| it.err().is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused))
+    connected.is_ok_and(|outcome| outcome.err().is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused))
 }

@@ -57,7 +57,7 @@ fn healthy() -> Survey {
     let log = LogSummary { name: "t/0".parse().expect("a name"), id: LogId::new(1), config, replicas_will_grow: false };
     Survey {
         now: Timestamp::new(NOW),
-        nodes: status.nodes.iter().map(|it| (it.id, facts.clone())).collect(),
+        nodes: status.nodes.iter().map(|node| (node.id, facts.clone())).collect(),
         status,
         placement: none(),
         outages: none(),
@@ -77,7 +77,8 @@ fn check(change: impl FnOnce(&mut Survey), expected: &str) {
     change(&mut survey);
     let site =
         Site { restart_command: "restart {host}".to_owned(), renew_command: "renew {node}".to_owned(), node_dir: None };
-    let found: Vec<_> = findings(&survey, &site).iter().map(|it| format!("{} $ {}", it.title, it.command)).collect();
+    let found: Vec<_> =
+        findings(&survey, &site).iter().map(|finding| format!("{} $ {}", finding.title, finding.command)).collect();
     assert!(found.len() == usize::from(!expected.is_empty()) && found.concat().ends_with(expected), "{found:?}");
 }
 
@@ -92,13 +93,16 @@ fn last_node(survey: &mut Survey) -> &mut InspectNodeResponse {
 #[test]
 fn risks_of_nodes_are_found() {
     check(|_| (), "");
-    check(|it| it.status.nodes[1].version = "2".to_owned(), "differ in version $ restart n2");
-    check(|it| it.status.nodes[1].version = "1+unoptimized".to_owned(), "");
-    check(|it| last_node(it).settings.push("a.b=1".to_owned()), "differ in a.b $ restart n3");
-    check(|it| it.status.nodes[0].clock_ahead_ms = Some(-9_000), "behind $ ssh n1 sudo timedatectl set-ntp true");
+    check(|survey| survey.status.nodes[1].version = "2".to_owned(), "differ in version $ restart n2");
+    check(|survey| survey.status.nodes[1].version = "1+unoptimized".to_owned(), "");
+    check(|survey| last_node(survey).settings.push("a.b=1".to_owned()), "differ in a.b $ restart n3");
+    check(
+        |survey| survey.status.nodes[0].clock_ahead_ms = Some(-9_000),
+        "behind $ ssh n1 sudo timedatectl set-ntp true",
+    );
     let sample = |fsyncs, fsync_ms| ActivitySample { fsyncs, fsync_ms, ..none() };
-    check(|it| last_node(it).activity.push(sample(1, 200)), "");
-    check(|it| last_node(it).activity.push(sample(100, 9_000)), "90 ms $ quipu node drain 3");
+    check(|survey| last_node(survey).activity.push(sample(1, 200)), "");
+    check(|survey| last_node(survey).activity.push(sample(100, 9_000)), "90 ms $ quipu node drain 3");
     let [certificate_expires_at, authority_expires_at] = [11, 99].map(|day| Timestamp::new(day * DAY_MS));
     let security = NodeSecurity {
         certificate_expires_at,
@@ -107,7 +111,7 @@ fn risks_of_nodes_are_found() {
         allows_plaintext: false,
         plaintext_connections: 0,
     };
-    check(|it| it.status.nodes[1].security = Some(security), "$ renew 2");
+    check(|survey| survey.status.nodes[1].security = Some(security), "$ renew 2");
 }
 
 #[test]
@@ -124,19 +128,19 @@ fn nodes_that_cannot_read_each_others_uploads_are_found() {
     check(with_keys([&[1, 2], &[2, 1], &[1, 2]]), "");
     check(with_keys([&[1], &[1], &[]]), "node 3 has no archive.key_file, and node 1 has one $ quipu status --json");
     check(with_keys([&[1], &[2, 1], &[1, 2]]), "of node 1 lacks the first key of node 2 $ quipu status --json");
-    check(|it| it.status.nodes[1].archive.has_store = true, "and node 2 has one $ quipu status --json");
+    check(|survey| survey.status.nodes[1].archive.has_store = true, "and node 2 has one $ quipu status --json");
 }
 
 #[test]
 fn risks_of_data_are_found() {
-    check(|it| log(it).0.config.replicas = Some(1), "1 copy $ quipu topic alter t --replicas 3");
-    check(|it| it.status.zone_risks.count = 2, "one zone: 2 logs $ quipu rebalance");
-    check(|it| log(it).1.bytes = 100_000, "full on 1970-01-21 $ quipu topic alter t --retention-bytes 600000");
+    check(|survey| log(survey).0.config.replicas = Some(1), "1 copy $ quipu topic alter t --replicas 3");
+    check(|survey| survey.status.zone_risks.count = 2, "one zone: 2 logs $ quipu rebalance");
+    check(|survey| log(survey).1.bytes = 100_000, "full on 1970-01-21 $ quipu topic alter t --retention-bytes 600000");
     let hold = |committed_at| InspectedCursor { name: "a b".to_owned(), held_bytes: 9, committed_at, ..none() };
-    check(|it| log(it).1.cursors.push(hold(NOW - 60_000)), "");
-    check(|it| log(it).1.cursors.push(hold(0)), "$ quipu cursor release t/0 'a b'");
+    check(|survey| log(survey).1.cursors.push(hold(NOW - 60_000)), "");
+    check(|survey| log(survey).1.cursors.push(hold(0)), "$ quipu cursor release t/0 'a b'");
     check(
-        |it| it.consumer_groups.push(ConsumerGroupSummary { group: "g".to_owned(), lag: 1, ..none() }),
+        |survey| survey.consumer_groups.push(ConsumerGroupSummary { group: "g".to_owned(), lag: 1, ..none() }),
         "$ quipu group delete g",
     );
     let transaction = quipu_sdk::TransactionDescription {
@@ -148,10 +152,10 @@ fn risks_of_data_are_found() {
     let logs =
         [("t/0".to_owned(), HeldLog { stable_end: 3, waiting: 5, readers: ["group g".to_owned()].into() })].into();
     check(
-        |it| it.transaction = Some(HeldUp { transaction, logs, groups: vec!["h".to_owned()] }),
+        |survey| survey.transaction = Some(HeldUp { transaction, logs, groups: vec!["h".to_owned()] }),
         "5 records in 1 log, for group g, group h $ quipu transaction abort a --number 7",
     );
-    check(|it| it.now = Timestamp::new(12 * DAY_MS), "old $ quipu backup create --store /b");
+    check(|survey| survey.now = Timestamp::new(12 * DAY_MS), "old $ quipu backup create --store /b");
     let user = UserDescription {
         name: "ann".parse().expect("a name"),
         created_at: none(),
@@ -161,5 +165,5 @@ fn risks_of_data_are_found() {
         quotas: none(),
         logs: 0,
     };
-    check(|it| it.users.push(user), "$ quipu access revoke ann administer '*'");
+    check(|survey| survey.users.push(user), "$ quipu access revoke ann administer '*'");
 }

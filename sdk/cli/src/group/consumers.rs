@@ -11,7 +11,8 @@ use crate::escape::escaped;
 pub(super) fn print(described: &ConsumerGroupDescription) -> io::Result<()> {
     let ConsumerGroupDescription { group, protocol, members, partitions } = described;
     let mut output = output::for_people();
-    let (id, count) = (escaped(&group.group), counted(group.members, "member", "members"));
+    let id = escaped(&group.group);
+    let count = counted(group.members, "member", "members");
     writeln!(
         output,
         "{id}: consumer group, {}, {count}, generation {}, lag {}",
@@ -26,17 +27,17 @@ pub(super) fn print(described: &ConsumerGroupDescription) -> io::Result<()> {
         let kind = if group.is_server_assigned { "consumer" } else { "classic" };
         writeln!(output, "group.protocol={kind}, type {}, assignor {}\n", text(&group.protocol_type), text(protocol))?;
         let mut table = Table::new(["MEMBER", "INSTANCE", "CLIENT", "HOST"]);
-        for it in members {
-            table.row([&text(&it.member), &text(it.instance()), &text(&it.client), &text(&it.host)]);
+        for member in members {
+            table.row([&text(&member.member), &text(member.instance()), &text(&member.client), &text(&member.host)]);
         }
         table.write(&mut output, "")?;
     }
     if !partitions.is_empty() {
         writeln!(output)?;
         let mut table = Table::new(["TOPIC", " PARTITION", " OFFSET", " END", " LAG", "MEMBER"]);
-        for it in partitions {
-            let [offset, end, lag] = [it.offset, it.end, it.lag].map(number);
-            table.row([&text(&it.topic), &it.partition, &offset, &end, &lag, &text(&it.member)]);
+        for partition in partitions {
+            let [offset, end, lag] = [partition.offset, partition.end, partition.lag].map(number);
+            table.row([&text(&partition.topic), &partition.partition, &offset, &end, &lag, &text(&partition.member)]);
         }
         table.write(&mut output, "")?;
     }
@@ -47,15 +48,15 @@ pub(super) fn to_json(described: &ConsumerGroupDescription) -> Value {
     let members = described
         .members
         .iter()
-        .map(|it| json!({ "member": it.member, "instance": it.instance, "client": it.client, "host": it.host }));
-    let partitions = described.partitions.iter().map(|it| {
+        .map(|member| json!({ "member": member.member, "instance": member.instance, "client": member.client, "host": member.host }));
+    let partitions = described.partitions.iter().map(|partition| {
         json!({
-            "topic": it.topic,
-            "partition": it.partition,
-            "offset": it.offset,
-            "end": it.end,
-            "lag": it.lag,
-            "member": non_empty(&it.member),
+            "topic": partition.topic,
+            "partition": partition.partition,
+            "offset": partition.offset,
+            "end": partition.end,
+            "lag": partition.lag,
+            "member": non_empty(&partition.member),
         })
     });
     let mut json = summary_to_json(&described.group);

@@ -165,7 +165,8 @@ async fn leave(mut reader: GroupReader, environment: &Environment, stop: &Cancel
         stop.cancelled().await;
         environment.clock.sleep(time).await;
     };
-    let (mut uncommitted, mut error) = (Vec::new(), None);
+    let mut uncommitted = Vec::new();
+    let mut error = None;
     let leaving = async {
         let flushed = tokio::select! {
             biased;

@@ -157,9 +157,9 @@ async fn describe_readers(
 async fn delete(DeleteArguments { mut groups, owner }: DeleteArguments, client: &Client) -> Result<(), Failure> {
     if let Some(owner) = &owner {
         let (readers, consumers) = all(client).await?;
-        let owned = readers.into_iter().filter(|it| it.owner.as_deref() == Some(owner.as_str()));
-        groups.extend(owned.map(|it| it.name.to_string()));
-        groups.extend(consumers.into_iter().filter(|it| it.owner == owner.as_str()).map(|it| it.group));
+        let owned = readers.into_iter().filter(|group| group.owner.as_deref() == Some(owner.as_str()));
+        groups.extend(owned.map(|group| group.name.to_string()));
+        groups.extend(consumers.into_iter().filter(|group| group.owner == owner.as_str()).map(|group| group.group));
     }
     let (mut readers, mut consumers) = (0, 0);
     for group in groups {
@@ -179,8 +179,12 @@ async fn delete(DeleteArguments { mut groups, owner }: DeleteArguments, client: 
         }
     }
     let mut deleted = Vec::new();
-    deleted.extend((readers > 0).then(|| counted(readers, "reader group", "reader groups")));
-    deleted.extend((consumers > 0).then(|| counted(consumers, "consumer group", "consumer groups")));
+    if readers > 0 {
+        deleted.push(counted(readers, "reader group", "reader groups"));
+    }
+    if consumers > 0 {
+        deleted.push(counted(consumers, "consumer group", "consumer groups"));
+    }
     let deleted = if deleted.is_empty() { "0 groups".to_owned() } else { deleted.join(" and ") };
     Ok(writeln!(std::io::stdout(), "deleted {deleted}")?)
 }
@@ -196,20 +200,32 @@ fn described(assignment: &LogAssignment) -> String {
 async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure> {
     let (readers, consumers) = all(client).await?;
     let mut table = Table::new(["GROUP", "KIND", "PATTERN", " MEMBERS", " LOGS", " LAG", " GENERATION", "OWNER"]);
-    for it in &readers {
-        let lag = if arguments.reader_lag { Some(reader_lag(&it.name, &it.pattern, client).await?) } else { None };
+    for group in &readers {
+        let lag =
+            if arguments.reader_lag { Some(reader_lag(&group.name, &group.pattern, client).await?) } else { None };
         if arguments.json {
-            output::print_json(&summary_to_json(it, lag))?;
+            output::print_json(&summary_to_json(group, lag))?;
         }
-        let (lag, owner) = (consumers::number(lag), it.owner.as_deref().unwrap_or("-"));
-        table.row([&it.name, &"reader", &it.pattern, &it.members, &it.logs, &lag, &it.generation, &owner]);
+        let lag = consumers::number(lag);
+        let owner = group.owner.as_deref().unwrap_or("-");
+        table.row([
+            &group.name,
+            &"reader",
+            &group.pattern,
+            &group.members,
+            &group.logs,
+            &lag,
+            &group.generation,
+            &owner,
+        ]);
     }
-    for it in &consumers {
+    for group in &consumers {
         if arguments.json {
-            output::print_json(&consumers::summary_to_json(it))?;
+            output::print_json(&consumers::summary_to_json(group))?;
         }
-        let (id, owner) = (escaped(&it.group), consumers::text(&it.owner));
-        table.row([&id, &"consumer", &"-", &it.members, &it.partitions, &it.lag, &it.generation, &owner]);
+        let id = escaped(&group.group);
+        let owner = consumers::text(&group.owner);
+        table.row([&id, &"consumer", &"-", &group.members, &group.partitions, &group.lag, &group.generation, &owner]);
     }
     if !arguments.json {
         table.write(&mut output::for_people(), "")?;
@@ -231,7 +247,8 @@ async fn reader_lag(group: &ReaderGroupName, pattern: &str, client: &Client) -> 
     let logs = client.logs(Some(pattern.parse()?)).into_stream().map_err(Failure::from);
     let lags = logs.map_ok(|log| async move {
         let cursor = client.group_cursor(group, &log.name).get().await?;
-        Ok(cursor.and_then(|it| it.range.end().get().checked_sub(it.position?.max(it.range.start()).get())))
+        Ok(cursor
+            .and_then(|cursor| cursor.range.end().get().checked_sub(cursor.position?.max(cursor.range.start()).get())))
     });
     lags.try_buffered(CONCURRENT_LOGS).try_fold(0, |sum, lag| future::ok(sum + lag.unwrap_or(0))).await
 }

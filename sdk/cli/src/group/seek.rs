@@ -72,8 +72,10 @@ pub(super) async fn run(arguments: SeekArguments, client: &Client, environment: 
         crate::report("there is no such group yet: these offsets create it");
     }
     let consumed = present.into_iter().flat_map(|group| group.partitions);
-    let before: BTreeMap<u32, u64> =
-        consumed.filter(|it| it.topic == topic.as_str()).filter_map(|it| Some((it.partition, it.offset?))).collect();
+    let before: BTreeMap<u32, u64> = consumed
+        .filter(|partition| partition.topic == topic.as_str())
+        .filter_map(|partition| Some((partition.partition, partition.offset?)))
+        .collect();
     if arguments.dry_run {
         crate::report("dry run: nothing is changed");
     } else {

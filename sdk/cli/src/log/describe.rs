@@ -56,13 +56,15 @@ pub(super) async fn run(arguments: DescribeArguments, client: &Client) -> Result
     } else if let Some(delay) = described.retention_delay {
         writeln!(output, "  {}  {delay}", "warning".yellow())?;
     }
-    let gaps_end = described.archive.and_then(|it| it.compaction).map_or(0, |it| it.gaps_end);
+    let gaps_end = described.archive.and_then(|archive| archive.compaction).map_or(0, |compaction| compaction.gaps_end);
     let (one, many) = if gaps_end > range.start().get() { ("offset", "offsets") } else { ("record", "records") };
     writeln!(output, "  records  {range} ({})", counted(range.count(), one, many))?;
-    let (bytes, entries) = (counted(*bytes, "byte", "bytes"), counted(*entries, "entry", "entries"));
+    let bytes = counted(*bytes, "byte", "bytes");
+    let entries = counted(*entries, "entry", "entries");
     writeln!(output, "  size     {bytes} of batches in {entries}")?;
     if let Some(archive) = described.archive {
-        let (local, stored) = (ByteCount(archive.local_bytes), ByteCount(archive.stored_bytes));
+        let local = ByteCount(archive.local_bytes);
+        let stored = ByteCount(archive.stored_bytes);
         let gaps = if gaps_end > 0 { format!("; compacted up to {gaps_end}") } else { String::new() };
         writeln!(
             output,
@@ -72,11 +74,13 @@ pub(super) async fn run(arguments: DescribeArguments, client: &Client) -> Result
     }
     if described.cursor_entry_bytes > 0 {
         let cursors = counted(described.cursors, "cursor", "cursors");
-        let (state, entries) = (described.cursor_bytes, counted(described.cursor_entry_bytes, "byte", "bytes"));
+        let state = described.cursor_bytes;
+        let entries = counted(described.cursor_entry_bytes, "byte", "bytes");
         writeln!(output, "  cursors  {cursors}, {state} B of state; {entries} written by commits so far")?;
     }
     for HoldUsage { hold: Hold { cursor, owner, offset, until }, bytes } in &described.holds {
-        let (bytes, until) = (counted(*bytes, "byte", "bytes"), until_text(*until));
+        let bytes = counted(*bytes, "byte", "bytes");
+        let until = until_text(*until);
         let owner = owner.as_ref().map(|owner| format!(" of user {owner}")).unwrap_or_default();
         writeln!(output, "  hold     {cursor}{owner} keeps {bytes} from offset {offset} on, {until}")?;
     }
@@ -151,11 +155,11 @@ fn to_json(described: &LogDescription) -> Value {
         "entries": described.entries,
         "age_retention_held": described.age_retention_held,
         "retention_delayed_until_ms": described.retention_delay.map(|delay| delay.until.get()),
-        "archive": described.archive.map(|it| json!({
-            "end": it.end,
-            "local_bytes": it.local_bytes,
-            "stored_bytes": it.stored_bytes,
-            "gaps_end": it.compaction.unwrap_or_default().gaps_end,
+        "archive": described.archive.map(|archive| json!({
+            "end": archive.end,
+            "local_bytes": archive.local_bytes,
+            "stored_bytes": archive.stored_bytes,
+            "gaps_end": archive.compaction.unwrap_or_default().gaps_end,
         })),
         "cursors": described.cursors,
         "cursor_bytes": described.cursor_bytes,

@@ -56,7 +56,8 @@ pub(super) async fn run(arguments: EndArguments, client: &Client) -> Result<(), 
 
 fn print_local(arguments: &EndArguments, log: &LogArgument, local: LocalOffsets) -> Result<(), Failure> {
     let LocalOffsets { range, staleness } = local;
-    let (end, leader_end) = (range.end().get(), staleness.leader_end.get());
+    let end = range.end().get();
+    let leader_end = staleness.leader_end.get();
     let age_ms = staleness.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
     if arguments.json {
         let leader_end = Some(leader_end);

@@ -7,7 +7,9 @@ use serde_json::{Map, Value};
 pub(super) fn log(log: &LogSummary, outcome: Option<(&str, bool)>) -> Map<String, Value> {
     let mut json = Map::from_iter([("name".into(), log.name.as_str().into()), ("id".into(), log.id.get().into())]);
     json.extend(config(log.config));
-    json.extend(outcome.map(|(key, has_happened)| (key.into(), has_happened.into())));
+    if let Some((key, has_happened)) = outcome {
+        json.insert(key.into(), has_happened.into());
+    }
     json
 }
 

@@ -76,7 +76,7 @@ pub(super) async fn move_log(
             "nothing to move: {name} has a replica on node {to} already, and none on node {from}"
         )?);
     }
-    if route.is_none() && moving.is_some_and(|it| !it.is_cancelled && (it.from == 0 || it.to == 0)) {
+    if route.is_none() && moving.is_some_and(|moving| !moving.is_cancelled && (moving.from == 0 || moving.to == 0)) {
         crate::report(&format!(
             "another move will follow, unless `quipu log alter {name} --replicas` sets the former number"
         ));
@@ -92,7 +92,7 @@ pub(super) async fn move_log(
         }
         nodes.clone_from(&placement.nodes_of_log);
         let moving = placement.moves.iter().find(|moving| moving.group == id.get());
-        Ok(match moving.filter(|it| it.is_cancelled || Some((it.from, it.to)) == route_on_wire) {
+        Ok(match moving.filter(|moving| moving.is_cancelled || Some((moving.from, moving.to)) == route_on_wire) {
             Some(moving) => Progress::Waiting(moves::line(moving)),
             None => Progress::Done,
         })

@@ -39,7 +39,8 @@ pub(crate) struct TrimArguments {
 }
 
 pub(super) async fn run(arguments: TrimArguments, client: &Client) -> Result<(), Failure> {
-    let (log, to) = (arguments.name.parse::<LogArgument>()?, Offset::new(arguments.to));
+    let log = arguments.name.parse::<LogArgument>()?;
+    let to = Offset::new(arguments.to);
     let (range, ended_holds) = if arguments.force {
         let trimmed = if arguments.yes {
             client.trim_past_holds(&log, to).await?

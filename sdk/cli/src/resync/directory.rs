@@ -68,7 +68,8 @@ impl Directory {
     ) -> Result<(), CheckpointError> {
         let partial = Partial::download(&self.checkpoint, download, on_chunk).await?;
         state_file::remove(&self.position)?;
-        (self.saved, self.checkpoint_offset) = (None, Some(download.checkpoint().offset));
+        self.saved = None;
+        self.checkpoint_offset = Some(download.checkpoint().offset);
         Ok(partial.commit().await?)
     }
 

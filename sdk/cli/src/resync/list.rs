@@ -34,18 +34,21 @@ struct JsonSession<'a> {
 
 pub(super) async fn run(arguments: &ListArguments, client: &Client) -> Result<(), Failure> {
     let sessions = client.resync_sessions().await?;
-    let sessions = sessions.iter().map(|it| JsonSession {
-        log: &it.log,
-        name: &it.name,
-        node: it.node.get(),
-        phase: phase_name(it.phase),
-        done_bytes: it.done_bytes,
-        total_bytes: it.total_bytes,
-        next: it.next,
-        lag: it.lag,
+    let sessions = sessions.iter().map(|session| JsonSession {
+        log: &session.log,
+        name: &session.name,
+        node: session.node.get(),
+        phase: phase_name(session.phase),
+        done_bytes: session.done_bytes,
+        total_bytes: session.total_bytes,
+        next: session.next,
+        lag: session.lag,
     });
     if arguments.json {
-        return Ok(sessions.into_iter().try_for_each(|session| output::print_json(&session))?);
+        for session in sessions {
+            output::print_json(&session)?;
+        }
+        return Ok(());
     }
     if sessions.len() == 0 {
         report("there is no resync session");
@@ -53,7 +56,8 @@ pub(super) async fn run(arguments: &ListArguments, client: &Client) -> Result<()
     }
     let mut table = Table::new(["log", "name", " node", "phase", " received", " of", " next", " lag"]);
     for JsonSession { log, name, node, phase, done_bytes, total_bytes, next, lag } in sessions {
-        let [next, lag] = [next.map(Offset::get), lag].map(|number| number.map_or("-".to_owned(), |it| it.to_string()));
+        let [next, lag] =
+            [next.map(Offset::get), lag].map(|number| number.map_or("-".to_owned(), |number| number.to_string()));
         table.row([&log, &name, &node, &phase, &ByteCount(done_bytes), &ByteCount(total_bytes), &next, &lag]);
     }
     Ok(table.write(&mut output::for_people(), "")?)

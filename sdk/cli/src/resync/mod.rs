@@ -85,7 +85,8 @@ pub(crate) async fn run(arguments: ResyncArguments, client: &Client, environment
         }
     };
     let name = arguments.name.unwrap_or_else(|| path.display().to_string()).parse()?;
-    let (config, mut directory) = (ResyncConfig { name, follow: arguments.follow }, Directory::open(path)?);
+    let config = ResyncConfig { name, follow: arguments.follow };
+    let mut directory = Directory::open(path)?;
     let session = client.resync(&log, directory.saved(), config).await;
     let session = session.map_err(|error| failure(error, &directory))?;
     announce(session.plan(), &mut directory)?;
@@ -96,7 +97,8 @@ pub(crate) async fn run(arguments: ResyncArguments, client: &Client, environment
     let signals = signals::after_grace(END_TIMEOUT, give_up).and_then(|()| Signals::listen());
     let mut signals = signals.map_err(|error| Failure::system("handle signals", &error))?;
     let output = BufWriter::with_capacity(1 << 16, std::io::stdout().lock());
-    let (bar, saves) = (transfer_bar::of_session(), !arguments.own_position);
+    let bar = transfer_bar::of_session();
+    let saves = !arguments.own_position;
     let mut run = Run { session, directory, output, bar, saves, has_printed: false, has_caught_up: false };
     let ended = tokio::select! {
         biased;
@@ -120,7 +122,8 @@ fn announce(plan: &ResyncPlan, directory: &mut Directory) -> Result<(), Failure>
     report(&describe(plan));
     if plan.checkpoint.is_none() && directory.saved().is_none_or(|saved| saved.cluster != plan.cluster) {
         // A program that writes the position itself needs the ids of the cluster and the log.
-        let (cluster, last_record) = (plan.cluster, directory.saved().and_then(|saved| saved.last_record));
+        let cluster = plan.cluster;
+        let last_record = directory.saved().and_then(|saved| saved.last_record);
         directory.save(Some(ResyncPosition { cluster, log: plan.log, next: plan.records.start(), last_record }))?;
     }
     Ok(())
@@ -140,7 +143,8 @@ struct Run {
 impl Run {
     async fn print_all(&mut self, environment: &Environment) -> Result<(), Failure> {
         let clock = &environment.clock;
-        let (mut drawn, mut saved) = (Duration::ZERO, clock.monotonic());
+        let mut drawn = Duration::ZERO;
+        let mut saved = clock.monotonic();
         loop {
             let event = match self.session.next().now_or_never() {
                 Some(event) => Some(event),
@@ -162,14 +166,18 @@ impl Run {
                 Some(Some(ResyncEvent::Record(record))) => {
                     self.has_printed = true;
                     let written = Format::Json.write(&mut self.output, &record);
-                    // The session has passed a record that was not printed.
-                    written.inspect_err(|_| self.saves = false)?;
+                    if written.is_err() {
+                        // The session has passed a record that was not printed.
+                        self.saves = false;
+                    }
+                    written?;
                 }
                 Some(Some(ResyncEvent::CaughtUp)) => {
                     self.has_caught_up = true;
                     self.save()?;
                     self.bar.finish_and_clear();
-                    let (next, received) = (self.session.plan().records.end(), self.session.progress().done_bytes);
+                    let next = self.session.plan().records.end();
+                    let received = self.session.progress().done_bytes;
                     report(&format!("caught up at offset {next}; received {}", ByteCount(received)));
                 }
             }
@@ -213,8 +221,10 @@ impl Run {
 }
 
 fn describe(plan: &ResyncPlan) -> String {
-    let checkpoint = plan.checkpoint.map(|it| format!("{}, then ", checkpoint::describe(&it))).unwrap_or_default();
-    let (records, from) = (counted(plan.records.count(), "record", "records"), plan.records.start());
+    let checkpoint =
+        plan.checkpoint.map(|checkpoint| format!("{}, then ", checkpoint::describe(&checkpoint))).unwrap_or_default();
+    let records = counted(plan.records.count(), "record", "records");
+    let from = plan.records.start();
     let time = match plan.estimated_time().as_secs() {
         0 => String::new(),
         seconds => format!("; about {} on a busy cluster", humantime::format_duration(Duration::from_secs(seconds))),

@@ -43,7 +43,8 @@ pub(crate) fn mismatch(nodes: &[NodeStatus]) -> Option<String> {
     let running = || nodes.iter().filter(|node| node.state != NodeState::Down);
     for writer in running().filter(|node| node.archive.has_store) {
         for reader in running() {
-            let (its_keys, key) = (&reader.archive.keys, writer.archive.keys.first());
+            let its_keys = &reader.archive.keys;
+            let key = writer.archive.keys.first();
             let (reader_id, writer_id) = (reader.id, writer.id);
             if !reader.archive.has_store {
                 return Some(format!("node {reader_id} has no archive.store, and node {writer_id} has one"));

@@ -138,8 +138,10 @@ fn print(arguments: &StatusArguments, status: &ClusterStatus, environment: &Envi
     {
         writeln!(output, "{problem}")?;
     }
-    for line in status.nodes.iter().filter(|_| arguments.disks).flat_map(disks::account) {
-        writeln!(output, "{line}")?;
+    if arguments.disks {
+        for line in status.nodes.iter().flat_map(disks::account) {
+            writeln!(output, "{line}")?;
+        }
     }
     if let Some((from, at)) = status.recovered {
         let at = crate::hold::utc(at).map(|at| format!(" at {at}")).unwrap_or_default();
@@ -168,8 +170,9 @@ fn table<const COLUMNS: usize>(nodes: &[NodeStatus]) -> Table<COLUMNS> {
         ["node", "address", "state", "version", " damaged", " refetched", "clock", "cert expires", "CA expires"];
     let mut table = Table::new(std::array::from_fn(|column| heading[column]));
     for node in nodes {
-        let (state, clock, [certificate, authority]) =
-            (state_name(node.state), clock(node), security::expiry_dates(node));
+        let state = state_name(node.state);
+        let clock = clock(node);
+        let [certificate, authority] = security::expiry_dates(node);
         let cells: [&dyn Display; 9] = [
             &node.id,
             &node.address,
@@ -196,7 +199,8 @@ fn clock(node: &NodeStatus) -> String {
 
 /// Returns one line for each reason why a node leads no log, trims none, rejects appends or depends on a relay.
 fn problems(status: &ClusterStatus) -> Vec<String> {
-    let (mut problems, mut named) = (Vec::new(), BTreeSet::new());
+    let mut problems = Vec::new();
+    let mut named = BTreeSet::new();
     for node in &status.nodes {
         if node.age_retention_held {
             let reason = match node.clock_ahead_ms {
@@ -226,7 +230,11 @@ fn problems(status: &ClusterStatus) -> Vec<String> {
     // Each log once, even if several nodes report it.
     let is_large = |usage: &&DiskUsage| usage.hold.is_some() && usage.bytes >= LARGE_HOLD_BYTES;
     let large = status.nodes.iter().flat_map(|node| &node.largest_logs).filter(is_large);
-    problems.extend(large.filter(|usage| named.insert(&usage.log)).map(ToString::to_string));
+    for usage in large {
+        if named.insert(&usage.log) {
+            problems.push(usage.to_string());
+        }
+    }
     let logs = status.nodes.iter().flat_map(|node| &node.largest_logs);
     problems.extend(logs.filter_map(|usage| Some(format!("{}: {}", usage.log, usage.delay?))));
     problems

@@ -14,7 +14,10 @@ const EXPIRY_WARNING: Duration = Duration::from_secs(30 * 86_400);
 /// Returns the dates in UTC on which a node's certificate and that of its CA expire.
 pub(super) fn expiry_dates(node: &NodeStatus) -> [String; 2] {
     let date = |time: Timestamp| Some(hold::utc(time)?.split_once('T')?.0.to_owned());
-    let ends = [node.security.map(|it| it.certificate_expires_at), node.security.map(|it| it.authority_expires_at)];
+    let ends = [
+        node.security.map(|security| security.certificate_expires_at),
+        node.security.map(|security| security.authority_expires_at),
+    ];
     ends.map(|end| end.and_then(date).unwrap_or_else(|| "-".to_owned()))
 }
 

@@ -119,21 +119,23 @@ impl NodeRates {
         if down(before) || down(now) {
             return None;
         }
-        let (services, journal) = (before.services?, before.journal?);
-        let (services_now, journal_now) = (now.services?, now.journal?);
+        let services = before.services?;
+        let journal = before.journal?;
+        let services_now = now.services?;
+        let journal_now = now.journal?;
         let service =
             |counter: fn(&ServiceCounters) -> u64| per_second(counter(&services), counter(&services_now), elapsed);
         let disk = |counter: fn(&JournalCounters) -> u64| per_second(counter(&journal), counter(&journal_now), elapsed);
         let cpu = now.cpu.checked_sub(before.cpu)?;
         Some(Self {
-            appends: service(|it| it.appends)?,
-            appended_bytes: service(|it| it.appended_bytes)?,
-            append_errors: service(|it| it.append_errors)?,
-            reads: service(|it| it.reads)?,
-            read_batches: service(|it| it.read_batches)?,
-            read_bytes: service(|it| it.read_bytes)?,
-            fsyncs: disk(|it| it.fsyncs)?,
-            written_bytes: disk(|it| it.written_bytes)?,
+            appends: service(|counters| counters.appends)?,
+            appended_bytes: service(|counters| counters.appended_bytes)?,
+            append_errors: service(|counters| counters.append_errors)?,
+            reads: service(|counters| counters.reads)?,
+            read_batches: service(|counters| counters.read_batches)?,
+            read_bytes: service(|counters| counters.read_bytes)?,
+            fsyncs: disk(|counters| counters.fsyncs)?,
+            written_bytes: disk(|counters| counters.written_bytes)?,
             processors: ratio(cpu.as_secs_f64(), elapsed)?,
         })
     }

@@ -105,7 +105,8 @@ fn sample_after(
     pause: Duration,
     ui: &Ui,
 ) -> LocalBoxFuture<'static, Sampled> {
-    let (clock, filter) = (environment.clock.clone(), ui.filter().to_owned());
+    let clock = environment.clock.clone();
+    let filter = ui.filter().to_owned();
     Box::pin(async move {
         clock.sleep(pause).await;
         let sampled = sampler.sample(&filter).await;

@@ -164,7 +164,8 @@ impl View<'_> {
             }
             return Line::from(spans);
         };
-        let (nodes, down) = (figures.nodes.len(), self.history.nodes_down());
+        let nodes = figures.nodes.len();
+        let down = self.history.nodes_down();
         match down {
             0 => say(format!("{nodes} nodes"), Style::new()),
             down => say(format!("{nodes} nodes, {down} down"), self.palette.error()),
@@ -219,14 +220,17 @@ impl View<'_> {
             node.address.clone().into(),
             state,
             if figures.leads_catalog { format!("{}+c", figures.leads) } else { figures.leads.to_string() }.into(),
-            rate(|it| short(it.appends)).into(),
-            rate(|it| bytes(it.appended_bytes)).into(),
-            Cell::new(rate(|it| short(it.append_errors)), if errors { self.palette.warning() } else { Style::new() }),
-            rate(|it| short(it.reads)).into(),
-            rate(|it| bytes(it.read_bytes)).into(),
-            rate(|it| short(it.fsyncs)).into(),
-            rate(|it| bytes(it.written_bytes)).into(),
-            rate(|it| format!("{:.0}%", it.processors * 100.0)).into(),
+            rate(|rates| short(rates.appends)).into(),
+            rate(|rates| bytes(rates.appended_bytes)).into(),
+            Cell::new(
+                rate(|rates| short(rates.append_errors)),
+                if errors { self.palette.warning() } else { Style::new() },
+            ),
+            rate(|rates| short(rates.reads)).into(),
+            rate(|rates| bytes(rates.read_bytes)).into(),
+            rate(|rates| short(rates.fsyncs)).into(),
+            rate(|rates| bytes(rates.written_bytes)).into(),
+            rate(|rates| format!("{:.0}%", rates.processors * 100.0)).into(),
             node.version.clone().into(),
         ]
     }

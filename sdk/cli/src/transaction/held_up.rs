@@ -40,7 +40,8 @@ impl HeldUp {
     /// # Errors
     /// If the id is unknown, or the cluster does not answer.
     pub async fn by(client: &Client, id: &TransactionalId) -> Result<Self, Failure> {
-        let (transaction, mut logs) = (find(client, id).await?, BTreeMap::new());
+        let transaction = find(client, id).await?;
+        let mut logs = BTreeMap::new();
         for name in transaction.logs.iter().take(MAX_LOGS) {
             let log: LogName = name.parse()?;
             let unstable = client.unstable_offsets(&log).await?;
@@ -53,7 +54,7 @@ impl HeldUp {
                 .logs
                 .into_iter()
                 .filter_map(|(_, content)| content)
-                .flat_map(|it| it.cursors)
+                .flat_map(|content| content.cursors)
                 // The report of a replica is not its position.
                 .filter(|cursor| StateReportKind::of_cursor(&cursor.name).is_none())
             {
@@ -63,15 +64,25 @@ impl HeldUp {
         }
         let all = if transaction.state().is_unfinished() { client.consumer_groups().await? } else { Vec::new() };
         let producer = transaction.producer.unwrap_or_default().id;
-        let groups =
-            all.iter().filter(|it| it.pending_producers.contains(&producer)).map(|it| it.group.clone()).collect();
-        for group in all.iter().filter(|it| it.lag > 0 || it.members > 0).take(MAX_GROUPS) {
-            for it in
-                client.describe_consumer_group(&group.group.parse()?).await?.into_iter().flat_map(|it| it.partitions)
+        let groups = all
+            .iter()
+            .filter(|group| group.pending_producers.contains(&producer))
+            .map(|group| group.group.clone())
+            .collect();
+        for group in all.iter().filter(|group| group.lag > 0 || group.members > 0).take(MAX_GROUPS) {
+            for partition in client
+                .describe_consumer_group(&group.group.parse()?)
+                .await?
+                .into_iter()
+                .flat_map(|described| described.partitions)
             {
-                let name =
-                    if logs.contains_key(&it.topic) { it.topic } else { format!("{}/{}", it.topic, it.partition) };
-                logs.entry(name).and_modify(|log| log.note(format!("group {}", group.group), it.offset.unwrap_or(0)));
+                let name = if logs.contains_key(&partition.topic) {
+                    partition.topic
+                } else {
+                    format!("{}/{}", partition.topic, partition.partition)
+                };
+                logs.entry(name)
+                    .and_modify(|log| log.note(format!("group {}", group.group), partition.offset.unwrap_or(0)));
             }
         }
         Ok(Self { transaction, logs, groups })
@@ -79,10 +90,10 @@ impl HeldUp {
 
     /// Such as `7 records in 2 logs, for group billing`.
     pub fn summary(&self) -> String {
-        let records = counted(self.logs.values().map(|it| it.waiting).sum(), "record", "records");
-        let logs = counted(self.logs.values().filter(|it| it.waiting > 0).count() as u64, "log", "logs");
-        let mut readers: BTreeSet<String> = self.logs.values().flat_map(|it| it.readers.clone()).collect();
-        readers.extend(self.groups.iter().map(|it| format!("group {it}")));
+        let records = counted(self.logs.values().map(|log| log.waiting).sum(), "record", "records");
+        let logs = counted(self.logs.values().filter(|log| log.waiting > 0).count() as u64, "log", "logs");
+        let mut readers: BTreeSet<String> = self.logs.values().flat_map(|log| log.readers.clone()).collect();
+        readers.extend(self.groups.iter().map(|group| format!("group {group}")));
         match Vec::from_iter(readers).as_slice() {
             [] => format!("{records} in {logs}"),
             [first, rest @ ..] if rest.len() > 3 => format!("{records} in {logs}, for {first} and {} more", rest.len()),
@@ -98,7 +109,9 @@ impl HeldLog {
     }
 
     fn note(&mut self, reader: String, position: u64) {
-        self.readers.extend((self.waiting > 0 && position <= self.stable_end).then_some(reader));
+        if self.waiting > 0 && position <= self.stable_end {
+            self.readers.insert(reader);
+        }
     }
 }
 

@@ -115,29 +115,43 @@ fn print_list(transactions: &[TransactionDescription], all: bool) -> io::Result<
         );
     }
     let mut table = Table::new(["ID", " NUMBER", "STATE", " AGE", " TIMEOUT", "OWNER"]);
-    for it in transactions {
-        let age = if it.state().is_unfinished() { span(it.age_ms).to_string() } else { "-".to_owned() };
-        let owner = if it.owner.is_empty() { "-" } else { &it.owner };
-        table.row([&escaped(&it.transactional_id), &it.number, &it.state(), &age, &span(it.timeout_ms), &owner]);
+    for transaction in transactions {
+        let age =
+            if transaction.state().is_unfinished() { span(transaction.age_ms).to_string() } else { "-".to_owned() };
+        let owner = if transaction.owner.is_empty() { "-" } else { &transaction.owner };
+        table.row([
+            &escaped(&transaction.transactional_id),
+            &transaction.number,
+            &transaction.state(),
+            &age,
+            &span(transaction.timeout_ms),
+            &owner,
+        ]);
     }
     table.write(&mut output::for_people(), "")
 }
 
 fn print(held_up: &HeldUp) -> io::Result<()> {
-    let (it, mut output) = (&held_up.transaction, output::for_people());
-    let producer = it.producer.unwrap_or_default();
+    let transaction = &held_up.transaction;
+    let mut output = output::for_people();
+    let producer = transaction.producer.unwrap_or_default();
     writeln!(
         output,
         "{}: producer {}, epoch {}, timeout {}",
-        escaped(&it.transactional_id),
+        escaped(&transaction.transactional_id),
         producer.id,
         producer.epoch,
-        span(it.timeout_ms)
+        span(transaction.timeout_ms)
     )?;
-    match it.state() {
+    match transaction.state() {
         TransactionState::Empty => return writeln!(output, "no transaction yet"),
-        state if !state.is_unfinished() => return writeln!(output, "transaction {} is {state}", it.number),
-        state => writeln!(output, "transaction {} began {} ago, and is {state}\n", it.number, span(it.age_ms))?,
+        state if !state.is_unfinished() => return writeln!(output, "transaction {} is {state}", transaction.number),
+        state => writeln!(
+            output,
+            "transaction {} began {} ago, and is {state}\n",
+            transaction.number,
+            span(transaction.age_ms)
+        )?,
     }
     for group in &held_up.groups {
         writeln!(output, "group {} waits for its offsets\n", escaped(group))?;
@@ -147,22 +161,22 @@ fn print(held_up: &HeldUp) -> io::Result<()> {
         table.row([name, &log.stable_end, &log.waiting, &escaped(&log.reader_names())]);
     }
     table.write(&mut output, "")?;
-    match it.logs.len() - held_up.logs.len() {
+    match transaction.logs.len() - held_up.logs.len() {
         0 => Ok(()),
         more => writeln!(output, "and {more} more"),
     }
 }
 
-fn to_json(it: &TransactionDescription) -> Value {
+fn to_json(transaction: &TransactionDescription) -> Value {
     json!({
-        "id": it.transactional_id,
-        "number": it.number,
-        "state": it.state().to_string(),
-        "age_ms": it.age_ms,
-        "timeout_ms": it.timeout_ms,
-        "producer": it.producer.map(|producer| producer.id),
-        "epoch": it.producer.map(|producer| producer.epoch),
-        "owner": Some(&it.owner).filter(|owner| !owner.is_empty()),
+        "id": transaction.transactional_id,
+        "number": transaction.number,
+        "state": transaction.state().to_string(),
+        "age_ms": transaction.age_ms,
+        "timeout_ms": transaction.timeout_ms,
+        "producer": transaction.producer.map(|producer| producer.id),
+        "epoch": transaction.producer.map(|producer| producer.epoch),
+        "owner": Some(&transaction.owner).filter(|owner| !owner.is_empty()),
     })
 }
 

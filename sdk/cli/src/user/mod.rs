@@ -139,7 +139,8 @@ impl UserCommand {
 }
 
 async fn create(arguments: &CreateArguments, access: &Access) -> Result<(), Failure> {
-    let (name, quotas) = (&arguments.name, arguments.quotas.applied_to(Quotas::default()));
+    let name = &arguments.name;
+    let quotas = arguments.quotas.applied_to(Quotas::default());
     if arguments.certificate_only {
         access.create_user(name, None, quotas).await?;
         report(&format!("created user {name}. Issue its certificate with quipu certs user {name}"));
@@ -155,7 +156,8 @@ async fn create(arguments: &CreateArguments, access: &Access) -> Result<(), Fail
 }
 
 async fn rotate(arguments: &RotateArguments, access: &Access) -> Result<(), Failure> {
-    let (name, keep_old) = (&arguments.name, arguments.keep_old.unwrap_or(Access::KEEP_OLD_SECRET));
+    let name = &arguments.name;
+    let keep_old = arguments.keep_old.unwrap_or(Access::KEEP_OLD_SECRET);
     let secret = access.generate_secret();
     let new = NewSecret::prepare(name, &secret, arguments.secret_out.as_deref())?;
     let outcome = access.rotate_secret(name, &secret, keep_old).await;
@@ -180,7 +182,10 @@ async fn quotas(arguments: &QuotaArguments, access: &Access) -> Result<(), Failu
 async fn list(arguments: &ListArguments, access: &Access) -> Result<(), Failure> {
     let users = access.users().await.map_err(Failure::from_access_query)?;
     if arguments.json {
-        return Ok(users.iter().try_for_each(|user| output::print_json(&to_json(user)))?);
+        for user in &users {
+            output::print_json(&to_json(user))?;
+        }
+        return Ok(());
     }
     Ok(table(&users).write(&mut output::for_people(), "")?)
 }
@@ -204,7 +209,8 @@ fn table(users: &[UserDescription]) -> Table<6> {
 /// `secret_set_at_ms` is null if the user logs in with a certificate only.
 fn to_json(user: &UserDescription) -> Value {
     let permissions = user.permissions.iter();
-    let permissions = permissions.map(|it| json!({ "action": it.action.name(), "pattern": it.pattern.as_str() }));
+    let permissions = permissions
+        .map(|permission| json!({ "action": permission.action.name(), "pattern": permission.pattern.as_str() }));
     json!({
         "name": user.name.as_str(),
         "created_at_ms": user.created_at.get(),

@@ -114,9 +114,11 @@ impl Files {
     fn write_pending(&self, secret: &Secret) -> io::Result<()> {
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(&self.pending)?;
         let written = writeln!(file, "{}", secret.expose()).and_then(|()| file.sync_all());
-        written.and_then(|()| sync_parent(&self.pending)).inspect_err(|_| {
+        let outcome = written.and_then(|()| sync_parent(&self.pending));
+        if outcome.is_err() {
             let _ = fs::remove_file(&self.pending);
-        })
+        }
+        outcome
     }
 
     /// Next step for a pending secret that may be valid.

@@ -17,7 +17,9 @@ pub(super) struct QuotaFlags(BTreeMap<Quota, Option<u64>>);
 impl QuotaFlags {
     /// Returns `quotas` with the values of the flags that are given.
     pub(super) fn applied_to(&self, mut quotas: Quotas) -> Quotas {
-        self.0.iter().for_each(|(quota, value)| quotas.set(*quota, *value));
+        for (quota, value) in &self.0 {
+            quotas.set(*quota, *value);
+        }
         quotas
     }
 }
@@ -27,9 +29,10 @@ impl Args for QuotaFlags {
         command.args(Quota::ALL.iter().map(|quota| {
             let help = format!("{}. Default: {}", quota.about(), text(quota.default_limit()));
             let flag = Arg::new(quota.flag()).long(quota.flag()).help(help);
-            match quota.is_bytes() {
-                true => flag.value_name("BYTES").value_parser(parse_bytes),
-                false => flag.value_name("N").value_parser(parse_count),
+            if quota.is_bytes() {
+                flag.value_name("BYTES").value_parser(parse_bytes)
+            } else {
+                flag.value_name("N").value_parser(parse_count)
             }
         }))
     }
@@ -45,7 +48,9 @@ impl FromArgMatches for QuotaFlags {
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        Self::from_arg_matches(matches).map(|given| self.0.extend(given.0))
+        let given = Self::from_arg_matches(matches)?;
+        self.0.extend(given.0);
+        Ok(())
     }
 }
 

@@ -13,10 +13,12 @@ pub(crate) struct Services {
 
 impl ServiceGenerator for Services {
     fn generate(&mut self, service: Service, code: &mut String) {
-        let (grpc, name) = (self.grpc, &service.name);
+        let grpc = self.grpc;
+        let name = &service.name;
         let module = snake_case(name);
         let calls: Vec<Call> = service.methods.iter().map(|method| Call::new(&service, method)).collect();
-        let (client, server) = (client(&service, &calls), server(&service, &calls));
+        let client = client(&service, &calls);
+        let server = server(&service, &calls);
         code.push_str(&format!(
             "/// The client of `{name}`.
             pub mod {module}_client {{ use {grpc}; {client} }}
@@ -27,7 +29,8 @@ impl ServiceGenerator for Services {
 }
 
 fn client(service: &Service, calls: &[Call]) -> String {
-    let (name, docs) = (&service.name, docs(&service.comments));
+    let name = &service.name;
+    let docs = docs(&service.comments);
     let methods: String = calls.iter().map(Call::client_method).collect();
     format!(
         "{docs}#[derive(Clone, Debug)]
@@ -46,7 +49,9 @@ fn client(service: &Service, calls: &[Call]) -> String {
 }
 
 fn server(service: &Service, calls: &[Call]) -> String {
-    let (name, full_name, docs) = (&service.name, full_name(service), docs(&service.comments));
+    let name = &service.name;
+    let full_name = full_name(service);
+    let docs = docs(&service.comments);
     let methods: String = calls.iter().map(Call::trait_method).collect();
     let routes: String = calls.iter().map(Call::route).collect();
     format!(

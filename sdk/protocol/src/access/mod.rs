@@ -18,6 +18,6 @@ pub fn join_token_id(hash: &[u8]) -> String {
     hash.iter()
         .take(8)
         .flat_map(|byte| [byte >> 4, byte & 15])
-        .filter_map(|it| char::from_digit(it.into(), 16))
+        .filter_map(|nibble| char::from_digit(nibble.into(), 16))
         .collect()
 }

@@ -145,7 +145,8 @@ static SHA_512: Mechanism = Mechanism(&pbkdf2::PBKDF2_HMAC_SHA512, &hmac::HMAC_S
 impl Mechanism {
     /// Returns StoredKey and ServerKey: RFC 5802, section 3. SASLprep does not change a secret.
     fn keys(&self, secret: &Secret, salt: &[u8], iterations: u32) -> (Bytes, Bytes) {
-        let (iterations, hash) = (NonZeroU32::new(iterations).unwrap_or(NonZeroU32::MIN), self.1.digest_algorithm());
+        let iterations = NonZeroU32::new(iterations).unwrap_or(NonZeroU32::MIN);
+        let hash = self.1.digest_algorithm();
         let mut salted = vec![0; hash.output_len()];
         pbkdf2::derive(*self.0, iterations, salt, secret.0.as_bytes(), &mut salted);
         let key = hmac::Key::new(*self.1, &salted);
@@ -165,7 +166,8 @@ pub fn basic_header(user: &UserName, secret: &Secret) -> String {
 
 /// Parses the value of an `authorization` header. `None` if it is not a valid name and secret.
 pub fn parse_basic_header(header: &[u8]) -> Option<(UserName, Secret)> {
-    let (scheme, encoded) = str::from_utf8(header).ok().filter(|it| it.len() <= MAX_HEADER_BYTES)?.split_once(' ')?;
+    let (scheme, encoded) =
+        str::from_utf8(header).ok().filter(|text| text.len() <= MAX_HEADER_BYTES)?.split_once(' ')?;
     let decoded = STANDARD.decode(encoded).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
     let (user, secret) = str::from_utf8(&decoded).ok()?.split_once(':')?;
     Some((user.parse().ok()?, secret.parse().ok()?))

@@ -103,12 +103,10 @@ impl BatchHeader {
     }
 
     pub(super) fn without_gaps(self) -> Result<Self, BatchError> {
-        match self.count == self.span {
-            true => Ok(self),
-            false => Err(BatchError::Count {
-                count: self.count.cast_signed(),
-                last_offset_delta: self.span.cast_signed() - 1,
-            }),
+        if self.count == self.span {
+            Ok(self)
+        } else {
+            Err(BatchError::Count { count: self.count.cast_signed(), last_offset_delta: self.span.cast_signed() - 1 })
         }
     }
 
@@ -134,7 +132,8 @@ impl BatchHeader {
         let base_offset = Offset::new(u64::try_from(base_offset).map_err(|_| BatchError::BaseOffset { base_offset })?);
 
         let attributes = u16::from_be_bytes(field(header, ATTRIBUTES));
-        let (kind, producer) = (BatchKind::of(header), i64::from_be_bytes(field(header, PRODUCER_ID)));
+        let kind = BatchKind::of(header);
+        let producer = i64::from_be_bytes(field(header, PRODUCER_ID));
         if attributes & !CODEC != kind as u16 || (kind == BatchKind::Transactional && producer == NO_PRODUCER) {
             return Err(BatchError::Attributes { attributes });
         }

@@ -30,7 +30,8 @@ impl KafkaBatch {
     pub fn inspect(mut bytes: Bytes, limits: &BatchLimits) -> Result<Self, BatchError> {
         let mut inspected = inspect(&bytes, &BatchLimits { check_records: false, ..*limits })?;
         let header = inspected.header;
-        let (mut expected_end, mut writer_epoch) = (None, None);
+        let mut expected_end = None;
+        let mut writer_epoch = None;
         let mut visit = |position: u32, key: &str, value: Option<&[u8]>| match key {
             EXPECTED_OFFSET_HEADER => require(&mut expected_end, EXPECTED_OFFSET_HEADER, value, position),
             WRITER_EPOCH_HEADER => require(&mut writer_epoch, WRITER_EPOCH_HEADER, value, 0),

@@ -29,7 +29,8 @@ impl Marker {
 
     /// Encodes a batch that takes the offsets of `header`, and has none of its records.
     pub fn in_place_of(header: &BatchHeader) -> Bytes {
-        let producer = header.producer.map(|it| (it.id.get(), it.epoch.get().into())).unwrap_or_default();
+        let producer =
+            header.producer.map(|producer| (producer.id.get(), producer.epoch.get().into())).unwrap_or_default();
         Self { producer, commits: false, timestamp: header.max_timestamp }.spanning(header.base_offset, header.span)
     }
 

@@ -107,12 +107,14 @@ pub(super) fn scan(
     body: &[u8],
     mut visit: Option<HeaderVisitor<'_>>,
 ) -> Result<Inspected, BatchError> {
-    let (mut at, mut lacks_key) = (Place::default(), false);
+    let mut at = Place::default();
+    let mut lacks_key = false;
     let (mut oldest, mut newest) = (Timestamp::new(i64::MAX), Timestamp::new(i64::MIN));
     for position in 0..batch.count {
         let raw = RawRecord::read(batch, body, &mut at, position)?;
         let timestamp = raw.timestamp(batch);
-        (oldest, newest) = (oldest.min(timestamp), newest.max(timestamp));
+        oldest = oldest.min(timestamp);
+        newest = newest.max(timestamp);
         lacks_key |= raw.key.is_none();
         let Some(visit) = &mut visit else { continue };
         let mut cursor = Cursor::new(body, raw.headers.start);

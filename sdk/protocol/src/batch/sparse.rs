@@ -132,7 +132,8 @@ impl Survivors {
             }
             let batch = encode(beginning_at(original, first.offset), records, &body);
             if batch.len() > MAX_BATCH_BYTES {
-                let (limit, actual) = (MAX_BATCH_BYTES as u64, batch.len() as u64);
+                let limit = MAX_BATCH_BYTES as u64;
+                let actual = batch.len() as u64;
                 return Err(BatchError::TooLarge { bound: "the maximum batch size", limit, actual });
             }
             batches.push(batch);
@@ -189,7 +190,11 @@ pub fn split(mut batches: Bytes) -> impl Iterator<Item = Result<(BatchHeader, By
         batches.first()?;
         let length = batches.get(LENGTH_FIELD).and_then(|field| field.try_into().ok()).map_or(0, u32::from_be_bytes);
         let batch = batches.split_to(batches.len().min(LENGTH_FIELD.end.saturating_add(length as usize)));
-        Some(BatchHeader::parse_sparse(&batch).map(|header| (header, batch)).inspect_err(|_| batches.clear()))
+        let parsed = BatchHeader::parse_sparse(&batch).map(|header| (header, batch));
+        if parsed.is_err() {
+            batches.clear();
+        }
+        Some(parsed)
     })
 }
 
@@ -212,7 +217,9 @@ mod tests {
 
     #[test]
     fn every_subset_keeps_its_records_in_every_codec() {
-        for (codec, subset) in Compression::ALL.into_iter().flat_map(|codec| (1..32_u32).map(move |it| (codec, it))) {
+        for (codec, subset) in
+            Compression::ALL.into_iter().flat_map(|codec| (1..32_u32).map(move |subset| (codec, subset)))
+        {
             let is_kept = |offset: Offset| subset >> (offset.get() - 10) & 1 == 1;
             let rest = retain(&batch(codec), 1 << 20, |record| is_kept(record.offset)).expect("is valid").remove(0);
             let mut expected = read(&batch(codec));
@@ -220,7 +227,7 @@ mod tests {
             assert_eq!(read(&rest), expected);
             let header = BatchHeader::parse_intact(&rest).expect("is intact");
             assert_eq!((header.compression, header.end()), (codec, expected[expected.len() - 1].0.next()));
-            assert_eq!(Some(header.max_timestamp), expected.iter().map(|(_, it)| it.timestamp).max());
+            assert_eq!(Some(header.max_timestamp), expected.iter().map(|(_, record)| record.timestamp).max());
             assert_eq!(BatchHeader::parse(&rest).is_ok(), (subset + 1).is_power_of_two(), "an append has no gaps");
         }
     }
@@ -265,7 +272,7 @@ mod tests {
         let one = batch(Compression::None);
         let two = Bytes::from(one.repeat(2));
         for length in 0..=two.len() {
-            assert_eq!(split(two.slice(..length)).all(|it| it.is_ok()), length % one.len() == 0);
+            assert_eq!(split(two.slice(..length)).all(|outcome| outcome.is_ok()), length % one.len() == 0);
         }
     }
 }

@@ -88,7 +88,9 @@ impl Task {
 
     /// Aborts the task, and waits until it has been dropped.
     pub async fn abort(self) {
-        self.handle.as_ref().inspect(|handle| handle.abort());
+        if let Some(handle) = &self.handle {
+            handle.abort();
+        }
         self.join().await;
     }
 

@@ -62,7 +62,8 @@ impl TraceContext {
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let bytes: &[u8; ENCODED] = bytes.try_into().ok()?;
         let (trace, span) = bytes.split_at(16);
-        let (trace, span) = (u128::from_be_bytes(trace.try_into().ok()?), u64::from_be_bytes(span.try_into().ok()?));
+        let trace = u128::from_be_bytes(trace.try_into().ok()?);
+        let span = u64::from_be_bytes(span.try_into().ok()?);
         (trace != 0 && span != 0).then_some(Self { trace, span, sampled: true })
     }
 }
@@ -84,7 +85,10 @@ impl FromStr for TraceContext {
             let field = field.filter(right).ok_or(TraceContextError)?;
             u128::from_str_radix(field, 16).map_err(|_| TraceContextError)
         };
-        let (version, trace, span, flags) = (hex(2)?, hex(32)?, hex(16)?, hex(2)?);
+        let version = hex(2)?;
+        let trace = hex(32)?;
+        let span = hex(16)?;
+        let flags = hex(2)?;
         let more = fields.next().is_some();
         let span = u64::try_from(span).map_err(|_| TraceContextError)?;
         if version == 0xff || trace == 0 || span == 0 || (version == 0 && more) {

@@ -45,7 +45,8 @@ fn proto() -> String {
         "}\n\n// A change of the configuration. What is not set stays, and 0 removes a limit.\nmessage LogAlteration {\n",
     );
     for setting in LOG_SETTINGS.iter().filter(|setting| setting.is_alterable()) {
-        let (kind, number) = (proto_type(setting), setting.number_in_alterations());
+        let kind = proto_type(setting);
+        let number = setting.number_in_alterations();
         let _ = writeln!(text, "  optional {kind} {} = {number};", setting.name);
     }
     text.push_str("}\n");

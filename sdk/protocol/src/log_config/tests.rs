@@ -80,14 +80,16 @@ fn fields_match_the_proto_file_and_are_in_order_of_their_numbers() {
     let files = prost_types::FileDescriptorSet::decode(DESCRIPTORS).expect("descriptors");
     let fields = |message: &str| -> Vec<(u32, String)> {
         let messages = files.file.iter().flat_map(|file| &file.message_type);
-        let fields = messages.filter(|it| it.name() == message).flat_map(|it| &it.field);
+        let fields =
+            messages.filter(|descriptor| descriptor.name() == message).flat_map(|descriptor| &descriptor.field);
         fields.map(|field| (field.number().unsigned_abs(), field.name().to_owned())).collect()
     };
-    let config: Vec<_> = LOG_SETTINGS.iter().map(|it| (it.number(), it.name.to_owned())).collect();
+    let config: Vec<_> = LOG_SETTINGS.iter().map(|setting| (setting.number(), setting.name.to_owned())).collect();
     assert!(config.is_sorted_by(|one, other| one.0 < other.0), "fields are encoded in the order of their numbers");
     assert_eq!(fields("LogConfig"), config);
-    let alterable = LOG_SETTINGS.iter().filter(|it| it.is_alterable());
-    let alteration: Vec<_> = alterable.map(|it| (it.number_in_alterations(), it.name.to_owned())).collect();
+    let alterable = LOG_SETTINGS.iter().filter(|setting| setting.is_alterable());
+    let alteration: Vec<_> =
+        alterable.map(|setting| (setting.number_in_alterations(), setting.name.to_owned())).collect();
     assert!(alteration.is_sorted_by(|one, other| one.0 < other.0));
     assert_eq!(fields("LogAlteration"), alteration);
 }

@@ -464,8 +464,10 @@ fn without_idempotence_only_the_refused_batch_is_split() {
     for (request, start, end) in [(2, 0, 2), (3, 2, 3), (4, 3, 4)] {
         land(&mut queue, request, start, end);
     }
-    let offsets =
-        first.into_iter().chain(second).map(|mut it| it.try_recv().expect("it is completed").expect("landed").get());
+    let offsets = first
+        .into_iter()
+        .chain(second)
+        .map(|mut receiver| receiver.try_recv().expect("it is completed").expect("landed").get());
     assert_eq!(offsets.collect::<Vec<_>>(), [2, 3, 0, 1]);
     assert!(queue.is_empty());
 }

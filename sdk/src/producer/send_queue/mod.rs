@@ -232,7 +232,9 @@ impl SendQueue {
     }
 
     fn close_open_batch(&mut self) {
-        self.ready.extend(self.open_batch.close());
+        if let Some(batch) = self.open_batch.close() {
+            self.ready.push_back(batch);
+        }
     }
 
     // Sending.
@@ -322,7 +324,8 @@ impl SendQueue {
         self.in_flight += 1;
         self.in_flight_bytes += sent.batch.bytes.len();
         let Batch { bytes, expected_end, cursors, .. } = &sent.batch;
-        let (batch, cursors) = (bytes.clone(), cursors.clone());
+        let batch = bytes.clone();
+        let cursors = cursors.clone();
         Next::Request { request: sent.request, log: self.log_id, batch, expected_end: *expected_end, cursors }
     }
 

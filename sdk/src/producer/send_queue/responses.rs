@@ -53,7 +53,8 @@ impl SendQueue {
         now: Duration,
     ) -> Result<(), SendError> {
         let Some(position) = self.position(request, now) else { return Ok(()) };
-        let (oldest, kind) = (position == 0, refusal.error.kind.as_ref());
+        let oldest = position == 0;
+        let kind = refusal.error.kind.as_ref();
         let expected_end = self.sent[position].batch.expected_end;
         if kind.is_some_and(|kind| kind.refusal().changed == Changed::Nothing) {
             self.sent[position].unconfirmed -= 1;
@@ -105,7 +106,8 @@ impl SendQueue {
             // Epochs and ends only grow. If they have passed those of the batch, every copy of it
             // is refused.
             Some(Kind::Fenced(v1::Fenced { current_epoch, holder })) => {
-                let (current, holder) = (WriterEpoch::new(*current_epoch), holder.clone());
+                let current = WriterEpoch::new(*current_epoch);
+                let holder = holder.clone();
                 self.settle(position, BatchState::Gap, Err(AppendError::WriterFenced { current, holder }));
             }
             Some(Kind::WriterRequired(_)) => {
@@ -114,7 +116,8 @@ impl SendQueue {
             Some(Kind::OffsetMismatch(v1::OffsetMismatch { end }))
                 if !unconfirmed || expected_end.is_some_and(|expected| expected.get() < *end) =>
             {
-                let (expected, end) = (expected_end.unwrap_or_default(), Offset::new(*end));
+                let expected = expected_end.unwrap_or_default();
+                let end = Offset::new(*end);
                 self.settle(position, BatchState::Gap, Err(AppendError::OffsetMismatch { expected, end }));
             }
             Some(Kind::EpochAhead(v1::EpochAhead { current_epoch })) if !unconfirmed => {
@@ -139,7 +142,8 @@ impl SendQueue {
                 self.settle(position, BatchState::Gap, Err(error));
             }
             Some(Kind::NotAccepted(v1::NotAccepted { setting })) => {
-                let (setting, message) = (setting.clone(), refusal.error.message.clone());
+                let setting = setting.clone();
+                let message = refusal.error.message.clone();
                 self.settle(position, BatchState::Gap, Err(AppendError::NotAccepted { setting, message }));
             }
             // No copy can be appended: none is unconfirmed, or the batch is malformed.

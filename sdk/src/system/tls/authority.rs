@@ -57,7 +57,8 @@ impl Validity {
             time.ok_or_else(|| TlsError::invalid("lifetime", "expected times between the years 1970 and 9999"))
         };
         let mut parameters = CertificateParams::default();
-        (parameters.not_before, parameters.not_after) = (time(self.from)?, time(self.until)?);
+        parameters.not_before = time(self.from)?;
+        parameters.not_after = time(self.until)?;
         parameters.distinguished_name = DistinguishedName::new();
         parameters.distinguished_name.push(DnType::CommonName, common_name);
         Ok(parameters)

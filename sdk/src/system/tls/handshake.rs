@@ -103,7 +103,8 @@ impl SystemTls {
         }
         tracing::info!(directory = %directory.display(), "certificates reloaded");
         state.trust_version += u64::from(loaded.pem.authorities != state.loaded.pem.authorities);
-        (state.loaded, state.is_failing) = (Arc::new(loaded), false);
+        state.loaded = Arc::new(loaded);
+        state.is_failing = false;
         Ok(())
     }
 }
@@ -154,7 +155,8 @@ impl Tls for SystemTls {
 
     fn trusts(&self, certificate: &Certificate) -> bool {
         let chain: Vec<CertificateDer<'_>> = certificate.chain.iter().map(|der| der[..].into()).collect();
-        let (verifier, now) = (&self.loaded().verifier, now(&*self.clock));
+        let verifier = &self.loaded().verifier;
+        let now = now(&*self.clock);
         chain.split_first().is_some_and(|(first, rest)| verifier.verify_client_cert(first, rest, now).is_ok())
     }
 
@@ -173,10 +175,11 @@ impl Tls for SystemTls {
 
 impl Loaded {
     fn new(pem: Pem, clock: &Arc<dyn Clock>) -> Result<Self, TlsError> {
-        let (provider, time) = (provider(), Arc::new(WallClock(Arc::clone(clock))));
+        let provider = provider();
+        let time = Arc::new(WallClock(Arc::clone(clock)));
         let of_authorities = |error: &dyn std::error::Error| TlsError::invalid(AUTHORITIES_FILE, error);
-        let (authorities, mut roots) =
-            (material::certificates(AUTHORITIES_FILE, &pem.authorities)?, RootCertStore::empty());
+        let authorities = material::certificates(AUTHORITIES_FILE, &pem.authorities)?;
+        let mut roots = RootCertStore::empty();
         for authority in &authorities {
             roots.add(authority.clone()).map_err(|error| of_authorities(&error))?;
         }
@@ -247,9 +250,11 @@ fn end_of_authorities(
     let read = |what, all: &[CertificateDer<'_>]| {
         all.iter().map(|der| CertificateInfo::of(what, der)).collect::<Result<Vec<_>, _>>()
     };
-    let (chain, trusted) = (read(CERTIFICATE_FILE, chain)?, read(AUTHORITIES_FILE, trusted)?);
-    let roots = trusted.iter().filter(|root| chain.iter().any(|it| it.issuer == root.name));
-    let ends = chain.iter().skip(1).map(|it| it.expires_at).chain(roots.map(|root| root.expires_at).max());
+    let chain = read(CERTIFICATE_FILE, chain)?;
+    let trusted = read(AUTHORITIES_FILE, trusted)?;
+    let roots = trusted.iter().filter(|root| chain.iter().any(|certificate| certificate.issuer == root.name));
+    let ends =
+        chain.iter().skip(1).map(|certificate| certificate.expires_at).chain(roots.map(|root| root.expires_at).max());
     Ok(ends.min().unwrap_or_default())
 }
 

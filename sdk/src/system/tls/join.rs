@@ -58,7 +58,8 @@ pub enum JoinError {
 impl JoinToken {
     /// Returns the token as one word: the secret and each CA, with commas between them.
     pub fn expose(&self) -> String {
-        let authorities = self.authorities.iter().map(|it| format!(",{}", URL_SAFE_NO_PAD.encode(&it.der)));
+        let authorities =
+            self.authorities.iter().map(|authority| format!(",{}", URL_SAFE_NO_PAD.encode(&authority.der)));
         format!("{}{}", self.secret.expose(), authorities.collect::<String>())
     }
 
@@ -88,7 +89,8 @@ impl FromStr for JoinToken {
 pub async fn join(token: &JoinToken, addresses: &[String], environment: Environment) -> Result<Issued, JoinError> {
     let tls =
         SystemTls::from_pem(Pem { authorities: token.authorities_pem(), own: None }, Arc::clone(&environment.clock))?;
-    let (environment, key) = (Environment { tls: Some(Arc::new(tls)), ..environment }, generate_key()?);
+    let environment = Environment { tls: Some(Arc::new(tls)), ..environment };
+    let key = generate_key()?;
     let request = v1::RedeemJoinTokenRequest {
         secret: token.secret.expose().to_owned(),
         public_key: key.subject_public_key_info().into(),

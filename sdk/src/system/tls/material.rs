@@ -46,7 +46,8 @@ impl Pem {
 }
 
 pub(super) fn read(directory: &Path, file: &str) -> Result<String, TlsError> {
-    let (path, mut text) = (directory.join(file), String::new());
+    let path = directory.join(file);
+    let mut text = String::new();
     match File::open(&path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text)) {
         Ok(bytes) if bytes as u64 <= MAX_FILE_BYTES => Ok(text),
         Ok(_) => Err(TlsError::Unreadable {
@@ -109,12 +110,14 @@ pub(super) fn check_algorithms(chain: &[CertificateDer<'_>]) -> Result<(), TlsEr
         (x509_parser::der_parser::oid!(1.2.840.10045.4.1), "SHA-1"),
         (oid::OID_PKCS1_MD5WITHRSAENC, "MD5"),
     ];
-    for (_, it) in chain.iter().filter_map(|der| x509_parser::parse_x509_certificate(der).ok()) {
-        check_key(CERTIFICATE_FILE, &it.subject().to_string(), it.public_key(), it.is_ca())?;
+    for (_, certificate) in chain.iter().filter_map(|der| x509_parser::parse_x509_certificate(der).ok()) {
+        check_key(CERTIFICATE_FILE, &certificate.subject().to_string(), certificate.public_key(), certificate.is_ca())?;
         // Nobody verifies the signature of a root.
-        let hash = weak.iter().find(|(id, _)| *id == it.signature_algorithm.algorithm && it.issuer() != it.subject());
+        let hash = weak.iter().find(|(id, _)| {
+            *id == certificate.signature_algorithm.algorithm && certificate.issuer() != certificate.subject()
+        });
         if let Some((_, hash)) = hash {
-            let reason = format!("{} is signed with {hash}: issue it again with {HASHES}", it.subject());
+            let reason = format!("{} is signed with {hash}: issue it again with {HASHES}", certificate.subject());
             return Err(TlsError::invalid(CERTIFICATE_FILE, reason));
         }
     }
@@ -169,7 +172,8 @@ impl CertificateInfo {
     pub(super) fn of(what: &'static str, der: &[u8]) -> Result<Self, TlsError> {
         let (_, parsed) = x509_parser::parse_x509_certificate(der).map_err(|error| TlsError::invalid(what, error))?;
         let names = parsed.subject_alternative_name().map_err(|error| TlsError::invalid(what, error))?;
-        let (mut subjects, mut hosts) = (Vec::new(), Vec::new());
+        let mut subjects = Vec::new();
+        let mut hosts = Vec::new();
         for name in names.iter().flat_map(|names| &names.value.general_names) {
             match name {
                 GeneralName::URI(uri) if uri.starts_with(Subject::SCHEME) => subjects.push(Subject::from_uri(uri).ok()),

@@ -85,48 +85,49 @@ impl ScriptedCluster {
 impl ScriptedCluster {
     /// Sets the actions for the next appends, in this order. Later ones are appended.
     pub(crate) fn on_append(&self, script: impl IntoIterator<Item = OnAppend>) {
-        self.script.send_modify(|it| it.on_append.extend(script));
+        self.script.send_modify(|current| current.on_append.extend(script));
     }
 
     /// Removes the actions: the next appends are appended.
     pub(crate) fn on_append_clear(&self) {
-        self.script.send_modify(|it| it.on_append.clear());
+        self.script.send_modify(|current| current.on_append.clear());
     }
 
     /// Sets the actions for the next reads, in this order. Later ones work normally.
     pub(crate) fn on_read(&self, script: impl IntoIterator<Item = OnRead>) {
-        self.script.send_modify(|it| it.on_read.extend(script));
+        self.script.send_modify(|current| current.on_read.extend(script));
     }
 
     /// Sets the errors of the next attempts to create, alter, delete or trim, in this order. Later
     /// ones succeed.
     pub(crate) fn on_change(&self, script: impl IntoIterator<Item = v1::Error>) {
-        self.script.send_modify(|it| it.on_change.extend(script));
+        self.script.send_modify(|current| current.on_change.extend(script));
     }
 
     pub(crate) fn on_change_clear(&self) {
-        self.script.send_modify(|it| it.on_change.clear());
+        self.script.send_modify(|current| current.on_change.clear());
     }
 
     /// Makes the next `count` requests for the offsets of a log, or of a time, fail as unavailable.
     pub(crate) fn fail_lookups(&self, count: usize) {
-        self.script.send_modify(|it| it.on_lookup = vec![v1::Error::unavailable("an election"); count].into());
+        self.script
+            .send_modify(|current| current.on_lookup = vec![v1::Error::unavailable("an election"); count].into());
     }
 
     /// Makes the next heartbeat of a reader group's member fail as unavailable.
     pub(crate) fn fail_heartbeat(&self) {
-        self.script.send_modify(|it| it.on_heartbeat.push_back(v1::Error::unavailable("there is no leader")));
+        self.script.send_modify(|current| current.on_heartbeat.push_back(v1::Error::unavailable("there is no leader")));
     }
 
     /// Makes these nodes answer appends as if they did not know any log yet.
     pub(crate) fn let_nodes_be_behind(&self, nodes: &[u64]) {
-        self.script.send_modify(|it| it.behind = nodes.to_vec());
+        self.script.send_modify(|current| current.behind = nodes.to_vec());
     }
 
     /// Delivers all appends that were stored for later to the leader. Returns how many it acknowledged.
     pub(crate) async fn let_stragglers_land(&self) -> usize {
         let (mut stragglers, mut landed) = (Vec::new(), 0);
-        self.script.send_modify(|it| stragglers.append(&mut it.stragglers));
+        self.script.send_modify(|current| stragglers.append(&mut current.stragglers));
         assert!(!stragglers.is_empty(), "no append was held");
         for request in stragglers {
             landed += usize::from(matches!(self.leader().await.land(request).await, Outcome::Appended(_)));

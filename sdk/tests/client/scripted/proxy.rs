@@ -119,11 +119,11 @@ impl Proxy {
             return Ok(Status::from(error).into_http());
         }
         Ok(match method.as_str() {
-            "Append" => grpc().streaming(service_fn(|it| self.clone().append(it)), call).await,
-            "Read" => grpc().server_streaming(service_fn(|it| self.clone().read(it)), call).await,
-            "Resolve" => grpc().unary(service_fn(|it| self.clone().resolve(it)), call).await,
-            "ListLogs" => grpc().unary(service_fn(|it| self.clone().list_logs(it)), call).await,
-            "Heartbeat" => grpc().unary(service_fn(|it| self.clone().heartbeat(it)), call).await,
+            "Append" => grpc().streaming(service_fn(|request| self.clone().append(request)), call).await,
+            "Read" => grpc().server_streaming(service_fn(|request| self.clone().read(request)), call).await,
+            "Resolve" => grpc().unary(service_fn(|request| self.clone().resolve(request)), call).await,
+            "ListLogs" => grpc().unary(service_fn(|request| self.clone().list_logs(request)), call).await,
+            "Heartbeat" => grpc().unary(service_fn(|request| self.clone().heartbeat(request)), call).await,
             _ => self.channel.oneshot(call).await?,
         })
     }

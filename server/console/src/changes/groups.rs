@@ -27,16 +27,16 @@ struct Seek {
 pub(super) async fn seek<'a>(visit @ Visit { client, fields, .. }: &'a Visit<'a>) -> Described<'a> {
     let name = GroupName::of(visit);
     let mut group = name.describe(client, fields.optional("skip")?.unwrap_or(0), LOGS_OF_A_PAGE).await?;
-    let is_chosen = move |it: &Progress| !fields.has("only") || it.log == fields.text("only");
-    let today = match group.logs.iter().filter(|it| is_chosen(it)).collect::<Vec<_>>()[..] {
+    let is_chosen = move |progress: &Progress| !fields.has("only") || progress.log == fields.text("only");
+    let today = match group.logs.iter().filter(|progress| is_chosen(progress)).collect::<Vec<_>>()[..] {
         [Progress { position: Some(position), .. }] if !fields.has("to") => position.to_string(),
         _ => fields.text("to").to_owned(),
     };
     let inputs = html! {
         label { span { "Log" } select name="only" {
             option value="" { @if group.total > group.logs.len() as u64 { "all of this page" } @else { "all" } }
-            @for it in &group.logs { option value=(it.log) selected[it.log == fields.text("only")] {
-                (it.log) @if let Some(position) = it.position { ", now at " (grouped(position)) }
+            @for progress in &group.logs { option value=(progress.log) selected[progress.log == fields.text("only")] {
+                (progress.log) @if let Some(position) = progress.position { ", now at " (grouped(position)) }
             } }
         } }
         (input("New position", "to", &today, ""))
@@ -51,7 +51,7 @@ pub(super) async fn seek<'a>(visit @ Visit { client, fields, .. }: &'a Visit<'a>
             )));
         }
         let to = visit.position("to")?.ok_or_else(|| Failure::Usage("enter the new position".to_owned()))?;
-        let seeks: Vec<_> = group.logs.iter().map(|it| resolve(visit, &name, it, to)).collect();
+        let seeks: Vec<_> = group.logs.iter().map(|progress| resolve(visit, &name, progress, to)).collect();
         let seeks: Vec<Seek> = stream::iter(seeks).buffered(CONCURRENT_LOGS).try_collect().await?;
         Ok(plan(visit, name, seeks))
     })
@@ -61,7 +61,8 @@ async fn resolve(visit: &Visit<'_>, group: &GroupName, progress: &Progress, to: 
     let changed =
         || Failure::Refused(format!("{} was created or deleted meanwhile: review the move again", progress.log));
     let (log, _) = visit.find(&progress.log.parse()?).await?.ok_or_else(changed)?;
-    let (named, client) = (LogRef::new(&log.name, log.id), visit.client);
+    let named = LogRef::new(&log.name, log.id);
+    let client = visit.client;
     let range = client.offsets(named, Consistency::Linearizable).await?;
     let after = match to {
         _ if visit.fields.has("confirmed") => {
@@ -71,7 +72,7 @@ async fn resolve(visit: &Visit<'_>, group: &GroupName, progress: &Progress, to: 
                     .fields
                     .text("offsets")
                     .split('.')
-                    .find_map(|it| it.strip_prefix(&id)?.parse().ok())
+                    .find_map(|pinned| pinned.strip_prefix(&id)?.parse().ok())
                     .ok_or_else(changed)?,
             )
         }
@@ -86,7 +87,7 @@ async fn resolve(visit: &Visit<'_>, group: &GroupName, progress: &Progress, to: 
     let mut cursor = None;
     if !group.is_kafka {
         let own = client.group_cursor(&group.name.parse()?, named);
-        cursor = Some((own.clone(), own.get().await?.map_or(0, |it| it.generation)));
+        cursor = Some((own.clone(), own.get().await?.map_or(0, |stored| stored.generation)));
     }
     // The retention may have passed an offset since its review.
     Ok(Seek {
@@ -99,20 +100,20 @@ async fn resolve(visit: &Visit<'_>, group: &GroupName, progress: &Progress, to: 
 }
 
 fn plan<'a>(visit: &'a Visit<'a>, name: GroupName, seeks: Vec<Seek>) -> Plan<'a> {
-    let present = |it: &Seek| it.before.unwrap_or(0).max(it.start);
-    let skipped: u64 = seeks.iter().map(|it| it.after.saturating_sub(present(it))).sum();
+    let present = |seek: &Seek| seek.before.unwrap_or(0).max(seek.start);
+    let skipped: u64 = seeks.iter().map(|seek| seek.after.saturating_sub(present(seek))).sum();
     let loss = (skipped > 0)
         .then(|| format!("The group will skip {}, and never process them.", counted(skipped, "record", "records")));
-    let rows = html! { @for it in &seeks { tr {
-        td { (it.log.name) } (number(it.before)) (number(it.after))
-        td { @match it.after.abs_diff(present(it)) {
+    let rows = html! { @for seek in &seeks { tr {
+        td { (seek.log.name) } (number(seek.before)) (number(seek.after))
+        td { @match seek.after.abs_diff(present(seek)) {
             0 => "none",
-            count if it.after > present(it) => { "skips " (grouped(count)) },
+            count if seek.after > present(seek) => { "skips " (grouped(count)) },
             count => { "reads " (grouped(count)) " again" },
         } }
     } } };
-    let commands: Vec<_> = seeks.iter().map(|it| it.command(&name)).collect();
-    let pinned: Vec<_> = seeks.iter().map(|it| format!("{}-{}", it.log.id, it.after)).collect();
+    let commands: Vec<_> = seeks.iter().map(|seek| seek.command(&name)).collect();
+    let pinned: Vec<_> = seeks.iter().map(|seek| format!("{}-{}", seek.log.id, seek.after)).collect();
     let plan = Plan::new(commands.join("\n"), loss, async move {
         commit(visit.client, &name, &seeks).await?;
         visit.session.trends.lock().clear();
@@ -133,9 +134,9 @@ async fn commit(client: &Client, name: &GroupName, seeks: &[Seek]) -> Result<(),
     // A member that joins meanwhile raises the generation, which refuses these commits.
     let commits: Vec<_> = seeks
         .iter()
-        .filter_map(|it| {
-            let (cursor, generation) = it.cursor.as_ref()?;
-            Some(cursor.commit_as(cursor.at(Offset::new(it.after)).under(*generation)))
+        .filter_map(|seek| {
+            let (cursor, generation) = seek.cursor.as_ref()?;
+            Some(cursor.commit_as(cursor.at(Offset::new(seek.after)).under(*generation)))
         })
         .collect();
     let committed = stream::iter(commits).buffer_unordered(8 * CONCURRENT_LOGS).try_collect().await;
@@ -167,16 +168,18 @@ impl Seek {
 
 pub(super) async fn delete<'a>(visit: &'a Visit<'a>) -> Described<'a> {
     let group = GroupName::of(visit);
-    let loss = match group.is_kafka {
-        true => "Its offsets will be lost for good. Its consumers then begin as auto.offset.reset says.",
-        false => "The group will be forgotten. Its positions stay in its logs, as cursors.",
+    let loss = if group.is_kafka {
+        "Its offsets will be lost for good. Its consumers then begin as auto.offset.reset says."
+    } else {
+        "The group will be forgotten. Its positions stay in its logs, as cursors."
     };
     change(format!("Delete {}", group.name), url("/group", &group.query()), html! {}, async move {
         Ok(Plan::new(command_line("group delete", &[&group.name], ""), Some(loss.to_owned()), async move {
-            match group.is_kafka {
-                true => visit.client.delete_consumer_group(&group.name.parse()?).await?,
-                false => visit.client.delete_reader_group(&group.name.parse()?).await?,
-            };
+            if group.is_kafka {
+                visit.client.delete_consumer_group(&group.name.parse()?).await?;
+            } else {
+                visit.client.delete_reader_group(&group.name.parse()?).await?;
+            }
             done("/groups", &[])
         }))
     })

@@ -22,7 +22,8 @@ use crate::visit::Visit;
 pub(super) async fn create<'a>(Visit { client, fields, .. }: &'a Visit<'a>) -> Described<'a> {
     let inputs = html! { (input("Name", "name", fields.text("name"), "")) (settings::inputs(fields, None)) };
     change("Create a log", "/logs", inputs, async move {
-        let (name, settings) = (fields.required::<LogName>("name")?, Settings::of(fields)?);
+        let name = fields.required::<LogName>("name")?;
+        let settings = Settings::of(fields)?;
         Ok(Plan::new(command_line("log create", &[name.as_str()], &settings.flags(None)), None, async move {
             client.create_log(&name, settings.config()).await?;
             done("/log", &[("log", name.as_str())])
@@ -45,8 +46,12 @@ pub(super) async fn alter<'a>(visit: &'a Visit<'a>) -> Described<'a> {
 
 pub(super) async fn delete<'a>(visit: &'a Visit<'a>) -> Described<'a> {
     let (LogSummary { name, id, .. }, content) = visit.log().await?;
-    let size = content.map(|it| {
-        format!(" ({}, {})", counted(it.end.saturating_sub(it.start), "offset", "offsets"), ByteCount(it.bytes))
+    let size = content.map(|content| {
+        format!(
+            " ({}, {})",
+            counted(content.end.saturating_sub(content.start), "offset", "offsets"),
+            ByteCount(content.bytes)
+        )
     });
     let loss = format!(
         "All records of {name}{} will be lost for good, with its cursors and checkpoints.",
@@ -70,8 +75,13 @@ pub(super) async fn trim<'a>(visit: &'a Visit<'a>) -> Described<'a> {
         if to > content.end {
             return Err(Failure::Usage(format!("offset {to} is beyond the end: expected {range}")));
         }
-        let unread: Vec<_> =
-            content.cursors.iter().filter(|it| it.position < to).take(10).map(|it| it.name.as_str()).collect();
+        let unread: Vec<_> = content
+            .cursors
+            .iter()
+            .filter(|cursor| cursor.position < to)
+            .take(10)
+            .map(|cursor| cursor.name.as_str())
+            .collect();
         let unread =
             if unread.is_empty() { String::new() } else { format!(" Still before their end: {}.", unread.join(", ")) };
         let loss = (to > content.start).then(|| {
@@ -90,8 +100,8 @@ pub(super) async fn trim<'a>(visit: &'a Visit<'a>) -> Described<'a> {
 }
 
 pub(super) async fn release<'a>(visit: &'a Visit<'a>) -> Described<'a> {
-    let ((LogSummary { name, id, .. }, _), cursor) =
-        (visit.log().await?, visit.fields.required::<CursorName>("cursor")?);
+    let (LogSummary { name, id, .. }, _) = visit.log().await?;
+    let cursor = visit.fields.required::<CursorName>("cursor")?;
     let loss = format!("The retention of {name} may then delete the records that {cursor} has not read.");
     change(format!("Release the hold {cursor}"), page_of(&name), html! {}, async move {
         let plan =
@@ -106,7 +116,8 @@ pub(super) async fn release<'a>(visit: &'a Visit<'a>) -> Described<'a> {
 pub(super) async fn append<'a>(visit: &'a Visit<'a>) -> Described<'a> {
     let (LogSummary { name, id, config, .. }, _) = visit.log().await?;
     // A browser sends each line break as CR LF.
-    let (key, value) = (visit.fields.optional::<String>("key")?, visit.fields.text("value").replace("\r\n", "\n"));
+    let key = visit.fields.optional::<String>("key")?;
+    let value = visit.fields.text("value").replace("\r\n", "\n");
     let inputs = html! {
         (input("Key", "key", visit.fields.text("key"), "none"))
         label { span { "Value" } textarea name="value" rows="8" spellcheck="false" { "\n" (value) } }
@@ -118,7 +129,7 @@ pub(super) async fn append<'a>(visit: &'a Visit<'a>) -> Described<'a> {
                 (format!("{key}={value}"), "--key-separator =")
             }
             _ => (
-                json!({ "key": key.as_ref().map(|it| STANDARD.encode(it)), "value": STANDARD.encode(&value) })
+                json!({ "key": key.as_ref().map(|key| STANDARD.encode(key)), "value": STANDARD.encode(&value) })
                     .to_string(),
                 "--format json",
             ),
@@ -143,7 +154,8 @@ pub(super) async fn create_topic<'a>(Visit { client, fields, .. }: &'a Visit<'a>
         (settings::inputs(fields, None))
     };
     change("Create a topic", "/topics", inputs, async move {
-        let (name, settings) = (fields.required::<TopicName>("name")?, Settings::of(fields)?);
+        let name = fields.required::<TopicName>("name")?;
+        let settings = Settings::of(fields)?;
         let partitions = fields.optional("partitions")?.unwrap_or(1);
         Ok(Plan::new(
             command_line("topic create", &[name.as_str()], &settings.flags(Some(partitions))),
@@ -166,7 +178,8 @@ pub(super) async fn alter_topic<'a>(visit @ Visit { client, fields, .. }: &'a Vi
     };
     let name = topic.name.clone();
     change(format!("Alter {name}"), url("/topic", &[("topic", name.as_str())]), inputs, async move {
-        let (settings, partitions) = (Settings::of(fields)?, fields.optional("partitions")?);
+        let settings = Settings::of(fields)?;
+        let partitions = fields.optional("partitions")?;
         let (change, mut loss, preview) = settings.altering(&topic.config)?;
         let preview = html! { @if let Some(count) = partitions { p { "Partitions: " (topic.partitions) " → " (count) } } (preview) };
         if partitions > Some(topic.partitions) {
@@ -184,9 +197,10 @@ pub(super) async fn alter_topic<'a>(visit @ Visit { client, fields, .. }: &'a Vi
 
 pub(super) async fn delete_topic<'a>(visit: &'a Visit<'a>) -> Described<'a> {
     let TopicDescription { topic, partitions, .. } = find_topic(visit).await?;
-    let (name, id) = (topic.name, topic.id);
-    let offsets = partitions.iter().map(|it| Some(it.range?.count())).sum::<Option<u64>>();
-    let size = offsets.map(|it| format!(" ({})", counted(it, "offset", "offsets"))).unwrap_or_default();
+    let name = topic.name;
+    let id = topic.id;
+    let offsets = partitions.iter().map(|partition| Some(partition.range?.count())).sum::<Option<u64>>();
+    let size = offsets.map(|count| format!(" ({})", counted(count, "offset", "offsets"))).unwrap_or_default();
     let loss = format!(
         "All records in {}{size} will be lost for good, with the positions of groups.",
         counted(partitions.len() as u64, "partition", "partitions")

@@ -43,7 +43,8 @@ pub(crate) async fn answer(visit: &Visit<'_>, name: &str, is_post: bool) -> Answ
         _ => return Err(Failure::Usage(format!("there is no change {name:?}"))),
     };
     let Change { title, back, inputs, plan } = change.await?;
-    let (page, has_inputs) = (Page::new(&title), !inputs.0.is_empty());
+    let page = Page::new(&title);
+    let has_inputs = !inputs.0.is_empty();
     if has_inputs && !is_post {
         return page.body(form(visit, &inputs, &back));
     }

@@ -54,7 +54,8 @@ pub(super) async fn grant<'a>(Visit { client, fields, .. }: &'a Visit<'a>) -> De
 }
 
 pub(super) async fn revoke<'a>(Visit { client, fields, .. }: &'a Visit<'a>) -> Described<'a> {
-    let (user, (permissions, command)) = (fields.required::<UserName>("user")?, permissions("access revoke", fields)?);
+    let user = fields.required::<UserName>("user")?;
+    let (permissions, command) = permissions("access revoke", fields)?;
     let loss = format!(
         "{user} will lose {} on {}, also in calls that are running.",
         fields.text("actions"),

@@ -20,7 +20,7 @@ pub(crate) fn line(bytes: Option<&[u8]>) -> Markup {
 
 /// Up to `most` bytes.
 pub(crate) fn block(bytes: Option<&[u8]>, most: usize, as_hex: bool) -> Markup {
-    let Some(bytes) = bytes.filter(|it| !it.is_empty()) else { return line(bytes) };
+    let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty()) else { return line(bytes) };
     let shown = &bytes[..bytes.len().min(most)];
     let printable = |byte: &u8| if byte.is_ascii_graphic() { char::from(*byte) } else { '.' };
     html! {
@@ -56,8 +56,9 @@ fn text(bytes: &[u8], most: usize) -> Option<&str> {
         }
         text => text.ok()?,
     };
-    let misleads = |it: char| {
-        (it.is_control() && !"\t\r\n".contains(it)) || matches!(it, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    let misleads = |character: char| {
+        (character.is_control() && !"\t\r\n".contains(character))
+            || matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
     };
     (!text.contains(misleads)).then_some(text)
 }

@@ -8,8 +8,10 @@ use super::span;
 
 /// Draws values over their times in ms, oldest first.
 pub(crate) fn chart(title: &str, points: &[(i64, u64)], text: fn(u64) -> String) -> Markup {
-    let (first, last) = (points.first().copied().unwrap_or_default(), points.last().copied().unwrap_or_default());
-    let (ms, peak) = (last.0.abs_diff(first.0), points.iter().map(|it| it.1).max().unwrap_or(0));
+    let first = points.first().copied().unwrap_or_default();
+    let last = points.last().copied().unwrap_or_default();
+    let ms = last.0.abs_diff(first.0);
+    let peak = points.iter().map(|point| point.1).max().unwrap_or(0);
     let point = |(at, value): &(i64, u64)| {
         format!(
             "{:.1},{:.1} ",
@@ -32,7 +34,7 @@ pub(crate) fn chart(title: &str, points: &[(i64, u64)], text: fn(u64) -> String)
 
 /// Draws a log's `range`, with a mark at `offset`, and the part `filled`.
 pub(crate) fn bar(range: &Range<u64>, offset: u64, filled: Range<u64>, kind: &str) -> Markup {
-    let [at, from, to] = [offset, filled.start, filled.end].map(|it| percent(it, range));
+    let [at, from, to] = [offset, filled.start, filled.end].map(|position| percent(position, range));
     html! { svg class={ "bar " (kind) } aria-hidden="true" {
         rect.track y="4" width="100%" height="8" rx="4" {}
         rect.part y="4" x=(format!("{from:.1}%")) width=(format!("{:.1}%", (to - from).max(0.0))) height="8" rx="4" {}

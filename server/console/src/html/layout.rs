@@ -157,6 +157,8 @@ pub(crate) fn redirect(path: &str) -> Response<Bytes> {
 }
 
 pub(crate) fn with_header(mut response: Response<Bytes>, name: HeaderName, value: &str) -> Response<Bytes> {
-    response.headers_mut().extend(value.parse().ok().map(|value| (name, value)));
+    if let Ok(value) = value.parse() {
+        response.headers_mut().append(name, value);
+    }
     response
 }

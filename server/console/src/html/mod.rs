@@ -65,8 +65,8 @@ pub(crate) fn rounded(value: f64) -> u64 {
 }
 
 pub(crate) fn rate(per_second: Option<f64>) -> String {
-    per_second.map_or("…".to_owned(), |it| {
-        if it > 0.0 && it < 10.0 { format!("{it:.1}") } else { grouped(rounded(it.max(0.0))) }
+    per_second.map_or("…".to_owned(), |rate| {
+        if rate > 0.0 && rate < 10.0 { format!("{rate:.1}") } else { grouped(rounded(rate.max(0.0))) }
     })
 }
 

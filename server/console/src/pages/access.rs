@@ -17,15 +17,16 @@ pub(super) async fn users(visit: &Visit<'_>) -> Answer {
     if visit.session.user.is_none() {
         return without_tls("Users");
     }
-    let (users, skip) = (visit.client.access().users().await?, visit.fields.optional("skip")?.unwrap_or(0));
+    let users = visit.client.access().users().await?;
+    let skip = visit.fields.optional("skip")?.unwrap_or(0);
     let rows = html! { @for user in users.iter().skip(skip).take(ROWS) { tr {
         @let named = ("user", user.name.as_str());
         td { strong { (user.name) } }
-        td { (user.secret_set_at.map_or("certificate only".to_owned(), |it| time(it.get()))) }
+        td { (user.secret_set_at.map_or("certificate only".to_owned(), |set_at| time(set_at.get()))) }
         (number(user.logs))
-        td.wrap { @for it in &user.permissions { span.chip {
-            (it.action.name()) " " code { (it.pattern) } " "
-            a href=(url("/change/revoke", &[named, ("actions", it.action.name()), ("pattern", it.pattern.as_str())]))
+        td.wrap { @for permission in &user.permissions { span.chip {
+            (permission.action.name()) " " code { (permission.pattern) } " "
+            a href=(url("/change/revoke", &[named, ("actions", permission.action.name()), ("pattern", permission.pattern.as_str())]))
                 title="Revoke" aria-label="Revoke" { "×" }
         } " " } }
         td { a href=(url("/change/grant", &[named])) { "Grant" } " · " a href=(url("/change/delete-user", &[named])) { "Delete" } }
@@ -46,10 +47,11 @@ pub(super) async fn audit(visit: &Visit<'_>) -> Answer {
         Some(_) => return Err(Failure::Unavailable("no replica of the audit log answers".to_owned())),
         None => return Err(Failure::Refused(format!("this page needs the permission read on {name}"))),
     };
-    let (skip, mut rows) = (visit.fields.optional("skip")?.unwrap_or(0), Vec::new());
+    let skip = visit.fields.optional("skip")?.unwrap_or(0);
+    let mut rows = Vec::new();
     let mut take = |record: ReadRecord| {
         let event = record.value.as_deref().and_then(json::checked).unwrap_or_default();
-        let field = |name| json::field(event, name).filter(|it| it != "null").unwrap_or_default();
+        let field = |name| json::field(event, name).filter(|text| text != "null").unwrap_or_default();
         rows.push(html! { tr {
             td { a href=(record_url(&found.0, &record)) { (time(record.timestamp.get())) } }
             td { (field("user")) } td { (field("from")) }
@@ -59,7 +61,8 @@ pub(super) async fn audit(visit: &Visit<'_>) -> Answer {
         } });
         true
     };
-    let (start, end) = (found.1.start, found.1.end.saturating_sub(skip));
+    let start = found.1.start;
+    let end = found.1.end.saturating_sub(skip);
     Filter::default().scan(visit, &found, end.saturating_sub(ROWS as u64).max(start)..end, &mut take).await?;
     Page::new("Audit log").tools(button("Search", "/records", &[("log", name.as_str())])).live(5).body(html! {
         (table(&["Time", "User", "From", "Call", "Target", "Result"], "No events.", html! { @for row in rows.iter().rev() { (row) } }))

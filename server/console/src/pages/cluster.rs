@@ -19,13 +19,14 @@ const SAMPLE_SECONDS: u64 = 10;
 
 pub(super) async fn overview(visit: &Visit<'_>) -> Answer {
     let (survey, sessions) = tokio::join!(survey(visit), visit.within(700, visit.client.resync_sessions()));
-    let (survey, sessions) = (survey?, sessions.and_then(Result::ok).unwrap_or_default());
+    let survey = survey?;
+    let sessions = sessions.and_then(Result::ok).unwrap_or_default();
     let headings = ["Node", "State", "Address", "Zone", "Disk", " Replicas", " Leaders", "Certificate", "Version"];
     Page::new("Cluster").live(interval(&survey)).body(html! {
         (verdict(&survey, &findings(&survey, visit.site)))
         @if !survey.nodes.is_empty() { (charts(&survey)) }
         h2 { "Nodes" }
-        (table(&headings, "", html! { @for it in &survey.status.nodes { (node(it, &survey)) } }))
+        (table(&headings, "", html! { @for status in &survey.status.nodes { (node(status, &survey)) } }))
         h2 { "In progress" }
         (work(&survey, &sessions))
     })
@@ -36,11 +37,11 @@ pub(super) async fn doctor(visit: &Visit<'_>) -> Answer {
     let findings = findings(&survey, visit.site);
     Page::new("Doctor").live(interval(&survey)).body(html! {
         @if findings.is_empty() { (verdict(&survey, &[])) }
-        @for it in &findings {
-            section class={ "notice " (it.severity.name()) } {
-                strong { (it.severity.name()) ": " (it.title) }
-                p { (it.reason) }
-                pre.command { (it.command) }
+        @for finding in &findings {
+            section class={ "notice " (finding.severity.name()) } {
+                strong { (finding.severity.name()) ": " (finding.title) }
+                p { (finding.reason) }
+                pre.command { (finding.command) }
             }
         }
         p.muted { code { "quipu doctor" } " prints the same." }
@@ -49,10 +50,10 @@ pub(super) async fn doctor(visit: &Visit<'_>) -> Answer {
 
 pub(super) async fn resyncs(visit: &Visit<'_>) -> Answer {
     let sessions = visit.client.resync_sessions().await?;
-    let rows = html! { @for it in &sessions { tr {
-        td { (it.name) } td { (log_link(&it.log)) } td { (it.node) } td { (phase_name(it.phase)) }
-        td { @if it.phase == ResyncPhase::Live { "caught up" } @else { (progress(it.done_bytes, it.total_bytes)) } }
-        (number(it.lag))
+    let rows = html! { @for session in &sessions { tr {
+        td { (session.name) } td { (log_link(&session.log)) } td { (session.node) } td { (phase_name(session.phase)) }
+        td { @if session.phase == ResyncPhase::Live { "caught up" } @else { (progress(session.done_bytes, session.total_bytes)) } }
+        (number(session.lag))
     } } };
     let empty = "No session is open. A program, or quipu resync, opens one to catch up with a log.";
     Page::new("Resync sessions").live(2).body(table(
@@ -64,10 +65,10 @@ pub(super) async fn resyncs(visit: &Visit<'_>) -> Answer {
 
 pub(super) async fn backups(visit: &Visit<'_>) -> Answer {
     let backups = visit.client.inspect_node(visit.node).await?.backups;
-    let rows = html! { @for it in backups.iter().rev() { tr {
-        td { (time(it.created_at)) } td { code { (it.id) } } td.wrap { (it.store) }
-        td { @if it.pattern.is_empty() { "the whole cluster" } @else { code { (it.pattern) } } }
-        (number(it.logs)) td.number { (ByteCount(it.bytes)) }
+    let rows = html! { @for backup in backups.iter().rev() { tr {
+        td { (time(backup.created_at)) } td { code { (backup.id) } } td.wrap { (backup.store) }
+        td { @if backup.pattern.is_empty() { "the whole cluster" } @else { code { (backup.pattern) } } }
+        (number(backup.logs)) td.number { (ByteCount(backup.bytes)) }
     } } };
     Page::new("Backups").live(5).body(html! {
         (table(&["Made", "Id", "Store", "Of", " Logs", " Size"], "No backup yet. Make one with quipu backup create.", rows))
@@ -87,12 +88,12 @@ fn interval(survey: &Survey) -> u64 {
 fn verdict(Survey { status, .. }: &Survey, findings: &[Finding]) -> Markup {
     let nodes = counted(status.nodes.len() as u64, "node serves", "nodes serve");
     let serving = format!("{nodes} {}", counted(status.logs, "log", "logs"));
-    if findings.first().is_some_and(|it| it.check == "unchecked") {
+    if findings.first().is_some_and(|finding| finding.check == "unchecked") {
         return html! { p.notice.verdict {
             (serving) ", and all is well as far as " a href="/doctor" { "it was checked" } "."
         } };
     }
-    html! { p class={ "notice verdict " (findings.first().map_or("", |it| it.severity.name())) } {
+    html! { p class={ "notice verdict " (findings.first().map_or("", |finding| finding.severity.name())) } {
         @match findings.first() {
             None => { "All is well: " (serving) "." }
             Some(first) => {
@@ -108,35 +109,36 @@ fn charts(survey: &Survey) -> Markup {
     // One node may have finished a sample that another has not.
     let complete = survey.nodes.values().filter_map(|node| Some(node.activity.last()?.at)).min().unwrap_or(0);
     let mut sums = BTreeMap::<i64, [u64; 3]>::new();
-    for it in survey.nodes.values().flat_map(|node| &node.activity).filter(|it| it.at <= complete) {
-        let sum = sums.entry(it.at).or_default();
-        *sum = [sum[0].saturating_add(it.records), sum[1].saturating_add(it.bytes), sum[2].max(it.p99_micros)];
+    for sample in survey.nodes.values().flat_map(|node| &node.activity).filter(|sample| sample.at <= complete) {
+        let sum = sums.entry(sample.at).or_default();
+        *sum =
+            [sum[0].saturating_add(sample.records), sum[1].saturating_add(sample.bytes), sum[2].max(sample.p99_micros)];
     }
     let series = |number: usize| sums.iter().map(|(at, sum)| (*at, sum[number])).collect::<Vec<_>>();
     html! { .cards {
-        (chart("Records per second", &series(0), |it| grouped(it.div_ceil(SAMPLE_SECONDS))))
-        (chart("Bytes per second", &series(1), |it| ByteCount(it / SAMPLE_SECONDS).to_string()))
-        (chart("p99 of appends, slowest node", &series(2), |it| format!("{:.1} ms", it as f64 / 1e3)))
+        (chart("Records per second", &series(0), |records| grouped(records.div_ceil(SAMPLE_SECONDS))))
+        (chart("Bytes per second", &series(1), |bytes| ByteCount(bytes / SAMPLE_SECONDS).to_string()))
+        (chart("p99 of appends, slowest node", &series(2), |micros| format!("{:.1} ms", micros as f64 / 1e3)))
     } }
 }
 
 fn node(node: &NodeStatus, survey: &Survey) -> Markup {
-    let place = survey.placement.iter().find(|it| it.id == node.id.get());
+    let place = survey.placement.iter().find(|placement| placement.id == node.id.get());
     let is_down = node.state == NodeState::Down;
     html! { tr {
         td { strong { (node.id) } }
         td { (state(state_name(node.state), node.state == NodeState::Up)) }
         td { (node.address) }
-        td { (place.map(|it| it.zone.as_str()).filter(|it| !it.is_empty()).unwrap_or("–")) }
-        td { @if let Some((disk, free)) = node.disk.and_then(|it| Some((it, it.free?))) {
+        td { (place.map(|place| place.zone.as_str()).filter(|zone| !zone.is_empty()).unwrap_or("–")) }
+        td { @if let Some((disk, free)) = node.disk.and_then(|disk| Some((disk, disk.free?))) {
             @let used = disk.records + disk.checkpoints + disk.reclaimable + disk.reserved + disk.metadata;
             progress.bad[node.low_space.is_some()] value=(used) max=(used + free) title=(disk) {}
             " " (ByteCount(used)) " used, " (ByteCount(free)) " free"
         } @else { "–" } }
-        (number(place.map(|it| it.replicas)))
-        (number(place.filter(|_| !is_down).map(|it| it.leaders)))
+        (number(place.map(|place| place.replicas)))
+        (number(place.filter(|_| !is_down).map(|place| place.leaders)))
         td { @match node.security {
-            Some(it) => (format!("until {:.10}", time(it.certificate_expires_at.get()))),
+            Some(security) => (format!("until {:.10}", time(security.certificate_expires_at.get()))),
             None => "–",
         } }
         td { (node.version) }
@@ -145,13 +147,13 @@ fn node(node: &NodeStatus, survey: &Survey) -> Markup {
 
 fn work(Survey { status, placement, .. }: &Survey, sessions: &[SessionDescription]) -> Markup {
     let rows = html! {
-        @for it in &status.moves { tr {
+        @for moving in &status.moves { tr {
             td { "move" }
-            td { (it.name) @if it.from > 0 { " from node " (it.from) } @if it.to > 0 { " to node " (it.to) } }
-            td.wrap { (progress(it.copied_bytes, it.bytes)) " " (it.obstacle) }
+            td { (moving.name) @if moving.from > 0 { " from node " (moving.from) } @if moving.to > 0 { " to node " (moving.to) } }
+            td.wrap { (progress(moving.copied_bytes, moving.bytes)) " " (moving.obstacle) }
         } }
         @for node in &status.nodes {
-            @let all = placement.iter().find(|it| it.id == node.id.get()).map_or(0, |it| it.replicas);
+            @let all = placement.iter().find(|place| place.id == node.id.get()).map_or(0, |place| place.replicas);
             @for (kind, left) in [("repair", node.damaged_replicas), ("catch-up", node.absent_replicas.count)] {
                 @if left > 0 { tr {
                     td { (kind) } td { "node " (node.id) }
@@ -159,8 +161,8 @@ fn work(Survey { status, placement, .. }: &Survey, sessions: &[SessionDescriptio
                 } }
             }
         }
-        @for it in sessions.iter().filter(|it| it.done_bytes < it.total_bytes) { tr {
-            td { "resync" } td { (it.name) " of " (log_link(&it.log)) } td { (progress(it.done_bytes, it.total_bytes)) }
+        @for session in sessions.iter().filter(|session| session.done_bytes < session.total_bytes) { tr {
+            td { "resync" } td { (session.name) " of " (log_link(&session.log)) } td { (progress(session.done_bytes, session.total_bytes)) }
         } }
     };
     table(&["Work", "Of", "Progress"], "Nothing is being moved, repaired or resynced.", rows)

@@ -73,17 +73,21 @@ impl GroupName {
             let group = group.ok_or_else(|| Failure::Refused("there is no such group".to_owned()))?;
             let total = group.partitions.len() as u64;
             let page = group.partitions.into_iter().skip(skip.try_into().unwrap_or(usize::MAX)).take(limit as usize);
-            let logs = page.map(|it| Progress {
-                log: format!("{}/{}", it.topic, it.partition),
-                position: it.offset,
-                end: it.end,
-                lag: it.lag,
-                member: it.member,
+            let logs = page.map(|partition| Progress {
+                log: format!("{}/{}", partition.topic, partition.partition),
+                position: partition.offset,
+                end: partition.end,
+                lag: partition.lag,
+                member: partition.member,
             });
-            let members = group.members.into_iter().map(|it| (it.member, format!("{} at {}", it.client, it.host)));
+            let members = group
+                .members
+                .into_iter()
+                .map(|consumer| (consumer.member, format!("{} at {}", consumer.client, consumer.host)));
             return Ok(Group { members: members.collect(), logs: logs.collect(), total });
         }
-        let (group, cursor) = (client.describe_reader_group(&self.name.parse()?).await?, self.cursor());
+        let group = client.describe_reader_group(&self.name.parse()?).await?;
+        let cursor = self.cursor();
         let query = LogQuery {
             pattern: Some(group.pattern.parse()?),
             skip,
@@ -92,19 +96,28 @@ impl GroupName {
             ..LogQuery::default()
         };
         let page = client.inspect_logs(query).await?;
-        let readers: BTreeMap<_, _> =
-            group.members.iter().flat_map(|it| it.assignments.iter().map(|log| (log.log_id, it.member))).collect();
+        let readers: BTreeMap<_, _> = group
+            .members
+            .iter()
+            .flat_map(|member| member.assignments.iter().map(|log| (log.log_id, member.member)))
+            .collect();
         let logs = page.logs.iter().map(|(log, content)| {
-            let position = content.iter().flat_map(|it| &it.cursors).find(|it| it.name == cursor).map(|it| it.position);
+            let position = content
+                .iter()
+                .flat_map(|content| &content.cursors)
+                .find(|stored| stored.name == cursor)
+                .map(|stored| stored.position);
             Progress {
                 log: log.name.to_string(),
                 position,
-                end: content.as_ref().map(|it| it.end),
-                lag: content.as_ref().and_then(|it| Some(lag(position.or((it.start == it.end).then_some(0))?, it))),
+                end: content.as_ref().map(|content| content.end),
+                lag: content
+                    .as_ref()
+                    .and_then(|content| Some(lag(position.or((content.start == content.end).then_some(0))?, content))),
                 member: readers.get(&log.id).map(ToString::to_string).unwrap_or_default(),
             }
         });
-        let members = group.members.iter().map(|it| (it.member.to_string(), it.client.clone()));
+        let members = group.members.iter().map(|member| (member.member.to_string(), member.client.clone()));
         Ok(Group { members: members.collect(), logs: logs.collect(), total: page.total })
     }
 
@@ -113,8 +126,8 @@ impl GroupName {
         html! { @match visit.rate(&format!("{} {part} {}", self.is_kafka, self.name), lag) {
             _ if lag == 0 => (state("caught up", true)),
             None => "…",
-            Some(it) if it < 0.0 => { "↘ " (rate(Some(-it))) "/s, caught up in " (span(rounded(1e3 * lag as f64 / it))) },
-            Some(it) if it > 0.0 => { "↗ " (rate(Some(it))) "/s, falling behind" },
+            Some(growth) if growth < 0.0 => { "↘ " (rate(Some(-growth))) "/s, caught up in " (span(rounded(1e3 * lag as f64 / growth))) },
+            Some(growth) if growth > 0.0 => { "↗ " (rate(Some(growth))) "/s, falling behind" },
             Some(_) => "→ steady",
         } }
     }
@@ -122,7 +135,7 @@ impl GroupName {
 
 impl Group {
     fn lag(&self) -> Option<u64> {
-        self.logs.iter().filter_map(|it| it.lag).reduce(u64::saturating_add)
+        self.logs.iter().filter_map(|progress| progress.lag).reduce(u64::saturating_add)
     }
 }
 
@@ -135,16 +148,16 @@ pub(super) async fn groups(visit: &Visit<'_>) -> Answer {
     let (readers, consumers) = tokio::join!(visit.client.reader_groups(), visit.client.consumer_groups());
     let readers = readers?
         .into_iter()
-        .map(|it| (GroupName { name: it.name.to_string(), is_kafka: false }, it.members, it.logs, None));
-    let consumers = consumers?
-        .into_iter()
-        .map(|it| (GroupName { name: it.group, is_kafka: true }, it.members, it.partitions, Some(it.lag)));
-    let mut all: Vec<_> = readers.chain(consumers).filter(|it| it.0.name.contains(visit.fields.text("q"))).collect();
+        .map(|group| (GroupName { name: group.name.to_string(), is_kafka: false }, group.members, group.logs, None));
+    let consumers = consumers?.into_iter().map(|group| {
+        (GroupName { name: group.group, is_kafka: true }, group.members, group.partitions, Some(group.lag))
+    });
+    let mut all: Vec<_> = readers.chain(consumers).filter(|row| row.0.name.contains(visit.fields.text("q"))).collect();
     all.sort();
     let skip = visit.fields.optional("skip")?.unwrap_or(0);
     let rows = all.iter().skip(skip).take(GROUPS_OF_A_PAGE).map(|(group, members, logs, lag)| async move {
         let described = if lag.is_none() { group.describe(visit.client, 0, SUMMED_LOGS).await.ok() } else { None };
-        let (logs, lag) = described.map_or((*logs, *lag), |it| (it.total, it.lag()));
+        let (logs, lag) = described.map_or((*logs, *lag), |described| (described.total, described.lag()));
         html! { tr {
             td.wrap { (group.link()) } td { (group.kind()) } (number(*members)) (number(logs)) (number(lag))
             td {
@@ -164,12 +177,13 @@ pub(super) async fn groups(visit: &Visit<'_>) -> Answer {
 }
 
 pub(super) async fn group(visit: &Visit<'_>) -> Answer {
-    let (name, skip) = (GroupName::of(visit), visit.fields.optional("skip")?.unwrap_or(0));
+    let name = GroupName::of(visit);
+    let skip = visit.fields.optional("skip")?.unwrap_or(0);
     let group = name.describe(visit.client, skip, LOGS_OF_A_PAGE).await?;
-    let logs = html! { @for it in &group.logs { tr {
-        td.wrap { (log_link(&it.log)) } (number(it.position)) (number(it.end)) (number(it.lag))
-        td { (name.trend(visit, &it.log, it.lag)) } td.wrap { (it.member) }
-        td { a href=(visit.fields.with(&[("only", &it.log)]).url("/change/seek")) { "Move" } }
+    let logs = html! { @for progress in &group.logs { tr {
+        td.wrap { (log_link(&progress.log)) } (number(progress.position)) (number(progress.end)) (number(progress.lag))
+        td { (name.trend(visit, &progress.log, progress.lag)) } td.wrap { (progress.member) }
+        td { a href=(visit.fields.with(&[("only", &progress.log)]).url("/change/seek")) { "Move" } }
     } } };
     let members = html! { @for (id, client) in &group.members { tr { td.wrap { (id) } td.wrap { (client) } } } };
     let tools = html! {
@@ -201,14 +215,20 @@ impl Consumers {
         let asked = async {
             let mut all = visit.client.consumer_groups().await.ok()?;
             let mut found = Self { is_complete: all.len() <= MAX_CONSUMERS, ..Self::default() };
-            all.sort_by_key(|it| Reverse(it.lag));
-            let names: Vec<_> =
-                all.into_iter().take(MAX_CONSUMERS).map(|it| GroupName { name: it.group, is_kafka: true }).collect();
-            let groups = join_all(names.iter().map(|it| it.describe(visit.client, 0, u32::MAX))).await;
+            all.sort_by_key(|group| Reverse(group.lag));
+            let names: Vec<_> = all
+                .into_iter()
+                .take(MAX_CONSUMERS)
+                .map(|group| GroupName { name: group.group, is_kafka: true })
+                .collect();
+            let groups = join_all(names.iter().map(|name| name.describe(visit.client, 0, u32::MAX))).await;
             for (name, group) in names.iter().zip(groups) {
                 found.is_complete &= group.is_ok();
-                for log in group.into_iter().flat_map(|it| it.logs) {
-                    found.positions.entry(log.log).or_default().extend(log.position.map(|it| (name.clone(), it)));
+                for log in group.into_iter().flat_map(|group| group.logs) {
+                    let positions = found.positions.entry(log.log).or_default();
+                    if let Some(position) = log.position {
+                        positions.push((name.clone(), position));
+                    }
                 }
             }
             Some(found)
@@ -219,8 +239,11 @@ impl Consumers {
     /// The groups of both kinds that have a position in `log`.
     pub(super) fn and_readers_of(&self, log: &LogSummary, content: &LogContent) -> Vec<(GroupName, u64)> {
         let (topic, partition) = log.name.as_partition().unwrap_or((log.name.as_str(), 0));
-        let readers = content.cursors.iter().filter_map(|it| {
-            Some((GroupName { name: it.name.strip_prefix(CURSOR_PREFIX)?.to_owned(), is_kafka: false }, it.position))
+        let readers = content.cursors.iter().filter_map(|cursor| {
+            Some((
+                GroupName { name: cursor.name.strip_prefix(CURSOR_PREFIX)?.to_owned(), is_kafka: false },
+                cursor.position,
+            ))
         });
         readers.chain(self.positions.get(&format!("{topic}/{partition}")).into_iter().flatten().cloned()).collect()
     }

@@ -66,28 +66,28 @@ fn marks(log: &LogSummary, content: &LogContent, described: Option<&LogDescripti
     let behind = |position| html! { "lag " (grouped(lag(position, content))) @if position < range.start { " " (state("before the start", false)) } };
     html! {
         tr { td colspan="2" {} td { .axis { span { "start " (grouped(range.start)) } span { "end " (grouped(range.end)) } } } td colspan="2" {} }
-        @for it in described.iter().flat_map(|it| &it.replicas) {
-            @let end = (it.state.is_healthy() || it.end.get() > 0).then_some(it.end.get());
-            (row("replica", html! { "node " (it.node) }, end, 0..it.end.get(), html! {
-                (state(&format!("{:?}", it.state).to_lowercase(), it.state.is_healthy()))
-                @match it.role { Some(ReplicaRole::Leader) => " leader", Some(ReplicaRole::Learner) => " learner", _ => {} }
+        @for replica in described.iter().flat_map(|description| &description.replicas) {
+            @let end = (replica.state.is_healthy() || replica.end.get() > 0).then_some(replica.end.get());
+            (row("replica", html! { "node " (replica.node) }, end, 0..replica.end.get(), html! {
+                (state(&format!("{:?}", replica.state).to_lowercase(), replica.state.is_healthy()))
+                @match replica.role { Some(ReplicaRole::Leader) => " leader", Some(ReplicaRole::Learner) => " learner", _ => {} }
             }))
         }
         @for (group, position) in consumers.and_readers_of(log, content).into_iter().take(MAX_MARKS) {
             (row("group", group.link(), Some(position), 0..position, behind(position)))
         }
-        @for it in content.cursors.iter().take(MAX_MARKS) {
-            @if it.held_until != 0 {
-                (row("hold", html! { (it.name) }, Some(it.position), it.position..range.end, html! {
-                    (ByteCount(it.held_bytes)) " until " (time(it.held_until)) " "
-                    a href=(url("/change/release", &[("log", log.name.as_str()), ("cursor", &it.name)])) { "Release" }
+        @for cursor in content.cursors.iter().take(MAX_MARKS) {
+            @if cursor.held_until != 0 {
+                (row("hold", html! { (cursor.name) }, Some(cursor.position), cursor.position..range.end, html! {
+                    (ByteCount(cursor.held_bytes)) " until " (time(cursor.held_until)) " "
+                    a href=(url("/change/release", &[("log", log.name.as_str()), ("cursor", &cursor.name)])) { "Release" }
                 }))
-            } @else if !it.name.starts_with(CURSOR_PREFIX) {
-                (row("cursor", html! { (it.name) }, Some(it.position), 0..it.position, behind(it.position)))
+            } @else if !cursor.name.starts_with(CURSOR_PREFIX) {
+                (row("cursor", html! { (cursor.name) }, Some(cursor.position), 0..cursor.position, behind(cursor.position)))
             }
         }
-        @for it in content.checkpoints.iter().take(MAX_MARKS) {
-            (row("checkpoint", html! { (it.id) }, Some(it.offset), 0..0, html! { (ByteCount(it.bytes)) ", " (time(it.created_at)) }))
+        @for checkpoint in content.checkpoints.iter().take(MAX_MARKS) {
+            (row("checkpoint", html! { (checkpoint.id) }, Some(checkpoint.offset), 0..0, html! { (ByteCount(checkpoint.bytes)) ", " (time(checkpoint.created_at)) }))
         }
     }
 }

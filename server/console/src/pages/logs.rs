@@ -29,14 +29,14 @@ const ORDERS: [(&str, &str, LogSelection); 4] = [
 ];
 
 pub(super) async fn logs(visit: &Visit<'_>) -> Answer {
-    let order = ORDERS.iter().find(|it| it.0 == visit.fields.text("order")).unwrap_or(&ORDERS[0]);
+    let order = ORDERS.iter().find(|order| order.0 == visit.fields.text("order")).unwrap_or(&ORDERS[0]);
     let body = list(visit, "/logs", searched(visit, "")?, order.2).await?;
     let tools = html! {
         (button("Create a log", "/change/create-log", &[]))
         form.row role="search" {
             (input("Name", "q", visit.fields.text("q"), "a part, or orders/*"))
             label { span { "Show" } select name="order" {
-                @for it in &ORDERS { option value=(it.0) selected[it == order] { (it.1) } }
+                @for choice in &ORDERS { option value=(choice.0) selected[choice == order] { (choice.1) } }
             } }
             button { "Search" }
         }
@@ -68,7 +68,7 @@ pub(super) async fn topics(visit: &Visit<'_>) -> Answer {
     let rows = html! { @for (name, page) in topics.iter().zip(&partitions) { tr {
         td.wrap {
             a href=(url("/topic", &[("topic", name)])) { (name) }
-            @let summed = page.logs.iter().filter(|it| it.1.is_some()).count() as u64;
+            @let summed = page.logs.iter().filter(|entry| entry.1.is_some()).count() as u64;
             @if summed < page.total { span.muted { " (figures of " (summed) " partitions)" } }
         }
         (number(page.total)) (figures(visit, &page.logs, &consumers))
@@ -98,7 +98,7 @@ async fn list(
         if page.total == 0 {
             return Err(Failure::Refused("there is no such topic, or you may not see it".to_owned()));
         }
-        page.logs.sort_by_key(|(log, _)| log.name.as_partition().map(|it| it.1));
+        page.logs.sort_by_key(|(log, _)| log.name.as_partition().map(|partition| partition.1));
     }
     let rows = html! { @for row in page.logs.chunks(1) { tr {
         td.wrap { (log_link(row[0].0.name.as_str())) }
@@ -132,7 +132,7 @@ fn headings<'a>(first: &'a str, second: &'a str) -> [&'a str; 7] {
 fn figures(visit: &Visit<'_>, logs: &[(LogSummary, Option<LogContent>)], consumers: &Consumers) -> Markup {
     let known: Vec<_> = logs.iter().filter_map(|(log, content)| Some((log, content.as_ref()?))).collect();
     let Some((first, _)) = known.first() else { return html! { td.muted colspan="5" { "unknown" } } };
-    let sum = |of: fn(&LogContent) -> u64| known.iter().map(|it| of(it.1)).fold(0, u64::saturating_add);
+    let sum = |of: fn(&LogContent) -> u64| known.iter().map(|entry| of(entry.1)).fold(0, u64::saturating_add);
     let mut lags = BTreeMap::<_, u64>::new();
     for (log, content) in &known {
         for (group, position) in consumers.and_readers_of(log, content) {
@@ -140,9 +140,9 @@ fn figures(visit: &Visit<'_>, logs: &[(LogSummary, Option<LogContent>)], consume
         }
     }
     html! {
-        (number(sum(|it| it.end.saturating_sub(it.start))))
-        td.number { (ByteCount(sum(|it| it.bytes))) }
-        td.number { (rate(visit.rate(&format!("{} {}", first.id, known.len()), sum(|it| it.end)))) }
+        (number(sum(|content| content.end.saturating_sub(content.start))))
+        td.number { (ByteCount(sum(|content| content.bytes))) }
+        td.number { (rate(visit.rate(&format!("{} {}", first.id, known.len()), sum(|content| content.end)))) }
         td { (retention(&first.config)) }
         td.wrap {
             @for (group, lag) in lags.iter().take(GROUPS_OF_A_ROW) { span.chip { (group.link()) " " (grouped(*lag)) } " " }
@@ -154,18 +154,22 @@ fn figures(visit: &Visit<'_>, logs: &[(LogSummary, Option<LogContent>)], consume
 fn activity(content: Option<&LogContent>) -> Markup {
     match content {
         None => state("no answer", false),
-        Some(it) if it.is_awake => state("awake", true),
+        Some(content) if content.is_awake => state("awake", true),
         Some(_) => html! { span.muted { "asleep" } },
     }
 }
 
 pub(super) fn retention(config: &LogConfig) -> String {
     let limits = [
-        config.retention_bytes.map(|it| ByteCount(it).to_string()),
-        config.retention_ms.map(|it| span(it).to_string()),
+        config.retention_bytes.map(|bytes| ByteCount(bytes).to_string()),
+        config.retention_ms.map(|ms| span(ms).to_string()),
         config.trim_to_checkpoint.then(|| "to checkpoints".to_owned()),
         config.is_compacted().then(|| "compacted".to_owned()),
         config.is_tiered().then(|| "tiered".to_owned()),
     ];
-    limits.into_iter().flatten().reduce(|all, it| format!("{all}, {it}")).unwrap_or_else(|| "unlimited".to_owned())
+    limits
+        .into_iter()
+        .flatten()
+        .reduce(|all, limit| format!("{all}, {limit}"))
+        .unwrap_or_else(|| "unlimited".to_owned())
 }

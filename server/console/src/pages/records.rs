@@ -22,8 +22,11 @@ const PAGE_BYTES: usize = 64_000;
 const MAX_HEADERS: usize = 100;
 
 pub(super) async fn records(visit: &Visit<'_>) -> Answer {
-    let (fields, found) = (&visit.fields, visit.log_with_content().await?);
-    let ((log, content), filter, follows) = (&found, Filter::of(fields)?, fields.has("follow"));
+    let fields = &visit.fields;
+    let found = visit.log_with_content().await?;
+    let (log, content) = &found;
+    let filter = Filter::of(fields)?;
+    let follows = fields.has("follow");
     let newest = content.end.saturating_sub(ROWS).max(content.start);
     let wanted = match (fields.optional("at")?, visit.position("from")?) {
         (Some(at), _) => at,
@@ -33,10 +36,8 @@ pub(super) async fn records(visit: &Visit<'_>) -> Answer {
     };
     // A tail stays at the end of a log that grows faster than anybody reads.
     let from = wanted.max(if follows && filter.is_empty() { newest } else { content.start });
-    let (began, until) = (
-        fields.optional("began")?.unwrap_or(from),
-        fields.optional("until")?.filter(|_| !follows).unwrap_or(content.end),
-    );
+    let began = fields.optional("began")?.unwrap_or(from);
+    let until = fields.optional("until")?.filter(|_| !follows).unwrap_or(content.end);
     let end =
         if filter.is_empty() && !log.config.is_compacted() { until.min(from.saturating_add(ROWS)) } else { until };
     let mut rows = Vec::new();
@@ -45,11 +46,10 @@ pub(super) async fn records(visit: &Visit<'_>) -> Answer {
         (rows.len() as u64) < ROWS
     };
     let next = filter.scan(visit, &found, from..end.min(content.end), &mut take).await?;
-    let link = match follows || next < until {
-        true => {
-            Some(fields.with(&[("id", &log.id), ("at", &next), ("began", &began), ("until", &until)]).url("/records"))
-        }
-        false => next_partition(visit, log).await?,
+    let link = if follows || next < until {
+        Some(fields.with(&[("id", &log.id), ("at", &next), ("began", &began), ("until", &until)]).url("/records"))
+    } else {
+        next_partition(visit, log).await?
     };
     let pause_ms = if next >= content.end && (follows || next < until) { 1_000 } else { 0 };
     let title = if fields.has("topic") { fields.text("topic") } else { log.name.as_str() };
@@ -86,12 +86,15 @@ pub(super) async fn records(visit: &Visit<'_>) -> Answer {
 }
 
 pub(super) async fn record(visit: &Visit<'_>) -> Answer {
-    let (found, offset) = (visit.log_with_content().await?, visit.fields.required::<u64>("offset")?);
-    let ((log, content), mut record) = (&found, None);
+    let found = visit.log_with_content().await?;
+    let offset = visit.fields.required::<u64>("offset")?;
+    let (log, content) = &found;
+    let mut record = None;
     let range = offset..offset.saturating_add(1).min(content.end);
-    Filter::default().scan(visit, &found, range, &mut |it| record.replace(it).is_some()).await?;
+    Filter::default().scan(visit, &found, range, &mut |read| record.replace(read).is_some()).await?;
     let Some(ReadRecord { timestamp, key, value, headers, .. }) = record else {
-        let (name, LogContent { start, end, .. }) = (&log.name, content);
+        let name = &log.name;
+        let LogContent { start, end, .. } = content;
         let reason = if (start..end).contains(&&offset) {
             "compaction has removed it".to_owned()
         } else {
@@ -108,8 +111,8 @@ pub(super) async fn record(visit: &Visit<'_>) -> Answer {
         let name = format!("attachment; filename=\"{}-{offset}.{part}\"", log.name.as_str().replace('/', "-"));
         return Ok(Reply::Other(with_header(file, CONTENT_DISPOSITION, &name)));
     }
-    let (as_hex, with) =
-        (visit.fields.has("hex"), |name, value: &str| visit.fields.with(&[(name, &value)]).url("/record"));
+    let as_hex = visit.fields.has("hex");
+    let with = |name, value: &str| visit.fields.with(&[(name, &value)]).url("/record");
     let tools = html! {
         (button("Records from here", "/records", &[("log", log.name.as_str()), ("from", &offset.to_string())]))
         @if as_hex { a.button href=(with("hex", "")) { "As text" } } @else { a.button href=(with("hex", "1")) { "As hex" } }
@@ -123,8 +126,8 @@ pub(super) async fn record(visit: &Visit<'_>) -> Answer {
             .card { (bytes::block(part.as_deref(), PAGE_BYTES, as_hex)) }
         }
         h2 { "Headers" @if headers.len() > MAX_HEADERS { ": the first " (MAX_HEADERS) " of " (headers.len()) } }
-        (table(&["Name", "Value"], "None.", html! { @for it in headers.iter().take(MAX_HEADERS) { tr {
-            td.wrap { (bytes::line(Some(it.key.as_bytes()))) } td.wrap { (bytes::block(it.value.as_deref(), ROW_BYTES, as_hex)) }
+        (table(&["Name", "Value"], "None.", html! { @for header in headers.iter().take(MAX_HEADERS) { tr {
+            td.wrap { (bytes::line(Some(header.key.as_bytes()))) } td.wrap { (bytes::block(header.value.as_deref(), ROW_BYTES, as_hex)) }
         } } }))
     })
 }
@@ -180,6 +183,6 @@ fn row(log: &LogSummary, record: &ReadRecord, names_log: bool) -> Markup {
         td { (time(record.timestamp.get())) }
         td.wrap { (bytes::line(record.key.as_deref())) }
         td.value { details { summary { (bytes::line(value)) } (bytes::block(value, ROW_BYTES, false)) } }
-        td.number { (ByteCount(value.map_or(0, |it| it.len() as u64))) }
+        td.number { (ByteCount(value.map_or(0, |value| value.len() as u64))) }
     } }
 }

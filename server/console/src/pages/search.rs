@@ -27,10 +27,11 @@ pub(super) struct Filter<'a> {
 
 impl<'a> Filter<'a> {
     pub(super) fn of(fields: &'a Fields) -> Result<Self, Failure> {
-        let given = |name| Some(fields.text(name)).filter(|it| !it.is_empty());
-        let field = given("field").map(|it| {
-            it.split_once('=')
-                .ok_or_else(|| Failure::Usage(format!("{it:?}: expected a JSON field such as customer.id=42")))
+        let given = |name| Some(fields.text(name)).filter(|text| !text.is_empty());
+        let field = given("field").map(|condition| {
+            condition
+                .split_once('=')
+                .ok_or_else(|| Failure::Usage(format!("{condition:?}: expected a JSON field such as customer.id=42")))
         });
         Ok(Self {
             key: given("key").map(str::as_bytes),
@@ -46,14 +47,14 @@ impl<'a> Filter<'a> {
     fn matches(&self, record: &ReadRecord) -> bool {
         let value = record.value.as_deref().unwrap_or_default();
         let mut parts =
-            [&record.value, &record.key].into_iter().chain(record.headers.iter().map(|it| &it.value)).flatten();
+            [&record.value, &record.key].into_iter().chain(record.headers.iter().map(|header| &header.value)).flatten();
         let has_field = |(path, wanted): &(&str, Finder<'_>)| {
             // Only an escape can hide a value from the search for its bytes, which is much faster.
             (wanted.find(value).is_some() || memchr::memchr(b'\\', value).is_some())
                 && str::from_utf8(value)
                     .ok()
-                    .and_then(|it| json::field(it.trim_ascii(), path))
-                    .is_some_and(|it| it.as_bytes() == wanted.needle())
+                    .and_then(|text| json::field(text.trim_ascii(), path))
+                    .is_some_and(|found| found.as_bytes() == wanted.needle())
                 && json::checked(value).is_some()
         };
         self.key.is_none_or(|key| record.key.as_deref() == Some(key))
@@ -80,14 +81,15 @@ impl<'a> Filter<'a> {
             on_trimmed: OnTrimmed::Start,
             ..ReaderConfig::default()
         };
-        let (mut reader, mut next) = (visit.client.reader(LogRef::new(&log.name, log.id), config)?, range.start);
+        let mut reader = visit.client.reader(LogRef::new(&log.name, log.id), config)?;
+        let mut next = range.start;
         let deadline = visit.elapsed() + STEP;
         let read = async {
             while visit.elapsed() < deadline {
                 for _ in 0..STRIDE {
-                    let record = reader.next().await?.filter(|it| it.offset.get() < range.end);
-                    next = record.as_ref().map_or(range.end, |it| it.offset.next().get());
-                    if record.is_none_or(|it| self.matches(&it) && !take(it)) {
+                    let record = reader.next().await?.filter(|record| record.offset.get() < range.end);
+                    next = record.as_ref().map_or(range.end, |record| record.offset.next().get());
+                    if record.is_none_or(|record| self.matches(&record) && !take(record)) {
                         return Ok(());
                     }
                 }

@@ -11,17 +11,19 @@ use crate::visit::Visit;
 const ROWS: usize = 100;
 
 pub(super) async fn transactions(visit: &Visit<'_>) -> Answer {
-    let (all, skip) = (visit.client.transactions(false).await?, visit.fields.optional("skip")?.unwrap_or(0));
-    let chosen = match all.iter().find(|it| it.transactional_id == visit.fields.text("id")).or(all.first()) {
-        Some(it) => Some(HeldUp::by(visit.client, &it.transactional_id.parse()?).await?),
-        None => None,
-    };
-    let rows = html! { @for it in all.iter().skip(skip).take(ROWS) { tr {
-        @let id = ("id", it.transactional_id.as_str());
+    let all = visit.client.transactions(false).await?;
+    let skip = visit.fields.optional("skip")?.unwrap_or(0);
+    let chosen =
+        match all.iter().find(|transaction| transaction.transactional_id == visit.fields.text("id")).or(all.first()) {
+            Some(transaction) => Some(HeldUp::by(visit.client, &transaction.transactional_id.parse()?).await?),
+            None => None,
+        };
+    let rows = html! { @for transaction in all.iter().skip(skip).take(ROWS) { tr {
+        @let id = ("id", transaction.transactional_id.as_str());
         td.wrap { a href=(url("/transactions", &[id])) { (id.1) } }
-        td { (it.state()) } td { (span(it.age_ms)) } td { (span(it.timeout_ms)) } td { (it.owner) }
-        td { @if it.state() == TransactionState::Open {
-            a href=(url("/change/abort", &[id, ("number", &it.number.to_string())])) { "Abort" }
+        td { (transaction.state()) } td { (span(transaction.age_ms)) } td { (span(transaction.timeout_ms)) } td { (transaction.owner) }
+        td { @if transaction.state() == TransactionState::Open {
+            a href=(url("/change/abort", &[id, ("number", &transaction.number.to_string())])) { "Abort" }
         } }
     } } };
     Page::new("Transactions").live(5).body(html! {

@@ -88,6 +88,8 @@ impl Wire for Option<consumer_group_heartbeat::Assignment> {
 
     fn write(&self, writer: &mut Writer) {
         self.as_ref().map_or(-1_i8, |_| 1).write(writer);
-        self.iter().for_each(|assignment| assignment.write(writer));
+        if let Some(assignment) = self {
+            assignment.write(writer);
+        }
     }
 }

@@ -103,7 +103,8 @@ impl<'a> Appending<'a> {
     }
 
     async fn next_records(&mut self) -> Result<Vec<Record>, Failure> {
-        let (mut records, mut bytes) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut bytes = 0;
         while (records.len() as u64) < self.lines_per_append && bytes < APPEND_BYTES {
             let line = self.lines.next().await.map_err(|error| Failure::Refused(error.to_string()))?;
             let Some(line) = line else { break };

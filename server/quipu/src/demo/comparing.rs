@@ -58,7 +58,8 @@ fn difference(number: u64, line: &[u8], record: &ReadRecord) -> Option<Differenc
         return Some(Difference::Misplaced { line: number, offset });
     }
     if record.value.as_deref() != Some(line) || record.key.is_some() || !record.headers.is_empty() {
-        let (expected, found) = (shown(Some(line)), shown(record.value.as_deref()));
+        let expected = shown(Some(line));
+        let found = shown(record.value.as_deref());
         return Some(Difference::Different { offset, expected, found });
     }
     None

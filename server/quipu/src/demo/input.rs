@@ -102,7 +102,8 @@ fn copy_sources(repository: &Path, copy: &mut impl io::Write) -> Result<usize, F
 fn find_sources(directory: &Path, sources: &mut Vec<PathBuf>) -> io::Result<()> {
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
-        let (path, name) = (entry.path(), entry.file_name());
+        let path = entry.path();
+        let name = entry.file_name();
         // Links are not followed: they could form a circle.
         let kind = entry.file_type()?;
         if kind.is_dir() && name != "target" && !name.to_string_lossy().starts_with('.') {

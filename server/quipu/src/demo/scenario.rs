@@ -82,7 +82,8 @@ impl Scenario {
         self.compare_every_copy().await?;
         self.cluster.stop(STOP_TIMEOUT).await?;
 
-        let (lines, bytes) = (grouped(self.input.lines), megabytes(self.input.bytes));
+        let lines = grouped(self.input.lines);
+        let bytes = megabytes(self.input.bytes);
         let in_flight = counted(killed.in_flight, "append", "appends");
         let checked = [
             format!("all {lines} lines were acknowledged: fsynced by two nodes of three"),
@@ -130,7 +131,8 @@ impl Scenario {
 
         appending.send_until(self.input.lines * KILL_AT_PERCENT / 100).await?;
         appending.take_longest_silence();
-        let (acknowledged, in_flight) = (appending.acknowledged(), appending.in_flight() as u64);
+        let acknowledged = appending.acknowledged();
+        let in_flight = appending.in_flight() as u64;
         let killed_at = self.environment.clock.monotonic();
         self.cluster.kill(leader).await?;
         let lines = counted(acknowledged, "line", "lines");
@@ -155,9 +157,11 @@ impl Scenario {
         // There was a leader at the latest when a node reported it, or when an append was
         // acknowledged again.
         let leaderless = if in_flight > 0 { reported.min(silence) } else { reported };
-        let ((new_leader, term), without) = (elected, seconds(leaderless));
+        let (new_leader, term) = elected;
+        let without = seconds(leaderless);
         self.report.success(format_args!("node {new_leader} leads in term {term}; there was no leader for {without}"));
-        let (lines, took) = (self.input.lines, self.since(started));
+        let lines = self.input.lines;
+        let took = self.since(started);
         self.report.success(format_args!(
             "all {} lines are acknowledged, at offsets 0..{lines}, after {took}",
             grouped(lines)
@@ -199,7 +203,8 @@ impl Scenario {
         self.report.info(format_args!("started again without data, as pid {pid}"));
         self.report.info("the cluster first makes sure that the former disk stays silent, for 4 s");
         let bar = Report::bar(self.input.lines, "records resynced");
-        let (environment, report) = (&self.environment, &mut self.report);
+        let environment = &self.environment;
+        let report = &mut self.report;
         let watcher = Watcher { client: &self.client, log: &self.log, environment };
         let since = || seconds(environment.clock.monotonic().saturating_sub(started));
         let on_stage = |progress, replica| {
@@ -216,7 +221,8 @@ impl Scenario {
         let serves = async { self.cluster.wait_until_serving(victim, START_TIMEOUT).await.map_err(Failure::from) };
         tokio::try_join!(resynced, serves)?;
         bar.finish_and_clear();
-        let (records, took) = (counted(self.input.lines, "record", "records"), self.since(started));
+        let records = counted(self.input.lines, "record", "records");
+        let took = self.since(started);
         self.report.success(format_args!("{records} resynced, and replica {lost} removed, after {took}"));
         Ok(())
     }
@@ -251,7 +257,8 @@ impl Scenario {
             let bar = Report::bar(self.input.lines, "records compared");
             compare(&self.client, &self.log, node, &self.input, &bar).await?;
             bar.finish_and_clear();
-            let (records, bytes) = (counted(self.input.lines, "record", "records"), grouped(self.input.bytes));
+            let records = counted(self.input.lines, "record", "records");
+            let bytes = grouped(self.input.bytes);
             self.report.success(format_args!("node {node}: {records}, {bytes} bytes, equal"));
         }
         Ok(())

@@ -30,13 +30,17 @@ impl Watcher<'_> {
         mut seen: impl FnMut(&LogDescription) -> Result<T, u64>,
     ) -> Result<T, Failure> {
         let clock = &self.environment.clock;
-        let (mut progress, mut since) = (0, clock.monotonic());
+        let mut progress = 0;
+        let mut since = clock.monotonic();
         loop {
             // Right after a crash, no node may respond.
             if let Ok(description) = self.client.describe_log(self.log).await {
                 match seen(&description) {
                     Ok(found) => return Ok(found),
-                    Err(now) if now != progress => (progress, since) = (now, clock.monotonic()),
+                    Err(now) if now != progress => {
+                        progress = now;
+                        since = clock.monotonic();
+                    }
                     Err(_) => {}
                 }
             }
@@ -62,7 +66,7 @@ impl Watcher<'_> {
         let reached = async {
             loop {
                 let nodes = self.client.placement().describe(None).await?.nodes;
-                if nodes.iter().find(|it| it.id == node.get()).map(NodePlacement::phase) == phase {
+                if nodes.iter().find(|placement| placement.id == node.get()).map(NodePlacement::phase) == phase {
                     return Ok(());
                 }
                 clock.sleep(PAUSE).await;

@@ -29,7 +29,8 @@ impl Control {
         cluster: &mut LocalCluster,
         work: impl Future<Output = T>,
     ) -> Result<T, Failure> {
-        let (mut work, clock) = (pin!(work), cluster.environment().clock.clone());
+        let mut work = pin!(work);
+        let clock = cluster.environment().clock.clone();
         loop {
             let (mut caller, _) = tokio::select! {
                 done = &mut work => return Ok(done),
@@ -55,7 +56,8 @@ async fn restart(cluster: &mut LocalCluster, node: NodeId) -> Result<u32, LocalC
 
 pub(super) async fn request_restart(directory: &Path, node: u64) -> Result<(), Failure> {
     let asked = async {
-        let (mut game, mut reply) = (UnixStream::connect(directory.join(SOCKET)).await?, String::new());
+        let mut game = UnixStream::connect(directory.join(SOCKET)).await?;
+        let mut reply = String::new();
         game.write_u64(node).await?;
         game.take(4_096).read_to_string(&mut reply).await?;
         io::Result::Ok(reply)

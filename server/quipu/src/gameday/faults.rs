@@ -63,8 +63,8 @@ impl Fault {
         cluster: &mut LocalCluster,
         client: &Client,
     ) -> Result<String, Failure> {
-        let (data, failed) =
-            (cluster.data_directory(node), |error| Failure::system("cause the fault", &error as &io::Error));
+        let data = cluster.data_directory(node);
+        let failed = |error| Failure::system("cause the fault", &error as &io::Error);
         Ok(match self {
             Self::DeadNode => {
                 cluster.kill(node).await?;
@@ -123,10 +123,11 @@ async fn create(name: &str, retention_bytes: Option<u64>, client: &Client) -> Re
 }
 
 async fn fill(client: &Client) -> Result<(), Failure> {
-    let ((_, producer), value) = (create("debug", None, client).await?, Bytes::from(vec![b'.'; FILLER_BYTES]));
+    let (_, producer) = create("debug", None, client).await?;
+    let value = Bytes::from(vec![b'.'; FILLER_BYTES]);
     loop {
         if let Err(error) = producer.append(vec![producer.record(value.clone())]).await {
-            let is_full = client.status().await?.nodes.iter().any(|it| it.low_space.is_some());
+            let is_full = client.status().await?.nodes.iter().any(|node| node.low_space.is_some());
             return if is_full { Ok(()) } else { Err(error.into()) };
         }
     }
@@ -139,7 +140,8 @@ async fn store_on(node: NodeId, value: &'static [u8], client: &Client) -> Result
     for _ in 0..20 {
         producer.append(vec![producer.record(vec![b'.'; FILLER_BYTES])]).await?;
     }
-    let (after, after_wait) = (Some(client.barrier(&log).await?), ReaderConfig::MAX_AFTER_WAIT);
+    let after = Some(client.barrier(&log).await?);
+    let after_wait = ReaderConfig::MAX_AFTER_WAIT;
     let config = ReaderConfig {
         consistency: Consistency::Local,
         node: Some(node),
@@ -156,7 +158,7 @@ fn flip(data: &Path, value: &[u8]) -> io::Result<()> {
     for entry in fs::read_dir(data.join("journal"))? {
         let path = entry?.path();
         // The node renames spare files meanwhile.
-        if let Some(at) = fs::read(&path).unwrap_or_default().windows(value.len()).position(|it| it == value) {
+        if let Some(at) = fs::read(&path).unwrap_or_default().windows(value.len()).position(|window| window == value) {
             let file = File::options().write(true).open(path)?;
             file.write_all_at(&[value[0] ^ 1], at as u64)?;
             flipped = file.sync_data();
@@ -169,7 +171,7 @@ fn shorten_certificate(node: NodeId, cluster: &LocalCluster) -> io::Result<()> {
     let directory = cluster.certificates().expect("this fault implies TLS").node(node);
     let validity = Validity::starting(cluster.environment().clock.wall(), CERTIFICATE_LIFETIME);
     let issued = Authority::read(&directory.with_file_name("ca"))
-        .and_then(|it| it.issue(&Subject::Node(node), &["127.0.0.1".to_owned()], validity));
+        .and_then(|authority| authority.issue(&Subject::Node(node), &["127.0.0.1".to_owned()], validity));
     let issued = issued.map_err(io::Error::other)?;
     fs::write(directory.join(KEY_FILE), issued.key)?;
     fs::write(directory.join(CERTIFICATE_FILE), issued.certificate)

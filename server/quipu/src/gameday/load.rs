@@ -42,15 +42,18 @@ impl Ledger {
             Ok(producer) => producer,
             Err(error) => return error.into(),
         };
-        let ((sent, mut unanswered), environment) = (mpsc::channel(IN_FLIGHT), &self.environment);
+        let (sent, mut unanswered) = mpsc::channel(IN_FLIGHT);
+        let environment = &self.environment;
         let sending = async {
-            let (mut bytes, mut number) = (0, 0);
+            let mut bytes = 0;
+            let mut number = 0;
             while bytes < MAX_BYTES
                 && let Ok(place) = sent.reserve().await
             {
                 let record = next(&mut playback, number, environment).await;
-                let parts = record.headers.iter().map(|it| &it.value).chain([&record.key, &record.value]).flatten();
-                bytes += parts.fold(BYTES_OF_AN_EMPTY_RECORD, |sum, it| sum + it.len());
+                let parts =
+                    record.headers.iter().map(|header| &header.value).chain([&record.key, &record.value]).flatten();
+                bytes += parts.fold(BYTES_OF_AN_EMPTY_RECORD, |sum, part| sum + part.len());
                 number += 1;
                 place.send((environment.clock.monotonic(), producer.send(record.clone()).await, record));
             }
@@ -75,7 +78,8 @@ impl Ledger {
         let mut reader =
             self.client.reader(&self.log, ReaderConfig { from: ReadFrom::Start, ..ReaderConfig::default() })?;
         self.acknowledged.sort_unstable();
-        let (all, mut intact) = (self.acknowledged.len() as u64, 0);
+        let all = self.acknowledged.len() as u64;
+        let mut intact = 0;
         while let Some(record) = reader.next().await? {
             intact += u64::from(self.acknowledged.binary_search(&(record.offset, record.digest())).is_ok());
         }
@@ -87,7 +91,8 @@ impl Ledger {
                 self.log
             )));
         }
-        let (failed, wait) = (counted(self.failed, "append", "appends"), TimeSpan(self.longest_wait));
+        let failed = counted(self.failed, "append", "appends");
+        let wait = TimeSpan(self.longest_wait);
         Ok(format!(
             "The application: {failed} failed, and the slowest took {wait}.\nAll {} acknowledged records are intact.",
             grouped(all)

@@ -101,7 +101,7 @@ pub(crate) async fn run(
         Some(name) => Some(Playback::open(name, arguments.pace, connection.client(&environment)?, &environment).await?),
         None => None,
     };
-    let possible = Fault::value_variants().iter().filter(|it| arguments.secure || !it.needs_tls());
+    let possible = Fault::value_variants().iter().filter(|fault| arguments.secure || !fault.needs_tls());
     let fault =
         arguments.fault.or(possible.copied().min_by_key(|_| environment.random.next())).expect("there are faults");
     let mut signals = Signals::listen().map_err(|error| Failure::system("listen for signals", &error))?;
@@ -181,12 +181,13 @@ impl Game {
 
     async fn brief(&self) -> Result<(), Failure> {
         let consoles: Vec<_> =
-            self.cluster.nodes().into_iter().filter_map(|it| self.cluster.console_address(it)).collect();
+            self.cluster.nodes().into_iter().filter_map(|node| self.cluster.console_address(node)).collect();
         let mut output = for_people();
         writeln!(output, "You are on call for three nodes. Their consoles:\n  {}", consoles.join("  "))?;
         let mut variables = vec![("bootstrap", self.cluster.addresses().join(","))];
         if let Some(certificates) = self.cluster.certificates() {
-            let (access, user) = (self.client.access(), "operator".parse()?);
+            let access = self.client.access();
+            let user = "operator".parse()?;
             let secret = access.generate_secret();
             access.create_user(&user, Some(&secret), Quotas::default()).await?;
             access.grant(&user, &[Permission::everything()]).await?;
@@ -212,7 +213,7 @@ impl Game {
         let until = async |is_reached: &dyn Fn(&[Finding]) -> bool| {
             while !Survey::take(&self.client, &environment, &self.site, &scope)
                 .await
-                .is_ok_and(|it| is_reached(&findings(&it, &self.site)))
+                .is_ok_and(|survey| is_reached(&findings(&survey, &self.site)))
             {
                 environment.clock.sleep(LOOK_INTERVAL).await;
             }
@@ -221,12 +222,13 @@ impl Game {
             // A quick operator may mend the fault before this process has seen it.
             let _ = environment
                 .clock
-                .timeout(START_TIMEOUT, until(&|all| all.iter().any(|it| it.check == fault.check())))
+                .timeout(START_TIMEOUT, until(&|all| all.iter().any(|finding| finding.check == fault.check())))
                 .await;
             writeln!(for_people(), "\nSomething is wrong. Find it, and mend it.")?;
             until(&|all| {
-                all.iter()
-                    .all(|it| it.severity == Severity::Warning && ![fault.check(), "unchecked"].contains(&it.check))
+                all.iter().all(|finding| {
+                    finding.severity == Severity::Warning && ![fault.check(), "unchecked"].contains(&finding.check)
+                })
             })
             .await;
             Ok(())

@@ -129,7 +129,8 @@ impl From<LocalClusterError> for Failure {
 impl LocalCluster {
     /// Prepares the directory and the certificates; starts nothing.
     pub fn new(mut config: LocalClusterConfig, environment: Environment) -> Result<Self, LocalClusterError> {
-        let (nodes, first) = (config.nodes, config.base_port);
+        let nodes = config.nodes;
+        let first = config.base_port;
         let refused = |reason| Err(LocalClusterError::Config { reason });
         if nodes == 0 || usize::from(nodes) > MAX_NODES {
             return refused(format!("{nodes} nodes: expected 1 to {MAX_NODES}"));
@@ -232,7 +233,8 @@ impl LocalCluster {
         if self.running.contains_key(&node) {
             return Err(LocalClusterError::State { node, state: "runs already" });
         }
-        let (arguments, log) = (self.serve_arguments(node), self.log_file(node));
+        let arguments = self.serve_arguments(node);
+        let log = self.log_file(node);
         let process = NodeProcess::start(&self.config.program, &arguments, &log)
             .map_err(|source| system(format!("start node {node} as {}", self.config.program.display()), source))?;
         // The id is missing only after the process was waited for.
@@ -244,9 +246,10 @@ impl LocalCluster {
     fn serve_arguments(&self, node: NodeId) -> Vec<String> {
         let peers: Vec<String> =
             self.nodes()[..self.founders].iter().map(|&peer| format!("{peer}={}", self.address(peer))).collect();
-        let cluster = match node.get() <= self.founders as u64 {
-            true => format!("--peers={}", peers.join(",")),
-            false => format!("--join={}", self.address(NodeId::new(1))),
+        let cluster = if node.get() <= self.founders as u64 {
+            format!("--peers={}", peers.join(","))
+        } else {
+            format!("--join={}", self.address(NodeId::new(1)))
         };
         let mut arguments = vec![
             "serve".to_owned(),
@@ -255,9 +258,15 @@ impl LocalCluster {
             cluster,
             format!("--data-dir={}", text(&self.data_directory(node))),
         ];
-        arguments.extend(self.http_address(node).map(|address| format!("--http={address}")));
-        arguments.extend(self.kafka_address(node).map(|address| format!("--kafka={address}")));
-        arguments.extend(self.certificates.iter().map(|all| format!("--certs={}", text(&all.node(node)))));
+        if let Some(address) = self.http_address(node) {
+            arguments.push(format!("--http={address}"));
+        }
+        if let Some(address) = self.kafka_address(node) {
+            arguments.push(format!("--kafka={address}"));
+        }
+        if let Some(certificates) = &self.certificates {
+            arguments.push(format!("--certs={}", text(&certificates.node(node))));
+        }
         // The nodes share this machine's cores.
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         arguments.push(format!("--threads={}", (cores / usize::from(self.config.nodes)).clamp(1, 1024)));
@@ -268,7 +277,8 @@ impl LocalCluster {
     /// Waits until a node's health is SERVING, for at most `limit`. If the node ends meanwhile, the
     /// error contains the end of its log.
     pub async fn wait_until_serving(&mut self, node: NodeId, limit: Duration) -> Result<(), LocalClusterError> {
-        let (address, log) = (self.address(node), self.log_file(node));
+        let address = self.address(node);
+        let log = self.log_file(node);
         let environment = self.environment.clone();
         let Some(process) = self.running.get_mut(&node) else {
             return Err(LocalClusterError::State { node, state: "does not run" });
@@ -293,7 +303,8 @@ impl LocalCluster {
     /// Completes once a node's health is SERVING. Has no time limit, and does not check that the
     /// process runs.
     pub fn serving(&self, node: NodeId) -> impl Future<Output = Result<(), LocalClusterError>> + use<> {
-        let (environment, address) = (self.environment.clone(), self.address(node));
+        let environment = self.environment.clone();
+        let address = self.address(node);
         async move {
             let serving = health::serving(&environment, &address).await;
             serving.map_err(|error| LocalClusterError::Config { reason: error.to_string() })
@@ -360,7 +371,10 @@ impl LocalCluster {
                 }
             }
         }
-        failed.map_or(Ok(()), Err)
+        if let Some(failure) = failed {
+            return Err(failure);
+        }
+        Ok(())
     }
 }
 

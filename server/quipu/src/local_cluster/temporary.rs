@@ -43,7 +43,9 @@ pub async fn free_ports(count: u16, environment: &Environment) -> Result<u16, Fa
     for first in (7101..8000).step_by(10) {
         let mut listeners = Vec::new();
         for port in first..first + count {
-            listeners.extend(environment.network.listen(&format!("127.0.0.1:{port}")).await.ok());
+            if let Ok(listener) = environment.network.listen(&format!("127.0.0.1:{port}")).await {
+                listeners.push(listener);
+            }
         }
         if listeners.len() == usize::from(count) {
             return Ok(first);

@@ -75,7 +75,10 @@ pub(crate) async fn run(arguments: ServeArguments) -> ExitCode {
     {
         return fail(&error);
     }
-    let draft = arguments.config.draft().inspect(report_ignored);
+    let draft = arguments.config.draft();
+    if let Ok(draft) = &draft {
+        report_ignored(draft);
+    }
     let (draft, certificates) = match draft {
         Ok(draft) if arguments.make_certs => (own_certificates::alone_by_default(draft), Certificates::MadeUnlessGiven),
         draft => (draft, Certificates::Given),

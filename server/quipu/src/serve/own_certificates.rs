@@ -28,7 +28,8 @@ pub(super) fn needed_by(
     if config.certs_directory().is_some() || config.settings().insecure == 1 {
         return Ok(None);
     }
-    let (node, nodes) = (config.node(), config.peers().len());
+    let node = config.node();
+    let nodes = config.peers().len();
     if nodes > 1 {
         return Err(format!(
             "--make-certs is for a single node, and this cluster has {nodes}, which need the same CA. Create \

@@ -31,46 +31,52 @@ struct Dynamic {
 const DYNAMIC: [Dynamic; 5] = [
     Dynamic {
         name: "auto.create.topics.enable",
-        get: |it| it.creates_on_first_use.to_string(),
-        set: |it, text, _| {
-            text.parse().map(|on| it.creates_on_first_use = on).map_err(|_| "expected true or false".to_owned())
+        get: |defaults| defaults.creates_on_first_use.to_string(),
+        set: |defaults, text, _| {
+            defaults.creates_on_first_use = text.parse::<bool>().map_err(|_| "expected true or false".to_owned())?;
+            Ok(())
         },
     },
     Dynamic {
         name: "log.retention.bytes",
-        get: |it| it.config.retention_bytes.map_or(-1, u64::cast_signed).to_string(),
-        set: |it, text, _| it.set_as_on_topic("retention.bytes", text),
+        get: |defaults| defaults.config.retention_bytes.map_or(-1, u64::cast_signed).to_string(),
+        set: |defaults, text, _| defaults.set_as_on_topic("retention.bytes", text),
     },
     Dynamic {
         name: "log.retention.ms",
-        get: |it| it.config.retention_ms.map_or(-1, u64::cast_signed).to_string(),
-        set: |it, text, _| it.set_as_on_topic("retention.ms", text),
+        get: |defaults| defaults.config.retention_ms.map_or(-1, u64::cast_signed).to_string(),
+        set: |defaults, text, _| defaults.set_as_on_topic("retention.ms", text),
     },
     Dynamic {
         name: "message.max.bytes",
-        get: |it| it.config.max_batch_bytes.unwrap_or_default().to_string(),
-        set: |it, text, settings| {
-            count(text, settings.largest_max_batch_bytes).and_then(|_| it.set_as_on_topic("max.message.bytes", text))
+        get: |defaults| defaults.config.max_batch_bytes.unwrap_or_default().to_string(),
+        set: |defaults, text, settings| {
+            count(text, settings.largest_max_batch_bytes)?;
+            defaults.set_as_on_topic("max.message.bytes", text)
         },
     },
     Dynamic {
         name: "num.partitions",
-        get: |it| it.partitions.to_string(),
-        set: |it, text, _| count(text, TopicName::MAX_PARTITIONS.into()).map(|count| it.partitions = count),
+        get: |defaults| defaults.partitions.to_string(),
+        set: |defaults, text, _| {
+            defaults.partitions = count(text, TopicName::MAX_PARTITIONS.into())?;
+            Ok(())
+        },
     },
 ];
 
 fn count(text: &str, most: u64) -> Result<u32, String> {
     text.parse()
         .ok()
-        .filter(|it| (1..=most).contains(&u64::from(*it)))
+        .filter(|number| (1..=most).contains(&u64::from(*number)))
         .ok_or_else(|| format!("expected a number from 1 to {most}"))
 }
 
 impl Defaults {
     /// The node's settings, and over them those in its copy of the catalog.
     pub(in crate::kafka) fn of(call: &Call) -> Self {
-        let (settings, changed) = (call.settings(), call.services.0.node.topic_defaults());
+        let settings = call.settings();
+        let changed = call.services.0.node.topic_defaults();
         let max_batch_bytes = (settings.max_batch_bytes + BATCH_OVERHEAD_BYTES).min(settings.largest_max_batch_bytes);
         let mut defaults = Self {
             creates_on_first_use: settings.kafka_auto_create_topics == 1,
@@ -81,7 +87,7 @@ impl Defaults {
                 ..LogConfig::default()
             },
         };
-        for (setting, text) in DYNAMIC.iter().filter_map(|it| Some((it, changed.get(it.name)?))) {
+        for (setting, text) in DYNAMIC.iter().filter_map(|setting| Some((setting, changed.get(setting.name)?))) {
             // A value above a limit that was lowered since has no effect.
             let _ = (setting.set)(&mut defaults, text, settings);
         }
@@ -100,18 +106,26 @@ impl Defaults {
 /// The settings of this node. For the empty `name`, only those that were set for all brokers.
 pub(super) async fn describe(call: &Call, name: &str) -> Vec<Described> {
     call.refresh_briefly().await;
-    let (defaults, changed) = (Defaults::of(call), call.services.0.node.topic_defaults());
+    let defaults = Defaults::of(call);
+    let changed = call.services.0.node.topic_defaults();
     let source = |name| if changed.contains_key(name) { SET_ON_ALL_BROKERS } else { SET_AT_START };
-    let dynamic = DYNAMIC.map(|it| described(it.name, (it.get)(&defaults), STRING, source(it.name)));
+    let dynamic =
+        DYNAMIC.map(|setting| described(setting.name, (setting.get)(&defaults), STRING, source(setting.name)));
     let all = dynamic.into_iter().chain(fixed(call).await);
-    all.filter(|it| !name.is_empty() || it.config_source == SET_ON_ALL_BROKERS).collect()
+    all.filter(|config| !name.is_empty() || config.config_source == SET_ON_ALL_BROKERS).collect()
 }
 
 async fn fixed(call: &Call) -> Vec<Described> {
-    let address =
-        call.directory.locate(&Default::default()).await.brokers.remove(&call.services.0.node_id).map(|it| it.address);
+    let address = call
+        .directory
+        .locate(&Default::default())
+        .await
+        .brokers
+        .remove(&call.services.0.node_id)
+        .map(|broker| broker.address);
     let scheme = if call.services.0.security.is_some() { "SASL_SSL" } else { "PLAINTEXT" };
-    let (settings, node) = (call.settings(), &call.services.0.node);
+    let settings = call.settings();
+    let node = &call.services.0.node;
     let replicas = node.addresses().len().min(3);
     let values: [(&str, &dyn ToString); 12] = [
         ("advertised.listeners", &format!("{scheme}://{}", address.unwrap_or_default())),
@@ -134,17 +148,18 @@ async fn fixed(call: &Call) -> Vec<Described> {
 
 /// The changes that return each setting to its value at the node's start.
 pub(super) fn resets() -> impl Iterator<Item = (String, Option<String>)> {
-    DYNAMIC.iter().map(|it| (it.name.to_owned(), None))
+    DYNAMIC.iter().map(|setting| (setting.name.to_owned(), None))
 }
 
 pub(super) async fn alter(call: &Call, changes: Changes, dry_run: bool) -> Result<(), Failure> {
-    let (mut defaults, mut settings) = (Defaults::of(call), Vec::new());
+    let mut defaults = Defaults::of(call);
+    let mut settings = Vec::new();
     for (name, text) in changes {
         let invalid = |reason: String| Failure::new(ErrorCode::INVALID_CONFIG, format!("{name:.100}{reason}"));
-        let setting = DYNAMIC.iter().find(|it| it.name == name).ok_or_else(|| {
+        let setting = DYNAMIC.iter().find(|setting| setting.name == name).ok_or_else(|| {
             invalid(format!(
                 " cannot be changed on running nodes: expected one of {}",
-                DYNAMIC.map(|it| it.name).join(", ")
+                DYNAMIC.map(|setting| setting.name).join(", ")
             ))
         })?;
         if let Some(text) = &text {

@@ -65,7 +65,7 @@ fn defaults_of(call: &Call, topic: &v1::TopicSummary) -> LogConfig {
 }
 
 fn mapped() -> impl Iterator<Item = (&'static str, &'static LogSetting, i64)> {
-    let setting = |ours| LOG_SETTINGS.iter().find(|it| it.name == ours).expect("a log has the setting");
+    let setting = |ours| LOG_SETTINGS.iter().find(|setting| setting.name == ours).expect("a log has the setting");
     MAPPED.into_iter().map(move |(name, ours, unlimited)| (name, setting(ours), unlimited))
 }
 
@@ -99,15 +99,16 @@ pub(super) fn parse(
         setting.alter(&mut change, number);
     }
     let property =
-        |(name, value): (_, Option<String>)| v1::TopicProperty { name, value: value.map(|it| it.replace(' ', "")) };
+        |(name, value): (_, Option<String>)| v1::TopicProperty { name, value: value.map(|text| text.replace(' ', "")) };
     Ok((change, changes.into_iter().map(property).collect()))
 }
 
 /// All settings of a topic.
 pub(super) fn of_topic(call: &Call, topic: &v1::TopicSummary) -> Vec<Described> {
-    let (config, defaults) = (topic.config.unwrap_or_default(), defaults_of(call, topic));
+    let config = topic.config.unwrap_or_default();
+    let defaults = defaults_of(call, topic);
     let of_logs = mapped().map(|(name, setting, unlimited)| {
-        let [value, default] = [&config, &defaults].map(|it| setting.get(it).unwrap_or(setting.default));
+        let [value, default] = [&config, &defaults].map(|config| setting.get(config).unwrap_or(setting.default));
         let source = if value == default { DEFAULT } else { SET_ON_TOPIC };
         match setting.unit {
             LogUnit::CleanupPolicy => described(name, setting.text(value), LIST, source),
@@ -122,7 +123,7 @@ pub(super) fn of_topic(call: &Call, topic: &v1::TopicSummary) -> Vec<Described> 
             Values::OneOf(["false", "true"]) => BOOLEAN,
             Values::OneOf(_) => STRING,
         };
-        match topic.properties.iter().find(|it| it.name == *name) {
+        match topic.properties.iter().find(|property| property.name == *name) {
             Some(property) => described(name, property.value(), kind, SET_ON_TOPIC),
             None if *name == "min.insync.replicas" => {
                 described(name, config.replicas.unwrap_or(1) / 2 + 1, kind, DEFAULT)
@@ -178,7 +179,8 @@ pub(super) async fn describe_configs(
             kind => topic(call, kind, &resource_name).await.map(|topic| of_topic(call, &topic)),
         };
         let Failure { code: error_code, message: error_message } = Failure::of(&configs);
-        let (mut configs, keys) = (configs.unwrap_or_default(), configuration_keys.unwrap_or_default());
+        let mut configs = configs.unwrap_or_default();
+        let keys = configuration_keys.unwrap_or_default();
         configs.retain(|config| keys.is_empty() || keys.contains(&config.name));
         for config in configs.iter_mut().filter(|_| request.include_synonyms) {
             config.synonyms = vec![describe_configs::Synonym {
@@ -208,17 +210,19 @@ pub(super) async fn alter_configs(
     let mut responses = Vec::new();
     for alter_configs::RequestResource { resource_type, resource_name, configs } in request.resources {
         let altered = async {
-            let named = configs.into_iter().map(|it| (it.name, it.value));
+            let named = configs.into_iter().map(|config| (config.name, config.value));
             if resource_type == BROKER {
                 return broker::alter(call, broker::resets().chain(named).collect(), request.validate_only).await;
             }
             let topic = topic(call, resource_type, &resource_name).await?;
             let resets = of_topic(call, &topic)
                 .into_iter()
-                .filter(|it| {
-                    it.config_source == SET_ON_TOPIC && it.name != "cleanup.policy" && it.value.as_deref() != Some("-1")
+                .filter(|config| {
+                    config.config_source == SET_ON_TOPIC
+                        && config.name != "cleanup.policy"
+                        && config.value.as_deref() != Some("-1")
                 })
-                .map(|it| (it.name, None));
+                .map(|config| (config.name, None));
             let changes = resets.chain(named).collect();
             alter(call, topic, changes, request.validate_only).await
         };
@@ -263,7 +267,8 @@ fn new_value(present: &LogConfig, config: incremental::RequestConfig) -> Result<
         // The only list.
         (operation @ (APPEND | SUBTRACT), Some(named)) if config.name == "cleanup.policy" => {
             let present = present.cleanup_policy.to_string();
-            let others = present.split(',').filter(|policy| !named.split(',').any(|it| it == *policy));
+            let others =
+                present.split(',').filter(|policy| !named.split(',').any(|named_policy| named_policy == *policy));
             Some(others.chain(named.split(',').filter(|_| operation == APPEND)).collect::<Vec<_>>().join(","))
         }
         _ => {

@@ -37,7 +37,7 @@ pub(super) async fn fetch(
     request: fetch::Request,
 ) -> (fetch::Response, Option<(u64, Buffer)>) {
     let [max_wait_ms, min_bytes, max_bytes] =
-        [request.max_wait_ms, request.min_bytes, request.max_bytes].map(|it| u64::try_from(it).unwrap_or(0));
+        [request.max_wait_ms, request.min_bytes, request.max_bytes].map(|limit| u64::try_from(limit).unwrap_or(0));
     let mut named = match session.update(request) {
         Ok(named) => named,
         Err(error_code) => return (fetch::Response { error_code, ..Default::default() }, None),
@@ -48,7 +48,9 @@ pub(super) async fn fetch(
     let (mut batches, memory) = read(call, &mut session.partitions, &ready, max_bytes).await;
 
     ready.sort_by_key(|at| batches.contains_key(at));
-    ready.iter().for_each(|at| session.make_due(*at));
+    for at in &ready {
+        session.make_due(*at);
+    }
     named.extend(ready);
     named.sort_unstable();
     named.dedup();
@@ -76,7 +78,8 @@ async fn wait(
     min_bytes: u64,
     max_wait: Duration,
 ) -> Vec<usize> {
-    let (began, mut ready) = (call.clock().monotonic(), Vec::new());
+    let began = call.clock().monotonic();
+    let mut ready = Vec::new();
     loop {
         session.examine(call, &mut ready, named).await;
         let limit = if session.confirming > 0 && ready.is_empty() { max_wait.max(CONFIRMATION_WAIT) } else { max_wait };
@@ -86,9 +89,10 @@ async fn wait(
         {
             return ready;
         }
-        match ready.is_empty() {
-            true => drop(call.clock().timeout(left, session.changed()).await),
-            false => call.clock().sleep(left.min(COUNT_INTERVAL)).await,
+        if ready.is_empty() {
+            let _ = call.clock().timeout(left, session.changed()).await;
+        } else {
+            call.clock().sleep(left.min(COUNT_INTERVAL)).await;
         }
     }
 }
@@ -130,7 +134,8 @@ async fn read(
 }
 
 async fn read_up_to(partitions: &mut [Fetched], ready: &[usize], limit: u64) -> (Batches, u64) {
-    let (mut batches, mut total) = (Batches::new(), 0);
+    let mut batches = Batches::new();
+    let mut total = 0;
     for at in ready {
         let fetched = &mut partitions[*at];
         let (Some(partition), None) = (&fetched.opened, fetched.error) else { continue };
@@ -159,12 +164,14 @@ async fn read_up_to(partitions: &mut [Fetched], ready: &[usize], limit: u64) -> 
 fn answer(fetched: &mut Fetched, batches: &[PlacedBatch]) -> fetch::ResponsePartition {
     let error = fetched.error.take();
     if error.is_some() {
-        (fetched.opened, fetched.range) = (None, None);
+        fetched.opened = None;
+        fetched.range = None;
     }
     fetched.sent = fetched.range;
     fetched.has_news = false;
-    let [start, stable_end, end] =
-        fetched.range.map_or([-1; 3], |it| [it.start(), it.stable_end, it.end()].map(|it| it.get().cast_signed()));
+    let [start, stable_end, end] = fetched.range.map_or([-1; 3], |range| {
+        [range.start(), range.stable_end, range.end()].map(|offset| offset.get().cast_signed())
+    });
     fetch::ResponsePartition {
         partition_index: fetched.number,
         error_code: error.unwrap_or_default(),

@@ -94,14 +94,13 @@ impl Session {
         } else if request.session_epoch != self.next_epoch {
             return Err(ErrorCode::INVALID_FETCH_SESSION_EPOCH);
         }
-        (self.next_epoch, self.confirming) = (request.session_epoch % i32::MAX + 1, 0);
+        self.next_epoch = request.session_epoch % i32::MAX + 1;
+        self.confirming = 0;
         for topic in request.forgotten_topics_data {
             let known = self.positions.get(&TopicKey { name: topic.topic, id: topic.topic_id.0 });
-            topic
-                .partitions
-                .iter()
-                .filter_map(|number| known?.get(number))
-                .for_each(|at| self.partitions[*at].round = 0);
+            for at in topic.partitions.iter().filter_map(|number| known?.get(number)) {
+                self.partitions[*at].round = 0;
+            }
         }
         let mut named = Vec::new();
         for topic in request.topics.into_iter().filter(|topic| !topic.partitions.is_empty()) {
@@ -119,7 +118,9 @@ impl Session {
                     });
                     self.partitions.len() - 1
                 });
-                named.extend((self.partitions[at].round != self.round).then_some(at));
+                if self.partitions[at].round != self.round {
+                    named.push(at);
+                }
                 self.want(at, &wanted);
             }
             self.positions.insert(key, positions);
@@ -128,8 +129,10 @@ impl Session {
     }
 
     fn want(&mut self, at: usize, wanted: &fetch::RequestPartition) {
-        let (fetched, offset) = (&mut self.partitions[at], Offset::new(wanted.fetch_offset.cast_unsigned()));
-        (fetched.round, fetched.max_bytes) = (self.round, wanted.partition_max_bytes.try_into().unwrap_or(0));
+        let fetched = &mut self.partitions[at];
+        let offset = Offset::new(wanted.fetch_offset.cast_unsigned());
+        fetched.round = self.round;
+        fetched.max_bytes = wanted.partition_max_bytes.try_into().unwrap_or(0);
         if std::mem::replace(&mut fetched.offset, offset) != offset || fetched.wait.is_none() {
             fetched.error = None;
             self.make_due(at);
@@ -138,8 +141,13 @@ impl Session {
 
     pub(super) fn make_due(&mut self, at: usize) {
         let fetched = &mut self.partitions[at];
-        fetched.wait.take().inspect(AbortHandle::abort);
-        self.due.extend((!std::mem::replace(&mut fetched.is_due, true)).then_some(at));
+        if let Some(wait) = fetched.wait.take() {
+            wait.abort();
+        }
+        if !fetched.is_due {
+            fetched.is_due = true;
+            self.due.push_back(at);
+        }
     }
 
     /// Waits until a partition is due. May be cancelled.
@@ -181,8 +189,9 @@ impl Session {
                 let opened = async {
                     call.partition(&[Action::Read], &*call.topic(&fetched.topic).await?, fetched.number).await
                 };
-                let opened = Box::pin(opened).await.map(|it| it.with_isolation(self.isolation));
-                (fetched.error, fetched.opened) = (opened.as_ref().err().map(|failure| failure.code), opened.ok());
+                let opened = Box::pin(opened).await.map(|partition| partition.with_isolation(self.isolation));
+                fetched.error = opened.as_ref().err().map(|failure| failure.code);
+                fetched.opened = opened.ok();
             }
             let (Some(partition), None) = (&fetched.opened, fetched.error) else {
                 ready.push(at);

@@ -150,14 +150,16 @@ impl Audit {
     }
 
     async fn append_records(&self, node: &RaftNode, addresses: Vec<String>, environment: Environment) {
-        let (mut producer, mut next_report) = (None, Duration::ZERO);
+        let mut producer = None;
+        let mut next_report = Duration::ZERO;
         loop {
             self.until(|queue| queue.waiting_since().is_some() || queue.has_unreported()).await;
             // Otherwise, a flood would add a record of dropped ones as fast as appends complete.
             let pause = next_report.saturating_sub(self.clock.monotonic());
             let _ = self.clock.timeout(pause, self.until(|queue| queue.waiting_since().is_some())).await;
             let (mut records, unreported) = self.queue.lock().next_batch();
-            let (count, reported) = (records.len(), if self.clock.monotonic() >= next_report { unreported } else { 0 });
+            let count = records.len();
+            let reported = if self.clock.monotonic() >= next_report { unreported } else { 0 };
             if reported > 0 {
                 let message = format!("{reported} records were dropped{}", self.queue.lock().take_dropped_users());
                 records.push(record::encode(self.node, self.clock.wall(), None, Outcome::Dropped, &message));

@@ -68,7 +68,8 @@ impl Queue {
 
     /// Adds a record. Returns false if it is dropped.
     pub(super) fn push(&mut self, event: &Event<'_>, outcome: Outcome, record: Bytes, now: Duration) -> bool {
-        let (units, user) = (units_of(&record), event.user().cloned());
+        let units = units_of(&record);
+        let user = event.user().cloned();
         let (has_room, share) = match outcome {
             Outcome::LoginFailed => (self.admits_rejection(None, units, now), None),
             Outcome::Denied | Outcome::Failed => (self.admits_rejection(user, units, now), None),
@@ -157,7 +158,8 @@ impl Queue {
                 self.release(&user, units_of(&record));
             }
         }
-        (self.appended, self.reported) = (self.appended + count as u64, self.reported + reported);
+        self.appended += count as u64;
+        self.reported += reported;
     }
 
     pub(super) fn records(&self) -> impl Iterator<Item = Bytes> {

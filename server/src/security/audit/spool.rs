@@ -53,12 +53,18 @@ impl Spool {
         if self.version == Some(version) || (is_empty && self.is_empty) {
             return;
         }
-        (self.version, self.is_empty) = (None, false);
-        let (disk, (done, result)) = (Arc::clone(&self.disk), oneshot::channel());
+        self.version = None;
+        self.is_empty = false;
+        let disk = Arc::clone(&self.disk);
+        let (done, result) = oneshot::channel();
         let task = move || drop(done.send(write(&*disk, &records)));
         self.disk.submit(Lane::Chunks, Operation::Task(Box::new(task)), Box::new(drop));
         match result.await.unwrap_or_else(|_| Err(io::Error::other("the disk is busy"))) {
-            Ok(()) => (self.version, self.is_empty, self.is_failing) = (Some(version), is_empty, false),
+            Ok(()) => {
+                self.version = Some(version);
+                self.is_empty = is_empty;
+                self.is_failing = false;
+            }
             Err(_) if std::mem::replace(&mut self.is_failing, true) => {}
             Err(error) => tracing::warn!(%error, file = FILE, "cannot save the audit records that wait: trying again"),
         }

@@ -22,7 +22,8 @@ pub(in crate::services) async fn list_consumer_groups(
     permit: &Permit,
     request: v1::ListConsumerGroupsRequest,
 ) -> Result<v1::ListConsumerGroupsResponse, v1::Error> {
-    let (limit, directory) = (page_size(request.limit)?, Directory::of(permit).await?);
+    let limit = page_size(request.limit)?;
+    let directory = Directory::of(permit).await?;
     let (replica, coordinators) = match permit.node().coordinator_numbered(request.coordinator as usize).await {
         Ok(numbered) => numbered,
         Err(error) => return of_lookup(error).map_or_else(|| Ok(v1::ListConsumerGroupsResponse::default()), Err),
@@ -34,7 +35,9 @@ pub(in crate::services) async fn list_consumer_groups(
         (page, later.next().is_some())
     });
     let (mut page, more) = listed.await.map_err(|error| of_coordinator(permit.node(), &replica, error))?;
-    page.iter_mut().for_each(|(_, offsets)| offsets.retain(|(log, _)| directory.name_of(*log).is_some()));
+    for (_, offsets) in &mut page {
+        offsets.retain(|(log, _)| directory.name_of(*log).is_some());
+    }
     let ranges = ranges_of(permit.node(), &page).await;
     let with_lag = |(summary, offsets): (_, Offsets)| v1::ConsumerGroupSummary {
         partitions: offsets.len() as u64,
@@ -55,12 +58,13 @@ pub(in crate::services) async fn describe_consumer_group(
         .look(|group| group.cloned().ok_or_else(|| unknown(&handle.id)))
         .await
         .map_err(|error| refusal(&handle, error))??;
-    let (offsets, holders): (BTreeMap<_, _>, _) =
-        (offsets_of(&group).into_iter().collect(), holders(permit.node(), &group));
+    let offsets: BTreeMap<_, _> = offsets_of(&group).into_iter().collect();
+    let holders = holders(permit.node(), &group);
     let logs = offsets.keys().chain(holders.keys()).copied().collect();
     let ranges = permit.node().reports().locate_with_ranges(&logs).await;
     let describe = |log: LogId| {
-        let ((topic, partition), offset) = (directory.name_of(log)?, offsets.get(&log).copied());
+        let (topic, partition) = directory.name_of(log)?;
+        let offset = offsets.get(&log).copied();
         Some(v1::ConsumedPartition {
             topic: topic.to_string(),
             partition,
@@ -74,18 +78,18 @@ pub(in crate::services) async fn describe_consumer_group(
     partitions.sort_by(|one, other| (&one.topic, one.partition).cmp(&(&other.topic, other.partition)));
     Ok(v1::DescribeConsumerGroupResponse {
         group: Some(v1::ConsumerGroupSummary {
-            lag: partitions.iter().filter_map(|it| it.lag).sum(),
+            lag: partitions.iter().filter_map(|partition| partition.lag).sum(),
             ..summary(&request.group, &group)
         }),
         protocol: group.protocol,
         members: group
             .members
             .into_values()
-            .map(|it| v1::ConsumerDescription {
-                member: it.id,
-                instance: it.instance,
-                client: it.client,
-                host: it.host,
+            .map(|member| v1::ConsumerDescription {
+                member: member.id,
+                instance: member.instance,
+                client: member.client,
+                host: member.host,
             })
             .collect(),
         partitions,
@@ -140,11 +144,12 @@ pub(crate) async fn group_lags(node: &RaftNode) -> Vec<(String, String, u64)> {
         if replica.has_consumer_groups() && replica.group().status().role == Role::Leader {
             // After an error, another node reports them.
             let _ = replica
-                .consumer_groups(|all| groups.extend(all.iter().map(|(id, it)| (id.clone(), offsets_of(it)))))
+                .consumer_groups(|all| groups.extend(all.iter().map(|(id, group)| (id.clone(), offsets_of(group)))))
                 .await;
         }
     }
-    let (ranges, mut lags) = (ranges_of(node, &groups).await, BTreeMap::<_, u64>::new());
+    let ranges = ranges_of(node, &groups).await;
+    let mut lags = BTreeMap::<_, u64>::new();
     for (group, offsets) in &groups {
         for ((topic, _), lag) in
             offsets.iter().filter_map(|(log, offset)| node.topic_of(*log).zip(lag(&ranges, *log, *offset)))
@@ -172,9 +177,10 @@ fn lag(ranges: &Locations, log: LogId, offset: u64) -> Option<u64> {
 fn holders(node: &RaftNode, group: &ConsumerGroup) -> BTreeMap<LogId, String> {
     let mut holders = BTreeMap::new();
     for member in group.members.values().filter(|_| group.protocol_type == "consumer") {
-        let assigned = member.progress.iter().flat_map(|it| &it.assigned);
-        let logs = assigned
-            .filter_map(|it| node.topic_of(LogId::new(it.topic))?.0.partitions.get(it.number as usize).copied());
+        let assigned = member.progress.iter().flat_map(|progress| &progress.assigned);
+        let logs = assigned.filter_map(|partition| {
+            node.topic_of(LogId::new(partition.topic))?.0.partitions.get(partition.number as usize).copied()
+        });
         holders.extend(logs.map(|log| (log, member.id.clone())));
         for (topic, numbers) in quipu_kafka::consumer::assigned_partitions(&member.assignment).unwrap_or_default() {
             let Some(topic) = node.topic(&topic) else { continue };

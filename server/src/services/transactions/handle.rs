@@ -36,7 +36,7 @@ impl TransactionHandle {
         let mut listed = Vec::new();
         for replica in directory.permit.node().local_coordinators() {
             match replica.list_transactions("", true).await {
-                Ok(all) => listed.extend(all.into_iter().filter(|it| sees(&directory.permit, it))),
+                Ok(all) => listed.extend(all.into_iter().filter(|transaction| sees(&directory.permit, transaction))),
                 Err(CoordinatorError::NotLeader { leader: Some(_) }) => {}
                 Err(error) => return Err(v1::Error::unavailable(error)),
             }
@@ -76,8 +76,10 @@ impl TransactionHandle {
         participants: &[LogId],
         connection: u64,
     ) -> Result<(), v1::Error> {
-        let (key, replica) = (self.key(Some(producer)).await?, self.replica().await?);
-        let added = replica.add_participants(&key, participants.iter().map(|it| it.get()).collect(), connection).await;
+        let key = self.key(Some(producer)).await?;
+        let replica = self.replica().await?;
+        let added =
+            replica.add_participants(&key, participants.iter().map(|log| log.get()).collect(), connection).await;
         added.map(drop).map_err(|error| of_coordinator(self.permit.node(), &replica, error))
     }
 
@@ -126,8 +128,10 @@ impl TransactionHandle {
         action: Action,
         connection: u64,
     ) -> Result<TransactionAnswer, v1::Error> {
-        let (node, _busy) = (self.permit.node(), self.permit.shared().active_requests.token());
-        let (TransactionKey { transactional_id, .. }, replica) = (self.key(producer).await?, self.replica().await?);
+        let node = self.permit.node();
+        let _busy = self.permit.shared().active_requests.token();
+        let TransactionKey { transactional_id, .. } = self.key(producer).await?;
+        let replica = self.replica().await?;
         let mut command =
             TransactionCommand { transactional_id, producer, connection, action: Some(action), ..Default::default() };
         let mut answer = replica.change_transaction(command.clone()).await;

@@ -28,7 +28,8 @@ pub(super) async fn append_in_transaction(
     permit: &Permit,
     request: v1::AppendInTransactionRequest,
 ) -> Result<v1::AppendResponse, v1::Error> {
-    let (began, bytes) = (permit.shared().environment.clock.monotonic(), request.batch.len());
+    let began = permit.shared().environment.clock.monotonic();
+    let bytes = request.batch.len();
     let handle = TransactionHandle::of(permit, &request.transactional_id).await?;
     let producer = BatchHeader::parse(&request.batch)?
         .producer
@@ -70,7 +71,7 @@ pub(super) async fn list_transactions(
         .list_transactions(&request.after, request.all)
         .await
         .map_err(|error| of_coordinator(permit.node(), &replica, error))?;
-    let mut later = later.into_iter().filter(|it| handle::sees(permit, it));
+    let mut later = later.into_iter().filter(|transaction| handle::sees(permit, transaction));
     let transactions = later.by_ref().take(page_size(0)?).collect();
     Ok(v1::ListTransactionsResponse {
         transactions,

@@ -26,7 +26,7 @@ async fn with_topic(partitions: i32) -> (Node, Kafka) {
 /// Numbers of the partitions with records.
 fn with_records(response: &fetch::Response) -> Vec<i32> {
     let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
-    partitions.filter(|it| !it.records.0.is_empty()).map(|it| it.partition_index).collect()
+    partitions.filter(|partition| !partition.records.0.is_empty()).map(|partition| partition.partition_index).collect()
 }
 
 #[tokio::test]
@@ -144,7 +144,7 @@ async fn partitions_take_turns_if_one_batch_exceeds_the_limit_of_a_fetch() {
     let both = fetching(&[(0, 0), (1, 0)]);
     assert_eq!(with_records(&kafka.call(fetch::Request { min_bytes: 15_000, ..both.clone() }).await), [0, 1]);
     let small = fetch::Request { max_bytes: 100, ..both };
-    let mut served = [kafka.call(small.clone()).await, kafka.call(small).await].map(|it| with_records(&it));
+    let mut served = [kafka.call(small.clone()).await, kafka.call(small).await].map(|response| with_records(&response));
     served.sort();
     assert_eq!(served, [[0], [1]]);
 }
@@ -327,7 +327,7 @@ async fn omitted_setting_does_not_begin_to_delete_records() {
 #[tokio::test]
 async fn settings_of_brokers_are_the_defaults_of_later_topics() {
     let (node, mut kafka) = with_topic(-1).await;
-    let topic = || node.server.node().topic(TOPIC).map(|it| (it.count(), it.config.retention_ms));
+    let topic = || node.server.node().topic(TOPIC).map(|topic| (topic.count(), topic.config.retention_ms));
     let (usual, changed) = (topic(), [("num.partitions", "3"), ("log.retention.ms", "-1")]);
     for bad in [("num.partitions", "0"), ("message.max.bytes", "1"), ("log.retention.ms", "soon"), ("node.id", "2")] {
         assert_eq!(kafka.set_on_brokers(&[changed[1], bad], false).await, ErrorCode::INVALID_CONFIG, "{bad:?}");

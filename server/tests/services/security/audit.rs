@@ -29,12 +29,14 @@ async fn records(cluster: &Cluster) -> Option<Vec<Value>> {
 
 /// Waits for the first record of `call` with this `result`.
 pub(super) async fn record(cluster: &Cluster, call: &str, result: &str) -> Value {
-    eventually(async || records(cluster).await?.into_iter().find(|it| it["call"] == call && it["result"] == result))
-        .await
+    eventually(async || {
+        records(cluster).await?.into_iter().find(|record| record["call"] == call && record["result"] == result)
+    })
+    .await
 }
 
 async fn outcome(identity: &Identity, call: &str, log: &str) -> Outcome {
-    let call = calls(call).into_iter().find(|it| it.name == call).expect("a call");
+    let call = calls(call).into_iter().find(|candidate| candidate.name == call).expect("a call");
     call.send(identity.link(), log).await.outcome()
 }
 
@@ -86,7 +88,7 @@ async fn login_is_recorded_once_for_each_secret() {
     within(cluster.access().delete_user(&parsed("ann"))).await.expect("is deleted");
     record(&cluster, "quipu.v1.Access/DeleteUser", "ok").await;
     let all = within(records(&cluster)).await.expect("the log exists");
-    assert_eq!(all.iter().filter(|it| it["user"] == "ann" && it["result"] == "login").count(), 2);
+    assert_eq!(all.iter().filter(|record| record["user"] == "ann" && record["result"] == "login").count(), 2);
 }
 
 #[tokio::test]

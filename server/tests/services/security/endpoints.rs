@@ -99,6 +99,9 @@ async fn allowed_plaintext_client_cannot_plant_a_user_by_posing_as_a_node() {
     let reply =
         within(peers.propose(peer::ProposeRequest { from, to: 1, command: command.encode_to_vec().into() })).await;
     let outcome = reply.expect("is answered").into_inner().outcome;
-    assert!(matches!(&outcome, Some(Outcome::Refusal(it)) if it.message.contains("certificates")), "{outcome:?}");
+    assert!(
+        matches!(&outcome, Some(Outcome::Refusal(refusal)) if refusal.message.contains("certificates")),
+        "{outcome:?}"
+    );
     assert_eq!(within(cluster.access().users()).await.expect("are listed"), []);
 }

@@ -101,7 +101,7 @@ async fn only_a_writer_that_has_fenced_a_session_can_report_that() {
     let (mut records, mut sessions) = (RecordsClient::new(bob.link()), WriterSessionsClient::new(bob.link()));
     let describe = v1::DescribeWriterRequest { log: LOG.to_owned(), ..Default::default() };
     let session =
-        answer(records.describe_writer(describe)).await.expect("is described").lease.and_then(|it| it.session);
+        answer(records.describe_writer(describe)).await.expect("is described").lease.and_then(|lease| lease.session);
     let guessed = answer(sessions.report_fence(v1::ReportFenceRequest { session })).await;
     assert!(matches!(guessed, Err(Kind::InvalidArgument(_))), "{guessed:?}");
 

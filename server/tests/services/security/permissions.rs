@@ -218,7 +218,7 @@ async fn writer_session_is_renewed_and_closed_only_by_its_user_or_an_administrat
     let session = at_leader(async || WriterSessionsClient::new(ann.link()).open(open).await).await.session;
     let (heartbeat, close) = (v1::WriterHeartbeatRequest { session }, v1::CloseWriterSessionRequest { session });
 
-    let [mut ann, mut bob, mut admin] = [&ann, &bob, &cluster.admin].map(|it| WriterSessionsClient::new(it.link()));
+    let [mut ann, mut bob, mut admin] = [&ann, &bob, &cluster.admin].map(|user| WriterSessionsClient::new(user.link()));
     assert!(matches!(answer(bob.heartbeat(heartbeat)).await, Err(Kind::PermissionDenied(_))));
     assert!(matches!(answer(bob.close(close)).await, Err(Kind::PermissionDenied(_))));
     assert!(answer(ann.heartbeat(heartbeat)).await.expect("is renewed").alive);

@@ -77,7 +77,8 @@ pub(crate) fn check_variable() -> anyhow::Result<()> {
 
 pub(crate) fn run(arguments: &BugsArguments) -> anyhow::Result<ExitCode> {
     let all = bug::all(&place::repository().join("simulation/bugs"))?;
-    let (chosen, files) = (choose(arguments, &all)?, Files::with(&all)?);
+    let chosen = choose(arguments, &all)?;
+    let files = Files::with(&all)?;
     let mut output = for_people();
     if arguments.list {
         let mut table = Table::new(["bug", "scenario", "what it breaks"]);
@@ -136,7 +137,8 @@ impl Search {
     fn run(arguments: &BugsArguments, program: &Path, bug: &Bug) -> anyhow::Result<Self> {
         let new_pool = || Pool::new(&arguments.pool).map(|pool| pool.of_program(program.to_owned()));
         let mut seeded = new_pool()?.with_bug(&bug.name).keeps_in(place::failures()?.join("bugs").join(&bug.name));
-        let (mut sound, mut search) = (new_pool()?, Self::default());
+        let mut sound = new_pool()?;
+        let mut search = Self::default();
         let mut seeds = arguments.fresh.map_or(bug.scenario.seeds(bug.seed), |family| family.seeds(fresh()));
         while u128::from(search.cpu_ms) < minutes(arguments.minutes)?.as_millis() && search.caught.is_none() {
             while !seeded.is_full()
@@ -171,7 +173,8 @@ impl Search {
         let Some(Outcome { seed, violations, bundle, .. }) = &self.caught else {
             return writeln!(output, "{} {name}: not caught after {spent}", "✗".red().bold());
         };
-        let (family, first) = (Family::of(*seed), &violations[0]);
+        let family = Family::of(*seed);
+        let first = &violations[0];
         writeln!(
             output,
             "{} {name}: seed {seed} ({family}) breaks {}, after {spent}",

@@ -39,7 +39,7 @@ impl Files {
     pub(super) fn with(bugs: &[Bug]) -> anyhow::Result<Self> {
         let repository = place::repository();
         let mut originals: BTreeMap<_, _> =
-            listed(repository)?.into_iter().map(|it| (it.clone(), repository.join(it))).collect();
+            listed(repository)?.into_iter().map(|path| (path.clone(), repository.join(path))).collect();
         originals.retain(|_, file| file.is_file());
         if place::target()?.ancestors().any(|above| above.join("simulation/bugs").exists()) {
             // Cargo finds this file above the copy. With two of them it would double the flags, and compile everything again.
@@ -115,10 +115,12 @@ impl Scratch {
             for entry in fs::read_dir(partial.join(name))? {
                 let path = entry?.path();
                 let is_ours = path.file_name().is_some_and(|name| name.to_string_lossy().contains("quipu"));
-                match is_ours {
-                    true if path.is_dir() => fs::remove_dir_all(&path)?,
-                    true => fs::remove_file(&path)?,
-                    false => {}
+                if is_ours {
+                    if path.is_dir() {
+                        fs::remove_dir_all(&path)?;
+                    } else {
+                        fs::remove_file(&path)?;
+                    }
                 }
             }
         }
@@ -157,8 +159,8 @@ fn source_of(package: &str) -> anyhow::Result<PathBuf> {
     let metadata = output(command.current_dir(place::repository()))?;
     let metadata: serde_json::Value = serde_json::from_slice(&metadata).context("cargo printed no metadata")?;
     let packages = metadata["packages"].as_array().context("cargo's metadata has no packages")?;
-    let found = packages.iter().find(|it| it["name"] == package);
-    let manifest = found.and_then(|it| it["manifest_path"].as_str());
+    let found = packages.iter().find(|candidate| candidate["name"] == package);
+    let manifest = found.and_then(|candidate| candidate["manifest_path"].as_str());
     let manifest = manifest.with_context(|| format!("nothing here depends on {package}"))?;
     Ok(Path::new(manifest).parent().context("a manifest lies in a directory")?.to_owned())
 }
@@ -183,7 +185,8 @@ fn write_if_new(file: &Path, content: &[u8]) -> anyhow::Result<()> {
 }
 
 fn files_below(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
-    let (mut files, mut open) = (Vec::new(), vec![directory.to_owned()]);
+    let mut files = Vec::new();
+    let mut open = vec![directory.to_owned()];
     while let Some(directory) = open.pop() {
         for entry in fs::read_dir(&directory).with_context(|| format!("cannot read {}", directory.display()))? {
             let path = entry?.path();

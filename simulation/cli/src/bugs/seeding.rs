@@ -44,7 +44,8 @@ fn splices_of<'a>(bug: &Bug, sources: &Sources, dense: &'a Sources) -> anyhow::R
          *ON.get_or_init(|| std::env::var({BUG_VARIABLE:?}).is_ok_and(|it| it == {:?})) }}",
         bug.name
     );
-    let (mut splices, mut bodies) = (Vec::new(), BTreeMap::<_, Vec<Splice>>::new());
+    let mut splices = Vec::new();
+    let mut bodies = BTreeMap::<_, Vec<Splice>>::new();
     for edit in &bug.edits {
         let (path, found) = find(sources, dense, &edit.find)?;
         match body_around(&sources[path], &found).filter(|_| !edit.put.contains("SEEDED")) {
@@ -102,7 +103,8 @@ fn body_around(text: &str, place: &Range<usize>) -> Option<Range<usize>> {
 /// This `part` of `text`, after the `splices` in it.
 fn spliced(text: &str, part: Range<usize>, mut splices: Vec<Splice>) -> anyhow::Result<String> {
     splices.sort_by_key(|(range, _)| range.start);
-    let (mut result, mut at) = (String::new(), part.start);
+    let mut result = String::new();
+    let mut at = part.start;
     for (range, new) in splices {
         ensure!(at <= range.start, "two edits overlap at `{}`", &text[range]);
         result.extend([&text[at..range.start], &new]);

@@ -155,7 +155,11 @@ fn check_request(frame: &Bytes) -> Option<(ApiKey, RequestHeader, ReadResponse)>
 /// Corrects the batches of a frame, if it is a Produce request.
 fn seal(frame: &Bytes) -> Option<Bytes> {
     let (header, mut request) = decode::<produce::Request>(frame)?;
-    for records in request.topic_data.iter_mut().flat_map(|it| &mut it.partition_data).flat_map(|it| &mut it.records.0)
+    for records in request
+        .topic_data
+        .iter_mut()
+        .flat_map(|topic| &mut topic.partition_data)
+        .flat_map(|partition| &mut partition.records.0)
     {
         let mut sealed = records.to_vec();
         batch::seal(&mut sealed, records.get(22).map_or(0, |attributes| attributes & 0b111));
@@ -167,7 +171,11 @@ fn seal(frame: &Bytes) -> Option<Bytes> {
 fn creates_too_much(frame: &Bytes) -> bool {
     let created = decode::<create_topics::Request>(frame).into_iter().flat_map(|(_, request)| request.topics);
     let grown = decode::<create_partitions::Request>(frame).into_iter().flat_map(|(_, request)| request.topics);
-    created.map(|it| it.num_partitions).chain(grown.map(|it| it.count)).map(i32::cast_unsigned).any(is_slow_to_create)
+    created
+        .map(|topic| topic.num_partitions)
+        .chain(grown.map(|topic| topic.count))
+        .map(i32::cast_unsigned)
+        .any(is_slow_to_create)
 }
 
 fn decode<R: Request>(frame: &Bytes) -> Option<(RequestHeader, R)> {
@@ -194,9 +202,10 @@ mod tests {
         let responses: Vec<String> = seeds().iter().flat_map(|seed| converse(seed)).collect();
         let succeeds = |text: &&String| text.split("error_code: ").skip(1).all(|code| code.starts_with("NONE"));
         let mut failed = Vec::new();
-        for (key, version) in ApiKey::ALL.into_iter().flat_map(|key| key.versions().map(move |it| (key, it))) {
+        for (key, version) in ApiKey::ALL.into_iter().flat_map(|key| key.versions().map(move |version| (key, version)))
+        {
             let own: Vec<&String> =
-                responses.iter().filter(|it| it.starts_with(&format!("{key:?} {version} "))).collect();
+                responses.iter().filter(|response| response.starts_with(&format!("{key:?} {version} "))).collect();
             if !own.iter().any(|text| succeeds(text) || key.name().starts_with("Sasl")) {
                 failed.push((key, version, own));
             }

@@ -218,7 +218,8 @@ impl Seeds {
         let topics = vec![create_partitions::RequestTopic { name: TOPIC.into(), count: 2, assignments: None }];
         self.add(&create_partitions::Request { topics, ..Default::default() });
 
-        let (resource_type, name) = (TOPIC_RESOURCE, || TOPIC.to_owned());
+        let resource_type = TOPIC_RESOURCE;
+        let name = || TOPIC.to_owned();
         let resource =
             describe_configs::RequestResource { resource_type, resource_name: name(), configuration_keys: None };
         self.add(&describe_configs::Request {

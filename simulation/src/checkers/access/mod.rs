@@ -143,7 +143,8 @@ impl AccessHistory {
     /// Judges the audit log, once no record waits. A node that ends loses its waiting records, so that
     /// only calls after `last_stop` have to be there.
     pub(crate) fn judge_audit(&self, audit: &AuditLog, last_stop: Option<Duration>) -> Vec<Violation> {
-        let (mut violations, mut recorded) = (Vec::new(), BTreeMap::<(String, String), usize>::new());
+        let mut violations = Vec::new();
+        let mut recorded = BTreeMap::<(String, String), usize>::new();
         for text in &audit.records {
             if text.contains(Secret::PREFIX) {
                 violations.push(Violation::new("audit-log-has-no-secret", text));
@@ -161,7 +162,7 @@ impl AccessHistory {
                 *recorded.entry((call, subject.to_owned())).or_default() += 1;
             }
         }
-        let owed = self.administered.iter().filter(|it| !audit.is_trimmed && Some(it.began) > last_stop);
+        let owed = self.administered.iter().filter(|call| !audit.is_trimmed && Some(call.began) > last_stop);
         for Administered { method, subject, began } in owed {
             let left = recorded.entry((format!("quipu.v1.Access/{method}"), subject.clone())).or_default();
             if *left == 0 {
@@ -176,8 +177,9 @@ impl AccessHistory {
     /// Returns true unless it is certain that `fact` never had the value `holds` in `from..=to`.
     fn may_be(&self, fact: Fact, holds: bool, from: Duration, to: Duration) -> bool {
         let changes = self.changes_of(fact);
-        let is_undone =
-            |later: &[Change]| later.iter().any(|it| it.holds != holds && it.done.is_some_and(|done| done < from));
+        let is_undone = |later: &[Change]| {
+            later.iter().any(|change| change.holds != holds && change.done.is_some_and(|done| done < from))
+        };
         let may_last = |(at, change): (usize, &Change)| {
             change.holds == holds && change.began <= to && (change.done.is_none() || !is_undone(&changes[at + 1..]))
         };

@@ -75,7 +75,8 @@ pub(super) fn bounds_hold(observed: &Observation<'_>, violations: &mut Vec<Viola
 /// Checks that a node has no more tasks than its work needs.
 pub(super) fn tasks_are_bounded(observed: &Observation<'_>, violations: &mut Vec<Violation>) {
     let of = |name| observed.footprint.iter().find(|gauge| gauge.name == name).map_or(0, |gauge| gauge.value);
-    let (connections, requests) = (of("connections"), of("requests"));
+    let connections = of("connections");
+    let requests = of("requests");
     let needed = base(&observed.replicas, observed.tasks) + connections * A_CONNECTION + requests * A_REQUEST;
     let questions = observed.replicas.iter().map(|(_, _, status)| others(status) * A_QUESTION).sum::<u64>();
     let changing = observed.tasks.changing * (A_REPLICA + observed.tasks.peers * A_MEMBER);

@@ -28,7 +28,8 @@ impl GroupHistory {
         }
         let before = self.replicas.remove(&key.replica);
         let before = before.as_ref();
-        let (restarts, started_at) = ((observed.restarts)(key), (observed.started_at)(key));
+        let restarts = (observed.restarts)(key);
+        let started_at = (observed.started_at)(key);
         let is_same = |before: &&Replica| before.boot == observed.boot && before.restarts == restarts;
         let same_boot = before.filter(is_same);
         if let Some(before) = same_boot {
@@ -142,7 +143,8 @@ impl GroupHistory {
         if status.term.get() == 0 || status.term >= election.term || !election.voters.contains(&key.replica) {
             return;
         }
-        let (voters, term) = (election.voters.len(), election.term);
+        let voters = election.voters.len();
+        let term = election.term;
         if election.without.insert(key.replica) && (voters - election.without.len()) * 2 <= voters {
             let details = format!(
                 "term {} after a leader was elected in term {term}: {} of {voters} voters have not voted for it",

@@ -128,13 +128,16 @@ pub(crate) type Entries<'a> = &'a dyn Fn(ReplicaKey, Index) -> Result<Option<Ent
 impl Always {
     /// Checks a node. Returns violations and role changes.
     pub(crate) fn observe(&mut self, observed: &Observation<'_>) -> (Vec<Violation>, Vec<RoleChange>) {
-        let (mut violations, mut changes) = (Vec::new(), Vec::new());
+        let mut violations = Vec::new();
+        let mut changes = Vec::new();
         // A replica that is being stopped is no longer visible, but may still work.
         let running: BTreeSet<_> = observed.replicas.iter().map(|(group, replica, _)| (*group, *replica)).collect();
         for (group, history) in &mut self.groups {
             let runs = |id: &ReplicaId| running.contains(&(*group, *id));
-            let gone = history.replicas.iter_mut().filter(|(id, it)| it.node == observed.node && !runs(id));
-            gone.for_each(|(_, replica)| replica.unsure = true);
+            let gone = history.replicas.iter_mut().filter(|(id, replica)| replica.node == observed.node && !runs(id));
+            for (_, replica) in gone {
+                replica.unsure = true;
+            }
         }
         for (group, replica, status) in observed.replicas.iter().filter(|(group, ..)| !self.gone.contains(group)) {
             let history = self.groups.entry(*group).or_default();
@@ -194,8 +197,9 @@ impl Always {
         asleep: &BTreeSet<LogId>,
     ) -> bool {
         self.groups.iter().filter(|(group, _)| !asleep.contains(group)).all(|(group, history)| {
-            let leaders = history.replicas.values().filter(|it| it.status.role == Role::Leader && !it.unsure);
-            let Some(leader) = leaders.max_by_key(|it| it.status.term) else { return false };
+            let leaders =
+                history.replicas.values().filter(|replica| replica.status.role == Role::Leader && !replica.unsure);
+            let Some(leader) = leaders.max_by_key(|replica| replica.status.term) else { return false };
             let membership = &leader.status.membership;
             let settled = leader.status.membership_committed && !membership.is_joint();
             let target = targets.get(group).copied().unwrap_or(0);
@@ -212,7 +216,9 @@ impl Always {
     /// was observed.
     pub(crate) fn ended_unseen(&mut self, node: u64) {
         let replicas = self.groups.values_mut().flat_map(|history| history.replicas.values_mut());
-        replicas.filter(|replica| replica.node == node).for_each(|replica| replica.unsure = true);
+        for replica in replicas.filter(|replica| replica.node == node) {
+            replica.unsure = true;
+        }
     }
 
     /// Checks for each group that committed entries are durable on a majority. `lost` is the node

@@ -84,7 +84,7 @@ impl GroupHistory {
     }
 
     pub(super) fn judge(&self) -> Result<(), Violation> {
-        if let Some(commit) = self.commits.iter().find(|it| it.is_fenced && it.successor.is_some()) {
+        if let Some(commit) = self.commits.iter().find(|commit| commit.is_fenced && commit.successor.is_some()) {
             return Err(Violation::new("kafka-fenced-commit-has-no-effect", format!("{commit:?} was acknowledged")));
         }
         for (bound, offset) in &self.reads {
@@ -97,7 +97,9 @@ impl GroupHistory {
             if is_lost {
                 return Err(Violation::new("kafka-commits-are-kept", details()));
             }
-            if commit.is_some_and(|it| it.is_fenced || it.is_refused || it.generation < bound.generation) {
+            if commit
+                .is_some_and(|commit| commit.is_fenced || commit.is_refused || commit.generation < bound.generation)
+            {
                 return Err(Violation::new("kafka-fenced-commit-has-no-effect", details()));
             }
         }

@@ -83,7 +83,9 @@ impl PartitionHistory {
     }
 
     fn judge_batches(&self, stored: &[u64]) -> Result<(), Violation> {
-        let (mut offset, mut seen, mut newest) = (0, BTreeSet::new(), BTreeMap::new());
+        let mut offset = 0;
+        let mut seen = BTreeSet::new();
+        let mut newest = BTreeMap::new();
         while let Some(value) = stored.get(offset) {
             let whole = self.batches.get(value).filter(|(batch, _)| stored[offset..].starts_with(&batch.values));
             let Some((batch, attempts)) = whole.filter(|_| seen.insert(value)) else {

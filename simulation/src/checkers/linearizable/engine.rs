@@ -144,13 +144,17 @@ impl<'a, M: Model> Search<'a, M> {
         let mut alike: Vec<usize> = (0..attempts.len()).filter(is_alike).collect();
         alike.sort_by_key(|at| attempts[*at].asked);
         let mut predecessors = vec![None; attempts.len()];
-        alike.windows(2).for_each(|pair| predecessors[pair[1]] = Some(pair[0]));
+        for pair in alike.windows(2) {
+            predecessors[pair[1]] = Some(pair[0]);
+        }
         Self {
             model,
             attempts,
             bound,
             steps: 0,
-            call_list: CallList::of(attempts.iter().map(|it| (it.asked, it.answer.as_ref().map(|&(at, _)| at)))),
+            call_list: CallList::of(
+                attempts.iter().map(|attempt| (attempt.asked, attempt.answer.as_ref().map(|&(at, _)| at))),
+            ),
             state: model.initial(),
             taken: Vec::new(),
             taken_set: vec![0; attempts.len().div_ceil(64)],

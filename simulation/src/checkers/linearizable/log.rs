@@ -34,7 +34,8 @@ impl<'a> LogModel<'a> {
     /// before any client saw them.
     fn may_reach(&self, length: usize, longer: u64) -> bool {
         let longer = usize::try_from(longer).ok().filter(|longer| *longer <= self.values.len());
-        longer.is_some_and(|longer| length <= longer && self.values[length..longer].iter().all(|it| *it == UNSEEN))
+        longer
+            .is_some_and(|longer| length <= longer && self.values[length..longer].iter().all(|value| *value == UNSEEN))
     }
 
     fn append(&self, length: usize, appended: &[u64], answer: Option<&Outcome>) -> Option<usize> {

@@ -94,7 +94,8 @@ fn no_invented_record(
                 findings.add("no-invented-record", [], details);
             }
             Some(author) if log != Some(&author.log) => {
-                let (places, other) = (List(places), &author.log);
+                let places = List(places);
+                let other = &author.log;
                 let details = format_args!("value {value} at {places} was appended to log {other}: {author}");
                 findings.add("no-invented-record", [author.id], details);
             }
@@ -122,7 +123,9 @@ fn batch_is_atomic(appends: &[Append<'_>], reference: &ReferenceCopy, findings: 
             continue;
         }
         let offsets: Vec<u64> = there.iter().filter_map(|&value| reference.places(value).first().copied()).collect();
-        let (there, offsets, operation) = (List(&there), List(&offsets), append.operation);
+        let there = List(&there);
+        let offsets = List(&offsets);
+        let operation = append.operation;
         let details =
             format_args!("of one batch {there} are at offsets {offsets}, not complete and in order: {operation}");
         findings.add("batch-is-atomic", [append.operation.id], details);
@@ -149,7 +152,8 @@ fn offset_never_changes_meaning(appends: &[Append<'_>], reference: &ReferenceCop
             (!places.is_empty() && !places.contains(&offset)).then_some((offset, value, places))
         });
         if let Some((offset, value, places)) = moved {
-            let (places, operation) = (List(places), append.operation);
+            let places = List(places);
+            let operation = append.operation;
             let instead = match reference.at(offset) {
                 Some(other) => format!("where value {other} is"),
                 None => format!("and the log ends at {}", reference.end()),

@@ -15,7 +15,9 @@ const STEPS_OF_A_STORM: usize = 10;
 impl Rules {
     /// Checks a point that a node reaches at `now`, which includes suspensions.
     pub(crate) fn on_point(&mut self, now: Duration, point: &Point) -> Result<(), Violation> {
-        let (key, replica, duration) = (point.key(), point.replica, Duration::from_millis(point.ms));
+        let key = point.key();
+        let replica = point.replica;
+        let duration = Duration::from_millis(point.ms);
         let group = self.groups.entry(key.group).or_default();
         let checked = match (point.name.as_str(), point.entry) {
             ("vote-granted", last) => group.on_granted(replica, point.term.unwrap_or_default(), point.candidate, last),
@@ -45,8 +47,8 @@ impl Rules {
                 format!("saves its state as of {id}")
             }),
             ("follower-counted", _) => {
-                let (claimed, last) =
-                    (now.saturating_sub(duration), self.followed_at.get(&replica).copied().unwrap_or_default());
+                let claimed = now.saturating_sub(duration);
+                let last = self.followed_at.get(&replica).copied().unwrap_or_default();
                 let details =
                     || format!("replica {replica} counts as a follower at {claimed:?}, and last answered at {last:?}");
                 return require(
@@ -91,8 +93,8 @@ impl Group {
         last: Option<EntryId>,
     ) -> Result<(), Violation> {
         let voter = self.replicas.entry(voter).or_default();
-        let (own, first) =
-            (voter.votes.get(&(term, candidate)).copied(), *voter.granted.entry(term).or_insert(candidate));
+        let own = voter.votes.get(&(term, candidate)).copied();
+        let first = *voter.granted.entry(term).or_insert(candidate);
         let vote = format!("votes for replica {candidate} in term {term}");
         require("granted-votes-are-stored", own.is_some(), || format!("{vote}, which its disk has not synced"))?;
         require("one-vote-a-term", first == candidate, || format!("{vote}, after a vote for {first}"))?;
@@ -107,24 +109,26 @@ impl Group {
         if self.entries.get(&id).is_some_and(|entry| entry.is_committed) {
             return Ok(());
         }
-        let holders = self.entries.get(&id).map(|it| (&it.holders, &it.membership.1));
-        require("committed-is-durable-on-a-majority", self.has_majority(id, |it| self.has_stored(it, id)), || {
-            format!("commits {id}; holders and voters: {holders:?}")
-        })?;
+        let holders = self.entries.get(&id).map(|entry| (&entry.holders, &entry.membership.1));
+        require(
+            "committed-is-durable-on-a-majority",
+            self.has_majority(id, |voter| self.has_stored(voter, id)),
+            || format!("commits {id}; holders and voters: {holders:?}"),
+        )?;
         // A leader that is deposed just as it commits reports that only after its next write, maybe in a new term.
         let is_late_report = || {
             self.leaders.get(&id.term) == Some(&replica)
-                && self.has_majority(id, |it| self.entries[&id].holders_in_term.contains(&it))
+                && self.has_majority(id, |voter| self.entries[&id].holders_in_term.contains(&voter))
         };
         require("commits-are-of-the-own-term", term.is_none_or(|term| term == id.term) || is_late_report(), || {
             format!("commits {id} as the leader of term {}", term.unwrap_or_default())
         })?;
         let before = self.committed.replace(id);
-        require("committed-never-changes", before.is_none_or(|it| self.leads_to(it, Some(id))), || {
+        require("committed-never-changes", before.is_none_or(|earlier| self.leads_to(earlier, Some(id))), || {
             format!("commits {id} after {before:?}")
         })?;
         self.committed_in.insert(id.term, id);
-        for new in self.branch(Some(id)).take_while(|it| Some(*it) != before).collect::<Vec<_>>() {
+        for new in self.branch(Some(id)).take_while(|ancestor| Some(*ancestor) != before).collect::<Vec<_>>() {
             self.entries.entry(new).and_modify(|entry| entry.is_committed = true);
         }
         Ok(())
@@ -135,7 +139,7 @@ impl Group {
         // A leader counts by its newest membership. A majority of one voter less, or more, may be half of these voters.
         let is_replaced = sets.len() == 1 && self.memberships.get(&id.term).is_some_and(|newest| *newest > id);
         let agrees = |set: &Vec<u64>| {
-            set.iter().filter(|it| holds(ReplicaId::new(**it))).count() * 2 + usize::from(is_replaced) > set.len()
+            set.iter().filter(|voter| holds(ReplicaId::new(**voter))).count() * 2 + usize::from(is_replaced) > set.len()
         };
         // Once a joint membership is committed, its leader may go on with one set before any disk shows that.
         if Some(*set_at) <= self.committed { sets.iter().any(agrees) } else { sets.iter().all(agrees) }

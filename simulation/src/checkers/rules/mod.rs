@@ -96,9 +96,9 @@ impl Rules {
     /// each later leader needs them.
     pub(crate) fn on_restored(&mut self, key: ReplicaKey, last: Option<EntryId>) {
         let group = self.groups.entry(key.group).or_default();
-        let stable = group.replicas.get(&key.replica).and_then(|it| it.state.last);
+        let stable = group.replicas.get(&key.replica).and_then(|replica| replica.state.last);
         if last.is_some_and(|last| group.leads_to(last, stable)) {
-            group.replicas.entry(key.replica).and_modify(|it| it.state.last = last);
+            group.replicas.entry(key.replica).and_modify(|replica| replica.state.last = last);
         }
     }
 
@@ -121,17 +121,22 @@ impl Group {
         let state = &mut self.replicas.entry(replica).or_default().state;
         match change {
             Change::Entries(entries) => {
-                entries.into_iter().try_for_each(|entry| self.append(replica, entry, may_repeat))?;
+                for entry in entries {
+                    self.append(replica, entry, may_repeat)?;
+                }
             }
             Change::Relocated(mut entries) => {
                 // A repair leaves the purged entries of its frame empty.
                 entries.retain(|entry| state.purged.is_none_or(|purged| purged.index < entry.id.index));
-                entries.iter().try_for_each(|entry| self.check_content(entry))?;
+                for entry in &entries {
+                    self.check_content(entry)?;
+                }
             }
             Change::Vote(vote) => self.store_vote(replica, vote)?,
             Change::Truncate(last) => {
                 state.last = last.or(state.purged);
-                let (kept, known) = (state.last.max(state.snapshot), state.committed);
+                let kept = state.last.max(state.snapshot);
+                let known = state.committed;
                 require("committed-never-changes", kept >= known, || {
                     format!("truncates to {kept:?}, and has committed {known:?}")
                 })?;
@@ -157,9 +162,12 @@ impl Group {
     }
 
     fn append(&mut self, replica: ReplicaId, mut entry: Entry, may_repeat: bool) -> Result<(), Violation> {
-        let (id, state) = (entry.id, &mut self.replicas.entry(replica).or_default().state);
-        let (previous, term) = (state.last.replace(id), state.vote.unwrap_or_default().term);
-        let inherited = previous.and_then(|previous| self.entries.get(&previous)).map(|it| Arc::clone(&it.membership));
+        let id = entry.id;
+        let state = &mut self.replicas.entry(replica).or_default().state;
+        let previous = state.last.replace(id);
+        let term = state.vote.unwrap_or_default().term;
+        let inherited =
+            previous.and_then(|previous| self.entries.get(&previous)).map(|entry| Arc::clone(&entry.membership));
         let stored = self.entries.entry(id).or_insert_with(|| Stored {
             hash: entry.hash,
             previous,
@@ -170,7 +178,9 @@ impl Group {
             state: None,
         });
         stored.holders.push(replica);
-        stored.holders_in_term.extend((term == id.term).then_some(replica));
+        if term == id.term {
+            stored.holders_in_term.push(replica);
+        }
         require("logs-match", stored.previous == previous, || {
             format!("{id} follows {previous:?}, and elsewhere {:?}", stored.previous)
         })?;
@@ -187,7 +197,7 @@ impl Group {
     }
 
     fn check_content(&self, Entry { id, hash, .. }: &Entry) -> Result<(), Violation> {
-        require("logs-match", self.entries.get(id).is_some_and(|it| it.hash == *hash), || {
+        require("logs-match", self.entries.get(id).is_some_and(|entry| entry.hash == *hash), || {
             format!("{id} differs from its first copy")
         })
     }
@@ -204,10 +214,11 @@ impl Group {
     }
 
     fn store_vote(&mut self, id: ReplicaId, vote: Vote) -> Result<(), Violation> {
-        let (replica, term, candidate) =
-            (self.replicas.entry(id).or_default(), vote.term, vote.voted_for.unwrap_or_default());
-        let (before, last) =
-            (replica.state.vote.replace(vote).unwrap_or_default(), replica.state.last.max(replica.state.snapshot));
+        let replica = self.replicas.entry(id).or_default();
+        let term = vote.term;
+        let candidate = vote.voted_for.unwrap_or_default();
+        let before = replica.state.vote.replace(vote).unwrap_or_default();
+        let last = replica.state.last.max(replica.state.snapshot);
         replica.votes.entry((term, candidate)).or_insert(replica.state.last);
         require("votes-are-kept", before.term <= term, || format!("stores {vote:?} after {before:?}"))?;
         if !vote.committed {
@@ -232,7 +243,7 @@ impl Group {
 
     /// `last` and the entries before it.
     fn branch(&self, last: Option<EntryId>) -> impl Iterator<Item = EntryId> {
-        std::iter::successors(last, |id| self.entries.get(id)?.previous.filter(|it| it.index < id.index))
+        std::iter::successors(last, |id| self.entries.get(id)?.previous.filter(|previous| previous.index < id.index))
     }
 
     /// True if a log that ends with `last` contains `entry`.
@@ -242,7 +253,9 @@ impl Group {
 
     /// True if `replica` has stored `entry`, or a snapshot that includes it.
     fn has_stored(&self, replica: ReplicaId, entry: EntryId) -> bool {
-        let is_covered = || self.replicas.get(&replica).is_some_and(|it| it.state.snapshot >= Some(entry));
-        self.entries.get(&entry).is_some_and(|it| it.holders.contains(&replica) || (it.is_committed && is_covered()))
+        let is_covered = || self.replicas.get(&replica).is_some_and(|known| known.state.snapshot >= Some(entry));
+        self.entries
+            .get(&entry)
+            .is_some_and(|stored| stored.holders.contains(&replica) || (stored.is_committed && is_covered()))
     }
 }

@@ -35,7 +35,7 @@ impl Story {
 
     fn stores(mut self, replica: u64, change: Change) -> Self {
         let key = ReplicaKey { group: LogId::default(), replica: ReplicaId::new(replica) };
-        self.1.extend(self.0.on_stored(key, change).err().map(|it| it.promise));
+        self.1.extend(self.0.on_stored(key, change).err().map(|violation| violation.promise));
         self
     }
 
@@ -50,7 +50,7 @@ impl Story {
             candidate,
             ..Point::default()
         };
-        self.1.extend(self.0.on_point(Duration::ZERO, &point).err().map(|it| it.promise));
+        self.1.extend(self.0.on_point(Duration::ZERO, &point).err().map(|violation| violation.promise));
         self
     }
 }

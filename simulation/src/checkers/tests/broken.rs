@@ -31,7 +31,7 @@ impl Run {
 
     /// Picks an acknowledged append: its index, its log and its values.
     fn acknowledged(&self, chance: Index) -> Option<(usize, String, Vec<u64>)> {
-        let index = self.pick(chance, |it| matches!(it.outcome, Outcome::Appended { .. }))?;
+        let index = self.pick(chance, |operation| matches!(operation.outcome, Outcome::Appended { .. }))?;
         Some((index, self.operations[index].log.clone(), appended(&self.operations[index]).to_vec()))
     }
 
@@ -86,14 +86,16 @@ fn swap_two_records(run: &mut Run, chance: Index) -> Option<&'static [&'static s
 fn swap_two_batches(run: &mut Run, chance: Index) -> Option<&'static [&'static str]> {
     let (index, log, values) = run.acknowledged(chance)?;
     let Operation { client, .. } = run.operations[index];
-    let is_like = |it: &Operation| {
-        let acknowledged = matches!(it.outcome, Outcome::Appended { .. });
-        acknowledged && it.client == client && it.log == log && appended(it).len() == values.len()
+    let is_like = |operation: &Operation| {
+        let acknowledged = matches!(operation.outcome, Outcome::Appended { .. });
+        acknowledged && operation.client == client && operation.log == log && appended(operation).len() == values.len()
     };
     let mut held = run.values(&log);
-    let other = run.pick(chance, |it| is_like(it) && *appended(it) != values && held.contains(&appended(it)[0]))?;
+    let other = run.pick(chance, |operation| {
+        is_like(operation) && *appended(operation) != values && held.contains(&appended(operation)[0])
+    })?;
     for (&a, &b) in values.iter().zip(appended(&run.operations[other])) {
-        let (a, b) = (held.iter().position(|&it| it == a)?, held.iter().position(|&it| it == b)?);
+        let (a, b) = (held.iter().position(|&value| value == a)?, held.iter().position(|&value| value == b)?);
         held.swap(a, b);
     }
     run.hold(&log, &held);
@@ -101,8 +103,8 @@ fn swap_two_batches(run: &mut Run, chance: Index) -> Option<&'static [&'static s
 }
 
 fn split_a_batch(run: &mut Run, chance: Index) -> Option<&'static [&'static str]> {
-    let landed = |it: &Operation| run.values(&it.log).contains(&appended(it)[0]);
-    let index = run.pick(chance, |it| appended(it).len() > 1 && landed(it))?;
+    let landed = |operation: &Operation| run.values(&operation.log).contains(&appended(operation)[0]);
+    let index = run.pick(chance, |operation| appended(operation).len() > 1 && landed(operation))?;
     let Operation { log, .. } = run.operations[index].clone();
     let first = appended(&run.operations[index])[0];
     let mut held = run.values(&log);
@@ -113,8 +115,8 @@ fn split_a_batch(run: &mut Run, chance: Index) -> Option<&'static [&'static str]
 }
 
 fn tear_a_batch(run: &mut Run, chance: Index) -> Option<&'static [&'static str]> {
-    let landed = |it: &Operation| run.values(&it.log).contains(&appended(it)[0]);
-    let index = run.pick(chance, |it| appended(it).len() > 1 && landed(it))?;
+    let landed = |operation: &Operation| run.values(&operation.log).contains(&appended(operation)[0]);
+    let index = run.pick(chance, |operation| appended(operation).len() > 1 && landed(operation))?;
     let Operation { log, .. } = run.operations[index].clone();
     let last = *appended(&run.operations[index]).last()?;
     let mut held = run.values(&log);
@@ -128,8 +130,9 @@ fn read_what_was_before(run: &mut Run, chance: Index) -> Option<&'static [&'stat
         let (&Call::Read { from, local: false, .. }, Outcome::Read { records }) = (&read.call, &read.outcome) else {
             return false;
         };
-        let knows_one = |it: &Operation| matches!(it.outcome, Outcome::Appended { end, .. } if end > from);
-        !records.is_empty() && run.operations.iter().any(|it| is_before(it, read) && knows_one(it))
+        let knows_one =
+            |operation: &Operation| matches!(operation.outcome, Outcome::Appended { end, .. } if end > from);
+        !records.is_empty() && run.operations.iter().any(|operation| is_before(operation, read) && knows_one(operation))
     };
     let index = run.pick(chance, owes)?;
     run.operations[index].outcome = Outcome::Read { records: Vec::new() };
@@ -137,7 +140,7 @@ fn read_what_was_before(run: &mut Run, chance: Index) -> Option<&'static [&'stat
 }
 
 fn read_what_is_not_committed(run: &mut Run, chance: Index) -> Option<&'static [&'static str]> {
-    let index = run.pick(chance, |it| matches!(&it.outcome, Outcome::Read { .. }))?;
+    let index = run.pick(chance, |operation| matches!(&operation.outcome, Outcome::Read { .. }))?;
     let Operation { log, call, outcome, .. } = &mut run.operations[index];
     let end = run.copies.get(log).map_or(0, |copies| copies[&1].len() as u64);
     let (Call::Read { from, max, .. }, Outcome::Read { records }) = (call, outcome) else { return None };
@@ -153,9 +156,10 @@ fn acknowledge_the_wrong_offset(run: &mut Run, chance: Index) -> Option<&'static
 }
 
 fn end_goes_back(run: &mut Run, chance: Index) -> Option<&'static [&'static str]> {
-    let end_of = |it: &Operation| if let Outcome::End { end } = it.outcome { Some(end) } else { None };
-    let first = run.pick(chance, |it| end_of(it).is_some_and(|end| end > 0))?;
-    let second = run.pick(chance, |it| end_of(it).is_some() && is_before(&run.operations[first], it))?;
+    let end_of = |operation: &Operation| if let Outcome::End { end } = operation.outcome { Some(end) } else { None };
+    let first = run.pick(chance, |operation| end_of(operation).is_some_and(|end| end > 0))?;
+    let second =
+        run.pick(chance, |operation| end_of(operation).is_some() && is_before(&run.operations[first], operation))?;
     run.operations[second].outcome = Outcome::End { end: end_of(&run.operations[first])? - 1 };
     Some(&["end-never-goes-back", "linearizable"])
 }

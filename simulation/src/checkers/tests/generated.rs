@@ -194,7 +194,8 @@ fn thousands_of_calls_upon_a_log_are_judged_at_once() {
     // It must also be fast if there is no order: of 2,000 calls, one of the last answers with an
     // end offset missed one record.
     let mut run = run;
-    let last_end = run.operations.iter_mut().rfind(|it| matches!(it.outcome, Outcome::End { .. })).unwrap();
+    let last_end =
+        run.operations.iter_mut().rfind(|operation| matches!(operation.outcome, Outcome::End { .. })).unwrap();
     last_end.outcome = Outcome::End { end: 1 };
     assert_eq!(linearizable::check(&run.operations, &run.copies).len(), 1);
 }

@@ -55,7 +55,7 @@ impl Story {
     #[track_caller]
     pub(super) fn breaks(&self, promises: &[&str]) {
         let violations = oracle::check(&self.history.snapshot(), &self.copies);
-        let found: BTreeSet<&str> = violations.iter().map(|it| it.promise.as_str()).collect();
+        let found: BTreeSet<&str> = violations.iter().map(|violation| violation.promise.as_str()).collect();
         assert_eq!(found, promises.iter().copied().collect(), "{violations:#?}");
     }
 
@@ -75,8 +75,8 @@ impl Story {
     #[track_caller]
     pub(super) fn unordered(&self) -> Option<String> {
         let violations = linearizable::check(&self.history.snapshot(), &self.copies);
-        assert!(violations.iter().all(|it| it.promise == "linearizable"), "{violations:#?}");
-        violations.first().map(|it| it.details.clone())
+        assert!(violations.iter().all(|violation| violation.promise == "linearizable"), "{violations:#?}");
+        violations.first().map(|violation| violation.details.clone())
     }
 }
 

@@ -96,7 +96,8 @@ impl WalHistory {
     /// Judges the final contents of the log.
     pub(crate) fn judge(&self, stored: &StoredWal) -> Result<(), Violation> {
         check_keys(&stored.keys)?;
-        let (end, flushed) = (FIRST_LSN.advance(stored.bytes.len()), self.flushed());
+        let end = FIRST_LSN.advance(stored.bytes.len());
+        let flushed = self.flushed();
         let newest = TimelineId::FIRST.next();
         let differs = |&index: &usize| stored.bytes[index] != self.byte(newest, FIRST_LSN.advance(index));
         let details = if let Some(index) = (0..stored.bytes.len()).find(differs) {

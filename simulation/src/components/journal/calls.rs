@@ -39,10 +39,11 @@ impl Run<'_> {
             return Ok(());
         }
         let slot = (self.script.draw().trailing_zeros() as usize / 2).min(self.keys.len() - 1);
-        let (key, none) = (self.keys[slot], Replica::default());
+        let key = self.keys[slot];
+        let none = Replica::default();
         let replica = self.staged.get(&key).unwrap_or(&none);
-        let some = replica.entries.get(self.script.below(replica.entries.len().max(1))).map(|it| it.id);
-        let snapshot = replica.snapshot.as_ref().map(|it| it.0);
+        let some = replica.entries.get(self.script.below(replica.entries.len().max(1))).map(|entry| entry.id);
+        let snapshot = replica.snapshot.as_ref().map(|snapshot| snapshot.0);
         self.term += u64::from(self.script.one_in(8));
         let id = |term, ahead: usize| EntryId {
             term: Term::new(term),
@@ -86,7 +87,8 @@ impl Run<'_> {
     /// Makes one call: for several entries, or for one other change.
     pub(super) fn stage(&mut self, key: ReplicaKey, changes: Vec<Change>) -> Checked {
         self.calls += 1;
-        let (call, journal) = (self.calls, &self.journal);
+        let call = self.calls;
+        let journal = &self.journal;
         let done = self.callback(move |result| Answer::Written(call, result));
         let entry = |change: &Change| if let Change::Entry(entry) = change { Some(entry.clone()) } else { None };
         match changes[0].clone() {
@@ -108,7 +110,7 @@ impl Run<'_> {
         }
         for change in changes {
             self.script.trace(format!("{key}: {change}"));
-            for used in self.keys.iter_mut().filter(|it| **it == key && matches!(change, Change::Retire)) {
+            for used in self.keys.iter_mut().filter(|used| **used == key && matches!(change, Change::Retire)) {
                 used.replica = ReplicaId::new(call + 1);
             }
             self.pending.push_back((call, key, change.clone()));
@@ -137,20 +139,22 @@ impl Run<'_> {
             self.callback(move |read| Answer::Entries(key, range, max_bytes, read)),
         );
         let found = self.journal.entry_id(key, id.index);
-        require("journal-follows-its-model", found.as_ref().map_or(self.faults.store, |it| *it == Some(*id)), || {
-            format!("{key}: the id of {id} is {found:?}")
-        })
+        require(
+            "journal-follows-its-model",
+            found.as_ref().map_or(self.faults.store, |stored_id| *stored_id == Some(*id)),
+            || format!("{key}: the id of {id} is {found:?}"),
+        )
     }
 
     fn check_state(&self, key: ReplicaKey) -> Checked {
         let Some(staged) = self.staged.get(&key) else { return Ok(()) };
         let found = self.journal.replica(key).unwrap_or_default();
         // The frames of one call may be in several commits.
-        let mut oldest = self.pending.iter().take_while(|it| it.0 == self.pending[0].0);
+        let mut oldest = self.pending.iter().take_while(|pending| pending.0 == self.pending[0].0);
         let is_backed = found.durable.is_none_or(|id| {
             id.index < after(staged.purged)
-                || self.acknowledged.get(&key).is_some_and(|it| it.has(id) && staged.has(id))
-                || oldest.any(|(_, _, it)| matches!(it, Change::Entry(entry) if entry.id.index > id.index))
+                || self.acknowledged.get(&key).is_some_and(|acknowledged| acknowledged.has(id) && staged.has(id))
+                || oldest.any(|(_, _, change)| matches!(change, Change::Entry(entry) if entry.id.index > id.index))
         });
         let is_equal = (found.vote, found.purged, found.last) == (staged.vote, staged.purged, staged.last());
         let lags = self.pending.is_empty() && found.durable != found.last;
@@ -170,11 +174,13 @@ impl Run<'_> {
                     return self.restart();
                 }
                 Answer::Written(call, result) => {
-                    let oldest = self.pending.front().map(|it| it.0);
+                    let oldest = self.pending.front().map(|pending| pending.0);
                     require("journal-answers-in-order", result.is_ok() && oldest == Some(call), || {
                         format!("call {call} ends with {result:?}, and the oldest one is {oldest:?}")
                     })?;
-                    for (_, key, change) in self.pending.drain(..self.pending.partition_point(|it| it.0 == call)) {
+                    for (_, key, change) in
+                        self.pending.drain(..self.pending.partition_point(|pending| pending.0 == call))
+                    {
                         change.apply(&mut self.acknowledged, key);
                     }
                 }
@@ -184,11 +190,11 @@ impl Run<'_> {
                         .acknowledged
                         .get(&key)
                         .filter(|_| self.staged.contains_key(&key))
-                        .and_then(|it| it.snapshot.clone());
+                        .and_then(|replica| replica.snapshot.clone());
                     require(
                         "journal-follows-its-model",
-                        read.as_ref().map_or(self.faults.disk, |it| *it == expected),
-                        || format!("{key}: its snapshot is {:?}", read.map(|it| it.map(|(at, _)| at))),
+                        read.as_ref().map_or(self.faults.disk, |snapshot| *snapshot == expected),
+                        || format!("{key}: its snapshot is {:?}", read.map(|snapshot| snapshot.map(|(at, _)| at))),
                     )?;
                 }
             }
@@ -207,8 +213,8 @@ impl Run<'_> {
         let Some(replica) = self.staged.get(&key) else { return Ok(()) };
         let staged = (after(replica.purged) <= range.start).then_some(replica);
         let is_right = match read {
-            Ok(entries) => staged.map(|it| it.between(range.start, range.end)).is_some_and(|all| {
-                let bytes: u64 = entries.iter().map(|it| it.payload.len() as u64).sum();
+            Ok(entries) => staged.map(|replica| replica.between(range.start, range.end)).is_some_and(|all| {
+                let bytes: u64 = entries.iter().map(|entry| entry.payload.len() as u64).sum();
                 all.starts_with(entries)
                     && entries.is_empty() == all.is_empty()
                     && (entries.len() == 1 || bytes <= max_bytes)
@@ -219,7 +225,7 @@ impl Run<'_> {
             Err(_) => false,
         };
         require("journal-follows-its-model", is_right, || {
-            let ids = read.as_ref().map(|entries| entries.iter().map(|it| it.id.to_string()).collect::<Vec<_>>());
+            let ids = read.as_ref().map(|entries| entries.iter().map(|entry| entry.id.to_string()).collect::<Vec<_>>());
             format!("{key}: a read of {range:?} returns {ids:?}; staged is {staged:?}")
         })
     }

@@ -43,9 +43,10 @@ impl Run<'_> {
         }
         // A scrub leaves out frames that the open segment has truncated or moved.
         let is_missed = self.journal.damage(frame.key).is_none() && !self.survey(frame.key)?.is_empty();
-        let mut newest = written.last().into_iter().flat_map(|it| it.frames(&self.disk));
-        let has_changed = newest
-            .any(|(_, it)| it.key == frame.key && matches!(it.change, Change::Truncate(_) | Change::Relocated(_)));
+        let mut newest = written.last().into_iter().flat_map(|segment| segment.frames(&self.disk));
+        let has_changed = newest.any(|(_, newer)| {
+            newer.key == frame.key && matches!(newer.change, Change::Truncate(_) | Change::Relocated(_))
+        });
         require("damage-is-repaired", !is_missed || has_changed, || format!("{}: a scrub misses the rot", frame.key))?;
         if is_missed {
             self.repair_replica(frame.key)?.ok();
@@ -55,15 +56,17 @@ impl Run<'_> {
 
     /// Repairs all damaged replicas, with the model in place of a peer.
     pub(super) fn repair(&self) -> Checked {
-        self.journal.damaged().into_iter().try_for_each(|(key, damage)| {
+        for (key, damage) in self.journal.damaged() {
             require("no-damage-without-a-cause", self.rotted.contains(&key), || format!("{key}: {damage}"))?;
             // Garbage collection may meet the damage during the first attempt.
-            self.repair_replica(key)?.or_else(|_| self.repair_replica(key)?.map_err(not_repaired))
-        })
+            self.repair_replica(key)?.or_else(|_| self.repair_replica(key)?.map_err(not_repaired))?;
+        }
+        Ok(())
     }
 
     fn survey(&self, key: ReplicaKey) -> Checked<Vec<CorruptRange>> {
-        let (mut ranges, mut next) = (Vec::new(), self.journal.replica(key).map(|_| Index::new(0)));
+        let mut ranges = Vec::new();
+        let mut next = self.journal.replica(key).map(|_| Index::new(0));
         while let Some(from) = next {
             let survey = at_once(|done| self.journal.survey(key, from, done)).map_err(not_repaired)?;
             ranges.extend(survey.corrupt_ranges);
@@ -81,7 +84,9 @@ impl Run<'_> {
                 self.acknowledged.get(&key).filter(|_| range.repairable).ok_or_else(|| not_repaired(&range))?;
             let copies = replica.between(range.first, range.end).to_vec();
             let mut others = copies.clone();
-            others.iter_mut().for_each(|entry| entry.id.term = quipu_protocol::Term::default());
+            for entry in &mut others {
+                entry.id.term = quipu_protocol::Term::default();
+            }
             let refused = at_once(|done| self.journal.repair(key, others, done)).is_err();
             require("damage-is-repaired", refused, || format!("{key}: entries of another term count as copies"))?;
             at_once(|done| self.journal.repair(key, copies, done)).map_err(not_repaired)?;
@@ -96,7 +101,8 @@ impl Run<'_> {
         let written = segments::written(&self.disk);
         let age = if self.script.one_in(2) { 0 } else { self.script.below(written.len().max(1)) };
         let Some(segment) = written.iter().nth_back(age) else { return Ok(()) };
-        let (commit, mut disk) = (self.script.pick(&segment.commits), Arc::new(self.disk.copy(0)));
+        let commit = self.script.pick(&segment.commits);
+        let mut disk = Arc::new(self.disk.copy(0));
         let byte = commit + self.script.draw() % self.script.pick(&[64, 256, 4_096]);
         let kind = self.script.below(5);
         self.script.trace(format!("damage of kind {kind} at byte {byte} of a copy of {}", segment.path));
@@ -109,16 +115,19 @@ impl Run<'_> {
         for start in 1..=2 {
             let Ok(journal) = open(&disk, &kv, self.config, self.script.draw()) else { break };
             // Damage without an owner condemns all replicas, and also stands for those of which nothing is left.
-            let is_condemned = |key| journal.damage(key).is_some_and(|it| it.part != DamagedPart::Payload);
+            let is_condemned = |key| journal.damage(key).is_some_and(|damage| damage.part != DamagedPart::Payload);
             let is_general = journal.replicas().into_iter().all(is_condemned);
             let is_reported = |key| journal.damage(key).is_some() || (is_general && journal.replica(key).is_none());
             for (key, expected) in self.acknowledged.iter().filter(|(key, _)| !is_reported(**key)) {
                 let found = Replica::read(&journal, *key);
-                require("damage-is-noticed", found.as_ref().map_or(true, |it| expected.explains(it)), || {
-                    format!("{key}: start {start} finds {found:?} and no damage; acknowledged was {expected:?}")
-                })?;
+                require(
+                    "damage-is-noticed",
+                    found.as_ref().map_or(true, |replica| expected.explains(replica)),
+                    || format!("{key}: start {start} finds {found:?} and no damage; acknowledged was {expected:?}"),
+                )?;
             }
-            (disk, kv) = (Arc::new(disk.kill(byte)), Arc::new(kv.lose_unflushed(byte)));
+            disk = Arc::new(disk.kill(byte));
+            kv = Arc::new(kv.lose_unflushed(byte));
         }
         Ok(())
     }

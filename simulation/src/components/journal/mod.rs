@@ -95,11 +95,17 @@ pub(super) fn run(script: &mut Script) -> Checked {
     let lots: Vec<Action> =
         WEIGHTS.iter().flat_map(|&(action, weight)| vec![action; weight * script.pick(&[1, 2, 2, 5]) / 2]).collect();
     let mut run = Run::new(script)?;
-    run.act_out(&lots).inspect_err(|_| run.trace_files())
+    let outcome = run.act_out(&lots);
+    if outcome.is_err() {
+        run.trace_files();
+    }
+    outcome
 }
 
 fn open(disk: &Arc<MemoryDisk>, kv: &Arc<MemoryKv>, config: JournalConfig, seed: u64) -> Result<Journal, OpenError> {
-    let (disk, kv, random) = (Arc::clone(disk), Arc::clone(kv), Arc::new(SeededRandom::new(seed, 0)));
+    let disk = Arc::clone(disk);
+    let kv = Arc::clone(kv);
+    let random = Arc::new(SeededRandom::new(seed, 0));
     Journal::open_with_any_config(disk, kv, random, config, OWNER, 0).map(|(journal, _)| journal)
 }
 
@@ -122,7 +128,8 @@ impl<'a> Run<'a> {
             ..JournalConfig::default()
         };
         script.trace(format!("{config:?}"));
-        let (disk, kv) = (Arc::new(MemoryDisk::new(script.draw())), Arc::new(MemoryKv::new()));
+        let disk = Arc::new(MemoryDisk::new(script.draw()));
+        let kv = Arc::new(MemoryKv::new());
         let journal = open(&disk, &kv, config, script.draw()).map_err(not_recovered)?;
         Ok(Self {
             script,
@@ -207,8 +214,9 @@ impl<'a> Run<'a> {
     fn fail_store(&mut self) {
         self.faults.store = true;
         let first = self.script.below(30);
-        let (failing, mut operations) = (first..first + self.script.pick(&[1, 1, 20]), 0..);
-        self.kv.set_faults(move |_| operations.next().is_some_and(|it| failing.contains(&it)));
+        let failing = first..first + self.script.pick(&[1, 1, 20]);
+        let mut operations = 0..;
+        self.kv.set_faults(move |_| operations.next().is_some_and(|operation| failing.contains(&operation)));
         if self.script.one_in(5) {
             self.kv.spoil();
         }
@@ -223,7 +231,9 @@ impl<'a> Run<'a> {
         self.kv.clear_faults();
         self.disk.release();
         // One check recovers the store, and the next one indexes what has waited for it.
-        (0..2).try_for_each(|_| self.journal.check_space()).map_err(not_recovered)?;
+        for _ in 0..2 {
+            self.journal.check_space().map_err(not_recovered)?;
+        }
         self.check_answers()?;
         self.faults = Faults::default();
         self.journal.mark_idle();
@@ -248,7 +258,9 @@ impl<'a> Run<'a> {
             self.disk.cut_power_at(1 + seed % 12);
             drop(open(&self.disk, &self.kv, self.config, seed));
         };
-        (self.faults, self.answers, self.unanswered_reads) = Default::default();
+        self.faults = Faults::default();
+        self.answers = Arc::default();
+        self.unanswered_reads = 0;
         let is_durable = self.disk.copy(0).restore(self.calls).content(MANIFEST) == self.disk.content(MANIFEST);
         require("segments-are-listed-before-use", is_durable, || "a start relies on an unsynced manifest".to_owned())?;
         self.watch_for_a_stop();
@@ -270,9 +282,10 @@ impl<'a> Run<'a> {
         self.pending.clear();
         // A retirement may have been lost.
         for key in &mut self.keys {
-            *key = found.keys().copied().find(|it| it.group == key.group).unwrap_or(*key);
+            *key = found.keys().copied().find(|candidate| candidate.group == key.group).unwrap_or(*key);
         }
-        (self.acknowledged, self.staged) = (expected, found);
+        self.acknowledged = expected;
+        self.staged = found;
         Ok(())
     }
 
@@ -281,14 +294,16 @@ impl<'a> Run<'a> {
         self.settle()?;
         let commits = 2 * self.journal.used_and_spare_bytes().0 / 4_096;
         for _ in 0..commits {
-            for (key, last) in self.staged.iter().filter_map(|(key, it)| Some((*key, it.last()?))).collect::<Vec<_>>() {
+            for (key, last) in
+                self.staged.iter().filter_map(|(key, replica)| Some((*key, replica.last()?))).collect::<Vec<_>>()
+            {
                 self.stage(key, vec![Change::Purge(last)])?;
                 self.check_answers()?;
             }
         }
         let segments = self.disk.list_files().iter().filter(|path| path.ends_with(".segment")).count();
         let bound = 6 + self.config.spare_segments + self.config.recycled_segments;
-        let has_written = self.staged.values().any(|it| it.purged.is_some());
+        let has_written = self.staged.values().any(|replica| replica.purged.is_some());
         require("garbage-is-collected", segments <= bound || !has_written, || format!("{segments} segments are left"))
     }
 }

@@ -36,9 +36,9 @@ impl Change {
         match self {
             Self::Entry(entry) => replica.entries.push(entry),
             Self::Vote(vote) => replica.vote = Some(vote),
-            Self::Truncate(from) => replica.entries.retain(|it| it.id.index < from),
+            Self::Truncate(from) => replica.entries.retain(|entry| entry.id.index < from),
             Self::Purge(through) => {
-                replica.entries.retain(|it| it.id.index > through.index);
+                replica.entries.retain(|entry| entry.id.index > through.index);
                 replica.purged = Some(through);
             }
             Self::Snapshot(at, bytes) => replica.snapshot = Some((at, bytes)),
@@ -66,7 +66,7 @@ impl Replica {
     }
 
     pub(super) fn last(&self) -> Option<EntryId> {
-        self.entries.last().map(|it| it.id).or(self.purged)
+        self.entries.last().map(|entry| entry.id).or(self.purged)
     }
 
     pub(super) fn end(&self) -> Index {
@@ -74,12 +74,12 @@ impl Replica {
     }
 
     pub(super) fn between(&self, start: Index, end: Index) -> &[Entry] {
-        let [start, end] = [start, end].map(|index| self.entries.partition_point(|it| it.id.index < index));
+        let [start, end] = [start, end].map(|index| self.entries.partition_point(|entry| entry.id.index < index));
         &self.entries[start..end]
     }
 
     pub(super) fn has(&self, id: EntryId) -> bool {
-        self.entries.binary_search_by_key(&id, |it| it.id).is_ok()
+        self.entries.binary_search_by_key(&id, |entry| entry.id).is_ok()
     }
 
     /// True if `found` is the same. Hints may have moved its commit up to any of its entries.
@@ -109,7 +109,7 @@ pub(super) fn after(id: Option<EntryId>) -> Index {
 /// The result of a call, while the disk completes each operation at once.
 pub(super) fn at_once<T: Send + 'static>(call: impl FnOnce(Box<dyn FnOnce(T) + Send>)) -> T {
     let (done, result) = std::sync::mpsc::channel();
-    call(Box::new(move |it| drop(done.send(it))));
+    call(Box::new(move |answer| drop(done.send(answer))));
     result.try_recv().expect("a journal whose disk is idle has answered")
 }
 
@@ -131,7 +131,7 @@ impl fmt::Display for Change {
 impl fmt::Debug for Replica {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [purged, snapshot, committed, last] =
-            [self.purged, self.snapshot.as_ref().map(|it| it.0), self.committed, self.last()]
+            [self.purged, self.snapshot.as_ref().map(|snapshot| snapshot.0), self.committed, self.last()]
                 .map(|id| id.map_or("none".to_owned(), |id| id.to_string()));
         write!(f, "(purged {purged}, snapshot {snapshot}, committed {committed}, last {last}, {:?})", self.vote)
     }

@@ -123,9 +123,10 @@ impl Carrier {
     }
 
     async fn answer(&mut self, piece: Piece) {
-        let answers = match piece.last {
-            true => self.asked.remove(&piece.request).flatten(),
-            false => self.asked.get(&piece.request).copied().flatten(),
+        let answers = if piece.last {
+            self.asked.remove(&piece.request).flatten()
+        } else {
+            self.asked.get(&piece.request).copied().flatten()
         };
         let (Some(request), Some(outbound)) = (answers, self.outbound.upgrade()) else { return };
         // The peer may be gone by now.

@@ -72,7 +72,8 @@ impl Relays {
     pub(crate) fn put_between(&self, peer: Box<dyn Connection>) -> Box<dyn Connection> {
         let (ours, theirs) = tokio::io::duplex(BUFFER_BYTES);
         let ended = CancellationToken::new();
-        let (relays, relay_ended) = (self.clone(), ended.clone());
+        let relays = self.clone();
+        let relay_ended = ended.clone();
         let serving = async move {
             let (mut peer, mut node) = (peer, ours);
             let handshake = relay_ended.run_until_cancelled(relays.pass_handshake(&mut peer, &mut node)).await;

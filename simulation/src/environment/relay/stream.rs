@@ -105,7 +105,9 @@ impl RelayedStream {
     }
 
     async fn piece(&mut self, piece: Piece) -> Result<(), Disconnected> {
-        let (request, last, abandoned) = (piece.request, piece.last, piece.abandoned);
+        let request = piece.request;
+        let last = piece.last;
+        let abandoned = piece.abandoned;
         let relay = &self.relay;
         let begin = || Unfinished { delivery: relay.message_faults.request(), pieces: Vec::new() };
         let message = self.unfinished.entry(request).or_insert_with(begin);
@@ -155,7 +157,9 @@ impl RelayedStream {
     fn send_late(&mut self, wait: Duration, pieces: Vec<Piece>, answers: Option<u64>) {
         // No request comes before the introduction of a stream.
         let Some(introduction) = &self.introduction else { return };
-        let (relay, stream, outbound) = (&self.relay, self.stream, &self.outbound);
+        let relay = &self.relay;
+        let stream = self.stream;
+        let outbound = &self.outbound;
         let late =
             self.late.get_or_insert_with(|| DelayedStream::open(relay, stream, introduction.clone(), outbound.clone()));
         late.send(DelayedRequest { due: self.relay.environment.clock.monotonic() + wait, pieces, answers });

@@ -39,7 +39,8 @@ impl RelayService {
     /// Opens a stream to the node.
     pub(super) async fn open(&self, stream: PeerStream) -> Result<(mpsc::Sender<Frame>, Streaming<Frame>), Status> {
         let (requests, frames) = mpsc::channel(QUEUE);
-        let (mut node, frames) = (self.node.clone(), ReceiverStream::new(frames));
+        let mut node = self.node.clone();
+        let frames = ReceiverStream::new(frames);
         let replies = match stream {
             PeerStream::Control => node.control(frames).await?,
             PeerStream::Data => node.data(frames).await?,

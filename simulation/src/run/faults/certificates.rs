@@ -27,7 +27,9 @@ impl Run<'_> {
                     admin.certificates.renew(*holder, Some(wall_at(self.now() + lifetime)));
                 }
                 // Only new connections use these certificates.
-                nodes.iter().for_each(|node| self.cluster.nodes[node].host.resets.reset_all());
+                for node in &nodes {
+                    self.cluster.nodes[node].host.resets.reset_all();
+                }
                 let details = format!("{} certificates are valid for {lifetime:?}", holders.len());
                 Some(Strike::on(nodes, details).undone_by(Undo::Renew(holders)))
             }
@@ -56,7 +58,11 @@ impl Run<'_> {
     pub(super) fn complete_rotation(&self, undo: Undo, healing: bool) {
         let Some(admin) = &self.cluster.admin else { return };
         match undo {
-            Undo::Renew(holders) => holders.into_iter().for_each(|holder| _ = admin.certificates.renew(holder, None)),
+            Undo::Renew(holders) => {
+                for holder in holders {
+                    admin.certificates.renew(holder, None);
+                }
+            }
             // Healing cuts the overlap short, so that the old certificates have to stay valid.
             Undo::Revoke(keys) if !healing => admin.certificates.discard(keys),
             Undo::RetireBefore(authority) if !healing => admin.certificates.retire_before(authority),

@@ -31,7 +31,8 @@ impl Chain {
 
     /// Returns the crash that has to happen at this very point, if there is one.
     pub(crate) fn on_point(&mut self, node: u64, point: &str) -> Option<ArmedCrash> {
-        let step = self.steps.front().filter(|it| self.reached_by.is_none() && it.after.as_deref() == Some(point))?;
+        let step =
+            self.steps.front().filter(|step| self.reached_by.is_none() && step.after.as_deref() == Some(point))?;
         self.reached_by = Some(node);
         let how = stop_of(step.action).filter(|_| step.target == Target::AtPoint)?;
         Some(ArmedCrash {
@@ -57,33 +58,41 @@ const fn stop_of(action: Action) -> Option<Stop> {
 impl Run<'_> {
     /// Takes the next step if its point was reached. Skips it if that takes half of the phase with faults.
     pub(crate) fn advance_chain(&mut self) {
-        let (mut chain, now) = (self.chain.borrow_mut(), self.now());
-        let (reached_by, is_late) =
-            (chain.reached_by.take(), now >= chain.since + Duration::from_millis(self.scenario.timing.chaos_ms / 2));
+        let mut chain = self.chain.borrow_mut();
+        let now = self.now();
+        let reached_by = chain.reached_by.take();
+        let is_late = now >= chain.since + Duration::from_millis(self.scenario.timing.chaos_ms / 2);
         let is_due = reached_by.is_some() || chain.steps.front().is_some_and(|step| step.after.is_none());
         let number = FIRST_NUMBER + (self.scenario.chain.len() - chain.steps.len()) as u64;
-        let Some(step) = (is_due || is_late).then(|| chain.steps.pop_front()).flatten() else { return };
+        if !is_due && !is_late {
+            return;
+        }
+        let Some(step) = chain.steps.pop_front() else { return };
         chain.since = now;
         drop(chain);
-        if let Some((kind, strike)) = is_due.then(|| self.take_step(&step, reached_by)).flatten() {
+        if is_due && let Some((kind, strike)) = self.take_step(&step, reached_by) {
             self.recorder.count(kind, |struck| struck.scheduled += 1);
             self.begin(&FaultPlan { number, at_ms: 0, lasts_ms: step.lasts_ms, kind, draw: step.draw }, strike);
         }
     }
 
     fn take_step(&mut self, step: &Step, reached_by: Option<u64>) -> Option<(Kind, Strike)> {
-        let (leaders, all) = (self.leaders(), 1..=self.scenario.nodes);
+        let leaders = self.leaders();
+        let all = 1..=self.scenario.nodes;
         let node = Draw::new(step.draw).one(&match step.target {
             Target::AtPoint => Vec::from_iter(reached_by),
             Target::Leader => leaders,
-            Target::Bystander => all.clone().filter(|it| !leaders.contains(it) && Some(*it) != reached_by).collect(),
+            Target::Bystander => {
+                all.clone().filter(|node| !leaders.contains(node) && Some(*node) != reached_by).collect()
+            }
         })?;
         let cause = step.after.as_ref().zip(reached_by).map(|(point, by)| format!("{point} on node {by}"));
         let details = format!("node {node}, after {}", cause.as_deref().unwrap_or("the step before"));
         if let Some(how) = stop_of(step.action).filter(|_| self.cluster.nodes[&node].is_up()) {
             self.stop_node(node, how);
         }
-        let (host, peers) = (host_name(node), all.filter(|it| *it != node).map(host_name).collect::<Vec<_>>());
+        let host = host_name(node);
+        let peers = all.filter(|peer| *peer != node).map(host_name).collect::<Vec<_>>();
         Some(match step.action {
             Action::Kill => (Kind::KillAtPoint, Strike::on([node], details).undone_by(Undo::Start(node))),
             Action::CutPower => (Kind::PowerLossAtPoint, Strike::on([node], details).undone_by(Undo::Start(node))),
@@ -94,10 +103,9 @@ impl Run<'_> {
                 (Kind::StalledDisk, Strike::on([node], details).undone_by(Undo::RestoreDisk(node)))
             }
             Action::Heal => {
-                self.active
-                    .iter_mut()
-                    .filter(|it| it.number >= FIRST_NUMBER)
-                    .for_each(|it| it.ends_at = Duration::ZERO);
+                for fault in self.active.iter_mut().filter(|fault| fault.number >= FIRST_NUMBER) {
+                    fault.ends_at = Duration::ZERO;
+                }
                 return None;
             }
         })

@@ -129,7 +129,8 @@ impl Run<'_> {
         let (log, hash) = draw.one(&chunk_files::all(&disk).into_iter().collect::<Vec<_>>())?;
         let copies = self.cluster.nodes.values().filter_map(|node| chunk_files::intact(&node.disk(), log, hash));
         let length = chunk_files::intact(&disk, log, hash).filter(|_| copies.count() >= 3)?.len();
-        let (path, byte) = (chunk_files::path(log, hash), draw.below((chunk_files::HEADER_BYTES + length) as u64));
+        let path = chunk_files::path(log, hash);
+        let byte = draw.below((chunk_files::HEADER_BYTES + length) as u64);
         disk.flip_bit(&path, byte, 0);
         Some(Strike::on([node], format!("byte {byte} of {path}")))
     }
@@ -159,7 +160,8 @@ impl Run<'_> {
         let segment = if draw.below(2) == 0 { newest.clone() } else { draw.one(&segments)? };
         // It may be impossible to prove that the last commit was synced. Damage to it counts as a
         // torn write, as the guarantees say. And a loss of power may make the one before it the last.
-        let unproven = segments.iter().flat_map(|it| it.commits.iter().map(|at| (&it.path, *at))).rev().take(2);
+        let unproven =
+            segments.iter().flat_map(|segment| segment.commits.iter().map(|at| (&segment.path, *at))).rev().take(2);
         let last = unproven.filter(|(path, _)| **path == segment.path).map(|(_, at)| at).min().unwrap_or(segment.end);
         let headers: Vec<u64> = segment.commits.iter().copied().filter(|commit| *commit < last).collect();
         // Most bytes of small commits are padding.
@@ -167,8 +169,8 @@ impl Run<'_> {
             0 => draw.one(&headers)? + draw.below(commits::COMMIT_HEADER as u64),
             1 => {
                 let frames = segment.frames(&disk).into_iter().filter(|(commit, _)| *commit < last);
-                let (commit, bytes) =
-                    draw.one(&frames.map(|(commit, it)| (commit, it.start..it.payload.end)).collect::<Vec<_>>())?;
+                let (commit, bytes) = draw
+                    .one(&frames.map(|(commit, frame)| (commit, frame.start..frame.payload.end)).collect::<Vec<_>>())?;
                 commit + bytes.start as u64 + draw.below(bytes.len() as u64)
             }
             _ => draw.below(last),

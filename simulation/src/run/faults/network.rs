@@ -26,9 +26,10 @@ impl Run<'_> {
                 let one = draw.some(&nodes);
                 let other: Vec<u64> = nodes.iter().copied().filter(|node| !one.contains(node)).collect();
                 let both = plan.kind == Kind::Partition;
-                let fault = match both {
-                    true => LinkFault::between(&hosts(&one), &hosts(&other)),
-                    false => LinkFault::one_way(&hosts(&one), &hosts(&other)),
+                let fault = if both {
+                    LinkFault::between(&hosts(&one), &hosts(&other))
+                } else {
+                    LinkFault::one_way(&hosts(&one), &hosts(&other))
                 };
                 let details = format!("{one:?} {} {other:?}", if both { "and" } else { "are not heard by" });
                 Some(self.cut(nodes, details, fault))
@@ -49,7 +50,10 @@ impl Run<'_> {
             }
             Kind::DeposedLeader => {
                 let (_, replicas) = self.always.groups().nth(1)?;
-                let leader = replicas.values().max_by_key(|it| (it.status.role == Role::Leader, it.status.term))?.node;
+                let leader = replicas
+                    .values()
+                    .max_by_key(|replica| (replica.status.role == Role::Leader, replica.status.term))?
+                    .node;
                 Some(self.cut(
                     vec![leader],
                     format!("node {leader}"),

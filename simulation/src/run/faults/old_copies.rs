@@ -63,7 +63,9 @@ impl Run<'_> {
         let laggard =
             (kind == Kind::UnnoticedCopy && peers.len() > 1).then(|| peers[usize::from(draw.below(2) == 0)].0);
         let copy = OldCopy { node, disk: self.copies.len(), commit, replicas: self.written_by(node), peers, laggard };
-        copy.cut_links().for_each(|(_, cut)| self.cluster.links.apply(&self.cluster.sim, &cut));
+        for (_, cut) in copy.cut_links() {
+            self.cluster.links.apply(&self.cluster.sim, &cut);
+        }
         self.copies.push(self.cluster.nodes[&node].disk().copy(draw.next()));
         if !of_running {
             self.cluster.start(node);
@@ -83,11 +85,12 @@ impl Run<'_> {
 
     /// Kills the node of `copy`, and restarts the running peers that it reaches.
     pub(super) fn kill_witnesses(&mut self, number: u64, copy: OldCopy) {
-        let up: Vec<u64> = self.cluster.nodes.values().filter(|it| it.is_up()).map(|it| it.number).collect();
+        let up: Vec<u64> = self.cluster.nodes.values().filter(|node| node.is_up()).map(|node| node.number).collect();
         for node in up.into_iter().filter(|node| Some(*node) != copy.laggard) {
             if node == copy.node { self.stop_node(node, Stop::Killed) } else { self.restart(node) }
         }
-        let (ends_at, undo) = (self.now() + HEAD_START, vec![Undo::StartUnnoticedCopy(copy)]);
+        let ends_at = self.now() + HEAD_START;
+        let undo = vec![Undo::StartUnnoticedCopy(copy)];
         self.active.push(ActiveFault { number, kind: Kind::UnnoticedCopy, ends_at, undo });
     }
 
@@ -97,12 +100,15 @@ impl Run<'_> {
         let has_votes = self
             .written_by(copy.node)
             .iter()
-            .all(|(key, now)| copy.replicas.get(key).is_some_and(|it| it.vote == now.vote));
-        if has_votes && self.cluster.nodes.values().all(|it| !it.is_up() || it.server().is_some()) {
+            .all(|(key, now)| copy.replicas.get(key).is_some_and(|copied| copied.vote == now.vote));
+        if has_votes && self.cluster.nodes.values().all(|node| !node.is_up() || node.server().is_some()) {
             self.start_old_copy(copy);
         }
-        (1..=self.scenario.nodes).for_each(|node| self.start_if_down(node));
-        let (ends_at, mut undo) = (self.now() + Duration::from_millis(CHECK_MS), vec![Undo::ReplaceDisk(copy.node)]);
+        for node in 1..=self.scenario.nodes {
+            self.start_if_down(node);
+        }
+        let ends_at = self.now() + Duration::from_millis(CHECK_MS);
+        let mut undo = vec![Undo::ReplaceDisk(copy.node)];
         // The laggard reaches only the copy, whose vote decides the election.
         for (node, cut) in copy.cut_links() {
             if node == copy.node {
@@ -116,7 +122,9 @@ impl Run<'_> {
 
     /// Ends the fault without starting `copy`.
     pub(super) fn discard_copy(&mut self, copy: &OldCopy) {
-        copy.cut_links().for_each(|(_, cut)| self.cluster.links.undo(&self.cluster.sim, &cut));
+        for (_, cut) in copy.cut_links() {
+            self.cluster.links.undo(&self.cluster.sim, &cut);
+        }
         self.replace_disk(copy.node);
     }
 
@@ -154,7 +162,9 @@ impl Run<'_> {
         let target = &self.cluster.nodes[&node];
         target.set_disk(self.copies[copy.disk].copy(seed));
         target.lose_metadata();
-        copy.replicas.iter().for_each(|(key, state)| self.cluster.rules.lock().on_restored(*key, state.last));
+        for (key, state) in &copy.replicas {
+            self.cluster.rules.lock().on_restored(*key, state.last);
+        }
         self.cluster.start(node);
         self.on_old_copy = Some(node);
     }

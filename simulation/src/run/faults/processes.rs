@@ -89,7 +89,8 @@ impl Run<'_> {
                     "replica-started",
                     "journal-synced",
                 ])?;
-                let (skip, draws) = (draw.below(3), draw.next());
+                let skip = draw.below(3);
+                let draws = draw.next();
                 self.arm(node, point, skip, 0, Stop::Killed, draws);
                 let strike = Strike::on([node], format!("killed, and again at {point}"));
                 Some(strike.undone_by(Undo::Disarm(node)).undone_by(Undo::Start(node)))
@@ -162,7 +163,9 @@ impl Run<'_> {
             }
             Kind::LeaderTransferAll => {
                 let leaders = self.leaders();
-                leaders.iter().for_each(|node| self.cluster.nodes[node].ask_to_hand_over());
+                for node in &leaders {
+                    self.cluster.nodes[node].ask_to_hand_over();
+                }
                 (!leaders.is_empty()).then(|| Strike::on(leaders, "all leaders hand over"))
             }
             Kind::ClientCrash => {
@@ -190,9 +193,11 @@ impl Run<'_> {
             return;
         }
         let led_by_another = |(_, replicas): (_, &BTreeMap<_, Replica>)| {
-            let leading = || replicas.values().filter(|it| it.status.role == Role::Leader);
-            let here = leading().filter(|it| it.node == node && it.boot == boot);
-            here.map(|it| it.status.term).max().is_some_and(|term| leading().any(|it| it.status.term > term))
+            let leading = || replicas.values().filter(|replica| replica.status.role == Role::Leader);
+            let here = leading().filter(|replica| replica.node == node && replica.boot == boot);
+            here.map(|replica| replica.status.term)
+                .max()
+                .is_some_and(|term| leading().any(|replica| replica.status.term > term))
         };
         if self.always.groups().any(led_by_another) {
             self.recorder.mark(self.now(), "a-paused-leader-came-back");

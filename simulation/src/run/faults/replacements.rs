@@ -70,7 +70,8 @@ impl Run<'_> {
     /// Starts a second process in place of a node that the others cannot reach.
     fn replace_unreachable(&mut self, node: u64, others: &[u64], draw: &mut Draw) -> Option<Strike> {
         let original = self.original(node)?;
-        let (unheard, hosts) = ([host_name(node)], others.iter().map(|other| host_name(*other)).collect::<Vec<_>>());
+        let unheard = [host_name(node)];
+        let hosts = others.iter().map(|other| host_name(*other)).collect::<Vec<_>>();
         // If the node still receives messages of its peers, it learns from the catalog that it was
         // replaced.
         let hears = draw.below(2) == 0;
@@ -98,11 +99,12 @@ impl Run<'_> {
     /// Checks that nodes which ran all the time still have their places and their replicas, unless an operator
     /// has removed them.
     pub(super) fn judge_unreplaced(&mut self, originals: &[Original]) {
-        for original in originals.iter().filter(|it| self.removed.get(&it.node) < Some(&it.boot)) {
+        for original in originals.iter().filter(|original| self.removed.get(&original.node) < Some(&original.boot)) {
             self.judge_data(original);
             let node = &self.cluster.nodes[&original.node];
             if !node.serves() || node.boots() != original.boot {
-                let (number, process) = (node.number, node.process());
+                let number = node.number;
+                let process = node.process();
                 let details = format!("node {number} ran when another process took its number; it is {process:?} now");
                 self.violated("running-nodes-keep-their-place", details);
             }

@@ -98,7 +98,8 @@ impl Scenario {
             if at_ms >= self.timing.chaos_ms {
                 break;
             }
-            let (number, lasts_ms) = (self.faults.len() as u64, chance.random_range(100..=3_000));
+            let number = self.faults.len() as u64;
+            let lasts_ms = chance.random_range(100..=3_000);
             self.faults.push(FaultPlan { number, at_ms, lasts_ms, kind, draw: chance.random() });
         }
         self.faults.sort_by_key(|fault| fault.at_ms);
@@ -119,7 +120,8 @@ impl Scenario {
                 break;
             }
             let lasts_ms = *[election_ms / 4, election_ms, 3 * election_ms].choose(&mut chance).expect("not empty");
-            let (number, kind) = (self.next_fault(), Kind::Suspend);
+            let number = self.next_fault();
+            let kind = Kind::Suspend;
             self.faults.push(FaultPlan { number, at_ms, lasts_ms, kind, draw: chance.random() });
             at_ms += lasts_ms;
         }
@@ -139,11 +141,13 @@ impl Scenario {
         let mut chance = StdRng::seed_from_u64(self.seed ^ OF_COPIES);
         let everywhere = [Kind::Suspend, Kind::CertificatesExpire, Kind::KeysRevoked, Kind::AuthorityRotated];
         // A second process is judged without any other fault.
-        let is_excluded = self.has_second_processes() || self.faults.iter().any(|it| everywhere.contains(&it.kind));
+        let is_excluded =
+            self.has_second_processes() || self.faults.iter().any(|fault| everywhere.contains(&fault.kind));
         if is_excluded || chance.random_range(0..ONE_IN_COPIED) > 0 {
             return self;
         }
-        let (number, at_ms) = (self.next_fault(), chance.random_range(0..self.timing.chaos_ms));
+        let number = self.next_fault();
+        let at_ms = chance.random_range(0..self.timing.chaos_ms);
         self.faults.push(FaultPlan { number, at_ms, lasts_ms: 0, kind: Kind::RecoveredCopy, draw: chance.random() });
         self.faults.sort_by_key(|fault| fault.at_ms);
         self
@@ -162,7 +166,8 @@ impl Scenario {
                 break;
             }
             let lasts_ms = *[20, 300, 1_000, 3_000].choose(&mut chance).expect("not empty");
-            let (number, kind) = (self.next_fault(), Kind::FailingMetadata);
+            let number = self.next_fault();
+            let kind = Kind::FailingMetadata;
             self.faults.push(FaultPlan { number, at_ms, lasts_ms, kind, draw: chance.random() });
         }
         self.faults.sort_by_key(|fault| fault.at_ms);

@@ -99,7 +99,9 @@ impl Scenario {
     /// Gives every log so many replicas that a majority remains, where a copy may be lost.
     pub(super) fn with_copies_to_spare(mut self) -> Self {
         if self.faults.iter().any(|fault| fault.kind.spoils()) {
-            self.logs.iter_mut().for_each(|log| log.replicas = log.replicas.max(SPARE));
+            for log in &mut self.logs {
+                log.replicas = log.replicas.max(SPARE);
+            }
             for job in self.clients.iter_mut().flat_map(|client| &mut client.jobs) {
                 if let Job::Create { replicas, .. } | Job::Recreate { replicas, .. } = job {
                     *replicas = (*replicas).max(SPARE);

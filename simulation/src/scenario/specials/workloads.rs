@@ -54,9 +54,10 @@ impl Scenario {
         let break_ms = sleep_after_ms + chance.random_range(0..=1_200);
         self.breaks = Some(Breaks { work_ms: chance.random_range(300..=1_500), break_ms });
         let is_fast = self.timing.latency_ms <= 5 && self.timing.disk_us.1 <= 1_000;
-        let (logs, pause_ms, wake_ups) = match is_fast && chance.random_range(0..ONE_IN_CROWDED) == 0 {
-            true => (chance.random_range(200..=300), 20, 32),
-            false => (chance.random_range(2..=6), 300, chance.random_range(1..=4)),
+        let (logs, pause_ms, wake_ups) = if is_fast && chance.random_range(0..ONE_IN_CROWDED) == 0 {
+            (chance.random_range(200..=300), 20, 32)
+        } else {
+            (chance.random_range(2..=6), 300, chance.random_range(1..=4))
         };
         self.settings.insert("raft.background_wake_ups".to_owned(), wake_ups);
         // The faults of this scenario require this number of replicas.
@@ -155,8 +156,12 @@ impl Scenario {
         let log = chance.random_range(0..self.logs.len());
         let late = |log| Job::Late { log, pause_ms };
         if let Some(client) = self.clients.last_mut() {
-            client.jobs.extend(fought_over.map(late));
-            client.jobs.extend(others.then(|| late(log)).filter(|_| fought_over != Some(log)));
+            if let Some(exclusive_log) = fought_over {
+                client.jobs.push(late(exclusive_log));
+            }
+            if others && fought_over != Some(log) {
+                client.jobs.push(late(log));
+            }
         }
         self
     }
@@ -276,8 +281,8 @@ impl Scenario {
             self.faults.retain(|fault| !fault.kind.spoils());
             self.settings.insert("storage.scrub_interval_ms".to_owned(), 3_000);
             for number in first..first + 3 {
-                let (at_ms, draw) =
-                    (chance.random_range(self.timing.chaos_ms / 4..self.timing.chaos_ms), chance.random());
+                let at_ms = chance.random_range(self.timing.chaos_ms / 4..self.timing.chaos_ms);
+                let draw = chance.random();
                 self.faults.push(FaultPlan { number, at_ms, kind: Kind::ChunkRot, lasts_ms: 1, draw });
             }
             self.faults.sort_by_key(|fault| fault.at_ms);
@@ -291,7 +296,8 @@ impl Scenario {
         if chance.random_range(0..ONE_IN_REPLICATED) > 0 {
             return self;
         }
-        let (log, replicas) = (self.logs.len(), u32::try_from(self.nodes).map_or(SPARE, |nodes| nodes.min(SPARE)));
+        let log = self.logs.len();
+        let replicas = u32::try_from(self.nodes).map_or(SPARE, |nodes| nodes.min(SPARE));
         self.logs.push(LogPlan {
             exclusive: chance.random(),
             trim_to_checkpoint: chance.random_range(0..4) > 0,
@@ -320,12 +326,14 @@ impl Scenario {
     fn with_contested_leaderships(mut self, chance: &mut StdRng, session_ms: u64) -> Self {
         let lone = self.faults.first().filter(|fault| matches!(fault.kind, Kind::SecondProcess | Kind::OldDisk));
         let first_ms = lone.map_or(0, |fault| fault.at_ms + fault.lasts_ms + QUIET_MS);
-        let (chaos_ms, election_ms) = (self.timing.chaos_ms, self.settings["raft.election_timeout_max_ms"]);
+        let chaos_ms = self.timing.chaos_ms;
+        let election_ms = self.settings["raft.election_timeout_max_ms"];
         // See `with_addresses_that_pass`.
         let crash = if self.has_another_cluster() { Kind::ClientPause } else { Kind::ClientCrash };
         let of_clients = [Kind::ClientPause, Kind::ClientPause, Kind::ClientCutOff, Kind::ClientCutOff, crash];
         let of_nodes = [Kind::LeaderTransferAll, Kind::LeaderTransferAll, Kind::Kill, Kind::IsolatedLeader];
-        let (mut planned, mut at_ms) = (Vec::new(), first_ms);
+        let mut planned = Vec::new();
+        let mut at_ms = first_ms;
         while at_ms < chaos_ms {
             at_ms += chance.random_range(600..=1_800);
             let lasts_ms = session_ms * chance.random_range(1..=4_u64) / 2 + 300;

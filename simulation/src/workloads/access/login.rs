@@ -104,7 +104,8 @@ impl LoggedIn {
         // A denial may be the answer to any attempt to open a stream since the last success.
         let mut last_success = None;
         while self.is_active() {
-            let (began, values) = (context.tick_began(), context.shared.counters.values(1));
+            let began = context.tick_began();
+            let values = context.shared.counters.values(1);
             let bytes = usize::try_from(context.below(MAX_VALUE_BYTES)).unwrap_or(0);
             let records = values.iter().map(|value| record(*value, bytes)).collect();
             let call = Call::Append { producer: number, values, conditions: AppendConditions::default() };
@@ -130,7 +131,9 @@ impl LoggedIn {
         while self.is_active() {
             let config = ReaderConfig { from: ReadFrom::End, follow: true, ..self.on_any_node() };
             let mut reader = self.client.reader(&self.log, config).expect("a good configuration");
-            let (began, earliest, mut has_delivered) = (self.context.tick_began(), self.earliest_request(), false);
+            let began = self.context.tick_began();
+            let earliest = self.earliest_request();
+            let mut has_delivered = false;
             let denial = loop {
                 match self.context.environment.clock.timeout(CHECK_INTERVAL, reader.next()).await {
                     _ if !self.is_active() => return,
@@ -158,7 +161,8 @@ impl LoggedIn {
     /// Makes short calls that a node answers alone, also if it is cut off from the others.
     async fn probe(&self) {
         while self.is_active() {
-            let (began, earliest) = (self.context.tick_began(), self.earliest_request());
+            let began = self.context.tick_began();
+            let earliest = self.earliest_request();
             let denial = match self.context.environment.clock.timeout(PROBE_TIMEOUT, self.read_once()).await {
                 Ok(Ok(())) => {
                     self.record("read", Action::Read, began, Answer::Allowed);
@@ -178,12 +182,14 @@ impl LoggedIn {
     async fn read_once(&self) -> Result<(), Option<RequestError>> {
         if self.context.below(4) == 0 {
             let found = self.client.offset_at(&self.log, Timestamp::new(0), Consistency::Local).await;
-            return found.map(drop).map_err(|error| if let LogError::Request(it) = error { Some(it) } else { None });
+            return found
+                .map(drop)
+                .map_err(|error| if let LogError::Request(cause) = error { Some(cause) } else { None });
         }
         let config = ReaderConfig { max_records: Some(1), ..self.on_any_node() };
         let mut reader = self.client.reader(&self.log, config).expect("a good configuration");
         let found = reader.next().await;
-        found.map(drop).map_err(|error| if let ReadError::Request(it) = error { Some(it) } else { None })
+        found.map(drop).map_err(|error| if let ReadError::Request(cause) = error { Some(cause) } else { None })
     }
 
     fn on_any_node(&self) -> ReaderConfig {

@@ -242,7 +242,8 @@ impl User<'_> {
 
     /// Grants a permission that the user lacks, or revokes one that it has.
     async fn toggle(&mut self, action: Action) -> Option<()> {
-        let (grants, subject) = (!self.granted.contains(&action), self.name.to_string());
+        let grants = !self.granted.contains(&action);
+        let subject = self.name.to_string();
         let effects = [(Fact::Permission(self.number, action), grants, Duration::ZERO)];
         let permissions = [Permission { action, pattern: LogPattern::from(self.log) }];
         if grants {
@@ -272,7 +273,8 @@ impl User<'_> {
         let context = self.context;
         let keeps = context.shared.has_exact_clocks && context.below(2) == 0;
         let keep_old = Duration::from_millis(if keeps { 1 + context.below(1_000) } else { 0 });
-        let (secret, login) = (self.access.generate_secret(), context.shared.counters.identity());
+        let secret = self.access.generate_secret();
+        let login = context.shared.counters.identity();
         let effects =
             [(Fact::Login(self.login), false, keep_old + CLOCK_MARGIN), (Fact::Login(login), true, Duration::ZERO)];
         let call = self.access.rotate_secret(&self.name, &secret, keep_old);

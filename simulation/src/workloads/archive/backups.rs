@@ -90,12 +90,12 @@ impl Workload<'_> {
 
     /// Makes a backup, and restores it under another name. Repeats both until they succeed.
     pub(super) async fn restore(&self) {
-        let (client, backups) = (&self.context.client, self.backups());
+        let client = &self.context.client;
+        let backups = self.backups();
         self.context.pause(7_000).await;
-        let (acknowledged, options) = (
-            self.end(),
-            CreateOptions { pattern: Some(ARCHIVED.parse().expect("a good pattern")), ..CreateOptions::default() },
-        );
+        let acknowledged = self.end();
+        let options =
+            CreateOptions { pattern: Some(ARCHIVED.parse().expect("a good pattern")), ..CreateOptions::default() };
         *self.restored.lock() = Some(String::new());
         let id = loop {
             if let Some(created) = self.unless_killed(backups.create(client, &options)).await {

@@ -49,12 +49,13 @@ struct Workload<'a> {
 }
 
 pub(super) async fn run(context: &Context, is_tiered: bool, keys: u64, trims: bool) {
-    let (config, switches) = (config_of(is_tiered), context.below(3) == 0);
+    let config = config_of(is_tiered);
+    let switches = context.below(3) == 0;
     let log = ARCHIVED.parse().expect("a good name");
     while context.client.create_log(&log, config).await.is_err() {
         context.pause(100).await;
     }
-    let it = Workload {
+    let workload = Workload {
         context,
         log,
         may_have_gaps: switches || !is_tiered,
@@ -67,31 +68,38 @@ pub(super) async fn run(context: &Context, is_tiered: bool, keys: u64, trims: bo
         hidden: Mutex::default(),
     };
     let work = async {
-        let hold_or_trim = async { if trims { it.trim().await } else { it.hold().await } };
+        let hold_or_trim = async { if trims { workload.trim().await } else { workload.hold().await } };
         let switch = async {
             if switches {
-                it.switch_to(config_of(!is_tiered)).await;
+                workload.switch_to(config_of(!is_tiered)).await;
             }
         };
-        let backups = join3(it.back_up(), it.prune(), it.change_keys());
-        let mishaps = join(it.unmount(), it.hide_objects());
-        join5(join(it.append(), switch), join(it.read(), it.resync()), hold_or_trim, backups, mishaps).await;
+        let backups = join3(workload.back_up(), workload.prune(), workload.change_keys());
+        let mishaps = join(workload.unmount(), workload.hide_objects());
+        join5(
+            join(workload.append(), switch),
+            join(workload.read(), workload.resync()),
+            hold_or_trim,
+            backups,
+            mishaps,
+        )
+        .await;
     };
     context.shared.objects.is_faulty.store(true, Ordering::Relaxed);
     let work = async {
         until_finish(context, Box::pin(work)).await;
         context.shared.objects.unmount_on(&[]);
     };
-    join(work, Box::pin(it.restore())).await;
+    join(work, Box::pin(workload.restore())).await;
     context.shared.objects.is_faulty.store(false, Ordering::Relaxed);
-    if it.may_have_gaps && is_tombstone(it.end().saturating_sub(1)) {
+    if workload.may_have_gaps && is_tombstone(workload.end().saturating_sub(1)) {
         // The last record has to outlive its time as a tombstone.
         context.environment.clock.sleep(Duration::from_millis(3 * DELETE_RETENTION_MS)).await;
     }
-    while it.scan(&it.log, ReaderConfig::default(), u64::MAX).await.is_none() {
+    while workload.scan(&workload.log, ReaderConfig::default(), u64::MAX).await.is_none() {
         context.pause(100).await;
     }
-    it.delete().await;
+    workload.delete().await;
 }
 
 /// Cheaper than a hash: each gap is compared with the records after it.
@@ -143,7 +151,9 @@ impl Workload<'_> {
         loop {
             self.context.pause(if self.context.below(60) == 0 { 4_000 } else { 60 }).await;
             let offsets = self.end()..self.end() + 1 + self.context.below(5);
-            offsets.clone().for_each(|offset| _ = self.sent.lock().entry(offset).or_insert(now()));
+            for offset in offsets.clone() {
+                self.sent.lock().entry(offset).or_insert(now());
+            }
             match producer
                 .append_at(Offset::new(offsets.start), offsets.map(|offset| self.record(offset)).collect())
                 .await
@@ -193,9 +203,8 @@ impl Workload<'_> {
                 self.context.pause(100).await;
             }
         }
-        let (deadline, left) = (now() + SWEEP_LIMIT, || {
-            shared.objects.bucket.0.lock().keys().find(|name| name.starts_with("logs/")).cloned()
-        });
+        let deadline = now() + SWEEP_LIMIT;
+        let left = || shared.objects.bucket.0.lock().keys().find(|name| name.starts_with("logs/")).cloned();
         while let Some(name) = left() {
             if now() > deadline {
                 return self

@@ -45,14 +45,16 @@ impl Workload<'_> {
     /// Reads `log`, which has no gaps from the offset `held` on. Returns the end; `None` after an error.
     pub(super) async fn scan(&self, log: &LogName, config: ReaderConfig, held: u64) -> Option<u64> {
         let acknowledged = if config.node.is_none() && *log == self.log { self.end() } else { 0 };
-        let (is_timed, mut left) = (matches!(config.from, ReadFrom::Time(_)), config.max_records);
+        let is_timed = matches!(config.from, ReadFrom::Time(_));
+        let mut left = config.max_records;
         let mut next = match config.from {
             ReadFrom::Offset(offset) => offset.get(),
             ReadFrom::Time(at) => at.get().cast_unsigned(),
             _ => 0,
         };
         let mut reader = self.context.client.reader(log, config).expect("a good one");
-        let (mut state, began) = (State::new(), now());
+        let mut state = State::new();
+        let began = now();
         while let Some(read) = reader.next().await.map_err(|error| self.check_error(&error)).ok()? {
             let ReadRecord { offset, timestamp, key, value, headers } = read;
             let record = Record { timestamp, key, value, headers };
@@ -60,8 +62,11 @@ impl Workload<'_> {
                 self.violated("archived-records-stay-the-same", format!("{log}: {record:?} at {offset}, after {next}"));
             }
             let start = next.max(*self.trimmed.lock());
-            (start..offset.get()).for_each(|missing| self.check_gap(log, missing, held));
-            (next, left) = (offset.next().get(), left.map(|left| left - 1));
+            for missing in start..offset.get() {
+                self.check_gap(log, missing, held);
+            }
+            next = offset.next().get();
+            left = left.map(|left| left - 1);
             apply(&mut state, record.key, record.value);
         }
         if left != Some(0) && next.max(*self.trimmed.lock()) < acknowledged {
@@ -78,7 +83,8 @@ impl Workload<'_> {
     }
 
     fn check_gap(&self, log: &LogName, offset: u64, held: u64) {
-        let (key, sent) = (self.key(offset), self.sent.lock());
+        let key = self.key(offset);
+        let sent = self.sent.lock();
         let is_replaced = sent.range(offset + 1..).any(|(later, _)| self.key(*later) == key);
         let has_expired = is_tombstone(offset) && now() - sent[&offset] >= Duration::from_millis(DELETE_RETENTION_MS);
         if offset >= held {
@@ -105,7 +111,9 @@ impl Workload<'_> {
 
     fn check_state(&self, state: &State, next: u64) {
         let mut expected = State::new();
-        (0..next).map(|offset| self.record(offset)).for_each(|record| apply(&mut expected, record.key, record.value));
+        for record in (0..next).map(|offset| self.record(offset)) {
+            apply(&mut expected, record.key, record.value);
+        }
         let differs = |key: &&Option<Bytes>| {
             state.get(key) != expected.get(key) && (*self.trimmed.lock() == 0 || state.contains_key(key))
         };
@@ -119,7 +127,8 @@ impl Workload<'_> {
 
     /// A key-value store that is away for a while, and sometimes loses its state.
     pub(super) async fn resync(&self) {
-        let (mut state, mut position) = (State::new(), None);
+        let mut state = State::new();
+        let mut position = None;
         loop {
             self.context.pause(if self.context.below(4) == 0 { 5_000 } else { 600 }).await;
             let config = ResyncConfig { follow: false, ..ResyncConfig::new("store".parse().expect("a good name")) };
@@ -133,7 +142,7 @@ impl Workload<'_> {
             };
             let outcome = caught_up.await;
             match &outcome {
-                Ok(()) => self.check_state(&state, position.map_or(0, |it| it.next.get())),
+                Ok(()) => self.check_state(&state, position.map_or(0, |position| position.next.get())),
                 Err(ResyncError::Diverged(why)) => self.violated("archived-records-stay-the-same", why.to_string()),
                 Err(ResyncError::TombstonesRemoved { .. }) => {
                     self.context.shared.recorder.mark(now(), "state-missed-tombstones");
@@ -141,7 +150,8 @@ impl Workload<'_> {
                 Err(_) => {}
             }
             if self.context.below(3) == 0 {
-                (state, position) = (State::new(), None);
+                state = State::new();
+                position = None;
             }
         }
     }
@@ -172,5 +182,7 @@ impl Workload<'_> {
 
 fn apply(state: &mut State, key: Option<Bytes>, value: Option<Bytes>) {
     state.remove(&key);
-    state.extend(value.map(|value| (key, value)));
+    if let Some(value) = value {
+        state.insert(key, value);
+    }
 }

@@ -97,7 +97,8 @@ async fn wake_fetcher(client: &Client<'_>, partition: usize) -> Option<()> {
     producer.list_end(partition).await?;
     let mut connection = Connection::open(client, producer.address.clone()).await?;
     connection.timeout = TASK_LIMIT;
-    let (mut fetcher, end) = (Fetcher::new(connection), client.partition(partition, |history| history.end()));
+    let mut fetcher = Fetcher::new(connection);
+    let end = client.partition(partition, |history| history.end());
     fetcher.positions.insert(partition, end);
     fetcher.request(i32::MAX, 1).await?;
     client.sleep_up_to(RETRY_MS).await;
@@ -131,7 +132,8 @@ async fn is_stored_after_close(client: &Client<'_>, partition: usize) -> Option<
 
 /// The former members have vanished, and must not block the rebalance.
 async fn use_group(client: &Client<'_>) -> Option<()> {
-    let (mut member, mut connection) = (Member::of(GROUP), Connection::to_coordinator(client, GROUP).await?);
+    let mut member = Member::of(GROUP);
+    let mut connection = Connection::to_coordinator(client, GROUP).await?;
     member.read_offset(&mut connection).await?;
     member.enter(&mut connection).await?;
     member.commit_until(&mut connection, ErrorCode::NONE).await?;

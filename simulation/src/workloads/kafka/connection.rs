@@ -57,10 +57,14 @@ impl<'a> Connection<'a> {
 
     pub(super) async fn to_leader_of(client: &'a Client<'a>, (name, number): (&str, i32)) -> Option<Self> {
         let response = Self::to_any_node(client).await?.describe(name).await?;
-        let found =
-            response.topics[0].partitions.iter().find(|it| it.partition_index == number).expect("the partition");
+        let found = response.topics[0]
+            .partitions
+            .iter()
+            .find(|partition| partition.partition_index == number)
+            .expect("the partition");
         client.succeeded("Metadata", found.error_code)?;
-        let broker = response.brokers.iter().find(|it| it.node_id == found.leader_id).expect("a leader is a broker");
+        let broker =
+            response.brokers.iter().find(|broker| broker.node_id == found.leader_id).expect("a leader is a broker");
         Self::open(client, format!("{}:{}", broker.host, broker.port)).await
     }
 
@@ -95,7 +99,7 @@ impl<'a> Connection<'a> {
 
     /// Sends a request in the given version.
     pub(super) async fn call_as<R: Request>(&mut self, version: i16, request: &R) -> Option<R::Response> {
-        let newer = R::KEY.versions().filter(|it| *it > version).count();
+        let newer = R::KEY.versions().filter(|other| *other > version).count();
         self.age = (100 * newer).div_ceil(R::KEY.versions().len());
         self.call(request).await
     }

@@ -58,7 +58,8 @@ pub(super) async fn poll_ends(client: &Client<'_>) -> Option<()> {
 impl Connection<'_> {
     /// Requests the end of a partition, and records it in the history unless the node refuses.
     pub(super) async fn list_end(&mut self, partition: usize) -> Option<()> {
-        let (client, (name, partition_index)) = (self.client, PARTITIONS[partition]);
+        let client = self.client;
+        let (name, partition_index) = PARTITIONS[partition];
         let partitions =
             vec![list_offsets::RequestPartition { partition_index, timestamp: LATEST, ..Default::default() }];
         let topics = vec![list_offsets::RequestTopic { name: name.to_owned(), partitions }];
@@ -87,7 +88,9 @@ impl<'a> Fetcher<'a> {
     /// Sends the positions that the session lacks. Returns `None` if no partition is left.
     pub(super) async fn request(&mut self, max_wait_ms: i32, min_bytes: i32) -> Option<()> {
         self.positions.first_key_value()?;
-        let (client, session_id, session_epoch) = (self.connection.client, self.session_id, self.session_epoch);
+        let client = self.connection.client;
+        let session_id = self.session_id;
+        let session_epoch = self.session_epoch;
         let mut request = fetch::Request { max_wait_ms, min_bytes, session_id, session_epoch, ..Default::default() };
         for at in (0..PARTITIONS.len()).filter(|at| self.positions.get(at) != self.in_session.get(at)) {
             let (topic, topic_id, partition) = client.address_of(at);
@@ -99,7 +102,8 @@ impl<'a> Fetcher<'a> {
                 });
                 continue;
             };
-            let (fetch_offset, partition_max_bytes) = (offset.cast_signed(), [1, 500, 8_000][client.position(3)]);
+            let fetch_offset = offset.cast_signed();
+            let partition_max_bytes = [1, 500, 8_000][client.position(3)];
             let wanted = fetch::RequestPartition { partition, fetch_offset, partition_max_bytes, ..Default::default() };
             request.topics.push(fetch::RequestTopic { topic, topic_id, partitions: vec![wanted] });
         }
@@ -108,10 +112,12 @@ impl<'a> Fetcher<'a> {
 
     /// Checks a response, and advances the positions.
     pub(super) async fn receive(&mut self) -> Option<()> {
-        let (client, response) = (self.connection.client, self.connection.receive::<fetch::Request>().await?);
+        let client = self.connection.client;
+        let response = self.connection.receive::<fetch::Request>().await?;
         client.succeeded("Fetch", response.error_code)?;
         if response.session_id != 0 {
-            (self.session_id, self.session_epoch) = (response.session_id, self.session_epoch + 1);
+            self.session_id = response.session_id;
+            self.session_epoch += 1;
             self.in_session.clone_from(&self.positions);
         }
         for topic in &response.responses {
@@ -142,7 +148,8 @@ impl<'a> Fetcher<'a> {
         if client.succeeded("Fetch", answer.error_code).is_none() {
             return Ok(());
         }
-        let (records, end) = (decode(&answer.records), answer.high_watermark.try_into().unwrap_or(0));
+        let records = decode(&answer.records);
+        let end = answer.high_watermark.try_into().unwrap_or(0);
         if self.session_epoch > 1 && !records.is_empty() {
             client.mark("kafka-fetched-in-a-session");
         }
@@ -153,7 +160,8 @@ impl<'a> Fetcher<'a> {
 
 /// Returns offsets and values.
 fn decode(records: &Records) -> Vec<(u64, u64)> {
-    let (mut rest, mut decoded) = (Bytes::from(records.0.concat()), Vec::new());
+    let mut rest = Bytes::from(records.0.concat());
+    let mut decoded = Vec::new();
     while !rest.is_empty() {
         // A batch begins with its offset in 8 bytes, and the length of the rest in 4.
         let next = rest.split_to(12 + (&rest[8..]).get_u32() as usize);

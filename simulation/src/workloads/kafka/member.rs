@@ -69,9 +69,10 @@ impl Member {
     /// Joins and syncs until it has an assignment.
     pub(super) async fn enter(&mut self, connection: &mut Connection<'_>) -> Option<()> {
         while !self.is_assigned {
-            match self.has_joined {
-                true => self.sync(connection).await?,
-                false => self.join(connection).await?,
+            if self.has_joined {
+                self.sync(connection).await?;
+            } else {
+                self.join(connection).await?;
             }
         }
         Some(())
@@ -88,7 +89,9 @@ impl Member {
     }
 
     pub(super) async fn read_offset(&self, connection: &mut Connection<'_>) -> Option<()> {
-        let (client, group_id, (name, number)) = (connection.client, self.group.clone(), PARTITIONS[0]);
+        let client = connection.client;
+        let group_id = self.group.clone();
+        let (name, number) = PARTITIONS[0];
         let topics = Some(vec![offset_fetch::RequestTopic { name: name.to_owned(), partition_indexes: vec![number] }]);
         let groups = vec![offset_fetch::RequestGroup {
             group_id: group_id.clone(),
@@ -98,8 +101,10 @@ impl Member {
         let bound = client.group(&self.group, |history| history.begin_read());
         let mut response =
             connection.call(&offset_fetch::Request { group_id, topics, groups, require_stable: false }).await?;
-        let (code, topics) =
-            response.groups.pop().map_or((response.error_code, response.topics), |it| (it.error_code, it.topics));
+        let (code, topics) = response
+            .groups
+            .pop()
+            .map_or((response.error_code, response.topics), |group| (group.error_code, group.topics));
         client.succeeded("OffsetFetch", code)?;
         let answer = &topics[0].partitions[0];
         client.succeeded("OffsetFetch", answer.error_code)?;
@@ -154,7 +159,9 @@ impl Member {
         match response.error_code {
             ErrorCode::NONE => {
                 connection.client.group(&self.group, |history| history.on_joined(response.generation_id));
-                (self.id, self.generation, self.has_joined) = (response.member_id, response.generation_id, true);
+                self.id = response.member_id;
+                self.generation = response.generation_id;
+                self.has_joined = true;
                 self.members = response.members.into_iter().map(|member| member.member_id).collect();
             }
             ErrorCode::MEMBER_ID_REQUIRED => self.id = response.member_id,
@@ -180,7 +187,7 @@ impl Member {
             self.is_assigned = true;
             client.check(
                 &self.group,
-                client.group(&self.group, |it| it.on_assigned(self.generation, &response.assignment)),
+                client.group(&self.group, |history| history.on_assigned(self.generation, &response.assignment)),
             );
             if self.members.len() > 1 {
                 client.mark("kafka-members-share-a-generation");
@@ -201,7 +208,8 @@ impl Member {
 
     /// Returns the answer if it is final.
     async fn commit(&self, connection: &mut Connection<'_>) -> Option<ErrorCode> {
-        let (client, (name, partition_index)) = (connection.client, PARTITIONS[0]);
+        let client = connection.client;
+        let (name, partition_index) = PARTITIONS[0];
         let number = client.group(&self.group, |history| history.begin_commit(self.generation));
         let committed_offset = number.try_into().expect("few commits");
         let partitions =
@@ -218,15 +226,19 @@ impl Member {
         if !is_refusal(code) {
             client.succeeded("OffsetCommit", code)?;
         }
-        client
-            .group(&self.group, |it| if is_refusal(code) { it.on_refused(number) } else { it.on_acknowledged(number) });
+        client.group(&self.group, |history| {
+            if is_refusal(code) { history.on_refused(number) } else { history.on_acknowledged(number) }
+        });
         Some(code)
     }
 
     fn on_answer(&mut self, client: &Client<'_>, request: &str, code: ErrorCode) -> Option<()> {
         match code {
             ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::FENCED_INSTANCE_ID => self.restart(),
-            code if is_refusal(code) => (self.has_joined, self.is_assigned) = (false, false),
+            code if is_refusal(code) => {
+                self.has_joined = false;
+                self.is_assigned = false;
+            }
             code => client.succeeded(request, code)?,
         }
         Some(())

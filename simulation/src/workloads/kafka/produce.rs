@@ -39,7 +39,8 @@ pub(super) struct Idempotent {
 /// Runs one idempotent producer after the other. Each ends only when all its batches are acknowledged.
 pub(super) async fn run_idempotent(client: &Client<'_>) {
     while client.context.is_working() {
-        let (mut producer, mut connection) = (client.retry(|| Idempotent::start(client)).await, None);
+        let mut producer = client.retry(|| Idempotent::start(client)).await;
+        let mut connection = None;
         while client.context.is_working() && !client.once_in(20) {
             producer.deliver(client, &mut connection).await;
             client.context.pause(client.pause_ms).await;
@@ -50,14 +51,15 @@ pub(super) async fn run_idempotent(client: &Client<'_>) {
 /// Sends batches on one connection, and repeats none of them.
 pub(super) async fn send_once(client: &Client<'_>) -> Option<()> {
     let partition = client.position(PARTITIONS.len());
-    let mut connection = match client.once_in(5) {
-        true => Connection::to_any_node(client).await?,
-        false => Connection::to_leader(client, partition).await?,
+    let mut connection = if client.once_in(5) {
+        Connection::to_any_node(client).await?
+    } else {
+        Connection::to_leader(client, partition).await?
     };
     loop {
         client.context.pause(client.pause_ms).await;
         let acks = if client.once_in(10) { Acks::None } else { Acks::All };
-        let mut expected_offset = client.once_in(4).then(|| client.partition(partition, |it| it.end()));
+        let mut expected_offset = client.once_in(4).then(|| client.partition(partition, |history| history.end()));
         let mut batches = Vec::new();
         for _ in 0..=client.position(IN_FLIGHT) {
             let batch = Batch { expected_offset, ..new_batch(client, connection.number) };
@@ -91,7 +93,8 @@ impl Idempotent {
     pub(super) async fn start(client: &Client<'_>) -> Option<Self> {
         let response = Connection::to_any_node(client).await?.call(&init_producer_id::Request::default()).await?;
         client.succeeded("InitProducerId", response.error_code)?;
-        let (id, epoch) = (ProducerId::new(response.producer_id), ProducerEpoch::new(response.producer_epoch));
+        let id = ProducerId::new(response.producer_id);
+        let epoch = ProducerEpoch::new(response.producer_epoch);
         Some(Self {
             partition: client.position(PARTITIONS.len()),
             stream: client.unique(),
@@ -130,7 +133,8 @@ impl Idempotent {
     pub(super) async fn deliver<'a>(&mut self, client: &'a Client<'a>, connection: &mut Option<Connection<'a>>) {
         if client.once_in(10) && self.unacknowledged.is_empty() {
             // A client raises its own epoch (KIP-360).
-            (self.next.epoch, self.next.sequence) = (ProducerEpoch::new(self.next.epoch.get() + 1), Sequence::new(0));
+            self.next.epoch = ProducerEpoch::new(self.next.epoch.get() + 1);
+            self.next.sequence = Sequence::new(0);
         }
         for _ in 0..=client.position(IN_FLIGHT) {
             self.add_batch(client);
@@ -193,10 +197,12 @@ impl Connection<'_> {
             // One topic is compacted.
             record.key = Some(value.to_string().into());
             record.key = Some(value.to_string().into());
-            record.headers.extend(batch.expected_offset.map(|offset| Header {
-                key: EXPECTED_OFFSET_HEADER.to_owned(),
-                value: Some((offset + position).to_string().into()),
-            }));
+            if let Some(offset) = batch.expected_offset {
+                record.headers.push(Header {
+                    key: EXPECTED_OFFSET_HEADER.to_owned(),
+                    value: Some((offset + position).to_string().into()),
+                });
+            }
             builder.push(&record).expect("a small batch");
         }
         builder.finish(producer).expect("it has records")

@@ -73,7 +73,8 @@ impl Context {
 
 /// Runs one replica after the other.
 pub(super) async fn run(context: Context, log: usize, plan: ReplicaPlan) {
-    let (name, is_exclusive) = (format!("client-{}", context.number), context.shared.logs[log].exclusive);
+    let name = format!("client-{}", context.number);
+    let is_exclusive = context.shared.logs[log].exclusive;
     let program = Program { context: &context, log: context.log(log), name, is_exclusive, plan };
     while context.is_working() {
         match program.until_finish(program.start()).await {
@@ -195,7 +196,8 @@ impl Program<'_> {
 
     /// Lets all clients ask the leadership, for as long as it exists.
     fn on_elected(&self, leadership: Leadership<Machine>) -> Arc<Leadership<Machine>> {
-        let (epoch, client) = (leadership.epoch().get(), self.context.number);
+        let epoch = leadership.epoch().get();
+        let client = self.context.number;
         tracing::debug!(client, epoch, "a campaign has returned");
         let leadership = Arc::new(leadership);
         let weak = Arc::downgrade(&leadership);
@@ -207,7 +209,8 @@ impl Program<'_> {
 
     /// Leads for a while, or until the leadership is lost. Breaks if it has closed the replica.
     async fn lead(&self, replica: &Replica<Machine>, leadership: &Leadership<Machine>) -> ControlFlow<()> {
-        let (context, proposer) = (self.context, Proposer::Leader(leadership));
+        let context = self.context;
+        let proposer = Proposer::Leader(leadership);
         let until = (context.below(3) > 0).then(|| now() + Duration::from_millis(context.below(3_000)));
         let has_burst = self.is_exclusive && context.below(4) == 0;
         self.propose_several(proposer, if has_burst { BURST } else { 1 }).await;

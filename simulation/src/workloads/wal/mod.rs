@@ -45,7 +45,8 @@ const ONE_IN_OUTDATED: u64 = 4;
 
 /// Runs one receiver after the other, and checks some of their reports at once.
 pub(super) async fn run(context: Context, log: usize, plan: WalPlan) {
-    let (name, reports) = (context.log(log), Arc::new(Notify::new()));
+    let name = context.log(log);
+    let reports = Arc::new(Notify::new());
     context.database(|database| {
         let primary = database.primary(TimelineId::FIRST);
         primary.end = primary.end.max(Lsn::new(FIRST_LSN.get() + plan.backlog_bytes));
@@ -79,7 +80,8 @@ pub(super) async fn promote(context: Context, log: usize, after_ms: u64) {
 
 /// Reads the whole log. Returns `None` if the cluster has not answered.
 pub(crate) async fn read(context: &Context) -> Option<StoredWal> {
-    let (name, mut stored) = (WAL.parse::<LogName>().expect("a good name"), StoredWal::default());
+    let name = WAL.parse::<LogName>().expect("a good name");
+    let mut stored = StoredWal::default();
     let mut reader = context.client.reader(&name, ReaderConfig::default()).expect("a good configuration");
     while let Some(record) = reader.next().await.ok()? {
         stored.keys.push(record.key.unwrap_or_default());

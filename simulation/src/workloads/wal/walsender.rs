@@ -54,7 +54,8 @@ impl Network for Walsender {
     fn connect<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Connection>>> {
         Box::pin(async move {
             let (near, far) = tokio::io::duplex(BUFFER_BYTES);
-            let (walsender, wire) = (self.clone(), Wire::new(Box::new(far), MAX_BODY_BYTES));
+            let walsender = self.clone();
+            let wire = Wire::new(Box::new(far), MAX_BODY_BYTES);
             let serve = async move {
                 if let Err(error) = walsender.serve(wire).await {
                     tracing::debug!(%error, "a walsender has ended");
@@ -98,7 +99,8 @@ impl Walsender {
 
     /// Queues the response to a command. Returns the start of a stream if it has taken the slot.
     fn execute(&self, command: &str, wire: &mut Wire) -> Option<Lsn> {
-        let (timeline, words) = (self.timeline, command.split(' ').collect::<Vec<&str>>());
+        let timeline = self.timeline;
+        let words = command.split(' ').collect::<Vec<&str>>();
         self.context.database(|database| {
             let switch = database.history.switch();
             let primary = database.primary(timeline);
@@ -167,7 +169,9 @@ impl Walsender {
     /// Queues the WAL from `sent` on, or a part of it. Writes more first if there is none. Returns true if
     /// some remains.
     fn queue_piece(&self, wire: &mut Wire, sent: &mut Lsn) -> bool {
-        let (context, timeline, start) = (&self.context, self.timeline, *sent);
+        let context = &self.context;
+        let timeline = self.timeline;
+        let start = *sent;
         // Large pieces are compressed.
         let written = 1 + context.below(if context.below(8) == 0 { 3_000 } else { 200 });
         let server_end = context.database(|database| {
@@ -216,7 +220,8 @@ impl Walsender {
 
     /// Waits for the next burst.
     fn pause(&self) -> BoxFuture<'static, ()> {
-        let (context, pause_ms) = (self.context.clone(), self.pause_ms);
+        let context = self.context.clone();
+        let pause_ms = self.pause_ms;
         Box::pin(async move { context.pause(pause_ms).await })
     }
 }

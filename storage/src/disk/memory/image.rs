@@ -117,7 +117,8 @@ impl Image {
         if self.directories.contains_key(to) {
             return Err(ErrorKind::IsADirectory.into());
         }
-        let ((directory, from), (_, to)) = (request::split(from), request::split(to));
+        let (directory, from) = request::split(from);
+        let (_, to) = request::split(to);
         if from != to {
             self.directory_mut(directory)?.step(vec![(from.to_owned(), None), (to.to_owned(), Some(inode))]);
         }

@@ -463,7 +463,8 @@ impl Disk for MemoryDisk {
         let mut state = self.state.lock();
         let power = state.begin()?;
         let open = state.handle(file)?;
-        let (inode, path) = (open.inode, open.path.clone());
+        let inode = open.inode;
+        let path = open.path.clone();
         state.check_space(inode, position(offset) + buffer.len()).map_err(|error| failed("write", &path, error))?;
         // Written even if the power is cut: the cut then tears it.
         state.image.file_mut(inode).write(position(offset), buffer);
@@ -477,7 +478,8 @@ impl Disk for MemoryDisk {
         check_position(length, 0)?;
         let mut state = self.state.lock();
         let open = state.handle(file)?;
-        let (inode, path) = (open.inode, open.path.clone());
+        let inode = open.inode;
+        let path = open.path.clone();
         if state.faults.refuse_allocation {
             return Err(failed("allocate", &path, io::ErrorKind::Unsupported.into()));
         }
@@ -489,7 +491,9 @@ impl Disk for MemoryDisk {
     fn sync(&self, file: FileId) -> io::Result<()> {
         let mut state = self.state.lock();
         let open = state.handle(file)?;
-        let (inode, path, access) = (open.inode, open.path.clone(), open.access);
+        let inode = open.inode;
+        let path = open.path.clone();
+        let access = open.access;
         let fails = std::mem::take(&mut state.faults.fail_next_sync);
         let landed = fails && file::landed_without_sync(&mut state.rng);
         let synced = state.change(|image| {

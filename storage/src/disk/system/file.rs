@@ -86,7 +86,8 @@ impl OpenFile {
         if !file.metadata()?.is_file() {
             return Err(ErrorKind::IsADirectory.into());
         }
-        let (path, direct) = (path.to_owned(), AtomicBool::new(direct));
+        let path = path.to_owned();
+        let direct = AtomicBool::new(direct);
         Ok(Self { path, file, requested: access, direct, warning: Arc::clone(warning) })
     }
 

@@ -175,10 +175,11 @@ fn space_of(root: &Path) -> io::Result<Option<(u64, u64)>> {
 
 /// See [`Disk::bytes_below`]. Files may be removed meanwhile.
 fn bytes_below(path: &Path) -> io::Result<u64> {
-    let measured = fs::symlink_metadata(path).and_then(|metadata| match metadata.is_dir() {
-        true => fs::read_dir(path)?.map(|entry| bytes_below(&entry?.path())).sum(),
-        // RocksDB allocates megabytes beyond the ends of its files.
-        false => {
+    let measured = fs::symlink_metadata(path).and_then(|metadata| {
+        if metadata.is_dir() {
+            fs::read_dir(path)?.map(|entry| bytes_below(&entry?.path())).sum()
+        } else {
+            // RocksDB allocates megabytes beyond the ends of its files.
             Ok(Some(metadata.blocks() * 512).filter(|all| *all > metadata.len() + (1 << 20)).unwrap_or(metadata.len()))
         }
     });
@@ -357,7 +358,9 @@ fn list(directory: &Path) -> io::Result<Vec<String>> {
     for entry in fs::read_dir(directory)? {
         // The journal creates no names that are not UTF-8, and they cannot be opened
         // here.
-        names.extend(entry?.file_name().into_string().ok());
+        if let Ok(name) = entry?.file_name().into_string() {
+            names.push(name);
+        }
     }
     names.sort_unstable();
     Ok(names)

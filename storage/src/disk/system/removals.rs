@@ -53,7 +53,7 @@ impl Removals {
 
     /// Takes a file whose name was removed. One with another name, such as a hard link in a backup, stays whole.
     pub(super) fn push(&self, file: File) {
-        if file.metadata().is_ok_and(|it| it.nlink() == 0) {
+        if file.metadata().is_ok_and(|metadata| metadata.nlink() == 0) {
             let _ = self.waiting.try_send(file);
         }
     }

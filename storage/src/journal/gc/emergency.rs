@@ -72,7 +72,8 @@ impl Shared {
     pub(in crate::journal) fn run_emergency_gc(self: &Arc<Self>) {
         let mut state = self.lock();
         state.emergency_gc_queued = false;
-        let (low, writing) = (state.low_space.is_some(), state.is_writing());
+        let low = state.low_space.is_some();
+        let writing = state.is_writing();
         drop(state);
         if low && self.kv.has_failed() {
             self.make_space_for_index();
@@ -168,7 +169,8 @@ impl Shared {
         let candidates = self.background().reclaimable();
         let state = self.lock();
         let mut packing = state.committer.packing();
-        let (start, spares) = (packing.reached(), state.committer.spares() as u64);
+        let start = packing.reached();
+        let spares = state.committer.spares() as u64;
         let low = state.low_space;
         let segments = spares + low.map_or(0, |low| self.reserve(low));
         // Nothing is freed without the oldest segment, so that may take the last space.
@@ -176,12 +178,17 @@ impl Shared {
         let state_bytes = state.state_bytes.clone();
         drop(state);
         let missing = low.map_or(u64::MAX, |low| low.bound.saturating_sub(low.free));
-        let (mut written, mut freed) = (0, 0);
-        let (mut fits, mut fitting, mut best, mut kept_by_oldest) = (true, None, None, 0);
+        let mut written = 0;
+        let mut freed = 0;
+        let mut fits = true;
+        let mut fitting = None;
+        let mut best = None;
+        let mut kept_by_oldest = 0;
         for (ordinal, segment) in candidates.iter().enumerate() {
             let state_bytes = state_bytes.in_segment(segment.id);
             let Some(live_bytes) = self.pack(segment.id, state_bytes, &mut packing)? else { break };
-            (written, freed) = (packing.reached() - start, freed + segment.bytes);
+            written = packing.reached() - start;
+            freed += segment.bytes;
             let is_mostly_dead = live_bytes * 100 <= segment.bytes * (100 - self.config.mostly_dead_percent);
             if written > MAX_RELOCATED_SEGMENTS * segment_bytes || (low.is_none() && !is_mostly_dead) {
                 break;
@@ -231,7 +238,8 @@ impl Shared {
     /// round. Any number of segments with live data may lie before them: each round moves
     /// some of those to the end of the journal.
     fn end_of_dead_entries(&self, candidates: &[Segment], missing: u64) -> Result<Option<u64>, KvError> {
-        let (mut gained, mut freed) = (0, 0);
+        let mut gained = 0;
+        let mut freed = 0;
         for segment in candidates {
             let dead_bytes = self.dead_entry_bytes(segment.id)?;
             freed += segment.bytes;
@@ -249,24 +257,25 @@ impl Shared {
     /// purge or a retirement has reached it.
     fn dead_entry_bytes(&self, id: u64) -> Result<u64, KvError> {
         let usage = self.background().gc.live_bytes.usage(id);
-        let (mut after, mut is_reached) = (None, false);
+        let mut after = None;
+        let mut is_reached = false;
         while !is_reached {
             let page = index::sealed_in(self.kv.as_ref(), id, after, ROWS)?;
             let state = self.lock();
             is_reached = page.iter().any(|(key, first, _)| {
-                state
-                    .replicas
-                    .get(key)
-                    .is_none_or(|it| it.is_retired() || it.purged().is_some_and(|it| it.index >= *first))
+                state.replicas.get(key).is_none_or(|replica| {
+                    replica.is_retired() || replica.purged().is_some_and(|purged| purged.index >= *first)
+                })
             });
             after = page.last().map(|(key, ..)| *key);
             if page.len() < ROWS {
                 break;
             }
         }
-        let live_bytes = match is_reached {
-            true => self.pack(id, 0, &mut Packing::from(0, self.config.segment_bytes))?,
-            false => Some(usage.live_bytes),
+        let live_bytes = if is_reached {
+            self.pack(id, 0, &mut Packing::from(0, self.config.segment_bytes))?
+        } else {
+            Some(usage.live_bytes)
         };
         Ok(live_bytes.map_or(0, |live_bytes| usage.entry_bytes.saturating_sub(live_bytes)))
     }
@@ -324,7 +333,8 @@ impl Shared {
         loop {
             let portion = self.live_frames(id, at, LOOK_BYTES)?;
             let state = self.lock();
-            let lives = |key, frame| state.replicas.get(key).is_some_and(|it| it.is_only_copy(frame) != Some(false));
+            let lives =
+                |key, frame| state.replicas.get(key).is_some_and(|replica| replica.is_only_copy(frame) != Some(false));
             if portion.frames.iter().any(|(key, frame)| lives(key, frame)) {
                 return Ok(true);
             }
@@ -341,7 +351,8 @@ impl Shared {
     pub(in crate::journal) fn next_of_round(self: &Arc<Self>, done: u64) -> bool {
         let mut background = self.background();
         let Round::Writing { through } = background.gc.round else { return false };
-        let next = background.manifest.segments.iter().find(|it| done < it.id && it.id <= through).copied();
+        let next =
+            background.manifest.segments.iter().find(|segment| done < segment.id && segment.id <= through).copied();
         if let Some(segment) = next {
             background.gc.begin_emergency(segment, self.kept_by_round(false, segment.bytes), false);
             return true;
@@ -370,7 +381,7 @@ impl Shared {
         let first_with_state = self.lock().state_bytes.first_segment().unwrap_or(u64::MAX);
         let candidates = self.background().reclaimable();
         let mut dead = None;
-        for segment in candidates.iter().take_while(|it| it.id <= through && it.id < first_with_state) {
+        for segment in candidates.iter().take_while(|segment| segment.id <= through && segment.id < first_with_state) {
             if self.may_hold_live_entries(segment.id)? {
                 break;
             }
@@ -411,6 +422,7 @@ impl Shared {
         self.background().gc.round = Round::Idle;
         // A round that was too large before may fit now.
         let mut state = self.lock();
-        (state.may_free, state.may_free_quietly) = (true, true);
+        state.may_free = true;
+        state.may_free_quietly = true;
     }
 }

@@ -71,7 +71,7 @@ impl Shared {
         self.make_space_for_manifest();
         let mut background = self.background();
         assert_eq!(
-            background.manifest.segments.first().map(|it| it.id),
+            background.manifest.segments.first().map(|segment| segment.id),
             Some(old.id),
             "segments are reclaimed in order"
         );
@@ -84,7 +84,8 @@ impl Shared {
         let mut state = self.lock();
         state.segments.remove(&old.id);
         state.counters.recycled_segments += 1;
-        let (spares, lacks_spare) = (state.committer.spares(), self.lacks_spare(&state));
+        let spares = state.committer.spares();
+        let lacks_spare = self.lacks_spare(&state);
         let needs_space = state.low_space.is_some() || state.no_space.is_some();
         // On a nearly full or quiet disk no file is kept for reuse.
         let is_tight = state.low_space.is_some()
@@ -126,7 +127,8 @@ impl Shared {
     fn reuse(&self, old: Segment) -> io::Result<SegmentFile> {
         let mut background = self.background();
         let manifest = &mut background.manifest;
-        let (id, nonce) = (manifest.next_segment, self.random.next());
+        let id = manifest.next_segment;
+        let nonce = self.random.next();
         let segment = Segment { id, epoch: old.epoch + 1, nonce, bytes: old.bytes, sealed: None };
         manifest.next_segment += 1;
         segment::reuse(self.disk.as_ref(), old.id, &segment, &self.owner)?;

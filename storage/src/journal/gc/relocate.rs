@@ -114,7 +114,9 @@ impl GcState {
     /// Records that the index covers segment `id`, on stable storage, with the
     /// `state_bytes` as of its seal.
     pub(in crate::journal) fn indexed(&mut self, id: u64, state_bytes: StateBytes, barrier: u64) {
-        (self.indexed, self.state_bytes, self.barrier) = (id, state_bytes, barrier);
+        self.indexed = id;
+        self.state_bytes = state_bytes;
+        self.barrier = barrier;
     }
 
     /// Returns whether segment `id` is indexed and holds no newest vote, purge point or
@@ -161,18 +163,22 @@ impl GcState {
 
     /// The segment to relocate next, if one is due.
     fn next(&self, manifest: &Manifest, config: &crate::journal::JournalConfig) -> Option<Segment> {
-        let left = || manifest.segments.iter().filter(|it| it.id > self.relocated_through && it.id <= self.indexed);
+        let left = || {
+            manifest.segments.iter().filter(|segment| segment.id > self.relocated_through && segment.id <= self.indexed)
+        };
         let oldest = *left().next()?;
         let is_mostly_dead = |count| {
-            let live = |it: &Segment| self.live_bytes.usage(it.id).live_bytes + self.state_bytes.in_segment(it.id);
-            let written: u64 = left().take(count).map(|it| it.sealed.unwrap_or(it.bytes)).sum();
+            let live = |segment: &Segment| {
+                self.live_bytes.usage(segment.id).live_bytes + self.state_bytes.in_segment(segment.id)
+            };
+            let written: u64 = left().take(count).map(|segment| segment.sealed.unwrap_or(segment.bytes)).sum();
             left().take(count).map(live).sum::<u64>() * 100 <= written * (100 - config.mostly_dead_percent)
         };
         // A live segment must not hold up any number of later ones that are full of padding and old votes.
         let mostly_dead = is_mostly_dead(1) || is_mostly_dead(usize::MAX);
         let usages = left().map(|segment| self.live_bytes.usage(segment.id));
         let (entry_bytes, live_bytes) =
-            usages.fold((0, 0), |(entries, live), it| (entries + it.entry_bytes, live + it.live_bytes));
+            usages.fold((0, 0), |(entries, live), usage| (entries + usage.entry_bytes, live + usage.live_bytes));
         let allowed = entry_bytes * config.max_dead_percent / 100 + config.segment_bytes;
         tracing::debug!(oldest = oldest.id, mostly_dead, entry_bytes, live_bytes, "next segment to collect");
         (mostly_dead || entry_bytes.saturating_sub(live_bytes) > allowed).then_some(oldest)
@@ -228,7 +234,9 @@ impl Shared {
                 continue;
             }
             if may_grow && pass.is_first && pass.kept_bytes > 0 {
-                self.background().gc.pass.iter_mut().for_each(|pass| pass.kept_bytes = 0);
+                if let Some(stored_pass) = &mut self.background().gc.pass {
+                    stored_pass.kept_bytes = 0;
+                }
                 continue;
             }
             let mut background = self.background();
@@ -319,7 +327,8 @@ impl Shared {
     fn replicas_with_state(&self, id: u64, after: Option<ReplicaKey>) -> (Vec<ReplicaKey>, bool) {
         use std::ops::Bound::{Excluded, Unbounded};
         let state = self.lock();
-        let (mut keys, mut bytes) = (Vec::new(), 0);
+        let mut keys = Vec::new();
+        let mut bytes = 0;
         for (key, replica) in state.replicas.range((after.map_or(Unbounded, Excluded), Unbounded)) {
             let snapshot = replica.snapshot_through(id);
             if snapshot.is_none() && replica.hard_state_through(id).is_empty() {
@@ -380,7 +389,8 @@ impl Shared {
     }
 
     fn stage_entries(self: &Arc<Self>, pass: &mut Pass, read: Vec<(ReplicaKey, FrameRef, Vec<Entry>)>) -> Step {
-        let (mut frames, mut moved) = (Vec::new(), Vec::new());
+        let mut frames = Vec::new();
+        let mut moved = Vec::new();
         let mut bytes = 0;
         // Checked again under the lock under which the copies are staged: they must be
         // valid at exactly that position of the file.
@@ -390,7 +400,9 @@ impl Shared {
                 Some(true) => {
                     bytes += frame::payload_bytes(&entries);
                     frames.push((key, Frame::Relocated(entries)));
-                    moved.extend(pass.is_emergency.then_some((key, frame.first)));
+                    if pass.is_emergency {
+                        moved.push((key, frame.first));
+                    }
                 }
                 Some(false) => {}
                 None => pass.skipped = true,

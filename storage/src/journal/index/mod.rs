@@ -229,7 +229,8 @@ impl FileReplica {
     /// Called after all of its frames, and none of the next segment's, were applied.
     pub(super) fn seal(&mut self, key: ReplicaKey, id: u64) -> SealedReplica {
         // A frame that was repaired or copied again within the segment counts once.
-        let (mut relocated, mut firsts) = (std::mem::take(&mut self.relocated), BTreeSet::new());
+        let mut relocated = std::mem::take(&mut self.relocated);
+        let mut firsts = BTreeSet::new();
         relocated.reverse();
         relocated.retain(|frame| firsts.insert(frame.first));
         let is_left = |frame: &&FrameRef| !firsts.contains(&frame.first);
@@ -432,6 +433,6 @@ mod tests {
             assert!(replica.apply(copy.change(), Position { segment: 1, byte }, 104));
         }
         let rows = replica.seal(keys::FIRST, 1).relocated;
-        assert_eq!(rows.iter().map(|it| it.place.byte).collect::<Vec<_>>(), [8_192]);
+        assert_eq!(rows.iter().map(|frame| frame.place.byte).collect::<Vec<_>>(), [8_192]);
     }
 }

@@ -40,7 +40,11 @@ pub(super) fn frame(frame: &FrameRef) -> Vec<u8> {
     row.put_u32_le(frame.count);
     match &frame.terms {
         Terms::One(term) => put_run(&mut row, frame.count, *term),
-        Terms::Runs(runs) => runs.iter().for_each(|(count, term)| put_run(&mut row, *count, *term)),
+        Terms::Runs(runs) => {
+            for (count, term) in runs.iter() {
+                put_run(&mut row, *count, *term);
+            }
+        }
     }
     row
 }
@@ -55,11 +59,13 @@ pub(super) fn read_frame(key: &[u8], row: &[u8]) -> Option<FrameRef> {
     let first = keys::read_first(key)?;
     let mut row = Reader(row);
     let place = Position { segment: row.u64()?, byte: row.u64()? };
-    let (length, count) = (row.u32()?, row.u32()?);
+    let length = row.u32()?;
+    let count = row.u32()?;
     let mut runs = Vec::new();
     let mut covered = 0;
     while !row.0.is_empty() {
-        let (entries, term) = (row.u32()?, Term::new(row.u64()?));
+        let entries = row.u32()?;
+        let term = Term::new(row.u64()?);
         covered += u64::from(entries);
         runs.push((entries, term));
     }
@@ -127,7 +133,9 @@ pub(super) fn read_replica(row: &[u8]) -> Option<FileReplica> {
         })
     })?;
     let id = |row: &mut Reader<'_>| Some(EntryId { term: Term::new(row.u64()?), index: Index::new(row.u64()?) });
-    let (purged, last, committed) = (row.option(id)?, row.option(id)?, row.option(id)?);
+    let purged = row.option(id)?;
+    let last = row.option(id)?;
+    let committed = row.option(id)?;
     // As when the purge was applied. Otherwise its next copy would move the end of the log.
     let last = purged.into_iter().chain(last).max_by_key(|id| id.index);
     let damage = row.option(|row| {
@@ -147,7 +155,8 @@ pub(super) fn read_replica(row: &[u8]) -> Option<FileReplica> {
     })?;
     let hard_state_segments =
         HardStateSegments { vote: row.u64()?, purged: row.u64()?, committed: row.u64()?, damage: row.u64()? };
-    let (anchored, has_unrepairable) = (row.u8()? != 0, row.u8()? != 0);
+    let anchored = row.u8()? != 0;
+    let has_unrepairable = row.u8()? != 0;
     Some(FileReplica {
         vote,
         purged,
@@ -275,7 +284,7 @@ mod tests {
         assert_eq!([huge.entry_bytes, huge.live_bytes], [MAX_SEGMENT_BYTES; 2]);
         let id = |index| Some(EntryId { term: Term::new(1), index: Index::new(index) });
         let row = replica(&FileReplica { purged: id(9), last: id(5), ..FileReplica::default() });
-        assert_eq!(read_replica(&row).and_then(|it| it.last), id(9));
+        assert_eq!(read_replica(&row).and_then(|replica| replica.last), id(9));
     }
 
     #[test]

@@ -36,7 +36,8 @@ impl StateBytes {
         change: impl FnOnce(&mut FileReplica) -> T,
     ) -> T {
         let before = Locations::of(replica);
-        let (result, after) = (change(replica), Locations::of(replica));
+        let result = change(replica);
+        let after = Locations::of(replica);
         if after != before {
             self.add(after);
             self.subtract(before);
@@ -65,16 +66,19 @@ impl StateBytes {
 impl<'a> FromIterator<&'a FileReplica> for StateBytes {
     fn from_iter<I: IntoIterator<Item = &'a FileReplica>>(replicas: I) -> Self {
         let mut all = Self::default();
-        replicas.into_iter().for_each(|replica| all.add(Locations::of(replica)));
+        for replica in replicas {
+            all.add(Locations::of(replica));
+        }
         all
     }
 }
 
 impl Locations {
     fn of(replica: &FileReplica) -> Self {
-        match replica.retired {
-            true => Self(HardStateSegments::default(), None),
-            false => Self(replica.hard_state_segments, replica.snapshot),
+        if replica.retired {
+            Self(HardStateSegments::default(), None)
+        } else {
+            Self(replica.hard_state_segments, replica.snapshot)
         }
     }
 

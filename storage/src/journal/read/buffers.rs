@@ -33,13 +33,12 @@ impl SpanBuffers {
     /// Returns a buffer for a span of `length` bytes, `useful` of them in its frames. Returns `None`
     /// if its entries would keep more than twice their size in memory.
     pub(super) fn for_span(&self, length: u64, useful: u64) -> Option<SpanBuffer> {
-        (length <= SPAN_BYTES && useful >= SPAN_BYTES / 2).then(|| {
-            let unused = self.0.lock().pop();
-            SpanBuffer {
-                buffer: unused.unwrap_or_else(|| AlignedBuffer::with_capacity(BUFFER_BYTES)),
-                pool: self.clone(),
-            }
-        })
+        if length > SPAN_BYTES || useful < SPAN_BYTES / 2 {
+            return None;
+        }
+        let unused = self.0.lock().pop();
+        let buffer = unused.unwrap_or_else(|| AlignedBuffer::with_capacity(BUFFER_BYTES));
+        Some(SpanBuffer { buffer, pool: self.clone() })
     }
 }
 

@@ -132,7 +132,11 @@ impl Shared {
     /// Reads and verifies a snapshot. Reports damage only if a second read is wrong, too.
     pub(super) fn snapshot(&self, key: ReplicaKey, snapshot: &SnapshotRef) -> Result<Bytes, ReadError> {
         match self.snapshot_once(key, snapshot) {
-            Err(ReadError::Damaged { .. }) => self.snapshot_once(key, snapshot).inspect(|_| self.count_misread(key)),
+            Err(ReadError::Damaged { .. }) => {
+                let reread = self.snapshot_once(key, snapshot)?;
+                self.count_misread(key);
+                Ok(reread)
+            }
             read => read,
         }
     }
@@ -211,7 +215,7 @@ impl Shared {
             let first = index::frame_of(self.kv.as_ref(), plan.key, next)?;
             let until = memory_start.min(plan.disk_end);
             let fitting = first.as_ref().and_then(|first| wanted_bytes.checked_div(first.length.into()));
-            let rows = fitting.and_then(|it| usize::try_from(it).ok()).unwrap_or(ROWS).clamp(MIN_ROWS, ROWS);
+            let rows = fitting.and_then(|count| usize::try_from(count).ok()).unwrap_or(ROWS).clamp(MIN_ROWS, ROWS);
             let following = index::frames_from(self.kv.as_ref(), plan.key, next.next(), until, rows)?;
             let looked = searched_end(&following, rows, until);
             frames.extend(first.into_iter().chain(following));
@@ -252,8 +256,9 @@ impl Shared {
         let start = file.read_checked(first.place.byte, end, target).map_err(disk)?;
         let large = large.map(SpanBuffer::into_bytes);
         let span = large.as_deref().unwrap_or(buffer);
-        let keep =
-            |payload: &[u8]| large.as_ref().map_or_else(|| Bytes::copy_from_slice(payload), |it| it.slice_ref(payload));
+        let keep = |payload: &[u8]| {
+            large.as_ref().map_or_else(|| Bytes::copy_from_slice(payload), |shared| shared.slice_ref(payload))
+        };
         for frame in frames {
             let from = usize::try_from(frame.place.byte - start).expect("a span fits into memory");
             let bytes = &span[from..from + frame.length as usize];
@@ -277,7 +282,8 @@ impl Shared {
         }
         let state = self.lock();
         let replica = state.replicas.get(&plan.key);
-        if let Some(purged) = replica.and_then(|it| it.purged()).filter(|it| reading.next <= it.index) {
+        if let Some(purged) = replica.and_then(|replica| replica.purged()).filter(|purged| reading.next <= purged.index)
+        {
             return Err(ReadError::Purged { purged: purged.index });
         }
         match replica.and_then(|replica| replica.tail.last()) {
@@ -370,7 +376,8 @@ pub(super) fn searched_end(following: &[FrameRef], limit: usize, until: Index) -
 pub(super) fn update_locations(frames: &mut Vec<FrameRef>, moved: &BTreeMap<Index, FrameRef>, range: Range<Index>) {
     for frame in frames.iter_mut() {
         if let Some(to) = moved.get(&frame.first) {
-            (frame.place, frame.length) = (to.place, to.length);
+            frame.place = to.place;
+            frame.length = to.length;
         }
     }
     let known = frames.len();
@@ -396,7 +403,8 @@ pub(super) fn clip(frames: &mut [FrameRef], until: Index) {
 /// Number of `frames` to read at once: those that follow closely, up to `wanted` bytes.
 fn span(frames: &[FrameRef], wanted: u64) -> usize {
     let Some(first) = frames.first() else { return 0 };
-    let (mut end, mut useful) = (frame_end(first), u64::from(first.length));
+    let mut end = frame_end(first);
+    let mut useful = u64::from(first.length);
     let mut count = 1;
     for (before, frame) in frames.iter().zip(&frames[1..]) {
         let gapless = before.end() == frame.first;

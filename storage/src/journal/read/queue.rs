@@ -102,7 +102,8 @@ impl Reads {
             return None;
         }
         let classes = [&mut self.internal, &mut self.client].into_iter();
-        let class = classes.filter(|it| it.submitted < DISK_READS_OF_CLASS).find(|it| !it.waiting.is_empty())?;
+        let class =
+            classes.filter(|class| class.submitted < DISK_READS_OF_CLASS).find(|class| !class.waiting.is_empty())?;
         let (_, start) = class.waiting.pop_first()?;
         class.submitted += 1;
         Some(start)
@@ -188,7 +189,8 @@ impl Shared {
         E: From<ReadError> + Send + 'static,
     {
         let read = self.lock().read_began();
-        let (reader, ended) = (self.clone(), self.clone());
+        let reader = self.clone();
+        let ended = self.clone();
         // Passes the result from the task to the completion, which runs even if the task
         // did not.
         let (send, receive) = sync_channel(1);

@@ -50,7 +50,10 @@ impl Shared {
         next: Index,
     ) -> Result<Vec<Entry>, ReadError> {
         let read = self.read_once(segment, key, frame, next, &mut AlignedBuffer::new());
-        read.inspect(|_| self.count_misread(key))
+        if read.is_ok() {
+            self.count_misread(key);
+        }
+        read
     }
 
     fn read_once(

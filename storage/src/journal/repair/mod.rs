@@ -135,7 +135,8 @@ impl Shared {
             }
         }
         let durable = self.durable_frames(key, from)?;
-        let (mut bytes, mut buffer) = (0, AlignedBuffer::new());
+        let mut bytes = 0;
+        let mut buffer = AlignedBuffer::new();
         let mut next = durable.start;
         for frame in &durable.frames {
             if bytes >= SURVEY_BYTES {
@@ -164,7 +165,7 @@ impl Shared {
             match self.read_frame(segment, key, frame, first, &mut buffer) {
                 Ok(_) => {}
                 Err(ReadError::Damaged { damage, .. }) => {
-                    let ids = (first.get()..frame.end().get()).filter_map(|it| frame.entry_id(Index::new(it)));
+                    let ids = (first.get()..frame.end().get()).filter_map(|index| frame.entry_id(Index::new(index)));
                     let repairable = damage.part.is_repairable();
                     survey.corrupt_ranges.push(CorruptRange {
                         damage,
@@ -293,7 +294,8 @@ impl Shared {
 
     fn stage_repaired(self: &Arc<Self>, key: ReplicaKey, entries: Vec<Entry>, done: RepairDone) {
         let first = entries.first().map_or(Index::new(0), |entry| entry.id.index);
-        let (count, bytes) = (entries.len() as u64, frame::payload_bytes(&entries));
+        let count = entries.len() as u64;
+        let bytes = frame::payload_bytes(&entries);
         let shared = self.clone();
         let callback = Box::new(move |outcome: Result<(), JournalError>| {
             if outcome.is_ok() {
@@ -331,8 +333,11 @@ impl Shared {
             let mut state = shared.lock();
             let mut found_since = None;
             if let Some(replica) = state.replicas.get_mut(&key).filter(|_| outcome.is_ok()) {
-                (replica.damage_at_open, found_since) = (None, replica.latest_damage.take());
-                found_since = found_since.filter(|_| replica.findings != findings);
+                replica.damage_at_open = None;
+                let latest_damage = replica.latest_damage.take();
+                if replica.findings != findings {
+                    found_since = latest_damage;
+                }
             }
             drop(state);
             if let Some(damage) = found_since {

@@ -141,7 +141,8 @@ impl Shared {
         // Segments that are not indexed yet are added later, in order. The manifest cannot tell which are full: its
         // write may have failed before the last start.
         let state = self.lock();
-        let until = state.unindexed.iter().map(|it| it.indexed.segment).chain(state.writable.keys().copied()).next();
+        let until =
+            state.unindexed.iter().map(|sealed| sealed.indexed.segment).chain(state.writable.keys().copied()).next();
         drop(state);
         let manifest = self.background().manifest.clone();
         let goes_on = || {

@@ -80,8 +80,8 @@ pub(super) fn run(
         manifest.seal(indexed.segment, indexed.end);
     }
     let segments = manifest.segments.clone();
-    let last_full = segments.iter().rposition(|it| it.sealed.is_some());
-    let first = replay.indexed.map_or(0, |indexed| segments.partition_point(|it| it.id <= indexed.segment));
+    let last_full = segments.iter().rposition(|segment| segment.sealed.is_some());
+    let first = replay.indexed.map_or(0, |indexed| segments.partition_point(|segment| segment.id <= indexed.segment));
     let mut resume = None;
     for (ordinal, segment) in segments.iter().enumerate().skip(first) {
         let next = segments.get(ordinal + 1);
@@ -203,7 +203,9 @@ impl<'a> Replay<'a> {
         }
         let replicas: BTreeMap<_, _> = replicas.unwrap_or_default().into_iter().collect();
         for (key, replica) in &replicas {
-            report.damage.extend(replica.damage.map(|damage| (Some(*key), damage)));
+            if let Some(damage) = replica.damage {
+                report.damage.push((Some(*key), damage));
+            }
         }
         Ok(Self {
             disk,
@@ -212,7 +214,8 @@ impl<'a> Replay<'a> {
             touched: BTreeSet::new(),
             entry_bytes: 0,
             sequence: indexed.map(|indexed| indexed.sequence),
-            mark: indexed.map_or(Position::default(), |it| Position { segment: it.segment, byte: it.end }),
+            mark: indexed
+                .map_or(Position::default(), |indexed| Position { segment: indexed.segment, byte: indexed.end }),
             unmarked: false,
             unattributed: None,
             live_bytes: if indexed.is_some() { LiveBytes::load(kv)? } else { LiveBytes::default() },

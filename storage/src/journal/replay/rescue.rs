@@ -49,7 +49,8 @@ pub(in crate::journal) fn frames(
             break;
         };
         let directory = first - expected;
-        let (mut frames, mut at) = (0, first);
+        let mut frames = 0;
+        let mut at = first;
         loop {
             frames += 1;
             at += u64::from(frame.finding.length);

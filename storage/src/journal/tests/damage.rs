@@ -368,7 +368,7 @@ proptest! {
         if let Ok((journal, _)) = TestJournal::open(memory.disk.clone(), memory.kv.clone(), tiny(SEGMENT_BYTES)) {
             let written: BTreeMap<(ReplicaKey, Index), Bytes> = held
                 .iter()
-                .flat_map(|(key, entries)| entries.iter().map(|it| ((*key, it.id.index), it.payload.clone())))
+                .flat_map(|(key, entries)| entries.iter().map(|entry| ((*key, entry.id.index), entry.payload.clone())))
                 .collect();
             for key in journal.0.replicas() {
                 for entry in journal.read_all(key).unwrap_or_default() {

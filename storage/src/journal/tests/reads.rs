@@ -46,7 +46,7 @@ fn reads_end_with_a_frame_and_stay_valid_during_later_reads() {
     // Less than a frame, several frames, and enough for a shared buffer.
     let sizes = [(450_000, [4, 3, 4]), (2_000_000, [14; 3]), (4 << 20, [35; 3])];
     let readers = [Journal::read, Journal::read_for_client];
-    for ((max_bytes, expected), read_as) in sizes.into_iter().flat_map(|size| readers.map(|it| (size, it))) {
+    for ((max_bytes, expected), read_as) in sizes.into_iter().flat_map(|size| readers.map(|reader| (size, reader))) {
         let (mut read, mut counts) = (Vec::<Entry>::new(), Vec::new());
         while read.len() < 140 {
             let (send, receive) = channel();

@@ -396,7 +396,7 @@ fn damaged_header_found_by_gc_is_recorded_and_does_not_pin_its_segment() {
     let (journal, _) = memory.open(tiny(SEGMENT_BYTES));
     let lost = entry(1, 0, 3000);
     journal.append(key(1), vec![lost.clone()]).wait().unwrap();
-    let payload = memory.disk.content(FIRST).unwrap().windows(3000).position(|it| it == lost.payload).unwrap();
+    let payload = memory.disk.content(FIRST).unwrap().windows(3000).position(|window| window == lost.payload).unwrap();
     memory.disk.flip_bit(FIRST, payload as u64 - 40, 3);
     let mut next = 0;
     while journal.0.counters().recycled_segments < 4 {

@@ -197,7 +197,7 @@ impl TestJournal {
             Some(purged) => purged.index.next(),
             None => (0..=last.index.get())
                 .map(Index::new)
-                .find(|it| matches!(self.0.entry_id(key, *it), Ok(Some(_))))
+                .find(|index| matches!(self.0.entry_id(key, *index), Ok(Some(_))))
                 .unwrap_or(last.index.next()),
         };
         while next <= last.index {

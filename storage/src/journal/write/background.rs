@@ -30,7 +30,8 @@ impl Shared {
         task: impl FnOnce(&Arc<Self>) + Send + 'static,
         refused: impl FnOnce(&Arc<Self>, io::Error) + Send + 'static,
     ) {
-        let (running, refusing) = (self.clone(), self.clone());
+        let running = self.clone();
+        let refusing = self.clone();
         let operation = Operation::Task(Box::new(move || task(&running)));
         let done = Box::new(move |result: io::Result<Outcome>| {
             if let Err(error) = result {
@@ -66,11 +67,14 @@ impl Shared {
     /// Prepares a segment if `need` or the committer asks for one. Returns true if it did.
     pub(in crate::journal) fn prepare_for(self: &Arc<Self>, need: Need) -> bool {
         let state = self.lock();
-        let (lacks_spare, starved) = (self.lacks_spare(&state), state.committer.is_starved());
-        let need = match starved {
-            true if state.committer.is_blocked() => Need::Promised,
-            true => Need::Now,
-            false => need,
+        let lacks_spare = self.lacks_spare(&state);
+        let starved = state.committer.is_starved();
+        let need = if starved && state.committer.is_blocked() {
+            Need::Promised
+        } else if starved {
+            Need::Now
+        } else {
+            need
         };
         // An entry, or data from an older configuration, may need a longer one.
         let least = if starved { state.committer.least_segment() } else { 0 };
@@ -206,7 +210,7 @@ impl Shared {
             let next = {
                 let unindexed = &mut self.lock().unindexed;
                 assert!(
-                    unindexed.iter().is_sorted_by_key(|it| it.indexed.segment),
+                    unindexed.iter().is_sorted_by_key(|sealed| sealed.indexed.segment),
                     "segments are indexed in their order"
                 );
                 unindexed.pop_front()

@@ -147,8 +147,10 @@ impl Shared {
             buffer.resize(buffer.len() + zeros);
         }
         point!("journal-commit");
-        let (write, sync) = (self.clone(), self.clone());
-        let (id, segment) = (file.id(), commit.place.segment);
+        let write = self.clone();
+        let sync = self.clone();
+        let id = file.id();
+        let segment = commit.place.segment;
         let operation = Operation::Write { file: id, offset: commit.place.byte, buffer };
         self.disk.submit(Lane::Commit, operation, Box::new(move |result| write.written(segment, result)));
         // Keeps the file open until its sync is done, even if the segment is sealed.

@@ -43,7 +43,8 @@ impl Packing {
     /// Ends the commit: the next frame goes into another one.
     pub(in crate::journal) fn end_commit(&mut self) {
         self.byte = self.end();
-        (self.frames, self.length) = (0, 0);
+        self.frames = 0;
+        self.length = 0;
     }
 
     /// Continues in a new segment of `segment_bytes`.
@@ -51,7 +52,8 @@ impl Packing {
         self.end_commit();
         self.segments += 1;
         self.before += self.segment_bytes;
-        (self.byte, self.segment_bytes) = (FIRST_COMMIT, segment_bytes);
+        self.byte = FIRST_COMMIT;
+        self.segment_bytes = segment_bytes;
     }
 
     /// Number of segments that were begun.

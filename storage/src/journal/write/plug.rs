@@ -10,10 +10,11 @@ impl Journal {
     /// Delays the next commit until the plug is dropped. Returns `None` if frames have to wait anyway.
     pub fn plug(&self) -> Option<Plug<'_>> {
         let mut state = self.shared.lock();
-        state.committer.is_ready().then(|| {
-            state.step(Event::Plugged(true));
-            Plug(self)
-        })
+        if !state.committer.is_ready() {
+            return None;
+        }
+        state.step(Event::Plugged(true));
+        Some(Plug(self))
     }
 }
 

@@ -61,7 +61,8 @@ pub struct JournalBytes {
 impl Shared {
     /// See [`Journal::has_room`](crate::journal::Journal::has_room).
     pub(in crate::journal) fn has_room(&self, lengths: &[u64], urgency: Urgency) -> bool {
-        let (state, segment_bytes) = (self.lock(), self.config.segment_bytes);
+        let state = self.lock();
+        let segment_bytes = self.config.segment_bytes;
         let Some(low) = state.low_space else { return true };
         if lengths.iter().any(|length| segment_for(*length) > segment_bytes) {
             return false;
@@ -86,7 +87,8 @@ impl Shared {
     pub(in crate::journal) fn bytes(&self) -> io::Result<JournalBytes> {
         let files = self.reserve_file_bytes()?;
         let state = self.lock();
-        let (all, unused) = (state.used_bytes(), state.committer.available());
+        let all = state.used_bytes();
+        let unused = state.committer.available();
         Ok(JournalBytes { written: all.saturating_sub(unused), reserved: unused + files })
     }
 
@@ -107,7 +109,8 @@ impl Shared {
         self.retry_store();
         self.retry_index();
         self.limit_writes()?;
-        let (free, bound) = (self.disk.free_bytes()?, self.space_bound());
+        let free = self.disk.free_bytes()?;
+        let bound = self.space_bound();
         let mut state = self.lock();
         // There may be free space, but no prepared segment yet.
         // A file system without a size is known to be full only by that.
@@ -158,7 +161,8 @@ impl Shared {
     pub(in crate::journal) fn may_prepare_segment(&self, need: Need, bytes: u64) -> io::Result<bool> {
         // The part of a segment beyond the usual size does not count as free.
         let more = bytes.saturating_sub(self.config.segment_bytes);
-        let (free, bound) = (self.disk.free_bytes()?.saturating_sub(more), self.space_bound());
+        let free = self.disk.free_bytes()?.saturating_sub(more);
+        let bound = self.space_bound();
         if free >= bound {
             return Ok(true);
         }

@@ -34,7 +34,8 @@ impl Progress {
         let passed = now.saturating_sub(self.checked).min(CHECK_PROGRESS_EVERY);
         let is_silent = is_awaited && completed == self.completed;
         self.silent = if is_silent { self.silent + passed } else { Duration::ZERO };
-        (self.completed, self.checked) = (completed, now);
+        self.completed = completed;
+        self.checked = now;
         self.stalled()
     }
 

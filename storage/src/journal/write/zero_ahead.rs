@@ -49,7 +49,8 @@ impl ZeroAhead {
     /// write behind it. All three are multiples of the sector size.
     pub(super) fn after_commit(&mut self, segment: &Segment, offset: u64, length: u64) -> usize {
         if length >= LARGE_COMMIT_BYTES {
-            (self.small_commits, self.small_bytes) = (0, 0);
+            self.small_commits = 0;
+            self.small_bytes = 0;
             return 0;
         }
         self.small_commits += 1;

@@ -88,7 +88,8 @@ impl Engine for Lsm {
         }
         let reading = self.batches.upgradable_read();
         let rows = self.rows_after(changes)?;
-        let (_exclusive, sequence) = (parking_lot::RwLockUpgradableReadGuard::upgrade(reading), self.sequence.next());
+        let _exclusive = parking_lot::RwLockUpgradableReadGuard::upgrade(reading);
+        let sequence = self.sequence.next();
         for (key, value) in rows {
             match value {
                 Some(value) => self.tree.insert(key, value, sequence),
@@ -107,8 +108,8 @@ impl Engine for Lsm {
             let _whole = self.batches.read();
             self.tree.rotate_memtable();
         }
-        let (mut has_changed, strategy) =
-            (write_sealed()?, Arc::new(Leveled::default().with_table_target_size(TABLE_BYTES)));
+        let mut has_changed = write_sealed()?;
+        let strategy = Arc::new(Leveled::default().with_table_target_size(TABLE_BYTES));
         while has_changed {
             has_changed = self.counting(|| self.tree.compact(strategy.clone(), NEWEST)).map_err(failed("compact"))?;
         }
@@ -134,7 +135,9 @@ impl Lsm {
                 Change::Delete { space, key } => _ = rows.insert(key_in(*space, key), None),
                 Change::DeleteRange { space, start, end } => {
                     let range = key_in(*space, start)..key_in(*space, end);
-                    rows.range_mut(range.clone()).for_each(|(_, value)| *value = None);
+                    for (_, value) in rows.range_mut(range.clone()) {
+                        *value = None;
+                    }
                     for row in self.tree.range(range, NEWEST, None) {
                         rows.insert(row.key().map_err(failed("delete a range"))?.to_vec(), None);
                     }
@@ -146,7 +149,8 @@ impl Lsm {
 
     /// Counts the bytes of the tables that `step` writes. Returns false if it has changed no file.
     fn counting(&self, step: impl FnOnce() -> lsm_tree::Result<()>) -> lsm_tree::Result<bool> {
-        let (before, first_new) = (self.tree.current_version().id(), self.tree.next_table_id());
+        let before = self.tree.current_version().id();
+        let first_new = self.tree.next_table_id();
         step()?;
         let after = self.tree.current_version();
         let new = after.iter_tables().filter(|table| table.id() >= first_new);
@@ -171,7 +175,8 @@ fn check_contents(path: &Path) -> io::Result<()> {
     /// `SFA!`, two bytes of versions, and then the checksum (16), the position (8) and the length (8) of the contents.
     const TRAILER_BYTES: usize = 38;
     for entry in ["tables", "blobs"].into_iter().flat_map(|name| fs::read_dir(path.join(name))).flatten() {
-        let (file, mut trailer) = (fs::File::open(entry?.path())?, [0; TRAILER_BYTES]);
+        let file = fs::File::open(entry?.path())?;
+        let mut trailer = [0; TRAILER_BYTES];
         let end = file.metadata()?.len().saturating_sub(TRAILER_BYTES as u64);
         // A crash leaves incomplete files, which the manifest does not list.
         if file.read_exact_at(&mut trailer, end).is_err() || !trailer.starts_with(b"SFA!") {

@@ -195,7 +195,7 @@ async fn wrong_key_and_bad_objects_create_nothing_and_a_key_can_be_replaced() {
 
     let object = &files(&store.join("data"))[0];
     let content = fs::read(object).expect("is read");
-    assert!(!content.windows(8).any(|it| it == b"00000000"));
+    assert!(!content.windows(8).any(|window| window == b"00000000"));
     fs::write(object, &content[..content.len() - 1]).expect("is written");
     with_keys("b", restore()).is_refused().await.mentions("is damaged");
     fs::remove_file(object).expect("is removed");

@@ -75,7 +75,7 @@ async fn state_that_has_missed_an_expired_tombstone_is_refused() {
     append(&cluster, &log, [2, 1].map(|key| Record { value: None, ..record(key) })).await;
     compacted_to(&cluster, "prices", 5).await;
     let left = async || {
-        Vec::from_iter(read(&cluster, "prices", ReaderConfig::default()).await.iter().map(|it| it.offset.get()))
+        Vec::from_iter(read(&cluster, "prices", ReaderConfig::default()).await.iter().map(|record| record.offset.get()))
     };
     assert_eq!(left().await, [0, 3, 4]);
     assert!(client.resync(&log, session.position(), config()).await.is_ok());
@@ -84,7 +84,8 @@ async fn state_that_has_missed_an_expired_tombstone_is_refused() {
         .alter_log(&log, LogAlteration { delete_retention_ms: Some(Some(0)), ..LogAlteration::default() })
         .await
         .expect("is altered");
-    archive(&cluster, "prices", |it| it.compaction.is_some_and(|it| it.tombstones_from == 4)).await;
+    archive(&cluster, "prices", |summary| summary.compaction.is_some_and(|compaction| compaction.tombstones_from == 4))
+        .await;
     assert_eq!(left().await, [0, 4], "the last record stays");
     assert!(matches!(
         client.resync(&log, session.position(), config()).await,
@@ -99,7 +100,8 @@ async fn lost_chunk_is_an_error_and_no_gap() {
     fill(&cluster, &log, 0..100).await;
     compacted_to(&cluster, "prices", 100).await;
     let chunks = files(&cluster.node(1).data_directory().join("chunks"));
-    let largest = chunks.iter().max_by_key(|it| it.metadata().map_or(0, |it| it.len())).expect("a chunk");
+    let largest =
+        chunks.iter().max_by_key(|chunk| chunk.metadata().map_or(0, |metadata| metadata.len())).expect("a chunk");
     std::fs::write(largest, "damaged").expect("is written");
     let own = ReaderConfig { node: Some(cluster.node(1).id()), ..ReaderConfig::default() };
     let read = within(cluster.client().reader(&log, own).expect("a reader").next()).await;

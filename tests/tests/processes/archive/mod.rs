@@ -77,12 +77,9 @@ async fn read(cluster: &Cluster, log: &str, config: ReaderConfig) -> Vec<ReadRec
 /// Offsets of a log that [`fill`] has written. Checks each record.
 async fn offsets(cluster: &Cluster, log: &str, config: ReaderConfig) -> Vec<u64> {
     let records = read(cluster, log, config).await;
-    assert!(
-        records
-            .iter()
-            .all(|it| it.value == record(it.offset.get()).value && it.timestamp == record(it.offset.get()).timestamp)
-    );
-    records.iter().map(|it| it.offset.get()).collect()
+    assert!(records.iter().all(|stored| stored.value == record(stored.offset.get()).value
+        && stored.timestamp == record(stored.offset.get()).timestamp));
+    records.iter().map(|stored| stored.offset.get()).collect()
 }
 
 pub(crate) async fn archive(cluster: &Cluster, log: &str, is_done: impl Fn(&ArchiveSummary) -> bool) -> ArchiveSummary {
@@ -94,7 +91,7 @@ pub(crate) async fn archive(cluster: &Cluster, log: &str, is_done: impl Fn(&Arch
 }
 
 async fn compacted_to(cluster: &Cluster, log: &str, end: u64) {
-    archive(cluster, log, |it| it.compaction.is_some_and(|it| it.compacted_end == end)).await;
+    archive(cluster, log, |summary| summary.compaction.is_some_and(|compaction| compaction.compacted_end == end)).await;
 }
 
 fn files(directory: &Path) -> Vec<PathBuf> {

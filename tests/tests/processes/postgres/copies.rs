@@ -75,7 +75,7 @@ async fn copy_of_a_server_with_debians_layout_starts_after_its_limits_were_raise
     // Debian keeps the configuration outside the data directory.
     let data = site.new_server(&["max_connections = 120"]).await;
     let mut primary = site.empty_server();
-    site.create_directory(Path::new(primary.data()).file_name().and_then(|it| it.to_str()).expect("a name"));
+    site.create_directory(Path::new(primary.data()).file_name().and_then(|name| name.to_str()).expect("a name"));
     for name in ["postgresql.conf", "pg_hba.conf", "pg_ident.conf"] {
         fs::rename(Path::new(data.data()).join(name), Path::new(primary.data()).join(name)).expect("initdb writes it");
     }

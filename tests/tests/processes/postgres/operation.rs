@@ -55,18 +55,18 @@ async fn status_and_metrics_show_backups_lag_and_outages() {
     assert!(healthy["server"]["synchronous"] == true && healthy["server"]["slot"]["active"] == true, "{healthy}");
     assert!(healthy["backups"][0]["id"].as_u64() == backup.parse().ok(), "{healthy}");
     assert!(healthy["backups"][0]["restores"] == true, "{healthy}");
-    shows(&metrics, "receiver_streaming", |it| it == 1.0).await;
-    shows(&metrics, "backups", |it| it == 1.0).await;
-    shows(&metrics, "lag_bytes", |it| it == 0.0).await;
+    shows(&metrics, "receiver_streaming", |streaming| streaming == 1.0).await;
+    shows(&metrics, "backups", |count| count == 1.0).await;
+    shows(&metrics, "lag_bytes", |bytes| bytes == 0.0).await;
 
     cluster.node(1).pause();
     server.sql("CREATE TABLE during_the_outage ()").await;
-    shows(&metrics, "log_up", |it| it == 0.0).await;
-    shows(&metrics, "receiver_pending_bytes", |it| it > 0.0).await;
-    shows(&metrics, "slot_retained_bytes", |it| it > 0.0).await;
-    shows(&metrics, "synchronous", |it| it == 1.0).await;
+    shows(&metrics, "log_up", |up| up == 0.0).await;
+    shows(&metrics, "receiver_pending_bytes", |bytes| bytes > 0.0).await;
+    shows(&metrics, "slot_retained_bytes", |bytes| bytes > 0.0).await;
+    shows(&metrics, "synchronous", |synchronous| synchronous == 1.0).await;
     cluster.node(1).goes_on();
-    shows(&metrics, "lag_bytes", |it| it == 0.0).await;
+    shows(&metrics, "lag_bytes", |bytes| bytes == 0.0).await;
 
     receiver.kill();
     server.shows("SELECT active FROM pg_replication_slots", "f").await;
@@ -149,15 +149,15 @@ async fn standby_with_the_receivers_name_is_reported_to_an_unprivileged_role() {
     primary.sql("CREATE ROLE ann LOGIN REPLICATION").await;
     let (source, metrics) = (format!("{} user=ann", primary.conninfo()), format!("127.0.0.1:{}", site.port()));
     let _receiver = site.spawn(&["receive", "--source", &source, "--metrics", &metrics]);
-    shows(&metrics, "synchronous", |it| it == 1.0).await;
+    shows(&metrics, "synchronous", |synchronous| synchronous == 1.0).await;
 
     let namesake = primary.connect(Mode::Replication, "application_name=Quipu").await.expect("a session");
-    shows(&metrics, "namesakes", |it| it == 1.0).await;
-    shows(&metrics, "synchronous", |it| it == 0.0).await;
+    shows(&metrics, "namesakes", |count| count == 1.0).await;
+    shows(&metrics, "synchronous", |synchronous| synchronous == 0.0).await;
     site.command(&["status", "--source", &source]).succeeds().await.shows("other senders have its name (1)");
     site.command(&["init", "--source", &source]).is_refused().await.shows("in the receiver's place");
     drop(namesake);
-    shows(&metrics, "synchronous", |it| it == 1.0).await;
+    shows(&metrics, "synchronous", |synchronous| synchronous == 1.0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

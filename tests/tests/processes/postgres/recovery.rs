@@ -49,7 +49,7 @@ async fn ten_kills_in_a_row_lose_no_commit() {
     let Some(postgres) = Installation::find() else { return };
     let seed = std::env::var("TEST_SEED").map_or_else(
         |_| u32::try_from(RandomState::new().hash_one(0) >> 32).expect("32 bits"),
-        |it| it.parse().expect("a u32"),
+        |text| text.parse().expect("a u32"),
     );
     let victims = [Leader, Leader, AllNodes, AllNodes, Receiver, Receiver, Receiver, Server, Server, Server];
     let mut victims: Vec<(u8, Victim)> = (0..).zip(victims).collect();

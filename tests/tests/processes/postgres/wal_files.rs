@@ -35,7 +35,8 @@ async fn fetched_files_equal_those_of_the_servers() {
     assert!(first.len() >= 4 && second.len() >= 2, "{first:?} {second:?}");
     let history = "00000002.history".to_owned();
     let fetched = site.path("fetched");
-    for (server, name) in first.iter().map(|it| (&old, it)).chain(second.iter().chain([&history]).map(|it| (&new, it)))
+    for (server, name) in
+        first.iter().map(|name| (&old, name)).chain(second.iter().chain([&history]).map(|name| (&new, name)))
     {
         site.command(&["fetch", name, &fetched]).succeeds().await;
         let length = size.parse_file_name(name).map_or(usize::MAX, |segment| {
@@ -83,7 +84,8 @@ async fn pg_receivewal_follows_serve_across_a_promotion() {
     let second = segments(size, description.history.position(switch.lsn), size.start_of(end));
     assert!(first.len() >= 2 && !second.is_empty(), "{first:?} {second:?}");
     let history = "00000002.history".to_owned();
-    for (server, name) in first.iter().map(|it| (&old, it)).chain(second.iter().chain([&history]).map(|it| (&new, it)))
+    for (server, name) in
+        first.iter().map(|name| (&old, name)).chain(second.iter().chain([&history]).map(|name| (&new, name)))
     {
         server.has_wal_file(name, &fs::read(format!("{archive}/{name}")).expect("it was received"), usize::MAX);
     }

@@ -26,10 +26,18 @@ async fn no_secret_or_key_leaks_in_successes_or_failures_at_level_trace() {
     misuse_files(&cluster, &secret).await;
     use_a_token(&cluster).await;
 
-    cluster.audit_shows("a failed login", |it| it["result"] == "login_failed" && it["user"] == "billing").await;
-    cluster.audit_shows("one without a name", |it| it["message"] == WRONG_SECRET && it["user"].is_null()).await;
-    cluster.audit_shows("a denial", |it| it["result"] == "denied").await;
-    cluster.audit_shows("a used token", |it| it["message"].as_str().is_some_and(|it| it.contains("join token"))).await;
+    cluster
+        .audit_shows("a failed login", |record| record["result"] == "login_failed" && record["user"] == "billing")
+        .await;
+    cluster
+        .audit_shows("one without a name", |record| record["message"] == WRONG_SECRET && record["user"].is_null())
+        .await;
+    cluster.audit_shows("a denial", |record| record["result"] == "denied").await;
+    cluster
+        .audit_shows("a used token", |record| {
+            record["message"].as_str().is_some_and(|message| message.contains("join token"))
+        })
+        .await;
     let log = fs::read_to_string(cluster.directory().join("node-1.log")).expect("the node's log");
     assert!(log.contains("\"DEBUG\"") || log.contains("\"TRACE\""), "the node logs more than by default");
     cluster.has_leaked_nothing().await;
@@ -117,7 +125,9 @@ async fn search_finds_planted_secrets_in_every_place() {
     cluster.create(CHOSEN).await;
     cluster.succeeds(cluster.quipu(["log", "list"])).await;
     cluster.fails(cluster.quipu(["read", &format!("{CHOSEN}-unknown")])).await;
-    cluster.audit_shows("the log", |it| it["target"].as_str().is_some_and(|target| target.contains(CHOSEN))).await;
+    cluster
+        .audit_shows("the log", |record| record["target"].as_str().is_some_and(|target| target.contains(CHOSEN)))
+        .await;
     let header = basic_header(&"shop".parse().expect("a name"), &CHOSEN.parse().expect("a secret"));
     fs::write(cluster.directory().join("header"), format!("\0{header}\0")).expect("the file can be written");
     fs::copy(cluster.path("ca/ca.key"), cluster.directory().join("copy")).expect("a copy");

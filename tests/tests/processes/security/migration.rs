@@ -18,7 +18,8 @@ async fn plaintext_cluster_is_secured_under_load() {
     }
     cluster.status_shows("all nodes have TLS and allow plaintext", |_, shown| shown.allows_plaintext).await;
     let nodes = cluster.client().status().await.expect("a status").nodes;
-    let plaintext: u64 = nodes.iter().filter_map(|node| node.security).map(|it| it.plaintext_connections).sum();
+    let plaintext: u64 =
+        nodes.iter().filter_map(|node| node.security).map(|security| security.plaintext_connections).sum();
     assert!(plaintext > 0, "the connections of the load are counted: {nodes:?}");
 
     // The clients move over.

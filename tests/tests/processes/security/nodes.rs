@@ -27,7 +27,7 @@ async fn fourth_node_joins_with_a_token_that_works_once() {
     eventually("node 4 is up, with its certificate", async || {
         assert_eq!(fourth.try_wait().expect("a child can be looked at"), None, "node 4 has ended");
         let status = cluster.client().status().await.map_err(|error| format!("{error:?}"))?;
-        let shown = status.nodes.get(3).map(|node| (node.state, node.security.and_then(|it| it.key)));
+        let shown = status.nodes.get(3).map(|node| (node.state, node.security.and_then(|security| security.key)));
         if shown == Some((NodeState::Up, Some(certificate.key))) { Ok(()) } else { Err(format!("{status:?}")) }
     })
     .await;

@@ -42,7 +42,11 @@ async fn reader_groups_end_by_a_command_and_with_their_owner() {
     })
     .await;
     let key = certificate_in(&cluster.path("ann")).key.to_string();
-    cluster.audit_shows("ann's key", |it| it["result"] == "login" && it["user"] == "ann" && it["key"] == *key).await;
+    cluster
+        .audit_shows("ann's key", |record| {
+            record["result"] == "login" && record["user"] == "ann" && record["key"] == *key
+        })
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -57,7 +61,8 @@ async fn checkpoints_need_their_own_action_and_are_audited() {
 
     cluster.succeeds(cluster.quipu(["access", "grant", "ann", "checkpoint", "orders"])).await;
     cluster.succeeds(put()).await;
-    let is_commit = |it: &Value| it["call"] == "quipu.v1.Checkpoints/CommitCheckpoint" && it["user"] == "ann";
+    let is_commit =
+        |record: &Value| record["call"] == "quipu.v1.Checkpoints/CommitCheckpoint" && record["user"] == "ann";
     cluster.audit_shows("the checkpoint", is_commit).await;
 }
 
@@ -84,7 +89,7 @@ async fn full_disk_refuses_changes_but_not_revocations_whose_records_outlast_a_r
 
     node.kill().add_flags(&["--set", "storage.low_space_bytes=0"]).start().serves().await;
     for call in ["quipu.v1.Access/DeleteUser", "quipu.v1.Cluster/DeleteLog"] {
-        cluster.audit_shows(call, |it| it["call"] == call && it["result"] == "ok").await;
+        cluster.audit_shows(call, |record| record["call"] == call && record["result"] == "ok").await;
     }
     cluster.succeeds(cluster.quipu(["user", "create", "bob", "--certificate-only"])).await;
 }

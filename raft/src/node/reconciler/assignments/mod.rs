@@ -135,8 +135,12 @@ fn changes(
         let wanted = catalog.logs().get(&id).and_then(|log| log.replica_on(here));
         let runs = running.get(&id).copied();
         if runs != wanted {
-            changes.surplus.extend(runs.map(|_| id));
-            changes.missing.extend(wanted.map(|replica| (id, replica)));
+            if runs.is_some() {
+                changes.surplus.push(id);
+            }
+            if let Some(replica) = wanted {
+                changes.missing.push((id, replica));
+            }
         }
     }
     changes

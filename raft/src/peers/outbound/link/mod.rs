@@ -203,7 +203,9 @@ impl Link {
         state.progress.set(started);
         let (reply, answer) = oneshot::channel();
         let queued = self.enqueue(flow, body, reply, Arc::clone(&state));
-        let (clock, deadline, link) = (Arc::clone(&self.clock), self.deadline, Arc::clone(&self.progress));
+        let clock = Arc::clone(&self.clock);
+        let deadline = self.deadline;
+        let link = Arc::clone(&self.progress);
         let last_received = Arc::clone(&self.last_received);
         async move {
             queued?;

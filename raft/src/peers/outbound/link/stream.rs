@@ -85,7 +85,8 @@ impl<'a> Stream<'a> {
     }
 
     async fn step(&mut self) -> Result<(), String> {
-        let (clock, check_at) = (Arc::clone(&self.link.clock), self.check_at);
+        let clock = Arc::clone(&self.link.clock);
+        let check_at = self.check_at;
         // Most steps end before they need the timer.
         let check = async move { clock.sleep(check_at.saturating_sub(clock.monotonic())).await };
         let sending = !self.outgoing.is_empty();
@@ -115,7 +116,7 @@ impl<'a> Stream<'a> {
     /// Returns the next piece, which counts as sent.
     fn next_piece(&mut self) -> Option<Piece> {
         let pending = &self.pending;
-        let wanted = |request| pending.get(&request).is_some_and(|it: &Pending| !it.reply.is_closed());
+        let wanted = |request| pending.get(&request).is_some_and(|call: &Pending| !call.reply.is_closed());
         let mut piece = self.outgoing.next(wanted)?;
         piece.journal_commit = self.link.journal.get();
         let now = self.link.clock.monotonic();

@@ -44,7 +44,8 @@ where
 {
     pub(super) fn new(link: &'s ReplicaLink, input: S) -> Self {
         let pipeline = link.peers.next_pipeline.fetch_add(1, Ordering::Relaxed);
-        let (notices, under_way) = (CommitNotices::default(), InFlight::new());
+        let notices = CommitNotices::default();
+        let under_way = InFlight::new();
         Self {
             link,
             pipeline,
@@ -91,7 +92,9 @@ where
                 request = next, if room && has_input => match request {
                     Some(request) => {
                         let appends = state.notices.on_append(request, clock.monotonic());
-                        appends.into_iter().flatten().for_each(|append| state.send(append));
+                        for append in appends.into_iter().flatten() {
+                            state.send(append);
+                        }
                     }
                     None => {
                         state.input = None;

@@ -20,22 +20,28 @@ impl GroupNetwork {
     /// Checks that this replica's vote may count for a candidate whose log ends with `last`: see
     /// [`vetoes`](crate::peers::outbound::vetoes). The `other` replica of the ballot is not asked, because Raft compares its log.
     pub(in crate::peers) async fn check_candidate(&self, other: ReplicaId, last: Option<EntryId>) -> Result<(), Veto> {
-        let (peers, key) = (&self.peers, ReplicaKey { group: self.group, replica: self.from });
+        let peers = &self.peers;
+        let key = ReplicaKey { group: self.group, replica: self.from };
         let Some(local) = peers.registry().get(self.group) else { return Ok(()) };
-        let (status, has_followed) = (local.endpoint.status(), local.endpoint.has_followed());
+        let status = local.endpoint.status();
+        let has_followed = local.endpoint.has_followed();
         drop(local);
         let voters = peers.vetoes.lock().voters_to_ask(key, &status, has_followed, last);
-        let answers = voters.into_iter().filter(|(voter, _)| *voter != other).map(|it| self.ask_for_veto(it, last));
-        try_join_all(answers).await.map(drop).inspect_err(|veto| {
+        let answers =
+            voters.into_iter().filter(|(voter, _)| *voter != other).map(|voter| self.ask_for_veto(voter, last));
+        let outcome = try_join_all(answers).await.map(drop);
+        if let Err(veto) = &outcome {
             quipu_protocol::point!("candidate-vetoed");
             if peers.vetoes.lock().on_veto(key, peers.environment().clock.monotonic()) {
                 tracing::warn!(group = self.group.get(), reason = %veto, "veto has expired without a leader");
             }
-        })
+        }
+        outcome
     }
 
     async fn ask_for_veto(&self, (voter, node): (ReplicaId, NodeId), last: Option<EntryId>) -> Result<(), Veto> {
-        let (peers, key) = (&self.peers, ReplicaKey { group: self.group, replica: self.from });
+        let peers = &self.peers;
+        let key = ReplicaKey { group: self.group, replica: self.from };
         let is_awaited = || {
             let last_message = peers.disk_history.lock().last_message(node);
             peers.vetoes.lock().awaits(node, last_message, peers.environment().clock.monotonic())

@@ -242,7 +242,8 @@ impl ReplicaLink {
 
     /// Converts a failed call for openraft. After all errors except a timeout, it pauses.
     fn failed(&self, action: RPCTypes) -> impl Fn(CallError) -> RpcError + Send + use<> {
-        let (id, target) = (self.from.get(), self.to.get());
+        let id = self.from.get();
+        let target = self.to.get();
         move |error| match error {
             CallError::Timeout(timeout) => RPCError::Timeout(Timeout { action, id, target, timeout }),
             error => unreachable(&error),

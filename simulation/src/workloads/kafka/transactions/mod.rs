@@ -37,7 +37,7 @@ struct Workload<'a> {
 }
 
 pub(in crate::workloads) async fn run(context: &Context, is_tiered: Option<bool>) {
-    let it = &Workload {
+    let workload = &Workload {
         client: Client { context, pause_ms: 100 },
         ledger: &context.shared.ledger,
         committed_offset: Mutex::default(),
@@ -49,24 +49,24 @@ pub(in crate::workloads) async fn run(context: &Context, is_tiered: Option<bool>
         config: is_tiered.map(archive::config_of).unwrap_or_default(),
         properties: BTreeMap::new(),
     };
-    let created = it.client.retry(|| async { sdk.create_topic(topic, config.clone()).await.ok() }).await;
+    let created = workload.client.retry(|| async { sdk.create_topic(topic, config.clone()).await.ok() }).await;
     let work = join4(
         // Now and then, both have the same id.
-        join_all(
-            [0, 1].map(|number| it.client.repeat(move || it.transact(if it.client.once_in(6) { 0 } else { number }))),
-        ),
-        join_all(producer::POOL.map(|id| it.client.repeat(move || producer::transact(it, id)))),
-        it.client.repeat(|| it.read_somewhere()),
-        it.client.repeat(|| it.fetch_somewhere()),
+        join_all([0, 1].map(|number| {
+            workload.client.repeat(move || workload.transact(if workload.client.once_in(6) { 0 } else { number }))
+        })),
+        join_all(producer::POOL.map(|id| workload.client.repeat(move || producer::transact(workload, id)))),
+        workload.client.repeat(|| workload.read_somewhere()),
+        workload.client.repeat(|| workload.fetch_somewhere()),
     );
     let work = until_finish(context, Box::pin(async { drop(work.await) }));
-    let ((), backup) = join(work, Box::pin(it.back_up())).await;
-    if context.environment.clock.timeout(END_LIMIT, it.client.retry(|| it.is_settled())).await.is_err() {
-        return it.violated("no-transaction-hangs", format!("unfinished: {:?}", sdk.transactions(false).await));
+    let ((), backup) = join(work, Box::pin(workload.back_up())).await;
+    if context.environment.clock.timeout(END_LIMIT, workload.client.retry(|| workload.is_settled())).await.is_err() {
+        return workload.violated("no-transaction-hangs", format!("unfinished: {:?}", sdk.transactions(false).await));
     }
-    it.judge().await;
-    Box::pin(it.judge_backup(backup)).await;
-    for log in it.client.retry(|| async { sdk.list_logs().await.ok() }).await {
+    workload.judge().await;
+    Box::pin(workload.judge_backup(backup)).await;
+    for log in workload.client.retry(|| async { sdk.list_logs().await.ok() }).await {
         if log.name.as_str().starts_with(TOPIC) {
             context.shared.recreated.lock().add_gone(log.id);
         }

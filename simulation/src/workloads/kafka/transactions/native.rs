@@ -10,16 +10,19 @@ use crate::checkers::transactions::Known;
 impl Workload<'_> {
     /// Runs one process with the id of this number.
     pub(super) async fn transact(&self, id: u64) -> Option<()> {
-        let (client, sdk, id) =
-            (&self.client, &self.client.context.client, format!("native-{id}").parse().expect("a good id"));
+        let client = &self.client;
+        let sdk = &self.client.context.client;
+        let id = format!("native-{id}").parse().expect("a good id");
         let mut producer =
             sdk.transactional_producer(&id, Duration::from_millis(self.timeout_ms().into())).await.ok()?;
         loop {
             client.context.pause(client.pause_ms).await;
             let mut transaction = producer.begin().await.ok()?;
-            let (number, reference) = (self.ledger.lock().begin(), transaction.reference());
+            let number = self.ledger.lock().begin();
+            let reference = transaction.reference();
             for _ in 0..=client.position(3) {
-                let ((first, records), partition) = (self.records(number), client.position(PARTITIONS));
+                let (first, records) = self.records(number);
+                let partition = client.position(PARTITIONS);
                 if let Ok(range) = transaction.append(&log_of(partition), &records).await {
                     self.check(|ledger| ledger.on_stored(first, (partition, range.start().get())));
                 }

@@ -32,14 +32,16 @@ struct Transaction<'a> {
 type Stream<'a> = (Connection<'a>, Sequence);
 
 pub(super) async fn transact(workload: &Workload<'_>, id: &str) -> Option<()> {
-    let (client, is_version_2) = (&workload.client, workload.client.once_in(2));
+    let client = &workload.client;
+    let is_version_2 = workload.client.once_in(2);
     let coordinator =
         async { Connection::to_any_node(client).await?.with_newest_versions().into_coordinator(1, id).await };
     let leader = |number| Connection::to_leader_of(client, (TOPIC, number));
     let (coordinator, group, first, second) =
         join4(coordinator, Connection::to_coordinator(client, GROUP), leader(0), leader(1)).await;
-    let (mut coordinator, mut group, mut streams) =
-        (coordinator?, group?, [first?, second?].map(|it| (it, Sequence::new(0))));
+    let mut coordinator = coordinator?;
+    let mut group = group?;
+    let mut streams = [first?, second?].map(|connection| (connection, Sequence::new(0)));
     let request = init_producer_id::Request {
         transactional_id: Some(id.into()),
         transaction_timeout_ms: workload.timeout_ms().into(),
@@ -53,15 +55,16 @@ pub(super) async fn transact(workload: &Workload<'_>, id: &str) -> Option<()> {
         let has_offset = client.once_in(2);
         let turn = if has_offset { Some(workload.offset_turn.lock().await) } else { None };
         let number = workload.ledger.lock().begin();
-        let it = Transaction { workload, id, number, is_version_2, reuses_sequences, producer_id, producer_epoch };
-        it.add(&mut coordinator, has_offset).await?;
+        let transaction =
+            Transaction { workload, id, number, is_version_2, reuses_sequences, producer_id, producer_epoch };
+        transaction.add(&mut coordinator, has_offset).await?;
         let [first, second] = &mut streams;
         let first_sequences = (first.1, second.1);
-        let (one, other) = join(it.produce(0, first), it.produce(1, second)).await;
+        let (one, other) = join(transaction.produce(0, first), transaction.produce(1, second)).await;
         one.and(other)?;
         if has_offset {
-            it.commit_offset(&mut group).await?;
-            workload.ledger.lock().add_offset(it.number);
+            transaction.commit_offset(&mut group).await?;
+            workload.ledger.lock().add_offset(transaction.number);
         }
         drop(turn);
         if has_offset && client.once_in(2) {
@@ -71,23 +74,26 @@ pub(super) async fn transact(workload: &Workload<'_>, id: &str) -> Option<()> {
         if client.once_in(6) {
             let late = async {
                 client.sleep_up_to(30).await;
-                it.produce(0, first).await
+                transaction.produce(0, first).await
             };
-            return join(it.end(&mut coordinator, false), late).await.1;
+            return join(transaction.end(&mut coordinator, false), late).await.1;
         }
         let commits = !client.once_in(3);
-        let next = it.end(&mut coordinator, commits).await?;
+        let next = transaction.end(&mut coordinator, commits).await?;
         if commits && has_offset {
             let mut highest = workload.committed_offset.lock();
             *highest = Some(number).max(*highest);
         }
         if is_version_2 {
-            (producer_id, producer_epoch) = (next.producer_id, next.producer_epoch);
-            (first.1, second.1) = (Sequence::new(0), Sequence::new(0));
+            producer_id = next.producer_id;
+            producer_epoch = next.producer_epoch;
+            first.1 = Sequence::new(0);
+            second.1 = Sequence::new(0);
         }
         reuses_sequences = !is_version_2 && !commits && client.once_in(2);
         if reuses_sequences {
-            (first.1, second.1) = first_sequences;
+            first.1 = first_sequences.0;
+            second.1 = first_sequences.1;
         }
         client.context.pause(client.pause_ms / 4).await;
     }
@@ -124,9 +130,11 @@ impl Transaction<'_> {
 
     /// Sends some batches twice, as after a lost response.
     async fn produce(&self, partition: usize, (connection, sequence): &mut Stream<'_>) -> Option<()> {
-        let ((first, records), mut builder) =
-            (self.workload.records(self.number), BatchBuilder::new(Compression::None));
-        records.iter().for_each(|record| builder.push(record).expect("a small record"));
+        let (first, records) = self.workload.records(self.number);
+        let mut builder = BatchBuilder::new(Compression::None);
+        for record in &records {
+            builder.push(record).expect("a small record");
+        }
         let producer = Producer {
             id: ProducerId::new(self.producer_id),
             epoch: ProducerEpoch::new(self.producer_epoch),
@@ -156,7 +164,8 @@ impl Transaction<'_> {
 
     /// Commits without a member, as a new member, or as one that has left.
     async fn commit_offset(&self, group: &mut Connection<'_>) -> Option<()> {
-        let (Self { producer_id, producer_epoch, .. }, client) = (*self, &self.workload.client);
+        let Self { producer_id, producer_epoch, .. } = *self;
+        let client = &self.workload.client;
         let partitions = vec![commit::RequestPartition { committed_offset: self.number as i64, ..Default::default() }];
         let topics = vec![commit::RequestTopic { name: TOPIC.into(), partitions }];
         let mut request = commit::Request {

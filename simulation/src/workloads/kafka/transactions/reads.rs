@@ -19,7 +19,8 @@ const PRODUCER_ID: std::ops::Range<usize> = 43..51;
 impl Workload<'_> {
     /// Follows any replica for a moment, also from the middle of a batch.
     pub(super) async fn read_somewhere(&self) -> Option<()> {
-        let (partition, context) = (self.client.position(PARTITIONS), self.client.context);
+        let partition = self.client.position(PARTITIONS);
+        let context = self.client.context;
         let end = context.client.offsets(&log_of(partition), Consistency::Local).await.ok()?.end();
         let config = ReaderConfig { follow: true, consistency: Consistency::Local, ..ReaderConfig::default() };
         let read = self.read(partition, context.below(end.get() + 1), config);
@@ -33,15 +34,16 @@ impl Workload<'_> {
         config: ReaderConfig,
     ) -> Option<BTreeMap<Place, usize>> {
         let config = ReaderConfig { from: ReadFrom::Offset(Offset::new(from)), ..config };
-        let (mut reader, mut read) =
-            (self.client.context.client.reader(&log_of(partition), config).expect("a good one"), BTreeMap::new());
+        let mut reader = self.client.context.client.reader(&log_of(partition), config).expect("a good one");
+        let mut read = BTreeMap::new();
         let check = |error: &ReadError| {
             if let ReadError::Corrupt { .. } | ReadError::NotContiguous { .. } | ReadError::BelowStart { .. } = error {
                 self.violated("transactions-are-whole", error.to_string());
             }
         };
         while let Some(record) = reader.next().await.inspect_err(check).ok()? {
-            let (value, place) = (number_in(record.value.as_ref()), (partition, record.offset.get()));
+            let value = number_in(record.value.as_ref());
+            let place = (partition, record.offset.get());
             self.check(|ledger| ledger.on_read(std::mem::replace(&mut from, place.1 + 1), value, place));
             read.insert(place, value);
         }
@@ -53,7 +55,9 @@ impl Workload<'_> {
 
     pub(super) async fn fetch_somewhere(&self) -> Option<()> {
         self.fetch_offset().await;
-        let (partition, mut from, mut next) = (self.client.position(PARTITIONS), 0, 0);
+        let partition = self.client.position(PARTITIONS);
+        let mut from = 0;
+        let mut next = 0;
         let mut leader = Connection::to_leader_of(&self.client, (TOPIC, number_of(partition))).await?;
         for _ in 0..4 {
             for (offset, value) in self.fetch(&mut leader, partition, &mut next, 1).await?.iter().flat_map(records_in) {
@@ -67,13 +71,14 @@ impl Workload<'_> {
 
     pub(super) async fn fetch_offset(&self) -> Option<()> {
         let mut group = Connection::to_coordinator(&self.client, GROUP).await?;
-        let (least, require_stable) = (*self.committed_offset.lock(), self.client.once_in(2));
+        let least = *self.committed_offset.lock();
+        let require_stable = self.client.once_in(2);
         let topics = Some(vec![offset_fetch::RequestTopic { name: TOPIC.into(), partition_indexes: vec![0] }]);
         let response = group
             .call_as(7, &offset_fetch::Request { group_id: GROUP.into(), topics, require_stable, groups: Vec::new() })
             .await?;
-        let answer =
-            Some(&response.topics[0].partitions[0]).filter(|it| it.error_code != ErrorCode::UNSTABLE_OFFSET_COMMIT)?;
+        let answer = Some(&response.topics[0].partitions[0])
+            .filter(|partition| partition.error_code != ErrorCode::UNSTABLE_OFFSET_COMMIT)?;
         self.client.succeeded("OffsetFetch", answer.error_code)?;
         let offset = usize::try_from(answer.committed_offset).ok();
         if require_stable && offset < least {
@@ -89,7 +94,9 @@ impl Workload<'_> {
     /// Reads everything that is stored, with the aborted batches.
     pub(super) async fn check_markers(&self, partition: usize) -> Option<()> {
         let mut leader = Connection::to_leader_of(&self.client, (TOPIC, number_of(partition))).await?;
-        let (mut next, mut open, mut ended) = (0, BTreeMap::new(), BTreeSet::new());
+        let mut next = 0;
+        let mut open = BTreeMap::new();
+        let mut ended = BTreeSet::new();
         while let batches @ [_, ..] = &self.fetch(&mut leader, partition, &mut next, 0).await?[..] {
             for batch in batches {
                 let producer = batch.1.slice(PRODUCER_ID);
@@ -134,7 +141,7 @@ impl Workload<'_> {
         let answer = &response.responses[0].partitions[0];
         self.client.succeeded("Fetch", answer.error_code)?;
         let batches: Vec<_> =
-            batch::split(answer.records.0.concat().into()).map(|it| it.expect("a valid batch")).collect();
+            batch::split(answer.records.0.concat().into()).map(|batch| batch.expect("a valid batch")).collect();
         *next = batches.last().map_or(*next, |(header, _)| header.end().get());
         Some(batches)
     }
@@ -142,13 +149,13 @@ impl Workload<'_> {
 
 /// Offsets and values.
 fn records_in((header, batch): &(BatchHeader, Bytes)) -> Vec<(u64, usize)> {
-    let records = batch::records(batch, 1 << 20).expect("a valid batch").map(|it| it.expect("a valid record"));
+    let records = batch::records(batch, 1 << 20).expect("a valid batch").map(|record| record.expect("a valid record"));
     records
         .filter(|_| header.kind != BatchKind::Control)
-        .map(|(offset, it)| (offset.get(), number_in(it.value.as_ref())))
+        .map(|(offset, record)| (offset.get(), number_in(record.value.as_ref())))
         .collect()
 }
 
 fn number_in(value: Option<&Bytes>) -> usize {
-    value_of(value).and_then(|it| it.try_into().ok()).expect("a record of this run")
+    value_of(value).and_then(|number| number.try_into().ok()).expect("a record of this run")
 }

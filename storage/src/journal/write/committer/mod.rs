@@ -353,7 +353,8 @@ impl Committer {
     fn stop(&mut self, reason: Arc<str>, commands: &mut VecDeque<Command>) {
         self.phase = Phase::Stopped { reason: reason.clone() };
         self.waiting.clear();
-        (self.forcing, self.waiting_bytes) = (0, 0);
+        self.forcing = 0;
+        self.waiting_bytes = 0;
         commands.push_back(Command::Stop { reason });
     }
 
@@ -394,7 +395,8 @@ impl Committer {
 
     fn commit(&mut self, commands: &mut VecDeque<Command>) {
         let available = (self.segment_bytes - self.place.byte).min(MAX_COMMIT_BYTES);
-        let (mut frames, mut length) = (0, 0);
+        let mut frames = 0;
+        let mut length = 0;
         while let Some(next) = self.waiting.front() {
             let whole = whole_sectors(commit_header_length(frames + 1) + length + next.length);
             // The first frame fits into the segment, however large it is.

@@ -23,7 +23,7 @@ impl JournalState {
         for item in items.iter_mut().filter(|item| item.hint) {
             let Frame::Committed(staged) = item.frame else { continue };
             // A frame after its retirement would bring a replica back.
-            let Some(replica) = self.replicas.get_mut(&item.key).filter(|it| !it.retired) else { continue };
+            let Some(replica) = self.replicas.get_mut(&item.key).filter(|replica| !replica.retired) else { continue };
             let (Some(limit), Some(newest)) = (replica.hinted.take(), replica.committed) else { continue };
             if newest.index <= limit {
                 item.frame = Frame::Committed(newest);

@@ -233,7 +233,8 @@ impl JournalState {
             return Err((done, error));
         }
         let replica = self.replicas.entry(key).or_default();
-        let (mut done, last) = (Some(done), frames.len() - 1);
+        let mut done = Some(done);
+        let last = frames.len() - 1;
         for (ordinal, frame) in frames.into_iter().enumerate() {
             // Each frame has its own ticket: they may go into different commits.
             let ticket = self.tickets.next();
@@ -253,7 +254,8 @@ impl JournalState {
         let mut expected =
             self.replicas.get(&key).and_then(|replica| replica.tail.last()).map(|last| last.index.next());
         for entry in entries {
-            let (found, bytes) = (entry.id.index, entry.payload.len() as u64);
+            let found = entry.id.index;
+            let bytes = entry.payload.len() as u64;
             if let Some(expected) = expected.filter(|expected| *expected != found) {
                 return Err(JournalError::NotContiguous { expected, found });
             }
@@ -322,7 +324,8 @@ impl JournalState {
 
     pub(in crate::journal) fn purge(&mut self, key: ReplicaKey, through: EntryId, done: Done) -> Result<(), Refused> {
         self.stage(key, Frame::Purge(through), done)?;
-        (self.may_free, self.has_purged_while_low) = (true, self.low_space.is_some());
+        self.may_free = true;
+        self.has_purged_while_low = self.low_space.is_some();
         self.may_free_quietly = true;
         let replica = self.replicas.entry(key).or_default();
         if replica.purged.is_none_or(|purged| purged.index < through.index) {
@@ -368,7 +371,8 @@ impl JournalState {
     }
 
     pub(in crate::journal) fn save_peer_commit(&mut self, disk: Incarnation, reported: PeerCommit) {
-        let (key, vote) = (peers::key(disk), reported.to_vote());
+        let key = peers::key(disk);
+        let vote = reported.to_vote();
         if self.check(key).is_err() || self.no_space.is_some() {
             return;
         }
@@ -411,7 +415,8 @@ impl JournalState {
     pub(in crate::journal) fn retire(&mut self, key: ReplicaKey, done: Done) -> Result<(), Refused> {
         // A damaged replica accepts no writes, but can be retired.
         self.stage_even_if_damaged(key, Frame::Retire, done)?;
-        (self.may_free, self.has_purged_while_low) = (true, self.low_space.is_some());
+        self.may_free = true;
+        self.has_purged_while_low = self.low_space.is_some();
         self.may_free_quietly = true;
         let replica = self.replicas.entry(key).or_default();
         self.cache.clear(&mut replica.tail);
@@ -463,9 +468,11 @@ impl JournalState {
         if !self.is_writing() || (is_tight && !self.committer.fits_prepared(&lengths)) {
             return false;
         }
-        let (mut done, last) = (Some(done), frames.len().saturating_sub(1));
+        let mut done = Some(done);
+        let last = frames.len().saturating_sub(1);
         for (ordinal, (key, frame)) in frames.into_iter().enumerate() {
-            let (ticket, length) = (self.tickets.next(), frame.length());
+            let ticket = self.tickets.next();
+            let length = frame.length();
             let done = if ordinal == last { done.take() } else { None };
             self.staged.push_back(StagedFrame { key, frame, hint: false, ticket, done });
             self.step(Event::Staged { length, forces: true });
@@ -611,7 +618,9 @@ fn split(entries: Vec<Entry>, bound: u64) -> Vec<Frame> {
     if entries.iter().map(cost).sum::<u64>() <= bound {
         return vec![Frame::Entries(entries)];
     }
-    let (mut frames, mut next, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut frames = Vec::new();
+    let mut next = Vec::new();
+    let mut bytes = 0;
     for entry in entries {
         if !next.is_empty() && bytes + cost(&entry) > bound {
             frames.push(Frame::Entries(std::mem::take(&mut next)));

@@ -136,7 +136,9 @@ impl Replica {
             return;
         }
         let newest = self.file.relocated().iter().rev().find(|frame| frame.first == first);
-        self.moved.extend(newest.cloned().map(|frame| (first, frame)));
+        if let Some(frame) = newest.cloned() {
+            self.moved.insert(first, frame);
+        }
     }
 
     /// Current values of the hard state whose newest frames are in segments through `id`.
