@@ -18,7 +18,6 @@ use quipu_storage::{Kv, MemoryDisk, MemoryKv};
 
 use crate::clocks::NodeClock;
 use crate::group::{self, Group, GroupOptions, Resources, StopReason};
-use crate::log::read_offset_row;
 use crate::machine::{CompactionPoint, Machine, MachineError, read_saved};
 use crate::peers::{Arrived, Deadlines, GroupNetwork, Incoming, Peers, convert, requests};
 use crate::types::entry;
@@ -235,9 +234,4 @@ pub fn stored_entry(entry: Entry) -> bool {
 /// Decodes a replica's saved state and returns true if it is valid.
 pub fn saved_state(value: &[u8]) -> bool {
     read_saved(Bytes::copy_from_slice(value))
-}
-
-/// Decodes a row that maps offsets to their entry, and returns true if it is valid.
-pub fn offset_row(key: &[u8], value: &[u8]) -> bool {
-    read_offset_row(key, Bytes::copy_from_slice(value))
 }

@@ -171,7 +171,7 @@ impl LogStore {
 }
 
 /// Reads entries for the node itself, from the journal's cache or from the disk.
-pub(crate) async fn read(
+pub async fn read(
     journal: &Journal,
     key: ReplicaKey,
     range: Range<u64>,
@@ -182,7 +182,7 @@ pub(crate) async fn read(
 
 /// Reads entries for a client. Fails with [`ReadError::Overloaded`] if too many client reads wait
 /// for the disk.
-pub(crate) async fn read_for_client(
+pub async fn read_for_client(
     journal: &Journal,
     key: ReplicaKey,
     range: Range<u64>,
@@ -219,22 +219,18 @@ impl Drop for PendingRead<'_> {
 
 /// Appends entries and waits until they are on stable storage. Few small ones are written
 /// completely or not at all.
-pub(crate) async fn append_durably(journal: &Journal, key: ReplicaKey, entries: Vec<Entry>) -> io::Result<()> {
+pub async fn append_durably(journal: &Journal, key: ReplicaKey, entries: Vec<Entry>) -> io::Result<()> {
     let entries = entries.into_iter().map(entry::to_stored).collect();
     done(|done| journal.append(key, entries, done)).await
 }
 
 /// Saves a vote and waits until it is on stable storage.
-pub(crate) async fn save_vote(
-    journal: &Journal,
-    key: ReplicaKey,
-    vote: quipu_storage::journal::Vote,
-) -> io::Result<()> {
+pub async fn save_vote(journal: &Journal, key: ReplicaKey, vote: quipu_storage::journal::Vote) -> io::Result<()> {
     done(|done| journal.save_vote(key, vote, done)).await
 }
 
 /// Deletes the entries up to and including `through`, and waits until that is on stable storage.
-pub(crate) async fn purge(journal: &Journal, key: ReplicaKey, through: EntryId) -> io::Result<()> {
+pub async fn purge(journal: &Journal, key: ReplicaKey, through: EntryId) -> io::Result<()> {
     done(|done| journal.purge(key, through, done)).await
 }
 
@@ -257,7 +253,7 @@ pub(crate) async fn sync_committed(journal: &Journal, key: ReplicaKey, committed
 }
 
 /// Deletes the replica permanently, and waits until that is on stable storage.
-pub(crate) async fn retire(journal: &Journal, key: ReplicaKey) -> io::Result<()> {
+pub async fn retire(journal: &Journal, key: ReplicaKey) -> io::Result<()> {
     done(|done| journal.retire(key, done)).await
 }
 

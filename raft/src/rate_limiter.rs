@@ -24,7 +24,7 @@ impl RateLimiter {
     }
 
     /// Adds `amount` at `rate` per second, and waits until it is paid for.
-    pub(crate) async fn pace(&mut self, clock: &dyn Clock, amount: u64, rate: u64) {
+    pub async fn pace(&mut self, clock: &dyn Clock, amount: u64, rate: u64) {
         self.charge(clock.monotonic(), amount, rate);
         clock.sleep(self.wait(clock.monotonic(), Duration::ZERO)).await;
     }

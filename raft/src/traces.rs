@@ -22,7 +22,7 @@ use quipu_storage::journal::{EntryId, ReplicaKey};
 
 /// Records the spans of a log's replica.
 #[derive(Clone)]
-pub(crate) struct Traces {
+pub struct Traces {
     key: ReplicaKey,
     spans: Arc<dyn Spans>,
     clock: Arc<dyn Clock>,
@@ -31,7 +31,7 @@ pub(crate) struct Traces {
 
 impl Traces {
     /// Returns `None` for the catalog, and if the environment records no spans.
-    pub(crate) fn of(key: ReplicaKey, environment: &Environment) -> Option<Self> {
+    pub fn of(key: ReplicaKey, environment: &Environment) -> Option<Self> {
         let spans = environment.spans.clone().filter(|_| key.group != LogId::CATALOG)?;
         let clock = Arc::clone(&environment.clock);
         let random = Arc::clone(&environment.random);
@@ -57,7 +57,7 @@ impl Traces {
 
     /// Records that the traced appends `asked` leave the queue as one entry. Each comes with its
     /// arrival time.
-    pub(crate) fn proposed(&self, asked: impl IntoIterator<Item = (TraceContext, Duration)>) -> Option<Proposal> {
+    pub fn proposed(&self, asked: impl IntoIterator<Item = (TraceContext, Duration)>) -> Option<Proposal> {
         let start = self.now();
         let mut traced = Vec::new();
         for (context, since) in asked {
@@ -76,7 +76,7 @@ impl Traces {
 }
 
 /// A traced entry between its proposal and the response.
-pub(crate) struct Proposal {
+pub struct Proposal {
     traces: Traces,
     /// Span of the proposal, a child of the first append's span.
     context: TraceContext,
@@ -88,12 +88,12 @@ pub(crate) struct Proposal {
 
 impl Proposal {
     /// Encoded trace context for the entry.
-    pub(crate) fn carried(&self) -> Bytes {
+    pub fn carried(&self) -> Bytes {
         Bytes::copy_from_slice(&self.context.to_bytes())
     }
 
     /// Records the response to the entry.
-    pub(crate) fn answered(self, error: Option<String>) {
+    pub fn answered(self, error: Option<String>) {
         let Self { traces, context, parent, others, start } = self;
         let end = traces.now();
         for other in others {

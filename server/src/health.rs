@@ -9,12 +9,12 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use quipu_formats::peer::peers_server::PeersServer;
+use quipu_node::RaftNode;
 use quipu_protocol::environment::States;
 use quipu_protocol::v1::cluster_server::ClusterServer;
 use quipu_protocol::v1::cursors_server::CursorsServer;
 use quipu_protocol::v1::operator_server::OperatorServer;
 use quipu_protocol::v1::records_server::RecordsServer;
-use quipu_raft::RaftNode;
 use tokio::sync::{Mutex, watch};
 use tonic::server::NamedService;
 use tonic_health::ServingStatus;

@@ -30,11 +30,11 @@ use hyper::body::{Bytes, Incoming as Body};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use quipu_node::PlacementError;
 use quipu_protocol::environment::{Environment, Listener};
 use quipu_protocol::transport::Incoming;
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::{NodeId, v1};
-use quipu_raft::PlacementError;
 use tokio_util::sync::CancellationToken;
 
 use crate::health::Health;

@@ -38,7 +38,7 @@ pub mod telemetry;
 
 pub use metrics::MetricsSnapshot;
 pub use pages::Pages;
-pub use quipu_raft::{Completeness, LogCopy, Recovered, RecoveryError, RecoveryMode};
+pub use quipu_node::{Completeness, LogCopy, Recovered, RecoveryError, RecoveryMode};
 pub use security::SecurityError;
 pub use server::{Failure, KvFactory, NodeEnvironment, Server, StartError, recover};
 pub use services::{Buffered, Login, Pipeline, Reader, Requests, Sender, Services};

@@ -247,7 +247,10 @@ mod tests {
 
     #[test]
     fn list_of_marks_matches_the_source_code() {
-        let mut found = sources::literals(&["storage/src", "raft/src", "server/src", "sdk/src"], "point!(");
+        let mut found = sources::literals(
+            &["storage/src", "raft/src", "server/state/src", "server/node/src", "server/src", "sdk/src"],
+            "point!(",
+        );
         found.extend(sources::literals(&["simulation/src"], ".mark("));
         let listed: BTreeSet<String> = ALL.iter().map(|(mark, _)| (*mark).to_owned()).collect();
         assert_eq!(found, listed, "marks in the sources, and marks in simulation/src/marks.rs");

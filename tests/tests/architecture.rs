@@ -24,7 +24,13 @@ const CRATES: &[(&str, &str, &[&str])] = &[
     ("storage/objects", "quipu-objects", &["quipu-protocol"]),
     ("storage/cloud", "quipu-cloud", &["quipu-objects"]),
     ("storage/rocksdb", "quipu-rocksdb", &["quipu-storage"]),
-    ("raft", "quipu-raft", &["quipu-objects", "quipu-protocol", "quipu-formats", "quipu-storage"]),
+    ("raft", "quipu-raft", &["quipu-protocol", "quipu-formats", "quipu-storage"]),
+    ("server/state", "quipu-state", &["quipu-protocol", "quipu-formats", "quipu-storage", "quipu-raft"]),
+    (
+        "server/node",
+        "quipu-node",
+        &["quipu-objects", "quipu-protocol", "quipu-formats", "quipu-storage", "quipu-raft", "quipu-state"],
+    ),
     ("sdk", "quipu-sdk", &["quipu-protocol"]),
     ("server/backup", "quipu-backup", &["quipu-protocol", "quipu-objects", "quipu-sdk"]),
     ("integrations/sqlite", "quipu-sqlite", &["quipu-sdk"]),
@@ -32,11 +38,20 @@ const CRATES: &[(&str, &str, &[&str])] = &[
     ("server/kafka", "quipu-kafka", &[]),
     ("server/cli/output", "quipu-output", &[]),
     ("server/cli/connection", "quipu-connection", &["quipu-sdk"]),
+    ("server/admin", "quipu-admin", &["quipu-backup", "quipu-sdk", "quipu-output"]),
     // The client commands use the SDK, and the server library has no command line.
     (
         "server/cli",
         "quipu-cli",
-        &["quipu-objects", "quipu-backup", "quipu-protocol", "quipu-sdk", "quipu-output", "quipu-connection"],
+        &[
+            "quipu-objects",
+            "quipu-backup",
+            "quipu-protocol",
+            "quipu-sdk",
+            "quipu-output",
+            "quipu-connection",
+            "quipu-admin",
+        ],
     ),
     (
         "server",
@@ -48,10 +63,12 @@ const CRATES: &[(&str, &str, &[&str])] = &[
             "quipu-formats",
             "quipu-storage",
             "quipu-raft",
+            "quipu-state",
+            "quipu-node",
             "quipu-sdk",
         ],
     ),
-    ("server/console", "quipu-console", &["quipu-sdk", "quipu-cli", "quipu-output"]),
+    ("server/console", "quipu-console", &["quipu-sdk", "quipu-admin", "quipu-output"]),
     (
         "server/quipu",
         "quipu",
@@ -63,6 +80,7 @@ const CRATES: &[(&str, &str, &[&str])] = &[
             "quipu-storage",
             "quipu-server",
             "quipu-sdk",
+            "quipu-admin",
             "quipu-cli",
             "quipu-console",
             "quipu-output",
@@ -79,6 +97,8 @@ const CRATES: &[(&str, &str, &[&str])] = &[
             "quipu-protocol",
             "quipu-storage",
             "quipu-raft",
+            "quipu-state",
+            "quipu-node",
             "quipu-sdk",
             "quipu-server",
             "quipu-postgres",
@@ -88,14 +108,27 @@ const CRATES: &[(&str, &str, &[&str])] = &[
     (
         "simulation/fuzz",
         "quipu-fuzz",
-        &["quipu-kafka", "quipu-protocol", "quipu-formats", "quipu-storage", "quipu-raft", "quipu-sdk", "quipu-server"],
+        &[
+            "quipu-kafka",
+            "quipu-protocol",
+            "quipu-formats",
+            "quipu-storage",
+            "quipu-raft",
+            "quipu-state",
+            "quipu-sdk",
+            "quipu-server",
+        ],
     ),
     ("server/embedded", "quipu-embedded", &["quipu-rocksdb", "quipu-storage", "quipu-server", "quipu-sdk"]),
     ("server/test-kit", "quipu-test", &["quipu-storage", "quipu-server", "quipu-sdk"]),
     ("integrations/locks", "quipu-locks", &["quipu-embedded"]),
     // Tests use the public interfaces of real processes.
     ("tests", "quipu-tests", &["quipu-protocol", "quipu-sdk", "quipu-postgres"]),
-    ("tests/bench", "quipu-bench", &["quipu", "quipu-protocol", "quipu-sdk", "quipu-cli", "quipu-output"]),
+    (
+        "tests/bench",
+        "quipu-bench",
+        &["quipu", "quipu-protocol", "quipu-sdk", "quipu-admin", "quipu-cli", "quipu-output"],
+    ),
 ];
 
 /// Engines and the directory that may name them.
@@ -166,6 +199,8 @@ fn each_storage_or_consensus_library_is_used_by_one_crate_only() {
 #[test]
 fn raft_answers_no_request_of_a_client_and_services_know_no_protocol() {
     for (path, source) in sources() {
+        let is_below_services =
+            ["raft/src", "server/state/src", "server/node/src"].iter().any(|directory| path.starts_with(directory));
         for (number, line) in source.lines().enumerate() {
             let code = line.split("//").next().unwrap_or_default();
             let place = format!("{}:{}", path.display(), number + 1);
@@ -173,7 +208,7 @@ fn raft_answers_no_request_of_a_client_and_services_know_no_protocol() {
             assert!(!names_tonic, "{place}: names tonic, which belongs to server/src/grpc");
             let names_node = path.starts_with("server/src/grpc") && code.contains("RaftNode");
             assert!(!names_node, "{place}: a protocol reaches the node only through the services");
-            for (at, _) in code.match_indices("v1::").filter(|_| path.starts_with("raft/src")) {
+            for (at, _) in code.match_indices("v1::").filter(|_| is_below_services) {
                 let named = code[at + "v1::".len()..].split(|c: char| !c.is_ascii_alphanumeric()).next();
                 assert!(!named.unwrap_or_default().ends_with("Request"), "{place}: names a request of the public API");
             }

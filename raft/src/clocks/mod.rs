@@ -131,7 +131,7 @@ impl NodeClock {
 
     /// The clock of a node with peers. The node uses its own time while that differs from the
     /// peers' median by at most `max_skew`.
-    pub(crate) fn among_peers(clock: Arc<dyn Clock>, max_skew: Duration) -> Self {
+    pub fn among_peers(clock: Arc<dyn Clock>, max_skew: Duration) -> Self {
         let now = clock.monotonic();
         let jumps = JumpDetector { since: now, at_zero_ms: at_zero(clock.wall(), now) };
         let known = PeerClocks { has_peers: false, clocks: BTreeMap::new(), is_skew_reported: false, jumps };

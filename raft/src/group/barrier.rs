@@ -51,7 +51,7 @@ impl<M: Machine> Group<M> {
     }
 
     /// Completes once this replica follows another one, if it leads now. Otherwise never completes.
-    pub(crate) fn is_succeeded(&self) -> impl Future<Output = ()> + Send + use<M> {
+    pub fn is_succeeded(&self) -> impl Future<Output = ()> + Send + use<M> {
         let mut metrics = self.inner.raft.server_metrics();
         let leads = metrics.borrow_watched().state == ServerState::Leader;
         async move {
@@ -146,8 +146,8 @@ impl<M: Machine> Group<M> {
     }
 
     /// Upper bound of the time since a majority last followed this replica. See
-    /// [`quorum_as_of`](Self::quorum_as_of).
-    pub(crate) fn majority_age(&self) -> Option<Duration> {
+    /// `quorum_as_of`.
+    pub fn majority_age(&self) -> Option<Duration> {
         let now = self.inner.environment.clock.monotonic();
         Some(now.saturating_sub(self.quorum_as_of(now)?))
     }

@@ -62,7 +62,7 @@ fn first_entry(founders: &BTreeMap<ReplicaId, NodeId>) -> Entry {
 
 /// Appends the entry `first`, which makes `key` on `node` the only member of its group. `command`
 /// follows, if there is one.
-pub(crate) async fn restart_alone(
+pub async fn restart_alone(
     journal: &Journal,
     key: ReplicaKey,
     node: NodeId,

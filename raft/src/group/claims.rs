@@ -171,7 +171,7 @@ impl<M: Machine> Group<M> {
     }
 
     /// Returns true if the leader's log has grown since the last call. The progress of a copy does not count.
-    pub(crate) fn has_grown(&self) -> bool {
+    pub fn has_grown(&self) -> bool {
         let end = self.inner.staleness.lock().furthest().max(self.inner.seen.reach.load(Ordering::Relaxed));
         (1..end).contains(&self.inner.seen.end.swap(end, Ordering::Relaxed))
     }

@@ -31,7 +31,7 @@ pub enum StartError {
 
 impl StartError {
     /// True if the replica may start once the key-value store has recovered.
-    pub(crate) fn is_transient(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(
             self,
             Self::Load(LoadError::Kv(error) | LoadError::Journal(JournalError::Index(error))) if error.is_transient()

@@ -55,17 +55,18 @@ impl<M: Machine> Group<M> {
     }
 
     /// Waits until this replica accepts commands, knows another leader, or has stopped.
-    pub(crate) async fn leader_known(&self) {
+    pub async fn leader_known(&self) {
         let mut metrics = self.inner.raft.metrics();
         while !self.knows_leader(&metrics.borrow_and_update()) && metrics.changed().await.is_ok() {}
     }
 
-    pub(crate) fn watch_roles(&self) -> RoleWatch {
+    /// Returns a watch of this replica's role and leader. It does not keep the replica running.
+    pub fn watch_roles(&self) -> RoleWatch {
         RoleWatch(self.inner.raft.server_metrics())
     }
 
     /// Records that the process of the leader of `term` has ended.
-    pub(crate) fn on_leader_lost(&self, term: Term) {
+    pub fn on_leader_lost(&self, term: Term) {
         let deadline = Some((term.get(), self.inner.environment.clock.monotonic() + MAX_WAIT));
         *self.inner.leader_wait.lock() = LeaderWait { lost: Some(term.get()), deadline };
     }
@@ -92,18 +93,18 @@ pub(super) fn wake_for_roles_only(raft: &Raft) {
 }
 
 /// Follows the role and the leader of a replica. Does not keep the replica running.
-pub(crate) struct RoleWatch(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>);
+pub struct RoleWatch(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>);
 
 impl RoleWatch {
     /// Term and node of the leader, if one is known.
-    pub(crate) fn leader(&self) -> Option<(Term, NodeId)> {
+    pub fn leader(&self) -> Option<(Term, NodeId)> {
         let metrics = self.0.borrow_watched();
         let member = metrics.membership_config.membership().get_node(metrics.current_leader.as_ref()?)?;
         Some((Term::new(metrics.vote.leader_id.term), member.node))
     }
 
     /// Waits for a change. Returns false once the replica has stopped.
-    pub(crate) async fn changed(&mut self) -> bool {
+    pub async fn changed(&mut self) -> bool {
         self.0.changed().await.is_ok()
     }
 }

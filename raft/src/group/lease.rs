@@ -116,7 +116,7 @@ impl<M: Machine> Group<M> {
     }
 
     /// True if this replica's majority was overdue at its last beat as a leader.
-    pub(crate) fn lacks_majority(&self) -> bool {
+    pub fn lacks_majority(&self) -> bool {
         self.inner.lease.is_in_doubt.load(Ordering::Relaxed)
     }
 

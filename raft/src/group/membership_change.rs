@@ -6,7 +6,7 @@ use quipu_protocol::{NodeId, ReplicaId};
 
 /// A change of a group's membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum MembershipChange {
+pub enum MembershipChange {
     /// Adds a learner.
     AddLearner {
         /// The learner.

@@ -72,18 +72,18 @@ use slow_votes::SlowVotes;
 
 pub(crate) use admission::MAX_TERM_STEP;
 pub use bootstrap::bootstrap;
-pub(crate) use bootstrap::restart_alone;
+pub use bootstrap::restart_alone;
 pub(crate) use claims::PendingClaim;
 pub use errors::{BarrierError, ProposeError, StartError, StopReason};
-pub(crate) use membership_change::MembershipChange;
+pub use membership_change::MembershipChange;
 pub use options::{GroupOptions, OptionsError};
-pub(crate) use pacing::Standing;
+pub use pacing::Standing;
 pub use peer_space::PeerSpace;
 pub(crate) use readers::Readers;
 pub(crate) use spare::SpareFollower;
 pub use staleness::Staleness;
 pub use status::{GroupStatus, Membership, Role};
-pub(crate) use succession::{ElectionState, is_successor};
+pub use succession::{ElectionState, is_successor};
 
 /// One running replica. Clones are handles to the same one. The replica stops by
 /// [`shutdown`](Self::shutdown) or when the last handle is dropped.
@@ -243,11 +243,14 @@ impl<M: Machine> Group<M> {
         scope(&self.inner.environment, future)
     }
 
-    pub(crate) fn readers(&self) -> &Readers {
+    /// Recent and waiting readers of this replica.
+    pub fn readers(&self) -> &Readers {
         &self.inner.readers
     }
 
-    pub(crate) fn spare(&self) -> &Arc<SpareFollower> {
+    /// State of the pauses in which this replica, as a leader, sends no appends to a follower that the majority does
+    /// not need.
+    pub fn spare(&self) -> &Arc<SpareFollower> {
         &self.inner.spare
     }
 
@@ -265,13 +268,13 @@ impl<M: Machine> Group<M> {
     }
 
     /// Like [`propose`](Self::propose), for a command whose outcome is a `T`.
-    pub(crate) async fn outcome_of<T: Outcome<M::Reply>>(&self, command: Command) -> Result<T, ProposeError> {
+    pub async fn outcome_of<T: Outcome<M::Reply>>(&self, command: Command) -> Result<T, ProposeError> {
         self.propose(command).await.map(T::of)
     }
 
     /// Submits a command, in order with other calls, and returns a future of its result. An
     /// error here means that nothing was proposed. `waited` is the time that its appends have spent in their queue, if it has any.
-    pub(crate) async fn submit(
+    pub async fn submit(
         &self,
         command: Command,
         waited: Option<Duration>,
@@ -331,7 +334,7 @@ impl<M: Machine> Group<M> {
     }
 
     /// The applied state. It does not keep the replica running.
-    pub(crate) fn state(&self) -> &Arc<Shared<M>> {
+    pub fn state(&self) -> &Arc<Shared<M>> {
         &self.inner.shared
     }
 
@@ -353,18 +356,18 @@ impl<M: Machine> Group<M> {
 
     /// Highest index that this replica knows to be committed. Unlike [`staleness`](Self::staleness), it
     /// covers entries without records too.
-    pub(crate) fn known_commit(&self) -> u64 {
+    pub fn known_commit(&self) -> u64 {
         let own = self.status().committed.map_or(0, |id| id.index.get());
         self.inner.reported_commit.load(Ordering::Relaxed).max(own)
     }
 
     /// Waits until the age of the state is known.
-    pub(crate) async fn wait_for_age(&self) {
+    pub async fn wait_for_age(&self) {
         self.wait_until_age(|as_of| as_of.is_some()).await;
     }
 
     /// Lets a follower that nobody has read catch up to `max_age`, or to this moment. Gives up if its leader is silent.
-    pub(crate) async fn catch_up_for_first_reader(&self, max_age: Duration) {
+    pub async fn catch_up_for_first_reader(&self, max_age: Duration) {
         let clock = &self.inner.environment.clock;
         let readers = &self.inner.readers;
         let asked = clock.monotonic();
@@ -457,18 +460,18 @@ impl<M: Machine> Group<M> {
 
     /// Like [`save_state`](Self::save_state), but postpones a large state until the entries since the
     /// last save are as large.
-    pub(crate) fn save_state_if_worthwhile(&self) -> Result<(), KvError> {
+    pub fn save_state_if_worthwhile(&self) -> Result<(), KvError> {
         if self.inner.shared.is_worth_saving() { self.save_state() } else { Ok(()) }
     }
 
     /// True if the key-value store may have lost rows of the machine. They are restored soon.
-    pub(crate) fn lacks_rows(&self) -> bool {
+    pub fn lacks_rows(&self) -> bool {
         self.inner.shared.lacks_rows()
     }
 
     /// Compacts the log up to the last applied entry, however few bytes that frees. Does
     /// nothing if the machine has to keep applied entries.
-    pub(crate) async fn purge_applied(&self) {
+    pub async fn purge_applied(&self) {
         let applied = *self.inner.shared.applied().borrow();
         let Some(applied) = applied.filter(|_| M::COMPACTION_POINT == CompactionPoint::Applied) else { return };
         // After a start, openraft takes the state in memory for a snapshot, and would ask for none.
@@ -483,7 +486,7 @@ impl<M: Machine> Group<M> {
     ///
     /// # Errors
     /// If the journal fails.
-    pub(crate) async fn persist_state(&self) -> std::io::Result<()> {
+    pub async fn persist_state(&self) -> std::io::Result<()> {
         self.inner.shared.keep().await
     }
 

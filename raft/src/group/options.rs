@@ -59,12 +59,12 @@ pub struct OptionsError {
 impl GroupOptions {
     /// Longest wait for the answer to a heartbeat or to a request for a vote. It is shorter than an
     /// election timeout, so that a lost request can be repeated.
-    pub(crate) fn control_deadline(&self) -> Duration {
+    pub fn control_deadline(&self) -> Duration {
         self.election_min * 4 / 5
     }
 
     /// Converts the options to openraft's configuration.
-    pub(crate) fn config(&self) -> Result<Config, OptionsError> {
+    pub fn config(&self) -> Result<Config, OptionsError> {
         let refuse = |reason: &str| Err(OptionsError { reason: reason.to_owned() });
         if self.heartbeat.is_zero() {
             return refuse("heartbeat must be more than 0");

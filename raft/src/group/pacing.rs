@@ -34,17 +34,22 @@ const TIMER_LEAD_BEATS: u64 = 2;
 
 /// Position of a replica at a beat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub enum Standing {
+    /// Leads its group.
     Leading,
     /// Has accepted a heartbeat of the node `leader` `missed` whole intervals ago. Without a leader,
     /// it has just started.
     Following {
+        /// Node of the leader; `None` if the replica has accepted no heartbeat since its start.
         leader: Option<NodeId>,
+        /// Number of whole intervals without a heartbeat. After a start, the count begins above 0.
         missed: u64,
     },
     /// Knows no leader, or is about to reach its election timeout.
     Overdue {
+        /// Node of the leader; `None` if none is known, or the replica has accepted no heartbeat since its start.
         leader: Option<NodeId>,
+        /// Number of whole intervals without a heartbeat. After a start, the count begins above 0.
         missed: u64,
     },
 }
@@ -112,18 +117,18 @@ impl MissedBeats {
 
 impl GroupOptions {
     /// Number of missed beats after which the first follower campaigns.
-    pub(crate) fn beats_until_election(&self) -> u64 {
+    pub fn beats_until_election(&self) -> u64 {
         let beats = (self.election_max + self.election_min).as_nanos().div_ceil(self.heartbeat.as_nanos());
         u64::try_from(beats).unwrap_or(u64::MAX)
     }
 
     /// Number of beats after this one at which a follower is not overdue yet, if it has `missed` so many.
-    pub(crate) fn beats_to_spare(&self, missed: u64) -> u64 {
+    pub fn beats_to_spare(&self, missed: u64) -> u64 {
         self.beats_until_election().saturating_sub(missed + TIMER_LEAD_BEATS + 1)
     }
 
     /// Largest number of beats between two heartbeats of a leader. It is at least 2.
-    pub(crate) fn max_heartbeat_stride(&self) -> u64 {
+    pub fn max_heartbeat_stride(&self) -> u64 {
         u64::try_from(self.election_min.as_nanos() / self.heartbeat.as_nanos()).unwrap_or(u64::MAX)
     }
 }
@@ -138,7 +143,7 @@ fn candidate(voters: impl Iterator<Item = u64>, leader: u64, turn: u64) -> Optio
 impl<M: Machine> Group<M> {
     /// Counts a beat. After the first call, it has to be called once in each heartbeat interval, and
     /// an overdue replica needs [`allow_campaign`](Self::allow_campaign) after it.
-    pub(crate) fn count_beat(&self) -> Standing {
+    pub fn count_beat(&self) -> Standing {
         let missed = self.inner.missed_beats.on_beat();
         self.inner.readers.on_beat();
         let (leads, leader) = {
@@ -162,7 +167,7 @@ impl<M: Machine> Group<M> {
     }
 
     /// Makes up for the last `beats` calls of [`count_beat`](Self::count_beat), which were due in each `interval`.
-    pub(crate) fn count_skipped_beats(&self, beats: u64, interval: Duration, now: Duration) {
+    pub fn count_skipped_beats(&self, beats: u64, interval: Duration, now: Duration) {
         self.inner.missed_beats.on_skipped(beats, || {
             let silence = self.last_heartbeat().map_or(Duration::ZERO, |at| now.saturating_sub(at));
             u64::try_from(silence.as_nanos() / interval.as_nanos()).unwrap_or(u64::MAX)
@@ -176,12 +181,13 @@ impl<M: Machine> Group<M> {
         metrics.state == ServerState::Leader && membership.non_write_voter_ids().any(|id| id == replica.get())
     }
 
-    pub(crate) fn leads(&self) -> bool {
+    /// True if this replica has the role of the leader. No majority confirms that for this call.
+    pub fn leads(&self) -> bool {
         self.inner.server_metrics.borrow_watched().state == ServerState::Leader
     }
 
     /// True if the group has no other member.
-    pub(crate) fn is_alone(&self) -> bool {
+    pub fn is_alone(&self) -> bool {
         self.inner.server_metrics.borrow_watched().membership_config.nodes().nth(1).is_none()
     }
 
@@ -205,13 +211,13 @@ impl<M: Machine> Group<M> {
     }
 
     /// Sends openraft's heartbeats, as a leader.
-    pub(crate) fn send_heartbeats(&self) {
+    pub fn send_heartbeats(&self) {
         // A replica whose queue is full, or that has stopped, must not delay the others.
         let _ = unconstrained(self.inner.raft.trigger().heartbeat()).now_or_never();
     }
 
     /// Lets this replica start elections until the next beat, or keeps it from that.
-    pub(crate) fn allow_campaign(&self, is_allowed: bool) {
+    pub fn allow_campaign(&self, is_allowed: bool) {
         let raft = &self.inner.raft;
         let is_allowed = is_allowed && !self.inner.slow_votes.are_awaited();
         self.set_timer(is_allowed && !self.has_turns_left());

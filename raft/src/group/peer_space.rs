@@ -46,24 +46,25 @@ impl PeerSpace {
     }
 
     /// The shortage in the last report of `node`, however old that is.
-    pub(crate) fn low_space(&self, node: NodeId) -> Option<LowSpace> {
+    pub fn low_space(&self, node: NodeId) -> Option<LowSpace> {
         self.is_any_low().then(|| self.0.last.lock().get(&node)?.1).flatten()
     }
 
     /// True if `node` has lately reported enough space.
-    pub(crate) fn has_space(&self, node: NodeId) -> bool {
+    pub fn has_space(&self, node: NodeId) -> bool {
         let now = self.0.clock.monotonic();
         let last = self.0.last.lock();
         last.get(&node).is_some_and(|(at, low)| low.is_none() && now.saturating_sub(*at) < self.0.max_age)
     }
 
-    pub(crate) fn is_any_low(&self) -> bool {
+    /// True if the last report of any peer shows low space, however old it is.
+    pub fn is_any_low(&self) -> bool {
         self.0.is_any_low.load(Ordering::Relaxed)
     }
 
     /// A follower that lacks space, if `leader` has no majority without those that do, and without those
     /// for which `keeps_up` is false.
-    pub(crate) fn needed_follower(
+    pub fn needed_follower(
         &self,
         membership: &Membership,
         leader: ReplicaId,
@@ -82,7 +83,7 @@ impl PeerSpace {
 impl<M: Machine> Group<M> {
     /// Waits until the voters with space have the entries that are committed now, if they are needed for a
     /// majority. Returns a follower that lacks space if that takes too long.
-    pub(crate) async fn wait_for_voters_with_space(&self, space: &PeerSpace) -> Option<(NodeId, LowSpace)> {
+    pub async fn wait_for_voters_with_space(&self, space: &PeerSpace) -> Option<(NodeId, LowSpace)> {
         let committed = self.status().committed;
         let needed = || {
             let GroupStatus { role, membership, matched, .. } = self.status();

@@ -11,7 +11,7 @@ use crate::machine::Machine;
 impl<M: Machine> Group<M> {
     /// Returns the last entry if `last == durable == applied`, it is of the current term, and
     /// nothing is left to compact.
-    pub(crate) fn quiet_at(&self) -> Option<EntryId> {
+    pub fn quiet_at(&self) -> Option<EntryId> {
         let held = self.inner.journal.replica(self.inner.key)?;
         let is_stored = held.durable == held.last && *self.applied().borrow() == held.last;
         // openraft never resumes a purge that it has postponed as a leader: see `unload`.
@@ -21,19 +21,19 @@ impl<M: Machine> Group<M> {
     }
 
     /// True until the compaction has processed all applied entries.
-    pub(crate) fn is_compacting(&self) -> bool {
+    pub fn is_compacting(&self) -> bool {
         let applied = *self.applied().borrow();
         *self.inner.compaction_idle_at.lock() != applied
     }
 
     /// Time at which this replica last answered a heartbeat; `None` before the first one.
-    pub(crate) fn last_heartbeat(&self) -> Option<Duration> {
+    pub fn last_heartbeat(&self) -> Option<Duration> {
         self.inner.staleness.lock().last_heartbeat()
     }
 
     /// Like [`shutdown`](Self::shutdown), but also waits for the tasks that write to the journal
     /// or to the key-value store. Returns false if the state was not saved.
-    pub(crate) async fn unload(&self) -> bool {
+    pub async fn unload(&self) -> bool {
         drop(self.inner.compaction.lock().take());
         let is_saved = self.stop_and_save().await;
         // Fails as the channel closes.

@@ -11,7 +11,7 @@ const NEW_BEATS: u64 = 16;
 
 /// Counts the beats since the last read of one replica.
 #[derive(Default)]
-pub(crate) struct Readers {
+pub struct Readers {
     beats: Arc<AtomicU64>,
     /// Beats that are left of [`NEW_BEATS`].
     new_for: AtomicU64,
@@ -19,12 +19,12 @@ pub(crate) struct Readers {
 }
 
 /// Counts as a reader until it is dropped.
-pub(crate) struct WaitingReader {
+pub struct WaitingReader {
     _beats: Arc<AtomicU64>,
 }
 
 impl Readers {
-    pub(crate) fn on_read(&self) {
+    pub fn on_read(&self) {
         if self.beats.swap(0, Ordering::Relaxed) >= EXPECTED_BEATS {
             self.new_for.store(NEW_BEATS, Ordering::Relaxed);
         }
@@ -35,7 +35,7 @@ impl Readers {
         self.new_for.load(Ordering::Relaxed) > 0
     }
 
-    pub(crate) fn wait(&self) -> WaitingReader {
+    pub fn wait(&self) -> WaitingReader {
         self.on_read();
         WaitingReader { _beats: Arc::clone(&self.beats) }
     }
@@ -48,7 +48,7 @@ impl Readers {
     }
 
     /// Records that the node itself reads the replica, for as long as it runs.
-    pub(crate) fn add_node(&self) {
+    pub fn add_node(&self) {
         self.is_internal.store(true, Ordering::Relaxed);
     }
 

@@ -72,7 +72,7 @@ impl<M: Machine> Group<M> {
 
     /// True if this follower has no room for the entries through `index`, and has freed everything
     /// that they trim.
-    pub(crate) fn waits_for_space(&self, index: u64) -> bool {
+    pub fn waits_for_space(&self, index: u64) -> bool {
         let SpaceGate { journal, refusals, .. } = &*self.inner.space_gate;
         let knows = self.inner.shared.reported().is_some_and(|reported| reported.applied >= index);
         journal.low_space().is_some() && refusals.lock().is_behind && knows && !self.is_compacting()

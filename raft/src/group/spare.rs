@@ -48,7 +48,7 @@ const MAX_WITHHELD_BYTES: u64 = 768 << 10;
 
 /// Shared by a leader's proposals and its streams of appends.
 #[derive(Default)]
-pub(crate) struct SpareFollower {
+pub struct SpareFollower {
     pace: Mutex<Pace>,
     resumed: Notify,
 }
@@ -149,7 +149,7 @@ impl SpareFollower {
     }
 
     /// Records that an entry was committed `delay` after its proposal.
-    pub(crate) fn on_commit(&self, delay: Duration) {
+    pub fn on_commit(&self, delay: Duration) {
         let mut pace = self.pace.lock();
         // It falls faster than it rises, so that one slow commit hardly delays the next.
         pace.delay =

@@ -31,7 +31,8 @@ pub struct Membership {
 }
 
 impl Membership {
-    pub(crate) fn of(stored: &StoredMembership) -> Self {
+    /// Converts a membership as openraft stores it.
+    pub fn of(stored: &StoredMembership) -> Self {
         let configs = stored.membership().get_joint_config();
         Self {
             set_at: stored.log_id().as_ref().map(types::entry_id),

@@ -13,15 +13,16 @@ use crate::types::{RaftLogId, Vote};
 
 /// State of a replica that decides an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ElectionState {
-    pub(crate) vote: Vote,
+pub struct ElectionState {
+    /// Newest vote of the replica.
+    pub vote: Vote,
     /// Last entry of its log.
     pub(crate) last: Option<RaftLogId>,
 }
 
 /// Returns true if `me` should campaign at once. `states` has the replicas that have lost the
 /// leader's node, `me` included. `voters` is one set, or two during a change of the membership.
-pub(crate) fn is_successor(
+pub fn is_successor(
     me: ReplicaId,
     voters: &[BTreeSet<ReplicaId>],
     states: &BTreeMap<ReplicaId, ElectionState>,

@@ -41,20 +41,20 @@ use quipu_storage::{Kv, KvError, Space};
 
 use crate::types::TypeConfig;
 
-pub(crate) use saved::{keys, read_saved, remove, row_key};
-pub(crate) use store::Shared;
+pub use saved::{keys, read_saved, remove, row_key};
+pub use store::Shared;
 pub use store::{MachineStore, SnapshotBuilder};
-pub(crate) use time::GroupTime;
+pub use time::GroupTime;
 
 /// A handle to a running replica. Every call into it has to run inside
 /// [`scope`](crate::runtime::scope).
 pub type Raft = openraft::Raft<TypeConfig, MachineStore>;
 
 /// Version of the rules by which all machines apply commands. Every command names it.
-pub(crate) const RULES: u32 = 0;
+pub const RULES: u32 = 0;
 
 /// Fails if a command names other rules than [`RULES`]. That stops the replica.
-pub(crate) fn check_rules(what: &'static str, rules: u32) -> Result<(), MachineError> {
+pub fn check_rules(what: &'static str, rules: u32) -> Result<(), MachineError> {
     match rules {
         RULES => Ok(()),
         _ => Err(MachineError::new(

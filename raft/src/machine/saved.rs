@@ -34,7 +34,7 @@ pub(crate) struct SavedState {
 }
 
 /// Key of a row in Kv: the replica's key, followed by the row's own.
-pub(crate) fn row_key(key: ReplicaKey, row: [u8; 8]) -> [u8; 24] {
+pub fn row_key(key: ReplicaKey, row: [u8; 8]) -> [u8; 24] {
     let mut bytes = [0; 24];
     bytes[..16].copy_from_slice(&state_key(key));
     bytes[16..].copy_from_slice(&row);
@@ -98,7 +98,7 @@ impl SavedState {
 
 /// Returns true if `value` is a valid saved state. Encoding and decoding it again must not change
 /// it.
-pub(crate) fn read_saved(value: Bytes) -> bool {
+pub fn read_saved(value: Bytes) -> bool {
     let Ok(saved) = SavedState::decode(value) else { return false };
     let encoded = saved.encode();
     let again = SavedState::decode(encoded.clone().into()).expect("what was written can be read");
@@ -107,14 +107,14 @@ pub(crate) fn read_saved(value: Bytes) -> bool {
 }
 
 /// Deletes everything that `kv` stores for `key`.
-pub(crate) fn remove(kv: &dyn Kv, key: ReplicaKey) -> Result<(), KvError> {
+pub fn remove(kv: &dyn Kv, key: ReplicaKey) -> Result<(), KvError> {
     let mut batch = Batch::new();
     forget(key, &mut batch);
     kv.write(batch)
 }
 
 /// Replicas that have a saved state in `kv`.
-pub(crate) fn keys(kv: &dyn Kv) -> Result<Vec<ReplicaKey>, KvError> {
+pub fn keys(kv: &dyn Kv) -> Result<Vec<ReplicaKey>, KvError> {
     // One past the last possible key.
     let end = [0xff; 17];
     let mut start = Vec::new();

@@ -29,7 +29,7 @@ const PUT_BACK_MS: i64 = 60_000;
 
 /// The time of one group; the default is that of a group without commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct GroupTime {
+pub struct GroupTime {
     now: Timestamp,
     /// Reference for the next stamp.
     last_stamp: Timestamp,
@@ -37,17 +37,17 @@ pub(crate) struct GroupTime {
 
 impl GroupTime {
     /// The time as of the last entry.
-    pub(crate) fn now(self) -> Timestamp {
+    pub fn now(self) -> Timestamp {
         self.now
     }
 
     /// Stamp of an entry that does not advance the time.
-    pub(crate) fn standstill(self) -> Stamp {
+    pub fn standstill(self) -> Stamp {
         Stamp { at: self.last_stamp, steady_ms: 0 }
     }
 
     /// Applies the stamp of an entry.
-    pub(crate) fn advance(&mut self, stamp: Stamp) {
+    pub fn advance(&mut self, stamp: Stamp) {
         let now = self.at(stamp);
         assert!(now >= self.now, "group time went back from {:?} to {now:?}", self.now);
         if *self != Self::default() {
@@ -61,12 +61,12 @@ impl GroupTime {
 
     /// Returns true if the clock was set back since the last entry. The time stands still until
     /// the next one.
-    pub(crate) fn is_put_back(self, stamp: Stamp) -> bool {
+    pub fn is_put_back(self, stamp: Stamp) -> bool {
         self.last_stamp.get().saturating_sub(stamp.at.get()) > PUT_BACK_MS
     }
 
     /// Time after an entry with this stamp.
-    pub(crate) fn at(self, stamp: Stamp) -> Timestamp {
+    pub fn at(self, stamp: Stamp) -> Timestamp {
         if self == Self::default() {
             return self.now.max(stamp.at);
         }
@@ -76,18 +76,18 @@ impl GroupTime {
     }
 
     /// Converts a group time to the leader's clock.
-    pub(crate) fn by_clock(self, time: Timestamp) -> Timestamp {
+    pub fn by_clock(self, time: Timestamp) -> Timestamp {
         let ahead = self.last_stamp.get().saturating_sub(self.now.get());
         Timestamp::new(time.get().saturating_add(ahead))
     }
 
     /// Encodes the time and the last stamp for a snapshot.
-    pub(crate) fn snapshot(self) -> (i64, i64) {
+    pub fn snapshot(self) -> (i64, i64) {
         (self.now.get(), self.last_stamp.get())
     }
 
     /// Decodes the result of [`snapshot`](Self::snapshot).
-    pub(crate) fn from_snapshot(time: i64, last_stamp: i64) -> Self {
+    pub fn from_snapshot(time: i64, last_stamp: i64) -> Self {
         Self { now: Timestamp::new(time), last_stamp: Timestamp::new(last_stamp) }
     }
 }

@@ -10,7 +10,7 @@ use crate::types::TypeConfig;
 pub(crate) const PIECE_BYTES: usize = 256 << 10;
 
 /// Largest request or reply, in bytes: one entry with a batch of 64 MiB, and its metadata.
-pub(crate) const MAX_MESSAGE_BYTES: usize = 80 << 20;
+pub const MAX_MESSAGE_BYTES: usize = 80 << 20;
 
 /// Largest total size of the incomplete requests that a receiver holds for one stream, in
 /// bytes. A sender starts no request that would exceed it.
@@ -40,7 +40,7 @@ pub(crate) const MAX_CLAIMS: usize = 65_536;
 /// Largest number of appends of one group that are in flight to one replica.
 pub(crate) const MAX_APPENDS_IN_FLIGHT: usize = 64;
 /// Largest total size of these appends, in bytes. A single larger append is sent by itself.
-pub(crate) const MAX_APPEND_BYTES_IN_FLIGHT: usize = 8 << 20;
+pub const MAX_APPEND_BYTES_IN_FLIGHT: usize = 8 << 20;
 
 /// Size of an entry for [`MAX_APPEND_BYTES_IN_FLIGHT`], in bytes.
 pub(crate) fn payload_bytes(entry: &<TypeConfig as RaftTypeConfig>::Entry) -> usize {
@@ -57,7 +57,7 @@ pub(crate) const MAX_BUNDLE_PIECES: usize = 1024;
 pub(crate) const STREAM_QUEUE: usize = 4;
 
 /// Longest time to open a stream, including the peer's introduction.
-pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+pub const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Longest first pause before a stream is opened again. The pause is drawn from half of this to
 /// all of it. It doubles with each failure, up to [`MAX_BACKOFF`].

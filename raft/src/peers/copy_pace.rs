@@ -20,7 +20,7 @@ const MAX_CREDIT: Duration = Duration::from_millis(2);
 
 /// Shared by all copies of a node.
 #[derive(Default)]
-pub(crate) struct CopyPace(Mutex<State>);
+pub struct CopyPace(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -31,7 +31,7 @@ struct State {
 
 impl CopyPace {
     /// Sets the rates in bytes per second; `None` for no limit.
-    pub(crate) fn set_rates(&self, always: Option<u64>, while_busy: Option<u64>) {
+    pub fn set_rates(&self, always: Option<u64>, while_busy: Option<u64>) {
         for (limit, rate) in self.0.lock().limits.iter_mut().zip([always, while_busy]) {
             if limit.0 != rate {
                 *limit = (rate, RateLimiter::default());
@@ -40,16 +40,16 @@ impl CopyPace {
     }
 
     /// Records that clients append to a log of this node.
-    pub(crate) fn record_append(&self, now: Duration) {
+    pub fn record_append(&self, now: Duration) {
         self.0.lock().busy_until = now + BUSY_FOR;
     }
 
-    pub(crate) fn is_busy(&self, now: Duration) -> bool {
+    pub fn is_busy(&self, now: Duration) -> bool {
         now < self.0.lock().busy_until
     }
 
     /// Waits until `bytes` may be copied. `is_peer_busy` returns `None` once they need not wait any more.
-    pub(crate) async fn admit(&self, clock: &dyn Clock, bytes: u64, is_peer_busy: impl Fn() -> Option<bool>) {
+    pub async fn admit(&self, clock: &dyn Clock, bytes: u64, is_peer_busy: impl Fn() -> Option<bool>) {
         while let Some(wait) = is_peer_busy().and_then(|is_busy| self.charge(clock.monotonic(), bytes, is_busy).err()) {
             point!("copy-delayed");
             clock.sleep(wait.min(RECHECK_INTERVAL)).await;

@@ -35,7 +35,7 @@ const MAX_STARTS: u64 = 1 << 32;
 
 /// Refuses a number of starts that no disk can have. Recorded, it would make the disk's next start
 /// seem to be one of an old copy.
-pub(crate) fn check_starts(node: u64, starts: u64) -> Result<(), Refusal> {
+pub fn check_starts(node: u64, starts: u64) -> Result<(), Refusal> {
     match starts {
         0..=MAX_STARTS => Ok(()),
         _ => Err(refusal(
@@ -92,7 +92,7 @@ struct ReportedJournal {
 
 /// Receives the reports on its disk that an admitted peer sends with each message.
 #[derive(Clone)]
-pub(crate) struct DiskReports {
+pub struct DiskReports {
     commit: Arc<AtomicU64>,
     last_message: Arc<AtomicU64>,
     newest_boot: Arc<AtomicU64>,
@@ -396,7 +396,7 @@ fn micros(time: Duration) -> u64 {
 }
 
 /// Creates a refusal.
-pub(crate) fn refusal(reason: refusal::Reason, message: impl Into<String>) -> Refusal {
+pub fn refusal(reason: refusal::Reason, message: impl Into<String>) -> Refusal {
     Refusal { reason: reason.into(), message: message.into(), leader: 0 }
 }
 

@@ -26,7 +26,7 @@ impl Peers {
 
     /// Waits until the last stream of some peers has ended since the previous call, and returns
     /// these peers.
-    pub(crate) async fn take_disconnected(&self) -> BTreeSet<NodeId> {
+    pub async fn take_disconnected(&self) -> BTreeSet<NodeId> {
         // The sender is in `self`, so that this cannot fail.
         let _ = self.disconnected.subscribe().wait_for(|nodes| !nodes.is_empty()).await;
         self.disconnected.send_replace(BTreeSet::new())
@@ -34,7 +34,7 @@ impl Peers {
 
     /// Returns true if all streams of `node` have ended, and its address refuses connections.
     /// No more entries arrive from it then. Takes at most the deadline of a control request.
-    pub(crate) async fn is_down(&self, node: NodeId) -> bool {
+    pub async fn is_down(&self, node: NodeId) -> bool {
         let Some(address) = self.address(node) else { return false };
         let check = async {
             if !self.refuses_connections(&address).await {

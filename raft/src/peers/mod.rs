@@ -23,11 +23,11 @@
 //! - A replica answers only messages for its own id, and runs only while the catalog, as this node knows it, lists the
 //!   node's present disk.
 
-pub(crate) mod bounds;
+pub mod bounds;
 mod copy_pace;
 mod disk_history;
 mod framing;
-pub(crate) mod heartbeats;
+pub mod heartbeats;
 mod inbound;
 mod liveness;
 mod outbound;
@@ -63,25 +63,25 @@ use outbound::link::Link;
 use outbound::vetoes::Vetoes;
 use routes::Routes;
 
-pub(crate) use disk_history::{DiskReports, check_starts, refusal};
+pub use disk_history::{DiskReports, check_starts, refusal};
 pub(crate) use framing::pieces::{Arrived, Incoming};
-pub(crate) use framing::{StreamKind, bundles, convert};
-pub(crate) use inbound::registry::{LocalReplica, Registry, SleepControl};
-pub(crate) use inbound::{requests, stream};
-pub(crate) use outbound::network::GroupNetwork;
+pub use framing::{StreamKind, bundles, convert};
+pub use inbound::registry::{LocalReplica, Registry, SleepControl};
+pub use inbound::{requests, stream};
+pub use outbound::network::GroupNetwork;
 
 /// Deadlines of requests to peers.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Deadlines {
+pub struct Deadlines {
     /// Longest time for the answer to a control request. It is shorter than an election
     /// timeout, so that a lost vote request can be repeated.
-    pub(crate) control: Duration,
+    pub control: Duration,
     /// Longest time for which a data request may make no progress.
-    pub(crate) data: Duration,
+    pub data: Duration,
 }
 
 /// This node among its peers: its identity, their addresses, and the connections to them.
-pub(crate) struct Peers {
+pub struct Peers {
     this: Weak<Self>,
     environment: Environment,
     deadlines: Deadlines,
@@ -116,7 +116,9 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    pub(crate) fn new(
+    /// Creates the peers of the node `me`, without connections yet. With `relays_connections`, the node reaches a peer
+    /// through a third node while their link is cut, and relays for others.
+    pub fn new(
         environment: Environment,
         deadlines: Deadlines,
         clock: NodeClock,
@@ -156,42 +158,43 @@ impl Peers {
     }
 
     /// This node's introduction to its peers.
-    pub(crate) fn me(&self) -> Introduction {
+    pub fn me(&self) -> Introduction {
         self.me.read().clone()
     }
 
     /// Number of this node.
-    pub(crate) fn node(&self) -> NodeId {
+    pub fn node(&self) -> NodeId {
         NodeId::new(self.me.read().node)
     }
 
     /// Cluster of this node; `None` until it has created or joined one.
-    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+    pub fn cluster(&self) -> Option<ClusterId> {
         let cluster = self.me.read().cluster_id;
         (cluster != 0).then_some(ClusterId::new(cluster))
     }
 
     /// Changes this node's introduction to its peers.
-    pub(crate) fn introduce(&self, change: impl FnOnce(&mut Introduction)) {
+    pub fn introduce(&self, change: impl FnOnce(&mut Introduction)) {
         change(&mut self.me.write());
     }
 
     /// Local replicas that peers can address.
-    pub(crate) fn registry(&self) -> &Registry {
+    pub fn registry(&self) -> &Registry {
         &self.registry
     }
 
-    pub(crate) fn environment(&self) -> &Environment {
+    /// Environment in which this node runs.
+    pub fn environment(&self) -> &Environment {
         &self.environment
     }
 
     /// This node's clock, compared with the clocks of its peers.
-    pub(crate) fn clock(&self) -> &NodeClock {
+    pub fn clock(&self) -> &NodeClock {
         &self.clock
     }
 
     /// Free space on the disks of the peers.
-    pub(crate) fn space(&self) -> &PeerSpace {
+    pub fn space(&self) -> &PeerSpace {
         &self.space
     }
 
@@ -209,19 +212,19 @@ impl Peers {
     }
 
     /// Address of `node`, if known.
-    pub(crate) fn address(&self, node: NodeId) -> Option<String> {
+    pub fn address(&self, node: NodeId) -> Option<String> {
         self.addresses.read().get(&node).cloned()
     }
 
     /// All known nodes except this one.
-    pub(crate) fn others(&self) -> Vec<NodeId> {
+    pub fn others(&self) -> Vec<NodeId> {
         let me = self.node();
         self.addresses.read().keys().copied().filter(|node| *node != me).collect()
     }
 
     /// Sets the address of `node`. Requests in flight to its former address continue until they
     /// fail.
-    pub(crate) fn set_address(&self, node: NodeId, address: &str) {
+    pub fn set_address(&self, node: NodeId, address: &str) {
         if node != self.node() {
             self.clock.expect_peers();
         }
@@ -232,7 +235,7 @@ impl Peers {
     }
 
     /// Updates the records of a node from the catalog.
-    pub(crate) fn update_node(
+    pub fn update_node(
         &self,
         node: NodeId,
         incarnation: Incarnation,
@@ -243,17 +246,18 @@ impl Peers {
         self.disk_history.lock().update_node(node, incarnation, count, boot, retired);
     }
 
-    pub(crate) fn copy_pace(&self) -> &CopyPace {
+    /// Limit of the rate at which this node copies logs for new replicas.
+    pub fn copy_pace(&self) -> &CopyPace {
         &self.copy_pace
     }
 
     /// Refuses the `disks` of a removed node from now on.
-    pub(crate) fn refuse_removed(&self, node: NodeId, disks: &BTreeSet<Incarnation>) {
+    pub fn refuse_removed(&self, node: NodeId, disks: &BTreeSet<Incarnation>) {
         self.disk_history.lock().remove_node(node, disks);
     }
 
     /// Forgets the address and the clock of a node that has left the cluster, and ends the links to it.
-    pub(crate) fn forget_node(&self, node: NodeId) {
+    pub fn forget_node(&self, node: NodeId) {
         self.addresses.write().remove(&node);
         self.links.lock().retain(|(to, _), _| *to != node);
         self.routes.forget(node);
@@ -261,7 +265,7 @@ impl Peers {
     }
 
     /// Admits a node of this cluster that runs on its newest disk.
-    pub(crate) fn admit(&self, from: &Introduction) -> Result<DiskReports, Refusal> {
+    pub fn admit(&self, from: &Introduction) -> Result<DiskReports, Refusal> {
         let Some(cluster) = self.cluster() else {
             if from.cluster_id != 0 {
                 let _ = self.first_caller.set(from.clone());
@@ -278,13 +282,13 @@ impl Peers {
     }
 
     /// Waits until a member of a cluster calls this node while it has no cluster.
-    pub(crate) async fn first_caller(&self) -> Introduction {
+    pub async fn first_caller(&self) -> Introduction {
         self.first_caller.wait().await.clone()
     }
 
     /// Checks the disk of a node that claims to belong to this cluster. Introductions from
     /// other clusters prove nothing.
-    pub(crate) fn check_disk(&self, from: &Introduction) -> Result<(), Refusal> {
+    pub fn check_disk(&self, from: &Introduction) -> Result<(), Refusal> {
         match self.cluster() {
             Some(cluster) if cluster.get() == from.cluster_id => self.disk_history.lock().check(from),
             _ => Ok(()),
@@ -321,7 +325,7 @@ impl Peers {
     }
 
     /// Waits until a peer refuses this node's disk. Returns the peer and its reason.
-    pub(crate) async fn disk_refused(&self) -> (NodeId, Refusal) {
+    pub async fn disk_refused(&self) -> (NodeId, Refusal) {
         let mut refused = self.disk_refused.subscribe();
         loop {
             if let Some(refused) = refused.borrow_and_update().clone() {
@@ -334,7 +338,7 @@ impl Peers {
     }
 
     /// Restores the commits of other disks that this node's journal has saved.
-    pub(crate) fn restore(&self, commits: Vec<(Incarnation, PeerCommit)>) {
+    pub fn restore(&self, commits: Vec<(Incarnation, PeerCommit)>) {
         let mut disk_history = self.disk_history.lock();
         for (disk, commit) in commits {
             disk_history.restore(disk, commit);
@@ -342,33 +346,33 @@ impl Peers {
     }
 
     /// Commits that peers have reported since the last call.
-    pub(crate) fn unsaved_commits(&self) -> Vec<(Incarnation, PeerCommit)> {
+    pub fn unsaved_commits(&self) -> Vec<(Incarnation, PeerCommit)> {
         self.disk_history.lock().unsaved()
     }
 
     /// True if a message from a node on the disk `disk` arrived at `since` or later.
-    pub(crate) fn was_active_since(&self, disk: Incarnation, since: Duration) -> bool {
+    pub fn was_active_since(&self, disk: Incarnation, since: Duration) -> bool {
         self.disk_history.lock().was_active_since(disk, since)
     }
 
     /// Last commit that any disk of `node` has reported.
-    pub(crate) fn reported_commit(&self, node: NodeId) -> Option<u64> {
+    pub fn reported_commit(&self, node: NodeId) -> Option<u64> {
         self.disk_history.lock().reported_commit(node)
     }
 
     /// Notified when peers have reported commits.
-    pub(crate) fn commits_reported(&self) -> Arc<Notify> {
+    pub fn commits_reported(&self) -> Arc<Notify> {
         self.disk_history.lock().reported()
     }
 
     /// Discards what streams keep for the local replica `key`, which was removed or has fallen asleep.
-    pub(crate) fn forget_replica(&self, key: ReplicaKey) {
+    pub fn forget_replica(&self, key: ReplicaKey) {
         load::forget_replica(&self.served, key);
     }
 
     /// Records the start of a node, whatever its cluster. Fails if the introduction contradicts
     /// earlier ones.
-    pub(crate) fn record_start(&self, from: &Introduction) -> Result<(), Refusal> {
+    pub fn record_start(&self, from: &Introduction) -> Result<(), Refusal> {
         self.disk_history.lock().record_start(from)
     }
 
@@ -378,7 +382,7 @@ impl Peers {
     }
 
     /// Current use of the limits on the traffic with peers.
-    pub(crate) fn footprint(&self) -> Vec<Gauge> {
+    pub fn footprint(&self) -> Vec<Gauge> {
         let links: Vec<_> = self.links.lock().values().map(Link::queued).collect();
         let loads = load::loads(&self.served);
         let known = self.addresses.read().len().max(1);
@@ -413,7 +417,7 @@ impl Peers {
     }
 
     /// Ends all links and streams. Requests in flight fail.
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         self.is_closed.send_replace(true);
         self.links.lock().clear();
         self.channels.lock().clear();
@@ -423,7 +427,7 @@ impl Peers {
 }
 
 /// Checks that a peer's build has the formats of this one. It would misread entries otherwise.
-pub(crate) fn check_format(from: &Introduction) -> Result<(), Refusal> {
+pub fn check_format(from: &Introduction) -> Result<(), Refusal> {
     if from.format_version == FORMAT_VERSION {
         return Ok(());
     }

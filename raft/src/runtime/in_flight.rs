@@ -8,22 +8,32 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 /// Futures in the order of their start.
-pub(crate) struct InFlight<F: ?Sized>(VecDeque<Pin<Box<F>>>);
+pub struct InFlight<F: ?Sized>(VecDeque<Pin<Box<F>>>);
+
+impl<F: Future + ?Sized> Default for InFlight<F> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
 
 impl<F: Future + ?Sized> InFlight<F> {
-    pub(crate) const fn new() -> Self {
+    /// Creates an empty queue of futures.
+    pub const fn new() -> Self {
         Self(VecDeque::new())
     }
 
-    pub(crate) fn len(&self) -> usize {
+    /// Number of futures whose output has not been returned yet.
+    pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    /// True if no future is in flight.
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(crate) fn push(&mut self, future: Pin<Box<F>>) {
+    /// Adds `future` as the newest one, without polling it.
+    pub fn push(&mut self, future: Pin<Box<F>>) {
         self.0.push_back(future);
     }
 
@@ -33,7 +43,7 @@ impl<F: Future + ?Sized> InFlight<F> {
     }
 
     /// Output of the next future that completes; `None` without one.
-    pub(crate) fn any(&mut self) -> impl Future<Output = Option<F::Output>> {
+    pub fn any(&mut self) -> impl Future<Output = Option<F::Output>> {
         poll_fn(|context| self.poll_first(usize::MAX, context))
     }
 

@@ -27,7 +27,7 @@ use quipu_protocol::environment::{Environment, Spawn, Task};
 use tokio::sync::oneshot;
 use tokio::task::JoinError;
 
-pub(crate) use in_flight::InFlight;
+pub use in_flight::InFlight;
 
 /// tokio's runtime for openraft, with tasks and random numbers that come from
 /// an [`Environment`]. Everything that calls into openraft has to run inside

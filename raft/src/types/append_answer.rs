@@ -6,7 +6,7 @@ use super::{RaftLogId, TypeConfig, Vote};
 
 /// Unlike openraft's result, it names no entry. So no peer can acknowledge one that was not sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AppendAnswer {
+pub enum AppendAnswer {
     Success,
     /// The follower lacks the previous entry.
     Conflict,

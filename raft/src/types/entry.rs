@@ -48,7 +48,7 @@ pub(crate) fn from_stored(entry: quipu_storage::journal::Entry) -> io::Result<En
 }
 
 /// Command in a journal entry; `None` for a blank or a membership.
-pub(crate) fn command_of(entry: quipu_storage::journal::Entry) -> io::Result<Option<Bytes>> {
+pub fn command_of(entry: quipu_storage::journal::Entry) -> io::Result<Option<Bytes>> {
     Ok(match from_stored(entry)?.payload {
         EntryPayload::Normal(command) => Some(command.body()),
         EntryPayload::Blank | EntryPayload::Membership(_) => None,

@@ -128,7 +128,7 @@ pub struct Cursor {
     /// Opaque data of the user.
     pub metadata: Bytes,
     /// Log time of the last commit or claim. For the leader's clock, see
-    /// [`CursorView::committed_at`](crate::log::CursorView::committed_at).
+    /// `CursorView::committed_at`.
     pub committed_at: Timestamp,
     /// Its present or last hold; `None` if it never had one.
     pub hold: Option<CursorHold>,
@@ -162,7 +162,7 @@ pub struct Hold {
     pub is_checkpoint: bool,
     /// First offset that it keeps.
     pub offset: Offset,
-    /// Expiry in log time. A [`LogView`](crate::log::LogView) returns it by the leader's clock.
+    /// Expiry in log time. A `LogView` returns it by the leader's clock.
     pub until: Timestamp,
 }
 

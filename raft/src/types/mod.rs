@@ -19,8 +19,8 @@ macro_rules! outcomes {
 }
 
 mod append_answer;
-pub(crate) mod coordinator_outcomes;
-pub(crate) mod entry;
+pub mod coordinator_outcomes;
+pub mod entry;
 mod log_outcomes;
 
 use std::any::Any;
@@ -76,7 +76,7 @@ pub struct Member {
 pub type AnyReply = Option<Box<dyn Any + Send + Sync>>;
 
 /// The part of a reply `R` that answers one kind of command.
-pub(crate) trait Outcome<R> {
+pub trait Outcome<R> {
     /// # Panics
     /// If `reply` answers another kind of command.
     fn of(reply: R) -> Self;
@@ -93,11 +93,11 @@ pub(crate) fn entry_id(id: &RaftLogId) -> EntryId {
 }
 
 /// The offsets `base..base + count`.
-pub(crate) fn range(base: Offset, count: u64) -> OffsetRange {
+pub fn range(base: Offset, count: u64) -> OffsetRange {
     OffsetRange::new(base, base.advance(count))
 }
 
 /// The entry `id` with `command`.
-pub(crate) fn command_entry(id: EntryId, command: Command) -> Entry {
+pub fn command_entry(id: EntryId, command: Command) -> Entry {
     Entry { log_id: log_id(id), payload: openraft::EntryPayload::Normal(command) }
 }

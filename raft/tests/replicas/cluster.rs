@@ -12,10 +12,8 @@ use quipu_protocol::batch::{BatchBuilder, Compression, Producer, Record, records
 use quipu_protocol::environment::{Environment, Spans};
 use quipu_protocol::{ClusterId, Incarnation, LogId, NodeId, Offset, OffsetRange, ReplicaId, Timestamp};
 use quipu_raft::group::{Resources, bootstrap};
-use quipu_raft::{
-    AppendError, Appended, CommandError, GroupOptions, HoldPolicy, LogOptions, LogReplica, Machine, ProposeError, Role,
-    StartError, TrimError,
-};
+use quipu_raft::{GroupOptions, Machine, ProposeError, Role, StartError};
+use quipu_state::{AppendError, Appended, CommandError, HoldPolicy, LogOptions, LogReplica, TrimError};
 use quipu_storage::journal::{Journal, JournalConfig, Owner, ReplicaKey};
 use quipu_storage::{Kv, MemoryDisk, MemoryKv};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quipu_protocol::{LogConfig, Offset};
-use quipu_raft::ReadError;
+use quipu_state::ReadError;
 use quipu_storage::{Kv, KvOperation};
 
 use crate::cluster::{Cluster, batch};

@@ -8,9 +8,8 @@ use futures_util::future::join_all;
 use quipu_protocol::batch::{BatchHeader, Producer};
 use quipu_protocol::{Index, Offset, OffsetRange, ProducerEpoch, ProducerId, ReplicaId, Sequence};
 use quipu_raft::group::BarrierError;
-use quipu_raft::{
-    AppendError, CommandError, LoadError, Member, ReadError, Role, StartError, StopReason, next_producer_id,
-};
+use quipu_raft::{LoadError, Member, Role, StartError, StopReason};
+use quipu_state::{AppendError, CommandError, ReadError, next_producer_id};
 use quipu_storage::{Batch, Kv, Space};
 
 use crate::cluster::{Cluster, STAGED_BYTES, batch, key};

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quipu_protocol::batch::{BatchBuilder, Compression, Record};
 use quipu_protocol::{Offset, Timestamp};
-use quipu_raft::SeekResult;
+use quipu_state::SeekResult;
 use quipu_storage::{Batch, Kv, Space};
 
 use crate::cluster::Cluster;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quipu_protocol::environment::{Span, Spans};
 use quipu_protocol::trace::TraceContext;
-use quipu_raft::AppendConditions;
+use quipu_state::AppendConditions;
 
 use crate::cluster::{Cluster, batch};
 use crate::stories::story;

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quipu_protocol::batch::Producer;
 use quipu_protocol::{NodeId, Offset, OffsetRange, ProducerEpoch, ProducerId, Sequence};
-use quipu_raft::{AppendConditions, AppendError, Member, ReadError, next_producer_id};
+use quipu_raft::Member;
+use quipu_state::{AppendConditions, AppendError, ReadError, next_producer_id};
 use quipu_storage::{Batch, Kv, Space};
 
 use crate::cluster::{Cluster, batch, key};

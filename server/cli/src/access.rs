@@ -5,13 +5,13 @@ use std::io::{self, Write as _};
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
+use quipu_admin::failure::Failure;
 use quipu_output as output;
 use quipu_output::Table;
 use quipu_protocol::access::ParseError;
 use quipu_sdk::{Access, Action, Client, LogName, LogPattern, Permission, TopicName, UserName};
 use serde_json::json;
 
-use crate::failure::Failure;
 use crate::report;
 
 /// Grant, revoke, list and check permissions: the actions that users may perform on logs.

@@ -5,17 +5,18 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use quipu_admin::failure::Failure;
+use quipu_admin::utc;
 use quipu_output as output;
 use quipu_output::Table;
 use quipu_sdk::{ByteCount, Checkpoint, CheckpointError, CheckpointId, CheckpointUpload, Client, Offset};
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 
-use crate::failure::Failure;
 use crate::input::Input;
 use crate::log_argument::{self, LogArgument};
 use crate::state_file::Partial;
-use crate::{hold, report, transfer_bar};
+use crate::{report, transfer_bar};
 
 /// Put, get, list and delete checkpoints: your state as of an offset, kept beside the log.
 #[derive(Debug, Subcommand)]
@@ -232,13 +233,7 @@ async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure>
     }
     let mut table = Table::new([" id", " offset", " size", "created", "root"]);
     for Checkpoint { id, offset, bytes, root, created_at } in checkpoints {
-        table.row([
-            &id,
-            &offset,
-            &ByteCount(bytes),
-            &hold::utc(created_at).unwrap_or_default(),
-            &format!("{root:.16}"),
-        ]);
+        table.row([&id, &offset, &ByteCount(bytes), &utc(created_at).unwrap_or_default(), &format!("{root:.16}")]);
     }
     Ok(table.write(&mut output::for_people(), "")?)
 }

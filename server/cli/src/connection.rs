@@ -4,11 +4,10 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use clap::Args;
-use quipu_connection::ConnectionFlags;
-pub use quipu_connection::authorities_only;
+use quipu_admin::failure::{Failure, with_causes};
+use quipu_connection::{ConnectError, ConnectionFlags};
 use quipu_sdk::{Client, Environment};
 
-use super::failure::Failure;
 use super::silence;
 
 /// The [`ConnectionFlags`], with the clients that the commands of `quipu` make from them.
@@ -35,7 +34,7 @@ impl ConnectionArguments {
     pub fn client(&self, environment: &Environment) -> Result<Client, Failure> {
         // With a shorter limit, the error of the command comes first.
         if self.timeout().is_some_and(|timeout| timeout <= silence::SILENT_FOR) {
-            let (config, environment) = self.prepare(environment)?;
+            let (config, environment) = self.prepare(environment).map_err(connect_failure)?;
             return Ok(Client::new(config, environment)?);
         }
         self.following_client(environment)
@@ -44,7 +43,7 @@ impl ConnectionArguments {
     /// Creates a client that reports a silent cluster regardless of --timeout. For commands that
     /// follow a log, and therefore never give up.
     pub(crate) fn following_client(&self, environment: &Environment) -> Result<Client, Failure> {
-        let (config, environment) = self.prepare(environment)?;
+        let (config, environment) = self.prepare(environment).map_err(connect_failure)?;
         let client = Client::new(config, environment.clone())?;
         let watch = silence::watch(client.clone(), environment.clone());
         environment.tasks.spawn("cli-silence", Box::pin(watch)).detach();
@@ -54,9 +53,15 @@ impl ConnectionArguments {
     /// Creates a client that gives up after `timeout`, unless --timeout is given. For requests that
     /// are repeated at an interval anyway.
     pub(crate) fn client_with_timeout(&self, environment: &Environment, timeout: Duration) -> Result<Client, Failure> {
-        let (mut config, environment) = self.prepare(environment)?;
+        let (mut config, environment) = self.prepare(environment).map_err(connect_failure)?;
         config.retry_timeout = self.timeout().unwrap_or(timeout);
         config.request_timeout = config.request_timeout.min(config.retry_timeout);
         Ok(Client::new(config, environment)?)
     }
+}
+
+/// Converts an error of the flags, the variables or the profiles. It is no `From`, because neither type is of this crate.
+pub(crate) fn connect_failure(error: ConnectError) -> Failure {
+    let message = with_causes(&error);
+    if error.is_usage() { Failure::Usage(message) } else { Failure::Refused(message) }
 }

@@ -4,12 +4,12 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use quipu_admin::failure::Failure;
 use quipu_output as output;
 use quipu_output::{Table, counted};
 use quipu_sdk::{Client, Consistency, CursorCommit, CursorDescription, CursorName, LogId, Offset, UserName};
 use serde_json::{Value, json};
 
-use super::failure::Failure;
 use crate::hold;
 use crate::log_argument::{self, LogArgument};
 

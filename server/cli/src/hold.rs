@@ -1,7 +1,6 @@
 //! Holds of cursors, as text and as JSON.
 
-use std::time::{Duration, SystemTime};
-
+use quipu_admin::until_text;
 use quipu_sdk::{CursorDescription, HoldState, HoldUsage, Timestamp};
 use serde_json::{Value, json};
 
@@ -9,20 +8,6 @@ use serde_json::{Value, json};
 pub(crate) fn describe(cursor: &CursorDescription) -> Option<String> {
     let (_, sentence) = words(cursor.hold?.state);
     Some(until(cursor).map_or_else(|| sentence.to_owned(), |until| format!("{sentence} {}", until_text(until))))
-}
-
-/// `until` and a time in UTC.
-pub(crate) fn until_text(time: Timestamp) -> String {
-    utc(time).map_or_else(|| "without a time limit".to_owned(), |time| format!("until {time}"))
-}
-
-/// A time as in RFC 3339, which ends with the year 9999.
-pub fn utc(time: Timestamp) -> Option<String> {
-    let since = u64::try_from(time.get()).ok().filter(|ms| *ms < 253_402_300_800_000)?;
-    Some(
-        humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(since))?)
-            .to_string(),
-    )
 }
 
 fn until(cursor: &CursorDescription) -> Option<Timestamp> {
@@ -63,15 +48,4 @@ pub(crate) fn usage_to_json(HoldUsage { hold, bytes }: &HoldUsage) -> Value {
         "until_ms": hold.until.get(),
     });
     quipu_output::without_nulls(json, &["owner"])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn expiry_is_printed_in_utc_unless_it_is_too_far() {
-        assert_eq!(until_text(Timestamp::new(1_764_072_000_250)), "until 2025-11-25T12:00:00Z");
-        assert_eq!(until_text(Timestamp::new(i64::MAX)), "without a time limit");
-    }
 }

@@ -14,10 +14,9 @@ use std::task::{Context, Poll, ready};
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use quipu_admin::failure::Failure;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::process::Command;
-
-use crate::failure::Failure;
 
 /// Bytes from one source.
 pub(crate) struct Input {

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! Uses the public interface of the SDK, and nothing of a node: commands that need the server
-//! are in the program itself. Results go to standard output, everything else to standard error.
+//! are in the program itself. The logic that the console needs too is in `quipu-admin`.
+//! Results go to standard output, everything else to standard error.
 #![forbid(unsafe_code)]
 
 mod access;
@@ -20,8 +21,6 @@ pub mod connection;
 mod cursor;
 mod decode;
 pub mod doctor;
-mod escape;
-pub mod failure;
 mod group;
 mod hold;
 mod input;
@@ -41,7 +40,6 @@ pub mod replay;
 mod resync;
 pub mod signals;
 mod silence;
-mod since;
 mod state;
 mod state_file;
 mod status;
@@ -50,7 +48,7 @@ mod tail;
 mod tier;
 mod top;
 mod topic;
-pub mod transaction;
+mod transaction;
 mod transfer_bar;
 mod units;
 mod user;
@@ -60,18 +58,12 @@ use std::io::Write as _;
 
 use clap::{ArgMatches, FromArgMatches, Subcommand};
 use futures_util::future::LocalBoxFuture;
+use quipu_admin::failure::Failure;
 use quipu_objects::Cloud;
 use quipu_sdk::Environment;
 
-pub use self::apply::keeps_less;
 use self::connection::ConnectionArguments;
-pub use self::escape::{command_line, quoted};
-use self::failure::Failure;
-pub use self::hold::utc;
 pub use self::partitions::is_denied;
-pub use self::since::Since;
-pub use self::status::state_name;
-pub use self::transfer_bar::phase_name;
 
 /// A parsed command. The program puts these commands among its own ones with
 /// `#[command(flatten)]`.

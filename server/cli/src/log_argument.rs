@@ -3,9 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use quipu_admin::failure::Failure;
 use quipu_sdk::{LogId, LogName, LogRef};
-
-use crate::failure::Failure;
 
 /// Help text of an argument that names an existing log.
 pub(crate) const HELP: &str = "The log's name. NAME@ID means the log with that id, and no later log of the same name.";

@@ -1,11 +1,11 @@
 //! `quipu log-level`: log filters of running nodes.
 
 use clap::Args;
+use quipu_admin::failure::Failure;
 use quipu_output::{self as output, Table};
 use quipu_sdk::{Client, LogFilterChange, NodeId, NodeState, RequestError};
 use serde::Serialize;
 
-use super::failure::Failure;
 use super::report;
 
 /// Show or change what running nodes log.

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use quipu_admin::failure::Failure;
 use quipu_sdk::{ByteCount, Client, Environment, LogName, Move, PlacementDescription, TimeSpan};
 use serde_json::{Value, json};
 
-use crate::failure::Failure;
 use crate::report;
 
 /// Pause between two questions to the cluster.

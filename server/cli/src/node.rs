@@ -3,13 +3,13 @@
 use std::io::Write as _;
 
 use clap::{Args, Subcommand};
+use quipu_admin::failure::Failure;
 use quipu_output::{self as output, Table, counted};
 use quipu_sdk::{
     ByteCount, Client, Environment, GroupProblems, NodeId, NodePhase, NodePlacement, PlacementDescription,
 };
 use serde_json::{Value, json};
 
-use crate::failure::Failure;
 use crate::moves::{self, POLL_INTERVAL, Progress};
 use crate::policy::{self, PolicyArguments};
 use crate::report;

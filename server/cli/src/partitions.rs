@@ -3,9 +3,8 @@
 //! A name is first used as a log's. The topic is looked up only if that log is unknown or denied, so
 //! that a plain log needs no further request, no permission and no majority of the catalog.
 
+use quipu_admin::failure::Failure;
 use quipu_sdk::{Client, Denial, ReadError, RequestError, TopicDescription};
-
-use crate::failure::Failure;
 
 /// Help text of an argument that names a log or a topic.
 pub(crate) const HELP: &str = "Name of a log or a topic. TOPIC/0 is the log of a topic's first partition. NAME@ID means \

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use clap::Args;
+use quipu_admin::failure::Failure;
 use quipu_output::{self as output, Table};
 use quipu_sdk::{ByteCount, Client, PlacementPolicy};
 use serde_json::json;
 
-use crate::failure::Failure;
 use crate::units::{self, BYTE_UNITS};
 
 const OFF: &str = "off";

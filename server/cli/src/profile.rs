@@ -5,12 +5,12 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use quipu_admin::failure::Failure;
 use quipu_connection::profiles::{self, NO_PROFILE, Profile, Profiles};
 use quipu_output::{self as output, Table};
 use serde::Serialize;
 
-use crate::connection::ConnectionArguments;
-use crate::failure::Failure;
+use crate::connection::{ConnectionArguments, connect_failure};
 use crate::{report, state_file};
 
 /// Maximum length of a profile's name, in bytes.
@@ -87,7 +87,7 @@ impl ProfileCommand {
     pub(crate) fn run(self, connection: &ConnectionArguments) -> Result<(), Failure> {
         let homeless = || Failure::Refused("there is no place for profiles: set HOME or XDG_CONFIG_HOME".to_owned());
         let path = profiles::location(|name| std::env::var_os(name)).ok_or_else(homeless)?;
-        let mut profiles = Profiles::read(&path)?;
+        let mut profiles = Profiles::read(&path).map_err(connect_failure)?;
         let done = match self {
             Self::List(arguments) => return list(&profiles, &arguments),
             Self::Save(SaveArguments { name }) => {
@@ -100,7 +100,7 @@ impl ProfileCommand {
                 done
             }
             Self::Use(UseArguments { name: Some(name), none: false }) if name != NO_PROFILE => {
-                profiles.get(&name)?;
+                profiles.get(&name).map_err(connect_failure)?;
                 format!("{} is the default profile", profiles.default.insert(name))
             }
             Self::Use(_) => {
@@ -117,7 +117,7 @@ impl ProfileCommand {
 
 /// Replaces the file atomically. Creates its directory if that is missing.
 fn write(profiles: &Profiles, path: &Path) -> Result<(), Failure> {
-    let text = profiles.to_text()?;
+    let text = profiles.to_text().map_err(connect_failure)?;
     let failed = |error| Failure::system(format!("write {}", path.display()), &error);
     // A symbolic link stays one.
     let file = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
@@ -157,7 +157,7 @@ fn to_save(given: Profile) -> Result<Profile, Failure> {
 
 /// Removes a profile, and returns the text for standard output.
 fn delete(profiles: &mut Profiles, name: &str) -> Result<String, Failure> {
-    profiles.get(name)?;
+    profiles.get(name).map_err(connect_failure)?;
     profiles.profiles.remove(name);
     let was_default = profiles.default.take_if(|default| default.as_str() == name).is_some();
     Ok(format!("deleted profile {name}{}", if was_default { "; no profile is the default" } else { "" }))

@@ -6,16 +6,16 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use quipu_admin::Since;
+use quipu_admin::failure::Failure;
 use quipu_output::counted;
 use quipu_sdk::{
     Barrier, Client, Consistency, Environment, LogId, LogName, NodeId, Offset, OnTrimmed, ReadFrom, ReadRecord, Reader,
     ReaderConfig,
 };
 
-use super::failure::Failure;
 use super::record::Format;
 use super::report;
-use super::since::Since;
 use crate::log_argument::LogArgument;
 use crate::partitions;
 

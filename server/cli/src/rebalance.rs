@@ -4,13 +4,13 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use clap::Args;
+use quipu_admin::failure::Failure;
 use quipu_output::{self as output, Table, counted};
 use quipu_sdk::{
     ByteCount, Client, Environment, NodeLoad, PlacementError, RebalanceGoal, RebalancePlan, RebalanceStep,
 };
 use serde_json::{Value, json};
 
-use crate::failure::Failure;
 use crate::{moves, report};
 
 /// Number of steps that are listed for people.

@@ -5,15 +5,15 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use clap::Args;
+use quipu_admin::Since;
+use quipu_admin::failure::Failure;
 use quipu_output::{self as output, counted};
 use quipu_sdk::{
     Client, Consistency, Environment, LogId, LogName, LogRef, Offset, ProducerConfig, ReadFrom, ReadRecord,
     ReaderConfig, Record, TimeSpan, Timestamp,
 };
 
-use crate::connection::ConnectionArguments;
-use crate::failure::Failure;
-use crate::since::Since;
+use crate::connection::{ConnectionArguments, connect_failure};
 use crate::{partitions, transfer_bar};
 
 /// Bytes that all partitions together read ahead, and the most for one. Each has at least one record.
@@ -68,7 +68,7 @@ fn speed(text: &str) -> Result<f64, &'static str> {
 impl ReplayArguments {
     pub(crate) async fn run(self, connection: &ConnectionArguments, environment: &Environment) -> Result<(), Failure> {
         let source = connection.client(environment)?;
-        let target = connection.other_client(&self.to, environment)?;
+        let target = connection.other_client(&self.to, environment).map_err(connect_failure)?;
         let logs = logs_of(self.into.as_ref().unwrap_or(&self.name), &target)
             .await
             .map_err(|failure| failure.context("the target"))?;

@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
+use quipu_admin::failure::with_causes;
 use quipu_sdk::{Client, Environment, Silence};
 
-use super::failure::with_causes;
 use super::report;
 
 /// Time without a response after which failed attempts are reported.

@@ -5,12 +5,12 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use quipu_admin::escape::escaped;
+use quipu_admin::failure::Failure;
 use quipu_output::{self as output, Table, grouped};
 use quipu_sdk::{Client, StateReport, StateReportKind, TimeSpan, Timestamp};
 use serde_json::{Value, json};
 
-use crate::escape::escaped;
-use crate::failure::Failure;
 use crate::log_argument::{self, LogArgument};
 
 /// Show the replicas of a program's state machine or SQLite database, or resolve their divergence.

@@ -6,11 +6,10 @@
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 
+use quipu_admin::failure::Failure;
 use rustix::fs::FileType;
 use tokio::io::Interest;
 use tokio::net::unix::pipe;
-
-use super::failure::Failure;
 
 /// Runs `work` to its end, or until standard output is closed.
 pub(crate) async fn unless_closed(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {

@@ -4,10 +4,10 @@ use std::io::{BufWriter, Write as _};
 
 use clap::Args;
 use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
+use quipu_admin::failure::Failure;
 use quipu_output::counted;
 use quipu_sdk::{Client, LogName, ReadError, ReadFrom, ReadRecord, Reader, ReaderConfig};
 
-use super::failure::Failure;
 use super::read::{Position, Trimmed};
 use super::record::Format;
 use super::{report, stdout};

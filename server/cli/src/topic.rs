@@ -4,6 +4,8 @@ use std::io::{self, IsTerminal as _, Write as _};
 
 use clap::{Args, Subcommand};
 use owo_colors::OwoColorize as _;
+use quipu_admin::escape::escaped;
+use quipu_admin::failure::Failure;
 use quipu_output::{self as output, Table, counted};
 use quipu_sdk::{
     ChangedTopic, Client, NodeId, PartitionDescription, TopicAlteration, TopicConfig, TopicDescription, TopicName,
@@ -11,8 +13,6 @@ use quipu_sdk::{
 };
 use serde_json::{Value, json};
 
-use crate::escape::escaped;
-use crate::failure::Failure;
 use crate::log;
 use crate::log::settings::{AlterationFlags, ConfigFlags};
 

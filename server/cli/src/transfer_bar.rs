@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use quipu_sdk::{ByteCount, ResyncPhase, ResyncProgress};
+use quipu_admin::status::phase_name;
+use quipu_sdk::{ByteCount, ResyncProgress};
 
 /// A bar that measures its speed itself. Without a `total`, it shows the bytes so far.
 pub(crate) fn measuring(what: &'static str, total: Option<u64>) -> ProgressBar {
@@ -32,15 +33,6 @@ pub(crate) fn show(bar: &ProgressBar, progress: &ResyncProgress) {
         state.set_len(total_bytes);
         state.set_pos(done_bytes);
     });
-}
-
-/// Returns the word for a phase.
-pub const fn phase_name(phase: ResyncPhase) -> &'static str {
-    match phase {
-        ResyncPhase::Checkpoint => "checkpoint",
-        ResyncPhase::Records => "records",
-        ResyncPhase::Live => "live",
-    }
 }
 
 pub(crate) fn styled(total: u64, template: &str) -> ProgressBar {

@@ -3,11 +3,11 @@
 use std::io::Write as _;
 
 use clap::{Args, Subcommand};
+use quipu_admin::failure::Failure;
 use quipu_output as output;
 use quipu_sdk::{Client, WriterEpoch, WriterError, WriterState};
 use serde_json::json;
 
-use super::failure::Failure;
 use super::stdout;
 use crate::log_argument::{self, LogArgument};
 

@@ -27,8 +27,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use http::header::SET_COOKIE;
 use http::{Method, Request, Response, StatusCode};
-use quipu_cli::doctor::Site;
-use quipu_cli::failure::Failure;
+use quipu_admin::doctor::Site;
+use quipu_admin::failure::Failure;
 use quipu_sdk::{Bytes, Environment, NodeId};
 
 use self::html::layout::{self, Frame, Reply, response};

@@ -11,10 +11,9 @@ use std::time::Duration;
 use http::HeaderMap;
 use http::header::COOKIE;
 use parking_lot::Mutex;
-use quipu_cli::connection::authorities_only;
-use quipu_cli::doctor::Scope;
-use quipu_cli::failure::Failure;
-use quipu_sdk::system::tls::SystemTls;
+use quipu_admin::doctor::Scope;
+use quipu_admin::failure::Failure;
+use quipu_sdk::system::tls::{Pem, SystemTls};
 use quipu_sdk::{Client, ClientConfig, Denial, Digest, Environment, LogQuery, Login, RequestError, Secret, UserName};
 
 use crate::ConsoleConfig;
@@ -92,7 +91,8 @@ impl Sessions {
         let (Some(certs), Ok(user), Ok(secret)) = (&self.certs, user.parse(), secret.parse()) else {
             return Err(wrong());
         };
-        let tls = authorities_only(certs).and_then(|pem| SystemTls::from_pem(pem, Arc::clone(&self.environment.clock)));
+        let tls =
+            Pem::authorities_only(certs).and_then(|pem| SystemTls::from_pem(pem, Arc::clone(&self.environment.clock)));
         let tls = tls.map_err(|error| Failure::system("read the CAs", &error))?;
         let cookie = self.token();
         let environment = Environment { tls: Some(Arc::new(tls)), ..self.environment.clone() };

@@ -5,9 +5,9 @@ use std::fmt::Display;
 use std::str::FromStr;
 use std::time::Duration;
 
-use quipu_cli::Since;
-use quipu_cli::doctor::Site;
-use quipu_cli::failure::Failure;
+use quipu_admin::Since;
+use quipu_admin::doctor::Site;
+use quipu_admin::failure::Failure;
 use quipu_sdk::{Client, LogContent, LogName, LogQuery, LogSummary, NodeId, Offset, ReadFrom, Timestamp};
 
 use crate::html::url;

@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use clap::Args;
 use clap_complete::Shell;
-use quipu_cli::failure::Failure;
+use quipu_admin::failure::Failure;
 
 use super::Arguments;
 

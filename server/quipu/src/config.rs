@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use quipu_cli::failure::Failure;
+use quipu_admin::failure::Failure;
 use quipu_cli::report;
 use quipu_objects::Location;
 use quipu_output::{self as output, Table};

@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 
 use clap::Args;
-use quipu_cli::failure::Failure;
+use quipu_admin::failure::Failure;
 use quipu_server::config::{ConfigError, Draft};
 use quipu_storage::identity;
 

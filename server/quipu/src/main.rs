@@ -31,8 +31,8 @@ mod reference;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use quipu_admin::failure::code::{REFUSED, USAGE};
 use quipu_cli::connection::ConnectionArguments;
-use quipu_cli::failure::code::{REFUSED, USAGE};
 use quipu_cli::{ClientCommand, report};
 
 /// Replicas that wake up and fall asleep fragment the heap of glibc, which then is slow and returns

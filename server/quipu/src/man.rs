@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use clap_mangen::Man;
-use quipu_cli::failure::Failure;
+use quipu_admin::failure::Failure;
 
 use super::Arguments;
 

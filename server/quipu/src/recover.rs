@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use clap::Args;
-use quipu_cli::failure::{Failure, with_causes};
+use quipu_admin::failure::{Failure, with_causes};
 use quipu_output::{Table, counted};
 use quipu_server::config::{ConfigError, Draft};
 use quipu_server::{Completeness, LogCopy, Recovered, RecoveryError, RecoveryMode, system};

@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use quipu_raft::{ArchiveOptions, GroupOptions, LogOptions, NodeConfig};
+use quipu_node::{ArchiveOptions, NodeConfig};
+use quipu_raft::GroupOptions;
+use quipu_state::LogOptions;
 use quipu_storage::journal::JournalConfig;
 
 /// Unit of a setting.

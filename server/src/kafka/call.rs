@@ -9,7 +9,7 @@ use quipu_kafka::{ErrorCode, RequestHeader, Uuid};
 use quipu_protocol::access::Action;
 use quipu_protocol::environment::{BoxFuture, Clock};
 use quipu_protocol::{ClusterId, LogId, v1};
-use quipu_raft::{Isolation, Topic};
+use quipu_state::{Isolation, Topic};
 
 use super::failure::{Close, Failure};
 use crate::config::Settings;

@@ -12,7 +12,7 @@ use quipu_kafka::{
 use quipu_protocol::LogId;
 use quipu_protocol::access::Action;
 use quipu_protocol::v1::TransactionalProducer;
-use quipu_raft::ConsumerGroup;
+use quipu_state::ConsumerGroup;
 
 use super::call::{ByPartition, Call, TopicKey, check_count, int, respond, successes};
 use super::failure::{Close, Failure};

@@ -4,7 +4,7 @@ use quipu_kafka::{DecodeError, ErrorCode};
 use quipu_protocol::v1::bad_batch::Reason;
 use quipu_protocol::v1::transaction_refused::Reason as TransactionReason;
 use quipu_protocol::v1::{self, error::Kind};
-use quipu_raft::{ConsumerRefusal, CoordinatorError, Refused};
+use quipu_state::{ConsumerRefusal, CoordinatorError, Refused};
 
 use crate::services::GroupError;
 

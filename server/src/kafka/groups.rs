@@ -9,7 +9,7 @@ use quipu_kafka::{
 };
 use quipu_protocol::ConsumerGroupId;
 use quipu_protocol::v1::{self, ConsumerGroupState as State};
-use quipu_raft::{ConsumerGroup, ExpectedProtocol, Refused};
+use quipu_state::{ConsumerGroup, ExpectedProtocol, Refused};
 
 use super::call::{Call, check_count};
 use super::failure::{Close, Failure};

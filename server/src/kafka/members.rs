@@ -10,7 +10,7 @@ use quipu_kafka::{ErrorCode, consumer_group_describe as describe, consumer_group
 use quipu_protocol::LogId;
 use quipu_protocol::access::Action;
 use quipu_protocol::v1::ConsumerGroupState as State;
-use quipu_raft::{ASSIGNORS, ConsumerGroup};
+use quipu_state::{ASSIGNORS, ConsumerGroup};
 
 use super::call::{Call, check_count, int};
 use super::failure::{Close, Failure};

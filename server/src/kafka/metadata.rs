@@ -9,9 +9,10 @@ use quipu_kafka::{
     ApiKey, ErrorCode, RequestHeader, Uuid, api_versions, describe_cluster, describe_log_dirs as dirs,
     encode_api_versions, find_coordinator, metadata,
 };
+use quipu_node::{Broker, Locations};
 use quipu_protocol::access::Action;
 use quipu_protocol::{LogId, NodeId};
-use quipu_raft::{Broker, Locations, Topic};
+use quipu_state::Topic;
 
 use super::call::{Call, TopicKey, int};
 use super::configs::Defaults;

@@ -5,7 +5,7 @@ use futures_util::FutureExt as _;
 use quipu_kafka::{ErrorCode, delete_records, list_offsets, offset_for_leader_epoch as epoch};
 use quipu_protocol::access::Action;
 use quipu_protocol::{Offset, Timestamp, v1};
-use quipu_raft::Isolation;
+use quipu_state::Isolation;
 
 use super::call::{Call, isolation, respond};
 use super::failure::{Close, Failure};

@@ -14,9 +14,9 @@ use bytes::Bytes;
 use quipu_kafka::{
     ApiKey, ErrorCode, RequestHeader, decode_request, encode_response, sasl_authenticate, sasl_handshake,
 };
+use quipu_node::WakeLane;
 use quipu_protocol::access::ScramHash;
 use quipu_protocol::v1::{self, error::Kind};
-use quipu_raft::WakeLane;
 
 use super::failure::{Close, Failure};
 use crate::security::{Caller, Connection, ScramExchange, Security};

@@ -16,7 +16,7 @@ use quipu_protocol::access::Action;
 use quipu_protocol::batch::BatchHeader;
 use quipu_protocol::v1::{TransactionDescription, TransactionKey, TransactionState as State, TransactionalProducer};
 use quipu_protocol::{LogId, Sequence};
-use quipu_raft::ProducerState;
+use quipu_state::ProducerState;
 
 use super::call::{Call, TopicKey, check_count, int, respond, successes};
 use super::failure::{Close, Failure};

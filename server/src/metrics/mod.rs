@@ -19,11 +19,11 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
+use quipu_node::{Absences, ChunkCounters, CursorLag, FailedReplica, ObservedLog};
 use quipu_protocol::LogId;
 use quipu_protocol::v1::session::Phase;
-use quipu_raft::{
-    Absences, ChunkCounters, CursorLag, FailedReplica, Gauge, GroupStatus, HoldUsage, ObservedLog, Role, Skew,
-};
+use quipu_raft::{Gauge, GroupStatus, Role, Skew};
+use quipu_state::HoldUsage;
 use quipu_storage::journal::{Counters, EntryId};
 
 use crate::health::Health;
@@ -61,7 +61,7 @@ pub struct MetricsSnapshot {
     /// Group, topic and lag.
     groups: Vec<(String, String, u64)>,
     groups_left_out: usize,
-    transactions: quipu_raft::TransactionLoad,
+    transactions: quipu_node::TransactionLoad,
     /// Holds of the logs that are shown and led here.
     holds: Vec<(String, Vec<HoldUsage>)>,
     chunks: ChunkCounters,

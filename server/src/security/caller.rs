@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quipu_protocol::access::{Action, KeyId, Permission};
 use quipu_protocol::refusals::{Changed, Retry};
 use quipu_protocol::{LogName, NodeId, UserName, point, v1};
-use quipu_raft::{AccessRules, Owner};
+use quipu_state::{AccessRules, Owner};
 
 use super::audit::{Event, Outcome};
 use super::connections::Connection;

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use quipu_protocol::access::{KeyId, Limit, Quota};
 use quipu_protocol::environment::{Clock, PeerIdentity, Tls};
 use quipu_protocol::{Timestamp, UserName, point, v1};
-use quipu_raft::AccessRules;
+use quipu_state::AccessRules;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 

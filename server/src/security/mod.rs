@@ -40,10 +40,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quipu_node::RaftNode;
 use quipu_protocol::access::{Certificate, Subject};
 use quipu_protocol::environment::{Clock, Environment, Task};
 use quipu_protocol::{NodeId, UserName, v1};
-use quipu_raft::RaftNode;
 use quipu_storage::Disk;
 
 use crate::config::ServerConfig;

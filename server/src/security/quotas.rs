@@ -10,7 +10,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quipu_protocol::UserName;
 use quipu_protocol::access::Quota;
-use quipu_raft::{AccessRules, RateLimiter};
+use quipu_raft::RateLimiter;
+use quipu_state::AccessRules;
 
 /// Bytes per second of [`Traffic::UrgentAudit`].
 const URGENT_AUDIT_RATE: u64 = 1 << 10;

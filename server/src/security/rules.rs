@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quipu_protocol::access::Action;
 use quipu_protocol::{LogName, UserName, point, v1};
-use quipu_raft::AccessRules;
+use quipu_state::AccessRules;
 
 use super::Security;
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quipu_protocol::access::{Limit, Quota};
 use quipu_protocol::{LogName, UserName, v1};
-use quipu_raft::User;
+use quipu_state::User;
 
 use super::{Security, count};
 

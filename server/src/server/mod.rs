@@ -25,6 +25,7 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
+use quipu_node::{Fatal, NodeConfig, NodeStartError, ProcessInfo, RaftNode, Recovered, RecoveryError, RecoveryMode};
 use quipu_objects::{Store, StoreError, no_cloud};
 use quipu_protocol::environment::{BoxFuture, Environment, Task};
 use quipu_protocol::transport::{AddressError, MAX_FRAME_BYTES};
@@ -44,9 +45,7 @@ use quipu_protocol::v1::tiers_server::TiersServer;
 use quipu_protocol::v1::topics_server::TopicsServer;
 use quipu_protocol::v1::transactions_server::TransactionsServer;
 use quipu_protocol::v1::writer_sessions_server::WriterSessionsServer;
-use quipu_raft::{
-    Fatal, Gauge, NodeConfig, NodeStartError, ProcessInfo, RaftNode, Recovered, RecoveryError, RecoveryMode,
-};
+use quipu_raft::Gauge;
 use quipu_storage::{Disk, Kv, KvError};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -540,7 +539,7 @@ pub fn recover(
     let mut node_config = node_config(config);
     // A store that cannot be opened shows in the survey of each log that needs it.
     node_config.archive.store = store.or_else(|| config.store()?.open(no_cloud, &environment).ok());
-    Ok(Box::pin(quipu_raft::recover(node_config, environment, disk, move || kv(), mode)))
+    Ok(Box::pin(quipu_node::recover(node_config, environment, disk, move || kv(), mode)))
 }
 
 #[cfg(test)]

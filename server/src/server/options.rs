@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quipu_raft::{
-    ArchiveOptions, BootstrapOptions, GroupOptions, LogOptions, NodeConfig, SleepOptions, StorageOptions,
-};
+use quipu_node::{ArchiveOptions, BootstrapOptions, NodeConfig, SleepOptions, StorageOptions};
+use quipu_raft::GroupOptions;
+use quipu_state::LogOptions;
 use quipu_storage::journal::JournalConfig;
 
 use crate::config::{ServerConfig, Settings};

@@ -8,7 +8,7 @@ use quipu_formats::stored;
 use quipu_formats::stored::change_access::{Change, Create, CreateToken, Permissions, RedeemToken, Rotate};
 use quipu_protocol::access::{Action, KeyId, Permission, Secret, join_token_id};
 use quipu_protocol::{LogName, UserName, v1};
-use quipu_raft::{AccessRules, JoinToken, User};
+use quipu_state::{AccessRules, JoinToken, User};
 
 use super::permit::Permit;
 use super::{parse, parse_optional};

@@ -25,7 +25,7 @@ use prost::Message as _;
 use quipu_protocol::access::Action;
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::{LogId, Offset, WriterEpoch, v1};
-use quipu_raft::{AppendConditions, Appended, CommandError};
+use quipu_state::{AppendConditions, Appended, CommandError};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use prost::Message as _;
 use quipu_formats::stored;
+use quipu_node::{ArchiveError, ImportedRecords, LogHandle};
 use quipu_protocol::access::Action;
 use quipu_protocol::{LogId, LogPattern, Offset, Timestamp, UserName, v1};
-use quipu_raft::{ArchiveError, ImportedRecords, LogHandle};
 
 use super::directory::Directory;
 use super::log::Log;

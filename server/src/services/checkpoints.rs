@@ -1,11 +1,12 @@
 //! Checkpoints: uploads, the list, and reads of chunks.
 
 use quipu_formats::stored;
+use quipu_node::CheckpointError;
 use quipu_protocol::chunk_list::{MAX_CHUNK_BYTES, MAX_CHUNKS_PER_CALL};
 use quipu_protocol::v1::checkpoint_refused::Reason;
 use quipu_protocol::v1::session::Phase;
 use quipu_protocol::{CheckpointId, Digest, Offset, OffsetRange, v1};
-use quipu_raft::{CheckpointError, CheckpointRefusal};
+use quipu_raft::CheckpointRefusal;
 
 use super::log::{Log, open_local};
 use super::permit::Permit;

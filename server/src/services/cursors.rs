@@ -7,9 +7,10 @@ use prost::Message as _;
 use quipu_formats::stored;
 use quipu_protocol::access::Action;
 use quipu_protocol::{CursorName, LogId, Offset, Timestamp, v1};
-use quipu_raft::{
-    Cursor, CursorAction, CursorAnswer, CursorHold, HoldState, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS,
-    MAX_CURSOR_METADATA_BYTES, MAX_CURSORS,
+use quipu_raft::CursorAnswer;
+use quipu_state::{
+    Cursor, CursorAction, CursorHold, HoldState, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS, MAX_CURSOR_METADATA_BYTES,
+    MAX_CURSORS,
 };
 
 use super::log::Log;

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use quipu_node::Locations;
 use quipu_protocol::access::Action;
 use quipu_protocol::{LogId, LogPattern, TopicName, v1};
-use quipu_raft::{Locations, Topic};
+use quipu_state::Topic;
 
 use super::partition::Partition;
 use super::permit::Permit;

@@ -3,12 +3,11 @@
 //! There is one function for each operation. Each error shows the caller's next step: another node,
 //! a later retry, or another request.
 
+use quipu_node::{AllocateProducerError, CatalogError, ChangeLogError, CreateLogError, LogLookupError, RaftNode};
 use quipu_protocol::batch::Producer;
 use quipu_protocol::{CursorName, LogName, NodeAddress, NodeId, Offset, ReplicaId, v1};
-use quipu_raft::{
-    AllocateProducerError, AppendError, BarrierError, CatalogError, ChangeLogError, CommandError, CreateLogError,
-    CursorError, LogLookupError, RaftNode, ReadError, StopReason,
-};
+use quipu_raft::{BarrierError, StopReason};
+use quipu_state::{AppendError, CommandError, CursorError, ReadError};
 
 use super::Shared;
 

@@ -1,9 +1,9 @@
 //! Facts for consoles and checks.
 
 use prost::Message as _;
+use quipu_node::MAX_INSPECTED;
 use quipu_protocol::access::Action;
 use quipu_protocol::{CursorName, LogName, v1};
-use quipu_raft::MAX_INSPECTED;
 
 use super::permit::Permit;
 use super::{check_length, error_mapping, parse_optional};

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use quipu_formats::stored;
+use quipu_node::LogHandle;
 use quipu_protocol::batch::{self, BatchKind, BatchLimits, Inspected, KafkaBatch};
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::trace::TraceContext;
 use quipu_protocol::{CursorName, LogId, LogName, OffsetRange, Resolution, UserName, Writers, v1};
-use quipu_raft::{
-    AppendConditions, AppendError, Appended, BarrierError, BatchRefusal, CommandError, CursorAction, CursorAnswer,
-    LogHandle, LogReplica, Newcomers, WeakReplica, check_batch, limits_timestamps,
+use quipu_raft::{BarrierError, CursorAnswer};
+use quipu_state::{
+    AppendConditions, AppendError, Appended, BatchRefusal, CommandError, CursorAction, LogReplica, Newcomers,
+    WeakReplica, check_batch, limits_timestamps,
 };
 
 use super::permit::{LogRef, Permit};

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use quipu_protocol::{ClusterId, LogConfig, LogId, LogName, LogPattern, NodeAddress, Offset, TopicName, UserName, v1};
-use quipu_raft::{Hold, HoldPolicy, TrimError, Trimmed};
+use quipu_raft::Trimmed;
+use quipu_state::{Hold, HoldPolicy, TrimError};
 
 use super::log::Log;
 use super::permit::{LogRef, Permit};
@@ -191,5 +192,5 @@ pub(super) fn check_store(permit: &Permit, config: LogConfig) -> Result<(), v1::
         return Ok(());
     }
     let setting = if config.local_retention_bytes.is_some() { "local_retention_bytes" } else { "local_retention_ms" };
-    Err(v1::Error::invalid_argument(setting, quipu_raft::ArchiveError::NoStore(permit.node().id())))
+    Err(v1::Error::invalid_argument(setting, quipu_node::ArchiveError::NoStore(permit.node().id())))
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use quipu_protocol::refusals::NAMES;
 use quipu_protocol::v1;
 use quipu_protocol::v1::error::Kind;
-use quipu_raft::Appended;
+use quipu_state::Appended;
 
 use super::activity::Activity;
 use super::read::Records;

@@ -58,9 +58,10 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quipu_node::{RaftNode, WakeLane};
 use quipu_protocol::environment::{Environment, PeerIdentity};
 use quipu_protocol::{LogId, MAX_SESSION_MS, MIN_SESSION_MS, NodeId, v1};
-use quipu_raft::{Appended, RaftNode, WakeLane};
+use quipu_state::Appended;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 

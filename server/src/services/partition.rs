@@ -7,14 +7,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
+use quipu_node::LogHandle;
 use quipu_protocol::access::Action;
 use quipu_protocol::batch::{BatchError, BatchHeader, BatchKind, BatchLimits, Compression, KafkaBatch};
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::{LogId, LogName, Offset, OffsetRange, ProducerId, Timestamp, UserName, v1};
-use quipu_raft::{
-    AppendConditions, Appended, Awaited, ForgottenBatch, Isolation, LogHandle, LogRange, LogReplica, Newcomers,
-    ProducerState, ReadResult,
+use quipu_state::{
+    AppendConditions, Appended, Awaited, ForgottenBatch, Isolation, LogRange, LogReplica, Newcomers, ProducerState,
+    ReadResult,
 };
 
 use super::log::{Log, PendingAppend, in_memory, open_local};

@@ -10,7 +10,7 @@ use prost::Message as _;
 use quipu_protocol::access::Action::{self, Alter, Append, Checkpoint, Create, Delete, Monitor, Read};
 use quipu_protocol::access::{KeyId, Permission, Quota, Quotas, join_token_id};
 use quipu_protocol::{LogAlteration, LogPattern, v1};
-use quipu_raft::MAX_PERMISSIONS;
+use quipu_state::MAX_PERMISSIONS;
 
 use super::admission::Requests;
 use super::append::Pipeline;

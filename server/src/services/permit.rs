@@ -6,11 +6,11 @@
 
 use std::sync::Arc;
 
+use quipu_node::{RaftNode, WakeLane};
 use quipu_protocol::access::Action;
 use quipu_protocol::trace::TraceContext;
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::{LogId, LogName, v1};
-use quipu_raft::{RaftNode, WakeLane};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::{SharedNode, log_id};

@@ -1,7 +1,8 @@
 //! Drains and removals of nodes, moves of replicas, and transfers of leaderships.
 
+use quipu_node::{PlacementError, TransferError};
 use quipu_protocol::{LogId, LogName, NodeId, v1};
-use quipu_raft::{BarrierError, PlacementError, TransferError};
+use quipu_raft::BarrierError;
 
 use super::log::Log;
 use super::permit::Permit;

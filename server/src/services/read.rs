@@ -15,12 +15,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quipu_node::{GrowthCredit, LogHandle};
 use quipu_protocol::access::Action;
 use quipu_protocol::batch::{BatchHeader, BatchKind, PlacedBatch};
 use quipu_protocol::v1::read_request::From as Start;
 use quipu_protocol::v1::session::Phase;
 use quipu_protocol::{LogName, Offset, OffsetRange, Timestamp, v1};
-use quipu_raft::{GrowthCredit, LogHandle, ReadError, ReadResult, SeekResult, StopReason};
+use quipu_raft::StopReason;
+use quipu_state::{ReadError, ReadResult, SeekResult};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::log::{Log, open_local};

@@ -8,10 +8,12 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{MaybeDone, maybe_done};
+use quipu_node::LogHandle;
 use quipu_protocol::Offset;
 use quipu_protocol::batch::PlacedBatch;
 use quipu_protocol::environment::BoxFuture;
-use quipu_raft::{Gauge, LogHandle, ReadError, ReadResult};
+use quipu_raft::Gauge;
+use quipu_state::{ReadError, ReadResult};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Size of a portion in bytes, unless one entry is larger.

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use quipu_node::{CoordinatorLookupError, RaftNode};
 use quipu_protocol::access::Action;
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::{Generation, LogId, LogPattern, MemberId, NodeId, ReaderGroupName, ReplicaId, v1};
-use quipu_raft::{
-    CoordinatorError, CoordinatorLookupError, CoordinatorReplica, DEFAULT_SESSION_MS, MAX_CLIENT_BYTES, MAX_GROUP_LOGS,
-    NewMember, REQUEST_ID_BYTES, RaftNode, Refused,
+use quipu_state::{
+    CoordinatorError, CoordinatorReplica, DEFAULT_SESSION_MS, MAX_CLIENT_BYTES, MAX_GROUP_LOGS, NewMember,
+    REQUEST_ID_BYTES, Refused,
 };
 
 use super::permit::Permit;

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 use parking_lot::Mutex;
 use quipu_protocol::batch::Producer;
 use quipu_protocol::{LogId, ProducerEpoch, ProducerId, Sequence, Timestamp};
-use quipu_raft::allocated_at;
+use quipu_state::allocated_at;
 
 /// Number of refusals that are remembered, of all users together.
 const MAX_REFUSALS: usize = 16_384;

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use quipu_protocol::batch::{self, BatchError, BatchHeader, Producer, Record};
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::{Sequence, Timestamp, v1};
-use quipu_raft::{Appended, Isolation, LogReplica};
+use quipu_state::{Appended, Isolation, LogReplica};
 
 use super::Shared;
 use super::log::in_memory;

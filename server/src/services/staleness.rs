@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
+use quipu_node::LogHandle;
 use quipu_protocol::{LogName, Offset, v1};
-use quipu_raft::LogHandle;
 
 use super::{Shared, error_mapping, shutting_down};
 

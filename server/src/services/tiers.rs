@@ -1,7 +1,7 @@
 //! Checks and repairs of the records that logs have in the object store.
 
+use quipu_node::{ArchiveError, LogHandle};
 use quipu_protocol::v1;
-use quipu_raft::{ArchiveError, LogHandle};
 
 use super::backups::open_local;
 use super::error_mapping;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quipu_protocol::environment::Span;
 use quipu_protocol::trace::TraceContext;
 use quipu_protocol::{LogName, v1};
-use quipu_raft::Appended;
+use quipu_state::Appended;
 
 use super::Shared;
 use crate::telemetry::APPEND;

@@ -1,7 +1,7 @@
 //! Writer sessions, at the coordinators that store them.
 
 use quipu_protocol::v1;
-use quipu_raft::{CoordinatorError, CoordinatorReplica, Refused, WriterSession};
+use quipu_state::{CoordinatorError, CoordinatorReplica, Refused, WriterSession};
 
 use super::permit::Permit;
 use super::reader_groups::{of_coordinator, of_lookup};

@@ -4,7 +4,8 @@ use quipu_formats::stored;
 use quipu_protocol::access::Action;
 use quipu_protocol::batch::Producer;
 use quipu_protocol::{ProducerEpoch, ProducerId, Resolution, Sequence, WriterSessionId, v1};
-use quipu_raft::{Acquired, EpochMismatch, MAX_HOLDER_BYTES, REQUEST_ID_BYTES, WriterStatus};
+use quipu_raft::{Acquired, EpochMismatch};
+use quipu_state::{MAX_HOLDER_BYTES, REQUEST_ID_BYTES, WriterStatus};
 use v1::resolve_response::{Appended, Forgotten, NotAppended, Outcome};
 
 use super::log::Log;

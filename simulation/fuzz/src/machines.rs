@@ -12,9 +12,10 @@ use quipu_protocol::batch::{BatchBuilder, Compression, Producer, Record};
 use quipu_protocol::{
     ClusterId, Index, LogName, NodeId, ProducerEpoch, ProducerId, Sequence, Term, Timestamp, UserName, v1,
 };
-use quipu_raft::catalog::{self, Catalog};
-use quipu_raft::coordinator::{self, GroupCoordinator};
-use quipu_raft::{LogMachine, Machine, Stamp};
+use quipu_raft::{Machine, Stamp};
+use quipu_state::LogMachine;
+use quipu_state::catalog::{self, Catalog};
+use quipu_state::coordinator::{self, GroupCoordinator};
 use quipu_storage::journal::EntryId;
 
 use crate::choice;

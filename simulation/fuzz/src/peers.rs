@@ -31,7 +31,7 @@ pub fn run(input: &[u8]) {
         4 => drop(fuzzing::saved_state(bytes)),
         _ => {
             let (key, row) = bytes.split_at(bytes.len().min(24));
-            fuzzing::offset_row(key, row);
+            quipu_state::log::read_offset_row(key, Bytes::copy_from_slice(row));
         }
     }
 }

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quipu_node::Fatal;
 use quipu_protocol::v1::NodePhase;
 use quipu_protocol::{LogId, NodeId, ReplicaId};
-use quipu_raft::Fatal;
-use quipu_raft::catalog::Catalog;
 use quipu_raft::group::Membership;
+use quipu_state::catalog::Catalog;
 use quipu_storage::MemoryDisk;
 
 use super::judge::JudgeTask;

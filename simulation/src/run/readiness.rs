@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quipu_node::RaftNode;
 use quipu_protocol::{LogId, NodeId, ReplicaId};
-use quipu_raft::RaftNode;
 
 use super::{Run, WHOLE_LIMIT};
 use crate::checkers::always::Always;

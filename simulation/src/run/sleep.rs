@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quipu_node::SleepingReplica;
 use quipu_protocol::LogId;
-use quipu_raft::node::SleepingReplica;
 use quipu_storage::journal::EntryId;
 
 use super::judge::JudgeTask;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use quipu_cli::failure::Failure;
+use quipu_admin::failure::Failure;
 use quipu_cli::signals::Signals;
 use quipu_sdk::{Client, Environment, LogName, NodeId, ReplicaState};
 

@@ -9,8 +9,8 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use quipu_admin::failure::Failure;
 use quipu_cli::bench::{Latencies, progress_bar};
-use quipu_cli::failure::Failure;
 use quipu_output::{self as output, counted};
 use quipu_sdk::{Client, ClientConfig, Environment, LogConfig, LogName, NodeId, Offset, Producer, ProducerConfig};
 use rustix::process::Signal;

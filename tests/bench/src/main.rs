@@ -15,8 +15,8 @@ mod tls;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use quipu_admin::failure::Failure;
 use quipu_cli::connection::ConnectionArguments;
-use quipu_cli::failure::Failure;
 
 /// The allocator of `quipu`, so that the figures of both can be compared.
 #[global_allocator]

@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use quipu_admin::failure::Failure;
 use quipu_cli::bench::{Load, per_second, progress_bar, rounded};
-use quipu_cli::failure::Failure;
 use quipu_output::{self as output, Table, counted};
 use quipu_sdk::system::tls::{Pem, SystemTls};
 use quipu_sdk::{

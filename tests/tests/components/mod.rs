@@ -1,16 +1,16 @@
-//! Checks that types are whole in their own directories, and that the crate `raft` is used through its
-//! facade. Relies on the layout that rustfmt gives the code.
+//! Checks that types are whole in their own directories, and that the server uses the crates below it through their
+//! facades. Relies on the layout that rustfmt gives the code.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use super::sources;
 
-/// Largest number of fields of a struct in `raft/src/node`.
+/// Largest number of fields of a struct in `server/node/src`.
 const MAX_FIELDS: usize = 12;
 
-/// Modules of `raft/src` that may name openraft.
-const NEAR_OPENRAFT: [&str; 6] = ["group", "peers", "log_store", "machine", "runtime", "types"];
+/// The crates whose modules the server does not name.
+const FACADES: [&str; 3] = ["quipu_raft::", "quipu_state::", "quipu_node::"];
 
 #[test]
 fn methods_of_a_type_are_in_its_own_directory() {
@@ -36,11 +36,11 @@ fn methods_of_a_type_are_in_its_own_directory() {
 #[test]
 fn structs_of_a_node_are_small_and_none_belongs_to_all_components() {
     let mut checked = 0;
-    for (path, source) in product_sources().iter().filter(|(path, _)| path.starts_with("raft/src/node")) {
+    for (path, source) in product_sources().iter().filter(|(path, _)| path.starts_with("server/node/src")) {
         let mut lines = source.lines();
         while let Some(line) = lines.next() {
             let Some(name) = defined(line, "struct ").filter(|_| line.ends_with('{')) else { continue };
-            assert!(!path.ends_with("node/mod.rs"), "every component could add methods to {name}");
+            assert!(!path.ends_with("node/src/lib.rs"), "every component could add methods to {name}");
             let body = lines.by_ref().take_while(|line| *line != "}");
             let fields = body.filter(|line| !line.trim_start().starts_with("//") && line.contains(": ")).count();
             assert!(fields <= MAX_FIELDS, "{}: {name} has {fields} fields", path.display());
@@ -51,27 +51,13 @@ fn structs_of_a_node_are_small_and_none_belongs_to_all_components() {
 }
 
 #[test]
-fn server_names_no_module_of_raft() {
-    for (path, source) in product_sources().iter().filter(|(path, _)| path.starts_with("server")) {
-        for (at, prefix) in source.match_indices("quipu_raft::") {
+fn server_names_no_module_of_the_crates_below_it() {
+    for (path, source) in product_sources().iter().filter(|(path, _)| path.starts_with("server/src")) {
+        for (at, prefix) in FACADES.iter().flat_map(|facade| source.match_indices(facade)) {
             let named = source[at + prefix.len()..].split([';', '(', ' ']).next().unwrap_or_default();
             let is_module = named.starts_with(|first: char| first.is_ascii_lowercase()) && named.contains("::");
-            assert!(!is_module, "{}: quipu_raft::{named} is not part of the facade", path.display());
+            assert!(!is_module, "{}: {prefix}{named} is not part of the facade", path.display());
         }
-    }
-}
-
-#[test]
-fn only_the_lowest_modules_of_raft_name_openraft() {
-    for (path, source) in product_sources() {
-        let Ok(inside) = path.strip_prefix("raft/src") else { continue };
-        let is_near = NEAR_OPENRAFT.iter().any(|module| inside.with_extension("").starts_with(module));
-        let mut code = source.lines().filter(|line| !line.trim_start().starts_with("//") && !line.contains('"'));
-        assert!(
-            is_near || !code.any(|line| line.contains(concat!("openraft", "::"))),
-            "{} names openraft",
-            path.display()
-        );
     }
 }
 

@@ -27,15 +27,15 @@ fn modules_of_a_directory_do_not_import_each_other_in_circles() {
 #[test]
 fn components_of_a_node_use_only_those_above_them_in_its_table() {
     let sources = sources();
-    let node = Path::new("raft/src/node");
-    let rows = sources[&node.join("mod.rs")].lines().filter_map(|line| line.strip_prefix("//! | `")?.split('`').next());
+    let node = Path::new("server/node/src");
+    let rows = sources[&node.join("lib.rs")].lines().filter_map(|line| line.strip_prefix("//! | `")?.split('`').next());
     // Modules without a state come first.
     let order: Vec<PathBuf> =
         ["config", "errors", "membership_plan"].into_iter().chain(rows).map(|name| node.join(name)).collect();
     let rank = |module: &Path| {
         order.iter().position(|listed| listed == module).unwrap_or_else(|| panic!("{} has no row", module.display()))
     };
-    let imports = Modules::read(&sources, "raft").imports();
+    let imports = Modules::read(&sources, "server/node").imports();
     let imports: Vec<&Import> = imports.iter().filter(|import| import.importer.parent() == Some(node)).collect();
     assert!(imports.len() > 100, "only {} imports were recognized", imports.len());
     for import in imports {

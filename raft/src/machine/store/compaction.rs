@@ -103,18 +103,20 @@ impl<M: Machine> Shared<M> {
     }
 
     /// The newest report of another replica.
-    pub(crate) fn reported(&self) -> Option<Retained> {
+    pub fn reported(&self) -> Option<Retained> {
         self.reported.lock().clone()
     }
 
     /// Records that this node has the records before `end` outside of the journal.
-    pub(crate) fn on_archived(&self, end: u64) {
+    pub fn on_archived(&self, end: u64) {
         if self.archived_end.fetch_max(end, Ordering::Relaxed) < end {
             self.reported_trim.notify_one();
         }
     }
 
-    pub(crate) fn archived_end(&self) -> u64 {
+    /// Offset before which this node has the records outside of the journal; 0 until
+    /// [`on_archived`](Self::on_archived) is called.
+    pub fn archived_end(&self) -> u64 {
         self.archived_end.load(Ordering::Relaxed)
     }
 
@@ -129,7 +131,7 @@ impl<M: Machine> Shared<M> {
     }
 
     /// Returns true if a running replica of a log would purge entries now.
-    pub(crate) fn has_purgeable(&self, step: u64) -> bool {
+    pub fn has_purgeable(&self, step: u64) -> bool {
         let step = self.step(step);
         self.unpurged().is_some() || self.purgeable(step).is_ok_and(|last| last.map(|last| last.index) > self.purged())
     }

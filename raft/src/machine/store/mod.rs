@@ -42,7 +42,7 @@ use crate::types::{self, AnyReply, RaftLogId, StoredMembership, TypeConfig};
 const ENTRY_COST: u64 = 512;
 
 /// A replica's machine, shared by openraft's worker and the readers of its state.
-pub(crate) struct Shared<M> {
+pub struct Shared<M> {
     pub(super) key: ReplicaKey,
     pub(super) journal: Journal,
     pub(super) kv: Arc<dyn Kv>,
@@ -163,11 +163,13 @@ impl<M: Machine> Shared<M> {
         }))
     }
 
-    pub(crate) fn view<T>(&self, look: impl FnOnce(&M) -> T) -> T {
+    /// Calls `look` with the machine as of the last entry applied here. No entry is applied meanwhile.
+    pub fn view<T>(&self, look: impl FnOnce(&M) -> T) -> T {
         look(self.state.read().intact())
     }
 
-    pub(crate) fn key(&self) -> ReplicaKey {
+    /// Group and id of this replica.
+    pub fn key(&self) -> ReplicaKey {
         self.key
     }
 
@@ -182,7 +184,9 @@ impl<M: Machine> Shared<M> {
         Some(self.journal.replica(self.key)?.purged?.index)
     }
 
-    pub(crate) fn applied(&self) -> watch::Receiver<Option<EntryId>> {
+    /// Returns a watch of the last applied entry, which changes after each batch of entries and each installed
+    /// snapshot. Its value is `None` before the first entry.
+    pub fn applied(&self) -> watch::Receiver<Option<EntryId>> {
         self.applied.subscribe()
     }
 
@@ -240,7 +244,7 @@ impl<M: Machine> Shared<M> {
     }
 
     /// Returns true if Kv may lack rows that it had. If so, they are rewritten soon.
-    pub(crate) fn lacks_rows(&self) -> bool {
+    pub fn lacks_rows(&self) -> bool {
         let lacks = M::COMPACTION_POINT == CompactionPoint::Trimmed && self.saving.lock().losses != self.kv.losses();
         if lacks {
             self.lacks_rows.notify_one();

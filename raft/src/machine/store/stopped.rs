@@ -1,5 +1,5 @@
 //! State of a replica that does not run: for reads of a sleeping log, and for the
-//! [recovery](crate::node::recover) of a cluster.
+//! recovery of a cluster.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,7 +26,7 @@ impl<M: Machine> Shared<M> {
     ///
     /// # Errors
     /// Also if the saved state is far behind. A running replica saves a newer one.
-    pub(crate) async fn committed_state(
+    pub async fn committed_state(
         machine: M,
         journal: &Journal,
         kv: Arc<dyn Kv>,
@@ -55,12 +55,12 @@ impl<M: Machine> Shared<M> {
     }
 
     /// Membership as of the last applied entry.
-    pub(crate) fn membership(&self) -> StoredMembership {
+    pub fn membership(&self) -> StoredMembership {
         self.state.read().membership.clone()
     }
 
     /// The last membership in the journal, committed or not. Reads the entries that are not applied.
-    pub(crate) async fn newest_membership(&self, journal: &Journal) -> io::Result<StoredMembership> {
+    pub async fn newest_membership(&self, journal: &Journal) -> io::Result<StoredMembership> {
         let key = self.key();
         let mut newest = self.membership();
         let end = journal.replica(key).and_then(|held| held.last).map_or(0, |last| last.index.next().get());
@@ -84,7 +84,7 @@ impl<M: Machine> Shared<M> {
     /// Applies all entries in the journal, committed or not, and writes nothing. `look` gets the state
     /// after those that the journal has as committed. `machine` has applied nothing. The result knows the
     /// replica's compaction point.
-    pub(crate) async fn replay_all<T>(
+    pub async fn replay_all<T>(
         machine: M,
         journal: &Journal,
         kv: Arc<dyn Kv>,
@@ -126,7 +126,7 @@ impl<M: Machine> Shared<M> {
     }
 
     /// State after the last entry in the journal, committed or not. `machine` has applied nothing.
-    pub(crate) async fn last_state(machine: M, journal: &Journal, key: ReplicaKey) -> io::Result<M> {
+    pub async fn last_state(machine: M, journal: &Journal, key: ReplicaKey) -> io::Result<M> {
         let mut state = machine.blank();
         let saved = compaction::load(journal, key).await?;
         Self::advance(&mut state, journal, key, saved, journal.replica(key).and_then(|held| held.last)).await?;
@@ -135,7 +135,7 @@ impl<M: Machine> Shared<M> {
 
     /// Replaces the state, in a single write. The replica becomes the only member of its group, on
     /// `node`. Its former entries can be purged.
-    pub(crate) async fn replace_state(state: &M, journal: &Journal, key: ReplicaKey, node: NodeId) -> io::Result<()> {
+    pub async fn replace_state(state: &M, journal: &Journal, key: ReplicaKey, node: NodeId) -> io::Result<()> {
         let held = journal.replica(key).unwrap_or_default();
         let last = held.last.max(held.snapshot).unwrap_or_default();
         let applied = EntryId { index: last.index.next(), ..last };

@@ -17,7 +17,7 @@ use crate::peers::bounds::{MAX_BUNDLE_PIECES, PIECE_BYTES, STREAM_QUEUE};
 pub(crate) type Sender = mpsc::Sender<Vec<Frame>>;
 
 /// Creates the queue between a stream's task and its connection.
-pub(crate) fn channel() -> (Sender, impl Stream<Item = Frame> + Send + 'static) {
+pub fn channel() -> (Sender, impl Stream<Item = Frame> + Send + 'static) {
     let (sender, bundles) = mpsc::channel(STREAM_QUEUE);
     (sender, ReceiverStream::new(bundles).flat_map(stream::iter))
 }

@@ -1,7 +1,7 @@
 //! Converts openraft's messages to messages between nodes, and back.
 //!
 //! A message that cannot be read is refused with a reason. So is one with a term or an index
-//! above [`MAX_COUNTER`]: openraft counts on from them, and a replica that saved the largest
+//! above `MAX_COUNTER`: openraft counts on from them, and a replica that saved the largest
 //! possible term could never campaign again. So is one that no log can produce: openraft relies
 //! on terms that never decrease along a log, and on leaders without entries of a later term
 //! than their own. The commit index in an append is limited to the entries that the append is
@@ -28,7 +28,7 @@ const MAX_SNAPSHOT_INDEX: u64 = MAX_COUNTER / 2;
 /// A message that cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what} cannot be read: {reason}")]
-pub(crate) struct Unreadable {
+pub struct Unreadable {
     what: &'static str,
     reason: String,
 }
@@ -73,7 +73,7 @@ pub(crate) fn check_answer(vote: &Vote, term: u64) -> Result<(), Unreadable> {
 }
 
 /// Converts an id that is only compared with others.
-pub(crate) fn send_entry_id(id: EntryId) -> peer::EntryId {
+pub fn send_entry_id(id: EntryId) -> peer::EntryId {
     peer::EntryId { term: id.term.get(), index: id.index.get() }
 }
 
@@ -174,11 +174,13 @@ fn committed(
     Ok(committed)
 }
 
-pub(crate) fn send_low_space(LowSpace { free, bound }: LowSpace) -> v1::LowSpace {
+/// Converts a shortage of disk space to its message.
+pub fn send_low_space(LowSpace { free, bound }: LowSpace) -> v1::LowSpace {
     v1::LowSpace { free_bytes: free, needed_bytes: bound }
 }
 
-pub(crate) fn receive_low_space(low: v1::LowSpace) -> LowSpace {
+/// Reads a shortage of disk space from its message.
+pub fn receive_low_space(low: v1::LowSpace) -> LowSpace {
     LowSpace { free: low.free_bytes, bound: low.needed_bytes }
 }
 
@@ -230,13 +232,15 @@ pub(crate) fn receive_vote_reply(reply: peer::VoteReply) -> Result<VoteResponse<
     Ok(VoteResponse { vote: vote(reply.ballot)?, vote_granted: reply.granted, last_log_id })
 }
 
-pub(crate) fn send_election_state(key: ReplicaKey, state: &ElectionState) -> peer::ElectionState {
+/// Converts the election state of the replica `key` to its message.
+pub fn send_election_state(key: ReplicaKey, state: &ElectionState) -> peer::ElectionState {
     let group = key.group.get();
     let replica = key.replica.get();
     peer::ElectionState { group, replica, ballot: Some(ballot(&state.vote)), last: state.last.as_ref().map(sent_id) }
 }
 
-pub(crate) fn receive_election_state(state: peer::ElectionState) -> Result<ElectionState, Unreadable> {
+/// Reads a replica's election state from its message. Fails if the vote or the last entry is invalid.
+pub fn receive_election_state(state: peer::ElectionState) -> Result<ElectionState, Unreadable> {
     Ok(ElectionState { vote: vote(state.ballot)?, last: state.last.map(log_id).transpose()? })
 }
 

@@ -2,14 +2,14 @@
 //! that go with them.
 
 pub(super) mod buffers;
-pub(crate) mod bundles;
-pub(crate) mod convert;
+pub mod bundles;
+pub mod convert;
 pub(super) mod pieces;
 pub(super) mod readings;
 
 /// Kind of a stream to a peer. There is one of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum StreamKind {
+pub enum StreamKind {
     /// For messages that must never wait.
     Control,
     /// For messages that may be large.

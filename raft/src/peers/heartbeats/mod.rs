@@ -16,4 +16,4 @@ mod receiver;
 mod sender;
 
 pub(super) use receiver::HeartbeatReceiver;
-pub(crate) use sender::HeartbeatSender;
+pub use sender::HeartbeatSender;

@@ -25,7 +25,7 @@ const FLOW: Flow = Flow(u64::MAX);
 const COST_OF_CHANGE: usize = 4;
 
 /// The heartbeats of one node. At most one is in flight to each peer.
-pub(crate) struct HeartbeatSender {
+pub struct HeartbeatSender {
     peers: Arc<Peers>,
     receivers: BTreeMap<NodeId, Receiver>,
     in_flight: FuturesUnordered<BoxFuture<'static, (NodeId, Option<NodeHeartbeatReply>)>>,
@@ -49,13 +49,14 @@ struct Receiver {
 }
 
 impl HeartbeatSender {
-    pub(crate) fn new(peers: Arc<Peers>) -> Self {
+    /// Creates a sender of heartbeats to `peers`, with none in flight.
+    pub fn new(peers: Arc<Peers>) -> Self {
         Self { peers, receivers: BTreeMap::new(), in_flight: FuturesUnordered::new() }
     }
 
     /// Adds the claims of a leader to the heartbeats of the beat that began at `now`. Returns false if it has to send
     /// heartbeats of its own.
-    pub(crate) fn add<M: Machine>(&mut self, leader: &Group<M>, now: Duration) -> bool {
+    pub fn add<M: Machine>(&mut self, leader: &Group<M>, now: Duration) -> bool {
         let mut is_covered = true;
         let has_claims = leader.make_claims(now, |pending| {
             let receiver = self.receivers.entry(pending.node).or_default();
@@ -71,7 +72,7 @@ impl HeartbeatSender {
     }
 
     /// Sends the heartbeats of the beat that began at `now`.
-    pub(crate) fn send(&mut self, now: Duration) {
+    pub fn send(&mut self, now: Duration) {
         self.receivers.retain(|_, receiver| !receiver.pending.is_empty());
         for (&node, receiver) in self.receivers.iter_mut().filter(|(_, receiver)| !receiver.is_in_flight) {
             let claims = receiver.pending.iter().map(|pending| (pending.claim, pending.majority_as_of)).collect();
@@ -89,12 +90,12 @@ impl HeartbeatSender {
     }
 
     /// Cost of the last heartbeats, in unchanged claims. `None` if a peer needs the next one without delay.
-    pub(crate) fn avoidable_cost(&self) -> Option<usize> {
+    pub fn avoidable_cost(&self) -> Option<usize> {
         self.receivers.values().map(|receiver| receiver.can_wait.then_some(receiver.cost)).sum()
     }
 
     /// Passes answers to the leaders. Never completes.
-    pub(crate) async fn receive_answers(&mut self) {
+    pub async fn receive_answers(&mut self) {
         while let Some((node, answer)) = self.in_flight.next().await {
             let receiver = self.receivers.get_mut(&node).expect("it has pending claims");
             receiver.is_in_flight = false;

@@ -3,5 +3,5 @@
 mod appends;
 pub(super) mod load;
 pub(super) mod registry;
-pub(crate) mod requests;
-pub(crate) mod stream;
+pub mod requests;
+pub mod stream;

@@ -31,7 +31,7 @@ use crate::peers::refusal;
 use crate::types::{self, AppendAnswer, Member, TypeConfig, Vote};
 
 /// Interface of a local replica for its peers, whatever its state machine.
-pub(crate) trait Endpoint: Send + Sync {
+pub trait Endpoint: Send + Sync {
     /// Handles a single append, which is a heartbeat.
     fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> ReplyFuture<AppendAnswer>;
     /// Handles appends in order, pipelined. Ends after the first one that fails.
@@ -321,7 +321,7 @@ impl<M: Machine> Endpoint for Group<M> {
 }
 
 /// Interface of a node for messages to replicas that may be asleep.
-pub(crate) trait SleepControl: Send + Sync {
+pub trait SleepControl: Send + Sync {
     /// Starts the replica if it sleeps, and waits until it is registered or cannot be.
     /// `leader_term` is set for messages of a leader.
     fn wake_for_message(self: Arc<Self>, key: ReplicaKey, leader_term: Option<Term>) -> BoxFuture<'static, ()>;
@@ -334,7 +334,7 @@ pub(crate) trait SleepControl: Send + Sync {
 }
 
 /// The local replicas.
-pub(crate) struct Registry {
+pub struct Registry {
     clock: Arc<dyn Clock>,
     replicas: Mutex<BTreeMap<LogId, LocalReplica>>,
     sleep_control: OnceLock<Weak<dyn SleepControl>>,
@@ -344,11 +344,11 @@ pub(crate) struct Registry {
 
 /// A replica that runs on this node.
 #[derive(Clone)]
-pub(crate) struct LocalReplica {
+pub struct LocalReplica {
     /// Its id.
-    pub(crate) replica: ReplicaId,
+    pub replica: ReplicaId,
     /// Interface for its peers.
-    pub(crate) endpoint: Arc<dyn Endpoint>,
+    pub endpoint: Arc<dyn Endpoint>,
 }
 
 /// State of the registry relative to the catalog.
@@ -370,7 +370,7 @@ impl Registry {
     }
 
     /// Connects the registry to its node. Only the first call counts.
-    pub(crate) fn set_sleep_control(&self, control: Weak<dyn SleepControl>) {
+    pub fn set_sleep_control(&self, control: Weak<dyn SleepControl>) {
         self.sleep_control.get_or_init(|| control);
     }
 
@@ -379,13 +379,13 @@ impl Registry {
     }
 
     /// Makes `replica` of `group` addressable for peers.
-    pub(crate) fn insert(&self, group: LogId, replica: ReplicaId, endpoint: Arc<dyn Endpoint>) {
+    pub fn insert(&self, group: LogId, replica: ReplicaId, endpoint: Arc<dyn Endpoint>) {
         self.replicas.lock().insert(group, LocalReplica { replica, endpoint });
         self.changes.send_modify(|settled| settled.changes += 1);
     }
 
     /// Removes `replica` of `group`, unless another one has already taken its place.
-    pub(crate) fn remove(&self, group: LogId, replica: ReplicaId) {
+    pub fn remove(&self, group: LogId, replica: ReplicaId) {
         let mut replicas = self.replicas.lock();
         if replicas.get(&group).is_some_and(|local| local.replica == replica) {
             replicas.remove(&group);
@@ -394,7 +394,7 @@ impl Registry {
     }
 
     /// Records that every replica that the catalog's `version` assigns here is known to the node.
-    pub(crate) fn settle(&self, version: u64) {
+    pub fn settle(&self, version: u64) {
         self.changes.send_if_modified(|settled| {
             let later = version > settled.version;
             settled.version = settled.version.max(version);
@@ -414,11 +414,12 @@ impl Registry {
     }
 
     /// The replicas that run here.
-    pub(crate) fn all(&self) -> Vec<(LogId, LocalReplica)> {
+    pub fn all(&self) -> Vec<(LogId, LocalReplica)> {
         self.replicas.lock().iter().map(|(group, local)| (*group, local.clone())).collect()
     }
 
-    pub(crate) fn get(&self, group: LogId) -> Option<LocalReplica> {
+    /// The replica of `group` that runs here, if there is one.
+    pub fn get(&self, group: LogId) -> Option<LocalReplica> {
         self.replicas.lock().get(&group).cloned()
     }
 

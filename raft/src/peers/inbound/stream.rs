@@ -39,7 +39,7 @@ use crate::types::{self, TypeConfig};
 
 /// Serves one stream until it ends, or until this node ends all of them. With TLS, `certified` is the
 /// node in the peer's certificate.
-pub(crate) async fn serve(
+pub async fn serve(
     peers: Arc<Peers>,
     stream_kind: StreamKind,
     certified: Option<NodeId>,
@@ -97,7 +97,7 @@ async fn serve_stream(
 }
 
 /// Checks that a peer introduces itself as the node in its certificate.
-pub(crate) fn check_certificate(certified: Option<NodeId>, from: &peer::Introduction) -> Result<(), Refusal> {
+pub fn check_certificate(certified: Option<NodeId>, from: &peer::Introduction) -> Result<(), Refusal> {
     match certified {
         Some(node) if node.get() != from.node => {
             let message = format!("the certificate of node {node} cannot act as node {}", from.node);

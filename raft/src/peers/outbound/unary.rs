@@ -24,7 +24,7 @@ use crate::peers::{Peers, StreamKind, check_format};
 
 /// A unary call to a peer failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum UnaryError {
+pub enum UnaryError {
     /// The peer could not be reached or could not answer. It may have acted on the call.
     #[error("{0}")]
     Unreachable(String),
@@ -38,7 +38,7 @@ pub(crate) enum UnaryError {
 
 impl Peers {
     /// Returns the introduction of the node at `address`, which with TLS has to be `node`, if one is given.
-    pub(crate) async fn hello(
+    pub async fn hello(
         &self,
         node: impl Into<Option<NodeId>>,
         address: &str,
@@ -60,13 +60,13 @@ impl Peers {
     }
 
     /// Asks `node` at `address` to add this node to its cluster.
-    pub(crate) async fn join(&self, node: NodeId, address: &str, deadline: Duration) -> Result<JoinReply, UnaryError> {
+    pub async fn join(&self, node: NodeId, address: &str, deadline: Duration) -> Result<JoinReply, UnaryError> {
         let mut client = self.client(node, address)?;
         self.within(address, deadline, client.join(JoinRequest { from: Some(self.me()) })).await
     }
 
     /// Sends a command to `node`, which is expected to lead the catalog.
-    pub(crate) async fn propose(
+    pub async fn propose(
         &self,
         node: NodeId,
         command: bytes::Bytes,
@@ -82,7 +82,7 @@ impl Peers {
     }
 
     /// Report of `node` on itself and on its replicas of `groups`.
-    pub(crate) async fn report(
+    pub async fn report(
         &self,
         node: NodeId,
         request: StatusRequest,
@@ -99,7 +99,7 @@ impl Peers {
 
     /// Entries of `group` in `range` that `node` has, from the first on, as many as fit into
     /// one answer.
-    pub(crate) async fn fetch(
+    pub async fn fetch(
         &self,
         node: NodeId,
         group: LogId,
@@ -119,7 +119,7 @@ impl Peers {
 
     /// States of the replicas of `groups` on `node`. Empty unless `node` confirms that the
     /// process of `down` has ended.
-    pub(crate) async fn confirm_down(
+    pub async fn confirm_down(
         &self,
         node: NodeId,
         down: NodeId,
@@ -137,7 +137,7 @@ impl Peers {
     }
 
     /// Compares the last entries of local replicas with those on `node`.
-    pub(crate) async fn compare(
+    pub async fn compare(
         &self,
         node: NodeId,
         replicas: Vec<LastEntry>,
@@ -154,7 +154,7 @@ impl Peers {
     }
 
     /// Leaders of groups, as the replicas on `node` know them.
-    pub(crate) async fn locate(
+    pub async fn locate(
         &self,
         node: NodeId,
         request: LocateRequest,
@@ -171,7 +171,7 @@ impl Peers {
     }
 
     /// One step of a transaction.
-    pub(crate) async fn transact(
+    pub async fn transact(
         &self,
         node: NodeId,
         request: TransactRequest,
@@ -188,7 +188,7 @@ impl Peers {
     }
 
     /// The chunk `hash` of the log `group`, if `node` has an intact copy.
-    pub(crate) async fn fetch_chunk(
+    pub async fn fetch_chunk(
         &self,
         node: NodeId,
         group: LogId,
@@ -209,7 +209,7 @@ impl Peers {
 
     /// Makes the replica `key` on `node` fetch and fsync `chunks`. Returns true if it has them all, or
     /// the shortage of its disk.
-    pub(crate) async fn secure_chunks(
+    pub async fn secure_chunks(
         &self,
         node: NodeId,
         key: ReplicaKey,
@@ -230,12 +230,7 @@ impl Peers {
     }
 
     /// Succeeds if `node` finds `claim` true.
-    pub(crate) async fn confirm_store(
-        &self,
-        node: NodeId,
-        claim: StoreClaim,
-        deadline: Duration,
-    ) -> Result<(), UnaryError> {
+    pub async fn confirm_store(&self, node: NodeId, claim: StoreClaim, deadline: Duration) -> Result<(), UnaryError> {
         let (address, mut client) = self.client_of(node)?;
         let request = ConfirmStoreRequest { from: Some(self.me()), to: node.get(), claim: Some(claim) };
         let reply = self.within(&address, deadline, client.confirm_store(request)).await?;
@@ -247,7 +242,7 @@ impl Peers {
 
     /// Ends the pauses of the links to `node`, which has just sent a message. Requests for votes
     /// may follow, and must not fail because `node` was down a moment ago.
-    pub(crate) fn resume_links(&self, node: NodeId) {
+    pub fn resume_links(&self, node: NodeId) {
         for stream_kind in [StreamKind::Control, StreamKind::Data] {
             if let Some(link) = self.links.lock().get(&(node, stream_kind)) {
                 link.resume();

@@ -119,17 +119,17 @@ impl Routes {
 
 impl Peers {
     /// The node's environment, with a network that follows the routes to its peers.
-    pub(crate) fn routed_environment(&self) -> Environment {
+    pub fn routed_environment(&self) -> Environment {
         Environment { network: Arc::new(RoutedNetwork(Weak::clone(&self.this))), ..self.environment.clone() }
     }
 
     /// Returns true if this node reaches `node` only through a relay.
-    pub(crate) fn has_detour_to(&self, node: NodeId) -> bool {
+    pub fn has_detour_to(&self, node: NodeId) -> bool {
         self.routes.of(node) != Route::Direct
     }
 
     /// The peers that this node reaches through a relay.
-    pub(crate) fn detours(&self) -> Vec<v1::Detour> {
+    pub fn detours(&self) -> Vec<v1::Detour> {
         let mut detours = Vec::new();
         for (node, peer) in &*self.routes.peers.lock() {
             if let Route::Through(relay) = *peer.route.borrow() {

@@ -62,7 +62,7 @@ impl Peers {
     }
 
     /// Relays the connection that a peer's `opening` message asks for, unless that was not `admitted`. Returns the messages for the peer.
-    pub(crate) async fn relay(
+    pub async fn relay(
         &self,
         admitted: Result<(), Refusal>,
         opening: &RelayMessage,

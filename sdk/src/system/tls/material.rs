@@ -1,6 +1,6 @@
 //! Certificates and keys as text, and their contents.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::iter;
 use std::path::Path;
@@ -42,6 +42,13 @@ impl Pem {
             certificate => Some((certificate?, read(directory, KEY_FILE)?)),
         };
         Ok(Self { authorities: read(directory, AUTHORITIES_FILE)?, own })
+    }
+
+    /// Reads the trusted CAs, and no certificate: a user with a secret does not present one.
+    pub fn authorities_only(directory: &Path) -> Result<Self, TlsError> {
+        let path = directory.join(AUTHORITIES_FILE);
+        let authorities = fs::read_to_string(&path).map_err(|source| TlsError::Unreadable { path, source })?;
+        Ok(Self { authorities, own: None })
     }
 }
 

@@ -8,14 +8,14 @@ mod error;
 pub mod profiles;
 
 use std::env;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::Read as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use quipu_sdk::system::tls::{AUTHORITIES_FILE, Pem, SystemTls, TlsError};
+use quipu_sdk::system::tls::{Pem, SystemTls};
 use quipu_sdk::{Client, ClientConfig, Environment, Login, Secret};
 
 use self::choice::{Choice, SECRET_VARIABLE, SecretSource};
@@ -152,7 +152,7 @@ impl ConnectionFlags {
         if let Some(directory) = &choice.values.certs {
             let clock = Arc::clone(&environment.clock);
             let tls = if config.login.is_some() {
-                authorities_only(directory).and_then(|pem| SystemTls::from_pem(pem, clock))
+                Pem::authorities_only(directory).and_then(|pem| SystemTls::from_pem(pem, clock))
             } else {
                 SystemTls::open(directory, clock)
             };
@@ -190,13 +190,6 @@ impl ConnectionFlags {
     }
 }
 
-/// Reads the trusted CAs, and no certificate: a user with a secret does not present one.
-pub fn authorities_only(directory: &Path) -> Result<Pem, TlsError> {
-    let path = directory.join(AUTHORITIES_FILE);
-    let authorities = fs::read_to_string(&path).map_err(|source| TlsError::Unreadable { path, source })?;
-    Ok(Pem { authorities, own: None })
-}
-
 /// Reads a secret. White space around it is ignored.
 fn read_secret(source: &SecretSource) -> Result<Secret, ConnectError> {
     let (place, text) = match source {
@@ -219,6 +212,8 @@ fn read_secret(source: &SecretSource) -> Result<Secret, ConnectError> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

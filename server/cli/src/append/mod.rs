@@ -22,6 +22,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use futures_util::FutureExt;
+use quipu_admin::failure::Failure;
 use quipu_output::counted;
 use quipu_sdk::{
     AppendError, Client, Compression, Consistency, Delivery, Denial, FailedAttempt, LogError, Offset, Producer,
@@ -30,7 +31,6 @@ use quipu_sdk::{
 use tokio::io::{AsyncBufRead, BufReader};
 
 use super::decode::{KeySeparator, LineDecoder, LineFormat};
-use super::failure::Failure;
 use super::input;
 use super::lines::{LineError, Lines};
 use super::signals::Signals;

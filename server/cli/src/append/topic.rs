@@ -2,12 +2,12 @@
 
 use std::collections::VecDeque;
 
+use quipu_admin::failure::Failure;
 use quipu_output::counted;
 use quipu_sdk::{Delivery, TopicProducer};
 use tokio::io::AsyncBufRead;
 
 use super::{Input, MAX_WAITING};
-use crate::failure::Failure;
 use crate::signals::Signals;
 
 pub(super) struct TopicAppender {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
+use quipu_admin::failure::Failure;
 use quipu_sdk::{
     AccessError, Client, LOG_SETTINGS, LogConfig, LogId, LogName, LogSummary, NameError, Permission, Quota, Quotas,
     TopicConfig, TopicName, UserName,
@@ -10,7 +11,6 @@ use quipu_sdk::{
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
-use crate::failure::Failure;
 use crate::partitions::is_denied;
 
 /// The ids of a file are 0.

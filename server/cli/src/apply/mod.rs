@@ -13,13 +13,12 @@ use std::io::Write as _;
 use std::path::PathBuf;
 
 use clap::Args;
+use quipu_admin::failure::Failure;
 use quipu_output::{self as output, counted};
 use quipu_sdk::{Client, LogRef};
 
 use self::definitions::Definitions;
-pub use self::plan::keeps_less;
 use self::plan::{Operation, Step};
-use crate::failure::Failure;
 
 /// Make logs, topics, users and permissions match a file.
 ///

@@ -5,6 +5,7 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use clap::Args;
+use quipu_admin::failure::{Failure, with_causes};
 use quipu_backup::{Backup, BackupError, Backups, CreateOptions, Created};
 use quipu_objects::Cloud;
 use quipu_output as output;
@@ -12,7 +13,6 @@ use quipu_sdk::{BackupReport, ByteCount, Client, Environment, LogPattern, NodeSt
 
 use super::inventory::{content, to_json};
 use super::store::StoreArguments;
-use crate::failure::{Failure, with_causes};
 
 /// Time between the starts of two backups that follow a cluster.
 const INTERVAL: Duration = Duration::from_secs(20);

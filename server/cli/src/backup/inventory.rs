@@ -2,12 +2,12 @@
 
 use std::io::Write as _;
 
+use quipu_admin::failure::Failure;
+use quipu_admin::utc;
 use quipu_backup::{Backup, Backups, Contents, Entry, LogContents};
 use quipu_output::{self as output, Table, counted, grouped};
 use quipu_sdk::{ByteCount, LogPattern};
 use serde_json::{Value, json};
-
-use crate::failure::Failure;
 
 pub(super) async fn list(backups: &Backups, pattern: Option<&LogPattern>, json: bool) -> Result<(), Failure> {
     let entries = backups.list(pattern).await?;
@@ -19,7 +19,7 @@ pub(super) async fn list(backups: &Backups, pattern: Option<&LogPattern>, json: 
         let problem = problem.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string);
         match backup {
             Some(Backup { cluster, created_at, pattern, logs, bytes, .. }) => {
-                let time = crate::hold::utc(*created_at).unwrap_or_default();
+                let time = utc(*created_at).unwrap_or_default();
                 let pattern = pattern.as_deref().unwrap_or("(all)");
                 table.row([id, &time, cluster, &pattern, logs, &ByteCount(*bytes), &problem]);
             }
@@ -38,7 +38,7 @@ pub(super) async fn show(backups: &Backups, id: Option<&str>, json: bool) -> Res
     for log in &logs {
         table.row([&log.name, &log.offsets, &ByteCount(log.bytes), &log.checkpoints]);
     }
-    let time = crate::hold::utc(backup.created_at).unwrap_or_default();
+    let time = utc(backup.created_at).unwrap_or_default();
     let mut screen = output::for_people();
     writeln!(screen, "backup {} of {time}: {}", backup.id, content(&backup))?;
     table.write(&mut screen, "  ")?;

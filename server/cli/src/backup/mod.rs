@@ -9,12 +9,12 @@ mod store;
 use std::io::Write as _;
 
 use clap::{Args, Subcommand};
+use quipu_admin::failure::Failure;
 use quipu_objects::Cloud;
 use quipu_output::{self as output, counted};
 use quipu_sdk::{Environment, LogPattern};
 
 use crate::connection::ConnectionArguments;
-use crate::failure::Failure;
 
 pub(crate) use restore::RestoreArguments;
 pub(crate) use store::StoreArguments;

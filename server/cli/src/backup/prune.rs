@@ -5,11 +5,10 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use clap::Args;
+use quipu_admin::failure::Failure;
 use quipu_backup::{Backups, Retention};
 use quipu_output::{self as output, counted};
 use quipu_sdk::Timestamp;
-
-use crate::failure::Failure;
 
 /// Delete backups, and the objects that no backup needs. Without flags, all backups stay.
 #[derive(Debug, Args)]

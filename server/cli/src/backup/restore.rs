@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::io::Write as _;
 
 use clap::Args;
+use quipu_admin::Since;
+use quipu_admin::failure::Failure;
 use quipu_backup::{BackupError, Backups, Entry, Plan, Point, RestoreOptions};
 use quipu_objects::Cloud;
 use quipu_output::{self as output, Table, grouped};
@@ -11,8 +13,6 @@ use quipu_sdk::{ByteCount, Client, Environment, LogPattern, Offset};
 
 use super::inventory::{content, with_logs_to_json};
 use super::store::StoreArguments;
-use crate::failure::Failure;
-use crate::since::Since;
 
 /// Restore a backup into a running cluster, as new logs.
 ///

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use clap::Args;
 use indicatif::ProgressBar;
+use quipu_admin::failure::Failure;
 use quipu_backup::{Backups, Progress};
 use quipu_objects::{Cloud, Location};
 use quipu_sdk::Environment;
 
-use crate::failure::Failure;
 use crate::transfer_bar;
 
 #[derive(Debug, Args)]

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
+use quipu_admin::failure::Failure;
 use serde_json::{Value, json};
-
-use crate::failure::Failure;
 
 /// Largest recorded latency: longer ones count as this one.
 const MAX: Duration = Duration::from_secs(3600);

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use indicatif::{ProgressBar, ProgressState, ProgressStyle};
+use quipu_admin::failure::Failure;
 use quipu_sdk::{Client, Environment};
 
 pub use self::append::{AppendArguments, Load, Run};
 pub use self::latency::Latencies;
 pub use self::read::ReadArguments;
 pub use self::values::Values;
-use crate::failure::Failure;
 
 /// Appends records, measures, and prints the result. `timeout` limits the wait for each acknowledgement.
 ///

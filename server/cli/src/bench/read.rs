@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use owo_colors::OwoColorize as _;
+use quipu_admin::failure::Failure;
 use quipu_output::{self as output, counted};
 use quipu_sdk::{
     Client, Consistency, Environment, NodeId, ReadRecord, ReaderConfig, ResyncConfig, ResyncEvent, ResyncSession,
@@ -13,7 +14,6 @@ use quipu_sdk::{
 use serde_json::json;
 
 use super::{per_second, rounded};
-use crate::failure::Failure;
 use crate::log_argument::LogArgument;
 use crate::read::Position;
 

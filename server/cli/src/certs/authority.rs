@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use quipu_admin::failure::Failure;
 use quipu_output::counted;
 use quipu_sdk::Timestamp;
 use quipu_sdk::system::tls::{
@@ -16,7 +17,6 @@ use quipu_sdk::system::tls::{
 
 use super::directory::Directory;
 use super::{read_certificates, read_text, refused, utc};
-use crate::failure::Failure;
 use crate::report;
 
 /// Create the CA of a cluster.

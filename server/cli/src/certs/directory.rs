@@ -12,10 +12,10 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
+use quipu_admin::failure::Failure;
 use quipu_sdk::system::tls::{AUTHORITIES_FILE, AUTHORITY_KEY_FILE, CERTIFICATE_FILE, CertificateInfo, KEY_FILE};
 
 use super::read_certificate;
-use crate::failure::Failure;
 use crate::state_file::{partial_path, sync_parent, unless_missing};
 
 /// A directory that is locked until this value is dropped.

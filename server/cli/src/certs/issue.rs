@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use quipu_admin::failure::Failure;
 use quipu_output::counted;
 use quipu_sdk::system::tls::{
     self, AUTHORITIES_FILE, AUTHORITY_KEY_FILE, CERTIFICATE_FILE, CertificateInfo, Issued, KEY_FILE, Validity,
@@ -17,7 +18,6 @@ use quipu_sdk::{NodeId, Subject, Timestamp, UserName};
 use super::authority::Ca;
 use super::directory::Directory;
 use super::{holder, read_certificates, refused, utc};
-use crate::failure::Failure;
 use crate::report;
 
 /// Issue or renew the certificate of a node.

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use quipu_admin::failure::Failure;
 use quipu_output::{self as output, Table};
 use quipu_sdk::system::tls::{self, AUTHORITIES_FILE, JoinError, JoinToken};
 use quipu_sdk::{Client, Environment, NodeId, Subject};
@@ -15,8 +16,7 @@ use serde_json::json;
 use super::directory::Directory;
 use super::issue::{install, occupied, print_issued};
 use super::{read_certificates, read_text, refused, utc};
-use crate::connection::ConnectionArguments;
-use crate::failure::Failure;
+use crate::connection::{ConnectionArguments, connect_failure};
 use crate::report;
 
 const TOKEN_VARIABLE: &str = "QUIPU_JOIN_TOKEN";
@@ -92,7 +92,7 @@ pub(crate) struct JoinArguments {
 
 impl TokenArguments {
     pub(super) async fn run(self, connection: &ConnectionArguments, environment: &Environment) -> Result<(), Failure> {
-        let Some(directory) = connection.certs_directory()? else {
+        let Some(directory) = connection.certs_directory().map_err(connect_failure)? else {
             return Err(Failure::Usage("a token needs the cluster's CA: set --certs DIR or QUIPU_CERTS".to_owned()));
         };
         let authorities = read_certificates(&directory.join(AUTHORITIES_FILE))?;
@@ -102,7 +102,7 @@ impl TokenArguments {
         report(&format!(
             "next: within {}, pass the token to `quipu certs join --out DIR --bootstrap {}` on node {}",
             humantime::format_duration(self.valid),
-            connection.addresses()?.join(","),
+            connection.addresses().map_err(connect_failure)?.join(","),
             self.node
         ));
         Ok(())

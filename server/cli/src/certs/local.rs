@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quipu_admin::failure::Failure;
 use quipu_sdk::environment::{Clock, Tls as _};
 use quipu_sdk::system::tls::{AUTHORITIES_FILE, CERTIFICATE_FILE, SystemTls, Validity};
 use quipu_sdk::{NodeId, Subject, UserName};
@@ -17,7 +18,6 @@ use quipu_sdk::{NodeId, Subject, UserName};
 use super::authority::Ca;
 use super::directory::Directory;
 use super::issue::{Holder, trust};
-use crate::failure::Failure;
 
 /// Remaining lifetime below which a certificate or the CA is renewed.
 const RENEW_WITHIN: Duration = Duration::from_secs(30 * 86_400);

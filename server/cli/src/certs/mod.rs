@@ -21,12 +21,12 @@ mod tests;
 use std::path::Path;
 
 use clap::Subcommand;
+use quipu_admin::failure::Failure;
 use quipu_sdk::system::tls::{self, CertificateInfo, TlsError};
 use quipu_sdk::{Environment, Timestamp};
 
 pub use self::local::LocalCertificates;
-use crate::connection::ConnectionArguments;
-use crate::failure::Failure;
+use crate::connection::{ConnectionArguments, connect_failure};
 
 /// Create, renew, show and revoke certificates.
 ///
@@ -70,7 +70,9 @@ impl CertsCommand {
             Self::Token(arguments) => arguments.run(connection, environment).await,
             Self::Tokens(arguments) => arguments.run(&connection.client(environment)?).await,
             Self::RevokeToken(arguments) => arguments.run(&connection.client(environment)?).await,
-            Self::Join(arguments) => arguments.run(&connection.addresses()?, environment).await,
+            Self::Join(arguments) => {
+                arguments.run(&connection.addresses().map_err(connect_failure)?, environment).await
+            }
             Self::RotateCa(arguments) => arguments.run(now),
             Self::RetireCa(arguments) => arguments.run(),
         }
@@ -101,5 +103,5 @@ fn holder(certificate: &CertificateInfo) -> String {
 }
 
 fn utc(time: Timestamp) -> String {
-    crate::hold::utc(time).unwrap_or_else(|| format!("{} ms from 1970", time.get()))
+    quipu_admin::utc(time).unwrap_or_else(|| format!("{} ms from 1970", time.get()))
 }

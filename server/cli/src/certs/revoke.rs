@@ -4,13 +4,13 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use quipu_admin::failure::Failure;
 use quipu_output::{self as output, Table};
 use quipu_sdk::system::tls::CERTIFICATE_FILE;
 use quipu_sdk::{Client, KeyId};
 use serde_json::json;
 
 use super::{holder, read_certificate, utc};
-use crate::failure::Failure;
 use crate::report;
 
 /// Revoke the key of a node or a user.

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use quipu_admin::failure::Failure;
 use quipu_output as output;
 use quipu_sdk::system::tls::{AUTHORITIES_FILE, CERTIFICATE_FILE, CertificateInfo, SystemTls};
 use quipu_sdk::{Environment, TimeSpan, Timestamp};
 use serde_json::{Value, json};
 
 use super::{holder, read_certificates, utc};
-use crate::failure::Failure;
 use crate::report;
 
 /// Show the holder, the key id and the lifetime of certificates.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser;
+use quipu_admin::failure::Failure;
 use quipu_sdk::environment::{BoxFuture, Clock};
 use quipu_sdk::system::tls::{Authority, CertificateInfo, JoinToken, SystemTls};
 use quipu_sdk::{Environment, NodeId, Secret, Subject, Timestamp, system};
@@ -14,7 +15,6 @@ use tempfile::TempDir;
 
 use super::{CertsCommand, LocalCertificates, join, read_certificate, read_certificates, revoke, show};
 use crate::connection::ConnectionArguments;
-use crate::failure::Failure;
 
 /// 2030-01-01T00:00:00Z.
 const FIRST_DAY_MS: i64 = 1_893_456_000_000;

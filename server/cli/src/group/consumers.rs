@@ -2,11 +2,10 @@
 
 use std::io::{self, Write as _};
 
+use quipu_admin::escape::escaped;
 use quipu_output::{self as output, Table, counted};
 use quipu_sdk::{ConsumerGroupDescription, ConsumerGroupState, ConsumerGroupSummary};
 use serde_json::{Value, json};
-
-use crate::escape::escaped;
 
 pub(super) fn print(described: &ConsumerGroupDescription) -> io::Result<()> {
     let ConsumerGroupDescription { group, protocol, members, partitions } = described;

@@ -16,6 +16,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
+use quipu_admin::failure::{Failure, with_causes};
 use quipu_output::counted;
 use quipu_sdk::{
     Client, Committed, Environment, GroupConfig, GroupError, GroupReader, GroupRecords, LogId, LogName, LogPattern,
@@ -24,7 +25,6 @@ use quipu_sdk::{
 use tokio::io::AsyncWriteExt as _;
 use tokio_util::sync::CancellationToken;
 
-use super::super::failure::{Failure, with_causes};
 use super::super::read::Trimmed;
 use super::super::record::Format;
 use super::super::signals::Signals;

@@ -8,6 +8,8 @@ use std::io::Write as _;
 
 use clap::{Args, Subcommand};
 use futures_util::{TryStreamExt as _, future};
+use quipu_admin::escape::escaped;
+use quipu_admin::failure::Failure;
 use quipu_output as output;
 use quipu_output::{Table, counted};
 use quipu_sdk::{
@@ -16,8 +18,6 @@ use quipu_sdk::{
 };
 use serde_json::{Value, json};
 
-use super::failure::Failure;
-use crate::escape::escaped;
 use crate::partitions::is_denied;
 
 /// Number of logs that are asked for offsets at a time.

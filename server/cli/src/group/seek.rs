@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use quipu_admin::Since;
+use quipu_admin::failure::Failure;
 use quipu_output::{self as output, Table};
 use quipu_sdk::{
     Client, Consistency, ConsumerGroupId, Environment, Offset, PartitionDescription, PartitionOffset, ReadFrom,
@@ -13,9 +15,7 @@ use serde_json::json;
 
 use super::CONCURRENT_LOGS;
 use super::consumers::number;
-use crate::failure::Failure;
 use crate::read::Position;
-use crate::since::Since;
 
 /// Set the offsets at which a consumer group continues in a topic.
 ///

@@ -3,11 +3,11 @@
 use std::io::{BufRead as _, IsTerminal as _, Write as _};
 
 use clap::Args;
+use quipu_admin::failure::Failure;
 use quipu_output::{self as output, counted};
 use quipu_sdk::{Client, LogId, LogRef};
 
 use super::json;
-use crate::failure::Failure;
 use crate::log_argument::{self, LogArgument};
 
 /// Delete a log and all its records, on every node.

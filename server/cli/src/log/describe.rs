@@ -4,6 +4,8 @@ use std::io::Write as _;
 
 use clap::Args;
 use owo_colors::OwoColorize as _;
+use quipu_admin::failure::Failure;
+use quipu_admin::until_text;
 use quipu_output as output;
 use quipu_output::{Table, counted};
 use quipu_sdk::{
@@ -12,8 +14,7 @@ use quipu_sdk::{
 };
 use serde_json::{Value, json};
 
-use crate::failure::Failure;
-use crate::hold::{until_text, usage_to_json};
+use crate::hold::usage_to_json;
 use crate::log_argument::{self, LogArgument};
 
 /// Show a log's configuration, offsets, size and replicas.

@@ -3,11 +3,11 @@
 use std::io::Write as _;
 
 use clap::Args;
+use quipu_admin::failure::Failure;
 use quipu_output as output;
 use quipu_sdk::{Client, LocalOffsets, NodeId};
 use serde_json::json;
 
-use crate::failure::Failure;
 use crate::log_argument::{self, LogArgument};
 
 /// Print a log's end: the offset of its next record.

@@ -11,6 +11,7 @@ mod trim;
 use std::io::{BufWriter, Write as _};
 
 use clap::{Args, Subcommand};
+use quipu_admin::failure::Failure;
 use quipu_sdk::{Client, Environment};
 
 use self::delete::DeleteArguments;
@@ -19,7 +20,6 @@ use self::end::EndArguments;
 use self::placement::{LeadArguments, MoveArguments};
 use self::settings::{AlterArguments, CreateArguments};
 use self::trim::TrimArguments;
-use super::failure::Failure;
 
 /// Create, change, list, describe, move, trim and delete logs.
 #[derive(Debug, Subcommand)]

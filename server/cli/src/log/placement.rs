@@ -3,9 +3,9 @@
 use std::io::Write as _;
 
 use clap::Args;
+use quipu_admin::failure::Failure;
 use quipu_sdk::{Client, Environment, LogRef, NodeId, PlacementDescription};
 
-use crate::failure::Failure;
 use crate::log_argument::{self, LogArgument};
 use crate::moves::{self, Progress};
 use crate::node::number;

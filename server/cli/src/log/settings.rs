@@ -3,11 +3,11 @@
 use std::io::Write as _;
 
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
+use quipu_admin::failure::Failure;
 use quipu_output::{self as output, counted};
 use quipu_sdk::{Client, LOG_SETTINGS, LogAlteration, LogConfig, LogSetting, LogUnit};
 
 use super::json;
-use crate::failure::Failure;
 use crate::log_argument::{self, LogArgument};
 
 /// Create a log.

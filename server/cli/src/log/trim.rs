@@ -3,11 +3,12 @@
 use std::io::{IsTerminal as _, Write as _};
 
 use clap::Args;
+use quipu_admin::failure::Failure;
+use quipu_admin::utc;
 use quipu_output::{self as output, counted};
 use quipu_sdk::{ByteCount, Checkpoint, Client, Hold, Offset, TrimError, Trimmed};
 
 use super::delete::ask;
-use crate::failure::Failure;
 use crate::log_argument::{self, LogArgument};
 
 /// Delete the records of a log before an offset.
@@ -107,6 +108,6 @@ fn confirm(log: &LogArgument, to: Offset, lost: &[Checkpoint]) -> Result<(), Fai
 
 fn describe(checkpoint: &Checkpoint) -> String {
     let Checkpoint { id, offset, bytes, created_at, .. } = checkpoint;
-    let time = crate::hold::utc(*created_at).unwrap_or_default();
+    let time = utc(*created_at).unwrap_or_default();
     format!("checkpoint {id} at offset {offset}: {} of {time}", ByteCount(*bytes))
 }

@@ -7,10 +7,10 @@
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
+use quipu_admin::failure::Failure;
 use quipu_sdk::{CheckpointDownload, CheckpointError, Offset, ResyncPosition};
 use serde::{Deserialize, Serialize};
 
-use crate::failure::Failure;
 use crate::state_file::{self, Partial, unless_missing};
 
 /// A state directory, which this process has locked.

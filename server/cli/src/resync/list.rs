@@ -1,13 +1,13 @@
 //! `quipu resync list`.
 
 use clap::Args;
+use quipu_admin::failure::Failure;
+use quipu_admin::status::phase_name;
 use quipu_output::{self as output, Table};
 use quipu_sdk::{ByteCount, Client, Offset};
 use serde::Serialize;
 
-use crate::failure::Failure;
 use crate::report;
-use crate::transfer_bar::phase_name;
 
 /// List the resync sessions of the cluster.
 ///

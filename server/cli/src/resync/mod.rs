@@ -10,6 +10,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use futures_util::FutureExt as _;
 use indicatif::ProgressBar;
+use quipu_admin::failure::{Failure, code};
 use quipu_output::counted;
 use quipu_sdk::{
     ByteCount, CheckpointDownload, CheckpointError, Client, Divergence, Environment, ResyncConfig, ResyncError,
@@ -17,7 +18,6 @@ use quipu_sdk::{
 };
 
 use self::directory::Directory;
-use crate::failure::{Failure, code};
 use crate::log_argument::{self, LogArgument};
 use crate::record::Format;
 use crate::signals::{self, Signals};

@@ -1,22 +1,8 @@
 //! The part of `quipu status` that shows what takes the space on a node's disk.
 
-use quipu_sdk::{ByteCount, DiskAccount, LowSpace, NodeStatus};
+use quipu_admin::status::disk_shortage;
+use quipu_sdk::{DiskAccount, NodeStatus};
 use serde_json::{Value, json};
-
-/// Returns a line if the node's disk is too full for appends or for checkpoints.
-pub(crate) fn shortage(node: &NodeStatus) -> Option<String> {
-    let (what, free, needed) = match (node.low_space, node.disk) {
-        (Some(LowSpace { free_bytes, needed_bytes }), _) => ("appends", free_bytes, needed_bytes),
-        (None, Some(DiskAccount { free: Some(free), needed_for_uploads, .. })) if free < needed_for_uploads => {
-            ("checkpoints", free, needed_for_uploads)
-        }
-        _ => return None,
-    };
-    let why =
-        format!("its disk has {} free and needs {} (storage.low_space_bytes)", ByteCount(free), ByteCount(needed));
-    let inodes = if free == 0 { "; or it has no free inodes (df -i)" } else { "" };
-    Some(format!("node {} is too full for {what}: {why}{inodes}", node.id))
-}
 
 /// Returns indented lines with the use of the node's file system, and with its largest logs.
 pub(super) fn details(node: &NodeStatus) -> impl Iterator<Item = String> {
@@ -26,7 +12,7 @@ pub(super) fn details(node: &NodeStatus) -> impl Iterator<Item = String> {
 
 /// Returns the lines of `--disks`, unless the node's shortage has shown them.
 pub(super) fn account(node: &NodeStatus) -> Vec<String> {
-    if node.disk.is_none() || shortage(node).is_some() {
+    if node.disk.is_none() || disk_shortage(node).is_some() {
         return Vec::new();
     }
     std::iter::once(format!("the disk of node {}:", node.id)).chain(details(node)).collect()

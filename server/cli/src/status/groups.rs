@@ -1,5 +1,6 @@
 //! The part of `quipu status` about absent replicas, and about groups without a majority.
 
+use quipu_admin::status::state_name;
 use quipu_output::counted;
 use quipu_sdk::{ClusterStatus, GroupProblem, GroupProblems, NodeState};
 use serde_json::{Value, json};
@@ -29,7 +30,7 @@ pub(super) fn problems(status: &ClusterStatus) -> Vec<String> {
 /// Reason for which no node should be stopped now. Lost logs are none: waiting would not help.
 pub(super) fn obstacle(status: &ClusterStatus) -> Option<String> {
     if let Some(node) = status.nodes.iter().find(|node| node.state != NodeState::Up) {
-        return Some(format!("node {} is {}", node.id, super::state_name(node.state)));
+        return Some(format!("node {} is {}", node.id, state_name(node.state)));
     }
     status.catalog_leader.is_none().then(|| "the catalog has no leader".to_owned())
 }

@@ -1,9 +1,9 @@
 //! `quipu status`: state of the nodes.
 
-pub(crate) mod archives;
-pub(crate) mod disks;
+mod archives;
+mod disks;
 mod groups;
-pub(crate) mod security;
+mod security;
 
 /// Cluster ids are text, because a number in JSON may not hold 64 bits.
 fn to_json(status: &ClusterStatus) -> Value {
@@ -65,12 +65,14 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use clap::Args;
+use quipu_admin::failure::Failure;
+use quipu_admin::status::{archive_losses, archive_mismatch, cut_links, disk_shortage, state_name};
+use quipu_admin::utc;
 use quipu_output as output;
 use quipu_output::{Table, counted};
-use quipu_sdk::{Client, ClusterStatus, DiskUsage, Environment, NodeId, NodeState, NodeStatus, TimeSpan};
+use quipu_sdk::{Client, ClusterStatus, DiskUsage, Environment, NodeId, NodeStatus, TimeSpan};
 use serde_json::{Value, json};
 
-use super::failure::Failure;
 pub(crate) use groups::to_json as problems_to_json;
 
 /// Holds that keep at least this many bytes are reported before the disk is full.
@@ -144,7 +146,7 @@ fn print(arguments: &StatusArguments, status: &ClusterStatus, environment: &Envi
         }
     }
     if let Some((from, at)) = status.recovered {
-        let at = crate::hold::utc(at).map(|at| format!(" at {at}")).unwrap_or_default();
+        let at = utc(at).map(|at| format!(" at {at}")).unwrap_or_default();
         writeln!(output, "cluster {} was recovered from cluster {from}{at}", status.cluster)?;
     }
     let leader = match status.catalog_leader {
@@ -219,14 +221,14 @@ fn problems(status: &ClusterStatus) -> Vec<String> {
             let stalled = TimeSpan(stalled);
             problems.push(format!("node {} leads no log: its disk has completed no write for {stalled}", node.id));
         }
-        if let Some(shortage) = disks::shortage(node) {
+        if let Some(shortage) = disk_shortage(node) {
             problems.push(shortage);
             problems.extend(disks::details(node));
             named.extend(node.largest_logs.iter().map(|usage| &usage.log));
         }
     }
-    problems.extend(archives::mismatch(&status.nodes));
-    problems.extend(archives::losses(&status.nodes).into_iter().map(|(_, loss)| loss));
+    problems.extend(archive_mismatch(&status.nodes));
+    problems.extend(archive_losses(&status.nodes).into_iter().map(|(_, loss)| loss));
     // Each log once, even if several nodes report it.
     let is_large = |usage: &&DiskUsage| usage.hold.is_some() && usage.bytes >= LARGE_HOLD_BYTES;
     let large = status.nodes.iter().flat_map(|node| &node.largest_logs).filter(is_large);
@@ -238,22 +240,4 @@ fn problems(status: &ClusterStatus) -> Vec<String> {
     let logs = status.nodes.iter().flat_map(|node| &node.largest_logs);
     problems.extend(logs.filter_map(|usage| Some(format!("{}: {}", usage.log, usage.delay?))));
     problems
-}
-
-/// Describes the peers that a node reaches only through others, if it has any.
-pub(crate) fn cut_links(node: &NodeStatus) -> Option<String> {
-    let describe = |detour: &quipu_sdk::Detour| format!("node {} only through node {}", detour.peer, detour.relay);
-    let detours: Vec<String> = node.detours.iter().map(describe).collect();
-    (!detours.is_empty()).then(|| format!("node {} reaches {}", node.id, detours.join(", and ")))
-}
-
-/// Returns the word for the state of a node.
-pub const fn state_name(state: NodeState) -> &'static str {
-    match state {
-        NodeState::Up => "up",
-        NodeState::Down => "down",
-        NodeState::Resyncing => "resyncing",
-        NodeState::Degraded => "degraded",
-        NodeState::Unknown => "unknown",
-    }
 }

@@ -1,19 +1,14 @@
 //! The part of `quipu status` about TLS: ends of certificates, and nodes that accept plaintext.
 
-use std::time::Duration;
-
+use quipu_admin::status::near_end;
+use quipu_admin::utc;
 use quipu_output::counted;
-use quipu_sdk::{NodeSecurity, NodeStatus, TimeSpan, Timestamp};
+use quipu_sdk::{NodeSecurity, NodeStatus, Timestamp};
 use serde_json::{Value, json};
-
-use crate::hold;
-
-/// A certificate that ends sooner than this is reported.
-const EXPIRY_WARNING: Duration = Duration::from_secs(30 * 86_400);
 
 /// Returns the dates in UTC on which a node's certificate and that of its CA expire.
 pub(super) fn expiry_dates(node: &NodeStatus) -> [String; 2] {
-    let date = |time: Timestamp| Some(hold::utc(time)?.split_once('T')?.0.to_owned());
+    let date = |time: Timestamp| Some(utc(time)?.split_once('T')?.0.to_owned());
     let ends = [
         node.security.map(|security| security.certificate_expires_at),
         node.security.map(|security| security.authority_expires_at),
@@ -38,14 +33,6 @@ pub(super) fn warnings(node: &NodeStatus, now: Timestamp) -> Vec<String> {
         ));
     }
     warnings
-}
-
-/// Describes the end of a certificate; `None` if it is far away.
-pub(crate) fn near_end(end: Timestamp, now: Timestamp) -> Option<String> {
-    match u64::try_from(end.get().saturating_sub(now.get())).map(Duration::from_millis) {
-        Ok(left) => (left < EXPIRY_WARNING).then(|| format!("expires in {}", TimeSpan(left))),
-        Err(_) => Some("has expired".to_owned()),
-    }
 }
 
 pub(super) fn to_json(security: NodeSecurity) -> Value {

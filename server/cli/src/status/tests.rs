@@ -1,6 +1,8 @@
 //! Tests of the table, the JSON and the warnings of `quipu status`.
 
-use quipu_sdk::{DiskHold, GroupProblem, GroupProblems, KeyId, LowSpace, NodeSecurity, RetentionDelay, Timestamp};
+use quipu_sdk::{
+    DiskHold, GroupProblem, GroupProblems, KeyId, LowSpace, NodeSecurity, NodeState, RetentionDelay, Timestamp,
+};
 
 use super::*;
 

@@ -3,11 +3,11 @@
 use std::io::Write as _;
 
 use futures_util::{StreamExt as _, stream};
+use quipu_admin::failure::{Failure, with_causes};
 use quipu_output::{self as output, Table, counted};
 use quipu_sdk::{ByteCount, CheckedTier, Client, LogPattern, LogRef, LogSummary, ReadError, TierCheck};
 use serde_json::{Value, json};
 
-use crate::failure::{Failure, with_causes};
 use crate::transfer_bar;
 
 /// Number of logs that are checked at a time.

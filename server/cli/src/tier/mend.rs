@@ -3,13 +3,13 @@
 use std::io::{IsTerminal as _, Write as _};
 
 use clap::Args;
+use quipu_admin::failure::{Failure, with_causes};
 use quipu_objects::Cloud;
 use quipu_output::{self as output, counted};
 use quipu_sdk::{CheckedTier, Client, Environment, LogPattern, LogRef, Offset, OffsetRange, TierCheck};
 
 use super::check::check_all;
 use crate::backup::StoreArguments;
-use crate::failure::{Failure, with_causes};
 use crate::log::delete::ask;
 use crate::log_argument::{self, LogArgument};
 

@@ -6,11 +6,10 @@ mod mend;
 use std::io::Write as _;
 
 use clap::Subcommand;
+use quipu_admin::failure::Failure;
 use quipu_objects::Cloud;
 use quipu_output as output;
 use quipu_sdk::{Client, Environment, LogPattern, TierCheck};
-
-use crate::failure::Failure;
 
 /// Check and mend the old records that logs have in the object store of the nodes.
 #[derive(Debug, Subcommand)]

@@ -23,6 +23,7 @@ use std::io::{IsTerminal as _, Write as _};
 use std::time::Duration;
 
 use clap::Args;
+use quipu_admin::failure::Failure;
 use quipu_sdk::{Client, Environment};
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
@@ -32,7 +33,6 @@ use self::sample::Sampler;
 use self::ui::{Sort, Ui};
 use self::view::{Palette, View};
 use super::connection::ConnectionArguments;
-use super::failure::Failure;
 
 /// Time limit of a sample, unless --timeout is given.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(3);

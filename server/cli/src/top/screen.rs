@@ -6,10 +6,10 @@ use std::time::Duration;
 use crossterm::event::{Event, EventStream, KeyEventKind};
 use futures_util::StreamExt as _;
 use futures_util::future::LocalBoxFuture;
+use quipu_admin::failure::{Failure, with_causes};
 use quipu_sdk::{Client, Environment, RequestError};
 use ratatui::DefaultTerminal;
 
-use super::super::failure::{Failure, with_causes};
 use super::super::signals::Signals;
 use super::history::History;
 use super::sample::{Sample, Sampler};

@@ -8,6 +8,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use quipu_admin::failure::Failure;
+use quipu_admin::utc;
 use quipu_output as output;
 use quipu_output::{Table, grouped};
 use quipu_sdk::{Access, Client, Quotas, TimeSpan, Timestamp, UserDescription, UserName};
@@ -15,8 +17,7 @@ use serde_json::{Value, json};
 
 use self::new_secret::NewSecret;
 use self::quota::QuotaFlags;
-use crate::failure::Failure;
-use crate::{hold, report};
+use crate::report;
 
 /// Help text of --secret-out.
 const SECRET_OUT_HELP: &str = "Write the secret to FILE, with mode 0600, and do not print it. The secret is in \
@@ -191,7 +192,7 @@ async fn list(arguments: &ListArguments, access: &Access) -> Result<(), Failure>
 }
 
 fn table(users: &[UserDescription]) -> Table<6> {
-    let time = |time: Option<Timestamp>| time.and_then(hold::utc).unwrap_or_else(|| "-".to_owned());
+    let time = |time: Option<Timestamp>| time.and_then(utc).unwrap_or_else(|| "-".to_owned());
     let mut table = Table::new(["user", "created", "secret set", "old secret ends", " permissions", " logs"]);
     for user in users {
         table.row([

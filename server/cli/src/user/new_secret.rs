@@ -13,9 +13,9 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use quipu_admin::failure::Failure;
 use quipu_sdk::{Secret, UserName};
 
-use crate::failure::Failure;
 use crate::state_file::{sync_parent, unless_missing};
 
 /// A secret that the cluster may not know yet.

@@ -2,8 +2,8 @@
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use maud::html;
-use quipu_cli::failure::Failure;
-use quipu_cli::{command_line, quoted};
+use quipu_admin::escape::{command_line, quoted};
+use quipu_admin::failure::Failure;
 use quipu_output::{counted, grouped};
 use quipu_sdk::{Client, Consistency, Cursor, LogRef, LogSummary, Offset, PartitionOffset, ReadFrom};
 

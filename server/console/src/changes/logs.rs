@@ -5,8 +5,8 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use maud::html;
-use quipu_cli::failure::Failure;
-use quipu_cli::{command_line, quoted};
+use quipu_admin::escape::{command_line, quoted};
+use quipu_admin::failure::Failure;
 use quipu_output::{counted, grouped};
 use quipu_sdk::{
     ByteCount, Bytes, CursorName, LogName, LogRef, LogSummary, Offset, ProducerConfig, Record, TopicAlteration,

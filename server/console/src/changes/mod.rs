@@ -15,7 +15,7 @@ mod users;
 
 use futures_util::future::BoxFuture;
 use maud::{Markup, html};
-use quipu_cli::failure::Failure;
+use quipu_admin::failure::Failure;
 
 use self::plan::{Change, Plan};
 use crate::html::hidden;

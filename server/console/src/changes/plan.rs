@@ -2,7 +2,7 @@
 
 use futures_util::future::BoxFuture;
 use maud::Markup;
-use quipu_cli::failure::Failure;
+use quipu_admin::failure::Failure;
 
 use crate::html::layout::{Answer, Reply, redirect};
 use crate::html::url;

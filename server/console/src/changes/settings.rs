@@ -1,8 +1,9 @@
 //! The settings of a log in a form. An empty input changes nothing, so that no form undoes another.
 
 use maud::{Markup, html};
-use quipu_cli::failure::Failure;
-use quipu_cli::{keeps_less, quoted};
+use quipu_admin::escape::quoted;
+use quipu_admin::failure::Failure;
+use quipu_admin::keeps_less;
 use quipu_sdk::{LOG_SETTINGS, LogAlteration, LogConfig, LogSetting};
 
 use crate::html::{input, table};

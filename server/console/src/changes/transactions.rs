@@ -1,7 +1,8 @@
 //! The abort of a transaction.
 
 use maud::html;
-use quipu_cli::{command_line, transaction};
+use quipu_admin::escape::command_line;
+use quipu_admin::transaction;
 use quipu_sdk::TransactionalId;
 
 use super::plan::{Described, Plan, change, done};

@@ -1,8 +1,8 @@
 //! Changes of users and permissions.
 
 use maud::html;
-use quipu_cli::command_line;
-use quipu_cli::failure::Failure;
+use quipu_admin::escape::command_line;
+use quipu_admin::failure::Failure;
 use quipu_sdk::{Action, Permission, Quotas, UserName};
 
 use super::plan::{Described, Plan, change, done};

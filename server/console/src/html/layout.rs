@@ -3,7 +3,7 @@
 use http::header::{CONTENT_TYPE, LOCATION};
 use http::{HeaderName, Response, StatusCode};
 use maud::{DOCTYPE, Markup, html};
-use quipu_cli::failure::Failure;
+use quipu_admin::failure::Failure;
 use quipu_sdk::{Bytes, NodeId};
 
 use super::hidden;

@@ -52,7 +52,7 @@ pub(crate) fn state(text: &str, is_well: bool) -> Markup {
 }
 
 pub(crate) fn time(ms: i64) -> String {
-    quipu_cli::utc(Timestamp::new(ms)).unwrap_or_else(|| format!("{ms} ms"))
+    quipu_admin::utc(Timestamp::new(ms)).unwrap_or_else(|| format!("{ms} ms"))
 }
 
 pub(crate) fn span(ms: u64) -> TimeSpan {

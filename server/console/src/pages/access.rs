@@ -1,7 +1,7 @@
 //! Users with their permissions, and the audit log.
 
 use maud::html;
-use quipu_cli::failure::Failure;
+use quipu_admin::failure::Failure;
 use quipu_sdk::{LogName, ReadRecord};
 
 use super::records::record_url;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
-use quipu_cli::doctor::{Finding, Severity, Survey, findings};
-use quipu_cli::failure::Failure;
-use quipu_cli::{phase_name, state_name};
+use quipu_admin::doctor::{Finding, Severity, Survey, findings};
+use quipu_admin::failure::Failure;
+use quipu_admin::status::{phase_name, state_name};
 use quipu_output::{counted, grouped};
 use quipu_sdk::{ByteCount, NodeState, NodeStatus, ResyncPhase, SessionDescription};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use maud::{Markup, html};
-use quipu_cli::failure::Failure;
+use quipu_admin::failure::Failure;
 use quipu_output::grouped;
 use quipu_sdk::{Client, LogContent, LogQuery, LogSummary};
 

@@ -6,7 +6,7 @@
 use http::StatusCode;
 use http::header::CONTENT_DISPOSITION;
 use maud::{Markup, html};
-use quipu_cli::failure::Failure;
+use quipu_admin::failure::Failure;
 use quipu_output::grouped;
 use quipu_sdk::{ByteCount, Consistency, LogContent, LogRef, LogSummary, ReadFrom, ReadRecord};
 

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use memchr::memmem::Finder;
-use quipu_cli::failure::Failure;
+use quipu_admin::failure::Failure;
 use quipu_sdk::{
     Consistency, LogContent, LogRef, LogSummary, NodeId, Offset, OnTrimmed, ReadFrom, ReadRecord, ReaderConfig,
 };

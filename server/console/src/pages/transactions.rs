@@ -1,7 +1,7 @@
 //! The unfinished transactions, and the readers that one of them holds up.
 
 use maud::html;
-use quipu_cli::transaction::HeldUp;
+use quipu_admin::transaction::HeldUp;
 use quipu_sdk::TransactionState;
 
 use crate::html::layout::{Answer, Page};

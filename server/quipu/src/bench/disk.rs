@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use quipu_admin::failure::Failure;
 use quipu_cli::bench::{Latencies, per_second, rounded};
-use quipu_cli::failure::Failure;
 use quipu_output::{self as output, Table};
 use quipu_sdk::Environment;
 use quipu_storage::SystemDisk;

@@ -4,9 +4,9 @@ mod disk;
 
 use clap::Subcommand;
 use quipu::this_build;
+use quipu_admin::failure::Failure;
 use quipu_cli::bench::{self, AppendArguments, ReadArguments};
 use quipu_cli::connection::ConnectionArguments;
-use quipu_cli::failure::Failure;
 use quipu_sdk::{Client, Environment};
 
 /// Measure appends, reads and disks.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::stream::{FuturesOrdered, StreamExt as _};
 use indicatif::ProgressBar;
-use quipu_cli::failure::Failure;
+use quipu_admin::failure::Failure;
 use quipu_cli::lines::Lines;
 use quipu_sdk::{Append, Environment, Offset, Producer, Record};
 use tokio::io::BufReader;

@@ -1,7 +1,7 @@
 //! Comparison of one node's copy with the input.
 
 use indicatif::ProgressBar;
-use quipu_cli::failure::Failure;
+use quipu_admin::failure::Failure;
 use quipu_sdk::{Client, Consistency, LogName, NodeId, Offset, ReadRecord, ReaderConfig};
 
 use super::input::Input;

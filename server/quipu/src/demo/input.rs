@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
-use quipu_cli::failure::Failure;
+use quipu_admin::failure::Failure;
 use quipu_cli::lines::Lines;
 use quipu_output::counted;
 use tokio::io::BufReader;

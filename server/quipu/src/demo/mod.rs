@@ -20,7 +20,7 @@ mod watching;
 use std::path::PathBuf;
 
 use clap::Args;
-use quipu_cli::failure::Failure;
+use quipu_admin::failure::Failure;
 use quipu_cli::signals::Signals;
 use quipu_sdk::Environment;
 

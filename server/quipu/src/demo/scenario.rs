@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quipu_cli::failure::Failure;
+use quipu_admin::failure::Failure;
 use quipu_output::{counted, grouped};
 use quipu_sdk::{Client, ClientConfig, Environment, LogConfig, LogName, NodeId, NodePhase, ProducerConfig};
 

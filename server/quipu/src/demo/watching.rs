@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use indicatif::ProgressBar;
-use quipu_cli::failure::Failure;
+use quipu_admin::failure::Failure;
 use quipu_protocol::ReplicaId;
 use quipu_sdk::{
     Client, Environment, LogDescription, LogName, NodeId, NodePhase, NodePlacement, ReplicaDescription, ReplicaRole,

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use quipu::local_cluster::{LocalCluster, LocalClusterError};
-use quipu_cli::failure::Failure;
+use quipu_admin::failure::Failure;
 use quipu_sdk::NodeId;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};

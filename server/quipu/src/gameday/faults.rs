@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use quipu::local_cluster::LocalCluster;
-use quipu_cli::failure::Failure;
+use quipu_admin::failure::Failure;
 use quipu_sdk::system::tls::{Authority, CERTIFICATE_FILE, KEY_FILE, Validity};
 use quipu_sdk::{
     Bytes, Client, Compression, Consistency, LogConfig, LogName, NodeId, Offset, Producer, ProducerConfig,

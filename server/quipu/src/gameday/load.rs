@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quipu_cli::failure::Failure;
+use quipu_admin::failure::Failure;
 use quipu_cli::replay::Playback;
 use quipu_cli::report;
 use quipu_output::{counted, grouped};

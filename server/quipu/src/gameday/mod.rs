@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum as _};
 use quipu::local_cluster::{Directory, LocalCluster, LocalClusterConfig, Transport, free_ports};
+use quipu_admin::doctor::{Finding, Scope, Severity, Site, Survey, findings};
+use quipu_admin::escape::quoted;
+use quipu_admin::failure::Failure;
 use quipu_cli::connection::ConnectionArguments;
-use quipu_cli::doctor::{Finding, Scope, Severity, Site, Survey, findings};
-use quipu_cli::failure::Failure;
-use quipu_cli::quoted;
 use quipu_cli::replay::{Pace, Playback};
 use quipu_cli::signals::Signals;
 use quipu_output::for_people;

@@ -26,8 +26,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{self, Either};
+use quipu_admin::failure::{Failure, with_causes};
 use quipu_cli::certs::LocalCertificates;
-use quipu_cli::failure::{Failure, with_causes};
 use quipu_protocol::NodeId;
 use quipu_protocol::environment::Environment;
 use quipu_server::config::MAX_NODES;

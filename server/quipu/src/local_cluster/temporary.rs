@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use quipu_cli::failure::Failure;
+use quipu_admin::failure::Failure;
 use quipu_sdk::Environment;
 
 /// Directory of the nodes' data. A temporary one is removed at the end.

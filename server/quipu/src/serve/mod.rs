@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use quipu_cli::doctor::Site;
-use quipu_cli::failure::code::{REFUSED, USAGE};
+use quipu_admin::doctor::Site;
+use quipu_admin::failure::code::{REFUSED, USAGE};
+use quipu_cli::doctor::SiteArguments;
 use quipu_cli::report;
 use quipu_cli::signals::Signals;
 use quipu_console::{Console, ConsoleConfig};
@@ -52,7 +53,7 @@ pub(crate) struct ServeArguments {
     #[arg(long, value_name = "PID", hide = true)]
     ends_with: Option<i32>,
     #[command(flatten)]
-    site: Site,
+    site: SiteArguments,
 }
 
 impl ServeArguments {
@@ -87,7 +88,7 @@ pub(crate) async fn run(arguments: ServeArguments) -> ExitCode {
         Ok(draft) => draft,
         Err(error) => return fail(&error),
     };
-    match serve(draft, certificates, log_filter, arguments.site).await {
+    match serve(draft, certificates, log_filter, arguments.site.into()).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => fail(&*error),
     }

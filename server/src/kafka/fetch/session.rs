@@ -22,7 +22,7 @@ use quipu_kafka::{ErrorCode, fetch};
 use quipu_protocol::Offset;
 use quipu_protocol::access::Action;
 use quipu_protocol::environment::BoxFuture;
-use quipu_raft::{Isolation, LogRange};
+use quipu_state::{Isolation, LogRange};
 
 use crate::kafka::call::{Call, TopicKey, isolation};
 use crate::services::Partition;

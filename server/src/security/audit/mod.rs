@@ -19,9 +19,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quipu_node::RaftNode;
 use quipu_protocol::environment::{Clock, Environment};
 use quipu_protocol::{LogAlteration, LogConfig, LogName, NodeId, UserName, v1};
-use quipu_raft::RaftNode;
 use quipu_sdk::{AppendError, BoxError, Client, ClientConfig, Producer, ProducerConfig};
 use quipu_storage::Disk;
 use tokio::sync::watch;

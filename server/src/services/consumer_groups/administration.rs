@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use quipu_formats::stored::consumer_group_command::Action;
 use quipu_formats::stored::{Blank, CommittedOffset};
+use quipu_node::{Locations, RaftNode};
 use quipu_protocol::access::Action::Read;
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::{LogId, v1};
-use quipu_raft::{ConsumerGroup, CoordinatorError, Locations, RaftNode, Refused, Role};
+use quipu_raft::Role;
+use quipu_state::{ConsumerGroup, CoordinatorError, Refused};
 
 use super::{GroupError, GroupHandle, MAX_OFFSET_METADATA_BYTES, sees, summary, unknown};
 use crate::services::directory::Directory;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quipu_formats::stored::consumer_group_command::{Action, Commit, Join, Reconcile};
 use quipu_formats::stored::{CommittedOffset, Consumer, ConsumerId, MemberProgress, NamedBytes};
 use quipu_protocol::{ConsumerGroupId, LogId, v1};
-use quipu_raft::{ConsumerGroup, CoordinatorError, CoordinatorReplica, ExpectedProtocol, JoinedGeneration};
+use quipu_state::{ConsumerGroup, CoordinatorError, CoordinatorReplica, ExpectedProtocol, JoinedGeneration};
 
 use super::directory::Directory;
 use super::parse;

@@ -6,7 +6,7 @@ use quipu_formats::stored::transaction_command::{Action, End, Init};
 use quipu_protocol::v1::transaction_refused::Reason;
 use quipu_protocol::v1::{self, TransactionDescription, TransactionKey, TransactionalProducer};
 use quipu_protocol::{LogId, TransactionalId};
-use quipu_raft::{CoordinatorError, CoordinatorReplica, Refused, TransactionAnswer};
+use quipu_state::{CoordinatorError, CoordinatorReplica, Refused, TransactionAnswer};
 
 use crate::security::Need;
 use crate::services::directory::Directory;

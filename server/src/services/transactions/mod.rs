@@ -5,7 +5,7 @@ mod handle;
 use quipu_formats::stored::transaction_command::End;
 use quipu_protocol::batch::BatchHeader;
 use quipu_protocol::{ProducerId, v1};
-use quipu_raft::{AppendConditions, Newcomers};
+use quipu_state::{AppendConditions, Newcomers};
 
 use super::log::Log;
 use super::permit::Permit;

@@ -12,8 +12,8 @@
 //! ```
 
 use quipu_protocol::{LogId, ReplicaId};
+use quipu_raft::Gauge;
 use quipu_raft::GroupStatus;
-use quipu_raft::node::Gauge;
 
 use super::Observation;
 use crate::violation::Violation;

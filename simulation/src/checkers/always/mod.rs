@@ -17,8 +17,9 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quipu_node::FailedReplica;
 use quipu_protocol::{Index, LogId, ReplicaId, Term};
-use quipu_raft::node::{FailedReplica, Gauge};
+use quipu_raft::Gauge;
 use quipu_raft::{GroupStatus, Role};
 use quipu_storage::journal::{EntryId, JournalError, ReplicaKey};
 

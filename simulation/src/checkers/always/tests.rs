@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quipu_node::FailedReplica;
 use quipu_protocol::{Index, LogId, NodeId, ReplicaId, Term};
+use quipu_raft::Gauge;
 use quipu_raft::group::Membership;
-use quipu_raft::node::{FailedReplica, Gauge};
 use quipu_raft::{GroupStatus, Role};
 use quipu_storage::journal::EntryId;
 

@@ -16,9 +16,9 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use indicatif::ProgressBar;
+use quipu_admin::failure::Failure;
 use quipu_cli::bench::{Latencies, per_second, progress_bar, rounded};
 use quipu_cli::connection::ConnectionArguments;
-use quipu_cli::failure::Failure;
 use quipu_sdk::{Client, Environment, LogConfig, LogName, ProducerConfig, Replica};
 
 use self::map::{Commands, Map};

@@ -11,8 +11,8 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use quipu_admin::failure::Failure;
 use quipu_cli::bench::{Latencies, Values, per_second, progress_bar};
-use quipu_cli::failure::Failure;
 use quipu_output as output;
 use quipu_sdk::{Client, Environment, LogConfig, LogName, Producer, ProducerConfig};
 

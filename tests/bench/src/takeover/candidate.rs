@@ -12,7 +12,7 @@ use std::io::{self, Read, Write as _};
 use std::time::Duration;
 
 use clap::Args;
-use quipu_cli::failure::Failure;
+use quipu_admin::failure::Failure;
 use quipu_sdk::{
     BoxError, Client, ClientConfig, Environment, Image, Leadership, LogName, Lost, ProposeError, ReadRecord,
     StateMachine,

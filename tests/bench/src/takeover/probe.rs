@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quipu_cli::failure::Failure;
+use quipu_admin::failure::Failure;
 use quipu_protocol::environment::Clock;
 use quipu_protocol::transport::{self, ChannelOptions};
 use quipu_protocol::v1;

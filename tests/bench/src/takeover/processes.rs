@@ -3,7 +3,7 @@
 use std::process::Stdio;
 
 use futures_util::future::select_all;
-use quipu_cli::failure::Failure;
+use quipu_admin::failure::Failure;
 use quipu_cli::report;
 use quipu_sdk::LogName;
 use rustix::process::{Pid, Signal, kill_process};

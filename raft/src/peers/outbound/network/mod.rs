@@ -39,7 +39,7 @@ type RpcError = RPCError<TypeConfig>;
 
 /// Connects one local replica to the others of its group.
 #[derive(Clone)]
-pub(crate) struct GroupNetwork {
+pub struct GroupNetwork {
     peers: Arc<Peers>,
     group: LogId,
     from: ReplicaId,
@@ -48,18 +48,19 @@ pub(crate) struct GroupNetwork {
 }
 
 impl GroupNetwork {
-    pub(crate) fn new(peers: Arc<Peers>, group: LogId, from: ReplicaId) -> Self {
+    /// Creates the network of the local replica `from` of `group`.
+    pub fn new(peers: Arc<Peers>, group: LogId, from: ReplicaId) -> Self {
         Self { peers, group, from, newest: Vec::new() }
     }
 
     /// Sends nothing to the older replicas of these nodes, which never answer again.
-    pub(crate) fn set_newest(&mut self, replicas: impl Iterator<Item = (NodeId, ReplicaId)>) {
+    pub fn set_newest(&mut self, replicas: impl Iterator<Item = (NodeId, ReplicaId)>) {
         self.newest = replicas.collect();
     }
 
     /// Sends a request to sleep or to wake up at once, and returns a future of the answer: true if
     /// the replica agrees, and `None` if it does not answer.
-    pub(crate) fn ask(
+    pub fn ask(
         &self,
         to: ReplicaId,
         node: NodeId,
@@ -104,7 +105,7 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
 }
 
 /// Connection from one replica to another.
-pub(crate) struct ReplicaLink {
+pub struct ReplicaLink {
     peers: Arc<Peers>,
     group: LogId,
     from: ReplicaId,

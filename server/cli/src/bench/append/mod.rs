@@ -15,6 +15,7 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use indicatif::ProgressBar;
+use quipu_admin::failure::Failure;
 use quipu_output as output;
 use quipu_sdk::{
     Client, Compression, Consistency, CreateLogError, Environment, LogConfig, LogName, NodeId, Offset, Producer,
@@ -24,7 +25,6 @@ use quipu_sdk::{
 use super::latency::Latencies;
 use super::progress_bar;
 use super::values::Values;
-use crate::failure::Failure;
 use report::{Cost, Report};
 
 /// Holder of the writer epoch, as reported to fenced writers.

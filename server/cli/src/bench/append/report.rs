@@ -9,13 +9,13 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use owo_colors::OwoColorize as _;
+use quipu_admin::failure::Failure;
 use quipu_output::{self as output, counted, grouped};
 use quipu_sdk::{ClusterStatus, NodeId, WriterEpoch};
 use serde_json::{Value, json};
 
 use super::super::{per, per_second, rounded};
 use super::{AppendArguments, Run};
-use crate::failure::Failure;
 
 /// Cost of the run on the nodes with a replica, summed.
 pub(super) struct Cost {

@@ -1,0 +1,26 @@
+//! The checks of a cluster. `quipu doctor` and the console show their findings.
+//!
+//! ```text
+//!   cluster ── Survey::take ──▶ facts ── checks of nodes, of data ──▶ findings
+//!              all of the I/O            pure
+//! ```
+
+mod data;
+mod finding;
+mod nodes;
+mod site;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+pub use self::finding::{Finding, Severity};
+pub use self::site::Site;
+pub use self::survey::{Scope, Survey};
+
+/// Returns the findings of all checks, the most severe first.
+pub fn findings(survey: &Survey, site: &Site) -> Vec<Finding> {
+    let mut findings = nodes::check(survey, site);
+    findings.extend(data::check(survey));
+    findings.sort_by_key(|finding| (finding.severity, finding.check != "majority"));
+    findings
+}

@@ -1,0 +1,131 @@
+//! Points in time, as given on the command line or in the console.
+
+use std::str::FromStr;
+use std::time::{Duration, SystemTime};
+
+use quipu_sdk::Timestamp;
+
+/// A time, or a duration before now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Since {
+    /// A time.
+    At(Timestamp),
+    /// A duration before now.
+    Ago(Duration),
+}
+
+impl Since {
+    /// Returns the time.
+    pub fn timestamp(self, now: Timestamp) -> Timestamp {
+        match self {
+            Self::At(timestamp) => timestamp,
+            Self::Ago(span) => {
+                let span = i64::try_from(span.as_millis()).unwrap_or(i64::MAX);
+                Timestamp::new(now.get().saturating_sub(span))
+            }
+        }
+    }
+}
+
+impl FromStr for Since {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if let Some(span) = text.strip_prefix('-') {
+            let span = humantime::parse_duration(span);
+            return span.map(Self::Ago).map_err(|why| format!("expected a duration such as -5m: {why}"));
+        }
+        if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
+            let milliseconds = text.parse().map_err(|_| format!("expected at most {} ms since 1970", i64::MAX))?;
+            return Ok(Self::At(Timestamp::new(milliseconds)));
+        }
+        let expected = "expected a time such as 2026-11-25T12:00:00+01:00, a date, -5m, or milliseconds since 1970";
+        let (local, offset) = split_offset(text).ok_or(expected)?;
+        // A date stands for its midnight.
+        let local = if local.len() == "2026-11-25".len() { format!("{local}T00:00:00") } else { local.to_owned() };
+        let time = humantime::parse_rfc3339_weak(&local).map_err(|why| format!("{expected}: {why}"))?;
+        // Only an offset from UTC can lead to a time before 1970.
+        let since = time.duration_since(SystemTime::UNIX_EPOCH).map_err(|_| "expected a time from 1970 on")?;
+        let milliseconds = i64::try_from(since.as_millis()).map_err(|_| "the time is too far in the future")?;
+        Ok(Self::At(Timestamp::new(milliseconds - offset)))
+    }
+}
+
+/// Splits a time from its offset from UTC in milliseconds: `Z`, `+01:00`, `+0100` or `+01`. `None`
+/// if the offset is invalid.
+fn split_offset(text: &str) -> Option<(&str, i64)> {
+    let Some(time) = text.find(['T', ' ']) else { return Some((text, 0)) };
+    if let Some(utc) = text.strip_suffix(['Z', 'z']) {
+        return Some((utc, 0));
+    }
+    let Some(at) = text[time..].find(['+', '-']).map(|at| time + at) else { return Some((text, 0)) };
+    let digits = text[at + 1..].replacen(':', "", 1);
+    if !matches!(digits.len(), 2 | 4) || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    let number = |digits: &str| if digits.is_empty() { Some(0) } else { digits.parse::<i64>().ok() };
+    let (hours, minutes) = (number(&digits[..2])?, number(&digits[2..])?);
+    if hours > 23 || minutes > 59 {
+        return None;
+    }
+    let offset = (hours * 60 + minutes) * 60_000;
+    Some((&text[..at], if text[at..].starts_with('-') { -offset } else { offset }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_is_in_utc_has_an_offset_or_is_a_duration_before_now() {
+        let now = Timestamp::new(1_764_072_000_000);
+        let since = |text: &str| text.parse::<Since>().map(|since| since.timestamp(now).get());
+        let noon = Ok(1_764_072_000_000);
+        for text in [
+            "2025-11-25T12:00:00Z",
+            "2025-11-25T12:00:00",
+            "2025-11-25 12:00:00z",
+            "2025-11-25T13:00:00+01:00",
+            "2025-11-25 17:30:00+0530",
+            "2025-11-24T23:00:00-13",
+            "1764072000000",
+        ] {
+            assert_eq!(since(text), noon, "{text}");
+        }
+        assert_eq!(since("2025-11-25 12:00:00.250"), Ok(1_764_072_000_250));
+        assert_eq!(since("2025-11-25T11:00:00.250-01:00"), Ok(1_764_072_000_250));
+        assert_eq!(since("2025-11-25"), Ok(1_764_072_000_000 - 12 * 3_600_000));
+        assert_eq!((since("1970-01-01"), since("0")), (Ok(0), Ok(0)));
+        assert_eq!(since("1970-01-01T00:00:00+01:00"), Ok(-3_600_000));
+        assert_eq!(since("-5m"), Ok(1_764_072_000_000 - 300_000));
+        assert_eq!(since("-1h30m"), Ok(1_764_072_000_000 - 5_400_000));
+        assert_eq!(since("-500000000y"), Ok(1_764_072_000_000 - i64::MAX), "further back than there are times");
+    }
+
+    #[test]
+    fn invalid_time_is_refused() {
+        for text in [
+            "",
+            "-",
+            "5m",
+            "yesterday",
+            "-5",
+            "--5m",
+            "12:00",
+            "2025-13-01T00:00:00Z",
+            "2025-13-01",
+            "2025-11",
+            "2025-11-25T12:00:00+",
+            "2025-11-25T12:00:00+1",
+            "2025-11-25T12:00:00+24:00",
+            "2025-11-25T12:00:00+01:60",
+            "2025-11-25T12:00:00+01:00:00",
+            "2025-11-25T12:00:00 CET",
+            "2025-11-25T12:00:00+ü1",
+            "2025-11-25+01:00",
+            "9223372036854775808",
+        ] {
+            assert!(text.parse::<Since>().is_err(), "{text:?}");
+        }
+    }
+}

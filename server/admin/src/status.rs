@@ -1,0 +1,95 @@
+//! Words and sentences for the state of a cluster, which `quipu status`, the doctor and the console share.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quipu_sdk::{ByteCount, DiskAccount, LowSpace, NodeState, NodeStatus, ResyncPhase, TimeSpan, Timestamp};
+
+use crate::escape::escaped;
+
+/// A certificate that ends sooner than this is reported.
+const EXPIRY_WARNING: Duration = Duration::from_secs(30 * 86_400);
+
+/// Returns the word for the state of a node.
+pub const fn state_name(state: NodeState) -> &'static str {
+    match state {
+        NodeState::Up => "up",
+        NodeState::Down => "down",
+        NodeState::Resyncing => "resyncing",
+        NodeState::Degraded => "degraded",
+        NodeState::Unknown => "unknown",
+    }
+}
+
+/// Returns the word for a phase of a resync.
+pub const fn phase_name(phase: ResyncPhase) -> &'static str {
+    match phase {
+        ResyncPhase::Checkpoint => "checkpoint",
+        ResyncPhase::Records => "records",
+        ResyncPhase::Live => "live",
+    }
+}
+
+/// Describes the peers that a node reaches only through others, if it has any.
+pub fn cut_links(node: &NodeStatus) -> Option<String> {
+    let describe = |detour: &quipu_sdk::Detour| format!("node {} only through node {}", detour.peer, detour.relay);
+    let detours: Vec<String> = node.detours.iter().map(describe).collect();
+    (!detours.is_empty()).then(|| format!("node {} reaches {}", node.id, detours.join(", and ")))
+}
+
+/// Returns a line if the node's disk is too full for appends or for checkpoints.
+pub fn disk_shortage(node: &NodeStatus) -> Option<String> {
+    let (what, free, needed) = match (node.low_space, node.disk) {
+        (Some(LowSpace { free_bytes, needed_bytes }), _) => ("appends", free_bytes, needed_bytes),
+        (None, Some(DiskAccount { free: Some(free), needed_for_uploads, .. })) if free < needed_for_uploads => {
+            ("checkpoints", free, needed_for_uploads)
+        }
+        _ => return None,
+    };
+    let why =
+        format!("its disk has {} free and needs {} (storage.low_space_bytes)", ByteCount(free), ByteCount(needed));
+    let inodes = if free == 0 { "; or it has no free inodes (df -i)" } else { "" };
+    Some(format!("node {} is too full for {what}: {why}{inodes}", node.id))
+}
+
+/// One sentence for each range of lost records, with the name of its log.
+pub fn archive_losses(nodes: &[NodeStatus]) -> Vec<(String, String)> {
+    let reported = nodes.iter().flat_map(|node| &node.archive.lost);
+    let ranges: BTreeSet<(&str, u64, u64)> = reported.map(|lost| (lost.log.as_str(), lost.start, lost.end)).collect();
+    let describe = |(log, start, end): (&str, u64, u64)| {
+        (log.to_owned(), escaped(&format!("the object store has lost the offsets {start}..{end} of {log}")))
+    };
+    ranges.into_iter().map(describe).collect()
+}
+
+/// Describes a node that cannot read what another one would upload, if there is one.
+pub fn archive_mismatch(nodes: &[NodeStatus]) -> Option<String> {
+    let running = || nodes.iter().filter(|node| node.state != NodeState::Down);
+    for writer in running().filter(|node| node.archive.has_store) {
+        for reader in running() {
+            let its_keys = &reader.archive.keys;
+            let key = writer.archive.keys.first();
+            let (reader_id, writer_id) = (reader.id, writer.id);
+            if !reader.archive.has_store {
+                return Some(format!("node {reader_id} has no archive.store, and node {writer_id} has one"));
+            }
+            if key.is_some() && its_keys.is_empty() {
+                return Some(format!("node {reader_id} has no archive.key_file, and node {writer_id} has one"));
+            }
+            if key.is_some_and(|key| !its_keys.contains(key)) {
+                return Some(format!(
+                    "the archive.key_file of node {reader_id} lacks the first key of node {writer_id}"
+                ));
+            }
+        }
+    }
+    None
+}
+
+/// Describes the end of a certificate; `None` if it is far away.
+pub fn near_end(end: Timestamp, now: Timestamp) -> Option<String> {
+    match u64::try_from(end.get().saturating_sub(now.get())).map(Duration::from_millis) {
+        Ok(left) => (left < EXPIRY_WARNING).then(|| format!("expires in {}", TimeSpan(left))),
+        Err(_) => Some("has expired".to_owned()),
+    }
+}

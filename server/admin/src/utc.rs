@@ -1,0 +1,30 @@
+//! Points in time, as text in UTC.
+
+use std::time::{Duration, SystemTime};
+
+use quipu_sdk::Timestamp;
+
+/// A time as in RFC 3339, which ends with the year 9999.
+pub fn utc(time: Timestamp) -> Option<String> {
+    let since = u64::try_from(time.get()).ok().filter(|ms| *ms < 253_402_300_800_000)?;
+    Some(
+        humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(since))?)
+            .to_string(),
+    )
+}
+
+/// `until` and a time in UTC.
+pub fn until_text(time: Timestamp) -> String {
+    utc(time).map_or_else(|| "without a time limit".to_owned(), |time| format!("until {time}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expiry_is_printed_in_utc_unless_it_is_too_far() {
+        assert_eq!(until_text(Timestamp::new(1_764_072_000_250)), "until 2025-11-25T12:00:00Z");
+        assert_eq!(until_text(Timestamp::new(i64::MAX)), "without a time limit");
+    }
+}

@@ -1,0 +1,92 @@
+//! Errors of passes, and of reads from an archive.
+
+use std::sync::Arc;
+
+use quipu_objects::StoreError;
+use quipu_protocol::NodeId;
+use quipu_protocol::batch::BatchError;
+use quipu_raft::group::ProposeError;
+use quipu_raft::types::CheckpointRefusal;
+use quipu_state::log::ReadError;
+
+use crate::checkpoints::CheckpointError;
+use crate::errors::CatalogError;
+
+/// Error of an operation on an archive. Each may be repeated.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum ArchiveError {
+    /// The log, its leader or its configuration has changed meanwhile.
+    #[error("the log has changed meanwhile")]
+    Overtaken,
+    /// The node has no object store.
+    #[error("node {0} has no object store: set archive.store on all nodes")]
+    NoStore(NodeId),
+    /// The store lacks the object with this name, which identifies it.
+    #[error(
+        "the object store is not that of the cluster, since it lacks {0}: check that it is mounted, and that archive.store \
+         is right. If it was lost as a whole, see `quipu tier adopt`"
+    )]
+    OtherStore(String),
+    /// The object with this name, which identifies the store, has other bytes than were written.
+    #[error("the object {0}, which identifies the store, is damaged: `quipu tier adopt` writes a new one")]
+    DamagedIdentity(String),
+    /// This node does not see the store as another one does.
+    #[error("{0}")]
+    Differs(String),
+    /// Too few nodes see the store as this one does.
+    #[error("too few nodes see the object store as this one does: {0}")]
+    Unconfirmed(String),
+    /// A request does not fit the objects of its log. Nothing was changed.
+    #[error("{0}")]
+    Refused(String),
+    /// The catalog's leader does not answer.
+    #[error(transparent)]
+    Catalog(#[from] CatalogError),
+    /// Batches or an index are not well-formed.
+    #[error("{0}")]
+    Invalid(String),
+    /// The object store has failed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// Chunks cannot be read or stored.
+    #[error(transparent)]
+    Chunks(Arc<CheckpointError>),
+    /// Records cannot be read.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    /// A command has failed.
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+}
+
+impl ArchiveError {
+    pub(super) fn invalid(reason: impl ToString) -> Self {
+        Self::Invalid(reason.to_string())
+    }
+
+    /// Returns true if chunks do not exist. That is a loss only if the newest archive names them.
+    pub(super) fn is_missing(&self) -> bool {
+        match self {
+            Self::Chunks(error) => matches!(**error, CheckpointError::ChunkMissing(_)),
+            other => matches!(other, Self::Invalid(_)),
+        }
+    }
+}
+
+impl From<CheckpointError> for ArchiveError {
+    fn from(error: CheckpointError) -> Self {
+        Self::Chunks(Arc::new(error))
+    }
+}
+
+impl From<CheckpointRefusal> for ArchiveError {
+    fn from(_: CheckpointRefusal) -> Self {
+        Self::Overtaken
+    }
+}
+
+impl From<BatchError> for ArchiveError {
+    fn from(error: BatchError) -> Self {
+        Self::invalid(error)
+    }
+}

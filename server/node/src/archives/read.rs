@@ -1,0 +1,164 @@
+//! Loads indexes and extents from this node's disk, from its peers, or from the object store.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use quipu_objects::StoreError;
+use quipu_protocol::environment::BoxFuture;
+use quipu_protocol::{LogId, Offset, Timestamp, point};
+use quipu_state::log::{Archive, ExtentSource, LogView, ReadError};
+use quipu_storage::journal::ReplicaKey;
+
+use super::Archives;
+use super::cache::Cache;
+use super::error::ArchiveError;
+use super::index::{Extent, Index};
+use super::objects::StoredObject;
+
+/// Longest wait of a reader, whose other logs may wait too. The load continues for its next attempt.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Number of extents that are loaded before a reader needs them.
+const READ_AHEAD: usize = 3;
+
+/// Memory of an extent in an index.
+const INDEX_BYTES_PER_EXTENT: u64 = 200;
+
+/// Separate, so that a store that hangs delays no other read.
+pub(super) struct Caches {
+    indexes: Cache<Arc<Index>>,
+    chunks: Cache<Bytes>,
+    objects: Cache<Bytes>,
+}
+
+impl Caches {
+    pub(super) fn new(bytes: u64) -> Self {
+        Self { indexes: Cache::new(bytes / 4), chunks: Cache::new(bytes / 8), objects: Cache::new(bytes / 8 * 5) }
+    }
+
+    fn of(&self, extent: &Extent) -> &Cache<Bytes> {
+        if extent.object.is_some() { &self.objects } else { &self.chunks }
+    }
+}
+
+impl ExtentSource for Archives {
+    fn extent(
+        self: Arc<Self>,
+        key: ReplicaKey,
+        archive: Archive,
+        from: Offset,
+        since: Option<Timestamp>,
+    ) -> BoxFuture<'static, Result<Option<Bytes>, ReadError>> {
+        Box::pin(async move {
+            match self.context.clock().timeout(READ_TIMEOUT, self.find(key.group, &archive, from, since)).await {
+                Ok(Ok(found)) => Ok(found),
+                Ok(Err(ArchiveError::Read(error))) => Err(error),
+                Ok(Err(ArchiveError::Store(
+                    ref error @ (StoreError::Missing(ref name)
+                    | StoreError::Damaged(ref name)
+                    | StoreError::WrongKey(ref name)),
+                ))) => Err(self.explain(key.group, name, error)),
+                Ok(Err(error)) if error.is_missing() && self.is_newest(key, &archive).await => Err(ReadError::storage(
+                    ArchiveError::Invalid(format!("records from offset {from} on are lost: {error}")),
+                )),
+                Ok(Err(error)) => Err(ReadError::Unavailable(Arc::new(error))),
+                Err(_) => Err(ReadError::unavailable(format!(
+                    "the object store or a disk has not delivered offset {from} yet"
+                ))),
+            }
+        })
+    }
+}
+
+impl Archives {
+    async fn find(
+        self: &Arc<Self>,
+        log: LogId,
+        archive: &Archive,
+        from: Offset,
+        since: Option<Timestamp>,
+    ) -> Result<Option<Bytes>, ArchiveError> {
+        let index = self.cached_index(log, archive).await?;
+        let mut later = index.extents[index.extents.partition_point(|extent| extent.span.end <= from.get())..].iter();
+        let Some(extent) = later.find(|extent| since.is_none_or(|since| extent.span.newest >= since.get())) else {
+            return Ok(None);
+        };
+        let batches = self.cached(log, extent).await?;
+        // A reader that arrives at the first batch probably reads on.
+        if since.is_none() && from.get() <= extent.span.start {
+            for next in later.take(READ_AHEAD) {
+                if self.caches.of(next).has_capacity() {
+                    self.cached(log, next).now_or_never();
+                }
+            }
+        }
+        Ok(Some(batches))
+    }
+
+    /// The objects of a log with records that are not trimmed, in the order of their offsets.
+    pub(crate) async fn objects_of(self: &Arc<Self>, log: &LogView) -> Result<Vec<StoredObject>, ArchiveError> {
+        let archive = log.archive();
+        if archive.stored_bytes == 0 {
+            return Ok(Vec::new());
+        }
+        let index = self.cached_index(log.key().group, &archive).await?;
+        Ok(index.objects_from(log.range().start()))
+    }
+
+    async fn cached_index(self: &Arc<Self>, log: LogId, archive: &Archive) -> Result<Arc<Index>, ArchiveError> {
+        let Some((_, root)) = archive.root() else { return Ok(Arc::default()) };
+        let archives = Arc::clone(self);
+        let archive = archive.clone();
+        let load = async move {
+            let index = archives.load_index(log, &archive).await?;
+            let bytes = index.extents.len() as u64 * INDEX_BYTES_PER_EXTENT;
+            Ok((Arc::new(index), bytes))
+        };
+        self.caches.indexes.get(&self.context, (log, root.hash), load).await
+    }
+
+    /// Converts the `error` of the object `name`. Only the watch of the tiers calls an object lost.
+    fn explain(&self, log: LogId, name: &str, error: &StoreError) -> ReadError {
+        if let Some(offsets) = self.findings.lost_around(log, name) {
+            return ReadError::Lost { offsets };
+        }
+        self.findings.suspect(log, name);
+        let problem = self.findings.store_problem();
+        ReadError::unavailable(problem.unwrap_or_else(|| format!("{error}, and this node is looking for the cause")))
+    }
+
+    async fn cached(self: &Arc<Self>, log: LogId, extent: &Extent) -> Result<Bytes, ArchiveError> {
+        let archives = Arc::clone(self);
+        let owned = extent.clone();
+        let load = async move { Ok((archives.load(log, &owned).await?, owned.span.bytes)) };
+        // Extents of different archives may begin with the same chunk.
+        let hash = quipu_protocol::Digest::of_fields(extent.hashes.iter().map(|hash| Some(&hash.as_bytes()[..])));
+        self.caches.of(extent).get(&self.context, (log, hash), load).await
+    }
+
+    pub(super) async fn load(&self, log: LogId, extent: &Extent) -> Result<Bytes, ArchiveError> {
+        if let Some(name) = &extent.object {
+            point!("object-read");
+            return Ok(self.store()?.get(name, extent.hashes[0]).await?);
+        }
+        let mut chunks = Vec::new();
+        for hash in &extent.hashes {
+            chunks.push(self.checkpoints.chunk(log, *hash).await?);
+        }
+        Ok(if chunks.len() == 1 { chunks.remove(0) } else { chunks.concat().into() })
+    }
+
+    pub(super) async fn load_index(&self, log: LogId, archive: &Archive) -> Result<Index, ArchiveError> {
+        Index::load(archive, |hash| self.checkpoints.chunk(log, hash)).await
+    }
+
+    /// Returns true if a majority confirms that no pass has replaced `archive`.
+    async fn is_newest(&self, key: ReplicaKey, archive: &Archive) -> bool {
+        let Some(log) = self.table.state(key).and_then(|state| state.log().cloned()) else { return false };
+        let pass = archive.pass;
+        let confirmed = async move { log.group().barrier().await.is_ok() && log.archive().pass == pass };
+        self.context.environment().tasks.start("archive-load", confirmed).await == Some(true)
+    }
+}

@@ -1,0 +1,320 @@
+//! Gives a new node its cluster. It creates one together with all other nodes, or joins one.
+//!
+//! ```text
+//!   IDENTITY names a cluster? ── yes ─▶ take part in it, unless its peers
+//!        │                              belong to another one (`cluster_check`)
+//!        ▼ no
+//!   an address to join? ─── yes ─▶ ask that node until it has a cluster, and join it
+//!        ▼ no
+//!   ask every listed peer for its introduction
+//!        ├ one has a cluster, with this very disk as a founder ─▶ take part as a founder
+//!        ├ one has a cluster ────────────────────▶ join it, with new replica ids
+//!        ├ all are new and list the same nodes ──▶ create a cluster, with a `permit` if that is needed
+//!        ├ none is listed, and a cluster calls ──▶ end
+//!        └ one is silent, or lists other nodes ──▶ ask again
+//! ```
+//!
+//! # Invariant
+//! Only nodes that are all new create a cluster (invariant 7 of the architecture). A node that
+//! lost its disk finds peers that know the cluster, or waits for them. It never creates a
+//! second one. A decision is durable before it takes effect, and all founders decide the same:
+//! the cluster's id and its founders are computed from their introductions.
+//!
+//! A node that lists no peers has nobody to ask. Its cluster may have grown since the list was
+//! written, so it first waits for calls of members.
+//!
+//! Invariant: A replica is initialized once. An empty disk gets new replica ids, and never votes under the old ones. A
+//! disk that is older than its peers remember is refused.
+
+mod cluster_check;
+mod old_disk;
+mod permit;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cluster_check::MERGE;
+use quipu_formats::peer::refusal::Reason;
+use quipu_formats::peer::{self, Founder, Introduction, JoinReply, Joined, Refusal, join_reply};
+use quipu_formats::stored;
+use quipu_protocol::{ClusterId, Incarnation, NodeId};
+use quipu_state::catalog::bootstrap_nodes;
+
+use crate::context::NodeContext;
+use crate::errors::Fatal;
+
+pub(crate) use cluster_check::{check_caller, check_peer_clusters, wait_for_peer};
+pub(crate) use old_disk::{check_disk, check_not_refused, forget_refusal, watch_for_removal};
+
+/// Pause before the peers are asked again.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// A peer that does not answer within this time counts as silent.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Longest time for the catalog's leader to add a node.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// Longest wait while the node's former disk still answers.
+const IN_USE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Number of rounds between two log messages about the wait.
+const ROUNDS_PER_MESSAGE: u64 = 50;
+
+/// Disks and addresses of the nodes that create a cluster.
+type Founders = BTreeMap<NodeId, (Incarnation, String)>;
+
+/// Next step of a node without a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Decision {
+    /// Take part in this cluster as one of its founders.
+    Create { cluster: ClusterId, founders: Founders },
+    /// Ask this node to be added to its cluster.
+    Join { via: NodeId },
+    /// Ask again. The reason says what is missing.
+    Wait { reason: String },
+    /// Ask again. The peers belong to several clusters, so an operator has to decide.
+    Divided { reason: String },
+}
+
+/// Returns once the node has a cluster, and its IDENTITY file names it.
+pub(crate) async fn find_cluster(context: &NodeContext) -> Result<(), Fatal> {
+    create_or_join(context).await?;
+    context.progress().report_no_cluster(None);
+    permit::withdraw(context);
+    Ok(())
+}
+
+async fn create_or_join(context: &NodeContext) -> Result<(), Fatal> {
+    let members = context.config().members();
+    let clock = context.clock();
+    let seed = context.config().bootstrap.join.as_deref();
+    let is_alone = members.len() == 1 && seed.is_none();
+    let mut in_use_since = None;
+    let mut round: u64 = 0;
+    while context.peers().cluster().is_none() {
+        let (decision, silent) = match seed {
+            Some(seed) => (ask_seed(context, seed).await, Vec::new()),
+            None => {
+                let (answers, silent) = ask(context, &members).await;
+                let are_all_new = answers.values().flatten().all(|answer| answer.cluster_id == 0);
+                match (decide(&context.peers().me(), &answers), permit::why_not_found(context)) {
+                    (Decision::Create { .. }, Some(reason)) if are_all_new => (wait(reason), silent),
+                    (decision, _) => (decision, silent),
+                }
+            }
+        };
+        context.progress().report_foreign_peers(foreign_peers(&decision));
+        let reason = match decision {
+            Decision::Create { cluster, founders } => {
+                if is_alone {
+                    wait_for_callers(context).await?;
+                }
+                return create_cluster(context, cluster, &founders);
+            }
+            Decision::Join { via } => match join(context, via, seed.unwrap_or_else(|| &members[&via])).await? {
+                JoinOutcome::Joined(joined) => return joined_as(context, joined),
+                JoinOutcome::NotNow(reason) => format!("node {via} cannot add this node yet: {reason}"),
+                JoinOutcome::DiskInUse(reason) => {
+                    // A process that is about to end still answers.
+                    let since = *in_use_since.get_or_insert_with(|| clock.monotonic());
+                    if clock.monotonic().saturating_sub(since) >= IN_USE_TIMEOUT {
+                        return Err(Fatal::Refused { by: via, reason });
+                    }
+                    reason
+                }
+            },
+            Decision::Wait { reason } | Decision::Divided { reason } => reason,
+        };
+        if round.is_multiple_of(ROUNDS_PER_MESSAGE) {
+            let silent = silent.join("; ");
+            tracing::info!(node = context.config().node.get(), %reason, silent, "waiting for a cluster");
+        }
+        context.progress().report_no_cluster(Some(reason));
+        round += 1;
+        context.clock().sleep(RETRY_DELAY).await;
+    }
+    Ok(())
+}
+
+/// Decides by the answer of the node at the address to join.
+async fn ask_seed(context: &NodeContext, address: &str) -> Decision {
+    match context.peers().hello(None, address, HELLO_TIMEOUT).await {
+        Ok(answer) if answer.cluster_id != 0 => Decision::Join { via: NodeId::new(answer.node) },
+        Ok(answer) => wait(format!("node {} at {address} has no cluster to join", answer.node)),
+        Err(error) => wait(format!("the node to join at {address} does not answer: {error}")),
+    }
+}
+
+/// Fails if a member of a cluster calls this node within the founding delay.
+async fn wait_for_callers(context: &NodeContext) -> Result<(), Fatal> {
+    let delay = context.config().bootstrap.founding_delay;
+    if delay.is_zero() {
+        return Ok(());
+    }
+    match context.clock().timeout(delay, context.peers().first_caller()).await {
+        Ok(Introduction { node, cluster_id, address, .. }) => {
+            Err(Fatal::Expected { cluster: ClusterId::new(cluster_id), by: NodeId::new(node), address })
+        }
+        Err(_) => Ok(()),
+    }
+}
+
+/// Asks every other node for its introduction; `None` if it did not answer. Also returns the
+/// errors, for the operator.
+async fn ask(
+    context: &NodeContext,
+    members: &BTreeMap<NodeId, String>,
+) -> (BTreeMap<NodeId, Option<Introduction>>, Vec<String>) {
+    let others = members.iter().filter(|(node, _)| **node != context.config().node);
+    let answers = others.map(|(node, address)| async move {
+        let answer = context.peers().hello(*node, address, HELLO_TIMEOUT).await;
+        (*node, answer.map_err(|error| format!("node {node} at {address}: {error}")))
+    });
+    let answers = futures_util::future::join_all(answers).await;
+    let silent = answers.iter().filter_map(|(_, answer)| answer.as_ref().err().cloned()).collect();
+    (answers.into_iter().map(|(node, answer)| (node, answer.ok())).collect(), silent)
+}
+
+fn foreign_peers(decision: &Decision) -> Option<String> {
+    match decision {
+        Decision::Divided { reason } => Some(reason.clone()),
+        _ => None,
+    }
+}
+
+/// Decides on the basis of the other nodes' answers, each under the number by which the node is
+/// listed.
+fn decide(me: &Introduction, answers: &BTreeMap<NodeId, Option<Introduction>>) -> Decision {
+    for (node, answer) in answers {
+        if let Some(answer) = answer.as_ref().filter(|answer| answer.node != node.get()) {
+            return wait(format!("node {node} is listed with the address of node {}", answer.node));
+        }
+    }
+    let said = || answers.iter().filter_map(|(node, answer)| Some((*node, answer.as_ref()?)));
+    let clusters: BTreeMap<u64, NodeId> =
+        said().filter(|(_, answer)| answer.cluster_id != 0).map(|(node, answer)| (answer.cluster_id, node)).collect();
+    if clusters.len() > 1 {
+        let members = said().filter(|(_, answer)| answer.cluster_id != 0);
+        let members = members.map(|(node, answer)| (node, ClusterId::new(answer.cluster_id)));
+        let reason =
+            format!("the listed peers belong to different clusters: {}. {MERGE}", cluster_check::list(members));
+        return Decision::Divided { reason };
+    }
+    if let Some((cluster, via)) = clusters.into_iter().next() {
+        let mine = |founder: &Founder| founder.node == me.node && founder.incarnation == me.incarnation;
+        return match said().find(|(_, answer)| answer.cluster_id == cluster && answer.founders.iter().any(mine)) {
+            Some((_, answer)) => {
+                Decision::Create { cluster: ClusterId::new(cluster), founders: founders_of(&answer.founders) }
+            }
+            None => Decision::Join { via },
+        };
+    }
+    if let Some((silent, _)) = answers.iter().find(|(_, answer)| answer.is_none()) {
+        return wait(format!("node {silent} does not answer"));
+    }
+    if let Some((other, _)) = said().find(|(_, answer)| answer.configured != me.configured) {
+        return wait(format!("node {other} lists other nodes for the new cluster"));
+    }
+    let mut founders: Founders =
+        said().map(|(node, answer)| (node, (Incarnation::new(answer.incarnation), answer.address.clone()))).collect();
+    founders.insert(NodeId::new(me.node), (Incarnation::new(me.incarnation), me.address.clone()));
+    Decision::Create { cluster: cluster_id(&founders), founders }
+}
+
+fn wait(reason: String) -> Decision {
+    Decision::Wait { reason }
+}
+
+fn founders_of(founders: &[Founder]) -> Founders {
+    let founder = |founder: &Founder| {
+        (NodeId::new(founder.node), (Incarnation::new(founder.incarnation), founder.address.clone()))
+    };
+    founders.iter().map(founder).collect()
+}
+
+/// Computes a cluster's id from its founders, whose incarnations are random. Uses FNV-1a,
+/// because its specification is two lines long and never changes.
+fn cluster_id(founders: &Founders) -> ClusterId {
+    let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
+    let mut add = |bytes: &[u8]| {
+        for byte in bytes {
+            hash = (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
+        }
+    };
+    for (node, (incarnation, _)) in founders {
+        add(&node.get().to_le_bytes());
+        add(&incarnation.get().to_le_bytes());
+    }
+    ClusterId::new(hash.max(1))
+}
+
+fn create_cluster(context: &NodeContext, cluster: ClusterId, founders: &Founders) -> Result<(), Fatal> {
+    quipu_protocol::point!("cluster-bootstrapped");
+    let nodes = bootstrap_nodes(founders);
+    tracing::info!(%cluster, founders = founders.len(), "creating a cluster");
+    context.remember_cluster(|identity| {
+        identity.cluster_id = cluster.get();
+        identity.catalog_replica = identity.node;
+        let peer = |node: &stored::Node| stored::NodeAddress { node: node.id, address: node.address.clone() };
+        identity.peers = nodes.iter().map(peer).collect();
+        identity.founders = nodes;
+    })
+}
+
+/// Result of a request to join.
+#[derive(Debug)]
+enum JoinOutcome {
+    Joined(Joined),
+    /// Ask again, for this reason.
+    NotNow(String),
+    /// The node's former disk answers.
+    DiskInUse(String),
+}
+
+/// Asks the node `via` to add this node to its cluster.
+async fn join(context: &NodeContext, via: NodeId, address: &str) -> Result<JoinOutcome, Fatal> {
+    match context.peers().join(via, address, JOIN_TIMEOUT).await {
+        Ok(JoinReply { outcome: Some(join_reply::Outcome::Joined(joined)) }) => Ok(JoinOutcome::Joined(joined)),
+        Ok(JoinReply { outcome: Some(join_reply::Outcome::Refusal(refusal)) }) => {
+            classify_refusal(context.config().node, via, refusal)
+        }
+        Ok(JoinReply { outcome: None }) => Ok(JoinOutcome::NotNow("its answer is empty".to_owned())),
+        Err(error) => Ok(JoinOutcome::NotNow(error.to_string())),
+    }
+}
+
+/// Fails if the refusal that `node` has received `by` another one is final.
+fn classify_refusal(node: NodeId, by: NodeId, refusal: Refusal) -> Result<JoinOutcome, Fatal> {
+    match refusal.reason() {
+        Reason::OlderDisk | Reason::OtherCluster | Reason::Malformed => {
+            Err(Fatal::Refused { by, reason: refusal.message })
+        }
+        // An earlier request has added the node, and its answer was lost.
+        Reason::Removed => Err(Fatal::Removed { node }),
+        Reason::DiskInUse => Ok(JoinOutcome::DiskInUse(refusal.message)),
+        Reason::NotNow | Reason::NotLeader | Reason::NoSuchReplica | Reason::Stopped | Reason::Unspecified => {
+            Ok(JoinOutcome::NotNow(refusal.message))
+        }
+    }
+}
+
+fn joined_as(context: &NodeContext, joined: Joined) -> Result<(), Fatal> {
+    quipu_protocol::point!("cluster-joined");
+    tracing::info!(
+        cluster = %ClusterId::new(joined.cluster_id),
+        replica = joined.catalog_replica,
+        "joining a cluster with a new disk"
+    );
+    context.remember_cluster(|identity| {
+        identity.cluster_id = joined.cluster_id;
+        identity.catalog_replica = joined.catalog_replica;
+        let peer = |peer: peer::NodeAddress| stored::NodeAddress { node: peer.node, address: peer.address };
+        identity.peers = joined.nodes.into_iter().filter(|node| !node.address.is_empty()).map(peer).collect();
+        identity.recovered_from = joined.recovered_from;
+        identity.founders.clear();
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,310 @@
+//! Sends commands to the catalog's leader, on whichever node.
+//!
+//! ```text
+//!   change ─▶ lead here? ── yes ─▶ propose ─────────────▶ reply
+//!        ▲        │ no                                      │
+//!        │        └ known leader ─▶ Peers.Propose ─▶ reply ─┤
+//!        └── no leader, or outcome unknown: retry           ▼
+//!                                    wait until the local copy has it, too
+//! ```
+//!
+//! Every command may be repeated, so an unknown outcome is retried until the deadline.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use prost::Message;
+use quipu_formats::peer::catalog_reply::Outcome;
+use quipu_formats::peer::{CatalogReply, ProposeReply, propose_reply, refusal as refused};
+use quipu_formats::stored;
+use quipu_formats::stored::catalog_command::Command;
+use quipu_protocol::NodeId;
+use quipu_protocol::environment::BoxFuture;
+use quipu_raft::group::{BarrierError, Group, ProposeError, Role};
+use quipu_state::catalog;
+
+use super::CatalogClient;
+use crate::errors::CatalogError;
+
+/// Longest time for one attempt to reach the catalog's leader.
+pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Pause before the leader is looked up again.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Largest number of nodes that are asked without a pause, each because the one before named it
+/// as the leader.
+const MAX_HOPS: u32 = 3;
+/// Longest wait until the local copy of the catalog has caught up.
+const COPY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Proposes a command on this node, as the catalog's leader.
+type LocalProposer<'a> = dyn Fn(Option<Command>) -> BoxFuture<'a, Result<CatalogReply, AttemptError>> + Sync + 'a;
+
+/// Reason for a failed attempt.
+pub(crate) enum AttemptError {
+    /// The node that was asked does not lead. Names the leader, if known; that may be this
+    /// node.
+    NotLeader(Option<NodeId>),
+    /// Any other error.
+    Failed(String),
+}
+
+impl CatalogClient {
+    /// Changes the catalog and returns its reply. The local copy has the change by then, unless
+    /// it lags far behind.
+    pub(crate) async fn change(&self, command: Command) -> Result<Outcome, CatalogError> {
+        let reply = self.call_leader(Some(command)).await?;
+        outcome(reply)
+    }
+
+    /// Like [`change`](Self::change), but also checks that the local copy has the change.
+    ///
+    /// # Errors
+    /// If the copy lags. The change was made all the same.
+    pub(crate) async fn change_and_wait(&self, command: Command) -> Result<Outcome, CatalogError> {
+        let reply = self.call_leader(Some(command)).await?;
+        self.has_version(reply.version)?;
+        outcome(reply)
+    }
+
+    /// Like [`change_and_wait`](Self::change_and_wait), for a client that can ask any node. A node that has lost touch
+    /// with the catalog's leader gives up early.
+    pub(crate) async fn change_unless_cut_off(&self, command: Command) -> Result<Outcome, CatalogError> {
+        let clock = self.context.clock();
+        let timeout = self.context.config().group.election_max;
+        let as_of = self.replica().and_then(|catalog| catalog.staleness().as_of);
+        let changed = self.change_and_wait(command);
+        if as_of.is_none_or(|as_of| clock.monotonic() < as_of + 2 * timeout) {
+            return changed.await;
+        }
+        let changed = clock.timeout(timeout, Box::pin(changed)).await;
+        changed.unwrap_or_else(|_| Err(unavailable("this node is cut off from the catalog's leader")))
+    }
+
+    /// Updates the local copy of the catalog with everything that was changed before the call.
+    ///
+    /// # Errors
+    /// If no leader answers, or the copy lags. A log that the copy lacks may exist then.
+    pub(crate) async fn refresh(&self) -> Result<(), CatalogError> {
+        let reply = self.call_leader(None).await?;
+        if let Some(Outcome::Refusal(refusal)) = reply.outcome {
+            return Err(unavailable(refusal.message));
+        }
+        self.has_version(reply.version)
+    }
+
+    fn has_version(&self, wanted: u64) -> Result<(), CatalogError> {
+        if self.view(catalog::Catalog::version).is_some_and(|version| version >= wanted) {
+            return Ok(());
+        }
+        quipu_protocol::point!("catalog-copy-lags");
+        Err(unavailable("this node's copy of the catalog lags behind its leader's"))
+    }
+
+    async fn call_leader(&self, command: Option<Command>) -> Result<CatalogReply, CatalogError> {
+        let is_checked = matches!(command, Some(Command::RegisterNode(_) | Command::ReplaceReplica(_)));
+        assert!(!is_checked, "disks and replicas are replaced through the node's members");
+        self.call_leader_with(command, self.context.config().catalog_deadline, &|command| {
+            self.propose_here(command).boxed()
+        })
+        .await
+    }
+
+    /// Sends a command to the leader until it answers, for at most `limit`. Calls `here` if this node leads.
+    pub(crate) async fn call_leader_with(
+        &self,
+        command: Option<Command>,
+        limit: Duration,
+        here: &LocalProposer<'_>,
+    ) -> Result<CatalogReply, CatalogError> {
+        let clock = self.context.clock();
+        let deadline = clock.monotonic() + limit;
+        let mut hint = None;
+        let mut hops = 0;
+        // The other nodes in turn, and after them the leader that this node knows by then.
+        let mut strangers = self.context.peers().others().into_iter().map(Some).chain([None]).cycle();
+        let mut reason = "this node has no cluster yet".to_owned();
+        let mut last_leader = self.catalog_leader();
+        loop {
+            let left = deadline.saturating_sub(clock.monotonic());
+            if left.is_zero() {
+                return Err(CatalogError::Unavailable { reason });
+            }
+            // Boxed, because otherwise everything down to the network would be part of each
+            // caller's future.
+            let asked = hint.take();
+            let tried = async {
+                tokio::select! {
+                    biased;
+                    tried = self.try_leader(command.clone(), asked, left.min(ATTEMPT_TIMEOUT), here) => tried,
+                    leader = self.next_leader(&mut last_leader, asked) => Err(AttemptError::NotLeader(Some(leader))),
+                }
+            };
+            let tried: BoxFuture<'_, _> = Box::pin(tried);
+            match clock.timeout(left, tried).await {
+                Ok(Ok(reply)) => {
+                    self.wait_for_copy(reply.version).await;
+                    return Ok(reply);
+                }
+                // Asked at once, but not forever: two nodes may name each other.
+                Ok(Err(AttemptError::NotLeader(Some(leader)))) if !self.context.is_me(leader) => {
+                    hint = Some(leader);
+                    hops += 1;
+                }
+                Ok(Err(AttemptError::NotLeader(leader))) => {
+                    "the catalog has no leader".clone_into(&mut reason);
+                    clock.sleep(RETRY_DELAY).await;
+                    // Without a hint this node is asked, which the other one has named.
+                    hint = if leader.is_some() { None } else { strangers.next().flatten() };
+                    continue;
+                }
+                Ok(Err(AttemptError::Failed(why))) => reason = why,
+                Err(_) => {}
+            }
+            if hint.is_none() || hops >= MAX_HOPS {
+                hops = 0;
+                clock.sleep(RETRY_DELAY).await;
+                // The leader that this node knows may never come back, and the present one may
+                // not know this node.
+                hint = strangers.next().flatten();
+            }
+        }
+    }
+
+    fn catalog_leader(&self) -> Option<NodeId> {
+        self.replica()?.status().leader.map(|(_, node)| node)
+    }
+
+    /// Completes once the catalog has another leader than the `known` one, unless that is the `asked`
+    /// node. A silent node would otherwise hold the request until its timeout.
+    async fn next_leader(&self, last_leader: &mut Option<NodeId>, asked: Option<NodeId>) -> NodeId {
+        let asked = asked.or_else(|| self.catalog_leader());
+        loop {
+            // A leader that has handed over may still answer.
+            let leader = self.catalog_leader().filter(|leader| ![*last_leader, asked].contains(&Some(*leader)));
+            self.context.clock().sleep(RETRY_DELAY * 2).await;
+            if let Some(leader) = leader {
+                return *last_leader.insert(leader);
+            }
+        }
+    }
+
+    async fn try_leader(
+        &self,
+        command: Option<Command>,
+        hint: Option<NodeId>,
+        limit: Duration,
+        here: &LocalProposer<'_>,
+    ) -> Result<CatalogReply, AttemptError> {
+        let catalog = self.replica().ok_or_else(|| AttemptError::Failed("this node has no cluster yet".to_owned()))?;
+        let status = catalog.status();
+        let leader = hint.or(status.leader.map(|(_, node)| node));
+        match leader {
+            Some(node) if self.context.is_me(node) || (hint.is_none() && status.role == Role::Leader) => {
+                let timely = self.context.clock().timeout(limit, here(command)).await;
+                timely.unwrap_or_else(|_| Err(AttemptError::Failed("no majority of the catalog answers".to_owned())))
+            }
+            Some(node) => self.propose_to(node, command, limit).await,
+            None => Err(AttemptError::NotLeader(None)),
+        }
+    }
+
+    /// Proposes a command as the catalog's leader. Without a command, confirms that the local
+    /// copy is up to date.
+    pub(crate) async fn propose_here(&self, command: Option<Command>) -> Result<CatalogReply, AttemptError> {
+        let catalog = self.replica().ok_or(AttemptError::NotLeader(None))?;
+        if command.is_none() {
+            catch_up(&catalog).await?;
+        }
+        let is_founded = catalog.view(catalog::Catalog::cluster).is_some();
+        if !is_founded && !matches!(command, Some(Command::BootstrapCluster(_))) {
+            // An empty catalog would refuse any other command permanently, and describe a cluster without nodes.
+            return Err(AttemptError::Failed("the cluster is being founded".to_owned()));
+        }
+        let Some(command) = command else {
+            return Ok(CatalogReply { version: catalog.view(catalog::Catalog::version), outcome: None });
+        };
+        propose(&catalog, catalog::encode(self.context.peers().clock().stamp().at, command)).await
+    }
+
+    async fn propose_to(
+        &self,
+        node: NodeId,
+        command: Option<Command>,
+        limit: Duration,
+    ) -> Result<CatalogReply, AttemptError> {
+        let command = match command {
+            Some(command) => {
+                stored::CatalogCommand { command: Some(command), ..Default::default() }.encode_to_vec().into()
+            }
+            None => Bytes::new(),
+        };
+        let answer = self.context.peers().propose(node, command, limit).await;
+        let ProposeReply { outcome } = answer.map_err(|error| AttemptError::Failed(format!("node {node}: {error}")))?;
+        match outcome {
+            Some(propose_reply::Outcome::Reply(reply)) => Ok(reply),
+            Some(propose_reply::Outcome::Refusal(refusal)) if refusal.reason() == refused::Reason::NotLeader => {
+                Err(AttemptError::NotLeader((refusal.leader != 0).then_some(NodeId::new(refusal.leader))))
+            }
+            // A retry cannot help, so this is the result.
+            Some(propose_reply::Outcome::Refusal(refusal))
+                if matches!(refusal.reason(), refused::Reason::OlderDisk | refused::Reason::OtherCluster) =>
+            {
+                Ok(CatalogReply { version: 0, outcome: Some(Outcome::Refusal(refusal)) })
+            }
+            Some(propose_reply::Outcome::Refusal(refusal)) => Err(AttemptError::Failed(refusal.message)),
+            Some(propose_reply::Outcome::Unknown(_)) | None => {
+                Err(AttemptError::Failed(format!("node {node} does not know the outcome")))
+            }
+        }
+    }
+
+    async fn wait_for_copy(&self, version: u64) {
+        let Some(catalog) = self.replica() else { return };
+        let mut applied = catalog.applied();
+        let there = async {
+            while catalog.view(catalog::Catalog::version) < version {
+                if applied.changed().await.is_err() {
+                    return;
+                }
+            }
+        };
+        // A copy that lags further behind is used as it is.
+        let _ = self.context.clock().timeout(COPY_TIMEOUT, there).await;
+    }
+}
+
+/// Confirms that this node leads the catalog, and waits until its copy has everything that is
+/// committed by now.
+pub(crate) async fn catch_up(catalog: &Group<catalog::Catalog>) -> Result<(), AttemptError> {
+    match catalog.barrier().await {
+        Ok(()) => Ok(()),
+        Err(BarrierError::NotLeader { leader }) => Err(AttemptError::NotLeader(leader.map(|(_, node)| node))),
+        Err(error) => Err(AttemptError::Failed(error.to_string())),
+    }
+}
+
+pub(crate) fn outcome(reply: CatalogReply) -> Result<Outcome, CatalogError> {
+    reply.outcome.ok_or_else(|| unavailable("the catalog's reply is empty"))
+}
+
+pub(super) fn unavailable(reason: impl Into<String>) -> CatalogError {
+    CatalogError::Unavailable { reason: reason.into() }
+}
+
+/// Error for a reply that does not fit the request.
+pub(crate) fn unexpected(outcome: &Outcome) -> CatalogError {
+    match outcome {
+        Outcome::Refusal(refusal) => unavailable(refusal.message.as_str()),
+        Outcome::Error(error) => unavailable(error.message.as_str()),
+        _ => unavailable("the catalog's reply does not fit the request"),
+    }
+}
+
+/// Proposes an encoded command.
+pub(crate) async fn propose(catalog: &Group<catalog::Catalog>, command: Bytes) -> Result<CatalogReply, AttemptError> {
+    catalog.propose(command.into()).await.map_err(|error| match error {
+        ProposeError::NotLeader { leader } => AttemptError::NotLeader(leader.map(|(_, node)| node)),
+        error => AttemptError::Failed(error.to_string()),
+    })
+}

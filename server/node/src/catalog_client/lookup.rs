@@ -1,0 +1,95 @@
+//! Finds logs by name. Reads the local copy, and asks the catalog's leader if the copy may be out of date.
+
+use quipu_formats::peer::catalog_reply::Outcome;
+use quipu_formats::stored::catalog_command::Command;
+use quipu_protocol::v1::error::Kind;
+use quipu_protocol::{LogId, LogName, NodeAddress, v1};
+use quipu_state::catalog::CatalogLog;
+
+use super::CatalogClient;
+use super::changes::unavailable;
+use crate::errors::{ChangeLogError, LogLookupError};
+
+impl CatalogClient {
+    /// Finds the log `name` in the catalog, and the nodes with a replica of it. If an `id` is
+    /// given, only the log with that id counts.
+    pub(crate) async fn look_up(
+        &self,
+        name: &LogName,
+        id: Option<LogId>,
+    ) -> Result<(LogId, CatalogLog, Vec<NodeAddress>), LogLookupError> {
+        let look = || {
+            let listed = self.view(|catalog| {
+                let (id, log) = catalog.log_named(name)?;
+                Some((id, log.clone(), catalog.peers_of(log)))
+            });
+            listed.flatten().map(|(id, log, replicas)| (id, log, self.context.located(replicas)))
+        };
+        let is_meant = |listed: LogId| id.is_none_or(|id| id == listed);
+        match look() {
+            Some(listed) if is_meant(listed.0) => return Ok(listed),
+            // A newer log has its name now: ids only grow.
+            Some((listed, ..)) if id.is_some_and(|id| id < listed) => return Err(unknown(name)),
+            // It may have been created through another node just now.
+            _ => {}
+        }
+        let refreshed = self.refresh().await;
+        match (look(), refreshed) {
+            (Some(listed), _) if is_meant(listed.0) => Ok(listed),
+            (_, Ok(())) => Err(unknown(name)),
+            (_, Err(error)) => Err(LogLookupError::Starting { reason: error.to_string(), replicas: Vec::new() }),
+        }
+    }
+
+    /// Like [`look_up`](Self::look_up), but only for a log with a replica on this node.
+    pub(crate) async fn look_up_local(
+        &self,
+        name: &LogName,
+        id: Option<LogId>,
+    ) -> Result<(LogId, Vec<NodeAddress>), LogLookupError> {
+        let (id, log, replicas) = self.look_up(name, id).await?;
+        match log.replica_on(self.context.config().node) {
+            Some(_) => Ok((id, replicas)),
+            None => Err(LogLookupError::NoReplicaHere { replicas }),
+        }
+    }
+
+    /// Changes the log `name`, or only the log with this `id` if one is given. `command`
+    /// creates the command from the log's id. Returns that id, too.
+    pub(crate) async fn change_log(
+        &self,
+        name: &LogName,
+        id: Option<LogId>,
+        command: impl Fn(LogId) -> Command,
+    ) -> Result<(LogId, Outcome), ChangeLogError> {
+        let mut tried = None;
+        loop {
+            let id = match self.look_up(name, id).await {
+                Ok((id, ..)) => id,
+                Err(LogLookupError::Unknown { name }) => return Err(ChangeLogError::Unknown { name }),
+                Err(other) => return Err(unavailable(other.to_string()).into()),
+            };
+            match self.change_log_as(name, command(id)).await {
+                // The local copy was out of date: the name belongs to another log now, or to
+                // none. Ids only grow, so this loop ends.
+                Err(ChangeLogError::Unknown { .. }) if tried.replace(id) != Some(id) => {}
+                outcome => return outcome.map(|outcome| (id, outcome)),
+            }
+        }
+    }
+
+    /// Changes the log `name`. `command` contains its id.
+    pub(crate) async fn change_log_as(&self, name: &LogName, command: Command) -> Result<Outcome, ChangeLogError> {
+        match self.change(command).await? {
+            Outcome::Error(v1::Error { kind: Some(Kind::UnknownLog(_)), .. }) => {
+                Err(ChangeLogError::Unknown { name: name.as_str().to_owned() })
+            }
+            Outcome::Error(error) => Err(ChangeLogError::Refused(error)),
+            outcome => Ok(outcome),
+        }
+    }
+}
+
+fn unknown(name: &LogName) -> LogLookupError {
+    LogLookupError::Unknown { name: name.as_str().to_owned() }
+}

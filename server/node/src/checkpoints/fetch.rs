@@ -1,0 +1,121 @@
+//! Gets chunks from this node's disk, or from the other replicas of their log.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use quipu_protocol::{CheckpointId, Digest, LogId, NodeId, point};
+use quipu_raft::types::CheckpointRefusal;
+use quipu_state::log::LogView;
+
+use super::{CheckpointError, Checkpoints};
+
+/// Longest wait for one chunk from one peer.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Fetches chunks of one log. Asks the peer that had the last one, or else all peers at once.
+pub(super) struct Fetcher<'a> {
+    pub(super) owner: &'a Checkpoints,
+    pub(super) log: LogId,
+    pub(super) source: Option<NodeId>,
+}
+
+impl Fetcher<'_> {
+    /// Reads a chunk from this node's disk. New damage schedules a pass, which replaces it.
+    pub(super) async fn read_here(&self, hash: Digest) -> Result<Option<Bytes>, CheckpointError> {
+        let log = self.log;
+        let read = self.owner.chunks.on_disk(move |store| {
+            let before = store.damaged_count();
+            let data = store.read(log, hash)?;
+            Ok((store.damaged_count() > before, data))
+        });
+        let (is_damaged, data) = read.await?;
+        if is_damaged {
+            self.owner.chunks.check_soon(log);
+        }
+        Ok(data)
+    }
+
+    /// Reads a chunk from this node's disk, for a caller that replaces it if it is damaged.
+    pub(super) async fn read_quietly(&self, hash: Digest) -> Result<Option<Bytes>, CheckpointError> {
+        let log = self.log;
+        Ok(self.owner.chunks.on_disk(move |store| store.read(log, hash)).await?)
+    }
+
+    async fn fetch_or_read_again(&mut self, hash: Digest) -> Result<Bytes, CheckpointError> {
+        // This node may have stored it meanwhile, and the peers may have lost it.
+        match self.fetch(hash).await {
+            Err(missing @ CheckpointError::ChunkMissing(_)) => self.read_here(hash).await?.ok_or(missing),
+            fetched => fetched,
+        }
+    }
+
+    /// Gets a chunk from a peer.
+    pub(crate) async fn fetch(&mut self, hash: Digest) -> Result<Bytes, CheckpointError> {
+        let Self { owner, log, .. } = *self;
+        let ask = |peer| async move { (peer, owner.context.peers().fetch_chunk(peer, log, hash, FETCH_TIMEOUT).await) };
+        let replicas = owner.catalog.log(log).ok_or(CheckpointRefusal::Gone)?.wanted;
+        let first = self.source.take();
+        let others =
+            replicas.iter().map(|place| place.node).filter(|peer| !owner.context.is_me(*peer) && Some(*peer) != first);
+        let answers =
+            futures_util::stream::iter(first).then(ask).chain(others.map(ask).collect::<FuturesUnordered<_>>());
+        let mut answers = std::pin::pin!(answers);
+        let mut failure = CheckpointError::ChunkMissing(hash);
+        while let Some((peer, answer)) = answers.next().await {
+            match answer {
+                Ok(Some(data)) => {
+                    self.source = Some(peer);
+                    owner.chunks.fetched_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
+                    return Ok(data);
+                }
+                Ok(None) => {}
+                Err(error) => {
+                    failure = CheckpointError::Unavailable(format!("cannot fetch a chunk from node {peer}: {error}"));
+                }
+            }
+        }
+        Err(failure)
+    }
+}
+
+impl Checkpoints {
+    /// Answers a peer that fetches a chunk.
+    pub(crate) async fn chunk_for_peer(&self, log: LogId, hash: &[u8]) -> Result<Option<Bytes>, CheckpointError> {
+        Fetcher { owner: self, log, source: None }.read_here(hash.try_into()?).await
+    }
+
+    /// Returns a chunk of `log` from this node's disk, or else from a peer.
+    pub(crate) async fn chunk(&self, log: LogId, hash: Digest) -> Result<Bytes, CheckpointError> {
+        let mut fetcher = Fetcher { owner: self, log, source: None };
+        match fetcher.read_here(hash).await {
+            Ok(Some(data)) => Ok(data),
+            _ => fetcher.fetch_or_read_again(hash).await,
+        }
+    }
+
+    /// Returns a chunk of `checkpoint` of the log of `view`. Gets it from a peer if this node has no
+    /// intact copy. Does not wake the log.
+    ///
+    /// # Errors
+    /// If the checkpoint was deleted, or no replica that answers has the chunk.
+    pub async fn read_chunk(
+        &self,
+        view: &LogView,
+        checkpoint: CheckpointId,
+        hash: Digest,
+    ) -> Result<Bytes, CheckpointError> {
+        let mut fetcher = Fetcher { owner: self, log: view.key().group, source: None };
+        if let Ok(Some(data)) = fetcher.read_here(hash).await {
+            return Ok(data);
+        }
+        let local = view.local_checkpoints();
+        if local.has_ended(checkpoint) && local.get(checkpoint).is_none() {
+            return Err(CheckpointRefusal::Gone.into());
+        }
+        point!("chunk-read-from-a-peer");
+        fetcher.fetch_or_read_again(hash).await
+    }
+}

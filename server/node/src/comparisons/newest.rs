@@ -1,0 +1,124 @@
+//! Checks for waiting readers that a sleeping replica misses nothing, without a wake-up.
+//!
+//! Each such reader asks every few seconds. The questions of one heartbeat interval share one request
+//! to each peer, so that 10,000 readers cost a few requests a second.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use parking_lot::Mutex;
+use quipu_formats::peer::LastEntry;
+use quipu_protocol::{LogId, NodeId};
+use quipu_state::log::LogView;
+use tokio::sync::{Notify, oneshot};
+
+use super::{ANSWER_TIMEOUT, Comparisons, MAX_LOGS};
+
+/// Least time between two rounds of questions.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
+
+/// Questions that were not sent yet. Each belongs to a reader that waits.
+#[derive(Default)]
+pub(super) struct NewestChecks {
+    questions: Mutex<BTreeMap<LogId, Vec<oneshot::Sender<()>>>>,
+    asked: Notify,
+    hurried: Notify,
+}
+
+/// A question in flight. Dropping it answers with no.
+struct Question {
+    /// Number of further peers that have to confirm.
+    missing: usize,
+    readers: Vec<oneshot::Sender<()>>,
+}
+
+impl Comparisons {
+    /// Sends the questions, until the node ends.
+    pub(super) async fn send_questions(self: Arc<Self>) {
+        loop {
+            self.newest_checks.asked.notified().await;
+            let mut questions = std::mem::take(&mut *self.newest_checks.questions.lock());
+            while !questions.is_empty() {
+                let page = std::iter::from_fn(|| questions.pop_first()).take(MAX_LOGS).collect();
+                // A silent peer must not delay the next questions.
+                self.context.spawn("newest-check", Arc::clone(&self).ask_peers(page));
+            }
+            let clock = self.context.clock();
+            let pause = clock.timeout(self.context.config().group.heartbeat, self.newest_checks.hurried.notified());
+            let _ = join(clock.sleep(SHORTEST_PAUSE), pause).await;
+        }
+    }
+
+    /// Returns true if a majority of the log's nodes has no newer entries than this one, where the
+    /// log sleeps.
+    pub(crate) async fn has_newest_entries(&self, view: &LogView) -> bool {
+        let log = view.key().group;
+        // The nodes come from the catalog, whose copy may lag behind a move that the replica knows of.
+        let members: BTreeSet<NodeId> = view.membership().replicas.into_values().collect();
+        let nodes = self.catalog.other_nodes_of(log).into_iter().chain([self.context.config().node]);
+        if !members.is_empty() && members != nodes.collect() {
+            return false;
+        }
+        self.is_newest(log).await
+    }
+
+    /// Like [`has_newest_entries`](Self::has_newest_entries), for a replica whose members are those in the catalog.
+    pub(crate) async fn is_newest(&self, log: LogId) -> bool {
+        let (reader, confirmed) = oneshot::channel();
+        self.newest_checks.questions.lock().entry(log).or_default().push(reader);
+        self.newest_checks.asked.notify_one();
+        confirmed.await.is_ok()
+    }
+
+    /// Sends the next questions without the usual pause, because a client waits for an answer. librdkafka asks
+    /// for the offsets of its partitions one after the other.
+    pub(crate) fn hurry(&self) {
+        self.newest_checks.hurried.notify_one();
+    }
+
+    async fn ask_peers(self: Arc<Self>, page: Vec<(LogId, Vec<oneshot::Sender<()>>)>) {
+        let mut requests: BTreeMap<NodeId, Vec<LastEntry>> = BTreeMap::new();
+        let mut questions = BTreeMap::new();
+        for (log, readers) in page {
+            let (Some(own), others) = (self.sleeping_entry(log), self.catalog.other_nodes_of(log)) else { continue };
+            questions.insert(log.get(), Question { missing: others.len().div_ceil(2), readers });
+            for peer in others {
+                requests.entry(peer).or_default().push(own);
+            }
+        }
+        let peers = self.context.peers();
+        let ask = |(peer, replicas): (NodeId, Vec<LastEntry>)| async move {
+            let reply = peers.compare(peer, replicas.clone(), ANSWER_TIMEOUT).await;
+            (replicas, reply)
+        };
+        let mut answers: FuturesUnordered<_> = requests.into_iter().map(ask).collect();
+        loop {
+            questions.retain(|_, question| !question.answer_if_confirmed());
+            if questions.is_empty() {
+                return;
+            }
+            let Some((replicas, reply)) = answers.next().await else { return };
+            let Ok(mut newer) = reply.map(|reply| [reply.newer, reply.without_vote].concat()) else { continue };
+            newer.sort_unstable();
+            for LastEntry { group, .. } in
+                replicas.into_iter().filter(|asked| newer.binary_search(&asked.group).is_err())
+            {
+                questions.entry(group).and_modify(|question| question.missing -= 1);
+            }
+        }
+    }
+}
+
+impl Question {
+    fn answer_if_confirmed(&mut self) -> bool {
+        if self.missing == 0 {
+            for reader in self.readers.drain(..) {
+                let _ = reader.send(());
+            }
+        }
+        self.missing == 0
+    }
+}

@@ -1,0 +1,246 @@
+//! Configuration of a node.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quipu_protocol::{NodeId, v1};
+use quipu_raft::group::{GroupOptions, OptionsError};
+use quipu_state::catalog::FIRST_ALLOTTED_REPLICA;
+use quipu_state::log::LogOptions;
+use quipu_storage::journal::JournalConfig;
+
+/// Shortest time between the starts of two scrubs, even if the interval is shorter.
+pub(crate) const MIN_SCRUB_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Configuration of a node.
+#[derive(Clone, Debug)]
+pub struct NodeConfig {
+    /// Its number.
+    pub node: NodeId,
+    /// Address at which peers and clients reach the node, `host:port`.
+    pub address: String,
+    /// Options for finding and reaching its cluster.
+    pub bootstrap: BootstrapOptions,
+    /// Timing and limits of its groups.
+    pub group: GroupOptions,
+    /// Limits of its logs.
+    pub log: LogOptions,
+    /// Limits of sleeping and waking logs.
+    pub sleep: SleepOptions,
+    /// Layout and checks of its disk.
+    pub storage: StorageOptions,
+    /// Its object store, and the limits of key compaction.
+    pub archive: ArchiveOptions,
+    /// Largest accepted difference between this node's clock and the median of its peers'
+    /// clocks. While the difference may be larger, the node trims nothing by age, and stamps
+    /// commands with the median's time.
+    pub max_clock_skew: Duration,
+    /// `max_batch_bytes` of a log that is created without one, in bytes.
+    pub default_batch_bytes: u32,
+    /// Longest time for a change of the catalog. After that, the caller gets an error that the
+    /// catalog is unavailable.
+    pub catalog_deadline: Duration,
+    /// Sources of the parts of its status that lie outside this crate.
+    pub process: ProcessInfo,
+}
+
+/// Options of a node for finding and reaching its cluster.
+#[derive(Clone, Debug)]
+pub struct BootstrapOptions {
+    /// Nodes with which this node creates a cluster, or through which it joins one. May include
+    /// the node itself. A new node without peers creates a cluster of one.
+    pub peers: BTreeMap<NodeId, String>,
+    /// Address of a member through which a new node joins. With one, it never creates a cluster.
+    pub join: Option<String>,
+    /// Zone that the node names when it registers; empty for none.
+    pub zone: String,
+    /// Address that the node registers for Kafka's clients; empty for none.
+    pub kafka_address: String,
+    /// True if the operator has confirmed that the node's former disk is lost. The new disk
+    /// then replaces it even while another node's disk is still being replaced.
+    pub replaces_disk: bool,
+    /// Time for which a new node without peers waits for calls of an existing cluster, before it
+    /// creates one.
+    pub founding_delay: Duration,
+    /// True if a new node creates a cluster only with an operator's permit in its data directory.
+    pub needs_permit: bool,
+    /// True if the node reaches a peer through a third node while the link is cut, and relays for others.
+    pub relays_connections: bool,
+}
+
+/// Limits of sleeping and waking logs.
+#[derive(Clone, Copy, Debug)]
+pub struct SleepOptions {
+    /// Time without requests after which a log sleeps; `None` keeps all logs awake.
+    pub after: Option<Duration>,
+    /// Largest number of logs that the node wakes at a time for resyncs and retention.
+    pub background_wake_ups: usize,
+    /// Largest number of logs that the node wakes at a time for clients.
+    pub concurrent_wake_ups: usize,
+    /// Number of awake replicas from which on only logs in constant use stay awake, and further
+    /// wake-ups wait.
+    pub max_awake_logs: usize,
+}
+
+/// Layout and checks of a node's disk.
+#[derive(Clone, Copy, Debug)]
+pub struct StorageOptions {
+    /// Layout of its journal.
+    pub journal: JournalConfig,
+    /// Bytes of sealed segments that are read per second to find corruption; 0 disables this.
+    pub scrub_bytes_per_second: u64,
+    /// Shortest time between the starts of two passes over all sealed segments.
+    pub scrub_interval: Duration,
+    /// Interval between two checks of the disk's free space. At each check, the node also
+    /// restarts failed replicas that are due.
+    pub space_check_interval: Duration,
+}
+
+/// Object store of a node, and the limits of its passes over archives.
+#[derive(Clone, Debug)]
+pub struct ArchiveOptions {
+    /// Store for the records beyond the local retention of logs. The same on all nodes.
+    pub store: Option<quipu_objects::Store>,
+    /// Memory for indexes and extents that were read, in bytes.
+    pub cache_bytes: u64,
+    /// Size of an object, and of new records that are worth a pass, in bytes.
+    pub step_bytes: u64,
+    /// Maximum number of new keys in one key compaction.
+    pub max_keys: usize,
+    /// Bytes that all passes read per second, while the node replicates appends.
+    pub busy_bytes_per_second: u64,
+}
+
+impl ArchiveOptions {
+    /// See [`cache_bytes`](Self::cache_bytes).
+    pub const CACHE_BYTES: u64 = 256 << 20;
+    /// See [`step_bytes`](Self::step_bytes).
+    pub const STEP_BYTES: u64 = 4 << 20;
+    /// See [`max_keys`](Self::max_keys). So many fill a hash table of 50 MiB.
+    pub const MAX_KEYS: usize = 1_835_000;
+    /// See [`busy_bytes_per_second`](Self::busy_bytes_per_second).
+    pub const BUSY_BYTES_PER_SECOND: u64 = 2 << 20;
+}
+
+/// Facts about the process around a node, for its [status](super::Reports::cluster_status).
+#[derive(Clone, derive_more::Debug)]
+#[debug("ProcessInfo {{ version: {:?}, .. }}", self.version)]
+pub struct ProcessInfo {
+    /// Version of the software.
+    pub version: String,
+    /// Returns the CPU time that this process has used so far, in microseconds.
+    pub cpu_micros: Arc<dyn Fn() -> u64 + Send + Sync>,
+    /// Returns counters of the requests that the services above the node have handled so far.
+    pub services: Arc<dyn Fn() -> v1::ServiceCounters + Send + Sync>,
+    /// Returns the state of the node's TLS.
+    pub security: Arc<dyn Fn() -> Option<v1::NodeSecurity> + Send + Sync>,
+}
+
+impl NodeConfig {
+    /// See [`SleepOptions::after`].
+    pub const SLEEP_AFTER: Duration = Duration::from_secs(30);
+    /// See [`SleepOptions::background_wake_ups`].
+    pub const BACKGROUND_WAKE_UPS: usize = 64;
+    /// See [`SleepOptions::concurrent_wake_ups`].
+    pub const CONCURRENT_WAKE_UPS: usize = 16;
+    /// See [`SleepOptions::max_awake_logs`].
+    pub const MAX_AWAKE_LOGS: usize = 4_096;
+    /// See [`StorageOptions::scrub_bytes_per_second`].
+    pub const SCRUB_BYTES_PER_SECOND: u64 = 8 << 20;
+    /// See [`StorageOptions::scrub_interval`].
+    pub const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+    /// See [`max_clock_skew`](Self::max_clock_skew).
+    pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(10);
+    /// See [`default_batch_bytes`](Self::default_batch_bytes).
+    pub const DEFAULT_BATCH_BYTES: u32 = 1 << 20;
+    /// Default of `founding_delay`: longer than a peer's pause between two attempts to connect.
+    pub const FOUNDING_DELAY: Duration = Duration::from_millis(1_500);
+
+    /// Configuration of `node` at `address`, with defaults for everything else.
+    pub fn new(node: NodeId, address: impl Into<String>) -> Self {
+        Self {
+            node,
+            address: address.into(),
+            bootstrap: BootstrapOptions {
+                peers: BTreeMap::new(),
+                join: None,
+                zone: String::new(),
+                kafka_address: String::new(),
+                replaces_disk: false,
+                founding_delay: Self::FOUNDING_DELAY,
+                needs_permit: false,
+                relays_connections: true,
+            },
+            group: GroupOptions::default(),
+            log: LogOptions::default(),
+            sleep: SleepOptions {
+                after: Some(Self::SLEEP_AFTER),
+                background_wake_ups: Self::BACKGROUND_WAKE_UPS,
+                concurrent_wake_ups: Self::CONCURRENT_WAKE_UPS,
+                max_awake_logs: Self::MAX_AWAKE_LOGS,
+            },
+            storage: StorageOptions {
+                journal: JournalConfig::default(),
+                scrub_bytes_per_second: Self::SCRUB_BYTES_PER_SECOND,
+                scrub_interval: Self::SCRUB_INTERVAL,
+                space_check_interval: Duration::from_secs(1),
+            },
+            archive: ArchiveOptions {
+                store: None,
+                cache_bytes: ArchiveOptions::CACHE_BYTES,
+                step_bytes: ArchiveOptions::STEP_BYTES,
+                max_keys: ArchiveOptions::MAX_KEYS,
+                busy_bytes_per_second: ArchiveOptions::BUSY_BYTES_PER_SECOND,
+            },
+            max_clock_skew: Self::MAX_CLOCK_SKEW,
+            default_batch_bytes: Self::DEFAULT_BATCH_BYTES,
+            catalog_deadline: Duration::from_secs(10),
+            process: ProcessInfo {
+                version: String::new(),
+                cpu_micros: Arc::new(|| 0),
+                services: Arc::new(v1::ServiceCounters::default),
+                security: Arc::new(|| None),
+            },
+        }
+    }
+
+    /// Nodes with which this node creates a cluster, itself included.
+    pub(crate) fn members(&self) -> BTreeMap<NodeId, String> {
+        let mut members = self.bootstrap.peers.clone();
+        members.insert(self.node, self.address.clone());
+        members
+    }
+
+    pub(crate) fn validate(&self) -> Result<(), ConfigError> {
+        for node in self.members().into_keys() {
+            if node.get() == 0 || node.get() >= FIRST_ALLOTTED_REPLICA {
+                return Err(ConfigError::NodeNumber { node });
+            }
+        }
+        if self.bootstrap.peers.get(&self.node).is_some_and(|listed| *listed != self.address) {
+            return Err(ConfigError::OtherAddress { node: self.node });
+        }
+        Ok(self.group.config().map(drop)?)
+    }
+}
+
+/// Invalid configuration of a node.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ConfigError {
+    /// A node's number is out of bounds.
+    #[error("invalid node number {node}: expected 1 to {}", FIRST_ALLOTTED_REPLICA - 1)]
+    NodeNumber {
+        /// The number.
+        node: NodeId,
+    },
+    /// The peers include this node with another address.
+    #[error("the list of peers has another address for node {node} than the node itself")]
+    OtherAddress {
+        /// The node.
+        node: NodeId,
+    },
+    /// The timings contradict each other.
+    #[error(transparent)]
+    Group(#[from] OptionsError),
+}

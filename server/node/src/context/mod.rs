@@ -1,0 +1,346 @@
+//! Resources that all components of a node share, and their start from a data directory.
+
+mod activity;
+mod progress;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use activity::JournalActivity;
+use parking_lot::Mutex;
+use progress::Progress;
+use quipu_formats::peer::{self, DiskStart, Founder, Introduction};
+use quipu_formats::stored;
+use quipu_protocol::environment::{Clock, Environment, Task};
+use quipu_protocol::{ClusterId, Incarnation, NodeAddress, NodeId};
+use quipu_raft::clocks::NodeClock;
+use quipu_raft::group::Resources;
+use quipu_raft::peers::{Deadlines, GroupNetwork, Peers};
+use quipu_storage::identity::{self, FORMAT_VERSION, IdentityError};
+use quipu_storage::journal::{Damage, DamagedPart, EntryId, Journal, OpenError, Owner, ReplicaKey};
+use quipu_storage::{Disk, Kv, KvError};
+use tokio::sync::oneshot;
+
+use crate::config::NodeConfig;
+use crate::errors::{Fatal, NodeStartError};
+
+/// Number of starts that a data directory's identity keeps. A peer that missed more starts may
+/// not notice that the directory is an old copy.
+const REMEMBERED_STARTS: usize = 16;
+
+/// Configuration, environment, storage, peers and tasks of a node.
+pub(crate) struct NodeContext {
+    config: NodeConfig,
+    environment: Environment,
+    disk: Arc<dyn Disk>,
+    kv: Arc<dyn Kv>,
+    journal: Journal,
+    unattributed_damage: Option<Damage>,
+    activity: Arc<JournalActivity>,
+    peers: Arc<Peers>,
+    identity: Mutex<stored::Identity>,
+    progress: Progress,
+    tasks: Mutex<Vec<Task>>,
+}
+
+impl NodeContext {
+    /// Opens the data directory.
+    pub(crate) fn open(
+        config: NodeConfig,
+        environment: Environment,
+        disk: Arc<dyn Disk>,
+        kv: impl FnOnce() -> Result<Arc<dyn Kv>, KvError>,
+    ) -> Result<Arc<Self>, NodeStartError> {
+        config.validate()?;
+        quipu_storage::journal::make_space_to_start(&*disk, &config.storage.journal);
+        let mut identity = identity::open(&*disk, &*environment.random, config.node, None)?.identity;
+        // A node creates its journal before it has a cluster. If the journal is gone since,
+        // votes and acknowledged entries are gone, too. This disk must not act for the old one.
+        if identity.cluster_id != 0 && !has_journal(&*disk) {
+            return Err(NodeStartError::JournalGone);
+        }
+        let owner = Owner {
+            cluster: ClusterId::new(match identity.journal_cluster_id {
+                0 => identity.cluster_id,
+                before_recovery => before_recovery,
+            }),
+            node: config.node,
+            incarnation: Incarnation::new(identity.incarnation),
+        };
+        let kv = kv()?;
+        let random = Arc::clone(&environment.random);
+        let remembered = identity.journal_commit;
+        let open = || {
+            let disk = Arc::clone(&disk);
+            let kv = Arc::clone(&kv);
+            let random = Arc::clone(&random);
+            Journal::reopen(disk, kv, random, config.storage.journal, owner, remembered)
+        };
+        let (journal, recovered) = match open() {
+            // The journal can rebuild the content of the metadata store.
+            Err(OpenError::Index(error)) if error.is_transient() => {
+                tracing::warn!(%error, "the metadata store has failed; it is recovered");
+                kv.reopen(&|| ())?;
+                open()?
+            }
+            opened => opened?,
+        };
+        tracing::info!(
+            node = config.node.get(),
+            scanned_segments = recovered.scanned_segments,
+            scanned_bytes = recovered.scanned_bytes,
+            torn_bytes = recovered.torn_bytes,
+            index_rebuilt = recovered.index_rebuilt,
+            survived_headers = recovered.survived_headers,
+            damaged = recovered.damage.len(),
+            "journal open"
+        );
+        identity.journal_commit = recovered.last_commit;
+        // In messages, 0 means unknown.
+        let boot = environment.random.next().max(1);
+        let start = stored::DiskStart { boot_count: identity.boot_count, boot, journal_commit: recovered.last_commit };
+        identity.starts.push(start);
+        let surplus = identity.starts.len().saturating_sub(REMEMBERED_STARTS);
+        identity.starts.drain(..surplus);
+        identity::write(&*disk, &identity)?;
+        let peers = Peers::new(
+            environment.clone(),
+            deadlines(&config),
+            NodeClock::among_peers(Arc::clone(&environment.clock), config.max_clock_skew),
+            &journal,
+            introduction(&config, &identity, boot),
+            addresses(&config, &identity),
+            config.bootstrap.relays_connections,
+        );
+        peers.restore(journal.peer_commits());
+        Ok(Arc::new(Self {
+            progress: Progress::new(config.node),
+            unattributed_damage: recovered
+                .damage
+                .iter()
+                .map(|(_, damage)| *damage)
+                .find(|damage| damage.part == DamagedPart::Unattributed),
+            activity: Arc::new(JournalActivity::new(Arc::clone(&environment.clock))),
+            config,
+            environment,
+            disk,
+            kv,
+            journal,
+            peers,
+            identity: Mutex::new(identity),
+            tasks: Mutex::default(),
+        }))
+    }
+
+    pub(crate) fn config(&self) -> &NodeConfig {
+        &self.config
+    }
+
+    pub(crate) fn environment(&self) -> &Environment {
+        &self.environment
+    }
+
+    pub(crate) fn clock(&self) -> &dyn Clock {
+        &*self.environment.clock
+    }
+
+    pub(crate) fn disk(&self) -> &Arc<dyn Disk> {
+        &self.disk
+    }
+
+    pub(crate) fn activity(&self) -> &Arc<JournalActivity> {
+        &self.activity
+    }
+
+    pub(crate) fn progress(&self) -> &Progress {
+        &self.progress
+    }
+
+    pub(crate) fn peers(&self) -> &Arc<Peers> {
+        &self.peers
+    }
+
+    pub(crate) fn journal(&self) -> &Journal {
+        &self.journal
+    }
+
+    /// Damage of the journal that may have taken votes or entries of any replica, even all frames of one.
+    pub(crate) fn unattributed_damage(&self) -> Option<Damage> {
+        self.unattributed_damage
+    }
+
+    pub(crate) fn kv(&self) -> &Arc<dyn Kv> {
+        &self.kv
+    }
+
+    /// Replaces the catalog's addresses of `nodes` by those that this node uses. Clients get only these:
+    /// a copy of a data directory that is started with other addresses must not send them to its original.
+    pub(crate) fn located(&self, mut nodes: Vec<NodeAddress>) -> Vec<NodeAddress> {
+        // A node that has not joined since a recovery may still run in the former cluster.
+        for listed in nodes.iter_mut().filter(|listed| !listed.address.is_empty()) {
+            if let Some(address) = self.peers.address(listed.node) {
+                listed.address = address;
+            }
+        }
+        nodes
+    }
+
+    pub(crate) fn identity(&self) -> stored::Identity {
+        self.identity.lock().clone()
+    }
+
+    /// Incarnation of the disk on which the node runs.
+    pub(crate) fn disk_incarnation(&self) -> Incarnation {
+        Incarnation::new(self.identity.lock().incarnation)
+    }
+
+    /// Runs a task until the node ends.
+    pub(crate) fn spawn(&self, name: &'static str, future: impl Future<Output = ()> + Send + 'static) {
+        let task = self.environment.tasks.spawn(name, Box::pin(future));
+        let mut tasks = self.tasks.lock();
+        if tasks.len() == tasks.capacity() {
+            // With this much spare capacity, each task is checked a constant number of times on
+            // average.
+            tasks.retain(|task| !task.is_finished());
+            let running = tasks.len();
+            tasks.reserve(running + 1);
+        }
+        tasks.push(task);
+    }
+
+    /// Makes the node's cluster durable, and includes it in the introduction to peers.
+    pub(crate) fn remember_cluster(&self, change: impl FnOnce(&mut stored::Identity)) -> Result<(), Fatal> {
+        let mut identity = self.identity.lock();
+        let mut changed = identity.clone();
+        change(&mut changed);
+        identity::write(&*self.disk, &changed).map_err(|error| Fatal::Storage { reason: error.to_string() })?;
+        *identity = changed;
+        for peer in &identity.peers {
+            self.peers.set_address(NodeId::new(peer.node), &peer.address);
+        }
+        self.peers.introduce(|me| {
+            me.cluster_id = identity.cluster_id;
+            me.recovered_from.clone_from(&identity.recovered_from);
+            me.founders = identity.founders.iter().map(founder).collect();
+        });
+        Ok(())
+    }
+
+    /// Saves the addresses of the peers, for a start without a configured list.
+    pub(crate) fn remember_peers(&self, peers: Vec<stored::NodeAddress>) -> Result<(), IdentityError> {
+        let mut identity = self.identity.lock();
+        if identity.peers == peers {
+            return Ok(());
+        }
+        let changed = stored::Identity { peers, ..identity.clone() };
+        identity::write(&*self.disk, &changed)?;
+        *identity = changed;
+        Ok(())
+    }
+
+    /// True if `node` is this node.
+    pub(crate) fn is_me(&self, node: NodeId) -> bool {
+        self.config.node == node
+    }
+
+    /// Time within which a reachable majority elects a leader, even after split votes.
+    pub(crate) fn election_limit(&self) -> Duration {
+        self.config.group.election_max * 4
+    }
+
+    /// Last entry that a replica has, or that its snapshot covers.
+    pub(crate) fn last_entry(&self, key: ReplicaKey) -> Option<EntryId> {
+        self.journal.replica(key).and_then(|stored_log| stored_log.last.max(stored_log.snapshot))
+    }
+
+    /// Ends all tasks at once.
+    pub(crate) fn cancel_tasks(&self) {
+        self.tasks.lock().clear();
+    }
+
+    /// Stages the commits that peers have reported since the last call.
+    pub(crate) fn save_peer_commits(&self) {
+        for (disk, commit) in self.peers.unsaved_commits() {
+            self.journal.save_peer_commit(disk, commit);
+        }
+    }
+
+    /// Closes the connections to peers, the journal and the metadata store.
+    pub(crate) async fn close(&self) {
+        self.peers.close();
+        self.save_peer_commits();
+        let (done, closed) = oneshot::channel();
+        self.journal.close(Box::new(move |result| {
+            let _ = done.send(result);
+        }));
+        if let Ok(Err(error)) = closed.await {
+            tracing::error!(%error, "cannot close the journal");
+        }
+        if let Err(error) = self.kv.close() {
+            // The store is a cache of the journal, and the next start rebuilds it.
+            tracing::warn!(%error, "the metadata store was not closed cleanly");
+        }
+    }
+
+    /// Resources for the local replica `key`.
+    pub(crate) fn resources(&self, key: ReplicaKey) -> Resources<GroupNetwork> {
+        Resources {
+            key,
+            journal: self.journal.clone(),
+            kv: Arc::clone(&self.kv),
+            environment: self.environment.clone(),
+            network: GroupNetwork::new(Arc::clone(&self.peers), key.group, key.replica),
+            options: self.config.group.clone(),
+        }
+    }
+}
+
+fn has_journal(disk: &dyn Disk) -> bool {
+    disk.list("journal").is_ok_and(|files| !files.is_empty())
+}
+
+fn deadlines(config: &NodeConfig) -> Deadlines {
+    Deadlines {
+        control: config.group.control_deadline(),
+        // Enough time for a follower's disk to write a large entry.
+        data: (config.group.election_max * 4).max(Duration::from_secs(3)),
+    }
+}
+
+fn introduction(config: &NodeConfig, identity: &stored::Identity, boot: u64) -> Introduction {
+    let configured = config.members().into_iter();
+    Introduction {
+        node: config.node.get(),
+        incarnation: identity.incarnation,
+        boot_count: identity.boot_count,
+        boot,
+        cluster_id: identity.cluster_id,
+        address: config.address.clone(),
+        configured: configured.map(|(node, address)| peer::NodeAddress { node: node.get(), address }).collect(),
+        founders: identity.founders.iter().map(founder).collect(),
+        starts: identity.starts.iter().map(start).collect(),
+        replaces_disk: config.bootstrap.replaces_disk,
+        zone: config.bootstrap.zone.clone(),
+        kafka_address: config.bootstrap.kafka_address.clone(),
+        recovered_from: identity.recovered_from.clone(),
+        format_version: FORMAT_VERSION,
+    }
+}
+
+fn start(start: &stored::DiskStart) -> DiskStart {
+    let stored::DiskStart { boot_count, boot, journal_commit } = *start;
+    DiskStart { boot_count, boot, journal_commit }
+}
+
+fn founder(node: &stored::Node) -> Founder {
+    Founder { node: node.id, incarnation: node.incarnation, address: node.address.clone() }
+}
+
+/// Addresses of the nodes: the configured ones, otherwise the last known ones.
+fn addresses(config: &NodeConfig, identity: &stored::Identity) -> BTreeMap<NodeId, String> {
+    let listed = identity.peers.iter().map(|peer| (NodeId::new(peer.node), peer.address.clone()));
+    let mut addresses: BTreeMap<NodeId, String> = listed.collect();
+    addresses.extend(config.members());
+    addresses
+}

@@ -1,0 +1,112 @@
+//! Progress of a node's start, and the reason for its end.
+
+use quipu_protocol::NodeId;
+use tokio::sync::watch;
+
+use crate::errors::Fatal;
+
+/// See the module.
+pub(crate) struct Progress {
+    node: NodeId,
+    stage: watch::Sender<Stage>,
+    /// Peers that belong to another cluster, and the next step. `None` without such peers, or
+    /// once a peer of this node's own cluster has answered.
+    foreign_peers: watch::Sender<Option<String>>,
+    /// What a node without a cluster waits for.
+    no_cluster: watch::Sender<Option<String>>,
+}
+
+/// Stage of a node's life.
+#[derive(Clone, Debug, Default)]
+struct Stage {
+    ready: bool,
+    /// True once the node has all replicas that the catalog assigned to it before its start.
+    has_caught_up: bool,
+    fatal: Option<Fatal>,
+}
+
+impl Progress {
+    pub(crate) fn new(node: NodeId) -> Self {
+        Self {
+            node,
+            stage: watch::Sender::default(),
+            foreign_peers: watch::Sender::default(),
+            no_cluster: watch::Sender::default(),
+        }
+    }
+
+    pub(crate) fn is_ready(&self) -> bool {
+        self.stage.borrow().ready
+    }
+
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.stage.borrow().has_caught_up
+    }
+
+    pub(crate) fn foreign_peers(&self) -> watch::Receiver<Option<String>> {
+        self.foreign_peers.subscribe()
+    }
+
+    pub(crate) fn why_no_cluster(&self) -> Option<String> {
+        self.no_cluster.borrow().clone()
+    }
+
+    pub(crate) fn report_no_cluster(&self, reason: Option<String>) {
+        self.no_cluster.send_replace(reason);
+    }
+
+    pub(crate) fn fail(&self, fatal: Fatal) {
+        tracing::error!(node = self.node.get(), reason = %fatal, "node cannot go on");
+        self.stage.send_if_modified(|stage| {
+            let first = stage.fatal.is_none();
+            stage.fatal.get_or_insert(fatal);
+            first
+        });
+    }
+
+    /// Reports peers of another cluster while none of the node's own has answered; `None`
+    /// withdraws the report. Each report is logged once.
+    pub(crate) fn report_foreign_peers(&self, report: Option<String>) {
+        let is_new = self.foreign_peers.send_if_modified(|current| {
+            let is_new = *current != report;
+            current.clone_from(&report);
+            is_new
+        });
+        if let Some(report) = report.filter(|_| is_new) {
+            tracing::error!(node = self.node.get(), "{report}");
+        }
+    }
+
+    /// Marks the node as ready: it takes part in its cluster.
+    pub(crate) fn become_ready(&self) {
+        self.stage.send_if_modified(|stage| !std::mem::replace(&mut stage.ready, true));
+    }
+
+    pub(crate) async fn ready(&self) -> Result<(), Fatal> {
+        let mut stage = self.stage.subscribe();
+        let reached = stage.wait_for(|stage| stage.ready || stage.fatal.is_some()).await;
+        // The sender is in `self`, so it exists.
+        let fatal = reached.ok().and_then(|stage| stage.fatal.clone());
+        if let Some(fatal) = fatal {
+            return Err(fatal);
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn failed(&self) -> Fatal {
+        let mut stage = self.stage.subscribe();
+        loop {
+            if let Some(fatal) = stage.borrow_and_update().fatal.clone() {
+                return fatal;
+            }
+            if stage.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    /// Records that the replicas which the node has now include all that it got while it was down.
+    pub(crate) fn note_catalog_caught_up(&self) {
+        self.stage.send_if_modified(|stage| !std::mem::replace(&mut stage.has_caught_up, true));
+    }
+}

@@ -1,0 +1,159 @@
+//! Finds the coordinator that stores a reader group or a writer session, and this node's replica of it.
+
+use quipu_formats::peer::catalog_reply::Outcome;
+use quipu_protocol::{LogId, NodeAddress, ReaderGroupName};
+use quipu_state::catalog::{self, Catalog};
+use quipu_state::coordinator::CoordinatorReplica;
+use quipu_state::shard::number_of;
+
+use super::RaftNode;
+use crate::catalog_client;
+use crate::table::LogState;
+
+/// This node has no usable replica of the coordinator that stores a reader group.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CoordinatorLookupError {
+    /// The cluster has never had a reader group or a writer session.
+    #[error("there is no reader group yet")]
+    None,
+    /// The coordinator has its replicas on other nodes.
+    #[error("this node has no replica of the coordinator")]
+    NoReplicaHere {
+        /// Nodes with a replica.
+        replicas: Vec<NodeAddress>,
+    },
+    /// This node's replica is not running yet, or not any more.
+    #[error("this node's replica of the coordinator is not running: {reason}")]
+    Starting {
+        /// The reason.
+        reason: String,
+        /// Nodes with a replica.
+        replicas: Vec<NodeAddress>,
+    },
+}
+
+impl RaftNode {
+    /// This node's replica of the coordinator that is responsible for this reader group. The
+    /// group need not exist.
+    ///
+    /// # Errors
+    /// Name the nodes with a replica, if they are known.
+    pub async fn coordinator_of(&self, group: &ReaderGroupName) -> Result<CoordinatorReplica, CoordinatorLookupError> {
+        self.coordinator_of_shard(group.stable_hash()).await
+    }
+
+    /// This node's replica of the coordinator that `shard` selects.
+    ///
+    /// # Errors
+    /// Name the nodes with a replica, if they are known.
+    pub async fn coordinator_of_shard(&self, shard: u64) -> Result<CoordinatorReplica, CoordinatorLookupError> {
+        let coordinators = self.coordinators().await?;
+        self.coordinator(&coordinators, number_of(shard, &coordinators)).await
+    }
+
+    /// Id of the coordinator that `shard` selects. Creates the coordinators if there are none.
+    pub async fn coordinator_id(&self, shard: u64) -> Option<LogId> {
+        let known = || self.parts.catalog.view(Catalog::coordinators).unwrap_or_default();
+        if known().is_empty() {
+            // This node need not get a replica.
+            let _ = Box::pin(self.coordinator_for_shard(shard)).await;
+        }
+        let coordinators = known();
+        coordinators.get(number_of(shard, &coordinators)).copied()
+    }
+
+    /// The replicas of coordinators that run on this node.
+    pub fn local_coordinators(&self) -> Vec<CoordinatorReplica> {
+        let ids = self.parts.catalog.view(Catalog::coordinators).unwrap_or_default();
+        ids.into_iter().filter_map(|id| self.parts.table.lock().get(id)?.state.coordinator().cloned()).collect()
+    }
+
+    /// Like [`coordinator_of`](Self::coordinator_of), but creates the cluster's coordinators if
+    /// there are none. The coordinator then knows every log that was created before the call.
+    ///
+    /// # Errors
+    /// Name the nodes with a replica, if they are known.
+    pub async fn coordinator_for(&self, group: &ReaderGroupName) -> Result<CoordinatorReplica, CoordinatorLookupError> {
+        self.coordinator_for_shard(group.stable_hash()).await
+    }
+
+    /// Like [`coordinator_for`](Self::coordinator_for), for the coordinator that `shard` selects.
+    ///
+    /// # Errors
+    /// Name the nodes with a replica, if they are known.
+    pub async fn coordinator_for_shard(&self, shard: u64) -> Result<CoordinatorReplica, CoordinatorLookupError> {
+        let coordinators = self.parts.catalog.view(Catalog::coordinators).unwrap_or_default();
+        let asked = if coordinators.is_empty() {
+            let reachable = self.parts.reports.reachable_nodes().await;
+            let created = self.parts.catalog.change_and_wait(catalog::create_coordinators(reachable)).await;
+            created.and_then(|outcome| match outcome {
+                Outcome::Done(_) => Ok(()),
+                other => Err(catalog_client::unexpected(&other)),
+            })
+        } else {
+            self.parts.catalog.refresh().await
+        };
+        asked.map_err(|error| starting(error.to_string()))?;
+        self.coordinator_of_shard(shard).await
+    }
+
+    /// This node's replica of the coordinator with this number, from 0 on, and the number of
+    /// coordinators.
+    ///
+    /// # Errors
+    /// Name the nodes with a replica, if they are known. [`CoordinatorLookupError::None`] also
+    /// means that the number is too high.
+    pub async fn coordinator_numbered(
+        &self,
+        number: usize,
+    ) -> Result<(CoordinatorReplica, usize), CoordinatorLookupError> {
+        let coordinators = self.coordinators().await?;
+        Ok((self.coordinator(&coordinators, number).await?, coordinators.len()))
+    }
+
+    async fn coordinator(
+        &self,
+        coordinators: &[LogId],
+        number: usize,
+    ) -> Result<CoordinatorReplica, CoordinatorLookupError> {
+        let id = *coordinators.get(number).ok_or(CoordinatorLookupError::None)?;
+        let listed = self.parts.catalog.view(|catalog| {
+            let log = catalog.logs().get(&id)?;
+            Some((log.replica_on(self.parts.context.config().node), catalog.peers_of(log)))
+        });
+        let (here, replicas) = listed.flatten().ok_or_else(|| starting("it is not known here".to_owned()))?;
+        let replicas = self.parts.context.located(replicas);
+        if here.is_none() {
+            return Err(CoordinatorLookupError::NoReplicaHere { replicas });
+        }
+        match self.parts.replicas.awake(id, None).await.unwrap_or_default() {
+            Some(LogState::Coordinator(replica)) => Ok(replica),
+            Some(LogState::Failed { reason, .. }) => Err(CoordinatorLookupError::Starting { reason, replicas }),
+            _ => Err(CoordinatorLookupError::Starting { reason: "it has not been started yet".to_owned(), replicas }),
+        }
+    }
+
+    /// Nodes with a replica of this coordinator, as far as this node knows.
+    pub fn coordinator_replicas(&self, coordinator: LogId) -> Vec<NodeAddress> {
+        let listed =
+            self.parts.catalog.view(|catalog| catalog.logs().get(&coordinator).map(|log| catalog.peers_of(log)));
+        self.parts.context.located(listed.flatten().unwrap_or_default())
+    }
+
+    /// Ids of the coordinators, in order; at least one.
+    async fn coordinators(&self) -> Result<Vec<LogId>, CoordinatorLookupError> {
+        let look = || self.parts.catalog.view(Catalog::coordinators).unwrap_or_default();
+        let listed = look();
+        if !listed.is_empty() {
+            return Ok(listed);
+        }
+        // They may have been created through another node just now.
+        self.parts.catalog.refresh().await.map_err(|error| starting(error.to_string()))?;
+        let listed = look();
+        if listed.is_empty() { Err(CoordinatorLookupError::None) } else { Ok(listed) }
+    }
+}
+
+fn starting(reason: String) -> CoordinatorLookupError {
+    CoordinatorLookupError::Starting { reason, replicas: Vec::new() }
+}

@@ -1,0 +1,120 @@
+//! Current use of everything that a node limits, with the limits.
+//!
+//! Changes nothing, and holds each lock only to read a few counts.
+
+use quipu_raft::gauge::Gauge;
+use quipu_raft::peers::bounds::MAX_APPEND_BYTES_IN_FLIGHT;
+use quipu_state::coordinator::{self, CoordinatorFootprint, CoordinatorReplica};
+use quipu_state::log::{
+    LogMachine, LogOptions, LogReplica, MAX_CARRIED_BYTES, MAX_CURSORS, MAX_PRODUCER_SLOTS, QueueFootprint,
+};
+use quipu_storage::journal::MAX_WAITING_CLIENT_READS;
+
+use super::RaftNode;
+
+/// Largest number of journal reads that one group has in flight: one to apply entries, one for
+/// compaction, one for a snapshot, and one for each other member that receives entries or
+/// requests damaged ones.
+const INTERNAL_READS_OF_GROUP: u64 = 16;
+
+impl RaftNode {
+    /// Current use of the node's limits. If there are several of a kind, such as logs or links,
+    /// the one closest to its limit.
+    pub fn footprint(&self) -> Vec<Gauge> {
+        let (logs, groups): (Vec<LogReplica>, usize) = {
+            let here = self.parts.table.lock();
+            let here = here.active();
+            (here.values().filter_map(|here| here.state.log().cloned()).collect(), here.len())
+        };
+        let queues: Vec<(QueueFootprint, &LogOptions)> = logs.iter().map(LogReplica::footprint).collect();
+        let of = |name, measure: fn(&QueueFootprint, &LogOptions) -> (u64, u64)| {
+            Gauge::worst(name, queues.iter().map(|(queue, options)| measure(queue, options)))
+        };
+        let queued = [
+            of("append-queue-batches", |queue, options| (queue.batches, options.append_queue_batches as u64)),
+            // A single batch is always accepted.
+            of("append-queue-bytes", |queue, options| {
+                (queue.bytes, options.append_queue_bytes.max(options.max_batch_bytes + MAX_CARRIED_BYTES))
+            }),
+            of("entries-in-flight", |queue, options| (queue.entries_in_flight, options.entries_in_flight as u64)),
+            of("waiting-commands", |queue, options| (queue.commands, options.waiting_commands as u64)),
+            Gauge::worst("cursors", logs.iter().map(|log| (cursors(log), MAX_CURSORS as u64))),
+            Gauge::worst("producers", logs.iter().map(|log| (producers(log), MAX_PRODUCER_SLOTS as u64))),
+        ];
+        let mut gauges: Vec<Gauge> = queued.into_iter().flatten().collect();
+        gauges.extend(self.coordinator_gauges());
+        gauges.extend(self.journal_gauges(groups as u64));
+        gauges.extend(self.parts.context.peers().footprint());
+        gauges.push(self.parts.checkpoints.chunks().calls());
+        gauges.push(self.parts.checkpoints.chunks().served_calls());
+        gauges.extend(self.parts.replicas.gauges());
+        gauges.push(self.parts.transactions.gauge());
+        gauges
+    }
+
+    /// Empty until there is a reader group.
+    fn coordinator_gauges(&self) -> Vec<Gauge> {
+        let here = self.parts.table.lock().active().clone();
+        let usage: Vec<CoordinatorFootprint> =
+            here.values().filter_map(|here| here.state.coordinator().map(CoordinatorReplica::held)).collect();
+        let of = |name, bound: usize, measure: fn(&CoordinatorFootprint) -> usize| {
+            Gauge::worst(name, usage.iter().map(|usage| (measure(usage) as u64, bound as u64)))
+        };
+        let gauges = [
+            of("reader-groups", coordinator::MAX_GROUPS, |usage| usage.groups),
+            of("reader-members", coordinator::MAX_MEMBERS_IN_ALL, |usage| usage.members),
+            of("reader-logs", coordinator::MAX_LOGS_IN_ALL, |usage| usage.logs),
+            of("writer-sessions", coordinator::MAX_WRITER_SESSIONS, |usage| usage.writer_sessions),
+            of("transactional-ids", coordinator::MAX_TRANSACTIONAL_IDS, |usage| usage.transactional_ids),
+            of("consumer-groups", coordinator::MAX_GROUPS, |usage| usage.consumers.groups),
+            of("consumers", coordinator::MAX_MEMBERS_IN_ALL, |usage| usage.consumers.members),
+            of("committed-offsets", coordinator::MAX_OFFSETS, |usage| usage.consumers.offsets),
+            of("consumer-bytes", coordinator::MAX_CONSUMER_BYTES, |usage| usage.consumers.bytes),
+        ];
+        gauges.into_iter().flatten().collect()
+    }
+
+    fn journal_gauges(&self, groups: u64) -> [Gauge; 4] {
+        let usage = self.parts.context.journal().footprint();
+        let reads = self.parts.context.journal().waiting_reads();
+        let options = &self.parts.context.config().log;
+        // A leader checks the limit before it proposes, and a follower accepts everything that
+        // its leader may have in flight. Both add this many bytes for each log, each coordinator
+        // and the catalog.
+        let entry = options.entry_bytes.max(options.max_batch_bytes);
+        let more = (MAX_APPEND_BYTES_IN_FLIGHT as u64).max(entry * options.entries_in_flight as u64);
+        [
+            Gauge {
+                name: "staged-bytes",
+                value: usage.staged_bytes,
+                bound: options.staged_bytes.saturating_add(more.saturating_mul(groups + 1)),
+            },
+            Gauge {
+                name: "tail-cache-bytes",
+                value: usage.tail_cache_bytes,
+                bound: self
+                    .parts
+                    .context
+                    .config()
+                    .storage
+                    .journal
+                    .tail_cache_bytes
+                    .saturating_add(usage.tail_cache_staged_bytes),
+            },
+            Gauge { name: "waiting-client-reads", value: reads.client, bound: MAX_WAITING_CLIENT_READS as u64 },
+            Gauge {
+                name: "waiting-internal-reads",
+                value: reads.internal,
+                bound: INTERNAL_READS_OF_GROUP.saturating_mul(groups + 1),
+            },
+        ]
+    }
+}
+
+fn cursors(log: &LogReplica) -> u64 {
+    log.local_cursors(|cursors| cursors.totals().count)
+}
+
+fn producers(log: &LogReplica) -> u64 {
+    log.group().view(LogMachine::producer_slots) as u64
+}

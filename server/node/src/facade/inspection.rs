@@ -1,0 +1,234 @@
+//! Read access to a node's internals, for the simulator's checkers, metrics and tests. Changes
+//! nothing and sends no requests.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quipu_protocol::{Checkpoint, Index, LogId, NodeId, ReplicaId};
+use quipu_raft::clocks::Skew;
+use quipu_raft::group::{Group, GroupStatus};
+use quipu_raft::machine::Machine;
+use quipu_state::catalog::Catalog;
+use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
+
+use super::RaftNode;
+use crate::table::LogState;
+
+/// A log's replica that should run on a node and does not.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FailedReplica {
+    /// The log.
+    pub log: LogId,
+    /// The replica.
+    pub replica: ReplicaId,
+    /// The reason.
+    pub reason: String,
+    /// True if its entries are damaged.
+    pub damaged: bool,
+}
+
+/// A replica that sleeps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SleepingReplica {
+    /// Its group and id.
+    pub key: ReplicaKey,
+    /// Its last entry; `None` if it has never run.
+    pub last: Option<EntryId>,
+    /// True if it is known to be a voter.
+    pub votes: bool,
+}
+
+impl RaftNode {
+    /// Replicas that run here, each with the status of its group.
+    pub fn replicas(&self) -> Vec<(LogId, ReplicaId, GroupStatus)> {
+        let running = self.parts.context.peers().registry().all().into_iter();
+        running.map(|(group, local)| (group, local.replica, local.endpoint.status())).collect()
+    }
+
+    /// All replicas that sleep here.
+    pub fn sleeping_replicas(&self) -> Vec<SleepingReplica> {
+        let keys: Vec<_> = {
+            let logs = self.parts.table.lock();
+            logs.sleeping().map(|key| (key, !logs.is_joining(key.group))).collect()
+        };
+        keys.into_iter()
+            .map(|(key, votes)| SleepingReplica { key, last: self.parts.context.last_entry(key), votes })
+            .collect()
+    }
+
+    /// The last applied entry and the checkpoints of the replica of `log`, if it runs.
+    pub fn applied_checkpoints(&self, log: LogId) -> Option<(Index, Vec<Checkpoint>)> {
+        let replica = self.parts.table.lock().get(log)?.state.log()?.clone();
+        Some((replica.applied()?.index, replica.local_checkpoints().kept().to_vec()))
+    }
+
+    /// The last applied entry of the replica of `log`, and its archive as a checkpoint at its end, if it runs and has one.
+    /// Also returns the offset before which it may purge archived entries.
+    pub fn applied_archive(&self, log: LogId) -> Option<(Index, Checkpoint, u64)> {
+        let replica = self.parts.table.lock().get(log)?.state.log()?.clone();
+        let archive = replica.archive();
+        let (id, root) = archive.root()?;
+        let archive = Checkpoint {
+            id,
+            offset: archive.end(),
+            bytes: root.bytes,
+            root: root.hash,
+            created_at: Default::default(),
+        };
+        Some((replica.applied()?.index, archive, replica.group().state().archived_end()))
+    }
+
+    /// Time since the journal's last commit.
+    pub fn since_last_write(&self) -> Duration {
+        self.parts.context.activity().since_last_write()
+    }
+
+    /// Number of replicas that sleep here.
+    pub fn sleeping_count(&self) -> usize {
+        self.parts.table.lock().sleeping().len()
+    }
+
+    /// True if a replica of a log runs here, or is being started or stopped.
+    pub fn has_awake_logs(&self) -> bool {
+        self.parts.table.lock().active().values().any(|here| here.state.log().is_some() || here.state.is_changing())
+    }
+
+    /// Number of replicas that are being started or stopped.
+    pub fn changing_count(&self) -> usize {
+        self.parts.table.lock().active().values().filter(|here| here.state.is_changing()).count()
+    }
+
+    /// Number of times that a sleeping replica was started, since the node started.
+    pub fn wake_ups(&self) -> u64 {
+        self.parts.replicas.wake_ups()
+    }
+
+    /// Time at which the running replica of a log was started or woken, by the monotonic clock.
+    pub fn started_at(&self, key: ReplicaKey) -> Option<Duration> {
+        let LogState::Running(replica) = self.parts.table.state(key)? else { return None };
+        Some(replica.activity().started())
+    }
+
+    /// Time for which the first sleeping replica has waited for its turn to resync or to trim.
+    pub fn wake_queue_delay(&self) -> Duration {
+        let due = self.parts.table.lock().first_check();
+        let now = self.parts.context.clock().monotonic();
+        due.map_or(Duration::ZERO, |due| now.saturating_sub(due))
+    }
+
+    /// Skew of the node's wall clock, and whether it prevents trimming by age.
+    pub fn skew(&self) -> (Skew, bool) {
+        let clock = self.parts.context.peers().clock();
+        (clock.skew(), clock.is_untrusted())
+    }
+
+    /// Description of the loss and of the next step, if a majority of the cluster's nodes have
+    /// lost their disks.
+    pub fn lost_majority(&self) -> Option<String> {
+        self.parts.members.lost_majority()
+    }
+
+    /// Time for which this node's disk has completed no writes, if writes wait and it is at
+    /// least 2 s.
+    pub fn disk_stalled(&self) -> Option<Duration> {
+        self.parts.context.journal().stalled()
+    }
+
+    /// The node's environment for calls to other nodes. Its connections go around a cut link.
+    pub fn routed_environment(&self) -> quipu_protocol::environment::Environment {
+        self.parts.context.peers().routed_environment()
+    }
+
+    /// True if the catalog's leader has confirmed this node's copy within an election timeout.
+    pub fn follows_catalog(&self) -> bool {
+        self.parts.readiness.had_majority_within(LogId::CATALOG, self.parts.context.config().group.election_min)
+    }
+
+    /// Last commit that the journal of `node` was reported to have.
+    pub fn reported_commit(&self, node: NodeId) -> Option<u64> {
+        self.parts.context.peers().reported_commit(node)
+    }
+
+    /// The logs' replicas that should run here and do not.
+    pub fn failed_replicas(&self) -> Vec<FailedReplica> {
+        let logs = self.parts.table.lock();
+        let failed = logs.active().iter().filter_map(|(log, here)| match &here.state {
+            LogState::Failed { reason, damaged } => {
+                Some(FailedReplica { log: *log, replica: here.replica, reason: reason.clone(), damaged: *damaged })
+            }
+            _ => None,
+        });
+        failed.collect()
+    }
+
+    /// Number of times that this replica stopped by itself and was started again, or fell asleep without
+    /// saving its state, since the node started. Each time is like a crash.
+    pub fn restarts(&self, key: ReplicaKey) -> u64 {
+        self.parts.table.repair_status(key).restarts
+    }
+
+    /// State of every group with a replica here, and the entry as of which it is. Replicas have
+    /// equal states at the same entry.
+    pub fn states(&self) -> Vec<(LogId, EntryId, Bytes)> {
+        let catalog = self.parts.catalog.replica().and_then(|group| Some((LogId::CATALOG, state_of(&group)?)));
+        let logs = self.parts.table.lock().active().clone();
+        let logs = logs.into_iter().filter_map(|(log, here)| match here.state {
+            LogState::Running(replica) => Some((log, state_of(replica.group())?)),
+            LogState::Coordinator(replica) => Some((log, state_of(replica.group())?)),
+            _ => None,
+        });
+        catalog.into_iter().chain(logs).map(|(log, (applied, snapshot))| (log, applied, snapshot)).collect()
+    }
+
+    /// Describes a state of a replica here that its own snapshot does not restore, if there is one.
+    pub fn lossy_snapshot(&self) -> Option<String> {
+        let logs = self.parts.table.lock().active().clone();
+        let of_logs = logs.into_values().find_map(|here| match here.state {
+            LogState::Running(replica) => replica.group().view(snapshot_loss),
+            LogState::Coordinator(replica) => replica.group().view(snapshot_loss),
+            _ => None,
+        });
+        of_logs.or_else(|| self.parts.catalog.view(snapshot_loss)?)
+    }
+
+    /// Numbers and names of all logs and coordinators that this node knows.
+    pub fn log_names(&self) -> Vec<(u64, String)> {
+        let names = |catalog: &Catalog| {
+            let logs = catalog.logs().iter();
+            logs.map(|(id, log)| (id.get(), log.name.to_string())).collect()
+        };
+        self.parts.catalog.view(names).unwrap_or_default()
+    }
+
+    /// Looks at this node's copy of the catalog; `None` before it runs.
+    pub fn view_catalog<T>(&self, look: impl FnOnce(&Catalog) -> T) -> Option<T> {
+        self.parts.catalog.view(look)
+    }
+
+    /// The coordinators and the audit log, as far as they exist.
+    pub fn internal_groups(&self) -> Vec<LogId> {
+        self.parts.catalog.view(Catalog::internal_groups).unwrap_or_default()
+    }
+
+    /// Journal with the entries of its replicas.
+    pub fn journal(&self) -> &Journal {
+        self.parts.context.journal()
+    }
+}
+
+/// State of a group, and the entry as of which it is. `None` while the state changes, or before
+/// anything was applied.
+fn state_of<M: Machine>(group: &Group<M>) -> Option<(EntryId, Bytes)> {
+    let before = *group.applied().borrow();
+    let snapshot = group.view(Machine::snapshot);
+    let after = *group.applied().borrow();
+    before.filter(|_| before == after).map(|applied| (applied, snapshot))
+}
+
+fn snapshot_loss<M: Machine + PartialEq + std::fmt::Debug>(state: &M) -> Option<String> {
+    let mut restored = state.blank();
+    match restored.install(&state.snapshot()) {
+        Ok(()) => (restored != *state).then(|| format!("{state:?} is restored as {restored:?}")),
+        Err(error) => Some(error.to_string()),
+    }
+}

@@ -1,0 +1,246 @@
+//! gRPC service for the node's peers.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use futures_util::{Stream, StreamExt as _};
+use quipu_formats::peer::peers_server::Peers as PeersRpc;
+use quipu_formats::peer::{
+    self, CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, ConfirmStoreReply, ConfirmStoreRequest,
+    FetchChunkReply, FetchChunkRequest, FetchReply, FetchRequest, Fetched, Frame, HelloReply, HelloRequest, JoinReply,
+    JoinRequest, LocateReply, LocateRequest, ProposeReply, ProposeRequest, RelayMessage, SecureChunksReply,
+    SecureChunksRequest, StatusReply, StatusRequest, TransactReply, TransactRequest, fetch_reply, join_reply,
+    propose_reply, refusal as refused, status_reply,
+};
+use quipu_protocol::transport::CertifiedNode;
+use quipu_protocol::{Index, LogId, NodeId, ReplicaId};
+use quipu_raft::peers::bounds::OPEN_TIMEOUT;
+use quipu_raft::peers::{Peers, StreamKind, bundles, check_format, refusal, stream};
+use quipu_storage::journal::ReplicaKey;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::Components;
+use crate::bootstrap;
+use crate::checkpoints::CheckpointError;
+
+/// The service that a node's peers call.
+#[derive(Clone)]
+pub struct PeersService {
+    parts: Arc<Components>,
+}
+
+type Frames = Pin<Box<dyn Stream<Item = Result<Frame, Status>> + Send>>;
+
+impl PeersService {
+    pub(super) fn new(parts: Arc<Components>) -> Self {
+        Self { parts }
+    }
+
+    fn peers(&self) -> &Arc<Peers> {
+        self.parts.context.peers()
+    }
+
+    fn stream(&self, stream_kind: StreamKind, request: Request<Streaming<Frame>>) -> Response<Frames> {
+        let certified = certified(&request);
+        let inbound = request.into_inner();
+        let (outbound, frames) = bundles::channel();
+        let inbound_stream = stream::serve(Arc::clone(self.peers()), stream_kind, certified, inbound, outbound);
+        // Ends with the stream: when the peer closes it or opens another one, or when this
+        // node's server stops.
+        self.peers().environment().tasks.spawn("peer-stream", Box::pin(inbound_stream)).detach();
+        Response::new(Box::pin(frames.map(Ok)))
+    }
+
+    /// Checks the sender and the recipient of a unary call.
+    fn admit(&self, from: Option<&peer::Introduction>, to: u64) -> Result<(), peer::Refusal> {
+        let malformed = |message: String| refusal(refused::Reason::Malformed, message);
+        let from = from.ok_or_else(|| malformed("the call has no introduction".to_owned()))?;
+        if NodeId::new(to) != self.peers().node() {
+            return Err(malformed(format!("this is node {}, not node {to}", self.peers().node())));
+        }
+        self.peers().admit(from).map(drop)
+    }
+}
+
+/// The node in the caller's certificate; `None` without TLS.
+fn certified<T>(request: &Request<T>) -> Option<NodeId> {
+    request.extensions().get::<CertifiedNode>().map(|certified| certified.0)
+}
+
+/// Returns the message of a unary call, unless it claims another sender than the caller's certificate,
+/// or comes from another build.
+fn of_its_sender<T>(request: Request<T>, from: fn(&T) -> &Option<peer::Introduction>) -> Result<T, Status> {
+    let nobody = peer::Introduction::default();
+    let from = from(request.get_ref()).as_ref();
+    let checked = stream::check_certificate(certified(&request), from.unwrap_or(&nobody));
+    checked.and_then(|()| from.map_or(Ok(()), check_format)).map_err(|refusal| {
+        tracing::warn!(reason = %refusal.message, "peer refused");
+        Status::permission_denied(refusal.message)
+    })?;
+    Ok(request.into_inner())
+}
+
+impl PeersRpc for PeersService {
+    type ControlStream = Frames;
+    type DataStream = Frames;
+    type RelayStream = Pin<Box<dyn Stream<Item = Result<RelayMessage, Status>> + Send>>;
+
+    async fn hello(&self, request: Request<HelloRequest>) -> Result<Response<HelloReply>, Status> {
+        let from = of_its_sender(request, |message| &message.from)?.from.unwrap_or_default();
+        bootstrap::check_caller(&self.parts.context, &from).await;
+        let refusal = self.peers().check_disk(&from).err();
+        Ok(Response::new(HelloReply { from: Some(self.peers().me()), refusal }))
+    }
+
+    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
+        let outcome = match of_its_sender(request, |message| &message.from)?.from {
+            Some(from) => self.parts.members.add_node(from).await,
+            None => Err(refusal(refused::Reason::Malformed, "the call has no introduction")),
+        };
+        let outcome = match outcome {
+            Ok(joined) => join_reply::Outcome::Joined(joined),
+            Err(refusal) => join_reply::Outcome::Refusal(refusal),
+        };
+        Ok(Response::new(JoinReply { outcome: Some(outcome) }))
+    }
+
+    async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeReply>, Status> {
+        let certified = certified(&request);
+        let request = of_its_sender(request, |message| &message.from)?;
+        let outcome = match self.admit(request.from.as_ref(), request.to) {
+            Ok(()) => {
+                let from = request.from.map_or(0, |from| from.node);
+                self.parts.members.propose_for_peer(NodeId::new(from), certified, request.command).await
+            }
+            Err(refusal) => propose_reply::Outcome::Refusal(refusal),
+        };
+        Ok(Response::new(ProposeReply { outcome: Some(outcome) }))
+    }
+
+    async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
+        let request = of_its_sender(request, |message| &message.from)?;
+        let outcome = match self.admit(request.from.as_ref(), request.to) {
+            Ok(()) => status_reply::Outcome::Report(self.parts.reports.answer(&request).await),
+            Err(refusal) => status_reply::Outcome::Refusal(refusal),
+        };
+        Ok(Response::new(StatusReply { outcome: Some(outcome) }))
+    }
+
+    async fn fetch(&self, request: Request<FetchRequest>) -> Result<Response<FetchReply>, Status> {
+        let request = of_its_sender(request, |message| &message.from)?;
+        let range = Index::new(request.first)..Index::new(request.end);
+        let outcome = match self.admit(request.from.as_ref(), request.to) {
+            Ok(()) => match self.parts.repair.entries_for_peer(LogId::new(request.group), range).await {
+                Ok(entries) => fetch_reply::Outcome::Fetched(Fetched { entries }),
+                Err(error) => fetch_reply::Outcome::Refusal(refusal(refused::Reason::NotNow, error)),
+            },
+            Err(refusal) => fetch_reply::Outcome::Refusal(refusal),
+        };
+        Ok(Response::new(FetchReply { outcome: Some(outcome) }))
+    }
+
+    async fn confirm_down(&self, request: Request<ConfirmDownRequest>) -> Result<Response<ConfirmDownReply>, Status> {
+        let request = of_its_sender(request, |message| &message.from)?;
+        let confirmed = async {
+            self.admit(request.from.as_ref(), request.to)?;
+            self.parts.leadership.confirm_down(NodeId::new(request.node), &request.groups).await
+        };
+        Ok(Response::new(match confirmed.await {
+            Ok(replicas) => ConfirmDownReply { replicas, refusal: None },
+            Err(refusal) => ConfirmDownReply { replicas: Vec::new(), refusal: Some(refusal) },
+        }))
+    }
+
+    async fn compare(&self, request: Request<CompareRequest>) -> Result<Response<CompareReply>, Status> {
+        let request = of_its_sender(request, |message| &message.from)?;
+        let compared = self.admit(request.from.as_ref(), request.to).and_then(|()| {
+            self.peers().resume_links(NodeId::new(request.from.map_or(0, |from| from.node)));
+            self.parts.replicas.comparisons().compare_for_peer(&request.replicas)
+        });
+        let refused = |refusal| CompareReply { refusal: Some(refusal), ..CompareReply::default() };
+        Ok(Response::new(compared.unwrap_or_else(refused)))
+    }
+
+    async fn locate(&self, request: Request<LocateRequest>) -> Result<Response<LocateReply>, Status> {
+        let request = of_its_sender(request, |message| &message.from)?;
+        Ok(Response::new(match self.admit(request.from.as_ref(), request.to) {
+            Ok(()) => LocateReply { replicas: self.parts.reports.local_leaders(&request).await, refusal: None },
+            Err(refusal) => LocateReply { replicas: Vec::new(), refusal: Some(refusal) },
+        }))
+    }
+
+    async fn transact(&self, request: Request<TransactRequest>) -> Result<Response<TransactReply>, Status> {
+        let request = of_its_sender(request, |message| &message.from)?;
+        Ok(Response::new(match self.admit(request.from.as_ref(), request.to) {
+            Ok(()) => self.parts.transactions.answer(request).await,
+            Err(refusal) => TransactReply { refusal: Some(refusal), ..TransactReply::default() },
+        }))
+    }
+
+    async fn fetch_chunk(&self, request: Request<FetchChunkRequest>) -> Result<Response<FetchChunkReply>, Status> {
+        let request = of_its_sender(request, |message| &message.from)?;
+        let fetched = async {
+            self.admit(request.from.as_ref(), request.to)?;
+            Ok(self.parts.checkpoints.chunk_for_peer(LogId::new(request.group), &request.hash).await?)
+        };
+        Ok(Response::new(match fetched.await {
+            Ok(data) => FetchChunkReply { data: data.unwrap_or_default(), refusal: None },
+            Err(refusal) => FetchChunkReply { refusal: Some(refusal), ..FetchChunkReply::default() },
+        }))
+    }
+
+    async fn secure_chunks(
+        &self,
+        request: Request<SecureChunksRequest>,
+    ) -> Result<Response<SecureChunksReply>, Status> {
+        let SecureChunksRequest { from, to, group, replica, chunks } = of_its_sender(request, |message| &message.from)?;
+        let secured = async {
+            self.admit(from.as_ref(), to)?;
+            let key = ReplicaKey { group: LogId::new(group), replica: ReplicaId::new(replica) };
+            let leader = from.as_ref().map(|from| NodeId::new(from.node));
+            let chunks = chunks.ok_or_else(|| refusal(refused::Reason::Malformed, "the call names no chunks"))?;
+            match self.parts.checkpoints.secure_chunks(key, &chunks, leader).await {
+                Err(CheckpointError::NoSpace(low)) => {
+                    Ok((false, Some(quipu_raft::peers::convert::send_low_space(low))))
+                }
+                secured => Ok((secured?, None)),
+            }
+        };
+        Ok(Response::new(match secured.await {
+            Ok((is_complete, low_space)) => SecureChunksReply { is_complete, low_space, refusal: None },
+            Err(refusal) => SecureChunksReply { is_complete: false, low_space: None, refusal: Some(refusal) },
+        }))
+    }
+
+    async fn confirm_store(
+        &self,
+        request: Request<ConfirmStoreRequest>,
+    ) -> Result<Response<ConfirmStoreReply>, Status> {
+        let ConfirmStoreRequest { from, to, claim } = of_its_sender(request, |message| &message.from)?;
+        let confirmed = async {
+            self.admit(from.as_ref(), to)?;
+            let checked = Box::pin(self.parts.tiers().check_claim(&claim.unwrap_or_default())).await;
+            checked.map_err(|error| refusal(refused::Reason::NotNow, error.to_string()))
+        };
+        Ok(Response::new(ConfirmStoreReply { refusal: confirmed.await.err() }))
+    }
+
+    async fn control(&self, request: Request<Streaming<Frame>>) -> Result<Response<Frames>, Status> {
+        Ok(self.stream(StreamKind::Control, request))
+    }
+
+    async fn data(&self, request: Request<Streaming<Frame>>) -> Result<Response<Frames>, Status> {
+        Ok(self.stream(StreamKind::Data, request))
+    }
+
+    async fn relay(&self, request: Request<Streaming<RelayMessage>>) -> Result<Response<Self::RelayStream>, Status> {
+        let (metadata, extensions, mut inbound) = request.into_parts();
+        let opening = self.parts.context.clock().timeout(OPEN_TIMEOUT, inbound.message()).await;
+        let opening = opening.map_err(|_| Status::deadline_exceeded("the call has no first message"))??;
+        let opening = Request::from_parts(metadata, extensions, opening.unwrap_or_default());
+        let opening = of_its_sender(opening, |message| &message.from)?;
+        let admitted = self.admit(opening.from.as_ref(), opening.to);
+        let messages = self.peers().relay(admitted, &opening, inbound).await;
+        Ok(Response::new(Box::pin(messages.map(Ok))))
+    }
+}

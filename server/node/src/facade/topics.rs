@@ -1,0 +1,90 @@
+//! Finds topics in this node's copy of the catalog, and changes them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quipu_formats::peer::catalog_reply::Outcome;
+use quipu_formats::stored::catalog_command::Command;
+use quipu_formats::stored::{self, change_topic::Change};
+use quipu_protocol::{LogId, LogName, NodeId, UserName, v1};
+use quipu_state::catalog::{Catalog, Topic};
+
+use super::RaftNode;
+use crate::catalog_client;
+use crate::errors::{ChangeLogError, CreateLogError};
+
+impl RaftNode {
+    /// The topic of that name, if this node knows it.
+    pub fn topic(&self, name: &str) -> Option<Arc<Topic>> {
+        self.parts.catalog.view(|catalog| catalog.topic(name)).flatten()
+    }
+
+    /// The topic to which `log` belongs, and the number of that partition.
+    pub fn topic_of(&self, log: LogId) -> Option<(Arc<Topic>, u32)> {
+        self.parts.catalog.view(|catalog| catalog.topic_of(log)).flatten()
+    }
+
+    /// All topics that this node knows, by name.
+    pub fn topics(&self) -> Vec<Arc<Topic>> {
+        self.parts.catalog.view(Catalog::topics).unwrap_or_default()
+    }
+
+    /// See [`Catalog::topic_defaults`].
+    pub fn topic_defaults(&self) -> BTreeMap<String, String> {
+        self.parts.catalog.view(|catalog| catalog.topic_defaults().clone()).unwrap_or_default()
+    }
+
+    /// Refuses the deletion of a single partition, unless its records are lost. Returns the id of the log to delete.
+    pub(super) async fn check_partition_is_lost(
+        &self,
+        name: &LogName,
+        id: Option<LogId>,
+    ) -> Result<Option<LogId>, ChangeLogError> {
+        if name.as_partition().is_none() {
+            return Ok(id);
+        }
+        self.parts.catalog.refresh().await?;
+        let id = id.or(self.log_id(name)).ok_or_else(|| ChangeLogError::Unknown { name: name.to_string() })?;
+        let refusal = self.parts.catalog.view(|catalog| {
+            let was_left_behind = catalog
+                .origins()
+                .last()
+                .is_some_and(|origin| id.get() <= origin.numbered_after && !origin.logs.contains_key(&id));
+            catalog.check_no_partition(id, "delete").err().filter(|_| !was_left_behind)
+        });
+        let Some(refusal) = refusal.flatten() else { return Ok(Some(id)) };
+        let replicas = self.describe_log(name, Some(id)).await.map(|log| log.replicas).unwrap_or_default();
+        if replicas.iter().any(|replica| replica.state() == v1::replica_description::State::Lost) {
+            Ok(Some(id))
+        } else {
+            Err(ChangeLogError::Refused(refusal))
+        }
+    }
+
+    /// Creates a topic, or changes the one with this `id`. New partitions count against the quota of `owner`.
+    ///
+    /// # Errors
+    /// Name the bound or the reason.
+    pub async fn change_topic(
+        &self,
+        owner: Option<&UserName>,
+        id: Option<LogId>,
+        mut change: Change,
+    ) -> Result<v1::TopicChanged, CreateLogError> {
+        let context = &self.parts.context;
+        if let Change::Create(request) = &mut change {
+            request.config.get_or_insert_default().max_batch_bytes.get_or_insert(context.config().default_batch_bytes);
+        }
+        let command = stored::ChangeTopic {
+            change: Some(change),
+            id: id.map_or_else(|| context.environment().random.next().max(1), LogId::get),
+            reachable: self.parts.reports.reachable_nodes().await.into_iter().map(NodeId::get).collect(),
+            owner: owner.map(UserName::to_string).unwrap_or_default(),
+        };
+        match self.parts.catalog.change(Command::ChangeTopic(command)).await? {
+            Outcome::TopicChanged(changed) => Ok(changed),
+            Outcome::Error(error) => Err(CreateLogError::Refused(error)),
+            other => Err(catalog_client::unexpected(&other).into()),
+        }
+    }
+}

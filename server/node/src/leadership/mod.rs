@@ -1,0 +1,181 @@
+//! Moves leaderships between nodes: before a shutdown, away from a disk that is full or
+//! [hangs](disk_watch), and after the [end of a peer](failover).
+
+mod changes;
+mod disk_watch;
+mod failover;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use quipu_protocol::{LogId, NodeId, ReplicaId, point};
+use quipu_raft::group::{GroupStatus, Role};
+use quipu_raft::peers::LocalReplica;
+use quipu_storage::journal::ReplicaKey;
+use tokio::sync::watch;
+
+use crate::catalog_client::CatalogClient;
+use crate::context::NodeContext;
+use crate::reconcile_queue::ReconcileQueue;
+use crate::table::ReplicaTable;
+
+/// Largest number of logs for which a node campaigns or transfers its leadership at a time.
+pub(crate) const MAX_ELECTIONS: usize = 32;
+
+/// Longest time for a transfer of leadership.
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Interval between two checks that leadership was transferred.
+const HAND_OVER_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A leadership was not transferred.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TransferError {
+    /// Another node leads the log, or none does.
+    #[error("this node does not lead the log")]
+    NotLeader,
+    /// The node has no replica that votes and stays.
+    #[error("node {0} has no replica of the log that votes and stays: see `quipu log describe`")]
+    NoVoter(NodeId),
+    /// The node may take over later.
+    #[error("node {0} cannot lead the log now: it does not answer, lags, or lacks space")]
+    Unfit(NodeId),
+}
+
+/// Transfers and observes the leaderships of a node.
+#[derive(derive_new::new)]
+#[new(visibility = "pub(crate)")]
+pub struct Leadership {
+    context: Arc<NodeContext>,
+    catalog: Arc<CatalogClient>,
+    table: Arc<ReplicaTable>,
+    reconcile_queue: Arc<ReconcileQueue>,
+    #[new(default)]
+    is_leaving: AtomicBool,
+    /// True while the disk completes no writes.
+    #[new(default)]
+    is_stalled: watch::Sender<bool>,
+    #[new(default)]
+    leader_changes: AtomicU64,
+}
+
+impl Leadership {
+    /// Like [`hand_over`](Self::hand_over), and the node takes no leadership of a log that wakes up
+    /// from now on. Call this before a shutdown.
+    pub async fn leave(&self) {
+        self.is_leaving.store(true, Ordering::Relaxed);
+        self.hand_over().await;
+    }
+
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.is_leaving.load(Ordering::Relaxed)
+    }
+
+    /// Transfers the leadership of every group that this node leads to an up-to-date replica,
+    /// where there is one.
+    pub async fn hand_over(&self) {
+        let hand_over = |(group, local): (LogId, LocalReplica)| async move {
+            // A successor that does not answer must not use up the time of the other groups.
+            let limit = self.context.config().group.election_min;
+            let _ = self.context.clock().timeout(limit, self.hand_over_one(group, &local)).await;
+        };
+        let handed = stream::iter(self.replicas_by_urgency()).for_each_concurrent(MAX_ELECTIONS, hand_over).boxed();
+        // A replica that does not take over in time will campaign after this node is gone.
+        let _ = self.context.clock().timeout(HAND_OVER_TIMEOUT, handed).await;
+    }
+
+    /// The running replicas, those of the catalog and the coordinators first.
+    fn replicas_by_urgency(&self) -> Vec<(LogId, LocalReplica)> {
+        let mut replicas = self.context.peers().registry().all();
+        let logs = self.table.lock();
+        replicas
+            .sort_by_cached_key(|(group, _)| logs.active().get(group).is_some_and(|here| here.state.log().is_some()));
+        replicas
+    }
+
+    /// Transfers the leadership of a group to another replica if this one leads. Returns true
+    /// if that succeeded.
+    pub(crate) async fn hand_over_one(&self, group: LogId, local: &LocalReplica) -> bool {
+        let status = local.endpoint.status();
+        let others = status.matched.iter().filter(|(id, _)| **id != local.replica);
+        let others = others.filter(|(id, _)| status.membership.is_voter(**id));
+        let Some((to, _)) = others.max_by_key(|(id, matched)| (self.is_ready_with_space(&status, **id), **matched))
+        else {
+            return false;
+        };
+        status.role == Role::Leader && self.transfer(group, local, *to).await
+    }
+
+    /// Transfers the leadership of `log` to its replica on `node`. Returns false if that is this node.
+    ///
+    /// # Errors
+    /// If this node does not lead the log, or that replica cannot take over.
+    pub async fn transfer_to(&self, log: LogId, node: NodeId) -> Result<bool, TransferError> {
+        let local = self.context.peers().registry().get(log).ok_or(TransferError::NotLeader)?;
+        let status = local.endpoint.status();
+        if status.role != Role::Leader {
+            return Err(TransferError::NotLeader);
+        }
+        if self.context.is_me(node) {
+            return Ok(false);
+        }
+        let to = self.catalog.log(log).and_then(|log| log.staying().find(|place| place.node == node));
+        let to = to.map(|place| place.replica).filter(|to| status.membership.is_settled_voter(*to));
+        let to = to.ok_or(TransferError::NoVoter(node))?;
+        // The leader accepts no appends during a transfer.
+        let is_fit = self.following(&local).contains(&to) && self.context.peers().space().low_space(node).is_none();
+        if is_fit && self.transfer(log, &local, to).await { Ok(true) } else { Err(TransferError::Unfit(node)) }
+    }
+
+    /// The leader `local`, and the replicas that have answered it within an election timeout.
+    pub(crate) fn following(&self, local: &LocalReplica) -> BTreeSet<ReplicaId> {
+        let ages = local.endpoint.follower_ages().into_iter();
+        let recent = ages.filter(|(_, age)| *age <= self.context.config().group.election_max);
+        recent.map(|(replica, _)| replica).chain([local.replica]).collect()
+    }
+
+    /// Returns true once the leader `local` has given up its leadership for `to`.
+    pub(crate) async fn transfer(&self, group: LogId, local: &LocalReplica, to: ReplicaId) -> bool {
+        let handed = async {
+            if let Err(why) = local.endpoint.hand_over(to).await {
+                tracing::warn!(group = group.get(), why, "leadership stays");
+                return false;
+            }
+            while local.endpoint.status().role == Role::Leader {
+                self.context.clock().sleep(HAND_OVER_CHECK_INTERVAL).await;
+            }
+            true
+        };
+        self.context.clock().timeout(HAND_OVER_TIMEOUT, handed).await.unwrap_or(false)
+    }
+
+    pub(crate) async fn hand_over_to_nodes_with_space(&self) {
+        let handed = self.context.peers().registry().all().into_iter().map(|(group, local)| async move {
+            let status = local.endpoint.status();
+            let can_follow = status.matched.keys().any(|replica| self.is_ready_with_space(&status, *replica));
+            if can_follow && self.hand_over_one(group, &local).await {
+                point!("handed-over-for-space");
+            }
+        });
+        join_all(handed).await;
+    }
+
+    /// True if `replica` is another voter that has all committed entries, and space for further ones.
+    fn is_ready_with_space(&self, status: &GroupStatus, replica: ReplicaId) -> bool {
+        let has_space =
+            status.membership.replicas.get(&replica).is_some_and(|node| self.context.peers().space().has_space(*node));
+        let has_entries = status.matched.get(&replica).is_some_and(|matched| *matched >= status.committed);
+        has_space && has_entries && status.membership.is_voter(replica)
+    }
+
+    /// True if this disk is nearly full, and that of another replica of the log may not be.
+    pub(crate) fn should_leave_lead_to_others(&self, key: ReplicaKey) -> bool {
+        let may_have_space = |node| !self.context.is_me(node) && self.context.peers().space().low_space(node).is_none();
+        self.context.journal().low_space().is_some()
+            && self.catalog.log(key.group).is_some_and(|log| log.wanted.iter().any(|place| may_have_space(place.node)))
+    }
+}

@@ -1,0 +1,71 @@
+//! A node: its journal, its replicas, its peers, and its part in the cluster.
+//!
+//! A node is a set of components. Each has private fields and a constructor that names the components
+//! that it uses. It uses only those above it in this table:
+//!
+//! | module | owns |
+//! |---|---|
+//! | `context` | configuration, environment, journal, metadata store, peers, tasks |
+//! | `bootstrap` | the way into a cluster |
+//! | `reconcile_queue` | groups that the reconciler has to check |
+//! | `catalog_client` | the local copy of the catalog, and calls to its leader |
+//! | `table` | the state of each local replica |
+//! | `checkpoints` | chunks of checkpoints |
+//! | `archives` | key compaction, and records in the object store |
+//! | `comparisons` | comparisons of sleeping replicas with peers |
+//! | `leadership` | transfers of leadership, and failover |
+//! | `replicas` | starts, heartbeats, sleep and wake-ups |
+//! | `tiers` | the search for lost objects, and their repair |
+//! | `readiness` | replicas that keep the node from being ready |
+//! | `reports` | the status of the node, its logs and its cluster |
+//! | `transactions` | calls between coordinators and participants; markers and timeouts |
+//! | `members` | nodes that join, and replacements of disks and replicas |
+//! | `placement` | drains and removals of nodes, and moves of replicas |
+//! | `repair` | damaged replicas |
+//! | `reconciler` | replicas and memberships that differ from the catalog |
+//! | `recovery` | a new cluster from one data directory |
+//! | `facade` | [`RaftNode`]: the assembly, and the life cycle |
+#![forbid(unsafe_code)]
+
+mod archives;
+mod bootstrap;
+mod catalog_client;
+mod checkpoints;
+mod comparisons;
+mod config;
+mod context;
+mod errors;
+mod facade;
+mod leadership;
+mod members;
+mod membership_plan;
+mod placement;
+mod readiness;
+mod reconcile_queue;
+mod reconciler;
+mod recovery;
+mod repair;
+mod replicas;
+mod reports;
+mod table;
+mod tiers;
+mod transactions;
+
+pub use archives::{ArchiveError, Archives, GrowthCredit, ImportedRecords};
+pub use checkpoints::{CheckpointError, Checkpoints, ChunkCounters};
+pub use config::{
+    ArchiveOptions, BootstrapOptions, ConfigError, NodeConfig, ProcessInfo, SleepOptions, StorageOptions,
+};
+pub use errors::{
+    AllocateProducerError, CatalogError, ChangeLogError, CreateLogError, Fatal, LogLookupError, NodeStartError,
+    PlacementError,
+};
+pub use facade::{CoordinatorLookupError, FailedReplica, LocalAccessRules, PeersService, RaftNode, SleepingReplica};
+pub use leadership::{Leadership, TransferError};
+pub use placement::Placement;
+pub use readiness::{Absences, Readiness};
+pub use recovery::{Completeness, LogCopy, Recovered, RecoveryError, RecoveryMode, recover};
+pub use replicas::{LogHandle, WakeLane};
+pub use reports::{Broker, CursorLag, Location, Locations, MAX_INSPECTED, ObservedLog, Reports};
+pub use tiers::Tiers;
+pub use transactions::{TransactionLoad, Transactions};

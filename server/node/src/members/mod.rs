@@ -1,0 +1,219 @@
+//! Changes of the cluster's members: nodes that join or start, and replaced disks and replicas.
+//!
+//! The catalog's leader checks a replacement before it proposes it, with the reports of other nodes.
+//! So every command that may be one passes [`Members::propose_checked`], from this node or from a peer.
+
+mod disk_replacement;
+mod lost_disks;
+mod lost_groups;
+mod replica_replacement;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use disk_replacement::{SilentNodes, holding};
+use futures_util::FutureExt as _;
+use lost_disks::LostDisks;
+use parking_lot::Mutex;
+use prost::Message as _;
+use quipu_formats::peer::catalog_reply::Outcome;
+use quipu_formats::peer::refusal::Reason;
+use quipu_formats::peer::{CatalogReply, Introduction, Joined, Refusal, propose_reply};
+use quipu_formats::stored;
+use quipu_formats::stored::catalog_command::Command;
+use quipu_protocol::{ClusterId, Incarnation, NodeId};
+use quipu_raft::group::ProposeError;
+use quipu_raft::peers::{check_starts, refusal};
+use quipu_state::catalog::{self, Catalog};
+use quipu_storage::journal::ReplicaKey;
+
+use crate::catalog_client::{ATTEMPT_TIMEOUT, AttemptError, CatalogClient, catch_up, outcome, propose};
+use crate::context::NodeContext;
+use crate::errors::{CatalogError, Fatal};
+use crate::reports::Reports;
+use crate::table::ReplicaTable;
+
+/// Longest wait of a node that asks to join.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Pause before a failed registration is repeated.
+const REGISTER_RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Registers nodes, and decides which disks and replicas are lost.
+#[derive(derive_new::new)]
+pub(crate) struct Members {
+    context: Arc<NodeContext>,
+    catalog: Arc<CatalogClient>,
+    table: Arc<ReplicaTable>,
+    reports: Arc<Reports>,
+    #[new(default)]
+    lost_disks: Mutex<LostDisks>,
+    /// Nodes whose disks will be replaced if they stay silent.
+    #[new(default)]
+    silent_nodes: Mutex<SilentNodes>,
+    /// Held while this node, as the catalog's leader, replaces a lost disk.
+    #[new(default)]
+    replacing_disk: Arc<tokio::sync::Mutex<()>>,
+    /// Held while this node, as the catalog's leader, replaces a damaged replica.
+    #[new(default)]
+    replacing_replica: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Members {
+    /// Registers this start in the catalog. Retries until that succeeds.
+    pub(crate) async fn register(&self) {
+        loop {
+            match self.change_checked(catalog::register(&self.context.peers().me())).await {
+                Ok(Outcome::Joined(_)) => return,
+                Ok(Outcome::Refusal(refusal)) if refusal.reason() == Reason::OlderDisk => {
+                    quipu_protocol::point!("old-disk-refused");
+                    return self
+                        .context
+                        .progress()
+                        .fail(Fatal::OldDisk { by: self.context.config().node, reason: refusal.message });
+                }
+                // The cluster does not exist in the catalog yet, or the catalog has no leader.
+                Ok(_) | Err(_) => self.context.clock().sleep(REGISTER_RETRY_DELAY).await,
+            }
+        }
+    }
+
+    /// Asks the catalog for a new replica in place of `key`.
+    pub(crate) async fn replace_replica(&self, key: ReplicaKey) -> Result<Outcome, CatalogError> {
+        self.change_checked(catalog::replace_replica(key.group, key.replica)).await
+    }
+
+    async fn change_checked(&self, command: Command) -> Result<Outcome, CatalogError> {
+        outcome(self.call_leader(command, self.context.config().catalog_deadline).await?)
+    }
+
+    async fn call_leader(&self, command: Command, limit: Duration) -> Result<CatalogReply, CatalogError> {
+        self.catalog.call_leader_with(Some(command), limit, &|command| self.propose_checked(command).boxed()).await
+    }
+
+    /// Proposes a command as the catalog's leader, unless it replaces a disk or a replica that is needed.
+    async fn propose_checked(&self, command: Option<Command>) -> Result<CatalogReply, AttemptError> {
+        let founded = self.catalog.replica().filter(|catalog| catalog.view(Catalog::cluster).is_some());
+        let (Some(catalog), Some(change)) = (founded, &command) else {
+            return self.catalog.propose_here(command).await;
+        };
+        let (replacing, checked) = match change {
+            Command::RegisterNode(registration) if self.replaces_disk(registration) => {
+                let replacing = Arc::clone(&self.replacing_disk).lock_owned().await;
+                catch_up(&catalog).await?;
+                (replacing, self.check_replacement(registration).await)
+            }
+            Command::ReplaceReplica(damaged) => {
+                let replacing = Arc::clone(&self.replacing_replica).lock_owned().await;
+                catch_up(&catalog).await?;
+                (replacing, self.check_replica_replacement(damaged).await)
+            }
+            _ => return self.catalog.propose_here(command).await,
+        };
+        if let Err(refusal) = checked {
+            return Ok(CatalogReply { version: 0, outcome: Some(Outcome::Refusal(refusal)) });
+        }
+        // The lock is held until the outcome is known, even if the caller stops waiting before.
+        let encoded = catalog::encode(self.context.peers().clock().stamp().at, change.clone());
+        let (task, reply) = holding(replacing, async move { propose(&catalog, encoded).await });
+        self.context.spawn("replacement", task);
+        // The task is dropped when the node ends.
+        reply.await.unwrap_or_else(|_| Err(AttemptError::Failed(ProposeError::OutcomeUnknown.to_string())))
+    }
+
+    /// Handles a command from the peer `from`, which regards this node as the catalog's leader.
+    /// `certified` is the node in its certificate.
+    pub(crate) async fn propose_for_peer(
+        &self,
+        from: NodeId,
+        certified: Option<NodeId>,
+        command: Bytes,
+    ) -> propose_reply::Outcome {
+        let malformed = |why: &str| propose_reply::Outcome::Refusal(refusal(Reason::Malformed, why));
+        let command = match stored::CatalogCommand::decode(command.clone()) {
+            _ if command.is_empty() => None,
+            Ok(stored::CatalogCommand {
+                command: Some(Command::ChangeAccess(stored::ChangeAccess { change: None, .. })),
+                ..
+            }) => {
+                return malformed("a change of access of a newer version");
+            }
+            // Anybody could otherwise plant a user while the cluster still accepts plaintext.
+            Ok(stored::CatalogCommand { command: Some(Command::ChangeAccess(_)), .. }) if certified.is_none() => {
+                return malformed("users can be changed only after all nodes have certificates");
+            }
+            Ok(stored::CatalogCommand { command: Some(command), .. }) => {
+                if let Command::RegisterNode(member) = &command
+                    && let Err(refusal) = check_starts(member.id, member.boot_count)
+                {
+                    return propose_reply::Outcome::Refusal(refusal);
+                }
+                Some(command)
+            }
+            Ok(_) => return malformed("a command of a newer version"),
+            Err(_) => return malformed("the command cannot be read"),
+        };
+        let here = async {
+            // A node that joins is registered by another one. So this disk is a member already.
+            if let Some(Command::RegisterNode(member)) = &command
+                && member.id == from.get()
+                && let Some(refusal) = self.check_member(member).await?
+            {
+                return Ok(CatalogReply { version: 0, outcome: Some(Outcome::Refusal(refusal)) });
+            }
+            self.propose_checked(command).await
+        };
+        let here = self.context.clock().timeout(ATTEMPT_TIMEOUT, here);
+        match here.await.unwrap_or_else(|_| Err(AttemptError::Failed(String::new()))) {
+            Ok(reply) => propose_reply::Outcome::Reply(reply),
+            Err(AttemptError::NotLeader(leader)) => propose_reply::Outcome::Refusal(Refusal {
+                leader: leader.map_or(0, NodeId::get),
+                ..refusal(Reason::NotLeader, "this node does not lead the catalog")
+            }),
+            Err(AttemptError::Failed(_)) => propose_reply::Outcome::Unknown(true),
+        }
+    }
+
+    /// Returns a refusal if the catalog has never had the disk of a `member`. The disk joined
+    /// after the snapshots were taken from which the other nodes were restored.
+    async fn check_member(&self, member: &stored::RegisterNode) -> Result<Option<Refusal>, AttemptError> {
+        let node = NodeId::new(member.id);
+        let disk = Incarnation::new(member.incarnation);
+        let is_known = |catalog: &Catalog| {
+            catalog.cluster().is_none() || catalog.has_disk(node, disk) || catalog.has_replaced(node, disk)
+        };
+        let catalog = self.catalog.replica().ok_or(AttemptError::NotLeader(None))?;
+        if catalog.view(is_known) {
+            return Ok(None);
+        }
+        // A new leader may not have applied the registration yet.
+        catch_up(&catalog).await?;
+        let message = format!(
+            "the cluster does not know node {node}'s data directory: the other nodes were restored from older ones"
+        );
+        Ok((!catalog.view(is_known)).then(|| refusal(Reason::OlderDisk, message)))
+    }
+
+    /// Adds a node to the cluster, through the catalog's leader.
+    pub(crate) async fn add_node(&self, from: Introduction) -> Result<Joined, Refusal> {
+        let cluster = self.context.peers().cluster();
+        let cluster = cluster.ok_or_else(|| refusal(Reason::NotNow, "this node has no cluster yet"))?;
+        if from.cluster_id != 0 && from.cluster_id != cluster.get() {
+            let message = format!("node {} belongs to another cluster, {}", from.node, ClusterId::new(from.cluster_id));
+            return Err(refusal(Reason::OtherCluster, message));
+        }
+        self.context.peers().record_start(&from)?;
+        let not_now = |error: CatalogError| {
+            let why = self.could_not_join(&from).unwrap_or_else(|| error.to_string());
+            refusal(Reason::NotNow, why)
+        };
+        let reply = self.call_leader(catalog::register(&from), JOIN_TIMEOUT).await.map_err(not_now)?;
+        match reply.outcome {
+            Some(Outcome::Joined(joined)) => Ok(joined),
+            Some(Outcome::Refusal(refusal)) => Err(refusal),
+            Some(Outcome::Error(error)) => Err(refusal(Reason::Malformed, error.message)),
+            other => Err(refusal(Reason::NotNow, format!("unexpected reply of the catalog: {other:?}"))),
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Plans the steps from a group's present membership to the wanted one.
+//!
+//! ```text
+//!   wanted, not a member ──▶ learner ──▶ caught up ──▶ voter, in place of its
+//!                                                      node's former replica
+//!   a voter, not wanted ──▶ all wanted ones vote ──▶ hands over if it leads ──▶ leaves
+//! ```
+//!
+//! Pure. Each step is safe to repeat. The next one is computed from the present state, so it
+//! does not matter which leader made the last one. A voter is removed only in the change that
+//! adds its replacement, or once all wanted voters vote. So a group never has fewer working
+//! voters than before.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quipu_protocol::{LogId, NodeId, ReplicaId};
+use quipu_raft::group::{GroupStatus, Membership, MembershipChange};
+use quipu_state::catalog::{Catalog, CatalogLog, CatalogNode};
+
+/// A replica that lacks no more entries than this has caught up.
+pub(crate) const CAUGHT_UP_ENTRIES: u64 = 64;
+
+/// Wanted members of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct WantedMembership {
+    /// Voters and their nodes.
+    pub(crate) voters: BTreeMap<ReplicaId, NodeId>,
+    /// Learners and their nodes.
+    pub(crate) learners: BTreeMap<ReplicaId, NodeId>,
+}
+
+/// Next change for the leader with this `status`. `None` if there is nothing to do, or nothing
+/// yet.
+pub(crate) fn next_change(wanted: &WantedMembership, status: &GroupStatus) -> Option<MembershipChange> {
+    let membership = &status.membership;
+    let voters = membership.voters.last()?;
+    if !status.membership_committed {
+        return None;
+    }
+    if membership.is_joint() {
+        // An earlier leader began this change and did not finish it.
+        return Some(MembershipChange::SetVoters { voters: voters.clone() });
+    }
+    let missing = wanted.voters.iter().chain(&wanted.learners).find(|(id, _)| !membership.replicas.contains_key(id));
+    if let Some((replica, node)) = missing {
+        return Some(MembershipChange::AddLearner { replica: *replica, node: *node });
+    }
+    // Two voters need both disks, so a group skips that number if it can.
+    let at_once = if voters.len() == 1 && wanted.voters.len() >= 3 { 2 } else { 1 };
+    let ready = wanted.voters.iter().filter(|(id, _)| !voters.contains(id) && caught_up(status, **id));
+    let (replicas, nodes): (Vec<ReplicaId>, Vec<NodeId>) = ready.take(at_once).unzip();
+    if replicas.len() == at_once {
+        let is_on_their_nodes = |id| membership.replicas.get(id).is_some_and(|node| nodes.contains(node));
+        let staying = voters.iter().filter(|id| wanted.voters.contains_key(id) || !is_on_their_nodes(*id));
+        let voters = staying.copied().chain(replicas).collect();
+        return Some(MembershipChange::SetVoters { voters });
+    }
+    let unwanted_voter = voters.iter().any(|id| !wanted.voters.contains_key(id));
+    if unwanted_voter && !wanted.voters.is_empty() && wanted.voters.keys().all(|id| voters.contains(id)) {
+        return Some(MembershipChange::SetVoters { voters: wanted.voters.keys().copied().collect() });
+    }
+    let unwanted =
+        |id: &&ReplicaId| !voters.contains(id) && !wanted.voters.contains_key(id) && !wanted.learners.contains_key(id);
+    let learners: BTreeSet<ReplicaId> = membership.replicas.keys().filter(unwanted).copied().collect();
+    (!learners.is_empty()).then_some(MembershipChange::RemoveLearners { learners })
+}
+
+/// Step of a group's leader.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Changes the membership.
+    Change(MembershipChange),
+    /// Transfers the leadership, because the next change removes the leader.
+    HandOver(ReplicaId),
+}
+
+/// Like [`next_change`], but waits while the change would stop the group, or leave it with fewer copies.
+/// `following` has the leader, and the replicas that have answered it lately.
+pub(crate) fn next_step(
+    wanted: &WantedMembership,
+    log: Option<&CatalogLog>,
+    status: &GroupStatus,
+    following: &BTreeSet<ReplicaId>,
+) -> Option<Step> {
+    let change = next_change(wanted, status)?;
+    let membership = &status.membership;
+    let voters = match &change {
+        MembershipChange::SetVoters { voters } if !membership.is_joint() => voters,
+        _ => return Some(Step::Change(change)),
+    };
+    // A replica of an idle log seems to have caught up long after its node has died.
+    if 2 * voters.intersection(following).count() <= voters.len() {
+        return None;
+    }
+    // Three voters of which one is dead are as fragile as two.
+    if membership.voters.iter().all(|before| before.len() == 1) && !voters.is_subset(following) {
+        return None;
+    }
+    let arriving = log.and_then(|log| {
+        let moving = log.moving.as_ref()?;
+        // A cancelled move need not wait for a node that is down: that one had the log before.
+        log.replica_on(moving.to?).filter(|id| !moving.is_cancelled || following.contains(id))
+    });
+    let matched = |id: &ReplicaId| status.matched.get(id).copied().flatten();
+    let is_complete = |id: &ReplicaId| following.contains(id) && matched(id) >= membership.set_at;
+    let only_drops_voters = voters.iter().all(|id| membership.is_voter(*id));
+    if only_drops_voters && arriving.is_some_and(|id| !is_complete(&id)) {
+        return None;
+    }
+    if status.leader.is_some_and(|(leader, _)| !voters.contains(&leader)) {
+        let successors = voters.intersection(following).filter(|id| membership.is_voter(**id));
+        // The new replica first, so that the leaders stay spread as they were.
+        return successors.max_by_key(|id| (Some(**id) == arriving, matched(id))).copied().map(Step::HandOver);
+    }
+    Some(Step::Change(change))
+}
+
+/// True if an outdated catalog could make `change` wrong. A change that has begun is finished in any case, and
+/// no plan returns from a node's replica to an older one.
+pub(crate) fn depends_on_plan(change: &MembershipChange, membership: &Membership) -> bool {
+    let (MembershipChange::SetVoters { voters }, [before]) = (change, &membership.voters[..]) else { return false };
+    let leaving: Vec<_> = before.difference(voters).collect();
+    let arriving: Vec<_> = voters.difference(before).collect();
+    let node = |replica| membership.replicas.get(replica);
+    !matches!((&leaving[..], &arriving[..]), ([old], [new]) if old < new && node(*old) == node(*new))
+}
+
+/// True if the group has its wanted membership. No change follows until something else changes.
+pub(crate) fn is_settled(wanted: &WantedMembership, status: &GroupStatus) -> bool {
+    let has_voters = status.membership.voters.last().is_some_and(|voters| wanted.voters.keys().eq(voters));
+    status.membership_committed && has_voters && next_change(wanted, status).is_none()
+}
+
+fn caught_up(status: &GroupStatus, replica: ReplicaId) -> bool {
+    let last = status.last.map_or(0, |id| id.index.get());
+    match status.matched.get(&replica) {
+        // A few entries can be large, so it needs all from before it became a member.
+        Some(Some(matched)) => {
+            Some(*matched) >= status.membership.set_at && last.saturating_sub(matched.index.get()) <= CAUGHT_UP_ENTRIES
+        }
+        _ => false,
+    }
+}
+
+/// True if the leader with this `status` can change the membership of `log` now, or is doing so.
+pub(crate) fn has_membership_change(catalog: &Catalog, log: LogId, status: &GroupStatus) -> bool {
+    let has_step = |log: &CatalogLog| {
+        let wanted = wanted_in_log(log, catalog.nodes());
+        next_change(&wanted, status).is_some() || (log.moving.is_some() && is_settled(&wanted, status))
+    };
+    catalog.logs().get(&log).map(Box::as_ref).is_some_and(has_step) || !status.membership_committed
+}
+
+/// Wanted members of `log`. After a recovery, the `nodes` that have not joined again cannot vote, and no
+/// change waits for them.
+pub(crate) fn wanted_in_log(log: &CatalogLog, nodes: &BTreeMap<NodeId, CatalogNode>) -> WantedMembership {
+    let places = log.staying().map(|place| (place.replica, place.node));
+    let (learners, voters) = places.partition(|(_, node)| nodes.get(node).is_some_and(CatalogNode::lacks_disk));
+    WantedMembership { voters, learners }
+}
+
+pub(crate) fn wanted_in_catalog(nodes: &BTreeMap<NodeId, CatalogNode>) -> WantedMembership {
+    let replicas = |voter: bool| -> BTreeMap<ReplicaId, NodeId> {
+        let chosen = nodes.iter().filter(|(_, node)| (node.catalog_voter && !node.lacks_disk()) == voter);
+        chosen.map(|(id, node)| (node.catalog_replica, *id)).collect()
+    };
+    WantedMembership { voters: replicas(true), learners: replicas(false) }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,160 @@
+//! Finds out when a returning replica has caught up.
+//!
+//! It has if its leader has recently confirmed its age, or if the other replicas have no newer
+//! entries. The second way wakes no log. Fetching the entries is the work of
+//! [`replicas`](crate::replicas).
+//!
+//! Both ways say little about cursors, fences and checkpoints. So the replica also has to apply the
+//! entries that it knows of at that moment, and to fetch the chunks of its checkpoints.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quipu_formats::peer::LastEntry;
+use quipu_protocol::{LogId, NodeId};
+use quipu_raft::group::GroupStatus;
+use quipu_raft::peers::convert;
+use quipu_storage::journal::ReplicaKey;
+
+use super::Readiness;
+use super::falling_behind::last_proposed;
+use crate::table::LogState;
+
+/// Number of logs in one request.
+const PAGE: usize = 4_096;
+
+/// Longest wait for an answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Index of the entry that each running replica has to apply.
+type Targets = BTreeMap<LogId, u64>;
+
+impl Readiness {
+    /// Checks the returning replicas until the node ends: on average one page for each heartbeat.
+    pub(crate) async fn watch_returning(&self) {
+        let mut targets = Targets::new();
+        loop {
+            let is_full = self.context.journal().low_space().is_some();
+            let returning: Vec<LogId> = {
+                let mut logs = self.table.lock();
+                if is_full {
+                    // They may refuse records at any moment, and have to catch up once there is space.
+                    let awake: Vec<LogId> = logs.active().keys().copied().collect();
+                    for group in awake {
+                        logs.mark_returning(group);
+                    }
+                }
+                logs.returning.difference(&logs.joining).copied().collect()
+            };
+            targets.retain(|group, _| returning.binary_search(group).is_ok());
+            for page in returning.chunks(PAGE) {
+                self.check_returning(page, &mut targets).await;
+            }
+            let pages = u32::try_from(returning.len() / PAGE + 1).unwrap_or(u32::MAX);
+            self.context.clock().sleep(self.context.config().group.heartbeat * pages).await;
+        }
+    }
+
+    async fn check_returning(&self, groups: &[LogId], targets: &mut Targets) {
+        let mut questions: BTreeMap<NodeId, Vec<LastEntry>> = BTreeMap::new();
+        let mut asked: Vec<(ReplicaKey, Vec<NodeId>)> = Vec::new();
+        for group in groups.iter().copied() {
+            tokio::task::coop::consume_budget().await;
+            let Some(log) = self.catalog.log(group) else {
+                self.table.lock().forget_absence(group);
+                continue;
+            };
+            let Some(replica) = log.replica_on(self.context.config().node) else { continue };
+            let key = ReplicaKey { group, replica };
+            if !works(self.table.state(key).as_ref()) {
+                continue;
+            }
+            if self.had_majority_within(group, self.context.config().group.election_max) {
+                self.note_caught_up(key, targets, 0);
+                continue;
+            }
+            let last = LastEntry { group: group.get(), last: self.context.last_entry(key).map(convert::send_entry_id) };
+            let others: Vec<NodeId> =
+                log.wanted.iter().map(|place| place.node).filter(|node| !self.context.is_me(*node)).collect();
+            for node in &others {
+                questions.entry(*node).or_default().push(last);
+            }
+            asked.push((key, others));
+        }
+        let answers = questions.into_iter().map(|(node, entries)| async move {
+            let reply = self.context.peers().compare(node, entries, ANSWER_TIMEOUT).await.ok()?;
+            Some((node, BTreeSet::from_iter(reply.newer)))
+        });
+        let newer: BTreeMap<NodeId, BTreeSet<u64>> = join_all(answers).await.into_iter().flatten().collect();
+        for (key, others) in asked {
+            let answer = |node: &NodeId| newer.get(node).map(|groups| groups.contains(&key.group.get()));
+            if has_caught_up(&others.iter().map(answer).collect::<Vec<_>>()) {
+                self.note_caught_up(key, targets, self.context.last_entry(key).map_or(0, |last| last.index.get()));
+            }
+        }
+    }
+
+    /// Returns true if the replica has applied its target. A new target is at least `least`.
+    fn has_applied(&self, key: ReplicaKey, targets: &mut Targets, least: u64) -> bool {
+        let mut reaches = |commit: u64, status: GroupStatus| {
+            let target = targets.entry(key.group).or_insert(u64::MAX);
+            // An uncommitted entry may have been replaced.
+            *target = commit.max(least).max(last_proposed(&status)).min(*target);
+            status.applied.map_or(0, |id| id.index.get()) >= *target
+        };
+        let state = self.table.state(key);
+        match state {
+            Some(LogState::Running(replica)) => {
+                let has_applied = reaches(replica.group().known_commit(), replica.group().status());
+                self.chunks.follow(&replica);
+                has_applied
+            }
+            Some(LogState::Coordinator(replica)) => reaches(replica.group().known_commit(), replica.group().status()),
+            _ => self.table.lock().sleeper(key.group).is_some_and(|sleeper| sleeper.is_applied),
+        }
+    }
+
+    fn note_caught_up(&self, key: ReplicaKey, targets: &mut Targets, least: u64) {
+        if !self.has_applied(key, targets, least) || !self.chunks.has_checked_all(key.group) {
+            return;
+        }
+        let has_space = self.context.journal().low_space().is_none();
+        let mut logs = self.table.lock();
+        let state = logs.state(key);
+        // It may have failed again meanwhile.
+        if works(state.as_ref()) && (has_space || matches!(state, Some(LogState::Asleep(_)))) {
+            logs.returning.remove(&key.group);
+        }
+    }
+}
+
+fn works(state: Option<&LogState>) -> bool {
+    matches!(state, Some(LogState::Running(_) | LogState::Coordinator(_) | LogState::Asleep(_)))
+}
+
+/// True if a replica has all committed entries. `is_newer` has an element for each other replica:
+/// true if that has newer entries, `None` if it does not answer.
+fn has_caught_up(is_newer: &[Option<bool>]) -> bool {
+    // Committed entries are on a majority, so the silent replicas must not be one.
+    let silent = is_newer.iter().filter(|answer| answer.is_none()).count();
+    !is_newer.contains(&Some(true)) && 2 * silent <= is_newer.len() + 1
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replica_has_caught_up_unless_others_have_newer_entries_or_a_majority_is_silent() {
+        let equal = Some(false);
+        let newer = Some(true);
+        let silent = None;
+        for others in [&[][..], &[silent], &[equal, silent], &[equal, equal, silent, silent]] {
+            assert!(has_caught_up(others), "{others:?}");
+        }
+        for others in [&[newer][..], &[equal, newer], &[silent, silent], &[equal, silent, silent, silent]] {
+            assert!(!has_caught_up(others), "{others:?}");
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! Replicas that cannot stand in for those of another node. While a node has one, it is neither
+//! `up` nor ready, and no other node should be stopped.
+//!
+//! ```text
+//!   in place of a lost replica, or added ─▶ joining ─── is a voter ─────▶ present
+//!                                              └──────┐
+//!                                                     ├─ no leader is possible ─▶ lost
+//!                                              ┌──────┘
+//!   a restart, a failure, a full disk, ─────▶ returning ─ has caught up ─▶ present
+//!   or seconds without entries
+//! ```
+//!
+//! A founder of a new log is present from the beginning. A replica that lags but advances stays
+//! present, so that load does not change a node's readiness. Lost logs are reported, but do not
+//! count: waiting would not help.
+//!
+//! Only absent replicas are visited. Without any, all answers take constant time.
+
+mod catch_up;
+mod falling_behind;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quipu_protocol::v1::{GroupProblem, GroupProblems};
+use quipu_protocol::{LogId, NodeAddress};
+use quipu_raft::group::Staleness;
+use quipu_state::catalog::Catalog;
+use quipu_state::log::LogView;
+
+use crate::catalog_client::CatalogClient;
+use crate::checkpoints::Chunks;
+use crate::context::NodeContext;
+use crate::errors::LogLookupError;
+use crate::table::{LogState, ReplicaTable};
+
+/// Largest number of groups that a report names for one kind of problem.
+pub(crate) const MAX_NAMED: usize = 100;
+
+const JOINING: &str = "the replica is new, and does not vote yet";
+const JOINING_WITHOUT_SPACE: &str = "the replica is new, and the disk has no space to copy it";
+const RETURNING: &str = "the replica has not caught up yet";
+const RETURNING_WITHOUT_SPACE: &str = "the disk has no space for further records";
+const LOST: &str = "a majority of the replicas is lost";
+
+/// The absent replicas of a node.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Absences {
+    /// All of them, apart from those of lost groups.
+    pub absent: GroupProblems,
+    /// True if one of them is no voter yet.
+    pub is_joining: bool,
+    /// True if one of them has failed.
+    pub has_failed: bool,
+    /// Groups that can never have a leader again.
+    pub lost: GroupProblems,
+}
+
+/// Finds the absent replicas of a node.
+#[derive(derive_new::new)]
+#[new(visibility = "pub(crate)")]
+pub struct Readiness {
+    context: Arc<NodeContext>,
+    catalog: Arc<CatalogClient>,
+    table: Arc<ReplicaTable>,
+    chunks: Arc<Chunks>,
+    /// A version of the catalog, and its result of [`Self::single_copies_elsewhere`].
+    #[new(default)]
+    single_copies: Mutex<(u64, usize)>,
+}
+
+impl Readiness {
+    /// True if [`Absences::absent`] would not be empty.
+    pub fn has_absent_replicas(&self) -> bool {
+        self.note_voters();
+        self.catalog_absence().is_some() || {
+            let logs = self.table.lock();
+            !logs.joining.is_empty() || !logs.returning.is_empty()
+        }
+    }
+
+    /// Number of logs that are growing with the cluster, and still have their only copy on another node. Their new replicas
+    /// are added a few at a time, so that most of them are not absent yet.
+    pub fn single_copies_elsewhere(&self) -> usize {
+        let count = self.catalog.view(|catalog| {
+            let mut known = self.single_copies.lock();
+            if known.0 != catalog.version() {
+                *known = (catalog.version(), catalog.single_copies_elsewhere(self.context.config().node));
+            }
+            known.1
+        });
+        count.unwrap_or(0)
+    }
+
+    /// True if the replica of `group` here is joining or returning.
+    pub(crate) fn is_absent(&self, group: LogId) -> bool {
+        let logs = self.table.lock();
+        logs.joining.contains(&group) || logs.returning.contains(&group)
+    }
+
+    /// True if the replica of the catalog or of an internal group is absent.
+    pub(crate) fn has_absent_internal_groups(&self) -> bool {
+        self.note_voters();
+        let internal = self.catalog.view(Catalog::internal_groups).unwrap_or_default();
+        self.catalog_absence().is_some() || internal.into_iter().any(|group| self.is_absent(group))
+    }
+
+    /// Number of replicas here, of the catalog and the coordinators, whose leader has not reached a
+    /// majority for longer than an election takes.
+    pub fn leaderless_internal_groups(&self) -> usize {
+        let coordinators = self.catalog.view(Catalog::coordinators).unwrap_or_default();
+        let here = coordinators.into_iter().filter(|group| self.table.lock().get(*group).is_some());
+        here.chain([LogId::CATALOG])
+            .filter(|group| !self.had_majority_within(*group, self.context.election_limit()))
+            .count()
+    }
+
+    /// The replicas here that cannot stand in for those of another node.
+    pub fn absences(&self) -> Absences {
+        self.note_voters();
+        let of_catalog = self.catalog_absence();
+        let internal = self.catalog.view(Catalog::internal_groups).unwrap_or_default();
+        let (joining, returning) = match self.context.journal().low_space() {
+            Some(_) => (JOINING_WITHOUT_SPACE, RETURNING_WITHOUT_SPACE),
+            None => (JOINING, RETURNING),
+        };
+        let logs = self.table.lock();
+        let failure = |group: &LogId| match &logs.active().get(group)?.state {
+            LogState::Failed { reason, .. } if logs.returning.contains(group) => Some(reason),
+            _ => None,
+        };
+        let failed: Vec<LogId> = logs.active().keys().copied().filter(|group| failure(group).is_some()).collect();
+        let is_absent = |group: &&LogId| logs.joining.contains(*group) || logs.returning.contains(*group);
+        let all = || logs.joining.union(&logs.returning);
+        let mut named = BTreeSet::new();
+        let by_urgency = internal.iter().filter(is_absent).chain(&failed).chain(all());
+        let of_logs = by_urgency.filter(|group| named.insert(**group)).map(|group| match failure(group) {
+            Some(reason) => problem(*group, format!("the replica does not run: {reason}")),
+            None if logs.joining.contains(group) => problem(*group, joining),
+            None => GroupProblem { votes: true, ..problem(*group, returning) },
+        });
+        let absent: Vec<GroupProblem> = of_catalog.iter().cloned().chain(of_logs).take(MAX_NAMED).collect();
+        let count = all().count() + usize::from(of_catalog.is_some());
+        let is_joining = !logs.joining.is_empty() || of_catalog.is_some_and(|problem| !problem.votes);
+        let lost_first = internal.iter().filter(|group| logs.lost.contains_key(*group));
+        let lost = lost_first.chain(logs.lost.keys().filter(|group| !internal.contains(group)));
+        let lost = lost.take(MAX_NAMED).map(|group| problem(*group, LOST)).collect();
+        let lost_count = logs.lost.len();
+        drop(logs);
+        Absences {
+            absent: self.named(count, absent),
+            is_joining,
+            has_failed: !failed.is_empty(),
+            lost: self.named(lost_count, lost),
+        }
+    }
+
+    /// Checks that `view` may answer local reads. A replica that has not received its log would
+    /// present it as empty, or as far shorter than it is.
+    pub(crate) fn check_received(&self, view: &LogView, replicas: Vec<NodeAddress>) -> Result<(), LogLookupError> {
+        let key = view.key();
+        // The entry that makes a new replica a member follows all records from before its time.
+        // Founders write the entry with index 0 themselves.
+        let is_member = view.membership().replicas.contains_key(&key.replica);
+        if is_member && view.applied().is_some_and(|applied| applied.index.get() > 0) {
+            return Ok(());
+        }
+        let founders = self.catalog.log(key.group).map(|log| log.founders).unwrap_or_default();
+        let is_founder = founders.iter().any(|place| place.replica == key.replica);
+        let logs = self.table.lock();
+        if logs.lost.contains_key(&key.group) {
+            let reason = format!("it has not received the log, and never will: {LOST}");
+            return Err(LogLookupError::Damaged { reason, replicas });
+        }
+        if is_founder && !logs.returning.contains(&key.group) {
+            // The log has not been used yet.
+            return Ok(());
+        }
+        let reason = format!("the replica on node {} has not received the log yet", self.context.config().node);
+        Err(LogLookupError::Starting { reason, replicas })
+    }
+
+    /// The absence of the catalog's replica.
+    fn catalog_absence(&self) -> Option<GroupProblem> {
+        let has_caught_up = self.context.progress().has_caught_up();
+        let is_ready = self.context.progress().is_ready();
+        // Before the node is ready, its other replicas are not in the table.
+        let Some(catalog) = self.catalog.replica().filter(|_| is_ready) else {
+            return Some(problem(LogId::CATALOG, JOINING));
+        };
+        let should_vote =
+            catalog.view(|state| state.nodes().get(&self.context.config().node).is_none_or(|node| node.catalog_voter));
+        let membership = catalog.status().membership;
+        let own = catalog.key().replica;
+        // A drain passes the vote to another node. Until that has it, the lost replica counts for majorities.
+        let has_lost_voter = membership
+            .replicas
+            .iter()
+            .any(|(id, node)| self.context.is_me(*node) && *id < own && membership.is_voter(*id));
+        if has_lost_voter || (should_vote && !membership.is_settled_voter(own)) {
+            return Some(problem(LogId::CATALOG, JOINING));
+        }
+        (!has_caught_up).then(|| GroupProblem { votes: true, ..problem(LogId::CATALOG, RETURNING) })
+    }
+
+    /// Ends the absence of running replicas that have become voters. That of sleeping ones ends when
+    /// they fall asleep, or with their first check.
+    fn note_voters(&self) {
+        let mut logs = self.table.lock();
+        if logs.joining.is_empty() {
+            return;
+        }
+        let votes = |group: &LogId| {
+            let local = self.context.peers().registry().get(*group);
+            let local =
+                local.filter(|local| logs.active().get(group).is_some_and(|active| active.replica == local.replica));
+            local.is_some_and(|local| local.endpoint.status().membership.is_settled_voter(local.replica))
+        };
+        let joining = logs.active().keys().copied().filter(|group| logs.joining.contains(group));
+        let voting: Vec<LogId> = joining.filter(votes).collect();
+        for group in voting {
+            logs.joining.remove(&group);
+        }
+    }
+
+    /// Staleness of the replica of `group`, if it runs.
+    fn staleness_of(&self, group: LogId) -> Option<Staleness> {
+        if group == LogId::CATALOG {
+            return Some(self.catalog.replica()?.staleness());
+        }
+        let here = self.table.lock().get(group)?;
+        match here.state {
+            LogState::Running(replica) => Some(replica.group().staleness()),
+            LogState::Coordinator(replica) => Some(replica.group().staleness()),
+            _ => None,
+        }
+    }
+
+    /// True if the replica here has everything that the leader of `group` had committed `time` ago, and
+    /// a majority followed that leader then.
+    pub(crate) fn had_majority_within(&self, group: LogId, time: Duration) -> bool {
+        let as_of = self.staleness_of(group).and_then(|staleness| staleness.as_of);
+        as_of.is_some_and(|as_of| self.context.clock().monotonic() <= as_of + time)
+    }
+
+    /// Adds the names to the `first` of `count` problems.
+    pub(crate) fn named(&self, count: usize, mut first: Vec<GroupProblem>) -> GroupProblems {
+        for problem in &mut first {
+            let group = LogId::new(problem.group);
+            let name = self.catalog.view(|catalog| catalog.group_name(group));
+            problem.name = name.unwrap_or_else(|| Catalog::default().group_name(group));
+        }
+        GroupProblems { count: count as u64, first }
+    }
+}
+
+/// A problem without the name of its group.
+pub(crate) fn problem(group: LogId, reason: impl Into<String>) -> GroupProblem {
+    GroupProblem { group: group.get(), name: String::new(), reason: reason.into(), votes: false }
+}

@@ -1,0 +1,188 @@
+//! Changes the memberships of groups that this node leads, and reports moves and drains that are done.
+//!
+//! # Invariant
+//! No leader returns to the voters of a plan that the catalog has left behind, although its copy of the
+//! catalog may lag. Before it changes the voting nodes, it updates that copy, and it proposes the change only in
+//! the term in which it did so. Before it reports a move, it confirms that it still leads. So every later
+//! leader knows the reported revision of the move, or a newer one.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quipu_formats::stored::catalog_command::Command;
+use quipu_protocol::{LogId, ReplicaId, Term};
+use quipu_raft::group::Role;
+use quipu_raft::peers::LocalReplica;
+use quipu_state::catalog;
+
+use super::{PASS_INTERVAL, Scope};
+use crate::catalog_client::CatalogClient;
+use crate::checkpoints::Checkpoints;
+use crate::context::NodeContext;
+use crate::leadership::Leadership;
+use crate::membership_plan::{Step, depends_on_plan, is_settled, next_step, wanted_in_catalog, wanted_in_log};
+use crate::reconcile_queue::ReconcileQueue;
+
+/// Longest wait for one change. Its effect is visible in any case.
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Groups whose membership may have to change.
+#[derive(derive_new::new)]
+pub(super) struct Memberships {
+    context: Arc<NodeContext>,
+    reconcile_queue: Arc<ReconcileQueue>,
+    catalog: Arc<CatalogClient>,
+    checkpoints: Arc<Checkpoints>,
+    leadership: Arc<Leadership>,
+    /// Groups whose membership may not be what it should be.
+    #[new(default)]
+    unsettled: Mutex<BTreeSet<LogId>>,
+    /// Groups whose membership is being changed.
+    #[new(default)]
+    busy: Mutex<BTreeSet<LogId>>,
+}
+
+/// Next task of a group's leader.
+#[derive(Clone, Debug, PartialEq)]
+enum Work {
+    /// Waits for a replica, or for a commit.
+    Wait,
+    Step(Step),
+    /// Tells the catalog that a move or a drain is done.
+    Report(Box<Command>),
+}
+
+impl Memberships {
+    /// Makes the next change in each group that this node leads: in those of `scope`, and in
+    /// those that were not finished before.
+    pub(super) fn advance(self: &Arc<Self>, scope: &Scope) {
+        let mut unsettled = self.unsettled.lock();
+        match scope {
+            Scope::All => unsettled.extend(self.context.peers().registry().all().into_iter().map(|(group, _)| group)),
+            Scope::Groups(groups) => unsettled.extend(groups),
+        }
+        if self.catalog.view(|catalog| catalog.emptied_nodes().next()).flatten().is_some() {
+            unsettled.insert(LogId::CATALOG);
+        }
+        unsettled.retain(|group| self.change_next(*group));
+    }
+
+    /// Makes the next change in `group` if this node leads it. Returns true if more changes may
+    /// follow.
+    fn change_next(self: &Arc<Self>, group: LogId) -> bool {
+        let Some(local) = self.context.peers().registry().get(group) else { return false };
+        if self.busy.lock().contains(&group) {
+            return true;
+        }
+        let Some((term, work)) = self.work_of(group, &local) else { return false };
+        let was_idle = self.busy.lock().insert(group);
+        assert!(was_idle, "group {group} changes its membership one step at a time");
+        let this = Arc::clone(self);
+        self.context.spawn("membership-step", async move {
+            let taken = this.context.clock().timeout(STEP_TIMEOUT, Box::pin(this.run(group, &local, term, work))).await;
+            this.busy.lock().remove(&group);
+            if let Ok(Err(_)) = taken {
+                quipu_protocol::point!("membership-step-failed", group = group.get());
+            }
+            match taken {
+                Ok(Ok(true)) => this.reconcile_queue.request_pass(),
+                // Retried with the next pass, not at once: the cause may still exist.
+                Ok(Ok(false)) => tracing::debug!(group = group.get(), "a change of a membership has to wait"),
+                Ok(Err(why)) => tracing::warn!(group = group.get(), why, "changing a membership failed"),
+                Err(_) => tracing::warn!(group = group.get(), "changing a membership takes long"),
+            }
+        });
+        true
+    }
+
+    /// The term in which `local` leads, and its next task. `None` if it has none. If it becomes the
+    /// leader later, the group is checked again.
+    fn work_of(&self, group: LogId, local: &LocalReplica) -> Option<(Term, Work)> {
+        self.work_with(group, local, &self.leadership.following(local))
+    }
+
+    /// Like [`work_of`](Self::work_of), if only these replicas are `following`.
+    fn work_with(&self, group: LogId, local: &LocalReplica, following: &BTreeSet<ReplicaId>) -> Option<(Term, Work)> {
+        let status = Some(local.endpoint.status()).filter(|status| status.role == Role::Leader)?;
+        let work = self.catalog.view(|catalog| {
+            let log = catalog.logs().get(&group).map(Box::as_ref);
+            let (wanted, report) = match group {
+                LogId::CATALOG => {
+                    (wanted_in_catalog(catalog.nodes()), catalog.emptied_nodes().next().map(catalog::finish_drain))
+                }
+                _ => (
+                    wanted_in_log(log?, catalog.nodes()),
+                    log?.moving.as_ref().map(|moving| catalog::finish_move(group, moving.revision)),
+                ),
+            };
+            match next_step(&wanted, log, &status, following) {
+                Some(step) => Some(Work::Step(step)),
+                None if is_settled(&wanted, &status) => report.map(Box::new).map(Work::Report),
+                None => Some(Work::Wait),
+            }
+        });
+        Some((status.term, work??))
+    }
+
+    /// Returns true once the replicas that `task` relies on have answered again. Their earlier answers
+    /// may have been their last, and voters without a majority cannot undo a change.
+    async fn followers_confirm(&self, group: LogId, local: &LocalReplica, task: (Term, Work)) -> bool {
+        let clock = self.context.clock();
+        let began = clock.monotonic();
+        local.endpoint.send_heartbeats();
+        let confirmed = async {
+            loop {
+                let changes = local.endpoint.status_changes();
+                let ages = local.endpoint.follower_ages();
+                let waited = clock.monotonic().saturating_sub(began);
+                let following = ages.into_iter().filter(|(_, age)| *age <= waited).map(|(replica, _)| replica);
+                if self.work_with(group, local, &following.chain([local.replica]).collect()).as_ref() == Some(&task) {
+                    return;
+                }
+                changes.await;
+            }
+        };
+        clock.timeout(self.context.config().group.election_max, confirmed).await.is_ok()
+    }
+
+    /// Returns true if the next task can follow at once.
+    async fn run(&self, group: LogId, local: &LocalReplica, term: Term, work: Work) -> Result<bool, String> {
+        let is_still_due = || self.work_of(group, local) == Some((term, work.clone()));
+        match &work {
+            Work::Wait => {
+                let has_ended = async {
+                    while let Some(changes) = Some(local.endpoint.status_changes()).filter(|_| is_still_due()) {
+                        changes.await;
+                    }
+                };
+                Ok(self.context.clock().timeout(PASS_INTERVAL, has_ended).await.is_ok())
+            }
+            Work::Step(Step::HandOver(to)) => Ok(self.leadership.transfer(group, local, *to).await),
+            Work::Step(Step::Change(change)) => {
+                if depends_on_plan(change, &local.endpoint.status().membership) {
+                    self.catalog.refresh().await.map_err(|error| error.to_string())?;
+                    if !is_still_due() || !self.followers_confirm(group, local, (term, work.clone())).await {
+                        return Ok(false);
+                    }
+                }
+                let Ok(_lock) = self.checkpoints.admit_voters(group, change).await else { return Ok(false) };
+                tracing::info!(group = group.get(), step = ?change, "changing a membership");
+                quipu_protocol::point!("membership-step");
+                local.endpoint.change_membership(change.clone(), term).await.map(|()| true)
+            }
+            Work::Report(report) => {
+                local.endpoint.confirm_leadership().await?;
+                if !is_still_due() {
+                    return Ok(false);
+                }
+                self.catalog
+                    .change_and_wait(Command::clone(report))
+                    .await
+                    .map(|_| true)
+                    .map_err(|error| error.to_string())
+            }
+        }
+    }
+}

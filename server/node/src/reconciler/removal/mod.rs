@@ -1,0 +1,143 @@
+//! Removes replicas that have left this node permanently, with all their data.
+//!
+//! ```text
+//!   runs ──▶ stopped ──▶ the catalog's commits synced ──▶ rows removed ──▶ retired
+//!                        (journal)                        (Kv)             (journal)
+//! ```
+//!
+//! These are replicas of deleted logs, replicas that were moved away, and those that a newer one
+//! on the same disk has replaced.
+//! A node may have been down when a log was deleted, or may have crashed halfway.
+//! Therefore its journal is checked as well. Its rows are checked once after a start, because a
+//! crash may restore rows that had been removed, and a replica is retired even if its rows cannot be.
+//!
+//! # Invariants
+//! - A replica is removed only if the local copy of the catalog shows that it is obsolete. A
+//!   copy that lags does not have the newest logs, and may want older replicas than there are.
+//! - The entry that makes a replica obsolete is durable before the replica is removed.
+//!   Otherwise, after a restart without that entry, the node would create the replica again,
+//!   and it could vote a second time.
+//! - A running replica is stopped first.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use quipu_protocol::{Incarnation, NodeId};
+use quipu_raft::group::Group;
+use quipu_raft::{log_store, machine};
+use quipu_state::catalog::Catalog;
+use quipu_storage::Kv;
+use quipu_storage::journal::{Journal, ReplicaKey};
+
+use super::Scope;
+use crate::checkpoints::Checkpoints;
+use crate::context::NodeContext;
+use crate::table::{LogState, ReplicaTable};
+
+#[derive(Default)]
+struct Keys {
+    under_way: BTreeSet<ReplicaKey>,
+    /// Replicas whose removal has failed, until the next pass.
+    failed: BTreeSet<ReplicaKey>,
+}
+
+/// Replicas that are being removed.
+#[derive(derive_new::new)]
+pub(super) struct Removals {
+    context: Arc<NodeContext>,
+    table: Arc<ReplicaTable>,
+    checkpoints: Arc<Checkpoints>,
+    #[new(default)]
+    keys: Arc<Mutex<Keys>>,
+    /// True once the rows from before the start have been checked.
+    #[new(default)]
+    rows_checked: bool,
+}
+
+impl Removals {
+    /// Removes `key` permanently, after it has stopped.
+    pub(crate) fn remove(&self, catalog: &Group<Catalog>, key: ReplicaKey, running: Option<LogState>) {
+        if !self.keys.lock().under_way.insert(key) {
+            return;
+        }
+        self.checkpoints.chunks().check_soon(key.group);
+        let checkpoints = Arc::clone(&self.checkpoints);
+        let keys = Arc::clone(&self.keys);
+        let peers = Arc::clone(self.context.peers());
+        let journal = self.context.journal().clone();
+        let kv = Arc::clone(self.context.kv());
+        let catalog = catalog.clone();
+        self.context.spawn("log-stop", async move {
+            if let Some(replica) = running {
+                replica.shutdown().await;
+            }
+            peers.forget_replica(key);
+            let forgotten = forget(&catalog, &journal, &*kv, key).await;
+            // The chunks of a log that lives on elsewhere can go only now.
+            checkpoints.chunks().check_soon(key.group);
+            let mut keys = keys.lock();
+            keys.under_way.remove(&key);
+            match forgotten {
+                Ok(()) => tracing::info!(%key, "a replica was removed"),
+                Err(error) => {
+                    tracing::warn!(%key, %error, "cannot remove a replica");
+                    keys.failed.insert(key);
+                }
+            }
+        });
+    }
+
+    /// Removes what is left here of obsolete replicas of the groups in `scope`.
+    pub(super) fn sweep(&mut self, catalog: &Group<Catalog>, scope: &Scope) {
+        let mut candidates = std::mem::take(&mut self.keys.lock().failed);
+        match scope {
+            Scope::All => candidates.extend(self.context.journal().replicas()),
+            Scope::Groups(groups) => {
+                candidates.extend(groups.iter().flat_map(|id| self.context.journal().replicas_of(*id)));
+            }
+        }
+        if !self.rows_checked {
+            match machine::keys(&**self.context.kv()) {
+                Ok(rows) => {
+                    candidates.extend(rows);
+                    self.rows_checked = true;
+                }
+                Err(error) => tracing::warn!(%error, "cannot look for rows of removed replicas"),
+            }
+        }
+        let here = self.context.config().node;
+        let disk = self.context.disk_incarnation();
+        catalog.view(|catalog| candidates.retain(|key| is_obsolete(catalog, here, disk, *key)));
+        let runs = |key: &ReplicaKey| self.table.state(*key).is_some();
+        // The next pass stops replicas that still run, and removes them then.
+        for key in candidates.into_iter().filter(|key| !runs(key)) {
+            self.remove(catalog, key, None);
+        }
+    }
+}
+
+/// True if `key`, which has data on this disk of the node `here`, is obsolete: its log was
+/// deleted, or does not want it any more.
+fn is_obsolete(catalog: &Catalog, here: NodeId, disk: Incarnation, key: ReplicaKey) -> bool {
+    let is_unwanted = catalog.logs().get(&key.group).is_some_and(|log| log.replica_on(here) != Some(key.replica));
+    catalog.is_deleted(key.group) || (catalog.has_disk(here, disk) && catalog.has_allotted(key.replica) && is_unwanted)
+}
+
+async fn forget(catalog: &Group<Catalog>, journal: &Journal, kv: &dyn Kv, key: ReplicaKey) -> io::Result<()> {
+    // A repetition writes nothing to the journal once the replica is retired: the disk may be full.
+    let is_in_journal = journal.replica(key).is_some();
+    if is_in_journal {
+        catalog.persist_state().await?;
+    }
+    // On a full disk, the store may accept no writes until the retirement has freed space.
+    let rows_removed = machine::remove(kv, key).map_err(io::Error::other);
+    if is_in_journal {
+        log_store::retire(journal, key).await?;
+    }
+    rows_removed
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,336 @@
+//! Makes a new cluster of the data directory of one node.
+//!
+//! A group that has lost a majority of its replicas never has a leader again. This happens
+//! after disks were lost, and also after all nodes were restored from snapshots of different
+//! moments: they refuse each other's disks. A backup is restored in the same way.
+//!
+//! ```text
+//!   0. survey                           what does the directory have of each log?
+//!   1. IDENTITY                         a new cluster id, no addresses; no node may start
+//!   2. the catalog                    … entries │ snapshot │ only this replica votes
+//!                                                 its origin; the other nodes have no disks
+//!   3. each coordinator                 offsets, outcomes  │ only this replica votes
+//!   4. each log with a replica here   … entries            │ only this replica votes │ recovered
+//!   5. IDENTITY                         the node may start
+//! ```
+//!
+//! Each replica is left like that of a leader that changed the membership and then crashed.
+//! When the node starts, the replica commits all its entries. Nodes with empty disks join as after
+//! any loss of a disk.
+//!
+//! Everything that only other nodes have is lost, so only an operator can decide to do this. Logs
+//! without a replica here stay in the catalog, without a leader, until an operator deletes them.
+//!
+//! Coordinators begin again without reader groups, also those with a replica here. With its older
+//! generations, the cursors in the logs could fence every member. Consumer groups lose their members, and
+//! keep their offsets, at most the ends of the recovered logs. Open transactions are aborted, and decided ones completed.
+//!
+//! # Invariants
+//! - One cluster id names one history. The former cluster may still run, or start again. So no
+//!   entry is written before the directory has left it, and no node starts on a directory whose
+//!   recovery was interrupted. The recovery can be repeated.
+//! - A recovered log can be read from its start. No other replica will send the entry that explains missing records, so
+//!   the recovery trims them.
+//! - No number is issued twice. Ids of logs, replicas, uploads and members, writer epochs, sessions,
+//!   holds and generations continue above [`Catalog::unissued_number`].
+//!
+//! Invariant: One cluster id names one history. A recovery gives a directory a new id before it writes an entry, and
+//! every counter continues above the numbers that the former cluster can have issued.
+
+mod survey;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join_all};
+use quipu_formats::stored;
+use quipu_protocol::environment::Environment;
+use quipu_protocol::{ClusterId, LogId, NodeAddress, NodeId, ReplicaId, Term};
+use quipu_raft::machine::Shared;
+use quipu_raft::{group, log_store, types};
+use quipu_state::catalog::{Catalog, GroupKind, Origin};
+use quipu_state::coordinator::GroupCoordinator;
+use quipu_state::log::recovery_command;
+use quipu_storage::journal::{EntryId, ReplicaKey, Vote};
+use quipu_storage::{Disk, Kv, KvError, identity};
+
+use crate::bootstrap;
+use crate::checkpoints::Chunks;
+use crate::config::NodeConfig;
+use crate::context::NodeContext;
+use crate::errors::NodeStartError;
+use crate::replicas::prepare_start;
+
+pub use survey::{Completeness, LogCopy};
+
+/// Longest wait for the answers of other nodes, which must not be running.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Number of terms that a recovery skips, so that its entries have other ids than any of the former
+/// cluster.
+const SKIPPED_TERMS: u64 = 1 << 20;
+
+/// Number of replicas that are recovered together, so that they share writes to the disk.
+const AT_ONCE: usize = 1_000;
+
+/// Condition under which a recovery changes the data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecoveryMode {
+    /// Never. The directory stays a member of its cluster.
+    DryRun,
+    /// If it has a complete replica of every log.
+    IfComplete,
+    /// Even if logs are incomplete or lost.
+    EvenIfIncomplete,
+}
+
+/// Result of a recovery.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Recovered {
+    /// Cluster to which the data directory belonged.
+    pub from: ClusterId,
+    /// The new cluster; `None` after a dry run.
+    pub cluster: Option<ClusterId>,
+    /// All logs, by name.
+    pub logs: Vec<LogCopy>,
+}
+
+/// A cluster cannot be recovered from a data directory.
+#[derive(Debug, thiserror::Error)]
+pub enum RecoveryError {
+    /// The node has neither created nor joined a cluster.
+    #[error("the data directory belongs to no cluster")]
+    NoCluster,
+    /// Without the catalog, nothing says which logs there are.
+    #[error(
+        "the data directory has no complete copy of the catalog; recover the cluster from the data directory of \
+         another node"
+    )]
+    NoCatalog,
+    /// Another node of the cluster is running. It may have newer data.
+    #[error(
+        "node {node} is running at {address}; stop all nodes of the cluster first. To restore a copy beside its \
+         running cluster, give it other addresses"
+    )]
+    NodeRunning {
+        /// The node.
+        node: NodeId,
+        /// Its address.
+        address: String,
+    },
+    /// The directory lacks parts of logs, which another one may have. Nothing was changed.
+    #[error("the data directory has no complete replica of {} of its {total} logs", .logs.len())]
+    Incomplete {
+        /// These logs.
+        logs: Vec<LogCopy>,
+        /// Number of all logs.
+        total: usize,
+    },
+    /// The data directory cannot be opened.
+    #[error(transparent)]
+    Open(#[from] NodeStartError),
+    /// The disk has failed. A recovery may be repeated.
+    #[error("the recovery has not finished, and can be repeated: the data directory cannot be read or written")]
+    Journal(#[from] io::Error),
+}
+
+/// Makes a new cluster of the content of one node's data directory. Takes the same arguments as
+/// [`RaftNode::start`](super::RaftNode::start).
+///
+/// # Errors
+/// See [`RecoveryError`].
+pub async fn recover(
+    config: NodeConfig,
+    environment: Environment,
+    disk: Arc<dyn Disk>,
+    kv: impl FnOnce() -> Result<Arc<dyn Kv>, KvError>,
+    mode: RecoveryMode,
+) -> Result<Recovered, RecoveryError> {
+    let identity = identity::read(&*disk).map_err(NodeStartError::from)?;
+    let identity = identity.filter(|identity| identity.cluster_id != 0).ok_or(RecoveryError::NoCluster)?;
+    let recovery = Recovery::new(NodeContext::open(config, environment, disk, kv)?);
+    let running = if mode == RecoveryMode::DryRun { None } else { recovery.running_peer().await };
+    let recovered = match running {
+        Some((node, address)) => Err(RecoveryError::NodeRunning { node, address }),
+        None => recovery.recover(mode).await,
+    };
+    recovery.context.close().await;
+    if mode == RecoveryMode::DryRun {
+        // No peer knows of this start. Counted, it would displace those by which peers recognize an old copy.
+        identity::write(&**recovery.context.disk(), &identity).map_err(NodeStartError::from)?;
+    }
+    recovered
+}
+
+/// A data directory that is open for a recovery. No replica runs.
+struct Recovery {
+    context: Arc<NodeContext>,
+    chunks: Chunks,
+}
+
+impl Recovery {
+    fn new(context: Arc<NodeContext>) -> Self {
+        Self { chunks: Chunks::new(&context), context }
+    }
+
+    /// Another node of the cluster that answers, and its address. A directory at a new address is
+    /// a restored copy, which asks only the nodes that are listed for it.
+    async fn running_peer(&self) -> Option<(NodeId, String)> {
+        let cluster = self.context.peers().cluster();
+        let has_moved = self.context.identity().peers.iter().all(|peer| peer.address != self.context.config().address);
+        let others = self
+            .context
+            .peers()
+            .others()
+            .into_iter()
+            .filter(|node| !has_moved || self.context.config().bootstrap.peers.contains_key(node));
+        let asked = others.map(|node| async move {
+            let address = self.context.peers().address(node)?;
+            let answer = self.context.peers().hello(node, &address, ANSWER_TIMEOUT).await.ok()?;
+            // Nodes that lost their disks wait for the cluster, and may run.
+            (Some(ClusterId::new(answer.cluster_id)) == cluster).then_some((node, address))
+        });
+        join_all(asked).await.into_iter().flatten().next()
+    }
+
+    async fn recover(&self, mode: RecoveryMode) -> Result<Recovered, RecoveryError> {
+        let here = self.context.config().node;
+        let identity = self.context.identity();
+        let key = ReplicaKey { group: LogId::CATALOG, replica: ReplicaId::new(identity.catalog_replica) };
+        if !self.is_intact(key) {
+            return Err(RecoveryError::NoCatalog);
+        }
+        let mut catalog = Shared::last_state(Catalog::default(), self.context.journal(), key).await?;
+        // A copy from before this disk joined names the replicas of the node's former disk.
+        if !catalog.has_disk(here, self.context.disk_incarnation()) {
+            return Err(RecoveryError::NoCatalog);
+        }
+        let interrupted = identity.recovered_from.last().filter(|_| identity.is_recovering);
+        let from = ClusterId::new(interrupted.copied().unwrap_or(identity.cluster_id));
+        let logs = self.examine_logs(&catalog).await?;
+        let incomplete: Vec<_> =
+            logs.iter().filter(|log| log.completeness != Completeness::Complete).cloned().collect();
+        match mode {
+            RecoveryMode::DryRun => return Ok(Recovered { from, cluster: None, logs }),
+            RecoveryMode::IfComplete if !incomplete.is_empty() => {
+                return Err(RecoveryError::Incomplete { logs: incomplete, total: logs.len() });
+            }
+            RecoveryMode::IfComplete | RecoveryMode::EvenIfIncomplete => {}
+        }
+
+        let cluster = self.leave_cluster(&catalog)?;
+        let now = self.context.clock().wall();
+        let random = &*self.context.environment().random;
+        let origin = match catalog.origins().last() {
+            Some(origin) if catalog.cluster() == Some(cluster) => origin.clone(),
+            _ => {
+                let origin = Origin {
+                    cluster: from,
+                    recovered_at: now,
+                    numbered_after: catalog.unissued_number(now, random),
+                    logs: logs.iter().filter_map(|log| Some((log.id, log.survived?))).collect(),
+                };
+                let address = NodeAddress { node: here, address: self.context.config().address.clone() };
+                catalog.recover(cluster, origin.clone(), address, random);
+                Shared::replace_state(&catalog, self.context.journal(), key, here).await?;
+                origin
+            }
+        };
+        self.vote_alone(key, None).await?;
+        self.recover_coordinators(&catalog, &origin).await?;
+        self.bootstrap_unused(&catalog).await?;
+        self.recover_logs(&catalog, &origin, &logs).await?;
+        bootstrap::forget_refusal(&self.context)?;
+        self.context.remember_cluster(|identity| identity.is_recovering = false).map_err(io::Error::other)?;
+        Ok(Recovered { from, cluster: Some(cluster), logs })
+    }
+
+    /// Gives the directory the id of a new cluster, unless an interrupted recovery has. Returns it.
+    fn leave_cluster(&self, catalog: &Catalog) -> io::Result<ClusterId> {
+        let left = self.context.remember_cluster(|identity| {
+            if std::mem::replace(&mut identity.is_recovering, true) {
+                return;
+            }
+            let former = std::mem::replace(&mut identity.cluster_id, self.context.environment().random.next().max(1));
+            if identity.journal_cluster_id == 0 {
+                identity.journal_cluster_id = former;
+            }
+            identity.recovered_from =
+                catalog.origins().iter().map(|origin| origin.cluster.get()).chain([former]).collect();
+            identity.peers.clear();
+            identity.founders.clear();
+        });
+        left.map_err(io::Error::other)?;
+        Ok(ClusterId::new(self.context.identity().cluster_id))
+    }
+
+    async fn recover_coordinators(&self, catalog: &Catalog, origin: &Origin) -> io::Result<()> {
+        for group in catalog.coordinators() {
+            let Some(key) = self.replica_here(catalog, group) else { continue };
+            let mut state = GroupCoordinator::numbered_after(origin.numbered_after);
+            let former = self
+                .context
+                .journal()
+                .replicas_of(group)
+                .into_iter()
+                .rfind(|other| *other != key && self.is_intact(*other));
+            if let Some(former) = former {
+                let former = Shared::last_state(GroupCoordinator::default(), self.context.journal(), former).await?;
+                state.inherit(former, |log| origin.survived(log).end);
+            }
+            Shared::replace_state(&state, self.context.journal(), key, self.context.config().node).await?;
+            self.vote_alone(key, None).await?;
+        }
+        Ok(())
+    }
+
+    async fn recover_logs(&self, catalog: &Catalog, origin: &Origin, logs: &[LogCopy]) -> io::Result<()> {
+        let recover = |log: &LogCopy| {
+            let key = log.survived.and_then(|_| self.replica_here(catalog, log.id))?;
+            let end = |other: &LogId| Some(stored::LogEnd { log: other.get(), end: origin.logs.get(other)?.end.get() });
+            let ends = log.cursors_of.iter().filter_map(end).collect();
+            let start = if let Completeness::LacksRecords { before } = log.completeness { before.get() } else { 0 };
+            let recovery = stored::RecoverLog { numbered_after: origin.numbered_after, ends, start };
+            Some(self.vote_alone(key, Some(recovery_command(origin.recovered_at, recovery))))
+        };
+        for some in logs.chunks(AT_ONCE) {
+            try_join_all(some.iter().filter_map(recover)).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes the first entry of logs that have slept here since their creation.
+    async fn bootstrap_unused(&self, catalog: &Catalog) -> io::Result<()> {
+        let logs: Vec<_> = catalog.logs().iter().filter(|(_, log)| log.kind == GroupKind::Records).collect();
+        for some in logs.chunks(AT_ONCE) {
+            let written = some.iter().filter_map(|(id, log)| {
+                let key = ReplicaKey { group: **id, replica: log.replica_on(self.context.config().node)? };
+                Some(prepare_start(self.context.journal(), key, &log.founders))
+            });
+            try_join_all(written).await.map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+
+    /// Makes `key` the only voter of its group. `command` follows, if there is one.
+    async fn vote_alone(&self, key: ReplicaKey, command: Option<types::Command>) -> io::Result<()> {
+        let stored_log = self.context.journal().replica(key).unwrap_or_default();
+        let mut last = stored_log.last.unwrap_or_default();
+        // The state was replaced, or a crash happened between a snapshot and its purge.
+        let is_ahead = |snapshot: &EntryId| stored_log.last.is_none_or(|end| end.index < snapshot.index);
+        if let Some(snapshot) = stored_log.snapshot.filter(is_ahead) {
+            log_store::purge(self.context.journal(), key, snapshot).await?;
+            last = snapshot;
+        }
+        let voted = stored_log.vote.map(|vote| vote.term).unwrap_or_default();
+        let term = Term::new(voted.max(last.term).get() + SKIPPED_TERMS);
+        let vote = Vote { term, voted_for: Some(key.replica), committed: true };
+        log_store::save_vote(self.context.journal(), key, vote).await?;
+        let first = EntryId { term, index: last.index.next() };
+        group::restart_alone(self.context.journal(), key, self.context.config().node, first, command).await
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,171 @@
+//! Finds out how much of each log a data directory has. Reads every entry and every chunk, and lists the objects.
+//!
+//! A directory cannot know the entries that it missed while its node was down or cut off. Only a
+//! comparison with other directories shows them.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+
+use quipu_protocol::{LogId, LogName, Offset, Writers};
+use quipu_raft::group::Membership;
+use quipu_raft::machine::{Machine as _, Shared};
+use quipu_state::catalog::{Catalog, CatalogLog, StoreId, Survived};
+use quipu_state::log::LogMachine;
+use quipu_storage::journal::{ReplicaKey, ReplicaState};
+
+use super::Recovery;
+use crate::archives::{Index, check_identity, find_missing, ranges_of};
+use crate::checkpoints::CheckpointError;
+use crate::repair::has_corrupt_entries;
+
+/// The part of a log that a data directory has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogCopy {
+    /// Name of the log.
+    pub name: LogName,
+    /// Its id.
+    pub id: LogId,
+    /// Its records; `None` if a recovery loses the log.
+    pub survived: Option<Survived>,
+    /// State of the replica.
+    pub completeness: Completeness,
+    /// Other logs in which its cursors have positions.
+    pub(super) cursors_of: BTreeSet<LogId>,
+}
+
+/// State of a data directory's replica of a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+pub enum Completeness {
+    /// It was a voter, has the chunks of its checkpoints, and the store has its objects.
+    #[display("complete")]
+    Complete,
+    /// It had not finished copying the log from the others.
+    #[display("resync not finished")]
+    Resyncing,
+    /// It has installed a snapshot, but lacks the later entry that trimmed or archived the records in it. A recovery
+    /// trims the log to `before`.
+    #[display("lacks records before {before}")]
+    LacksRecords {
+        /// First offset from which on it has all records.
+        before: Offset,
+    },
+    /// It lacks chunks of a checkpoint, or of its archive.
+    #[display("checkpoint or archive incomplete")]
+    LacksChunks,
+    /// The object store has lost some of its records.
+    #[display("store lacks {count} offsets, the first at {first}")]
+    LacksObjects {
+        /// The first lost offset.
+        first: Offset,
+        /// Number of the lost offsets.
+        count: u64,
+    },
+    /// It has records in an object store that this configuration does not name, or cannot use.
+    #[display("object store not usable")]
+    StoreUnusable,
+    /// It has damaged entries.
+    #[display("damaged")]
+    Damaged,
+    /// The log's replicas are on other nodes.
+    #[display("no replica")]
+    NoReplica,
+}
+
+impl Recovery {
+    /// Examines all logs of `catalog`. Returns them by name.
+    pub(super) async fn examine_logs(&self, catalog: &Catalog) -> io::Result<Vec<LogCopy>> {
+        let mut logs = Vec::new();
+        for id in catalog.names().values() {
+            logs.push(self.examine(*id, &catalog.logs()[id], catalog.store()).await?);
+        }
+        Ok(logs)
+    }
+
+    async fn examine(&self, id: LogId, log: &CatalogLog, store: Option<StoreId>) -> io::Result<LogCopy> {
+        let copy = |completeness, survived| LogCopy {
+            name: log.name.clone(),
+            id,
+            survived,
+            completeness,
+            cursors_of: BTreeSet::new(),
+        };
+        let Some(replica) = log.replica_on(self.context.config().node) else {
+            return Ok(copy(Completeness::NoReplica, None));
+        };
+        let key = ReplicaKey { group: id, replica };
+        if self.context.journal().damage(key).is_some()
+            || (self.is_intact(key) && has_corrupt_entries(self.context.journal(), key).await?)
+        {
+            return Ok(copy(Completeness::Damaged, None));
+        }
+        if !self.is_intact(key) {
+            // A founder without entries has slept since the log was created.
+            return Ok(if log.founders.iter().any(|place| place.replica == replica) {
+                copy(Completeness::Complete, Some(Survived::default()))
+            } else {
+                copy(Completeness::Resyncing, None)
+            });
+        }
+        let machine = LogMachine::with_exclusive(log.config.writers == Writers::Exclusive);
+        let end = |state: &LogMachine| Offset::new(state.reach());
+        let (committed_end, state, membership) =
+            match Shared::replay_all(machine, self.context.journal(), Arc::clone(self.context.kv()), key, end).await {
+                Err(_) if self.context.journal().damage(key).is_some() => return Ok(copy(Completeness::Damaged, None)),
+                replayed => replayed?,
+            };
+        let completeness = if state.local_range() != state.range() {
+            Completeness::LacksRecords { before: state.local_range().start() }
+        } else if !Membership::of(&membership).is_voter(replica) {
+            Completeness::Resyncing
+        } else if !self.chunks.has_all_of(id, state.checkpoints()).await? {
+            Completeness::LacksChunks
+        } else {
+            self.examine_tier(id, &state, store).await
+        };
+        let cursors_of = state.cursors().named("", "").filter_map(|(_, cursor)| cursor.of).collect();
+        Ok(LogCopy { cursors_of, ..copy(completeness, Some(Survived { committed_end, end: end(&state) })) })
+    }
+
+    /// Looks for the objects of a log whose replica is complete otherwise.
+    async fn examine_tier(&self, log: LogId, state: &LogMachine, store: Option<StoreId>) -> Completeness {
+        let archive = state.checkpoints().archive();
+        if archive.stored_bytes == 0 {
+            return Completeness::Complete;
+        }
+        let chunk = |hash| async move {
+            let chunk = self.chunks.on_disk(move |chunks| chunks.read(log, hash)).await?;
+            chunk.ok_or(CheckpointError::ChunkMissing(hash))
+        };
+        let Ok(index) = Index::load(archive, chunk).await else { return Completeness::LacksChunks };
+        let (Some(store), Some(id)) = (&self.context.config().archive.store, store) else {
+            return Completeness::StoreUnusable;
+        };
+        let found = async {
+            check_identity(store, id).await?;
+            find_missing(store, id, index.objects_from(state.range().start())).await
+        };
+        let ranges = match found.await {
+            Ok(lost) => ranges_of(&lost),
+            Err(error) => {
+                tracing::warn!(%log, %error, "cannot look for the objects of a log");
+                return Completeness::StoreUnusable;
+            }
+        };
+        let count = ranges.iter().map(|range| range.count()).sum();
+        ranges
+            .first()
+            .map_or(Completeness::Complete, |first| Completeness::LacksObjects { first: first.start(), count })
+    }
+
+    /// The replica of `group` that `catalog` assigns to this node.
+    pub(super) fn replica_here(&self, catalog: &Catalog, group: LogId) -> Option<ReplicaKey> {
+        Some(ReplicaKey { group, replica: catalog.logs().get(&group)?.replica_on(self.context.config().node)? })
+    }
+
+    /// True if the journal has entries of `key`, or a snapshot, and no damage of it is known.
+    pub(super) fn is_intact(&self, key: ReplicaKey) -> bool {
+        let has_state = |stored_log: ReplicaState| stored_log.last.is_some() || stored_log.snapshot.is_some();
+        self.context.journal().replica(key).is_some_and(has_state) && self.context.journal().damage(key).is_none()
+    }
+}

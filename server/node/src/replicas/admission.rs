@@ -1,0 +1,167 @@
+//! Limits the wake-ups that run at a time, so that each one ends.
+//!
+//! ```text
+//!   requests of one connection ─▶ lane ─┐
+//!   requests of another one ────▶ lane ─┼▶ door ─▶ a permit ─▶ a place among the awake ─▶ wake
+//!   all other requests ─────────▶ lane ─┘
+//! ```
+//!
+//! Each lane has at most one request at the door, so that lanes take turns: a client that needs
+//! 10,000 logs delays another client by one wake-up. The permit lasts until the log has a leader.
+//!
+//! The number of permits follows the cluster's speed. Each wake-up that outlasts the shortest election
+//! timeout removes one, and each other one restores one. Otherwise a node with little CPU time would
+//! run so many elections at once that their votes came too late.
+//!
+//! A wake-up by a peer's message does not wait, because its sender has a permit or leads. Only the
+//! number of such starts is limited. Beyond it the message is refused, and its sender repeats it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use quipu_protocol::point;
+use quipu_raft::gauge::Gauge;
+use quipu_storage::journal::ReplicaKey;
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
+
+use super::{Cause, Replicas};
+use crate::config::NodeConfig;
+use crate::table::{LogState, SleepId};
+
+/// Longest wait of a request for its turn. A client's attempt lasts 5 s.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Largest number of replicas that are being started for messages of peers.
+const MAX_STARTS_BY_MESSAGE: usize = 64;
+
+/// Number of permits that remain however slow wake-ups are. One may be for a log without a majority.
+const MIN_PERMITS: usize = 2;
+
+/// Queue of one client's requests for sleeping logs. Queues take turns. Clones are the same queue.
+#[derive(Clone, Debug, Default)]
+pub struct WakeLane(Arc<Mutex<()>>);
+
+/// A request has waited too long for its turn.
+pub(crate) struct QueueTimeout;
+
+/// See the module.
+pub(super) struct WakeAdmission {
+    common_lane: WakeLane,
+    door: Mutex<()>,
+    requests: Arc<Semaphore>,
+    /// Permits that were removed from `requests`. Invariant: `withheld <= max_withheld`.
+    withheld: AtomicUsize,
+    max_withheld: usize,
+    messages: Arc<Semaphore>,
+}
+
+impl WakeAdmission {
+    pub(crate) fn new(config: &NodeConfig) -> Self {
+        Self {
+            common_lane: WakeLane::default(),
+            door: Mutex::default(),
+            requests: Arc::new(Semaphore::new(config.sleep.concurrent_wake_ups)),
+            withheld: AtomicUsize::new(0),
+            max_withheld: config.sleep.concurrent_wake_ups.saturating_sub(MIN_PERMITS),
+            messages: Arc::new(Semaphore::new(MAX_STARTS_BY_MESSAGE)),
+        }
+    }
+
+    /// Ends a wake-up that took too long, and allows one less from now on.
+    pub(super) fn end_slow(&self, permit: OwnedSemaphorePermit) {
+        let one_more = |withheld| (withheld < self.max_withheld).then_some(withheld + 1);
+        if self.withheld.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).is_ok() {
+            permit.forget();
+        }
+    }
+
+    /// Ends a wake-up in time, and allows one more up to the configured number.
+    pub(super) fn end_in_time(&self, permit: OwnedSemaphorePermit) {
+        if self.withheld.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |withheld| withheld.checked_sub(1)).is_ok()
+        {
+            self.requests.add_permits(1);
+        }
+        drop(permit);
+    }
+
+    /// Permit to start a replica for a message; `None` at the limit.
+    pub(super) fn admit_message(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.messages).try_acquire_owned().ok()
+    }
+
+    pub(crate) fn gauges(&self, config: &NodeConfig) -> [Gauge; 2] {
+        let allowed = config.sleep.concurrent_wake_ups - self.withheld.load(Ordering::Relaxed);
+        let gauge = |name, permits: &Semaphore, bound: usize| Gauge {
+            name,
+            value: bound.saturating_sub(permits.available_permits()) as u64,
+            bound: bound as u64,
+        };
+        [
+            gauge("wake-ups-by-request", &self.requests, allowed),
+            gauge("wake-ups-by-message", &self.messages, MAX_STARTS_BY_MESSAGE),
+        ]
+    }
+}
+
+impl Replicas {
+    /// Wakes `key` for a request once it is the turn of `lane`. Returns earlier if `sleep` ends for
+    /// another reason.
+    pub(super) async fn wake_in_turn(
+        self: &Arc<Self>,
+        key: ReplicaKey,
+        sleep: SleepId,
+        lane: Option<&WakeLane>,
+    ) -> Result<(), QueueTimeout> {
+        let has_ended = self.table.wait_for(key.group, |here| {
+            (!matches!(here.map(|here| here.state), Some(LogState::Asleep(current)) if current == sleep)).then_some(())
+        });
+        let turn = async {
+            let WakeAdmission { common_lane, door, requests, .. } = &self.wake_admission;
+            let _lane = lane.unwrap_or(common_lane).0.lock().await;
+            let _door = door.lock().await;
+            if requests.available_permits() == 0 {
+                point!("wake-up-postponed");
+            }
+            let permit = Arc::clone(requests).acquire_owned().await.expect("the semaphore is never closed");
+            self.wait_for_place().await;
+            point!("woken-by-request");
+            self.wake(key, sleep, Cause::Request { permit: Some(permit) });
+        };
+        let woken = async {
+            tokio::select! {
+                biased;
+                () = has_ended => {}
+                () = turn => {}
+            }
+        };
+        self.context.clock().timeout(QUEUE_TIMEOUT, woken).await.map_err(|_| QueueTimeout)
+    }
+
+    /// Waits until fewer replicas than the limit are awake, for at most one heartbeat interval. At the
+    /// limit, every unused log falls asleep. Logs in constant use stay, and must not keep all
+    /// others asleep.
+    async fn wait_for_place(&self) {
+        let place = self.table.wait_for_fewer_active(self.context.config().sleep.max_awake_logs);
+        let _ = self.context.clock().timeout(self.context.config().group.heartbeat, place).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_protocol::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn permits_shrink_with_slow_wake_ups_and_return_with_fast_ones() {
+        let admission = WakeAdmission::new(&NodeConfig::new(NodeId::new(1), "node:1"));
+        let after = |count: usize, end: fn(&WakeAdmission, OwnedSemaphorePermit)| {
+            let permit = || Arc::clone(&admission.requests).try_acquire_owned().expect("some remain");
+            (0..count).for_each(|_| end(&admission, permit()));
+            admission.requests.available_permits()
+        };
+        assert_eq!([after(4, WakeAdmission::end_slow), after(100, WakeAdmission::end_slow)], [12, MIN_PERMITS]);
+        assert_eq!([after(3, WakeAdmission::end_in_time), after(100, WakeAdmission::end_in_time)], [5, 16]);
+    }
+}

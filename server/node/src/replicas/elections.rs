@@ -1,0 +1,162 @@
+//! Decides which replicas of a node may campaign. Pure.
+//!
+//! An election costs more than many heartbeats. If every log whose heartbeats are late began one, the
+//! heartbeats would be later still, and no election would end. So:
+//!
+//! - The leaders of a node that is slow, but alive, get more time.
+//! - At most [`MAX_ELECTIONS`] logs campaign at a time, those with clients first. They take turns, so
+//!   that logs without a majority do not keep the others waiting.
+
+use std::collections::BTreeMap;
+
+use quipu_protocol::{LogId, NodeId, point};
+use quipu_raft::group::{GroupOptions, Standing};
+
+use crate::leadership::MAX_ELECTIONS;
+
+/// A node is slow if so many of its leaders are overdue, while heartbeats of others arrive. A few
+/// may have stopped or fallen asleep.
+const MIN_OVERDUE_OF_SLOW_NODE: usize = 8;
+
+/// Factor by which the election timeout of a slow node's followers grows.
+const SLOW_NODE_PATIENCE: u64 = 4;
+
+/// State of the nodes that lead this node's replicas, at one beat.
+pub(super) struct LeaderNodes {
+    nodes: BTreeMap<NodeId, LeaderNode>,
+    /// Number of missed beats after which a leader on a slow node is replaced, too.
+    patience: u64,
+}
+
+#[derive(Default)]
+struct LeaderNode {
+    /// True if one of its heartbeats has arrived within the last two intervals.
+    is_alive: bool,
+    overdue: usize,
+}
+
+impl LeaderNodes {
+    pub(crate) fn new(options: &GroupOptions) -> Self {
+        Self { nodes: BTreeMap::new(), patience: options.beats_until_election().saturating_mul(SLOW_NODE_PATIENCE) }
+    }
+
+    /// Adds a replica.
+    pub(super) fn record(&mut self, standing: Standing) {
+        match standing {
+            Standing::Following { leader: Some(node), missed: 0 | 1 } => {
+                self.nodes.entry(node).or_default().is_alive = true;
+            }
+            Standing::Overdue { leader: Some(node), .. } => self.nodes.entry(node).or_default().overdue += 1,
+            Standing::Leading | Standing::Following { .. } | Standing::Overdue { leader: None, .. } => {}
+        }
+    }
+
+    /// Returns true if a replica should campaign. Needs the standings of all replicas.
+    pub(super) fn needs_election(&self, standing: Standing) -> bool {
+        let Standing::Overdue { leader, missed } = standing else { return false };
+        let node = leader.and_then(|node| self.nodes.get(&node));
+        let is_slow = node.is_some_and(|node| node.is_alive && node.overdue >= MIN_OVERDUE_OF_SLOW_NODE);
+        if is_slow && missed < self.patience {
+            point!("slow-leader-kept");
+            return false;
+        }
+        true
+    }
+}
+
+/// A log that needs an election.
+#[derive(Clone, Copy)]
+pub(super) struct Contender {
+    pub(super) log: LogId,
+    /// True if a client has used it recently.
+    pub(super) is_used: bool,
+}
+
+/// The logs that campaign, and those that wait.
+pub(super) struct Elections {
+    /// Length of a turn, in beats: enough for an election timeout and an election.
+    turn: u64,
+    places: BTreeMap<LogId, Place>,
+}
+
+/// Ordered by priority.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Place {
+    Admitted { since: u64 },
+    Waiting { is_unused: bool, since: u64 },
+}
+
+impl Elections {
+    pub(crate) fn new(options: &GroupOptions) -> Self {
+        Self { turn: options.beats_until_election(), places: BTreeMap::new() }
+    }
+
+    /// Chooses among all logs that need an election at this `beat`.
+    pub(crate) fn admit(&mut self, beat: u64, contenders: Vec<Contender>) {
+        let place = |Contender { log, is_used }| match self.places.get(&log) {
+            Some(Place::Admitted { since }) if beat - since < self.turn => (Place::Admitted { since: *since }, log),
+            Some(Place::Waiting { since, .. }) => (Place::Waiting { is_unused: !is_used, since: *since }, log),
+            Some(Place::Admitted { .. }) | None => (Place::Waiting { is_unused: !is_used, since: beat }, log),
+        };
+        let mut queue: Vec<(Place, LogId)> = contenders.into_iter().map(place).collect();
+        queue.sort_unstable();
+        for (place, _) in queue.iter_mut().take(MAX_ELECTIONS) {
+            *place = (*place).min(Place::Admitted { since: beat });
+        }
+        self.places = queue.into_iter().map(|(place, log)| (log, place)).collect();
+    }
+
+    pub(super) fn is_admitted(&self, log: LogId) -> bool {
+        matches!(self.places.get(&log), Some(Place::Admitted { .. }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use super::*;
+
+    /// Logs that may campaign at `beat`, if all of `logs` need an election.
+    fn admitted(elections: &mut Elections, beat: u64, logs: Range<u64>, used_from: u64) -> Vec<u64> {
+        let contender = |log| Contender { log: LogId::new(log), is_used: log >= used_from };
+        elections.admit(beat, logs.clone().map(contender).collect());
+        logs.filter(|log| elections.is_admitted(LogId::new(*log))).collect()
+    }
+
+    #[test]
+    fn logs_without_a_majority_take_turns() {
+        let mut elections = Elections::new(&GroupOptions::DEFAULT);
+        assert_eq!(admitted(&mut elections, 0, 0..64, 0), Vec::from_iter(0..32));
+        assert_eq!(admitted(&mut elections, 9, 0..64, 0), Vec::from_iter(0..32));
+        assert_eq!(admitted(&mut elections, 10, 0..64, 0), Vec::from_iter(32..64));
+    }
+
+    #[test]
+    fn elected_log_makes_room_for_a_used_one_first() {
+        let mut elections = Elections::new(&GroupOptions::DEFAULT);
+        assert_eq!(admitted(&mut elections, 0, 0..40, 40), Vec::from_iter(0..32));
+        assert_eq!(admitted(&mut elections, 1, 1..41, 40), Vec::from_iter((1..32).chain([40])));
+    }
+
+    #[test]
+    fn leaders_of_a_slow_node_get_more_time_than_those_of_a_silent_one() {
+        let leader = Some(NodeId::new(2));
+        let mut leaders = LeaderNodes::new(&GroupOptions::DEFAULT);
+        let overdue = |missed| Standing::Overdue { leader, missed };
+        (0..MIN_OVERDUE_OF_SLOW_NODE).for_each(|_| leaders.record(overdue(10)));
+        leaders.record(Standing::Following { leader, missed: 7 });
+        assert!(leaders.needs_election(overdue(10)));
+        leaders.record(Standing::Following { leader, missed: 1 });
+        assert_eq!([10, 39, 40].map(|missed| leaders.needs_election(overdue(missed))), [false, false, true]);
+    }
+
+    #[test]
+    fn single_silent_leader_of_a_healthy_node_is_replaced_in_time() {
+        let leader = Some(NodeId::new(2));
+        let mut leaders = LeaderNodes::new(&GroupOptions::DEFAULT);
+        leaders.record(Standing::Following { leader, missed: 0 });
+        leaders.record(Standing::Overdue { leader, missed: 8 });
+        assert!(leaders.needs_election(Standing::Overdue { leader, missed: 8 }));
+    }
+}

@@ -1,0 +1,349 @@
+//! Puts an idle log to sleep.
+//!
+//! ```text
+//!   leader     unused and quiet ─▶ question ─▶ no member objects ─▶ stop ─▶ decision
+//!   follower                       unused, and quiet at the same entry?     stop
+//! ```
+//!
+//! A member that does not answer does not keep the log awake: it catches up after a
+//! [comparison](crate::comparisons). A follower that misses the decision campaigns after its timeout,
+//! which wakes the log once more. An unused replica without a leader or a majority falls asleep by itself.
+//!
+//! # Invariant
+//! Without requests, replicas do not keep waking each other. An unused replica that has had no leader
+//! campaigns only in the first half of the time for which it stays awake. So its votes wake others
+//! early enough that their campaigns end before it sleeps, or wake it only once more.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use quipu_formats::peer::{Sleep, request};
+use quipu_protocol::{NodeId, ReplicaId, point};
+use quipu_raft::group::{Role, StopReason};
+use quipu_raft::peers::{GroupNetwork, convert};
+use quipu_state::log::LogReplica;
+use quipu_state::rounds::Purpose;
+use quipu_storage::journal::{EntryId, ReplicaKey};
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::restarts::is_on_stable_storage;
+use super::{Cause, Replicas};
+use crate::config::NodeConfig;
+use crate::membership_plan::has_membership_change;
+use crate::table::LogState;
+
+/// With more replicas awake on a node, most logs sleep after [`CROWDED_SLEEP_AFTER`] at the latest.
+const CROWDED: usize = 1_024;
+/// Frees the memory of logs that are used once.
+const CROWDED_SLEEP_AFTER: Duration = Duration::from_secs(1);
+
+/// Pause after the first attempt to put a log to sleep. It grows with each further one.
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(4);
+
+/// Decision of a leader to put its log to sleep.
+struct Decision {
+    last: EntryId,
+    /// True if every member has that entry.
+    is_unanimous: bool,
+    /// Members that this replica has to notify, and true for those that have answered.
+    members: Vec<((ReplicaId, NodeId), bool)>,
+}
+
+impl Replicas {
+    /// Looks after a replica that has woken up, until it begins to fall asleep.
+    pub(super) async fn run_until_idle(self: &Arc<Self>, replica: &LogReplica, cause: Cause) {
+        let (work_permit, election_permit, should_lead) = match cause {
+            Cause::Work { permit, should_lead } => (Some(permit), None, Some(should_lead)),
+            Cause::Request { permit } => (None, permit, Some(false)),
+            Cause::Message { permit } => {
+                drop(permit);
+                (None, None, None)
+            }
+            Cause::NeverSleeps => (None, None, None),
+        };
+        let hold_until_elected = async {
+            let Some(permit) = election_permit else { return };
+            let clock = self.context.clock();
+            let timing = &self.context.config().group;
+            // A log without a majority must not keep the others asleep.
+            let _ = clock.timeout(timing.election_max, replica.group().leader_known()).await;
+            if clock.monotonic().saturating_sub(replica.activity().started()) < timing.election_min {
+                self.wake_admission.end_in_time(permit);
+            } else {
+                self.wake_admission.end_slow(permit);
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.wait_until_idle(replica, work_permit) => {}
+            (never, ()) = join(self.find_leader(replica, should_lead), hold_until_elected) => match never {},
+        }
+    }
+
+    /// Returns true if clients keep `replica` awake, or if it never sleeps.
+    pub(super) fn is_used(&self, replica: &LogReplica) -> bool {
+        self.sleep_after(replica).is_none_or(|limit| !replica.activity().until_idle(limit).is_zero())
+    }
+
+    /// Returns true if `replica` campaigns even without clients. See the module.
+    pub(super) fn campaigns_unused(&self, replica: &LogReplica) -> bool {
+        let awake_for = self.context.clock().monotonic().saturating_sub(replica.activity().started());
+        replica.group().last_heartbeat().is_some() || awake_for < self.context.election_limit() / 2
+    }
+
+    /// Calls an election if `should_lead` is set. A learner has no election timeout, and calls
+    /// further ones while it has no leader.
+    async fn find_leader(&self, replica: &LogReplica, should_lead: Option<bool>) -> Infallible {
+        if let Some(should_lead) = should_lead {
+            self.call_election(replica, should_lead).await;
+        }
+        let group = replica.group();
+        while group.status().role == Role::Learner {
+            let before = group.last_heartbeat();
+            self.context.clock().sleep(self.context.config().group.election_max).await;
+            if group.last_heartbeat() == before {
+                self.call_election(replica, false).await;
+            }
+        }
+        std::future::pending().await
+    }
+
+    async fn wait_until_idle(self: &Arc<Self>, replica: &LogReplica, mut permit: Option<OwnedSemaphorePermit>) {
+        let group = replica.group();
+        let activity = replica.activity();
+        let clock = self.context.clock();
+        let interval = self.context.config().group.election_max;
+        let mut roles = group.watch_roles();
+        let mut last_led = None;
+        let mut retry_delay = FIRST_RETRY_DELAY;
+        loop {
+            let now = clock.monotonic();
+            let leads = group.leads();
+            if leads && last_led.replace(now) < group.last_heartbeat() {
+                // The clients of the former leader are about to arrive.
+                activity.touch();
+            }
+            let had_leader = last_led.max(group.last_heartbeat());
+            if permit.is_some()
+                && group.status().role != Role::Learner
+                && had_leader.is_some_and(|at| at >= activity.started() + interval)
+            {
+                // Something else keeps the log awake.
+                drop(permit.take());
+            }
+            let is_leaderless = now >= had_leader.unwrap_or(activity.started()) + self.context.election_limit();
+            let Some(limit) = self.sleep_after(replica) else { return };
+            let mut pause = activity.until_idle(limit);
+            if is_leaderless && !pause.is_zero() {
+                // Clients keep it awake, for as long as it lacks a majority.
+                drop(permit.take());
+            }
+            if !pause.is_zero() {
+                retry_delay = FIRST_RETRY_DELAY;
+            } else if leads {
+                if let Some(decision) = self.ask_members(replica).await
+                    && self.fall_asleep(replica, limit, Some(decision))
+                {
+                    return;
+                }
+                // Without a majority, its last entries are never committed.
+                let is_cut_off = group.majority_age().is_some_and(|age| age >= self.context.election_limit());
+                if is_cut_off && !group.is_compacting() && self.fall_asleep(replica, limit, None) {
+                    return point!("slept-without-leader");
+                }
+                pause = retry_delay;
+                retry_delay = interval.min(retry_delay * 3 / 2);
+            } else if is_leaderless && !group.is_compacting() && self.fall_asleep(replica, limit, None) {
+                return point!("slept-without-leader");
+            } else {
+                pause = Duration::MAX;
+            }
+            // A log that sleeps early on a crowded node has to notice that soon.
+            let longest = match had_leader.filter(|_| permit.is_none() && self.has_ample_room()) {
+                Some(at) => (at + self.context.election_limit()).saturating_sub(now).max(interval),
+                None => interval,
+            };
+            let changed = clock.timeout(pause.min(longest), roles.changed()).await;
+            if leads {
+                last_led = last_led.max(clock.monotonic().checked_sub(interval));
+            }
+            match changed {
+                Ok(false) => return,
+                // This change of the membership may be the last one.
+                Ok(true) => retry_delay = FIRST_RETRY_DELAY,
+                Err(_) => {}
+            }
+        }
+    }
+
+    fn has_ample_room(&self) -> bool {
+        self.table.lock().active().len() <= CROWDED.min(self.context.config().sleep.max_awake_logs / 2)
+    }
+
+    /// Time without requests after which `replica` sleeps at present.
+    fn sleep_after(&self, replica: &LogReplica) -> Option<Duration> {
+        let awake = self.table.lock().active().len();
+        let is_written_often =
+            replica.activity().is_written_often(self.context.config().sleep.after?, replica.range().end());
+        idle_limit(self.context.config(), awake, is_written_often)
+    }
+
+    /// Returns a decision if neither this leader nor a member that answers has work left.
+    async fn ask_members(&self, replica: &LogReplica) -> Option<Decision> {
+        let key = replica.key();
+        let group = replica.group();
+        let quiet = || {
+            let last = group.quiet_at()?;
+            let status = group.status();
+            if self.catalog.view(|catalog| has_membership_change(catalog, key.group, &status)) == Some(true) {
+                self.reconcile_queue.push(key.group);
+                return None;
+            }
+            let leads = status.role == Role::Leader && status.term == last.term;
+            (leads && !replica.has_proposals()).then_some((last, status.membership.replicas))
+        };
+        quiet()?;
+        let _round = self.rounds.begin(Purpose::Question).await;
+        let (last, mut members) = quiet()?;
+        members.remove(&key.replica);
+        let network = GroupNetwork::new(Arc::clone(self.context.peers()), key.group, key.replica);
+        let question = Sleep { last: Some(convert::send_entry_id(last)), ..Sleep::default() };
+        let answers = members.iter().map(|(member, node)| network.ask(*member, *node, request::Kind::Sleep(question)));
+        let answers = join_all(answers).await;
+        if answers.contains(&Some(false)) || quiet()?.0 != last {
+            return None;
+        }
+        let members = members.into_iter().zip(answers.iter().map(Option::is_some)).collect();
+        Some(Decision { last, is_unanimous: !answers.contains(&None), members })
+    }
+
+    /// Answers the question or the decision of a leader.
+    pub(super) fn answer_sleep(self: &Arc<Self>, key: ReplicaKey, request: Sleep) -> Option<bool> {
+        let replica = match self.table.state(key)? {
+            LogState::Running(replica) if self.context.journal().stalled().is_none() => replica,
+            // Its replacement needs a leader.
+            LogState::Failed { damaged: true, .. } => return Some(false),
+            _ => return None,
+        };
+        if request.last.is_some_and(|last| replica.group().waits_for_space(last.index)) {
+            // It counts as a member that is down, and catches up after a comparison.
+            self.chunks.follow(&replica);
+            if !request.decided {
+                return None;
+            }
+            return Some(self.fall_asleep(&replica, Duration::ZERO, None));
+        }
+        let last = replica.group().quiet_at().filter(|last| Some(convert::send_entry_id(*last)) == request.last);
+        let (Some(last), Some(limit)) = (last, self.sleep_after(&replica)) else { return Some(false) };
+        if !request.decided {
+            return Some(replica.activity().until_idle(limit).is_zero());
+        }
+        // Even if it was used since the question: a wake-up is faster than an election timeout.
+        let decision = Decision { last, is_unanimous: request.unanimous, members: Vec::new() };
+        Some(self.fall_asleep(&replica, Duration::ZERO, Some(decision)))
+    }
+
+    /// Begins to stop a replica. Returns false if it was used within `limit`.
+    fn fall_asleep(self: &Arc<Self>, replica: &LogReplica, limit: Duration, decision: Option<Decision>) -> bool {
+        let key = replica.key();
+        let mut logs = self.table.lock();
+        let runs = matches!(logs.state(key), Some(LogState::Running(current)) if current.is(replica));
+        if !runs || !replica.activity().close_if_idle(limit) {
+            return false;
+        }
+        self.context.peers().registry().remove(key.group, key.replica);
+        logs.set(key, LogState::Stopping);
+        drop(logs);
+        self.context.spawn("replica-sleep", Arc::clone(self).stop_for_sleep(replica.clone(), decision));
+        true
+    }
+
+    async fn stop_for_sleep(self: Arc<Self>, replica: LogReplica, decision: Option<Decision>) {
+        let key = replica.key();
+        self.context.peers().forget_replica(key);
+        if !replica.group().unload().await {
+            // It will wake up with an older state.
+            self.table.note_restart(key);
+        }
+        point!("replica-unloaded");
+        let network = GroupNetwork::new(Arc::clone(self.context.peers()), key.group, key.replica);
+        let notify = |have_answered: bool| {
+            join_all(decision.iter().flat_map(|Decision { last, is_unanimous, members }| {
+                let sleep =
+                    Sleep { last: Some(convert::send_entry_id(*last)), decided: true, unanimous: *is_unanimous };
+                let members = members.iter().filter(move |(_, has_answered)| *has_answered == have_answered);
+                let network = &network;
+                members.map(move |((member, node), _)| network.ask(*member, *node, request::Kind::Sleep(sleep)))
+            }))
+        };
+        let finish = async {
+            // Until they have stopped, their leases would refuse the next election.
+            notify(true).await;
+            self.finish_sleep(&replica, decision.as_ref()).await;
+        };
+        join(notify(false), finish).await;
+    }
+
+    async fn finish_sleep(&self, replica: &LogReplica, decision: Option<&Decision>) {
+        let key = replica.key();
+        let mut reason = replica.group().stopped().await;
+        // Entries may have arrived at the last moment. A start takes them for durable.
+        let stored_log = self.context.journal().replica(key).unwrap_or_default();
+        if stored_log.last != stored_log.durable && !is_on_stable_storage(self.context.journal(), key).await {
+            reason = StopReason::Storage("its last entries were not written".to_owned());
+        }
+        if reason != StopReason::Shutdown {
+            let damaged = self.context.journal().damage(key).is_some();
+            return self.table.lock().set(key, LogState::Failed { reason: reason.to_string(), damaged });
+        }
+        let decision = decision.filter(|decision| stored_log.last == Some(decision.last));
+        // Without a leader, work may be left that cannot be done now.
+        let pause = if decision.is_some() { Duration::ZERO } else { self.context.election_limit() };
+        let votes = replica.membership().is_settled_voter(key.replica);
+        let now = self.context.clock().monotonic();
+        let mut logs = self.table.lock();
+        if votes {
+            logs.joining.remove(&key.group);
+        }
+        if let Some(sleeper) = logs.set_asleep(key, now + pause) {
+            sleeper.since = Some(now);
+            sleeper.ended_term = decision.map(|decision| decision.last.term);
+        }
+        drop(logs);
+        if decision.is_none_or(|decision| !decision.is_unanimous) {
+            point!("slept-without-a-member");
+            self.comparisons.compare_later(key.group);
+        }
+    }
+}
+
+/// Time without requests after which a log sleeps, while so many replicas are `awake` on its node.
+///
+/// A log that was written again soon after its last sleep gets the full time. Otherwise logs that are
+/// written in turn would each sleep before their next append, and the wake-ups would make the turns
+/// longer still. So does a log in lasting use: a short pause of its writer must not cost an election.
+fn idle_limit(config: &NodeConfig, awake: usize, is_written_often: bool) -> Option<Duration> {
+    let longest = if awake >= config.sleep.max_awake_logs {
+        config.group.heartbeat
+    } else if awake > CROWDED && !is_written_often {
+        CROWDED_SLEEP_AFTER
+    } else {
+        Duration::MAX
+    };
+    Some(config.sleep.after?.min(longest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn crowded_node_keeps_only_logs_awake_that_are_written_often() {
+        let config = NodeConfig::new(NodeId::new(1), "node:1");
+        let limit = |awake, is_written| idle_limit(&config, awake, is_written).expect("logs sleep").as_millis();
+        assert_eq!([limit(1_024, false), limit(1_025, false)], [30_000, 1_000]);
+        assert_eq!([limit(4_095, true), limit(4_096, true)], [30_000, 150]);
+    }
+}

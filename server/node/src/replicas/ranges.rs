@@ -1,0 +1,197 @@
+//! Ranges of logs for readers that poll thousands of them. Nothing here counts as use of a log.
+//!
+//! | the replica | may serve reads | its range is confirmed by |
+//! |---|---|---|
+//! | leads | yes | a barrier |
+//! | sleeps | yes | a majority without newer entries; in doubt, a wake-up |
+//! | follows | no | |
+//!
+//! Invariant: The futures of this module hold no place in a queue. A caller may pause them for any time.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quipu_protocol::{LogId, NodeId, point};
+use quipu_state::catalog::CatalogLog;
+use quipu_state::log::{Awaited, LogRange, LogReplica, LogView};
+use quipu_storage::journal::ReplicaKey;
+use tokio::sync::oneshot;
+
+use super::{Replicas, START_TIMEOUT};
+use crate::table::{LocalLog, LogState, SleepId, SleepingRange};
+
+/// Interval at which a waiting reader checks that this replica still has the newest records.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Number of times that a replica may wake up or fall asleep during one confirmation.
+const MAX_CHANGES: usize = 3;
+
+impl Replicas {
+    /// Range that includes everything that was acknowledged before the call. `None` if the reader has to
+    /// ask another node, or again later.
+    pub(crate) async fn confirmed_range(self: &Arc<Self>, log: LogId) -> Option<LogRange> {
+        for _ in 0..=MAX_CHANGES {
+            let here = self.settled(log).await?;
+            let key = ReplicaKey { group: log, replica: here.replica };
+            match here.state {
+                LogState::Running(replica) => {
+                    replica.group().wait_for_leader().await;
+                    if Box::pin(replica.group().barrier()).await.is_ok() {
+                        return Some(replica.log_range());
+                    }
+                    if runs(self.table.lock().get(log).as_ref(), &replica) {
+                        return None;
+                    }
+                }
+                LogState::Asleep(sleep) => match self.confirm_asleep(key, sleep).await {
+                    Some(range) => return Some(range),
+                    None => self.wake_detached(key, sleep).await?,
+                },
+                _ => return None,
+            }
+        }
+        None
+    }
+
+    /// Range of the local replica, unless it follows another one. Asks no other node.
+    pub(crate) async fn served_range(&self, log: LogId) -> Option<LogRange> {
+        let here = self.table.lock().get(log)?;
+        let leader = here.state.log().and_then(|replica| replica.group().watch_roles().leader());
+        if leader.is_some_and(|(_, node)| !self.context.is_me(node)) {
+            return None;
+        }
+        self.local_range(log).await
+    }
+
+    /// Range of the local replica, whatever its role.
+    pub(crate) async fn local_range(&self, log: LogId) -> Option<LogRange> {
+        let here = self.settled(log).await?;
+        match here.state {
+            LogState::Running(replica) => Some(replica.log_range()),
+            LogState::Asleep(sleep) => {
+                Some(self.sleeping_range(ReplicaKey { group: log, replica: here.replica }, sleep).await?.offsets)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns true once what is `awaited` has happened here, and false once it may happen only elsewhere.
+    pub(crate) async fn wait_for(&self, log: LogId, awaited: Awaited) -> bool {
+        loop {
+            let Some(here) = self.settled(log).await else { return false };
+            let outcome = match here.state {
+                LogState::Running(replica) => Box::pin(self.wait_while_running(&replica, awaited)).await,
+                LogState::Asleep(sleep) => {
+                    self.wait_while_asleep(ReplicaKey { group: log, replica: here.replica }, sleep, awaited).await
+                }
+                _ => Some(false),
+            };
+            if let Some(is_met) = outcome {
+                return is_met;
+            }
+        }
+    }
+
+    /// `None` once the replica has stopped.
+    async fn wait_while_running(&self, replica: &LogReplica, awaited: Awaited) -> Option<bool> {
+        let group = replica.group();
+        let timeout = self.context.config().group.election_max;
+        let is_replaced = async {
+            let mut roles = group.watch_roles();
+            while roles.leader().is_none_or(|(_, node)| self.context.is_me(node)) && !group.is_cut_off_for(timeout) {
+                let is_late = match self.context.clock().timeout(timeout, roles.changed()).await {
+                    Ok(false) => return false,
+                    changed => changed.is_err(),
+                };
+                if is_late && group.majority_age().is_none_or(|age| age > timeout) {
+                    break;
+                }
+            }
+            true
+        };
+        tokio::select! {
+            biased;
+            Ok(()) = replica.wait_for(awaited) => Some(true),
+            true = is_replaced => Some(false),
+            else => self.table.wait_for(group.key().group, |here| (!runs(here.as_ref(), replica)).then_some(None)).await,
+        }
+    }
+
+    /// `None` once the sleep has ended.
+    async fn wait_while_asleep(&self, key: ReplicaKey, sleep: SleepId, awaited: Awaited) -> Option<bool> {
+        let mut range = self.sleeping_range(key, sleep).await.map(|range| range.offsets);
+        while range.is_some_and(|range| !awaited.is_met_by(range)) {
+            let ended =
+                self.table.wait_for(key.group, |_| (!self.table.lock().still_sleeps(key.group, sleep)).then_some(()));
+            // All readers ask at the same moments, and share their requests.
+            let past = self.context.clock().monotonic().as_millis() % CHECK_INTERVAL.as_millis();
+            let left = CHECK_INTERVAL - Duration::from_millis(past.try_into().unwrap_or_default());
+            self.context.clock().timeout(left, ended).await.err()?;
+            range = self.confirm_asleep(key, sleep).await;
+        }
+        Some(range.is_some())
+    }
+
+    async fn confirm_asleep(&self, key: ReplicaKey, sleep: SleepId) -> Option<LogRange> {
+        let range = self.sleeping_range(key, sleep).await.filter(|range| range.is_settled)?;
+        self.comparisons.hurry();
+        let is_newest = self.comparisons.is_newest(key.group).await;
+        // The peers may have been asked about the entries of a later sleep.
+        if !is_newest || !self.table.lock().still_sleeps(key.group, sleep) {
+            return None;
+        }
+        point!("range-confirmed-asleep");
+        Some(range.offsets)
+    }
+
+    async fn wake_detached(self: &Arc<Self>, key: ReplicaKey, sleep: SleepId) -> Option<()> {
+        let replicas = Arc::clone(self);
+        let (sender, woken) = oneshot::channel();
+        self.context.spawn("wake-for-reader", async move {
+            let _ = sender.send(replicas.wake_in_turn(key, sleep, None).await.ok());
+        });
+        woken.await.ok()?
+    }
+
+    async fn sleeping_range(&self, key: ReplicaKey, sleep: SleepId) -> Option<SleepingRange> {
+        let known = self.table.lock().sleeper(key.group)?.range;
+        let range = match known {
+            Some(range) => range,
+            None => self.range_of(&Box::pin(self.sleeping_view(key, sleep)).await?, &self.catalog.log(key.group)?),
+        };
+        let mut logs = self.table.lock();
+        logs.still_sleeps(key.group, sleep).then_some(())?;
+        Some(*logs.sleeper(key.group)?.range.insert(range))
+    }
+
+    pub(super) fn range_of(&self, view: &LogView, log: &CatalogLog) -> SleepingRange {
+        let key = view.key();
+        let membership = view.membership();
+        let nodes: BTreeSet<NodeId> = log.wanted.iter().map(|place| place.node).collect();
+        let is_settled = match self.context.last_entry(key) {
+            // The log has never been used.
+            None => log.founders.iter().any(|place| place.replica == key.replica),
+            last => {
+                view.applied() == last
+                    && membership.is_settled_voter(key.replica)
+                    && nodes == membership.replicas.into_values().collect()
+            }
+        };
+        SleepingRange { offsets: view.log_range(), is_settled }
+    }
+
+    /// The local replica, once it neither starts nor stops. That of a new log may take a moment to appear.
+    async fn settled(&self, log: LogId) -> Option<LocalLog> {
+        let unchanging = |here: Option<LocalLog>| here.filter(|here| !here.state.is_changing());
+        if let Some(here) = unchanging(self.table.lock().get(log)) {
+            return Some(here);
+        }
+        self.catalog.log(log)?.replica_on(self.context.config().node)?;
+        Box::pin(self.context.clock().timeout(START_TIMEOUT, self.table.wait_for(log, unchanging))).await.ok()
+    }
+}
+
+fn runs(here: Option<&LocalLog>, replica: &LogReplica) -> bool {
+    here.and_then(|here| here.state.log()).is_some_and(|running| running.is(replica))
+}

@@ -1,0 +1,246 @@
+//! Starts the replicas of logs and coordinators. Each has a task that lasts until it stops, so that
+//! they start in parallel.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use quipu_protocol::{LogId, Writers, point};
+use quipu_raft::group::{self, Group, StartError, StopReason};
+use quipu_raft::machine::Machine;
+use quipu_state::catalog::{Catalog, CatalogLog, GroupKind, Place};
+use quipu_state::coordinator::CoordinatorReplica;
+use quipu_state::log::{IssuedProducers, LogOptions, LogReplica, ProducerBounds};
+use quipu_storage::journal::{Journal, ReplicaKey};
+
+use super::{Cause, Replicas};
+use crate::table::{LogState, SleepId};
+
+/// A new log elects its leader at once while fewer replicas are awake on its first node. Otherwise
+/// it sleeps until its first use.
+const MAX_AWAKE_FOR_NEW_LOGS: usize = 64;
+
+impl Replicas {
+    /// Adds a replica that the catalog assigns to this node. Most replicas begin asleep.
+    pub(crate) fn add(self: &Arc<Self>, key: ReplicaKey) {
+        let Some(log) = self.catalog.log(key.group) else { return };
+        let stored_log = self.context.journal().replica(key);
+        let damage = self.context.journal().damage(key);
+        let founder = log.founders.iter().position(|place| place.replica == key.replica);
+        let is_new = founder == Some(0) && stored_log.is_none() && self.context.progress().is_ready();
+        // Partitions come in numbers, and many are never used.
+        let is_partition = || {
+            self.catalog
+                .view(|catalog| catalog.topic_of(key.group))
+                .flatten()
+                .is_some_and(|(topic, _)| !topic.is_plain_log)
+        };
+        let is_new = is_new && !is_partition();
+        let may_have_missed = !self.context.progress().has_caught_up();
+        let mut logs = self.table.lock();
+        if logs.get(key.group).is_some() {
+            // Its predecessor has not been removed yet.
+            return;
+        }
+        if founder.is_none() && !log.is_arriving_at(self.context.config().node) {
+            logs.mark_joining(key.group);
+        }
+        if may_have_missed {
+            logs.mark_returning(key.group);
+        }
+        if let Some(damage) = damage {
+            return logs.set(key, LogState::Failed { reason: StartError::Damaged(damage).to_string(), damaged: true });
+        }
+        let cause = if log.kind == GroupKind::ReaderGroups || self.context.config().sleep.after.is_none() {
+            Cause::NeverSleeps
+        } else if is_new && logs.active().len() < MAX_AWAKE_FOR_NEW_LOGS {
+            Cause::Request { permit: None }
+        } else {
+            // Replicas that were interrupted in their work come first.
+            let was_busy = stored_log.is_some_and(|stored_log| stored_log.committed != stored_log.last);
+            logs.set_asleep(key, if was_busy { Duration::ZERO } else { self.context.clock().monotonic() });
+            drop(logs);
+            return self.comparisons.compare_later(key.group);
+        };
+        logs.set(key, LogState::Starting);
+        drop(logs);
+        self.context.spawn("replica", Arc::clone(self).run_replica(key, cause, None));
+    }
+
+    /// Starts a sleeping replica, unless `sleep` has ended.
+    pub(super) fn wake(self: &Arc<Self>, key: ReplicaKey, sleep: SleepId, cause: Cause) {
+        let mut logs = self.table.lock();
+        if logs.still_sleeps(key.group, sleep) {
+            let now = self.context.clock().monotonic();
+            let slept = logs.sleeper(key.group).and_then(|sleeper| Some(now.saturating_sub(sleeper.since?)));
+            logs.set(key, LogState::Starting);
+            drop(logs);
+            self.wake_ups.fetch_add(1, Ordering::Relaxed);
+            self.context.spawn("replica", Arc::clone(self).run_replica(key, cause, slept));
+        }
+    }
+
+    /// Starts a replica, and marks it as failed if that fails or if it stops by itself.
+    async fn run_replica(self: Arc<Self>, key: ReplicaKey, cause: Cause, slept: Option<Duration>) {
+        let (Some(catalog), Some(log)) = (self.catalog.replica(), self.catalog.log(key.group)) else {
+            // The log was deleted, or the node ends.
+            self.table.lock().remove(key.group);
+            return self.reconcile_queue.push(key.group);
+        };
+        let failed = |reason| LogState::Failed { reason, damaged: self.context.journal().damage(key).is_some() };
+        match self.run_until_stopped(&catalog, key, &log, cause, slept).await {
+            Ok(StopReason::Shutdown) => {}
+            Ok(reason) => {
+                let failed = failed(reason.to_string());
+                let mut logs = self.table.lock();
+                let has_stopped = match logs.state(key) {
+                    Some(LogState::Running(replica)) => replica.group().is_stopped(),
+                    Some(LogState::Coordinator(replica)) => replica.group().is_stopped(),
+                    _ => false,
+                };
+                if has_stopped {
+                    self.context.peers().registry().remove(key.group, key.replica);
+                    logs.set(key, failed);
+                }
+            }
+            Err(error) => {
+                tracing::error!(log = key.group.get(), replica = key.replica.get(), %error, "replica cannot be started");
+                let failed = failed(error.to_string());
+                self.table.lock().set(key, failed);
+            }
+        }
+    }
+
+    async fn run_until_stopped(
+        self: &Arc<Self>,
+        catalog: &Group<Catalog>,
+        key: ReplicaKey,
+        log: &CatalogLog,
+        cause: Cause,
+        slept: Option<Duration>,
+    ) -> Result<StopReason, StartError> {
+        let role = prepare_start(self.context.journal(), key, &log.founders).await?;
+        // The starts are boxed: their futures are large, and this one lasts.
+        if log.kind == GroupKind::ReaderGroups {
+            let stamps = self.context.peers().clock().clone();
+            let replica =
+                Box::pin(CoordinatorReplica::start(self.context.resources(key), catalog.clone(), stamps)).await?;
+            self.leadership.watch_leaders(replica.group(), None);
+            self.publish(replica.group(), LogState::Coordinator(replica.clone()));
+            role.take(replica.group()).await;
+            return Ok(replica.group().stopped().await);
+        }
+        let replica = Box::pin(self.start_log(catalog, key, log)).await?;
+        let group = replica.group();
+        replica.activity().set_last_sleep(slept, replica.range().end());
+        self.leadership.watch_leaders(group, self.catalog.last_leader(key, log).map(|place| place.node));
+        if matches!(cause, Cause::Request { .. }) {
+            replica.activity().touch();
+            // Requests wait for the election, instead of being sent to the last leader.
+            group.on_leader_lost(group.status().term);
+        }
+        self.publish(group, LogState::Running(replica.clone()));
+        // The log may have been altered during the start.
+        if let Some(log) = self.catalog.log(key.group) {
+            replica.follow(log.config);
+        }
+        if matches!(cause, Cause::NeverSleeps) {
+            role.take(group).await;
+        } else {
+            tokio::select! {
+                biased;
+                _ = group.stopped() => {}
+                () = self.run_until_idle(&replica, cause) => {}
+            }
+        }
+        Ok(group.stopped().await)
+    }
+
+    /// Makes a started replica available to peers and clients.
+    fn publish<M: Machine>(&self, group: &Group<M>, state: LogState) {
+        let key = group.key();
+        point!("replica-started");
+        let mut logs = self.table.lock();
+        // The node may have ended.
+        if logs.state(key).is_some() {
+            self.context.peers().registry().insert(key.group, key.replica, Arc::new(group.clone()));
+            logs.set(key, state);
+        }
+    }
+
+    async fn start_log(
+        self: &Arc<Self>,
+        catalog: &Group<Catalog>,
+        key: ReplicaKey,
+        log: &CatalogLog,
+    ) -> Result<LogReplica, StartError> {
+        // The clocks of the catalog's leader and of this node may each differ by the allowed skew.
+        let skew =
+            i64::try_from(self.context.config().max_clock_skew.as_millis()).unwrap_or(i64::MAX).saturating_mul(2);
+        let producers = catalog.clone();
+        let issued_producers = IssuedProducers::new(move |now| {
+            producers.view(|catalog| {
+                let next = catalog.next_producer();
+                let unissued = catalog.unissued_producer(now, skew);
+                ProducerBounds { next, unissued }
+            })
+        });
+        let options = LogOptions {
+            settings: log.config,
+            archives: self.archives.access(),
+            exclusive: log.config.writers == Writers::Exclusive,
+            clock: Some(self.context.peers().clock().clone()),
+            issued_producers: Some(issued_producers),
+            rounds: Some(self.rounds.clone()),
+            peer_space: Some(self.context.peers().space().clone()),
+            ..self.context.config().log.clone()
+        };
+        let mut resources = self.context.resources(key);
+        resources.network.set_newest(log.wanted.iter().map(|place| (place.node, place.replica)));
+        LogReplica::start(resources, options).await.inspect(|replica| {
+            if replica.archive().root().is_some() {
+                self.chunks.follow(replica);
+            }
+        })
+    }
+
+    /// Cancels the work that is left for the replica of `log`, which was removed from the table.
+    pub(crate) fn forget(&self, log: LogId) {
+        self.comparisons.cancel(log);
+    }
+}
+
+/// First role of a replica after its start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FirstRole {
+    /// The group's first founder, if it has never voted. It campaigns at once, unless there is
+    /// a leader.
+    Campaigning,
+    /// Any other replica. It waits for a leader, or for its election timeout.
+    Following,
+}
+
+impl FirstRole {
+    /// Begins the role.
+    pub(crate) async fn take<M: Machine>(self, group: &Group<M>) {
+        if self == Self::Campaigning {
+            group.campaign().await;
+        }
+    }
+}
+
+/// Prepares the start of a replica. For one of the `founders` of its group, makes the group's
+/// first entry durable. A replica that replaced a founder is not one of them.
+pub(crate) async fn prepare_start(
+    journal: &Journal,
+    key: ReplicaKey,
+    founders: &[Place],
+) -> Result<FirstRole, StartError> {
+    let Some(position) = founders.iter().position(|place| place.replica == key.replica) else {
+        return Ok(FirstRole::Following);
+    };
+    let members = founders.iter().map(|place| (place.replica, place.node)).collect();
+    group::bootstrap(journal, key, &members).await?;
+    let has_voted = journal.replica(key).is_some_and(|state| state.vote.is_some());
+    Ok(if position == 0 && !has_voted { FirstRole::Campaigning } else { FirstRole::Following })
+}

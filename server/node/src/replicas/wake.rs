@@ -1,0 +1,130 @@
+//! Wakes a log, and has its leader elected without waiting for a timeout.
+//!
+//! Whichever replica wakes first, the last leader is asked to campaign. So votes are not split,
+//! leaders stay spread over the nodes, and clients know the right node already. Its requests for
+//! votes wake the other replicas.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quipu_formats::peer::{Wake, request};
+use quipu_protocol::{LogId, Term, point};
+use quipu_raft::group::Role;
+use quipu_raft::peers::GroupNetwork;
+use quipu_state::catalog::Place;
+use quipu_state::log::LogReplica;
+use quipu_storage::journal::ReplicaKey;
+
+use super::admission::{QueueTimeout, WakeLane};
+use super::{Cause, Replicas, START_TIMEOUT};
+use crate::table::{LocalLog, LogState};
+
+impl Replicas {
+    /// State of this node's replica of `group` once it runs or has failed, for a client's request.
+    /// `None` if its start takes too long.
+    pub(crate) async fn awake(
+        self: &Arc<Self>,
+        group: LogId,
+        lane: Option<&WakeLane>,
+    ) -> Result<Option<LogState>, QueueTimeout> {
+        loop {
+            let settled = self.table.wait_for(group, |here| {
+                here.filter(|here| match &here.state {
+                    LogState::Starting | LogState::Stopping => false,
+                    LogState::Running(running) => running.activity().touch(),
+                    LogState::Asleep(_) | LogState::Coordinator(_) | LogState::Failed { .. } => true,
+                })
+            });
+            match self.context.clock().timeout(START_TIMEOUT, settled).await {
+                Ok(LocalLog { replica, state: LogState::Asleep(sleep) }) => {
+                    Box::pin(self.wake_in_turn(ReplicaKey { group, replica }, sleep, lane)).await?;
+                }
+                settled => return Ok(settled.ok().map(|here| here.state)),
+            }
+        }
+    }
+
+    /// Wakes `key` for a peer's message, unless its sender has put the log to sleep since, or too many
+    /// replicas are being started.
+    pub(super) async fn wake_unless_late(self: &Arc<Self>, key: ReplicaKey, leader_term: Option<Term>) {
+        let settled = self.table.wait_for(key.group, |here| match here.filter(|here| here.replica == key.replica) {
+            Some(LocalLog { state: LogState::Asleep(sleep), .. }) => {
+                // The leader of an older term may still run, and has to learn of the newer one.
+                let ended_term = self.table.lock().sleeper(key.group)?.ended_term;
+                if leader_term.is_some() && leader_term == ended_term {
+                    point!("late-message-ignored");
+                    return Some(());
+                }
+                let Some(permit) = self.wake_admission.admit_message() else {
+                    point!("wake-up-by-message-refused");
+                    return Some(());
+                };
+                self.wake(key, sleep, Cause::Message { permit });
+                None
+            }
+            Some(here) if here.state.is_changing() => None,
+            _ => Some(()),
+        });
+        settled.await;
+        // openraft refuses votes at the instant of its start, which lasts on a coarse or simulated clock.
+        // The last leader would lose every election after a wake-up.
+        if let Some(LogState::Running(replica)) = self.table.state(key)
+            && replica.activity().started() == self.context.clock().monotonic()
+        {
+            self.context.clock().sleep(Duration::from_millis(1)).await;
+        }
+    }
+
+    /// Asks one replica after the other to campaign, until an election begins or a leader appears.
+    pub(super) async fn call_election(&self, replica: &LogReplica, should_lead: bool) {
+        let key = replica.key();
+        let group = replica.group();
+        let clock = self.context.clock();
+        let progress = || (group.status().term, group.last_heartbeat());
+        let before = progress();
+        let patience = self.context.config().group.election_min / 2;
+        let mut candidates = self.catalog.candidates(key);
+        candidates.sort_by_key(|place| should_lead && place.replica != key.replica);
+        for candidate in candidates {
+            if progress() != before {
+                return;
+            }
+            if clock.timeout(patience, self.ask_to_campaign(key, candidate)).await == Ok(true) {
+                clock.sleep(patience).await;
+            }
+        }
+    }
+
+    /// Wakes the other replicas of a log whose replica `key` cannot run.
+    pub(crate) async fn wake_peers(&self, key: ReplicaKey) {
+        for candidate in self.catalog.candidates(key) {
+            if self.ask_to_campaign(key, candidate).await {
+                return;
+            }
+        }
+    }
+
+    async fn ask_to_campaign(&self, key: ReplicaKey, candidate: Place) -> bool {
+        if self.context.is_me(candidate.node) {
+            return self.campaign_once(key).await;
+        }
+        let network = GroupNetwork::new(Arc::clone(self.context.peers()), key.group, key.replica);
+        network.ask(candidate.replica, candidate.node, request::Kind::Wake(Wake {})).await == Some(true)
+    }
+
+    /// Makes `key` campaign, unless it has done so or has followed a leader since it woke up.
+    /// Returns false if it cannot lead.
+    pub(super) async fn campaign_once(&self, key: ReplicaKey) -> bool {
+        let Some(LogState::Running(replica)) = self.table.state(key) else { return false };
+        let group = replica.group();
+        let is_leaving = self.leadership.is_leaving();
+        let is_unfit = self.context.journal().stalled().is_some() || self.leadership.should_leave_lead_to_others(key);
+        if is_leaving || is_unfit || group.status().role == Role::Learner {
+            return false;
+        }
+        if group.last_heartbeat().is_none() && replica.activity().claim_campaign() {
+            group.campaign().await;
+        }
+        true
+    }
+}

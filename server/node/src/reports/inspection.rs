@@ -1,0 +1,160 @@
+//! Pages of logs with their sizes, cursors and checkpoints. Needs no majority, and wakes no log.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quipu_formats::peer::{LogSize, NodeReport, StatusRequest};
+use quipu_protocol::v1::{self, LogSelection};
+use quipu_protocol::{LogId, LogName, LogPattern, NodeId};
+use quipu_state::log::LogView;
+
+use super::{Reports, index};
+
+/// Cursors of one page, and its checkpoints. They fit one message between nodes.
+const MAX_MARKS: usize = 8_000;
+/// A page leaves out the nodes that take longer than this, and so much more for each log.
+const TIMEOUT: Duration = Duration::from_millis(400);
+const TIMEOUT_PER_LOG: Duration = Duration::from_millis(2);
+
+/// Maximum number of logs on a page.
+pub const MAX_INSPECTED: usize = 1_000;
+
+impl Reports {
+    /// Returns a page of the logs of `pattern` that the caller `sees`.
+    pub async fn inspect_logs(
+        &self,
+        selection: LogSelection,
+        page: Range<u64>,
+        cursor_prefix: String,
+        pattern: Option<&LogPattern>,
+        sees: &(dyn Fn(&LogName) -> bool + Sync),
+    ) -> v1::InspectLogsResponse {
+        let mut nodes = self.catalog.view(|catalog| catalog.nodes().keys().copied().collect()).unwrap_or_default();
+        let mut sizes = BTreeMap::<LogId, u64>::new();
+        if matches!(selection, LogSelection::BySize | LogSelection::Awake | LogSelection::WithCursors) {
+            let asked = StatusRequest { selection: selection.into(), ..StatusRequest::default() };
+            let selected = self.ask_each(&mut nodes, asked).await.into_iter().flat_map(|report| report.selected);
+            sizes.extend(selected.map(|size| (LogId::new(size.log), size.bytes)));
+        }
+        // `sees` may read the catalog itself.
+        let named = self.catalog.view(|catalog| {
+            let selected = catalog.names_after("", pattern).filter(|(name, id)| match selection {
+                LogSelection::ByName | LogSelection::BySize => true,
+                LogSelection::Awake | LogSelection::WithCursors => sizes.contains_key(id),
+                LogSelection::FewReplicas => catalog.logs().get(*id).is_some_and(|log| log.config.replicas < Some(3)),
+                LogSelection::Topics => name.as_str().ends_with("/0") && catalog.topic_of(**id).is_some(),
+            });
+            selected.map(|(name, id)| (name.clone(), *id)).collect::<Vec<_>>()
+        });
+        let mut ids: Vec<LogId> =
+            named.into_iter().flatten().filter(|(name, _)| sees(name)).map(|(_, id)| id).collect();
+        if selection == LogSelection::BySize {
+            ids.sort_by_cached_key(|id| Reverse(sizes.get(id).copied().unwrap_or(0)));
+        }
+        let [start, end] = [page.start, page.end].map(|bound| usize::try_from(bound).unwrap_or(usize::MAX));
+        let page = ids.iter().take(end).skip(start);
+        let inspected: Vec<u64> = page.clone().map(|id| id.get()).collect();
+        nodes.retain(|_| !inspected.is_empty());
+        let asked = StatusRequest { inspected, cursor_prefix, ..StatusRequest::default() };
+        let mut contents: Vec<_> =
+            self.ask_each(&mut nodes, asked).await.into_iter().flat_map(|report| report.contents).collect();
+        contents.sort_by_key(|content| (content.applied_index, self.context.is_me(NodeId::new(content.node))));
+        let mut foremost: BTreeMap<u64, _> = contents.into_iter().map(|content| (content.id, content)).collect();
+        let topics = page.clone().filter_map(|id| self.catalog.view(|catalog| catalog.topic_of(*id))?);
+        let topics: BTreeSet<_> =
+            topics.filter(|(topic, _)| !topic.is_plain_log).map(|(topic, _)| topic.name.to_string()).collect();
+        let summaries = page.filter_map(|id| self.catalog.view(|catalog| catalog.summary(*id))?);
+        let logs = summaries.map(|log| v1::InspectedLog { content: foremost.remove(&log.id), log: Some(log) });
+        v1::InspectLogsResponse { logs: logs.collect(), total: ids.len() as u64, topics: topics.into_iter().collect() }
+    }
+
+    /// Returns the number of the journal's commits, and true if one is running.
+    pub fn disk_activity(&self) -> (u64, bool) {
+        (self.context.journal().counters().fsyncs, self.context.journal().awaits_disk())
+    }
+
+    /// Removes those of the `nodes` that do not answer.
+    async fn ask_each(&self, nodes: &mut Vec<NodeId>, request: StatusRequest) -> Vec<NodeReport> {
+        let limit = TIMEOUT + TIMEOUT_PER_LOG * u32::try_from(request.inspected.len()).unwrap_or(0);
+        let reports = join_all(nodes.iter().map(|node| self.ask(*node, request.clone(), limit))).await;
+        *nodes = nodes.iter().zip(&reports).filter(|(_, report)| report.is_some()).map(|(node, _)| *node).collect();
+        reports.into_iter().flatten().collect()
+    }
+
+    /// This node's part of a page.
+    pub(super) async fn inspection(&self, request: &StatusRequest) -> NodeReport {
+        let mut report = NodeReport { selected: self.selected(request.selection()), ..NodeReport::default() };
+        for &id in request.inspected.iter().take(MAX_INSPECTED) {
+            let Some(log) = self.observe(LogId::new(id)).await else { continue };
+            let content = content(&log.view, &request.cursor_prefix, MAX_MARKS / request.inspected.len());
+            let node = self.context.config().node.get();
+            report.contents.push(v1::LogContent { id, node, is_awake: log.status.is_some(), ..content });
+            tokio::task::coop::consume_budget().await;
+        }
+        report
+    }
+
+    fn selected(&self, selection: LogSelection) -> Vec<LogSize> {
+        let mut awake = self.table.lock().active().clone();
+        let asleep = match selection {
+            LogSelection::ByName | LogSelection::FewReplicas | LogSelection::Topics => return Vec::new(),
+            LogSelection::BySize => return self.sizes(),
+            LogSelection::Awake => Default::default(),
+            LogSelection::WithCursors => {
+                awake.retain(|_, here| {
+                    here.state.log().is_some_and(|log| log.local_cursors(|cursors| cursors.totals().count > 0))
+                });
+                self.table.lock().with_cursors.clone()
+            }
+        };
+        awake.into_keys().chain(asleep).map(|log| LogSize { log: log.get(), bytes: 0 }).collect()
+    }
+}
+
+/// Unreadable rows are restored soon. Until then the sizes are 0.
+fn content(log: &LogView, prefix: &str, most: usize) -> v1::LogContent {
+    let range = log.range();
+    let writer = log.local_writer();
+    let holds = log.hold_usages().unwrap_or_default();
+    let holds: BTreeMap<&str, _> = holds.iter().map(|usage| (usage.hold.cursor.as_str(), usage)).collect();
+    let cursors = log.local_cursors(|cursors| {
+        let holding =
+            holds.keys().filter(|name| name.starts_with(prefix)).filter_map(|name| Some((*name, cursors.get(name)?)));
+        let others =
+            cursors.named(prefix, "").filter(|(name, cursor)| cursor.of.is_none() && !holds.contains_key(name));
+        let inspected = holding.chain(others).filter_map(|(name, cursor)| {
+            Some(v1::InspectedCursor {
+                name: name.to_owned(),
+                position: cursor.position?.get(),
+                committed_at: cursors.committed_at(cursor).get(),
+                held_until: holds.get(name).map_or(0, |usage| usage.hold.until.get()),
+                held_bytes: holds.get(name).map_or(0, |usage| usage.bytes),
+            })
+        });
+        inspected.take(most).collect()
+    });
+    let time_of = |offset| Some(log.times_of(offset).ok()?.0.get());
+    let age = || u64::try_from(time_of(None)?.saturating_sub(time_of(Some(range.start()))?)).ok();
+    v1::LogContent {
+        applied_index: index(log.applied()),
+        start: range.start().get(),
+        end: range.end().get(),
+        bytes: log.retained().unwrap_or_default().bytes,
+        age_ms: (log.archive().end() <= range.start()).then(age).flatten().unwrap_or(0),
+        cursors,
+        checkpoints: log
+            .local_checkpoints()
+            .kept()
+            .iter()
+            .rev()
+            .take(most)
+            .map(|checkpoint| (*checkpoint).into())
+            .collect(),
+        writer: writer.holder,
+        writer_epoch: writer.epoch.get(),
+        ..v1::LogContent::default()
+    }
+}

@@ -1,0 +1,164 @@
+//! Derives from the reports of all nodes which groups have no majority, for now or for good, and which
+//! would have none if nodes were stopped.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quipu_protocol::v1::node_status::State;
+use quipu_protocol::v1::{GroupProblem, GroupProblems, NodeStatus};
+use quipu_protocol::{LogId, NodeId};
+use quipu_state::catalog::{Catalog, CatalogLog};
+
+use super::Reports;
+use crate::readiness::{MAX_NAMED, problem};
+
+impl Reports {
+    /// Groups that one of the nodes has `reported` as lost. Each node names only the first ones, so the
+    /// count may be too low.
+    pub(crate) fn lost_groups(&self, reported: &[GroupProblems]) -> GroupProblems {
+        let internal = self.catalog.view(Catalog::internal_groups).unwrap_or_default();
+        let order = |problem: &GroupProblem| (!internal.contains(&LogId::new(problem.group)), problem.group);
+        let named: BTreeMap<_, _> =
+            reported.iter().flat_map(|lost| &lost.first).map(|problem| (order(problem), problem)).collect();
+        let count = reported.iter().map(|lost| lost.count).fold(named.len() as u64, u64::max);
+        GroupProblems { count, first: named.into_values().take(MAX_NAMED).cloned().collect() }
+    }
+
+    /// Groups without a majority of replicas that vote on `nodes` that answer, apart from `lost` ones.
+    /// Visits all logs only while a node is down.
+    pub(super) fn groups_without_majority(&self, nodes: &[NodeStatus], lost: &GroupProblems) -> GroupProblems {
+        let down: BTreeSet<NodeId> =
+            nodes.iter().filter(|node| node.state() == State::Down).map(|node| NodeId::new(node.id)).collect();
+        let mut absent: BTreeMap<LogId, BTreeSet<NodeId>> = BTreeMap::new();
+        for NodeStatus { id, absent_replicas, .. } in nodes {
+            for replica in absent_replicas.iter().flat_map(|problems| &problems.first).filter(|replica| !replica.votes)
+            {
+                absent.entry(LogId::new(replica.group)).or_default().insert(NodeId::new(*id));
+            }
+        }
+        let lost: BTreeSet<LogId> = lost.first.iter().map(|problem| LogId::new(problem.group)).collect();
+        let mut short = self.catalog.view(|catalog| short_of_majority(catalog, &down, &absent)).unwrap_or_default();
+        // A group that is still growing has fewer voters than the catalog lists.
+        let recently = self.context.config().group.election_max;
+        short.retain(|(group, _)| !lost.contains(group) && !self.readiness.had_majority_within(*group, recently));
+        let first = short.iter().take(MAX_NAMED).map(|(group, missing)| {
+            let nodes: Vec<String> = missing.iter().map(ToString::to_string).collect();
+            let subject = if nodes.len() == 1 { "the replica on node" } else { "the replicas on nodes" };
+            problem(*group, format!("{subject} {} cannot vote", nodes.join(", ")))
+        });
+        self.readiness.named(short.len(), first.collect())
+    }
+
+    /// Groups that would have no majority after the loss of one zone.
+    pub(super) fn zone_risks(&self) -> GroupProblems {
+        let risks = self.catalog.view(|catalog| {
+            let logs = catalog.logs().iter().map(|(id, log)| (*id, log.established().collect::<Vec<_>>()));
+            let groups =
+                catalog.has_zones().then(|| [(LogId::CATALOG, catalog.voters().collect())].into_iter().chain(logs));
+            let mut risks = groups.into_iter().flatten().filter_map(|(id, nodes)| {
+                let (zone, count) = catalog.fatal_zone(&nodes)?;
+                Some((id, zone, count, nodes.len()))
+            });
+            let named = risks.by_ref().take(MAX_NAMED);
+            let first: Vec<_> = named
+                .map(|(id, zone, count, all)| problem(id, format!("zone {zone} has {count} of {all} replicas")))
+                .collect();
+            (first.len() + risks.count(), first)
+        });
+        let (count, first) = risks.unwrap_or_default();
+        self.readiness.named(count, first)
+    }
+
+    /// Groups with a replica on one of the `stopping` nodes that would have no majority without these.
+    /// Replicas that have not caught up do not count. Lost groups are left out: waiting would not help.
+    pub(crate) async fn needing(&self, stopping: &BTreeSet<NodeId>) -> GroupProblems {
+        let status = self.cluster_status().await;
+        let mut unusable = stopping.clone();
+        let mut absent: BTreeSet<(LogId, NodeId)> = BTreeSet::new();
+        for node in &status.nodes {
+            let id = NodeId::new(node.id);
+            let named = node.absent_replicas.iter().flat_map(|problems| &problems.first);
+            absent.extend(named.map(|replica| (LogId::new(replica.group), id)));
+            // Any replica may be among those that the report does not name. A node that lacks the catalog
+            // does not know its other replicas.
+            let has_unnamed =
+                node.absent_replicas.as_ref().is_some_and(|problems| problems.count > problems.first.len() as u64);
+            if node.state() == State::Down
+                || has_unnamed
+                || absent.contains(&(LogId::CATALOG, id))
+                || node.disk_stalled_ms > 0
+            {
+                unusable.insert(id);
+            }
+            // Without their relay, two nodes are apart. A majority can then have only one of them.
+            for detour in node.detours.iter().filter(|detour| stopping.contains(&NodeId::new(detour.relay))) {
+                let ends = [id, NodeId::new(detour.peer)];
+                if !ends.iter().any(|end| stopping.contains(end)) {
+                    unusable.insert(ends[0].max(ends[1]));
+                }
+            }
+        }
+        let lost: BTreeSet<LogId> =
+            status.lost.iter().flat_map(|problems| &problems.first).map(|problem| LogId::new(problem.group)).collect();
+        let short = |group: LogId, sets: Vec<BTreeSet<NodeId>>| {
+            let votes = |node: &&NodeId| !unusable.contains(node) && !absent.contains(&(group, **node));
+            let mut affected = sets.iter().filter(|set| !set.is_disjoint(stopping) && !lost.contains(&group));
+            affected.find_map(|set| {
+                let left = set.iter().filter(votes).count();
+                (2 * left <= set.len()).then_some((group, left, set.len()))
+            })
+        };
+        let membership = self.catalog.replica().map(|catalog| catalog.status().membership).unwrap_or_default();
+        let nodes_of = |set: &BTreeSet<_>| set.iter().filter_map(|id| membership.replicas.get(id)).copied().collect();
+        let needing = self.catalog.view(|catalog| {
+            let of_catalog = membership
+                .voters
+                .iter()
+                .map(nodes_of)
+                .chain([catalog.voters().filter(|node| !catalog.lacks_disk(*node)).collect()])
+                .collect();
+            let of_logs = catalog.logs().iter().filter_map(|(id, log)| short(*id, electorates(catalog, log)));
+            short(LogId::CATALOG, of_catalog).into_iter().chain(of_logs).collect::<Vec<_>>()
+        });
+        let needing = needing.unwrap_or_default();
+        let first = needing.iter().take(MAX_NAMED);
+        let first = first.map(|(group, left, all)| problem(*group, format!("{left} of {all} replicas would be left")));
+        self.readiness.named(needing.len(), first.collect())
+    }
+}
+
+/// Groups that lack a majority without the nodes that are `down` and the replicas that are `absent`,
+/// each with the nodes that it lacks. Internal groups come first.
+fn short_of_majority(
+    catalog: &Catalog,
+    down: &BTreeSet<NodeId>,
+    absent: &BTreeMap<LogId, BTreeSet<NodeId>>,
+) -> Vec<(LogId, BTreeSet<NodeId>)> {
+    // After a recovery, groups continue without the nodes that have not joined again.
+    let has_disk = |node: &NodeId| catalog.nodes().get(node).is_some_and(|member| !member.lacks_disk());
+    let short = |group: LogId, nodes: Vec<NodeId>| {
+        let lacks = |node: &NodeId| {
+            down.contains(node) || absent.get(&group).is_some_and(|absent_nodes| absent_nodes.contains(node))
+        };
+        let voters = || nodes.iter().copied().filter(has_disk);
+        (2 * voters().filter(|node| !lacks(node)).count() <= voters().count())
+            .then(|| (group, nodes.iter().copied().filter(lacks).collect()))
+    };
+    let internal = catalog.internal_groups();
+    let logs: Vec<LogId> =
+        if down.is_empty() { absent.keys().copied().collect() } else { catalog.logs().keys().copied().collect() };
+    let groups = internal.iter().chain(logs.iter().filter(|log| !internal.contains(log)));
+    let of_logs = groups.filter_map(|id| short(*id, catalog.logs().get(id)?.established().collect()));
+    let of_catalog = catalog.cluster().and_then(|_| short(LogId::CATALOG, catalog.voters().collect()));
+    of_catalog.into_iter().chain(of_logs).collect()
+}
+
+/// Each set of nodes that may have to form a majority of `log`: before, after and during its move.
+pub(super) fn electorates(catalog: &Catalog, log: &CatalogLog) -> Vec<BTreeSet<NodeId>> {
+    let with_disk = |nodes: &mut dyn Iterator<Item = NodeId>| nodes.filter(|node| !catalog.lacks_disk(*node)).collect();
+    let without = |node| with_disk(&mut log.wanted.iter().map(|place| place.node).filter(|other| Some(*other) != node));
+    match &log.moving {
+        None => vec![without(None)],
+        Some(moving) if moving.companion.is_some() => vec![with_disk(&mut log.established()), without(None)],
+        Some(moving) => [moving.to, moving.from, None].map(without).into(),
+    }
+}

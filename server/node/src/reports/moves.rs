@@ -1,0 +1,150 @@
+//! Progress of moves, and the sizes and the free space by which they are planned.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::join_all;
+use quipu_formats::peer::StatusRequest;
+use quipu_protocol::v1::node_status::State;
+use quipu_protocol::{LogId, NodeId, v1};
+use quipu_raft::group::Role;
+use quipu_state::catalog::{Catalog, CatalogLog, Move};
+
+use super::{REPORT_TIMEOUT, Reports};
+
+/// The nodes that answer.
+pub(crate) type Survey = BTreeMap<NodeId, NodeFacts>;
+
+/// The part of a node's report by which moves are planned.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NodeFacts {
+    pub(crate) is_up: bool,
+    pub(crate) is_stalled: bool,
+    /// Bytes of its records and checkpoints.
+    pub(crate) bytes: u64,
+    /// Bytes that it can take before its disk counts as full.
+    pub(crate) space: u64,
+    /// See [`Reports::leaders_to_return`].
+    pub(crate) leaders_to_return: u64,
+    /// The first of the groups that it has found to be lost.
+    pub(crate) lost: Vec<LogId>,
+}
+
+/// Reason why a lost log cannot move.
+pub(crate) const LOST: &str = "it is lost: save what `quipu read --local` still finds, and use `quipu log delete`";
+
+/// The groups that any node has found to be lost.
+pub(crate) fn lost_logs(survey: &Survey) -> BTreeSet<LogId> {
+    survey.values().flat_map(|facts| &facts.lost).copied().collect()
+}
+
+impl Reports {
+    /// The moves in progress. Asks only nodes that are `reachable`.
+    pub(crate) async fn moves(&self, reachable: &BTreeSet<NodeId>, lost: &BTreeSet<LogId>) -> Vec<v1::Move> {
+        let now = self.context.peers().clock().stamp().at;
+        let moves = self.catalog.view(|catalog| {
+            let describe = |(id, moving): (LogId, &Move)| v1::Move {
+                name: catalog.group_name(id),
+                group: id.get(),
+                revision: moving.revision,
+                from: moving.from.map_or(0, NodeId::get),
+                to: moving.to.map_or(0, NodeId::get),
+                is_cancelled: moving.is_cancelled,
+                bytes: moving.bytes,
+                copied_bytes: 0,
+                elapsed_ms: u64::try_from(now.get().saturating_sub(moving.began_at.get())).unwrap_or(0),
+                obstacle: if lost.contains(&id) {
+                    LOST.to_owned()
+                } else {
+                    obstacle(catalog, &catalog.logs()[&id], moving, reachable).unwrap_or_default()
+                },
+            };
+            let of_companions = catalog.moves().filter_map(|(id, moving)| {
+                let node = moving.companion?.get();
+                let (from, to) = if moving.is_cancelled { (node, 0) } else { (0, node) };
+                Some(v1::Move { from, to, ..describe((id, moving)) })
+            });
+            catalog.moves().map(describe).chain(of_companions).collect::<Vec<_>>()
+        });
+        let measured = moves.into_iter().flatten().map(|moving| async move {
+            let to = Some(NodeId::new(moving.to)).filter(|to| reachable.contains(to));
+            v1::Move { copied_bytes: self.bytes_of(LogId::new(moving.group), to).await.unwrap_or(0), ..moving }
+        });
+        join_all(measured).await
+    }
+
+    /// Largest size that one of `nodes` reports for the batches and checkpoints of `log`; `None` if none does.
+    pub(crate) async fn bytes_of(&self, log: LogId, nodes: impl IntoIterator<Item = NodeId>) -> Option<u64> {
+        let groups = [log.get()];
+        let reports = join_all(nodes.into_iter().map(|node| self.report_of(node, &groups, REPORT_TIMEOUT))).await;
+        reports
+            .into_iter()
+            .flatten()
+            .flat_map(|report| report.replicas)
+            .filter_map(|replica| Some(replica.log?.bytes.saturating_add(replica.checkpoint_bytes)))
+            .max()
+    }
+
+    /// Largest size that one of `nodes` reports for each log; `None` unless all answer.
+    pub(crate) async fn sizes_on(&self, nodes: Vec<NodeId>) -> Option<BTreeMap<LogId, u64>> {
+        let request = StatusRequest { with_sizes: true, ..StatusRequest::default() };
+        let mut sizes = BTreeMap::new();
+        for report in join_all(nodes.into_iter().map(|node| self.ask(node, request.clone(), 4 * REPORT_TIMEOUT))).await
+        {
+            for size in report?.sizes {
+                let largest = sizes.entry(LogId::new(size.log)).or_default();
+                *largest = size.bytes.max(*largest);
+            }
+        }
+        Some(sizes)
+    }
+
+    /// Asks all nodes.
+    pub(crate) async fn survey(&self) -> Survey {
+        let nodes: Vec<NodeId> =
+            self.catalog.view(|catalog| catalog.nodes().keys().copied().collect()).unwrap_or_default();
+        let asked = nodes.into_iter().map(|node| async move { Some((node, self.facts_of(node).await?)) });
+        join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    /// `None` if `node` does not answer.
+    pub(crate) async fn facts_of(&self, node: NodeId) -> Option<NodeFacts> {
+        let report = self.report_of(node, &[], REPORT_TIMEOUT).await?;
+        let status = report.status?;
+        let disk = status.disk.unwrap_or_default();
+        let space = disk.free.unwrap_or(u64::MAX).saturating_sub(disk.needed_for_uploads);
+        Some(NodeFacts {
+            is_up: status.state() == State::Up,
+            is_stalled: status.disk_stalled_ms > 0,
+            bytes: disk.records.saturating_add(disk.checkpoints),
+            space: if status.low_space.is_some() { 0 } else { space },
+            leaders_to_return: report.leaders_to_return,
+            lost: report.lost.iter().flat_map(|lost| &lost.first).map(|problem| LogId::new(problem.group)).collect(),
+        })
+    }
+
+    /// The logs that this node leads in place of their preferred leaders, after the nodes of those.
+    pub(crate) fn leaders_to_return(&self) -> BTreeSet<(NodeId, LogId)> {
+        let preferred = |catalog: &Catalog, id| {
+            let log = catalog.logs().get(&id).filter(|log| !log.is_internal() && log.moving.is_none())?;
+            let node = log.wanted.first()?.node;
+            (!self.context.is_me(node) && catalog.nodes().get(&node)?.is_usable()).then_some(node)
+        };
+        let running = self.context.peers().registry().all().into_iter();
+        running
+            .filter_map(|(id, local)| {
+                let node = self.catalog.view(|catalog| preferred(catalog, id))??;
+                (local.endpoint.status().role == Role::Leader).then_some((node, id))
+            })
+            .collect()
+    }
+}
+
+fn obstacle(catalog: &Catalog, log: &CatalogLog, moving: &Move, reachable: &BTreeSet<NodeId>) -> Option<String> {
+    if let Some(to) = moving.targets().find(|to| !reachable.contains(to)) {
+        return Some(format!("node {to} does not answer"));
+    }
+    let before = log.established().filter(|node| !catalog.lacks_disk(*node)).collect();
+    let after = log.staying().map(|place| place.node).filter(|node| !catalog.lacks_disk(*node)).collect();
+    let lacks_majority = |nodes: &BTreeSet<NodeId>| 2 * nodes.intersection(reachable).count() <= nodes.len();
+    [before, after].iter().any(lacks_majority).then(|| "too few of its nodes answer".to_owned())
+}

@@ -1,0 +1,473 @@
+//! The replicas that the catalog assigns to this node, and their states.
+//!
+//! ```text
+//!   assigned ─▶ asleep ─▶ starting ─▶ running ─▶ failed ─▶ assigned again
+//!                 ▲                      │
+//!                 └────── stopping ◀─────┘
+//! ```
+//!
+//! Sleeping replicas are kept apart from the active ones, so that periodic work does not visit them.
+//!
+//! # Invariant
+//! Only the task that has made a replica *starting* or *stopping* changes its state again. So a
+//! replica never runs twice, and is not removed or repaired while it may write.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use quipu_protocol::{DiskHold, LogId, ReplicaId, Term, Timestamp};
+use quipu_state::coordinator::CoordinatorReplica;
+use quipu_state::log::{LogRange, LogReplica, LogView};
+use quipu_storage::KvError;
+use quipu_storage::journal::ReplicaKey;
+use tokio::sync::Notify;
+
+/// Number of notifications that all logs share. One for each log would cost memory.
+const SIGNALS: usize = 1024;
+
+/// Largest number of sleeping replicas whose views are kept for further reads.
+const CACHED_VIEWS: usize = 256;
+
+/// A log's replica on this node.
+#[derive(Clone)]
+pub(crate) struct LocalLog {
+    /// Id of the replica.
+    pub(crate) replica: ReplicaId,
+    /// State of the replica.
+    pub(crate) state: LogState,
+}
+
+/// State of a log's replica.
+#[derive(Clone)]
+pub(crate) enum LogState {
+    /// Does not run, because its log is idle.
+    Asleep(SleepId),
+    /// Is being started.
+    Starting,
+    /// Is being stopped, to sleep or for a repair.
+    Stopping,
+    /// Runs, as a replica of a log.
+    Running(LogReplica),
+    /// Runs, as a replica of a coordinator.
+    Coordinator(CoordinatorReplica),
+    /// Does not run. The node starts it again if its entries are intact, and repairs it if they
+    /// are damaged.
+    Failed {
+        /// The reason.
+        reason: String,
+        /// True if its entries are damaged.
+        damaged: bool,
+    },
+}
+
+impl LogState {
+    /// True while a task starts or stops the replica.
+    pub(crate) fn is_changing(&self) -> bool {
+        matches!(self, Self::Starting | Self::Stopping)
+    }
+
+    /// The replica, if it runs and belongs to a log.
+    pub(crate) fn log(&self) -> Option<&LogReplica> {
+        match self {
+            Self::Running(replica) => Some(replica),
+            _ => None,
+        }
+    }
+
+    /// The replica, if it runs and belongs to a coordinator.
+    pub(crate) fn coordinator(&self) -> Option<&CoordinatorReplica> {
+        match self {
+            Self::Coordinator(replica) => Some(replica),
+            _ => None,
+        }
+    }
+
+    /// Writes the state of a running replica to the key-value store, as far as its entries are
+    /// durable.
+    pub(crate) fn save_state(&self) -> Option<Result<(), KvError>> {
+        match self {
+            Self::Running(replica) => Some(replica.group().save_state()),
+            Self::Coordinator(replica) => Some(replica.group().save_state()),
+            _ => None,
+        }
+    }
+
+    /// Stops the replica if it runs.
+    pub(crate) async fn shutdown(self) {
+        match self {
+            Self::Running(replica) => replica.shutdown().await,
+            Self::Coordinator(replica) => replica.shutdown().await,
+            _ => {}
+        }
+    }
+}
+
+/// One sleep of one replica. Its entries and its vote do not change during a sleep.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SleepId(u64);
+
+/// Everything that a node keeps of a sleeping replica, outside its journal.
+#[derive(Debug, Default)]
+pub(crate) struct Sleeper {
+    replica: ReplicaId,
+    sleep: SleepId,
+    /// Time at which it stopped; `None` if it has not run since the node started.
+    pub(crate) since: Option<Duration>,
+    /// Term whose leader has put the log to sleep, if that is known.
+    pub(crate) ended_term: Option<Term>,
+    /// True if another replica has newer entries.
+    pub(crate) is_behind: bool,
+    /// True if a trim is due, and another replica was given time to propose it.
+    pub(crate) is_trim_overdue: bool,
+    /// True once a check has found that its saved state covers all its entries.
+    pub(crate) is_applied: bool,
+    /// See [`LogView::record_bytes`]. Known after the first check.
+    pub(crate) record_bytes: u64,
+    /// Known after the first check, or the first read.
+    pub(crate) range: Option<SleepingRange>,
+    /// Time of the next check.
+    check_at: Option<Duration>,
+    /// See [`LogView::disk_usage`]. Known after the first check.
+    bytes: u64,
+    hold: Option<Box<DiskHold>>,
+}
+
+/// Range of a sleeping replica. With it, readers at the end of a log need no view.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SleepingRange {
+    pub(crate) offsets: LogRange,
+    /// True if the replica votes, has applied all its entries, and agrees with the catalog on the members.
+    pub(crate) is_settled: bool,
+}
+
+/// Repairs of one replica since the node started.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RepairStatus {
+    /// Time at which its present damage was found.
+    pub(crate) since: Option<Timestamp>,
+    /// Number of entries that were fetched for it.
+    pub(crate) refetched: u64,
+    /// Number of times that it stopped, was found intact and started again.
+    pub(crate) restarts: u64,
+    /// True if no peer had a copy of its damaged entries when all last answered.
+    pub(crate) is_beyond_repair: bool,
+}
+
+/// See the module.
+pub(crate) struct ReplicaTable {
+    replicas: Mutex<LocalReplicas>,
+    repairs: Mutex<BTreeMap<ReplicaKey, RepairStatus>>,
+    signals: Arc<Signals>,
+}
+
+struct Signals {
+    /// Notified when a state changes.
+    states: Vec<Notify>,
+    /// Notified when the next check is due earlier than before.
+    checks: Notify,
+    /// Notified when a replica falls asleep.
+    sleeps: Notify,
+}
+
+impl Default for Signals {
+    fn default() -> Self {
+        Self { states: (0..SIGNALS).map(|_| Notify::new()).collect(), checks: Notify::new(), sleeps: Notify::new() }
+    }
+}
+
+impl Signals {
+    fn of(&self, log: LogId) -> &Notify {
+        &self.states[usize::try_from(log.get() % SIGNALS as u64).unwrap_or_default()]
+    }
+}
+
+/// Content of a [`ReplicaTable`].
+#[derive(Default)]
+pub(crate) struct LocalReplicas {
+    active: BTreeMap<LogId, LocalLog>,
+    asleep: BTreeMap<LogId, Sleeper>,
+    /// Sleeping replicas by the time of their next check.
+    checks: BTreeSet<(Duration, LogId)>,
+    /// Sleeping replicas with records, by their size.
+    sizes: BTreeSet<(u64, LogId)>,
+    /// Sleeping replicas whose cursors this node reports in its metrics.
+    pub(crate) with_cursors: BTreeSet<LogId>,
+    views: BTreeMap<LogId, LogView>,
+    /// Replicas that are no founders, and are not known to vote yet. See [`readiness`](super::readiness).
+    pub(crate) joining: BTreeSet<LogId>,
+    /// Replicas that are not known to have caught up since they failed, or since the node started or lost its cluster.
+    pub(crate) returning: BTreeSet<LogId>,
+    /// Replicas of lost groups, which are in neither set. True for those that were joining.
+    pub(crate) lost: BTreeMap<LogId, bool>,
+    sleeps: u64,
+    is_closed: bool,
+    signals: Arc<Signals>,
+}
+
+impl ReplicaTable {
+    pub(crate) fn new() -> Self {
+        let replicas = LocalReplicas::default();
+        Self { signals: Arc::clone(&replicas.signals), replicas: Mutex::new(replicas), repairs: Mutex::default() }
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, LocalReplicas> {
+        self.replicas.lock()
+    }
+
+    /// State of the replica `key`; `None` if it is not assigned to this node.
+    pub(crate) fn state(&self, key: ReplicaKey) -> Option<LogState> {
+        self.lock().state(key)
+    }
+
+    /// Calls `look` now and after each change of the state of `log`, until it returns a value.
+    pub(crate) async fn wait_for<T>(&self, log: LogId, mut look: impl FnMut(Option<LocalLog>) -> Option<T>) -> T {
+        loop {
+            // Receives notifications from here on.
+            let changed = self.signals.of(log).notified();
+            let here = self.lock().get(log);
+            if let Some(value) = look(here) {
+                return value;
+            }
+            changed.await;
+        }
+    }
+
+    /// Waits until fewer than `limit` replicas are active.
+    pub(crate) async fn wait_for_fewer_active(&self, limit: usize) {
+        loop {
+            let slept = self.signals.sleeps.notified();
+            if self.lock().active.len() < limit {
+                return;
+            }
+            slept.await;
+        }
+    }
+
+    /// Waits until a check is scheduled before all others.
+    pub(crate) async fn earlier_check(&self) {
+        self.signals.checks.notified().await;
+    }
+
+    /// Repairs of a replica since the node started.
+    pub(crate) fn repair_status(&self, key: ReplicaKey) -> RepairStatus {
+        self.repairs.lock().get(&key).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn update_repair_status(&self, key: ReplicaKey, change: impl FnOnce(&mut RepairStatus)) {
+        change(self.repairs.lock().entry(key).or_default());
+    }
+
+    /// Counts a restart of a replica that had stopped in this process.
+    pub(crate) fn note_restart(&self, key: ReplicaKey) {
+        self.update_repair_status(key, |status| status.restarts += 1);
+    }
+}
+
+impl LocalReplicas {
+    pub(crate) fn get(&self, log: LogId) -> Option<LocalLog> {
+        let asleep = |sleeper: &Sleeper| LocalLog { replica: sleeper.replica, state: LogState::Asleep(sleeper.sleep) };
+        self.active.get(&log).cloned().or_else(|| self.asleep.get(&log).map(asleep))
+    }
+
+    pub(crate) fn state(&self, key: ReplicaKey) -> Option<LogState> {
+        self.get(key.group).filter(|here| here.replica == key.replica).map(|here| here.state)
+    }
+
+    /// The replicas that do not sleep.
+    pub(crate) fn active(&self) -> &BTreeMap<LogId, LocalLog> {
+        &self.active
+    }
+
+    /// The sleeping replicas, by log.
+    pub(crate) fn sleeping(&self) -> impl ExactSizeIterator<Item = ReplicaKey> {
+        self.asleep.iter().map(|(log, sleeper)| ReplicaKey { group: *log, replica: sleeper.replica })
+    }
+
+    pub(crate) fn sleeper(&mut self, log: LogId) -> Option<&mut Sleeper> {
+        self.asleep.get_mut(&log)
+    }
+
+    /// True if `sleep` of the replica of `log` has not ended.
+    pub(crate) fn still_sleeps(&self, log: LogId, sleep: SleepId) -> bool {
+        self.asleep.get(&log).is_some_and(|sleeper| sleeper.sleep == sleep)
+    }
+
+    /// Gives `key` a state other than [`LogState::Asleep`].
+    pub(crate) fn set(&mut self, key: ReplicaKey, state: LogState) {
+        assert!(!matches!(state, LogState::Asleep(_)), "each sleep gets a new id");
+        self.take(key.group);
+        if !self.is_closed {
+            if matches!(state, LogState::Failed { .. }) {
+                self.mark_returning(key.group);
+            }
+            self.active.insert(key.group, LocalLog { replica: key.replica, state });
+        }
+    }
+
+    /// Begins a sleep of `key`, with a check at the given time. Returns `None` if the node has ended.
+    pub(crate) fn set_asleep(&mut self, key: ReplicaKey, check_at: Duration) -> Option<&mut Sleeper> {
+        self.take(key.group);
+        if !self.is_closed {
+            self.sleeps += 1;
+            let sleep = SleepId(self.sleeps);
+            self.asleep.insert(key.group, Sleeper { replica: key.replica, sleep, ..Sleeper::default() });
+            self.schedule_check(key.group, check_at);
+            self.signals.sleeps.notify_waiters();
+        }
+        self.sleeper(key.group)
+    }
+
+    /// Records that another replica has newer entries. Returns false if `log` does not sleep.
+    pub(crate) fn mark_behind(&mut self, log: LogId, now: Duration) -> bool {
+        let Some(sleeper) = self.sleeper(log) else { return false };
+        sleeper.is_behind = true;
+        self.schedule_check(log, now);
+        // Readers that wait for these entries wake the replica before its turn.
+        self.signals.of(log).notify_waiters();
+        true
+    }
+
+    /// Removes the replica of `log`. If it was absent, so is the one that is added next.
+    pub(crate) fn remove(&mut self, log: LogId) {
+        self.take(log);
+    }
+
+    pub(crate) fn mark_joining(&mut self, log: LogId) {
+        match self.lost.get_mut(&log) {
+            Some(was_joining) => *was_joining = true,
+            None => self.joining.extend([log]),
+        }
+    }
+
+    pub(crate) fn mark_returning(&mut self, log: LogId) {
+        if !self.lost.contains_key(&log) {
+            self.returning.insert(log);
+        }
+    }
+
+    /// Returns false if the replica of `log` was not joining or returning.
+    pub(crate) fn mark_lost(&mut self, log: LogId) -> bool {
+        let was_joining = self.joining.remove(&log);
+        let was_returning = self.returning.remove(&log);
+        if was_joining || was_returning {
+            self.lost.insert(log, was_joining);
+        }
+        was_joining || was_returning
+    }
+
+    pub(crate) fn unmark_lost(&mut self, log: LogId) {
+        let Some(was_joining) = self.lost.remove(&log) else { return };
+        self.returning.insert(log);
+        if was_joining {
+            self.joining.insert(log);
+        }
+        self.schedule_check(log, Duration::ZERO);
+    }
+
+    /// Ends the absence of a replica that was deleted or moved away.
+    pub(crate) fn forget_absence(&mut self, log: LogId) {
+        self.joining.remove(&log);
+        self.returning.remove(&log);
+        self.lost.remove(&log);
+    }
+
+    /// True unless the replica of `log` is known to be a voter.
+    pub(crate) fn is_joining(&self, log: LogId) -> bool {
+        self.joining.contains(&log) || self.lost.get(&log) == Some(&true)
+    }
+
+    fn take(&mut self, log: LogId) {
+        self.active.remove(&log);
+        if let Some(sleeper) = self.asleep.remove(&log) {
+            self.checks.remove(&(sleeper.check_at.unwrap_or_default(), log));
+            self.sizes.remove(&(sleeper.bytes, log));
+            self.with_cursors.remove(&log);
+            self.views.remove(&log);
+        }
+        self.signals.of(log).notify_waiters();
+    }
+
+    /// Removes all replicas for good, and returns the active ones.
+    pub(crate) fn close(&mut self) -> BTreeMap<LogId, LocalLog> {
+        for signal in &self.signals.states {
+            signal.notify_waiters();
+        }
+        let closed = Self { is_closed: true, signals: Arc::clone(&self.signals), ..Self::default() };
+        std::mem::replace(self, closed).active
+    }
+
+    /// Schedules a check of `log` if it sleeps, unless an earlier one is scheduled.
+    pub(crate) fn schedule_check(&mut self, log: LogId, at: Duration) {
+        let sleeper = self.asleep.get_mut(&log).filter(|sleeper| sleeper.check_at.is_none_or(|before| at < before));
+        let Some(sleeper) = sleeper else { return };
+        if let Some(before) = sleeper.check_at.replace(at) {
+            self.checks.remove(&(before, log));
+        }
+        self.checks.insert((at, log));
+        if self.checks.first() == Some(&(at, log)) {
+            self.signals.checks.notify_one();
+        }
+    }
+
+    /// Removes the first check that is due at `now`.
+    ///
+    /// # Errors
+    /// The time until the next one, if there is any.
+    pub(crate) fn take_check(&mut self, now: Duration) -> Result<(ReplicaKey, SleepId), Option<Duration>> {
+        let (at, log) = *self.checks.first().ok_or(None)?;
+        if at > now {
+            return Err(Some(at - now));
+        }
+        self.checks.pop_first();
+        let sleeper = self.asleep.get_mut(&log).expect("only sleeping replicas have checks");
+        sleeper.check_at = None;
+        Ok((ReplicaKey { group: log, replica: sleeper.replica }, sleeper.sleep))
+    }
+
+    /// Time at which the next check is due, or was.
+    pub(crate) fn first_check(&self) -> Option<Duration> {
+        self.checks.first().map(|(at, _)| *at)
+    }
+
+    /// Records the size of a sleeping replica.
+    pub(crate) fn set_size(&mut self, log: LogId, bytes: u64, hold: Option<DiskHold>) {
+        let Some(sleeper) = self.asleep.get_mut(&log) else { return };
+        self.sizes.remove(&(sleeper.bytes, log));
+        if bytes > 0 {
+            self.sizes.insert((bytes, log));
+        }
+        sleeper.bytes = bytes;
+        sleeper.hold = hold.map(Box::new);
+    }
+
+    /// The sleeping replicas with records, the largest first.
+    pub(crate) fn largest_sleeping(&self) -> impl Iterator<Item = (LogId, u64, Option<DiskHold>)> {
+        self.sizes.iter().rev().map(|(bytes, log)| (*log, *bytes, self.asleep[log].hold.as_deref().cloned()))
+    }
+
+    /// The sleeping replicas that have records, with their size in bytes.
+    pub(crate) fn sleeping_sizes(&self) -> impl Iterator<Item = (LogId, u64)> {
+        self.sizes.iter().rev().take_while(|(bytes, _)| *bytes > 0).map(|(bytes, log)| (*log, *bytes))
+    }
+
+    /// Size of the records of all sleeping replicas in bytes.
+    pub(crate) fn sleeping_record_bytes(&self) -> u64 {
+        self.asleep.values().map(|sleeper| sleeper.record_bytes).sum()
+    }
+
+    /// The view of a sleeping replica, if it is in memory.
+    pub(crate) fn cached_view(&self, log: LogId) -> Option<LogView> {
+        self.views.get(&log).cloned()
+    }
+
+    /// Keeps the view of a sleeping replica until it wakes up, or until there are too many.
+    pub(crate) fn cache_view(&mut self, view: LogView) {
+        if self.views.len() >= CACHED_VIEWS {
+            // Metrics read the oldest logs again and again.
+            self.views.pop_last();
+        }
+        self.views.insert(view.key().group, view);
+    }
+}

@@ -1,0 +1,273 @@
+//! Finds the objects that the store has lost, and writes them again.
+//!
+//! A log's *tier* is the part of its archive that is in the object store. The store has the only copy of it.
+//!
+//! Invariant: An object is called lost only if the store has the cluster's identity, and the log's newest archive names
+//! the object after it was missed. If it is missing, a majority of the log's voters lacks it too.
+
+mod watch;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use quipu_formats::peer::StoreClaim;
+use quipu_objects::{KeyId, StoreError};
+use quipu_protocol::{Digest, LogId, NodeId, v1};
+use quipu_raft::group::BarrierError;
+use quipu_state::catalog::StoreId;
+use quipu_state::log::LogReplica;
+
+use crate::archives::{
+    ArchiveError, Archives, LostObject, StoredObject, Witnesses, check_identity, find_missing, find_unreadable,
+};
+use crate::catalog_client::CatalogClient;
+use crate::context::NodeContext;
+use crate::replicas::{LogHandle, Replicas};
+
+/// Number of objects that one call reads, and that one call looks for.
+const READ_PER_CALL: usize = 16;
+const LISTED_PER_CALL: usize = 50_000;
+
+/// Number of objects that are encrypted again at a time.
+const REKEYED_AT_ONCE: usize = 4;
+
+/// Checks and mends the tiers of logs.
+#[derive(derive_new::new)]
+#[new(visibility = "pub(crate)")]
+pub struct Tiers {
+    context: Arc<NodeContext>,
+    catalog: Arc<CatalogClient>,
+    replicas: Arc<Replicas>,
+}
+
+impl Tiers {
+    /// Checks some objects of `log` that end after the offset `from`. If it `reads` them, it also finds damaged ones.
+    ///
+    /// # Errors
+    /// If this node cannot use the store. The call may be repeated.
+    pub async fn check(
+        &self,
+        log: &mut LogHandle,
+        from: u64,
+        reads: bool,
+    ) -> Result<v1::CheckTierResponse, ArchiveError> {
+        let (objects, next) = self.page(log, from, if reads { READ_PER_CALL } else { LISTED_PER_CALL }).await?;
+        let bytes = objects.iter().map(|object| object.bytes).sum();
+        let mut response = v1::CheckTierResponse { next, objects: objects.len() as u64, bytes, ..Default::default() };
+        if objects.is_empty() {
+            return Ok(response);
+        }
+
+        let store = self.archives().store()?;
+        let id = self.archives().known_store().await?;
+        check_identity(store, id).await?;
+        let found =
+            if reads { find_unreadable(store, id, objects).await? } else { find_missing(store, id, objects).await? };
+        for LostObject { object, is_damaged } in self.really_lost(log, found).await? {
+            self.archives().findings().suspect(log.view().key().group, &object.name);
+            let StoredObject { offsets, kept_from, .. } = object;
+            response.lost.push(v1::LostObject { start: offsets.start, kept_from, end: offsets.end, is_damaged });
+        }
+        Ok(response)
+    }
+
+    /// Like a [`check`](Self::check) that reads, but encrypts the objects with the first key before.
+    ///
+    /// # Errors
+    /// Unless all nodes have the same first key. The call may be repeated.
+    pub async fn rekey(&self, log: &mut LogHandle, from: u64) -> Result<v1::CheckTierResponse, ArchiveError> {
+        let (objects, next) = self.page(log, from, READ_PER_CALL).await?;
+        if objects.is_empty() {
+            return Ok(v1::CheckTierResponse::default());
+        }
+        self.prepare_rekey().await?;
+
+        let store = self.archives().store()?;
+        let rekey = |object: StoredObject| async move {
+            if !self.archives().is_own(&object.name) {
+                return self.check_has_first_key(&object).await.map(|()| 0);
+            }
+            match store.rekey(&object.name).await {
+                Ok(is_changed) => Ok(u64::from(is_changed)),
+                // If it is intact after all, it must not keep the former key unnoticed.
+                Err(StoreError::Damaged(name)) => match store.get(&name, object.hash).await {
+                    Err(StoreError::Damaged(_)) => Ok(0),
+                    _ => Err(StoreError::Unavailable(format!("return {name} reliably")).into()),
+                },
+                Err(error) => Err(error.into()),
+            }
+        };
+        let changed: Vec<u64> =
+            stream::iter(objects).map(rekey).buffer_unordered(REKEYED_AT_ONCE).try_collect().await?;
+        let checked = self.check(log, from, true).await?;
+        Ok(v1::CheckTierResponse { next, rekeyed: changed.into_iter().sum(), ..checked })
+    }
+
+    /// Writes the object of `log` that begins at `start` again. Returns false unless `batches` are exactly its content.
+    ///
+    /// # Errors
+    /// If this replica does not lead, or if this node or a majority cannot use the store. The call may be repeated.
+    pub async fn refill(&self, log: &LogReplica, start: u64, batches: Bytes) -> Result<bool, ArchiveError> {
+        // Otherwise the loss could be accepted at the same time.
+        let _only = log.lock_for_pass().ok_or(ArchiveError::Overtaken)?;
+        let _awake = log.activity().keep_awake();
+        log.group().barrier().await.map_err(|_| ArchiveError::Overtaken)?;
+
+        let archives = self.archives();
+        let objects = archives.objects_of(log).await?;
+        let Some(object) = objects.into_iter().find(|object| object.offsets.start == start) else { return Ok(false) };
+        let content = batches.clone();
+        if archives.compute(move || Digest::of(&content)).await? != object.hash {
+            return Ok(false);
+        }
+
+        // The cluster from which this one was recovered may still run, with other keys.
+        if !archives.is_own(&object.name) {
+            Box::pin(archives.replace_object(log, &object.name, batches)).await?;
+            archives.findings().suspect(log.key().group, &object.name);
+            return Ok(true);
+        }
+
+        let witnesses = Witnesses::of(&log.membership());
+        let id = archives.prepare_writes(&witnesses).await?;
+        archives.store()?.put(&object.name, batches).await?;
+        archives.findings().suspect(log.key().group, &object.name);
+        archives.confirm_present(&witnesses, id, &[object.name]).await?;
+        // A new leader has its own lock.
+        log.group().barrier().await.map_err(|_| ArchiveError::Overtaken)?;
+        Ok(true)
+    }
+
+    /// Declares this node's store to be that of the cluster, unless it is that already.
+    ///
+    /// # Errors
+    /// If the store has the identity under a key that this node lacks. Also unless a majority of the nodes shares the
+    /// store, and has this node's key.
+    pub async fn adopt_store(&self) -> Result<(), ArchiveError> {
+        let archives = self.archives();
+        let former = archives.newest_store_id().await?;
+        match archives.check_store().await {
+            Ok(()) if former.is_some() => return Ok(()),
+            Ok(()) | Err(ArchiveError::OtherStore(_) | ArchiveError::DamagedIdentity(_)) => {}
+            Err(ArchiveError::Store(error @ (StoreError::NoKey(_) | StoreError::WrongKey(_)))) => {
+                return Err(ArchiveError::Refused(format!(
+                    "the store is the cluster's, and only a key is missing: {error}"
+                )));
+            }
+            Err(error) => return Err(error),
+        }
+        archives.establish_identity(&Witnesses::Majorities(vec![self.nodes()]), former).await?;
+        archives.findings().set_store_problem(None);
+        Ok(())
+    }
+
+    /// Gives the store a new identity under the first key, if it has one. That is the last step of a change of the key:
+    /// it shows that no node has encrypted an outdated copy of the store instead.
+    ///
+    /// # Errors
+    /// Unless all nodes have the same first key, and share the store.
+    pub async fn rekey_identity(&self) -> Result<(), ArchiveError> {
+        if self.archives().newest_store_id().await?.is_none() {
+            return Ok(());
+        }
+        let former = self.prepare_rekey().await?;
+        self.archives().establish_identity(&Witnesses::All(self.nodes()), Some(former)).await.map(drop)
+    }
+
+    /// Checks that all nodes can read the store, and have the same first key.
+    async fn prepare_rekey(&self) -> Result<StoreId, ArchiveError> {
+        if self.archives().store()?.key() == KeyId::PLAIN {
+            return Err(ArchiveError::Refused("there is no key: set archive.key_file on all nodes".to_owned()));
+        }
+        self.archives().prepare_writes(&Witnesses::All(self.nodes())).await
+    }
+
+    /// Fails if an object of the cluster from which this one was recovered has another key. That cluster may still run.
+    async fn check_has_first_key(&self, object: &StoredObject) -> Result<(), ArchiveError> {
+        if !self.archives().store()?.needs_rekey(&object.name).await? {
+            return Ok(());
+        }
+        Err(ArchiveError::Refused(format!(
+            "{} belongs to the cluster from which this one was recovered, and keeps its key. Keep that key until these \
+             records are trimmed, or restore the log from a backup",
+            object.name
+        )))
+    }
+
+    /// At most `count` objects of `log` that end after `from`, and the `from` of those after them.
+    async fn page(
+        &self,
+        log: &LogHandle,
+        from: u64,
+        count: usize,
+    ) -> Result<(Vec<StoredObject>, Option<u64>), ArchiveError> {
+        let mut objects = self.archives().objects_of(log.view()).await?;
+        objects.retain(|object| object.offsets.end > from);
+        let next = (objects.len() > count).then(|| objects[count - 1].offsets.end);
+        objects.truncate(count);
+        Ok((objects, next))
+    }
+
+    /// Keeps those of the objects that were just `found` which no pass has replaced. Fails if other nodes have one.
+    async fn really_lost(
+        &self,
+        log: &mut LogHandle,
+        mut found: Vec<LostObject>,
+    ) -> Result<Vec<LostObject>, ArchiveError> {
+        if found.is_empty() {
+            return Ok(found);
+        }
+        let confirmed = log.confirm_newest().await;
+        let names = self.names_in(log).await?;
+        found.retain(|lost| names.contains(&lost.object.name));
+        match confirmed {
+            Ok(()) => {}
+            // A follower may have all records, and still miss the newest trim or pass.
+            Err(BarrierError::NotLeader { leader: Some((_, leader)) }) => {
+                let names: Vec<String> = found.iter().map(|lost| lost.object.name.clone()).collect();
+                let named = self.archives().confirm_named(leader, log.view().key().group, &names).await;
+                named.map_err(|_| ArchiveError::Overtaken)?;
+            }
+            Err(_) => return Err(ArchiveError::Overtaken),
+        }
+
+        let missing: Vec<String> =
+            found.iter().filter(|lost| !lost.is_damaged).map(|lost| lost.object.name.clone()).collect();
+        if !missing.is_empty() {
+            let witnesses = Witnesses::of(&log.view().membership());
+            let id = self.archives().known_store().await?;
+            self.archives().confirm_absent(&witnesses, id, &missing).await?;
+        }
+        Ok(found)
+    }
+
+    /// The names of the objects that the local replica has now.
+    async fn names_in(&self, log: &mut LogHandle) -> Result<BTreeSet<String>, ArchiveError> {
+        log.renew().await;
+        let objects = self.archives().objects_of(log.view()).await?;
+        Ok(objects.into_iter().map(|object| object.name).collect())
+    }
+
+    /// Succeeds if the `claim` of a peer is true for this node.
+    pub(crate) async fn check_claim(&self, claim: &StoreClaim) -> Result<(), ArchiveError> {
+        self.archives().check_claim(claim).await?;
+        if claim.named.is_empty() {
+            return Ok(());
+        }
+        let opened = LogHandle::open(&self.replicas, LogId::new(claim.log)).await;
+        let mut log = opened.map_err(|_| ArchiveError::Overtaken)?;
+        log.confirm_newest().await.map_err(|_| ArchiveError::Overtaken)?;
+        let names = self.names_in(&mut log).await?;
+        if claim.named.iter().all(|name| names.contains(name)) { Ok(()) } else { Err(ArchiveError::Overtaken) }
+    }
+
+    fn nodes(&self) -> BTreeSet<NodeId> {
+        self.catalog.view(|catalog| catalog.nodes().keys().copied().collect()).unwrap_or_default()
+    }
+
+    fn archives(&self) -> &Arc<Archives> {
+        self.replicas.archives()
+    }
+}

@@ -1,0 +1,171 @@
+//! Looks for lost objects in the background, on each node for its own replicas.
+//!
+//! Each round reads the identity of the store. Then it compares listings with the archives of some logs:
+//!
+//! - of all that have a tier, after the node's start or a new identity, and then every hour;
+//! - of those with an object that a read or a check could not get;
+//! - of those with a known loss or obstacle, which may have ended.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quipu_objects::StoreError;
+use quipu_protocol::{LogId, point};
+use quipu_state::catalog::{Catalog, StoreId};
+
+use super::Tiers;
+use crate::archives::{ArchiveError, LostObject, Obstacle, find_missing, find_unreadable, ranges_of};
+use crate::replicas::LogHandle;
+
+/// Time between two searches of all logs.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(3_600);
+
+/// Longest pause between two rounds, without and with a known problem.
+const QUIET_INTERVAL: Duration = Duration::from_secs(30);
+const ALERT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Shortest pause between two rounds, however many reads fail.
+const MIN_PAUSE: Duration = Duration::from_millis(200);
+
+/// After the searches for known losses, there are none for so many times as long.
+const REST_PER_SEARCH: u32 = 10;
+
+/// The searches that are to come.
+#[derive(Default)]
+struct Schedule {
+    /// Logs that wait for their search.
+    due: BTreeSet<LogId>,
+    /// Identity of the store at the last search of all logs.
+    store: Option<StoreId>,
+    next_of_all: Duration,
+    next_of_known: Duration,
+}
+
+impl Tiers {
+    pub(crate) async fn watch(self) {
+        let clock = self.context.clock();
+        let findings = self.archives().findings();
+        let mut schedule = Schedule::default();
+        loop {
+            clock.sleep(MIN_PAUSE).await;
+            let is_in_use = self.archives().store_id().is_some();
+            if is_in_use {
+                let problem = Box::pin(self.round(&mut schedule)).await.err().map(|error| error.to_string());
+                if findings.set_store_problem(problem.clone())
+                    && let Some(problem) = problem
+                {
+                    tracing::warn!(problem, "cannot use the object store");
+                }
+            }
+            let has_problem = findings.store_problem().is_some() || !findings.lost_ranges().is_empty();
+            let is_quiet = is_in_use && !has_problem && schedule.due.is_empty();
+            let _ = clock.timeout(if is_quiet { QUIET_INTERVAL } else { ALERT_INTERVAL }, findings.suspicion()).await;
+        }
+    }
+
+    /// Fails if the store cannot be used.
+    async fn round(&self, schedule: &mut Schedule) -> Result<(), ArchiveError> {
+        let clock = self.context.clock();
+        let findings = self.archives().findings();
+        self.archives().check_store().await?;
+        findings.set_store_problem(None);
+        self.search_suspects().await;
+
+        let began = clock.monotonic();
+        if began >= schedule.next_of_known {
+            for (log, suspects) in findings.troubled_logs() {
+                self.try_search(log, &suspects).await;
+            }
+            let ended = clock.monotonic();
+            schedule.next_of_known = ended + ended.saturating_sub(began) * REST_PER_SEARCH;
+        }
+
+        let store = self.archives().store_id();
+        if began >= schedule.next_of_all || store != schedule.store {
+            schedule.due.extend(self.catalog.view(logs_with_tiers).unwrap_or_default());
+            schedule.store = store;
+            schedule.next_of_all = began + SEARCH_INTERVAL;
+        }
+        for log in schedule.due.clone() {
+            if self.try_search(log, &BTreeSet::new()).await {
+                schedule.due.remove(&log);
+            }
+            // Readers wait for these.
+            self.search_suspects().await;
+        }
+        Ok(())
+    }
+
+    async fn search_suspects(&self) {
+        for (log, names) in self.archives().findings().take_suspects() {
+            self.try_search(log, &names).await;
+        }
+    }
+
+    /// Returns false if the search has to be repeated.
+    async fn try_search(&self, log: LogId, suspects: &BTreeSet<String>) -> bool {
+        match Box::pin(self.search(log, suspects)).await {
+            Ok(()) => true,
+            Err(error @ (ArchiveError::Unconfirmed(_) | ArchiveError::Store(StoreError::WrongKey(_)))) => {
+                let obstacle = Obstacle { reason: error.to_string(), suspects: suspects.clone() };
+                self.archives().findings().set_obstacle(log, obstacle);
+                true
+            }
+            Err(error) => {
+                tracing::debug!(%log, %error, "cannot search for lost objects");
+                false
+            }
+        }
+    }
+
+    /// Lists the objects of a log, reads the `suspects` and the first damaged one, and records which are lost.
+    async fn search(&self, id: LogId, suspects: &BTreeSet<String>) -> Result<(), ArchiveError> {
+        let archives = self.archives();
+        let findings = self.archives().findings();
+        let node = self.context.config().node;
+        if self.catalog.log(id).is_none_or(|log| log.replica_on(node).is_none()) {
+            findings.set_lost_objects(id, Vec::new());
+            return Ok(());
+        }
+        let mut log = LogHandle::open(&self.replicas, id).await.map_err(|_| ArchiveError::Overtaken)?;
+        let objects = archives.objects_of(log.view()).await?;
+        let known = findings.lost_objects(id);
+        let known_names: BTreeSet<&String> = known.iter().map(|lost| &lost.object.name).collect();
+        let damaged: BTreeSet<&String> =
+            known.iter().filter(|lost| lost.is_damaged).map(|lost| &lost.object.name).collect();
+
+        let store = archives.store()?;
+        let store_id = archives.known_store().await?;
+        let mut lost = find_missing(store, store_id, objects.clone()).await?;
+        let missing: BTreeSet<String> = lost.iter().map(|lost| lost.object.name.clone()).collect();
+        // The other damaged objects stay lost until the first one is mended, so that a search reads little.
+        let mut is_one_confirmed = false;
+        for object in objects.into_iter().filter(|object| !missing.contains(&object.name)) {
+            let is_damaged = damaged.contains(&object.name);
+            let is_suspected = suspects.contains(&object.name);
+            if is_damaged && is_one_confirmed && !is_suspected {
+                lost.push(LostObject { object, is_damaged });
+            } else if is_damaged || is_suspected {
+                let unreadable = find_unreadable(store, store_id, vec![object]).await?;
+                is_one_confirmed |= !unreadable.is_empty();
+                lost.extend(unreadable);
+            }
+        }
+        lost.sort_by_key(|lost| lost.object.offsets.start);
+
+        if lost.iter().any(|lost| !known_names.contains(&lost.object.name)) {
+            lost = self.really_lost(&mut log, lost).await?;
+            for offsets in ranges_of(&lost) {
+                point!("object-found-lost");
+                tracing::error!(log = self.catalog.log_name(id), %offsets, "the object store has lost records");
+            }
+        }
+        findings.set_lost_objects(id, lost);
+        Ok(())
+    }
+}
+
+fn logs_with_tiers(catalog: &Catalog) -> Vec<LogId> {
+    let logs = catalog.logs().iter().filter(|(_, log)| log.may_have_objects());
+    logs.map(|(id, _)| *id).collect()
+}

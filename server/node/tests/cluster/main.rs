@@ -1,0 +1,24 @@
+//! Clusters of whole nodes in one process: created, restarted, and with lost disks.
+#![forbid(unsafe_code)]
+
+mod bootstrap;
+mod clocks;
+mod cluster;
+mod coordinators;
+mod cut_links;
+mod damage;
+mod deletion;
+#[path = "../../../../raft/tests/replicas/environment.rs"]
+mod environment;
+mod failing_kv;
+mod failover;
+mod large;
+mod locations;
+mod lost_disks;
+mod metadata;
+mod network;
+mod old_copies;
+mod sleep;
+mod slow_disks;
+mod space;
+mod staleness;

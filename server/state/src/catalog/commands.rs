@@ -1,0 +1,133 @@
+//! Constructors of the catalog's commands.
+
+use bytes::Bytes;
+use prost::Message;
+use quipu_formats::stored::catalog_command::Command;
+use quipu_formats::{peer, stored};
+use quipu_protocol::v1::NodePhase;
+use quipu_protocol::{ClusterId, LogAlteration, LogConfig, LogId, LogName, NodeId, ReplicaId, Timestamp, UserName};
+use quipu_raft::machine::RULES;
+
+/// Bootstraps the cluster. Only the first such command has an effect.
+pub fn bootstrap(cluster: ClusterId, founders: Vec<stored::Node>) -> Command {
+    Command::BootstrapCluster(stored::BootstrapCluster { cluster_id: cluster.get(), nodes: founders })
+}
+
+/// Registers the start of a node, with its disk and its address.
+pub fn register(from: &peer::Introduction) -> Command {
+    Command::RegisterNode(stored::RegisterNode {
+        id: from.node,
+        address: from.address.clone(),
+        incarnation: from.incarnation,
+        boot_count: from.boot_count,
+        boot: from.boot,
+        zone: from.zone.clone(),
+        kafka_address: from.kafka_address.clone(),
+        replaces_disk: from.replaces_disk,
+    })
+}
+
+/// Creates a log, preferably on nodes that are `reachable`.
+pub fn create_log(name: &LogName, config: LogConfig, reachable: impl IntoIterator<Item = NodeId>) -> Command {
+    create_log_of(None, name, config, reachable)
+}
+
+/// Like [`create_log`]. The log counts against the quota of `owner`.
+pub fn create_log_of(
+    owner: Option<&UserName>,
+    name: &LogName,
+    config: LogConfig,
+    reachable: impl IntoIterator<Item = NodeId>,
+) -> Command {
+    Command::CreateLog(stored::CreateLog {
+        owner: owner.map(UserName::to_string).unwrap_or_default(),
+        name: name.as_str().to_owned(),
+        config: Some(config),
+        reachable: reachable.into_iter().map(NodeId::get).collect(),
+    })
+}
+
+/// Changes the configuration of the log `log`.
+pub fn alter_log(log: LogId, change: LogAlteration) -> Command {
+    Command::AlterLog(stored::AlterLog { log: log.get(), change: Some(change) })
+}
+
+/// Deletes the log `log`, which has this name.
+pub fn delete_log(log: LogId, name: &LogName) -> Command {
+    Command::DeleteLog(stored::DeleteLog { log: log.get(), name: name.as_str().to_owned() })
+}
+
+/// Allots `count` producer ids.
+pub fn allocate_producers(count: u32) -> Command {
+    Command::AllocateProducers(stored::AllocateProducers { count })
+}
+
+/// Replaces a permanently damaged replica by a new one.
+pub fn replace_replica(log: LogId, replica: ReplicaId) -> Command {
+    Command::ReplaceReplica(stored::ReplaceReplica { log: log.get(), replica: replica.get() })
+}
+
+/// Creates the coordinators, unless they exist, preferably on nodes that are `reachable`.
+pub fn create_coordinators(reachable: impl IntoIterator<Item = NodeId>) -> Command {
+    let reachable = reachable.into_iter().map(NodeId::get).collect();
+    Command::CreateCoordinators(stored::CreateCoordinators { reachable })
+}
+
+/// Puts `node` into a `phase`. Its replicas and its vote go to nodes that are `reachable`, first to its `successor`.
+pub fn change_node(
+    node: NodeId,
+    phase: NodePhase,
+    successor: Option<NodeId>,
+    reachable: impl IntoIterator<Item = NodeId>,
+) -> Command {
+    Command::ChangeNode(stored::ChangeNode {
+        node: node.get(),
+        phase: phase.into(),
+        successor: successor.map_or(0, NodeId::get),
+        reachable: reachable.into_iter().map(NodeId::get).collect(),
+    })
+}
+
+/// Reports that `node` has left the catalog's voters.
+pub fn finish_drain(node: NodeId) -> Command {
+    Command::FinishDrain(stored::FinishDrain { node: node.get() })
+}
+
+/// Takes the replica of `log` from one node, gives it one on another, or both. It has so many `bytes`.
+pub fn begin_move(log: LogId, from: Option<NodeId>, to: Option<NodeId>, bytes: u64) -> Command {
+    let [from, to] = [from, to].map(|node| node.map_or(0, NodeId::get));
+    Command::BeginMove(stored::BeginMove { log: log.get(), from, to, bytes, ..Default::default() })
+}
+
+/// Gives `log`, which has one replica, two more at once. See [`Move::companion`](super::Move::companion).
+pub fn add_two_replicas(log: LogId, nodes: [NodeId; 2], bytes: u64) -> Command {
+    let [to, companion] = nodes.map(NodeId::get);
+    Command::BeginMove(stored::BeginMove { log: log.get(), to, companion, bytes, ..Default::default() })
+}
+
+/// Like [`begin_move`], for a place that an operator has chosen.
+pub fn move_by_operator(log: LogId, from: NodeId, to: NodeId, bytes: u64) -> Command {
+    Command::BeginMove(stored::BeginMove {
+        log: log.get(),
+        from: from.get(),
+        to: to.get(),
+        bytes,
+        by_operator: true,
+        companion: 0,
+    })
+}
+
+/// Reverses the move of `log`, if it has this `revision`.
+pub fn cancel_move(log: LogId, revision: u64) -> Command {
+    Command::CancelMove(stored::MoveRevision { log: log.get(), revision })
+}
+
+/// Reports that `log` has the voters that this `revision` of its move asks for.
+pub fn finish_move(log: LogId, revision: u64) -> Command {
+    Command::FinishMove(stored::MoveRevision { log: log.get(), revision })
+}
+
+/// Encodes a command with the time of the proposing leader's clock.
+pub fn encode(stamp: Timestamp, command: Command) -> Bytes {
+    stored::CatalogCommand { stamp: stamp.get(), command: Some(command), rules: RULES }.encode_to_vec().into()
+}

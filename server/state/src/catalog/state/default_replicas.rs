@@ -1,0 +1,68 @@
+//! Logs whose number of replicas nobody has chosen. They begin with as many as the cluster can have, and grow with it.
+
+use std::collections::BTreeSet;
+
+use quipu_protocol::v1::NodePhase;
+use quipu_protocol::{LogId, NodeId};
+
+use super::{Catalog, CatalogLog};
+use crate::catalog::DEFAULT_REPLICAS;
+use crate::catalog::changes::Affected;
+
+impl CatalogLog {
+    pub(super) fn replicas_will_grow(&self) -> bool {
+        self.has_default_replicas && self.config.replicas < Some(DEFAULT_REPLICAS)
+    }
+}
+
+impl Catalog {
+    /// Returns the number of logs that are growing, and still have their only replica on another node than `node`. That
+    /// is 0 if `node` takes no replicas.
+    pub fn single_copies_elsewhere(&self, node: NodeId) -> usize {
+        if self.nodes.get(&node).is_none_or(|node| node.phase != NodePhase::Active) {
+            return 0;
+        }
+        let is_single_elsewhere = |log: &CatalogLog| {
+            let mut nodes = log.established();
+            nodes.next().is_some_and(|only| only != node) && nodes.next().is_none()
+        };
+        let grown = self.logs.values().filter(|log| log.has_default_replicas && !log.replicas_will_grow());
+        grown.filter(|log| is_single_elsewhere(log)).count()
+    }
+
+    pub(super) fn has_default_replicas(&self, log: LogId) -> bool {
+        self.logs.get(&log).is_some_and(|log| log.has_default_replicas)
+    }
+
+    /// Records whether the number of replicas of `logs` was left open. Returns true if that is a change.
+    pub(super) fn set_default_replicas(&mut self, logs: &[LogId], is_default: bool) -> bool {
+        let mut has_changed = false;
+        for id in logs {
+            // An internal log follows the voters of the catalog.
+            if let Some(log) = self.logs.get_mut(id).filter(|log| !log.is_internal()) {
+                has_changed |= std::mem::replace(&mut log.has_default_replicas, is_default) != is_default;
+            }
+        }
+        has_changed
+    }
+
+    /// Raises these logs to the default, if the cluster has enough active nodes. The planner then adds their replicas.
+    ///
+    /// None grows from one replica to two: the failure of either node would then stop it.
+    pub(super) fn grow_default_replicas(&mut self) {
+        if self.active_nodes().count() < DEFAULT_REPLICAS as usize {
+            return;
+        }
+        let mut grown = BTreeSet::new();
+        for (id, log) in &mut self.logs {
+            if log.replicas_will_grow() {
+                log.config.replicas = Some(DEFAULT_REPLICAS);
+                grown.insert(*id);
+            }
+        }
+        if !grown.is_empty() {
+            self.topics.set_replicas(&grown, DEFAULT_REPLICAS);
+            self.changed(Affected::All);
+        }
+    }
+}

@@ -1,0 +1,280 @@
+//! Moves of replicas between nodes.
+//!
+//! ```text
+//!                  BeginMove                       FinishMove
+//!   wanted: A B C ──────────▶ A B C D, from C to D ──────────▶ A B D
+//!                                   │ CancelMove
+//!                                   ▼
+//!                             A B C D, from D to C ──────────▶ A B C
+//! ```
+//!
+//! Both replicas run for as long as the move lasts. The group's leader finishes it, once its voters are
+//! the wanted replicas without the one that leaves. Only then are that replica's data removed.
+//!
+//! # Invariant
+//! A report counts only for the revision that it names. So a report from before a cancellation removes
+//! no replica.
+
+use quipu_formats::stored;
+use quipu_protocol::{ApiError, LogId, NodeId, ReplicaId, Timestamp};
+
+use crate::catalog::changes::Affected;
+use crate::catalog::{Catalog, CatalogLog, MAX_MOVES, Place};
+
+/// A replica that is moved, added or dropped.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Move {
+    /// Version of the catalog that has begun or reversed it.
+    pub revision: u64,
+    /// Node that loses its replica.
+    pub from: Option<NodeId>,
+    /// Node that gets one.
+    pub to: Option<NodeId>,
+    /// Second node that gets one, or loses it after a cancellation. A log grows from one replica to three in one
+    /// move: with two voters, the loss of either disk would end it.
+    pub companion: Option<NodeId>,
+    /// True if it reverses another move.
+    pub is_cancelled: bool,
+    /// Size of the log at its beginning, in bytes.
+    pub bytes: u64,
+    /// Time of its beginning.
+    pub began_at: Timestamp,
+    /// Last replica that it has created; 0 for none.
+    pub last_replica: ReplicaId,
+}
+
+impl CatalogLog {
+    /// The replicas that should vote once its move has ended.
+    pub fn staying(&self) -> impl Iterator<Item = Place> {
+        let leaving = self.moving.as_ref().map(|moving| moving.leaving()).unwrap_or_default();
+        self.wanted.iter().copied().filter(move |place| !leaving.contains(&Some(place.node)))
+    }
+
+    /// The nodes that had it before its move, or before the move that was cancelled.
+    pub fn established(&self) -> impl Iterator<Item = NodeId> {
+        let new = self.moving.as_ref().and_then(|moving| if moving.is_cancelled { moving.from } else { moving.to });
+        let companion = self.moving.as_ref().and_then(|moving| moving.companion);
+        self.wanted.iter().map(|place| place.node).filter(move |node| ![new, companion].contains(&Some(*node)))
+    }
+
+    fn position_of(&self, node: NodeId) -> Option<usize> {
+        self.wanted.iter().position(|place| place.node == node)
+    }
+
+    /// True if a move creates its replica on `node`. No other replica depends on that one yet. False for its
+    /// replacement, since it may have become a voter before it was lost.
+    pub fn is_arriving_at(&self, node: NodeId) -> bool {
+        self.moving.as_ref().is_some_and(|moving| {
+            moving.targets().any(|target| target == node) && self.replica_on(node) <= Some(moving.last_replica)
+        })
+    }
+}
+
+impl Catalog {
+    /// The moves in progress.
+    pub fn moves(&self) -> impl Iterator<Item = (LogId, &Move)> {
+        self.moving.iter().filter_map(|id| Some((*id, self.logs.get(id)?.moving.as_deref()?)))
+    }
+
+    /// Number of replicas that `log` should have when it does not move.
+    pub fn replicas_due(&self, log: &CatalogLog) -> usize {
+        if log.is_internal() { self.voters().count() } else { log.config.replicas.unwrap_or_default() as usize }
+    }
+
+    /// True if `log` has one replica, and should have three or more.
+    pub fn needs_two_more(&self, log: &CatalogLog) -> bool {
+        log.wanted.len() == 1 && self.replicas_due(log) >= 3
+    }
+
+    /// Returns false if the move is in progress or done already.
+    pub(super) fn begin_move(&mut self, request: &stored::BeginMove, now: Timestamp) -> Result<bool, ApiError> {
+        let id = LogId::new(request.log);
+        let from = node_or_none(request.from);
+        let to = node_or_none(request.to);
+        if !self.check_move(id, from, to)? {
+            return Ok(false);
+        }
+        let companion = node_or_none(request.companion);
+        if companion.is_some() {
+            self.check_move(id, None, companion)?;
+            if from.is_some() || companion == to || !self.needs_two_more(&self.logs[&id]) {
+                return Err(ApiError::invalid_argument("companion", "expected two nodes for a log with one replica"));
+            }
+        }
+        if request.by_operator {
+            self.hand_placed.insert(id);
+        }
+        let arriving: Vec<_> =
+            to.into_iter().chain(companion).map(|node| Place { replica: self.next_replica(), node }).collect();
+        self.changed(Affected::One(id));
+        let moving = Move {
+            revision: self.version,
+            from,
+            to,
+            companion,
+            is_cancelled: false,
+            bytes: request.bytes,
+            began_at: now,
+            last_replica: arriving.last().map(|place| place.replica).unwrap_or_default(),
+        };
+        self.change_places(id, |log| {
+            log.wanted.extend(arriving);
+            log.moving = Some(Box::new(moving));
+        });
+        Ok(true)
+    }
+
+    /// Returns true if the move can begin, and false if it is in progress or done already.
+    pub fn check_move(&self, id: LogId, from: Option<NodeId>, to: Option<NodeId>) -> Result<bool, ApiError> {
+        let log = self.logs.get(&id).ok_or_else(|| ApiError::unknown_log(&format!("with id {id}")))?;
+        let name = self.group_name(id);
+        let refuse = |field, reason: String| Err(ApiError::invalid_argument(field, reason));
+        let has_replica = |node: &NodeId| log.replica_on(*node).is_some();
+        let nodes = || log.wanted.iter().map(|place| place.node.to_string()).collect::<Vec<_>>().join(", ");
+        match &log.moving {
+            Some(moving) if (moving.from, moving.to) == (from, to) => return Ok(false),
+            Some(_) => return refuse("log", format!("{name} is being moved: wait for that move, or cancel it")),
+            None if to.is_some_and(|to| has_replica(&to)) && from.is_some_and(|from| !has_replica(&from)) => {
+                return Ok(false);
+            }
+            None => {}
+        }
+        if let Some(from) = from.filter(|from| !has_replica(from)) {
+            return refuse("from", format!("node {from} has no replica of {name}: its nodes are {}", nodes()));
+        }
+        if let Some(to) = to {
+            self.check_active("to", to)?;
+            if has_replica(&to) {
+                return refuse("to", format!("node {to} has a replica of {name} already: its nodes are {}", nodes()));
+            }
+        }
+        let due = self.replicas_due(log);
+        let fits = match (from, to) {
+            (Some(_), Some(_)) => true,
+            (Some(_), None) => log.wanted.len() > due.max(1),
+            (None, Some(_)) => log.wanted.len() < due,
+            (None, None) => false,
+        };
+        if !fits {
+            return refuse("log", format!("{name} has {} replicas, and should have {due}", log.wanted.len()));
+        }
+        if self.moving.len() >= MAX_MOVES {
+            return Err(ApiError::too_large("max_moves", MAX_MOVES as u64, MAX_MOVES as u64 + 1));
+        }
+        Ok(true)
+    }
+
+    /// Reverses a move. Returns false if there is no such move.
+    pub(super) fn cancel_move(&mut self, named: &stored::MoveRevision) -> bool {
+        let Some((id, moving)) = self.named_move(named) else { return false };
+        self.changed(Affected::One(id));
+        self.hand_placed.insert(id);
+        let Move { from, to, is_cancelled, .. } = moving;
+        let reversed = Move { revision: self.version, from: to, to: from, is_cancelled: !is_cancelled, ..moving };
+        self.change_places(id, |log| log.moving = Some(Box::new(reversed)));
+        true
+    }
+
+    /// Returns false if there is no such move.
+    pub(super) fn finish_move(&mut self, named: &stored::MoveRevision) -> bool {
+        let Some((id, moving)) = self.named_move(named) else { return false };
+        for node in moving.leaving() {
+            self.end_move(id, node);
+        }
+        self.changed(Affected::One(id));
+        true
+    }
+
+    /// Ends the move of `id`, and drops its replica on `node`.
+    pub(super) fn end_move(&mut self, id: LogId, node: Option<NodeId>) {
+        self.change_places(id, |log| {
+            // The new replica takes the position of the old one, so that the leaders stay spread as they were.
+            let to = log.moving.take().filter(|moving| !moving.is_cancelled).and_then(|moving| moving.to);
+            if let [Some(old), Some(new)] = [node, to].map(|node| log.position_of(node?)) {
+                log.wanted.swap(old, new);
+            }
+            log.wanted.retain(|place| Some(place.node) != node);
+            if log.is_internal() {
+                log.config.replicas = u32::try_from(log.wanted.len()).ok();
+            }
+        });
+    }
+
+    /// Returns false if the node is the preferred leader already, or has no replica.
+    pub(super) fn prefer_leader(&mut self, request: &stored::PreferLeader) -> bool {
+        let id = LogId::new(request.log);
+        let position = self.logs.get(&id).and_then(|log| log.position_of(NodeId::new(request.node)));
+        let Some(position @ 1..) = position else { return false };
+        if request.by_operator {
+            self.hand_placed.insert(id);
+        }
+        self.change_places(id, |log| log.wanted.swap(0, position));
+        self.changed(Affected::One(id));
+        true
+    }
+
+    fn named_move(&self, named: &stored::MoveRevision) -> Option<(LogId, Move)> {
+        let id = LogId::new(named.log);
+        let moving = self.logs.get(&id)?.moving.as_deref().filter(|moving| moving.revision == named.revision)?;
+        Some((id, moving.clone()))
+    }
+
+    /// Changes the places of a log, and what is derived from them.
+    fn change_places(&mut self, id: LogId, change: impl FnOnce(&mut CatalogLog)) {
+        let Some(log) = self.logs.get_mut(&id) else { return };
+        self.loads.remove(log);
+        change(log);
+        self.loads.add(log);
+        match log.moving {
+            Some(_) => self.moving.insert(id),
+            None => self.moving.remove(&id),
+        };
+    }
+}
+
+impl Move {
+    /// The nodes to which it copies the log. A cancelled move has none.
+    pub fn targets(&self) -> impl Iterator<Item = NodeId> {
+        self.to.into_iter().chain(self.companion).filter(|_| !self.is_cancelled)
+    }
+
+    /// The nodes that lose their replicas.
+    pub fn leaving(&self) -> [Option<NodeId>; 2] {
+        [self.from, self.companion.filter(|_| self.is_cancelled)]
+    }
+
+    pub(super) fn to_stored(&self) -> stored::Move {
+        let Self { revision, from, to, companion, is_cancelled, bytes, began_at, last_replica } = *self;
+        let [from, to, companion] = [from, to, companion].map(|node| node.map_or(0, NodeId::get));
+        stored::Move {
+            revision,
+            from,
+            to,
+            companion,
+            is_cancelled,
+            bytes,
+            began_at: began_at.get(),
+            last_replica: last_replica.get(),
+        }
+    }
+
+    pub(super) fn from_stored(moving: stored::Move) -> Self {
+        let stored::Move { revision, from, to, companion, is_cancelled, bytes, began_at, last_replica } = moving;
+        let [from, to, companion] = [from, to, companion].map(node_or_none);
+        Self {
+            revision,
+            from,
+            to,
+            companion,
+            is_cancelled,
+            bytes,
+            began_at: Timestamp::new(began_at),
+            last_replica: ReplicaId::new(last_replica),
+        }
+    }
+}
+
+/// The node with this number; `None` for 0.
+pub(super) fn node_or_none(number: u64) -> Option<NodeId> {
+    (number != 0).then(|| NodeId::new(number))
+}

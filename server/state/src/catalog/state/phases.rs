@@ -1,0 +1,195 @@
+//! Nodes that are drained and removed, and the voters of the catalog that follow from that.
+//!
+//! ```text
+//!   active ──▶ draining ──▶ drained
+//!      │           │           │
+//!      └───────────┴───────────┴──▶ removing ──▶ removed: its disks are refused for good
+//! ```
+//!
+//! Any node that has not been removed can become active again. A drain ends when the node has no
+//! replica, and the catalog's leader reports that it does not vote any more.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quipu_formats::stored;
+use quipu_protocol::v1::NodePhase;
+use quipu_protocol::{ApiError, Incarnation, NodeId};
+
+use super::moves::node_or_none;
+use crate::catalog::changes::Affected;
+use crate::catalog::{Catalog, CatalogNode, MAX_NODES, catalog_voters};
+
+/// Number of logs that a refusal names.
+const NAMED_LOGS: usize = 10;
+
+impl CatalogNode {
+    /// True if the node may get replicas.
+    pub fn is_active(&self) -> bool {
+        self.phase == NodePhase::Active
+    }
+
+    /// True if the planner may give it replicas.
+    pub fn is_usable(&self) -> bool {
+        self.is_active() && !self.is_dead && !self.lacks_disk()
+    }
+}
+
+impl Catalog {
+    /// The nodes that may get replicas.
+    pub fn active_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.iter().filter(|(_, node)| node.is_active()).map(|(id, _)| *id)
+    }
+
+    /// Disks of removed nodes. The number of such a node may be in use again, with another disk.
+    pub fn removed(&self) -> &BTreeMap<NodeId, BTreeSet<Incarnation>> {
+        &self.removed
+    }
+
+    /// True if this is a disk of a removed `node`.
+    pub fn has_removed(&self, node: NodeId, disk: Incarnation) -> bool {
+        self.removed.get(&node).is_some_and(|disks| disks.contains(&disk))
+    }
+
+    /// Nodes that are being drained, and should have neither a replica nor a vote any more.
+    pub fn emptied_nodes(&self) -> impl Iterator<Item = NodeId> {
+        let leaving =
+            self.nodes.iter().filter(|(_, node)| matches!(node.phase, NodePhase::Draining | NodePhase::Removing));
+        leaving.filter(|(id, node)| !node.catalog_voter && self.replicas_on(**id) == 0).map(|(id, _)| *id)
+    }
+
+    /// The node `id`. The error names the request's `field`.
+    pub fn node_named(&self, field: &str, id: NodeId) -> Result<&CatalogNode, ApiError> {
+        self.nodes.get(&id).ok_or_else(|| {
+            let nodes: Vec<String> = self.nodes.keys().map(ToString::to_string).collect();
+            ApiError::invalid_argument(field, format!("there is no node {id}: the nodes are {}", nodes.join(", ")))
+        })
+    }
+
+    pub(super) fn check_active(&self, field: &str, id: NodeId) -> Result<(), ApiError> {
+        if self.node_named(field, id)?.is_active() {
+            Ok(())
+        } else {
+            Err(ApiError::invalid_argument(field, format!("node {id} is drained or being drained: resume it first")))
+        }
+    }
+
+    /// Returns false if the node is in that phase already.
+    pub(super) fn change_node(&mut self, request: &stored::ChangeNode) -> Result<bool, ApiError> {
+        let id = NodeId::new(request.node);
+        let phase = NodePhase::try_from(request.phase).ok().filter(|phase| *phase != NodePhase::Drained);
+        let phase =
+            phase.ok_or_else(|| ApiError::invalid_argument("phase", "expected active, draining or removing"))?;
+        if phase == NodePhase::Removing && !self.nodes.contains_key(&id) && self.removed.contains_key(&id) {
+            return Ok(false);
+        }
+        let node = self.node_named("node", id)?;
+        let successor = node_or_none(request.successor).filter(|_| phase != NodePhase::Active);
+        if (node.phase, node.successor) == (phase, successor)
+            || (node.phase, phase) == (NodePhase::Drained, NodePhase::Draining)
+        {
+            return Ok(false);
+        }
+        if successor == Some(id) {
+            return Err(ApiError::invalid_argument("successor", format!("node {id} cannot replace itself")));
+        }
+        if let Some(successor) = successor {
+            self.check_active("successor", successor)?;
+        }
+        let reachable: BTreeSet<NodeId> = request.reachable.iter().copied().map(NodeId::new).collect();
+        if phase != NodePhase::Active {
+            self.check_drain(id, &reachable)?;
+        }
+        self.nodes.entry(id).and_modify(|node| (node.phase, node.successor) = (phase, successor));
+        self.choose_voters(|node| reachable.contains(&node), successor);
+        self.is_balancing = false;
+        self.changed(Affected::All);
+        Ok(true)
+    }
+
+    /// Returns false if the catalog has that already.
+    pub(super) fn set_dead(&mut self, report: &stored::SetDead) -> bool {
+        let node = self.nodes.get_mut(&NodeId::new(report.node)).filter(|node| node.is_dead != report.is_dead);
+        let Some(node) = node else { return false };
+        node.is_dead = report.is_dead;
+        self.is_balancing = false;
+        self.choose_voters(|node| report.reachable.contains(&node.get()), None);
+        self.changed(Affected::All);
+        true
+    }
+
+    /// Returns false if the node is in that zone already.
+    pub(super) fn set_zone(&mut self, id: NodeId, zone: &str) -> bool {
+        let Some(node) = self.nodes.get_mut(&id).filter(|node| node.zone != zone) else { return false };
+        zone.clone_into(&mut node.zone);
+        self.choose_voters(|_| true, None);
+        true
+    }
+
+    /// Checks that other nodes can take everything from `id`.
+    fn check_drain(&self, id: NodeId, reachable: &BTreeSet<NodeId>) -> Result<(), ApiError> {
+        let others: Vec<NodeId> = self.active_nodes().filter(|node| *node != id).collect();
+        if !others.iter().any(|node| reachable.contains(node)) {
+            let reason = format!("no active node other than node {id} answers: start or add one first");
+            return Err(ApiError::invalid_argument("node", reason));
+        }
+        let mut homeless = self.logs.values().filter(|log| {
+            let places = others.iter().filter(|node| reachable.contains(node) || log.replica_on(**node).is_some());
+            // A log that leaves another node, or gets more replicas, may need this node later.
+            let places = if log.replica_on(id).is_some() { places.count() } else { others.len() };
+            !log.is_internal() && places < self.replicas_due(log)
+        });
+        let names: Vec<&str> = homeless.by_ref().take(NAMED_LOGS).map(|log| log.name.as_str()).collect();
+        let more = match homeless.count() {
+            _ if names.is_empty() => return Ok(()),
+            0 => String::new(),
+            more => format!(" and {more} more"),
+        };
+        let shortage = match self.replicas_on(id) {
+            0 => format!("without node {id}, too few active nodes would be left for"),
+            _ => format!("no other node can take node {id}'s replica of"),
+        };
+        let reason = format!(
+            "{shortage} {}{more}: start, add or resume a node, or lower the number of \
+             replicas with `quipu log alter --replicas`",
+            names.join(", ")
+        );
+        Err(ApiError::invalid_argument("node", reason))
+    }
+
+    /// Chooses the catalog's voters among the active nodes: those that answer first, in different zones, and among these the
+    /// present voters, the `successor`, and the lowest numbers.
+    pub(super) fn choose_voters(&mut self, answers: impl Fn(NodeId) -> bool, successor: Option<NodeId>) {
+        let count = match self.active_nodes().count() {
+            // A second voter would only be a second disk whose loss stops the cluster.
+            2 if self.voters().count() == 1 => 1,
+            nodes => catalog_voters(nodes),
+        };
+        let voters = self.spread(count, |id, neighbours| {
+            let node = &self.nodes[&id];
+            (node.is_dead || !answers(id), neighbours, !node.catalog_voter, Some(id) != successor)
+        });
+        for (id, node) in &mut self.nodes {
+            node.catalog_voter = voters.contains(id);
+        }
+    }
+
+    /// Returns false if the node is not ready for that.
+    pub(super) fn finish_drain(&mut self, request: &stored::FinishDrain) -> bool {
+        let id = NodeId::new(request.node);
+        if !self.emptied_nodes().any(|node| node == id) {
+            return false;
+        }
+        let Some(node) = self.nodes.remove(&id) else { return false };
+        if node.phase == NodePhase::Draining {
+            self.nodes.insert(id, CatalogNode { phase: NodePhase::Drained, successor: None, ..node });
+        } else {
+            // A disk that is forgotten is still refused, as one that the catalog has never had.
+            if self.removed.len() as u64 >= MAX_NODES {
+                self.removed.pop_first();
+            }
+            self.removed.entry(id).or_default().extend(node.retired.into_iter().chain([node.incarnation]));
+        }
+        self.changed(Affected::All);
+        true
+    }
+}

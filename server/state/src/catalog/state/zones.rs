@@ -1,0 +1,57 @@
+//! Zones: nodes that may fail together.
+
+use quipu_protocol::NodeId;
+
+use crate::catalog::Catalog;
+
+/// The zone of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Zone<'a> {
+    /// The one that it names.
+    Named(&'a str),
+    /// It names none, and shares it with no other node.
+    Own(NodeId),
+}
+
+impl Catalog {
+    /// The zone of `node`.
+    pub fn zone_of(&self, node: NodeId) -> Zone<'_> {
+        let named = self.nodes.get(&node).filter(|node| !node.zone.is_empty());
+        named.map_or(Zone::Own(node), |node| Zone::Named(&node.zone))
+    }
+
+    /// True if any node names its zone.
+    pub fn has_zones(&self) -> bool {
+        self.nodes.values().any(|node| !node.zone.is_empty())
+    }
+
+    /// Number of `nodes` in the zone of `node`.
+    pub fn in_zone_of(&self, node: NodeId, nodes: impl IntoIterator<Item = NodeId>) -> usize {
+        let zone = self.zone_of(node);
+        nodes.into_iter().filter(|other| self.zone_of(*other) == zone).count()
+    }
+
+    /// A named zone whose loss would leave no majority of `nodes`, and their number in it.
+    pub fn fatal_zone(&self, nodes: &[NodeId]) -> Option<(&str, usize)> {
+        nodes.iter().find_map(|node| {
+            let Zone::Named(zone) = self.zone_of(*node) else { return None };
+            let count = self.in_zone_of(*node, nodes.iter().copied());
+            (2 * count >= nodes.len()).then_some((zone, count))
+        })
+    }
+
+    /// Chooses up to `count` active nodes, each time the one with the lowest `rank`. That gets the number of
+    /// chosen nodes in the same zone.
+    pub(super) fn spread<K: Ord>(&self, count: usize, rank: impl Fn(NodeId, usize) -> K) -> Vec<NodeId> {
+        let mut left: Vec<(NodeId, usize)> = self.active_nodes().map(|node| (node, 0)).collect();
+        let choose = || {
+            let (chosen, _) = *left.iter().min_by_key(|(node, neighbours)| rank(*node, *neighbours))?;
+            left.retain(|(node, _)| *node != chosen);
+            for (node, neighbours) in &mut left {
+                *neighbours += self.in_zone_of(*node, [chosen]);
+            }
+            Some(chosen)
+        };
+        std::iter::from_fn(choose).take(count).collect()
+    }
+}

@@ -1,0 +1,51 @@
+//! A coordinator's part in a [cut](crate::cut). Each step reports the leader's term and the number of commits.
+//!
+//! The first step begins with a barrier, and the last one ends with one. If both have the same term, this replica has
+//! led in between. Its state then had everything that was acknowledged, so that the pause needs no barrier.
+
+use std::time::Duration;
+
+use quipu_formats::peer::TransactReply;
+use quipu_protocol::v1::TransactionCut;
+
+use super::{CoordinatorError, CoordinatorReplica};
+use crate::coordinator::GroupCoordinator;
+
+impl CoordinatorReplica {
+    /// Pauses commits for at most `limit`, and returns this coordinator's part of the cut.
+    pub async fn pause_for_cut(&self, limit: Duration) -> Result<TransactReply, CoordinatorError> {
+        let term = self.confirmed_term().await?;
+        self.inner.shared.commit_pause.begin(limit).await;
+        let with_cut =
+            |state: &GroupCoordinator| TransactReply { cut: Some(state.transactions.cut()), ..reply(term, state) };
+        Ok(self.group().view(with_cut))
+    }
+
+    /// Returns the offsets of the groups as of `cut`.
+    pub fn offsets_for_cut(&self, cut: &TransactionCut) -> Result<TransactReply, CoordinatorError> {
+        let term = self.inner.shared.leads()?.get();
+        Ok(self.group().view(|state| TransactReply { groups: state.consumers.offsets_at(cut), ..reply(term, state) }))
+    }
+
+    /// Ends the pause.
+    pub async fn resume_after_cut(&self) -> Result<TransactReply, CoordinatorError> {
+        let commits = self.group().view(|state| state.transactions.commits);
+        self.inner.shared.commit_pause.end();
+        Ok(TransactReply { term: self.confirmed_term().await?, commits, ..TransactReply::default() })
+    }
+
+    /// The term in which a majority has confirmed this replica as its leader since the call.
+    async fn confirmed_term(&self) -> Result<u64, CoordinatorError> {
+        self.group().wait_for_leader().await;
+        let term = self.inner.shared.leads()?;
+        self.confirmed(|_| ()).await?;
+        if self.inner.shared.leads()? != term {
+            return Err(CoordinatorError::NotLeader { leader: None });
+        }
+        Ok(term.get())
+    }
+}
+
+fn reply(term: u64, state: &GroupCoordinator) -> TransactReply {
+    TransactReply { term, commits: state.transactions.commits, ..TransactReply::default() }
+}

@@ -1,0 +1,168 @@
+//! Requests about transactions to a coordinator's leader. Each may be repeated.
+
+use std::ops::Bound;
+use std::time::Duration;
+
+use quipu_formats::stored::coordinator_command::Command;
+use quipu_formats::stored::transaction_command::{Action, Add};
+use quipu_formats::stored::{Marker, TransactionCommand, TransactionalId};
+use quipu_protocol::LogId;
+use quipu_protocol::v1::transaction_refused::Reason;
+use quipu_protocol::v1::{TransactionDescription, TransactionKey, TransactionState};
+
+use super::{CoordinatorError, CoordinatorReplica};
+use crate::coordinator::transactions::user_of;
+use crate::coordinator::{GroupCoordinator, Refused, TransactionAnswer};
+use crate::participant::Decision;
+
+/// Longest wait of a request for the markers of a decided transaction.
+const MARKER_WAIT: Duration = Duration::from_secs(1);
+
+impl CoordinatorReplica {
+    /// Applies a command to a transactional id.
+    pub async fn change_transaction(&self, command: TransactionCommand) -> Result<TransactionAnswer, CoordinatorError> {
+        let shared = &self.inner.shared;
+        let commits = matches!(&command.action, Some(Action::End(end)) if end.commit);
+        let _admission = if commits { Some(shared.commit_pause.admit().await) } else { None };
+        let command = TransactionCommand { proposed_at: shared.environment.clock.wall().get(), ..command };
+        shared.in_time(shared.propose(Command::Transaction(command))).await
+    }
+
+    /// Adds participants to the open transaction of a producer, or to a new one. Returns its number.
+    pub async fn add_participants(
+        &self,
+        key: &TransactionKey,
+        participants: Vec<u64>,
+        connection: u64,
+    ) -> Result<u64, CoordinatorError> {
+        // A refusal would cost the client's backoff in each transaction.
+        self.wait_for_markers(&key.transactional_id).await;
+        let add = command(&key.transactional_id, Action::Add(Add { participants }));
+        Ok(self.change_transaction(TransactionCommand { producer: key.producer, connection, ..add }).await?.number)
+    }
+
+    /// Aborts a transaction, unless it is decided.
+    pub async fn abort_transaction(&self, id: &str, number: u64) -> Result<(), CoordinatorError> {
+        self.change_transaction(command(id, Action::Abort(number))).await.map(drop)
+    }
+
+    /// Records that all markers of the decided transaction `number` of `id` are written.
+    pub async fn complete_transaction(&self, id: &str, number: u64) -> Result<(), CoordinatorError> {
+        self.change_transaction(command(id, Action::Complete(number))).await.map(drop)
+    }
+
+    /// Ends a transaction in the consumer groups of this coordinator.
+    pub async fn write_marker(&self, key: &TransactionKey, decision: Decision) -> Result<(), CoordinatorError> {
+        let transaction = Some(key.clone());
+        let marker = match decision {
+            Decision::Commit { at } => Marker { transaction, commits: true, decided_at: at.get() },
+            Decision::Abort => Marker { transaction, ..Marker::default() },
+        };
+        self.inner.shared.done(Command::Marker(marker)).await.map(drop)
+    }
+
+    /// Waits briefly while the transaction of `id` is decided, but not complete. Returns false if it stays so.
+    pub async fn wait_for_markers(&self, id: &str) -> bool {
+        let is_ending = || {
+            self.group()
+                .view(|coordinator| coordinator.transactions.all().get(id).is_some_and(|row| row.state().is_ending()))
+        };
+        let mut applied = self.group().applied();
+        let ended = async { while is_ending() && applied.changed().await.is_ok() {} };
+        let _ = self.inner.shared.environment.clock.timeout(MARKER_WAIT, ended).await;
+        !is_ending()
+    }
+
+    /// Number of the open transaction of a producer, if it has these participants.
+    pub async fn verify_participants(
+        &self,
+        key: &TransactionKey,
+        participants: &[u64],
+    ) -> Result<u64, CoordinatorError> {
+        let includes = |row: &TransactionalId| {
+            participants.iter().all(|participant| row.participants.binary_search(participant).is_ok())
+        };
+        let verified = self.confirmed(|coordinator| match coordinator.transactions.all().get(&key.transactional_id) {
+            None => Err(Reason::UnknownId),
+            Some(row) if row.producer != key.producer => Err(Reason::Fenced),
+            Some(row) if row.state() == TransactionState::Open && includes(row) => Ok(row.number),
+            Some(_) => Err(Reason::NotOpen),
+        });
+        Ok(verified.await?.map_err(Refused::from)?)
+    }
+
+    /// State of a transaction that is open in a participant, and the time of its commit if it has one. An unknown one
+    /// counts as aborted: a committed one is replaced only after all its markers.
+    pub async fn resolve_transaction(&self, key: &TransactionKey) -> Result<(TransactionState, i64), CoordinatorError> {
+        let is_meant = |row: &&TransactionalId| (row.number, row.begun_by) == (key.number, key.producer);
+        let state = self.confirmed(|coordinator| {
+            coordinator
+                .transactions
+                .all()
+                .get(&key.transactional_id)
+                .filter(is_meant)
+                .map(|row| (row.state(), row.decided_at))
+        });
+        Ok(state.await?.unwrap_or((TransactionState::Aborted, 0)))
+    }
+
+    /// The last transaction of `id`, with the names of all its logs.
+    pub async fn describe_transaction(&self, id: &str) -> Result<TransactionDescription, CoordinatorError> {
+        let found = self.confirmed(|coordinator| {
+            coordinator.transactions.all().get(id).map(|row| (self.summary(coordinator, row), row.participants.clone()))
+        });
+        let (summary, participants) = found.await?.ok_or(Refused::from(Reason::UnknownId))?;
+        let logs = self.inner.shared.catalog.view(|catalog| {
+            let coordinators = catalog.coordinators();
+            let logs = participants.into_iter().map(LogId::new).filter(|id| !coordinators.contains(id));
+            logs.filter_map(|id| Some(catalog.logs().get(&id)?.name.to_string())).collect()
+        });
+        Ok(TransactionDescription { logs, ..summary })
+    }
+
+    /// The ids after `after`, without their logs: `all`, or those with unfinished transactions.
+    pub async fn list_transactions(
+        &self,
+        after: &str,
+        all: bool,
+    ) -> Result<Vec<TransactionDescription>, CoordinatorError> {
+        self.confirmed(|coordinator| {
+            let later = coordinator.transactions.all().range::<str, _>((Bound::Excluded(after), Bound::Unbounded));
+            later
+                .filter(|(_, row)| all || row.state().is_unfinished())
+                .map(|(_, row)| self.summary(coordinator, row))
+                .collect()
+        })
+        .await
+    }
+
+    /// State of the transactional id `id` as this replica has applied it, which may be stale; `None` for an unknown id.
+    pub fn local_transaction(&self, id: &str) -> Option<TransactionalId> {
+        self.group().view(|coordinator| coordinator.transactions.all().get(id).cloned())
+    }
+
+    /// The unfinished transactions as this replica has applied them, without their logs. The list may be stale.
+    pub fn unfinished_transactions(&self) -> Vec<TransactionDescription> {
+        self.group().view(|coordinator| {
+            coordinator.transactions.unfinished().map(|row| self.summary(coordinator, row)).collect()
+        })
+    }
+
+    fn summary(&self, coordinator: &GroupCoordinator, row: &TransactionalId) -> TransactionDescription {
+        let age_ms = || coordinator.time.at(self.inner.shared.stamps.stamp()).get().abs_diff(row.began_at);
+        TransactionDescription {
+            transactional_id: row.id.clone(),
+            producer: row.producer,
+            number: row.number,
+            state: row.state,
+            age_ms: if row.state().is_unfinished() { age_ms() } else { 0 },
+            timeout_ms: row.timeout_ms,
+            owner: user_of(row).to_owned(),
+            logs: Vec::new(),
+        }
+    }
+}
+
+fn command(id: &str, action: Action) -> TransactionCommand {
+    TransactionCommand { transactional_id: id.to_owned(), action: Some(action), ..TransactionCommand::default() }
+}

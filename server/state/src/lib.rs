@@ -1,0 +1,39 @@
+//! The three state machines of a cluster, each with the handle through which a node uses one of its replicas.
+//!
+//! | module | the state of |
+//! |---|---|
+//! | [`log`] | one log: its offsets, producers, cursors and checkpoints |
+//! | [`catalog`] | the cluster: its nodes, logs, topics and users |
+//! | [`coordinator`] | clients' groups, writer sessions and transactions |
+//!
+//! Each is a [`Machine`](quipu_raft::Machine), and so depends on its commands only. This crate knows no node: `quipu-node`
+//! decides which replicas run.
+//!
+//! The items at the root are this crate's facade: the server names no other. The modules are public for `quipu-node`, and
+//! for tests, the simulator and the fuzzer.
+#![forbid(unsafe_code)]
+
+pub mod catalog;
+pub mod coordinator;
+mod cut;
+pub mod log;
+pub mod participant;
+pub mod rounds;
+pub mod shard;
+mod share;
+
+pub use catalog::{AccessRules, JoinToken, MAX_PERMISSIONS, Topic, User};
+pub use coordinator::{
+    ASSIGNORS, ConsumerGroup, ConsumerRefusal, CoordinatorError, CoordinatorReplica, DEFAULT_SESSION_MS,
+    ExpectedProtocol, JoinedGeneration, LogAssignment, MAX_CLIENT_BYTES, MAX_GROUP_LOGS, NewMember, Owner, Refused,
+    TransactionAnswer, WriterSession,
+};
+pub use log::{
+    AppendConditions, AppendError, Appended, Awaited, BatchRefusal, CommandError, Cursor, CursorAction, CursorError,
+    CursorHold, CursorTotals, CursorView, ForgottenBatch, Hold, HoldPolicy, HoldState, HoldUsage, Isolation,
+    LogMachine, LogOptions, LogRange, LogReplica, LogView, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS,
+    MAX_CURSOR_METADATA_BYTES, MAX_CURSORS, MAX_HOLDER_BYTES, MAX_HOLDS, Newcomers, ProducerState, REQUEST_ID_BYTES,
+    ReadError, ReadResult, Retained, Retention, SeekResult, TrimError, WeakReplica, WriterLease, WriterStatus,
+    allocated_at, check_batch, limits_timestamps, next_producer_id,
+};
+pub use rounds::RoundBudget;

@@ -1,0 +1,125 @@
+//! Use of a running replica by clients, which keeps its log awake.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quipu_protocol::Offset;
+use quipu_protocol::environment::Clock;
+
+/// A replica that is used so long after its start was not woken for a single request.
+const LASTING_USE: Duration = Duration::from_secs(5);
+
+/// Last use of one replica.
+pub struct Activity {
+    clock: Arc<dyn Clock>,
+    started: Duration,
+    usage: Mutex<Usage>,
+    /// Each [`KeepAwake`] has a clone.
+    guards: Arc<()>,
+}
+
+#[derive(Default)]
+struct Usage {
+    last: Option<Duration>,
+    last_sleep: Option<Duration>,
+    end_at_start: Offset,
+    is_closed: bool,
+    has_campaigned: bool,
+}
+
+impl Usage {
+    fn is_written_often(&self, started: Duration, limit: Duration, end: Offset) -> bool {
+        let slept_briefly = self.last_sleep.is_some_and(|length| length < limit);
+        end > self.end_at_start && (slept_briefly || self.last >= Some(started + LASTING_USE))
+    }
+}
+
+/// Counts as use of a replica until it is dropped.
+pub struct KeepAwake {
+    _guard: Arc<()>,
+}
+
+impl Activity {
+    pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { started: clock.monotonic(), clock, usage: Mutex::default(), guards: Arc::default() }
+    }
+
+    /// Time at which the replica has started.
+    pub fn started(&self) -> Duration {
+        self.started
+    }
+
+    /// Returns true if the log, which ends at `end`, has grown since this start, and has either slept for less than
+    /// `limit` before it, or is in lasting use.
+    pub fn is_written_often(&self, limit: Duration, end: Offset) -> bool {
+        self.usage.lock().is_written_often(self.started, limit, end)
+    }
+
+    /// Records the sleep before this start, in which the log ended at `end`. The first start on a node
+    /// has none.
+    pub fn set_last_sleep(&self, length: Option<Duration>, end: Offset) {
+        let mut usage = self.usage.lock();
+        usage.last_sleep = length;
+        usage.end_at_start = end;
+    }
+
+    /// Records a request. Returns false if the replica is falling asleep.
+    pub fn touch(&self) -> bool {
+        self.expect_request(Duration::ZERO)
+    }
+
+    /// Like [`touch`](Self::touch), for a request that arrives `within` this time.
+    pub(super) fn expect_request(&self, within: Duration) -> bool {
+        let mut usage = self.usage.lock();
+        usage.last = usage.last.max(Some(self.clock.monotonic() + within));
+        !usage.is_closed
+    }
+
+    /// Returns a guard that counts as use of the replica until it is dropped.
+    pub fn keep_awake(&self) -> KeepAwake {
+        KeepAwake { _guard: Arc::clone(&self.guards) }
+    }
+
+    /// Time until the replica has been unused for `limit`. Zero if it was never used.
+    pub fn until_idle(&self, limit: Duration) -> Duration {
+        self.time_left(&self.usage.lock(), limit)
+    }
+
+    /// Refuses all further requests and returns true, if the replica has been unused for `limit`.
+    /// Succeeds only once.
+    pub fn close_if_idle(&self, limit: Duration) -> bool {
+        let mut usage = self.usage.lock();
+        self.time_left(&usage, limit).is_zero() && !std::mem::replace(&mut usage.is_closed, true)
+    }
+
+    /// Returns true the first time. A second campaign would disturb the first one.
+    pub fn claim_campaign(&self) -> bool {
+        !std::mem::replace(&mut self.usage.lock().has_campaigned, true)
+    }
+
+    fn time_left(&self, usage: &Usage, limit: Duration) -> Duration {
+        if Arc::strong_count(&self.guards) > 1 {
+            return limit;
+        }
+        usage.last.map_or(Duration::ZERO, |last| (last + limit).saturating_sub(self.clock.monotonic()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_is_written_often_after_a_short_sleep_or_in_lasting_use() {
+        let secs = Duration::from_secs;
+        let is_often = |slept: Option<u64>, used_for: u64, end| {
+            let (last, last_sleep) = (Some(secs(100 + used_for)), slept.map(secs));
+            let usage = Usage { last, last_sleep, end_at_start: Offset::new(7), ..Usage::default() };
+            usage.is_written_often(secs(100), secs(30), Offset::new(end))
+        };
+        assert_eq!([Some(29), Some(30), None].map(|slept| is_often(slept, 4, 8)), [true, false, false]);
+        assert_eq!([Some(30), None].map(|slept| is_often(slept, 5, 8)), [true, true]);
+        assert!(!is_often(Some(1), 60, 7), "it is only read");
+    }
+}

@@ -1,0 +1,143 @@
+//! Holds: a cursor keeps the records of its log from its position on.
+//!
+//! ```text
+//!   start        cursor "replica-7"            end
+//!   │────────────│─────────────────────────────│
+//!   └ trimmable ─┘ kept
+//!
+//!   commit with a duration ─▶ active ─┬▶ released
+//!                              ▲   │  ├▶ expired         no commit or claim in time
+//!          commit: it moves,   └───┘  ├▶ too many bytes  a trim reaches it above the log's limit
+//!          and its time restarts      └▶ trimmed         a trim is forced, or its only user was deleted
+//! ```
+//!
+//! An ended hold stays with its cursor, and shows the reason. Each commit with a duration begins a
+//! hold with a new number. A release names it, so that a late copy cannot end a newer hold.
+//!
+//! # Invariant
+//! `start <= position <= end` in the cursor's own log while its hold is active.
+
+use std::ops::RangeInclusive;
+
+use quipu_formats::stored;
+use quipu_protocol::{CursorRefusal, Offset, Timestamp, point};
+use quipu_raft::types::{Cursor, CursorHold, Hold, HoldState};
+
+use super::{Cursors, count_owned};
+use crate::share;
+
+/// Maximum number of active holds of a log.
+pub const MAX_HOLDS: usize = 100;
+
+/// Upper bound of the number of a hold. Larger values are corrupt.
+const MAX_NUMBER: u64 = 1 << 62;
+
+/// Log time at which the hold of `cursor` expires, if it is active.
+pub(super) fn expiry(cursor: &Cursor) -> Option<Timestamp> {
+    let hold = cursor.hold.filter(|hold| hold.state == HoldState::Active)?;
+    Some(Timestamp::new(cursor.committed_at.get().saturating_add_unsigned(hold.ms)))
+}
+
+/// Returns true if `cursor` holds records for a user other than `user`.
+pub(super) fn holds_for_others(cursor: &Cursor, user: &str) -> bool {
+    let active = cursor.hold.filter(|hold| hold.state == HoldState::Active);
+    active.is_some_and(|hold| hold.is_shared || cursor.owner != user)
+}
+
+impl Cursors {
+    /// The active holds, in the order of their expiry.
+    pub(crate) fn holds(&self) -> impl Iterator<Item = Hold> {
+        self.holding.iter().filter_map(|(_, name)| self.hold_of(name))
+    }
+
+    /// The hold of a cursor, if it is active.
+    pub(crate) fn hold_of(&self, name: &str) -> Option<Hold> {
+        let cursor = self.get(name)?;
+        Some(Hold {
+            until: expiry(cursor)?,
+            offset: cursor.position?,
+            cursor: name.to_owned(),
+            owner: cursor.owner.clone(),
+            is_shared: cursor.hold?.is_shared,
+            is_checkpoint: false,
+        })
+    }
+
+    /// Ends the holds that have expired by the log time `now`.
+    pub(crate) fn expire_holds(&mut self, now: Timestamp) {
+        while let Some((_, name)) = self.holding.first().filter(|(until, _)| *until <= now).cloned() {
+            point!("hold-expired");
+            self.end_hold(&name, HoldState::Expired);
+        }
+    }
+
+    /// Ends the active hold of a cursor if it has this number, or if that is 0. Returns true if it did.
+    pub(crate) fn release(&mut self, name: &str, number: u64) -> bool {
+        let hold = self.get(name).and_then(|cursor| cursor.hold).filter(|hold| hold.state == HoldState::Active);
+        let is_meant = hold.is_some_and(|hold| number == 0 || number == hold.number);
+        if is_meant {
+            self.end_hold(name, HoldState::Released);
+        }
+        is_meant
+    }
+
+    /// Ends the active hold of a cursor for the reason `state`.
+    pub(crate) fn end_hold(&mut self, name: &str, state: HoldState) {
+        let Some(mut known) = self.remove(name) else { return };
+        known.cursor.hold = known.cursor.hold.map(|hold| CursorHold { state, ..hold });
+        self.insert(name.to_owned(), known);
+    }
+
+    pub(super) fn is_holding(&self, name: &str) -> bool {
+        self.get(name).and_then(expiry).is_some()
+    }
+
+    pub(super) fn new_hold(&mut self, ms: u64) -> CursorHold {
+        self.last_hold += 1;
+        CursorHold { number: self.last_hold, ms, state: HoldState::Active, is_shared: false }
+    }
+
+    /// True if the log has one active hold more after `commit`.
+    pub(super) fn adds_hold(&self, name: &str, commit: &stored::CommitCursor) -> bool {
+        commit.hold_ms > 0 && !self.is_holding(name)
+    }
+
+    pub(super) fn has_room_for_holds(&self, user: &str, fresh: usize) -> Result<(), CursorRefusal> {
+        let own = || count_owned(self.holding.iter().filter_map(|(_, name)| self.get(name)), user);
+        let fits = fresh == 0 || share::has_room(MAX_HOLDS, self.holding.len(), own(), fresh);
+        fits.then_some(()).ok_or(CursorRefusal::TooManyHolds { limit: MAX_HOLDS as u64 })
+    }
+
+    /// Checks the position of a commit after which the cursor would hold it.
+    pub(super) fn refuses_hold(
+        &self,
+        name: &str,
+        commit: &stored::CommitCursor,
+        start: Offset,
+    ) -> Result<(), CursorRefusal> {
+        if commit.hold_ms == 0 && !self.is_holding(name) {
+            Ok(())
+        } else if commit.of != 0 {
+            Err(CursorRefusal::HoldOfOtherLog)
+        } else if commit.position < start.get() {
+            Err(CursorRefusal::HoldBeforeStart { start })
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Checks the holds of a snapshot whose log has these `positions`. An error is the reason.
+    pub(super) fn check_holds(&self, positions: RangeInclusive<u64>) -> Result<(), String> {
+        if self.holding.len() > MAX_HOLDS || self.last_hold > MAX_NUMBER {
+            return Err(format!("{} holds, the last one with the number {}", self.holding.len(), self.last_hold));
+        }
+        for (name, cursor) in self.named("", "") {
+            let is_numbered = cursor.hold.is_none_or(|hold| (1..=self.last_hold).contains(&hold.number));
+            let is_inside = cursor.of.is_none() && cursor.position.is_some_and(|at| positions.contains(&at.get()));
+            if !is_numbered || (expiry(cursor).is_some() && !is_inside) {
+                return Err(format!("{name:?} cannot have the hold {:?} at {:?}", cursor.hold, cursor.position));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,407 @@
+//! Cursors: named read positions that a log stores for its readers.
+//!
+//! ```text
+//!   commit   sets the position, in this log or in another one, and the generation
+//!   claim    raises the generation, and returns the position in the same step
+//!   delete   removes the cursor, if it exists and holds nothing
+//! ```
+//!
+//! A commit is checked in this order:
+//!
+//! 1. If it repeats one of the cursor's last commits, nothing changes.
+//! 2. `generation >= the cursor's generation`
+//! 3. The cursor is at the expected position.
+//! 4. `position <= the log's end`, for a position in this log
+//! 5. The position can be [held](holds), if the cursor is to hold it.
+//! 6. There is room for another cursor, and for another hold, if they are new. Each user has a [share] of it.
+//!
+//! Commits that an append carries pass the same checks from the second on. They take effect if the
+//! append does.
+//!
+//! A cursor belongs to the user of its last commit or claim. So a program that gets a new login keeps its cursor.
+//!
+//! Without a hold, a position may lie before the log's start: trims do not move cursors. A read at
+//! such a position fails and reports the start.
+//!
+//! # Invariant
+//! The cursors are a function of the log's commands. They expire by log time and by the expiry
+//! that the leader put into the command, and the bounds are constants. With other bounds, a
+//! replica would create cursors that its peers refuse: changing a bound changes the format.
+
+mod holds;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use prost::Message as _;
+use quipu_formats::stored;
+use quipu_formats::stored::commit_cursor::Expected;
+use quipu_formats::stored::cursor_command::Action;
+use quipu_protocol::{CursorName, CursorRefusal, LogId, Offset, OffsetRange, Timestamp};
+use quipu_raft::machine::MachineError;
+use quipu_raft::types::{Cursor, CursorAnswer, CursorHold, HoldState};
+
+use crate::share;
+
+pub use holds::MAX_HOLDS;
+
+/// Maximum number of cursors of a log.
+pub const MAX_CURSORS: usize = 1_000;
+
+/// Maximum size of a cursor's user metadata in bytes.
+pub const MAX_CURSOR_METADATA_BYTES: usize = 1_024;
+
+/// Maximum number of commits that an append carries.
+pub const MAX_CARRIED_COMMITS: usize = 16;
+
+/// Upper bound of the size of an append's commits, on the wire and in an entry.
+pub const MAX_CARRIED_BYTES: u64 =
+    (MAX_CARRIED_COMMITS * (MAX_CURSOR_METADATA_BYTES + CursorName::MAX_BYTES + 128)) as u64;
+
+/// Number of a cursor's commits that are remembered to detect repetitions.
+pub const REMEMBERED_COMMITS: usize = 8;
+
+/// Size of a cursor in the state without its name, its metadata and its owner, in bytes.
+const FIXED_BYTES: u64 = 64;
+
+/// Upper bound of the size of a log's cursor commands. Larger values are corrupt.
+const MAX_WRITTEN_BYTES: u64 = 1 << 62;
+
+/// The cursors of one log.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Cursors {
+    known: BTreeMap<String, Known>,
+    /// The same cursors by the log time of their last commit.
+    by_time: BTreeSet<(Timestamp, String)>,
+    /// Those with an active hold, by the log time at which it expires.
+    holding: BTreeSet<(Timestamp, String)>,
+    /// Number of the last hold.
+    last_hold: u64,
+    /// Size of the cursors in the state, in bytes.
+    bytes: u64,
+    /// Size of all commands ever applied, in bytes.
+    written: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Known {
+    cursor: Cursor,
+    /// Request ids of the last commits, oldest first.
+    recent: VecDeque<u64>,
+    /// True if an append has ever carried a commit of it.
+    is_carried: bool,
+}
+
+/// Number and size of a log's cursors.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CursorTotals {
+    /// Number of cursors.
+    pub count: u64,
+    /// Their size in the log's state, in bytes.
+    pub bytes: u64,
+    /// Size of all cursor commands in the log's entries so far, in bytes.
+    pub entry_bytes: u64,
+}
+
+impl Cursors {
+    /// Removes the cursors whose last commit or claim is more than `expiry_ms` before the log time
+    /// `now`, except those `named`. 0 disables the expiry.
+    pub(crate) fn expire(&mut self, now: Timestamp, expiry_ms: u64, named: &BTreeSet<&str>) {
+        let due = self.due(now, expiry_ms).filter(|name| !named.contains(name));
+        let due: Vec<String> = due.map(str::to_owned).collect();
+        for name in due {
+            self.remove(&name);
+        }
+    }
+
+    /// Returns true if a cursor would expire.
+    pub(crate) fn is_due(&self, now: Timestamp, expiry_ms: u64) -> bool {
+        self.due(now, expiry_ms).next().is_some()
+    }
+
+    /// Expired cursors, oldest first. A cursor does not expire while it holds records.
+    fn due(&self, now: Timestamp, expiry_ms: u64) -> impl Iterator<Item = &str> {
+        let age = move |at: Timestamp| u64::try_from(now.get().saturating_sub(at.get())).unwrap_or_default();
+        let is_over = move |(at, _): &&(Timestamp, String)| expiry_ms > 0 && age(*at) > expiry_ms;
+        self.by_time.iter().take_while(is_over).map(|(_, name)| name.as_str()).filter(|name| !self.is_holding(name))
+    }
+
+    /// Gives later holds numbers above `number`, and moves positions in other logs back to their `ends`.
+    /// Otherwise their readers would skip the records that get the offsets of lost ones.
+    pub(crate) fn recover(&mut self, number: u64, ends: &[stored::LogEnd]) {
+        self.last_hold = self.last_hold.max(number);
+        for Known { cursor, .. } in self.known.values_mut() {
+            if let Some(other) = ends.iter().find(|log_end| cursor.of == Some(LogId::new(log_end.log))) {
+                cursor.position = cursor.position.map(|position| position.min(Offset::new(other.end)));
+            }
+        }
+    }
+
+    /// Adds the size of a command in an entry.
+    pub(crate) fn count(&mut self, bytes: usize) {
+        self.written += bytes as u64;
+    }
+
+    /// Executes a command of `user` at log time `now`, while the log has `range`. A refused command
+    /// changes nothing.
+    pub(crate) fn run(
+        &mut self,
+        name: String,
+        action: Action,
+        user: &str,
+        range: OffsetRange,
+        now: Timestamp,
+    ) -> Result<CursorAnswer, CursorRefusal> {
+        match action {
+            Action::Commit(commit) => {
+                if self.repeats(&name, &commit) {
+                    return Ok(CursorAnswer::Committed);
+                }
+                self.refuses(&name, &commit, range)?;
+                self.has_room_for_holds(user, self.adds_hold(&name, &commit).into())?;
+                self.has_room_for(user, usize::from(!self.known.contains_key(&name)))?;
+                self.set(name, commit, user, now);
+                Ok(CursorAnswer::Committed)
+            }
+            Action::Claim(stored::ClaimCursor { generation }) => {
+                let current = self.known.get(&name).map_or(0, |known| known.cursor.generation);
+                if generation < current {
+                    return Err(CursorRefusal::Fenced { generation: current });
+                }
+                self.has_room_for(user, usize::from(!self.known.contains_key(&name)))?;
+                let claimed = self.change(name, user, now, |known| known.cursor.generation = generation);
+                Ok(CursorAnswer::Claimed(claimed))
+            }
+            Action::Delete(_) if self.is_holding(&name) => Err(CursorRefusal::Holds),
+            Action::Delete(_) => Ok(CursorAnswer::Deleted { existed: self.remove(&name).is_some() }),
+        }
+    }
+
+    /// Checks the commits that an append carries. Returns the first cursor that refuses, with the
+    /// reason. The log would have `range` after the append.
+    pub(crate) fn refuses_carried(
+        &self,
+        carried: &[stored::CarriedCommit],
+        user: &str,
+        range: OffsetRange,
+    ) -> Option<(String, CursorRefusal)> {
+        let mut fresh = 0;
+        let mut fresh_holds = 0;
+        for stored::CarriedCommit { cursor, commit } in carried {
+            fresh += usize::from(!self.known.contains_key(cursor));
+            fresh_holds += usize::from(commit.as_ref().is_some_and(|commit| self.adds_hold(cursor, commit)));
+            let refused = commit.as_ref().map_or(Ok(()), |commit| self.refuses(cursor, commit, range));
+            let refused = refused.and_then(|()| self.has_room_for_holds(user, fresh_holds));
+            if let Err(refusal) = refused.and_then(|()| self.has_room_for(user, fresh)) {
+                return Some((cursor.clone(), refusal));
+            }
+        }
+        None
+    }
+
+    /// Applies the commits of an append that was applied.
+    pub(crate) fn commit_carried(&mut self, carried: Vec<stored::CarriedCommit>, user: &str, now: Timestamp) {
+        for one in carried {
+            self.count(one.encoded_len());
+            if let Some(commit) = one.commit {
+                quipu_protocol::point!("cursor-carried");
+                self.set(one.cursor.clone(), commit, user, now);
+                if let Some(known) = self.known.get_mut(&one.cursor) {
+                    known.is_carried = true;
+                }
+            }
+        }
+    }
+
+    fn repeats(&self, name: &str, commit: &stored::CommitCursor) -> bool {
+        let known = self.known.get(name).filter(|_| commit.request_id != 0);
+        let repeats = known.is_some_and(|known| known.recent.contains(&commit.request_id));
+        if repeats {
+            quipu_protocol::point!("cursor-commit-repeated");
+        }
+        repeats
+    }
+
+    fn refuses(&self, name: &str, commit: &stored::CommitCursor, range: OffsetRange) -> Result<(), CursorRefusal> {
+        let current = self.known.get(name).map(|known| &known.cursor);
+        let generation = current.map_or(0, |cursor| cursor.generation);
+        if commit.generation < generation {
+            quipu_protocol::point!("cursor-fenced");
+            return Err(CursorRefusal::Fenced { generation });
+        }
+        let (position, of) = current.map_or((None, None), |cursor| (cursor.position, cursor.of));
+        let is_there = match commit.expected {
+            None => true,
+            Some(Expected::PositionIs(expected)) => position == Some(Offset::new(expected)) && of == log(commit.of),
+            Some(Expected::NoPosition(_)) => position.is_none(),
+        };
+        if !is_there {
+            return Err(CursorRefusal::Mismatch { position, of });
+        }
+        if commit.of == 0 && commit.position > range.end().get() {
+            return Err(CursorRefusal::BeyondEnd { end: range.end() });
+        }
+        self.refuses_hold(name, commit, range.start())
+    }
+
+    fn has_room_for(&self, user: &str, fresh: usize) -> Result<(), CursorRefusal> {
+        let own = || count_owned(self.known.values().map(|known| &known.cursor), user);
+        let fits = fresh == 0 || share::has_room(MAX_CURSORS, self.known.len(), own(), fresh);
+        fits.then_some(()).ok_or(CursorRefusal::TooMany { limit: MAX_CURSORS as u64 })
+    }
+
+    fn set(&mut self, name: String, commit: stored::CommitCursor, user: &str, now: Timestamp) {
+        quipu_protocol::point!("cursor-committed");
+        let hold = (commit.hold_ms > 0).then(|| self.new_hold(commit.hold_ms));
+        self.change(name, user, now, |known| {
+            let cursor = &mut known.cursor;
+            cursor.hold = hold.or(cursor.hold);
+            cursor.position = Some(Offset::new(commit.position));
+            cursor.of = log(commit.of);
+            cursor.generation = commit.generation;
+            cursor.metadata = commit.metadata;
+            if commit.request_id != 0 {
+                if known.recent.len() == REMEMBERED_COMMITS {
+                    known.recent.pop_front();
+                }
+                known.recent.push_back(commit.request_id);
+            }
+        });
+    }
+
+    /// Changes a cursor or creates it, and returns its new state.
+    fn change(&mut self, name: String, user: &str, now: Timestamp, change: impl FnOnce(&mut Known)) -> Cursor {
+        let mut known = self.remove(&name).unwrap_or_default();
+        let holds_for_others = holds::holds_for_others(&known.cursor, user);
+        change(&mut known);
+        if let Some(hold) = &mut known.cursor.hold {
+            hold.is_shared = holds_for_others;
+        }
+        known.cursor.committed_at = now;
+        user.clone_into(&mut known.cursor.owner);
+        let cursor = known.cursor.clone();
+        self.insert(name, known);
+        cursor
+    }
+
+    fn insert(&mut self, name: String, known: Known) {
+        self.bytes += bytes_of(&name, &known.cursor);
+        self.by_time.insert((known.cursor.committed_at, name.clone()));
+        if let Some(until) = holds::expiry(&known.cursor) {
+            self.holding.insert((until, name.clone()));
+        }
+        self.known.insert(name, known);
+        assert_eq!(self.known.len(), self.by_time.len(), "every cursor is in the order of times once");
+    }
+
+    fn remove(&mut self, name: &str) -> Option<Known> {
+        let (name, known) = self.known.remove_entry(name)?;
+        self.bytes -= bytes_of(&name, &known.cursor);
+        if let Some(until) = holds::expiry(&known.cursor) {
+            self.holding.remove(&(until, name.clone()));
+        }
+        self.by_time.remove(&(known.cursor.committed_at, name));
+        Some(known)
+    }
+
+    /// The cursor of that name.
+    pub(crate) fn get(&self, name: &str) -> Option<&Cursor> {
+        self.known.get(name).map(|known| &known.cursor)
+    }
+
+    /// Cursors whose names begin with `prefix` and come after `after`, by name.
+    pub fn named<'a>(&'a self, prefix: &str, after: &str) -> impl Iterator<Item = (&'a str, &'a Cursor)> + use<'a> {
+        let from = prefix.max(after);
+        let range = self.known.range::<str, _>((std::ops::Bound::Included(from), std::ops::Bound::Unbounded));
+        let after = after.to_owned();
+        let fresh = range.filter(move |(name, _)| after.is_empty() || **name > after);
+        let prefix = prefix.to_owned();
+        fresh.take_while(move |(name, _)| name.starts_with(&prefix)).map(|(name, known)| (name.as_str(), &known.cursor))
+    }
+
+    pub(crate) fn totals(&self) -> CursorTotals {
+        CursorTotals { count: self.known.len() as u64, bytes: self.bytes, entry_bytes: self.written }
+    }
+
+    /// Writes the cursors into a snapshot, by name.
+    pub(crate) fn snapshot(&self, snapshot: &mut stored::LogState) {
+        let cursor = |(name, Known { cursor, recent, is_carried }): (&String, &Known)| stored::Cursor {
+            name: name.clone(),
+            position: cursor.position.map(Offset::get),
+            of: cursor.of.map_or(0, LogId::get),
+            generation: cursor.generation,
+            metadata: cursor.metadata.clone(),
+            committed_at: cursor.committed_at.get(),
+            recent: recent.iter().copied().collect(),
+            owner: cursor.owner.clone(),
+            is_carried: *is_carried,
+            hold: cursor.hold.map(|CursorHold { number, ms, state, is_shared }| stored::CursorHold {
+                number,
+                ms,
+                state: state.into(),
+                is_shared,
+            }),
+        };
+        snapshot.cursors = self.known.iter().map(cursor).collect();
+        snapshot.cursor_bytes = self.written;
+        snapshot.last_hold = self.last_hold;
+    }
+
+    /// Takes the cursors out of a snapshot that contains the log's start and end.
+    pub(crate) fn from_snapshot(state: &mut stored::LogState) -> Result<Self, MachineError> {
+        let refuse = |reason: String| MachineError::new("the cursors of a log's snapshot", reason);
+        let snapshot = std::mem::take(&mut state.cursors);
+        let written = state.cursor_bytes;
+        if snapshot.len() > MAX_CURSORS {
+            return Err(refuse(format!("{} cursors", snapshot.len())));
+        }
+        if written > MAX_WRITTEN_BYTES {
+            return Err(refuse(format!("{written} bytes of commands are more than there can be")));
+        }
+        let mut cursors = Self { written, last_hold: state.last_hold, ..Self::default() };
+        for cursor in snapshot {
+            if cursors.known.last_key_value().is_some_and(|(last, _)| *last >= cursor.name) {
+                return Err(refuse(format!("{:?} is not in its place", cursor.name)));
+            }
+            if cursor.recent.len() > REMEMBERED_COMMITS {
+                return Err(refuse(format!("{:?} has {} commits", cursor.name, cursor.recent.len())));
+            }
+            let decode = |hold: stored::CursorHold| match HoldState::try_from(hold.state) {
+                Ok(state) => Ok(CursorHold { number: hold.number, ms: hold.ms, state, is_shared: hold.is_shared }),
+                Err(error) => Err(refuse(format!("the hold of {:?}: {error}", cursor.name))),
+            };
+            let known = Known {
+                cursor: Cursor {
+                    hold: cursor.hold.map(decode).transpose()?,
+                    position: cursor.position.map(Offset::new),
+                    of: log(cursor.of),
+                    generation: cursor.generation,
+                    metadata: cursor.metadata,
+                    committed_at: Timestamp::new(cursor.committed_at),
+                    owner: cursor.owner,
+                },
+                recent: cursor.recent.into(),
+                is_carried: cursor.is_carried,
+            };
+            cursors.insert(cursor.name, known);
+        }
+        cursors.check_holds(state.start..=state.end).map_err(refuse)?;
+        Ok(cursors)
+    }
+}
+
+/// Number of the `cursors` that count against the share of `user`.
+fn count_owned<'a>(cursors: impl Iterator<Item = &'a Cursor>, user: &str) -> usize {
+    if user.is_empty() { 0 } else { cursors.filter(|cursor| cursor.owner == user).count() }
+}
+
+/// Converts a stored log id. 0 stands for the cursor's own log.
+fn log(id: u64) -> Option<LogId> {
+    (id != 0).then_some(LogId::new(id))
+}
+
+fn bytes_of(name: &str, cursor: &Cursor) -> u64 {
+    FIXED_BYTES + (name.len() + cursor.metadata.len() + cursor.owner.len()) as u64
+}
+
+#[cfg(test)]
+mod tests;

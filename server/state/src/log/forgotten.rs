@@ -1,0 +1,104 @@
+//! Searches the records for the batch of a producer that a crowded log may have forgotten.
+//!
+//! Kafka's clients keep their producer ids for ever. A batch of such a producer is a retry, or new after a pause, and the
+//! log's state cannot say which. A refusal does not help: Java would send a retry again under a new epoch. But each
+//! stored batch names its producer, so the leader looks for it before it proposes it:
+//!
+//! ```text
+//!   found                                   ─▶ its first answer again
+//!   not found                               ─▶ proposed, with the log time of the search
+//!   the records are too many, or gone ─┬─ its time is unlike that of its user's forgotten batches ─▶ proposed
+//!                                      └─ else                                                    ─▶ refused for good
+//! ```
+//!
+//! The search reads only entries with a timestamp that is at least that of the batch. For a new batch, these are few.
+
+use quipu_protocol::batch::{BatchHeader, PlacedBatch, Producer};
+use quipu_protocol::{Offset, OffsetRange, ProducerId, Timestamp};
+use quipu_raft::types;
+
+use super::producers::{MAX_SKEW_MS, Newcomers, PRODUCER_EXPIRY_MS, allocated_at, may_repeat_forgotten};
+use super::{Isolation, LogMachine, LogView, ReadError, seek};
+
+/// Size of one read, and the number of reads after which a search gives up: 128 MiB.
+const READ_BYTES: u64 = 256 << 10;
+const MAX_READS: usize = 512;
+
+/// Result of [`LogView::find_forgotten`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ForgottenBatch {
+    /// The batch is a retry, and has these offsets.
+    Stored(OffsetRange),
+    /// The batch was not stored until this log time.
+    AbsentAt(Timestamp),
+    /// The batch may be a retry.
+    Unknown,
+}
+
+impl LogView {
+    /// Returns true if the log knows nothing of the batches that `producer` has sent before this one, and would accept
+    /// it under `rule` all the same.
+    pub fn would_resume(&self, producer: Producer, rule: Newcomers) -> bool {
+        let is_first = producer.sequence.get() == 0;
+        !is_first && self.state.view(|log| log.would_resume(producer.id, rule))
+    }
+
+    /// Returns true if the log may have forgotten the producer of this batch before its expiry.
+    pub fn may_have_forgotten(&self, header: &BatchHeader) -> bool {
+        self.state.view(|log| log.crowded_out_at(header).is_some())
+    }
+
+    /// Searches the journal for a batch that the log [may have forgotten](Self::may_have_forgotten).
+    ///
+    /// # Errors
+    /// When the records cannot be read.
+    pub async fn find_forgotten(&self, header: &BatchHeader, user: &str) -> Result<ForgottenBatch, ReadError> {
+        let (time, is_unlike) = self.state.view(|log| (log.log_time(), log.is_unlike_forgotten(header, user)));
+        let absent = ForgottenBatch::AbsentAt(time.now());
+        let Some(producer) = header.producer.filter(|_| may_repeat_forgotten(header)) else { return Ok(absent) };
+        let end = self.range().end();
+
+        let mut from = self.state.view(LogMachine::journal_start);
+        for _ in 0..MAX_READS {
+            let Some(candidate) = self.next_candidate(from, header).await?.filter(|offset| *offset < end) else {
+                from = end;
+                break;
+            };
+            let read = self.read_as(Isolation::Uncommitted, candidate, READ_BYTES).await?;
+            if let Some(stored) = read.batches.iter().find(|stored| is_repeated_by(stored, header)) {
+                let base = stored.base_offset().map_err(ReadError::storage)?;
+                return Ok(ForgottenBatch::Stored(types::range(base, header.count.into())));
+            }
+            from = read.next;
+        }
+
+        let is_complete = from >= end && self.has_all_batches_of(producer.id)?;
+        Ok(if is_complete || is_unlike { absent } else { ForgottenBatch::Unknown })
+    }
+
+    /// An offset in the first batch from `from` on that is not older than the one with `header`.
+    async fn next_candidate(&self, from: Offset, header: &BatchHeader) -> Result<Option<Offset>, ReadError> {
+        // Any offset of that batch will do, so it is not decompressed.
+        let max_decompressed_bytes = 0;
+        let Self { state, journal, kv, .. } = self;
+        let found = seek::seek(state, journal, &**kv, from, header.max_timestamp, max_decompressed_bytes).await?;
+        Ok(found.record.map(|(offset, _)| offset))
+    }
+
+    /// Returns true if no batch that `id` may still retry has left the journal.
+    fn has_all_batches_of(&self, id: ProducerId) -> Result<bool, ReadError> {
+        let start = self.state.view(LogMachine::journal_start);
+        if start == Offset::ZERO {
+            return Ok(true);
+        }
+        let (_, start_appended_at) = self.times_of(Some(start))?;
+        let (_, now) = self.times_of(None)?;
+        let oldest_retry = allocated_at(id).get().max(now.get().saturating_sub(PRODUCER_EXPIRY_MS));
+        Ok(start_appended_at.get().saturating_add(MAX_SKEW_MS) < oldest_retry)
+    }
+}
+
+fn is_repeated_by(stored: &PlacedBatch, header: &BatchHeader) -> bool {
+    let stored = BatchHeader::parse_sparse(stored.shared());
+    stored.is_ok_and(|stored| stored.producer == header.producer && stored.count == header.count)
+}

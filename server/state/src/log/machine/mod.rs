@@ -1,0 +1,576 @@
+//! A log's state: a pure function of its committed entries.
+//!
+//! # Invariants
+//! - Offsets are contiguous: every accepted batch starts at the end.
+//! - Time is the log's own ([`GroupTime`]), made of the stamps that leaders put into
+//!   commands. No clock is read.
+
+mod append;
+mod passes;
+mod restore;
+mod retained;
+pub(super) mod retention;
+mod transactions;
+
+pub use passes::{Due, Work};
+pub use retained::{HoldUsage, Retained};
+pub use retention::Retention;
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use prost::Message;
+use quipu_formats::{peer, stored};
+use quipu_protocol::batch::{BatchKind, LogChecksum, Producer};
+use quipu_protocol::{Offset, OffsetRange, ProducerEpoch, ProducerId, Sequence, Timestamp};
+use quipu_raft::clocks::Stamp;
+use quipu_raft::machine::{CompactionPoint, GroupTime, Machine, MachineError, Purgeable, Row, check_rules};
+use quipu_raft::types::{CommandOutcome, Hold, HoldState, LogReply, Trimmed};
+use quipu_storage::Kv;
+use quipu_storage::journal::{EntryId, ReplicaKey};
+
+use super::aborted::{self, Aborted};
+use super::archive::Archive;
+use super::checkpoints::LogCheckpoints;
+use super::cursors::Cursors;
+use super::offsets::{MAX_APPENDED_BYTES, MAX_OFFSET, OffsetRow, RecentRows, saved_from};
+use super::producers::Producers;
+use super::times::TimeIndex;
+use super::writer::{Writer, WriterStatus};
+use crate::participant::Participant;
+
+/// The state of one log.
+#[derive(Debug, Default)]
+pub struct LogMachine {
+    start: Offset,
+    end: Offset,
+    time: GroupTime,
+    producers: Producers,
+    transactions: Participant,
+    aborted: Aborted,
+    writer: Writer,
+    cursors: Cursors,
+    checkpoints: LogCheckpoints,
+    /// Uploads get higher ids, since the cluster was recovered.
+    numbered_after: u64,
+    /// Id of the restore that has filled the log; 0 for none.
+    restored_by: u64,
+    /// True if appends require a writer epoch. Set when the log is created, and therefore equal on
+    /// all replicas.
+    exclusive: bool,
+    /// Size of all appended batches in bytes.
+    bytes: u64,
+    history: History,
+    times: TimeIndex,
+    rows: RecentRows,
+    /// Start of this replica's copy of the log. Not part of the state.
+    local_start: LocalStart,
+    /// Size of the commands that were applied since a snapshot was installed or the log was
+    /// compacted, in bytes. Not part of the state.
+    since_compaction: u64,
+}
+
+/// Compares the state, which is equal on all replicas.
+impl PartialEq for LogMachine {
+    fn eq(&self, other: &Self) -> bool {
+        let Self {
+            start,
+            end,
+            time,
+            producers,
+            transactions,
+            aborted,
+            writer,
+            cursors,
+            checkpoints,
+            numbered_after,
+            restored_by,
+            exclusive,
+            bytes,
+            history,
+            times,
+            rows: _,
+            local_start: _,
+            since_compaction: _,
+        } = self;
+        (start, end, time, bytes, times) == (&other.start, &other.end, &other.time, &other.bytes, &other.times)
+            && *restored_by == other.restored_by
+            && *history == other.history
+            && (transactions, aborted.last) == (&other.transactions, other.aborted.last)
+            && (producers, writer, cursors) == (&other.producers, &other.writer, &other.cursors)
+            && (checkpoints, numbered_after, exclusive) == (&other.checkpoints, &other.numbered_after, &other.exclusive)
+    }
+}
+
+/// Facts about the log's past that a backup needs. The times are by the leader's clock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct History {
+    /// Of all batches that were ever appended.
+    checksum: LogChecksum,
+    appended_at: Timestamp,
+    trimmed_at: Timestamp,
+    restored_at: Timestamp,
+}
+
+/// Start of a replica's copy of the log.
+#[derive(Clone, Copy, Debug, Default)]
+struct LocalStart {
+    offset: Offset,
+    /// Size of all batches before `offset`, in bytes.
+    bytes: u64,
+}
+
+/// Upper bound of the number with which a recovered log continues. Larger values are corrupt.
+const MAX_RECOVERED_NUMBER: u64 = 1 << 61;
+
+/// Initial capacity for an entry's batches. Entries with more batches take longer to decode.
+const USUAL_BATCHES: usize = 64;
+
+/// Size of the commands after which a log without records is checked for purgeable entries.
+const EMPTY_STEP_BYTES: u64 = 64 << 10;
+
+impl LogMachine {
+    /// A log that has never been appended to.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Creates a log that requires a writer epoch if it is `exclusive`.
+    pub fn with_exclusive(exclusive: bool) -> Self {
+        Self { exclusive, ..Self::default() }
+    }
+
+    /// Current writer of the log.
+    pub fn writer(&self) -> WriterStatus {
+        self.writer.status()
+    }
+
+    /// Cursors of the log.
+    pub fn cursors(&self) -> &Cursors {
+        &self.cursors
+    }
+
+    /// Checkpoints and uploads of the log.
+    pub fn checkpoints(&self) -> &LogCheckpoints {
+        &self.checkpoints
+    }
+
+    pub(crate) fn archive(&self) -> &Archive {
+        self.checkpoints.archive()
+    }
+
+    /// Range from the log's start to its end.
+    pub fn range(&self) -> OffsetRange {
+        OffsetRange::new(self.start, self.end)
+    }
+
+    /// Readable range on this replica. It begins after the log's start only while this replica
+    /// applies the entries after its snapshot.
+    pub fn local_range(&self) -> OffsetRange {
+        let lacks_records = self.local_start.offset > self.start.max(self.archive().end());
+        OffsetRange::new(if lacks_records { self.local_start.offset } else { self.start }, self.end)
+    }
+
+    /// First offset that is read from the journal.
+    pub(super) fn journal_start(&self) -> Offset {
+        self.start.max(self.archive().end()).max(self.local_start.offset)
+    }
+
+    /// Size of all appended batches in bytes.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// First block of rows that may contain a record at or after the time `at`, limited to offsets
+    /// from `from` on.
+    pub(super) fn block_with(&self, from: Offset, at: Timestamp) -> Option<Range<Offset>> {
+        self.times.find(from, at, self.end)
+    }
+
+    /// Moves the log's start forward. If cursors hold records before `trim.to`, the command
+    /// decides: nothing is trimmed, or only the records before the first hold are, or these holds end.
+    fn trim(&mut self, trim: &stored::Trim) -> LogReply {
+        let mut to = Offset::new(trim.to).min(self.stable_end());
+        let past_before = Offset::new(trim.past_before);
+        let mut holds = self.holds();
+        let is_abandoned = |hold: &Hold| !hold.is_shared && trim.deleted_users.contains(&hold.owner);
+        let has_lapsed = |hold: &Hold| hold.offset < past_before || is_abandoned(hold);
+        let is_in_the_way = |hold: &&Hold| hold.offset < to && (hold.is_checkpoint || !has_lapsed(hold));
+        let in_the_way: Vec<Hold> = holds.iter().filter(is_in_the_way).cloned().collect();
+        if let Some(deletable) = &trim.deletable {
+            let spared =
+                self.checkpoints.holds_except(&deletable.ids).filter(|hold| hold.offset < to).collect::<Vec<_>>();
+            if !spared.is_empty() {
+                return LogReply::Held(spared);
+            }
+        }
+        match trim.on_holds() {
+            stored::OnHolds::Refuse if !in_the_way.is_empty() => return LogReply::Held(in_the_way),
+            stored::OnHolds::Stop => to = in_the_way.iter().map(|hold| hold.offset).fold(to, Offset::min),
+            stored::OnHolds::Refuse | stored::OnHolds::End => {}
+        }
+        let passes_hold = in_the_way.iter().any(|hold| hold.offset < to);
+        assert!(!passes_hold || trim.on_holds() == stored::OnHolds::End, "only a forced trim passes a hold");
+        let passes_checkpoint = holds.iter().any(|hold| hold.is_checkpoint && hold.offset < to);
+        assert!(!passes_checkpoint || trim.on_holds() == stored::OnHolds::End, "only a forced trim ends a checkpoint");
+        if to > self.start {
+            self.history.trimmed_at = self.time.by_clock(self.time.now());
+        }
+        self.start = self.start.max(to);
+        assert!(self.start <= self.end, "the start {} has passed the end {}", self.start, self.end);
+        self.times.trim(self.start, self.end);
+        self.checkpoints.trim(self.start);
+        holds.retain(|hold| hold.offset < self.start);
+        for Hold { cursor, offset, .. } in holds.iter().filter(|hold| !hold.is_checkpoint) {
+            let state = if *offset < past_before { HoldState::TooManyBytes } else { HoldState::Trimmed };
+            self.cursors.end_hold(cursor, state);
+        }
+        LogReply::Trim(Trimmed { range: self.range(), ended: holds })
+    }
+
+    fn run_checkpoint_command(&mut self, command: stored::CheckpointCommand) -> Result<LogReply, MachineError> {
+        let action = command.action.ok_or_else(|| unknown("a command to a checkpoint"))?;
+        // Only now: nodes look for the chunks of every log that ever had an id of an upload.
+        if matches!(action, stored::checkpoint_command::Action::Begin(_)) {
+            self.checkpoints.number_after(self.numbered_after);
+        }
+        if let stored::checkpoint_command::Action::CommitArchive(commit) = action {
+            return self.commit_archive(commit).map(LogReply::Checkpoint);
+        }
+        // Two equal restores may run at once. The second copy of a checkpoint must not displace an older one.
+        let is_second_copy = self.restored_by != 0 && self.checkpoints.remove_first_copy(&action);
+        let answer = self.checkpoints.run(&action, self.range(), self.time)?;
+        if let (stored::checkpoint_command::Action::Commit(commit), Ok(_)) = (action, answer)
+            && !is_second_copy
+            && let Some(oldest) = self.checkpoints.kept().first().filter(|_| commit.trim)
+        {
+            self.trim(&stored::Trim {
+                to: oldest.offset.get(),
+                on_holds: stored::OnHolds::Stop.into(),
+                ..stored::Trim::default()
+            });
+        }
+        Ok(LogReply::Checkpoint(answer))
+    }
+
+    /// Holds that are active at the current log time, by cursor.
+    pub fn holds(&self) -> Vec<Hold> {
+        let mut holds: Vec<Hold> = self.cursors.holds().chain(self.checkpoints.holds()).collect();
+        holds.sort_by(|one, other| one.cursor.cmp(&other.cursor));
+        holds
+    }
+
+    /// Log time: never goes back.
+    pub fn time(&self) -> Timestamp {
+        self.time.now()
+    }
+
+    pub(super) fn log_time(&self) -> GroupTime {
+        self.time
+    }
+
+    /// Size of the producers that the log remembers, in slots.
+    pub fn producer_slots(&self) -> usize {
+        self.producers.slots()
+    }
+
+    pub(super) fn has_room_to_resolve(&self, id: ProducerId, user: &str) -> bool {
+        self.producers.has_room_to_resolve(id, user)
+    }
+
+    pub(super) fn recent_rows(&self) -> &RecentRows {
+        &self.rows
+    }
+
+    /// Row that contains `offset`, from memory or from Kv. A span stands for the rows in the archive.
+    pub(super) fn row(&self, offset: Offset, kv: &dyn Kv, key: ReplicaKey) -> Result<OffsetRow, MachineError> {
+        if offset < self.archive().end() {
+            self.archived_row(offset, kv, key)
+        } else {
+            self.journal_row(offset, kv, key)
+        }
+    }
+
+    fn journal_row(&self, offset: Offset, kv: &dyn Kv, key: ReplicaKey) -> Result<OffsetRow, MachineError> {
+        let missing = |reason: String| MachineError::new("the row of an offset", reason);
+        let row = match self.rows.from(offset, 1) {
+            Some(rows) => rows.into_iter().next(),
+            None => {
+                let until = self.rows.first().unwrap_or(self.end);
+                let rows = saved_from(kv, key, offset, until, 1).map_err(|error| missing(error.to_string()))?;
+                rows.into_iter().next()
+            }
+        };
+        let row = row.filter(|row| row.base <= offset && offset < row.end());
+        row.ok_or_else(|| missing(format!("there is none for offset {offset}")))
+    }
+
+    /// Advances log time, and ends expired producers, holds and uploads.
+    fn begin_entry(&mut self, command: &stored::LogCommand) {
+        self.time.advance(Stamp { at: Timestamp::new(command.stamp), steady_ms: command.steady_ms });
+        let unissued = (command.unissued_producer > 0).then_some(ProducerId::new(command.unissued_producer));
+        self.producers.begin_entry(ProducerId::new(command.next_producer), unissued);
+        let open = self.transactions.open();
+        self.producers.expire(self.time.now(), |id| open.contains_key(&id.get()));
+        self.cursors.expire_holds(self.time.now());
+        self.checkpoints.expire(self.time.now());
+    }
+
+    /// Removes expired cursors, except those that the entry names: a late command renews its
+    /// cursor with its generation, instead of creating a new one.
+    fn expire_cursors(&mut self, entry: &stored::AppendBatches) {
+        let carried = entry.conditions.iter().flat_map(|conditions| &conditions.cursors).map(|one| one.cursor.as_str());
+        let named = entry.commands.iter().map(|command| command.cursor.as_str()).chain(carried).collect();
+        self.cursors.expire(self.time.now(), entry.cursor_expiry_ms, &named);
+    }
+
+    /// Executes the commands that an entry contains besides its batches.
+    fn run_commands(&mut self, commands: Vec<stored::CursorCommand>) -> Result<Vec<CommandOutcome>, MachineError> {
+        let run = |command: stored::CursorCommand| {
+            self.cursors.count(command.encoded_len());
+            let action = command.action.ok_or_else(|| unknown("a command to a cursor"))?;
+            Ok(self.cursors.run(command.cursor, action, &command.user, self.range(), self.time.now()))
+        };
+        commands.into_iter().map(run).collect()
+    }
+}
+
+/// Decodes a command. Every replica does this for every entry, and again when it compacts the log.
+/// Most commands append many batches: their list gets its capacity in advance, so that it is not
+/// copied as it grows.
+fn decode(command: Bytes) -> Result<stored::LogCommand, prost::DecodeError> {
+    use stored::log_command::Command;
+    let prepared = stored::AppendBatches { batches: Vec::with_capacity(USUAL_BATCHES), ..Default::default() };
+    let mut decoded = stored::LogCommand { command: Some(Command::Append(prepared)), ..Default::default() };
+    decoded.merge(command.clone())?;
+    match &decoded.command {
+        // The command may be of a kind that this version does not support.
+        Some(Command::Append(append)) if append.batches.is_empty() => stored::LogCommand::decode(command),
+        _ => Ok(decoded),
+    }
+}
+
+/// Refuses a number of a recovery from which counting on could overflow.
+fn check_number(number: u64) -> Result<u64, MachineError> {
+    match number {
+        0..=MAX_RECOVERED_NUMBER => Ok(number),
+        _ => Err(MachineError::new("a log's recovery", format!("{number} is above {MAX_RECOVERED_NUMBER}"))),
+    }
+}
+
+/// Error for a command of a kind that this version does not support.
+fn unknown(what: &'static str) -> MachineError {
+    MachineError::new(what, "its kind is unknown to this version: upgrade this node")
+}
+
+impl Machine for LogMachine {
+    type Reply = LogReply;
+
+    const COMPACTION_POINT: CompactionPoint = CompactionPoint::Trimmed;
+
+    fn blank(&self) -> Self {
+        Self::with_exclusive(self.exclusive)
+    }
+
+    fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<LogReply, MachineError> {
+        use stored::log_command::Command;
+        let refuse = |reason: &dyn ToString| MachineError::new("a log's command", reason.to_string());
+        self.since_compaction += command.len() as u64;
+        let command = decode(command.clone()).map_err(|error| refuse(&error))?;
+        check_rules("a log's command", command.rules)?;
+        self.begin_entry(&command);
+        match command.command {
+            Some(Command::Append(append)) => {
+                self.expire_cursors(&append);
+                // Before the batches, because they have waited longer.
+                let commands = self.run_commands(append.commands)?;
+                let outcomes = self.append(id, &append.batches, append.conditions)?;
+                Ok(LogReply::Append(outcomes, commands))
+            }
+            Some(Command::Trim(trim)) => Ok(self.trim(&trim)),
+            Some(Command::Checkpoint(command)) => self.run_checkpoint_command(command),
+            Some(Command::Import(import)) => {
+                Ok(LogReply::Imported(self.import(&import).map_err(|error| error.to_string())))
+            }
+            Some(Command::Recover(recovery)) => self.recover(&recovery),
+            Some(Command::ReleaseHold(release)) => {
+                self.cursors.count(release.encoded_len());
+                Ok(LogReply::Released(self.cursors.release(&release.cursor, release.number)))
+            }
+            Some(Command::AcquireWriter(request)) => {
+                let now = self.time.by_clock(self.time.now());
+                Ok(self.writer.acquire(request, self.end, now).map_or_else(LogReply::EpochMismatch, LogReply::Acquired))
+            }
+            Some(Command::ReleaseWriter(stored::ReleaseWriter { request_id })) => {
+                self.writer.release(&request_id);
+                Ok(LogReply::None)
+            }
+            Some(Command::Resolve(append)) => {
+                let epoch = i16::try_from(append.producer_epoch).map_err(|error| refuse(&error))?;
+                if append.producer_id <= 0 || append.sequence < 0 || epoch < 0 {
+                    return Err(refuse(&"no producer has such an append"));
+                }
+                let id = ProducerId::new(append.producer_id);
+                let sequence = Sequence::new(append.sequence);
+                let producer = Producer { id, epoch: ProducerEpoch::new(epoch), sequence };
+                Ok(LogReply::Resolved(self.producers.resolve(producer, self.time.now(), &append.user)))
+            }
+            None => Err(refuse(&"its kind is unknown to this version: upgrade this node")),
+        }
+    }
+
+    fn snapshot(&self) -> Bytes {
+        let (time, last_stamp) = self.time.snapshot();
+        let mut snapshot = stored::LogState {
+            start: self.start.get(),
+            end: self.end.get(),
+            time,
+            last_stamp,
+            producers: self.producers.snapshot(),
+            writer: self.writer.snapshot(),
+            forgotten_producer: self.producers.forgotten().get(),
+            crowded_out: self.producers.crowded_out(),
+            ahead: self.producers.ahead(),
+            bytes: self.bytes,
+            times: Some(self.times.snapshot()),
+            checkpoints: self.checkpoints.snapshot(),
+            numbered_after: self.numbered_after,
+            restored_by: self.restored_by,
+            checksum: self.history.checksum.0,
+            appended_at: self.history.appended_at.get(),
+            trimmed_at: self.history.trimmed_at.get(),
+            restored_at: self.history.restored_at.get(),
+            transactions: self.transactions.snapshot(),
+            last_abort: self.aborted.last,
+            ..stored::LogState::default()
+        };
+        snapshot.next_producer = self.producers.next().get();
+        self.cursors.snapshot(&mut snapshot);
+        snapshot.encode_to_vec().into()
+    }
+
+    fn install(&mut self, snapshot: &Bytes) -> Result<(), MachineError> {
+        let refuse = |reason: String| MachineError::new("a log's snapshot", reason);
+        let mut state = stored::LogState::decode(snapshot.clone()).map_err(|error| refuse(error.to_string()))?;
+        if state.start > state.end {
+            return Err(refuse(format!("start {} is past end {}", state.start, state.end)));
+        }
+        if state.end > MAX_OFFSET {
+            return Err(refuse(format!("end {} is past the last offset there can be", state.end)));
+        }
+        if state.bytes > MAX_APPENDED_BYTES {
+            return Err(refuse(format!("{} bytes are more than there can be", state.bytes)));
+        }
+        let transactions = Participant::from_snapshot(state.transactions.take());
+        if state.last_abort > state.end
+            || transactions.open().values().any(|open| !(state.start..state.end).contains(&open.first_offset))
+        {
+            return Err(refuse("a transaction is outside of the log".to_owned()));
+        }
+        let cursors = Cursors::from_snapshot(&mut state)?;
+        let checkpoints = LogCheckpoints::from_snapshot(&mut state)?;
+        *self = Self {
+            start: Offset::new(state.start),
+            end: Offset::new(state.end),
+            time: GroupTime::from_snapshot(state.time, state.last_stamp),
+            producers: Producers::from_snapshot(&state)?,
+            writer: Writer::from_snapshot(state.writer, Offset::new(state.end))?,
+            cursors,
+            checkpoints,
+            numbered_after: check_number(state.numbered_after)?,
+            restored_by: state.restored_by,
+            transactions,
+            aborted: Aborted::ending_at(state.last_abort),
+            exclusive: self.exclusive,
+            bytes: state.bytes,
+            history: History {
+                checksum: LogChecksum(state.checksum),
+                appended_at: Timestamp::new(state.appended_at),
+                trimmed_at: Timestamp::new(state.trimmed_at),
+                restored_at: Timestamp::new(state.restored_at),
+            },
+            times: TimeIndex::from_snapshot(state.times, Offset::new(state.end))?,
+            rows: RecentRows::default(),
+            local_start: LocalStart::default(),
+            since_compaction: 0,
+        };
+        self.producers.begin_entry(ProducerId::new(state.next_producer), None);
+        Ok(())
+    }
+
+    fn rows(&self) -> Vec<Row> {
+        self.rows.unsaved().into_iter().chain(self.aborted.unsaved()).collect()
+    }
+
+    fn saved(&mut self, applied: EntryId) {
+        self.rows.saved(applied.index);
+        self.aborted.saved(applied.index);
+    }
+
+    fn appended_bytes(&self) -> Option<u64> {
+        Some(self.bytes())
+    }
+
+    fn reach(&self) -> u64 {
+        self.end.get()
+    }
+
+    fn compaction_trigger(&self) -> (u64, u64) {
+        let is_empty = self.start.max(self.archive().end()) == self.end;
+        (self.start.get(), if is_empty { self.since_compaction / EMPTY_STEP_BYTES } else { 0 })
+    }
+
+    fn has_records(command: &Bytes) -> bool {
+        let command = stored::LogCommand::decode(command.clone()).ok().and_then(|command| command.command);
+        let Some(stored::log_command::Command::Append(append)) = command else { return false };
+        // A marker lets trims continue.
+        !matches!(&append.batches[..], [batch] if BatchKind::of(batch) == BatchKind::Control)
+    }
+
+    fn still_needed(&self) -> Option<peer::Retained> {
+        let start = self.start.get();
+        let end = self.end.get();
+        let checkpoints = self.checkpoints.snapshot();
+        let state = stored::LogState { start, end, checkpoints, ..stored::LogState::default() };
+        Some(peer::Retained { applied: 0, start, checkpoints: state.encode_to_vec().into() })
+    }
+
+    fn purgeable(&self, kv: &dyn Kv, key: ReplicaKey, start: u64) -> Result<Option<Purgeable>, MachineError> {
+        let start = Offset::new(start).clamp(self.start, self.end);
+        if start == self.end {
+            // No entry contains a retained record, and a snapshot includes cursors and
+            // the writer. After a restart, `since_compaction` lacks the earlier entries.
+            let bytes = self.since_compaction.max(self.bytes.saturating_sub(self.local_start.bytes));
+            return Ok((bytes > 0).then_some(Purgeable { first_needed: None, bytes }));
+        }
+        if start <= self.local_start.offset {
+            return Ok(None);
+        }
+        let row = self.journal_row(start, kv, key)?;
+        let bytes = row.position.saturating_sub(self.local_start.bytes);
+        Ok(Some(Purgeable { first_needed: Some(row.entry.index), bytes }))
+    }
+
+    fn compacted(&mut self, snapshot: &Bytes) -> Result<Vec<Range<[u8; 8]>>, MachineError> {
+        let state = stored::LogState::decode(snapshot.clone())
+            .map_err(|error| MachineError::new("a log's snapshot", error.to_string()))?;
+        let compacted = LocalStart { offset: Offset::new(state.end), bytes: state.bytes };
+        // A newer snapshot may have been installed meanwhile.
+        if compacted.offset < self.local_start.offset {
+            return Ok(Vec::new());
+        }
+        self.local_start = compacted;
+        self.since_compaction = 0;
+        let aborted = (state.last_abort > 0).then(|| aborted::key_of(0)..aborted::key_of(state.end));
+        Ok(std::iter::once(0_u64.to_be_bytes()..state.end.to_be_bytes()).chain(aborted).collect())
+    }
+}
+
+#[cfg(test)]
+mod checkpoint_tests;
+#[cfg(test)]
+mod cursor_tests;
+#[cfg(test)]
+pub(super) mod hold_tests;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,586 @@
+//! A log's replica: appended to through a queue, read from the journal.
+//!
+//! ```text
+//!   append ─▶ AppendQueue ─▶ one entry for all that waits ─▶ Group
+//!                                                             │ applied
+//!   read  ◀── journal's tail cache ◀── rows (offset → entry) ◀┘
+//! ```
+//!
+//! Only the state machine assigns offsets, when it applies an entry. A read returns what this
+//! replica has applied.
+
+mod aborted;
+mod activity;
+mod archive;
+mod archived;
+mod checkpoints;
+mod commands;
+mod cursors;
+mod errors;
+mod export;
+mod forgotten;
+mod isolation;
+mod machine;
+mod markers;
+mod offsets;
+mod producers;
+mod queue;
+mod read;
+mod retention;
+mod seek;
+mod settings;
+mod times;
+mod view;
+mod writer;
+mod writer_requests;
+
+use std::ops::Deref;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quipu_formats::stored;
+use quipu_formats::stored::log_command::Command as LogCommand;
+use quipu_protocol::batch::Producer;
+use quipu_protocol::environment::{Environment, Task};
+use quipu_protocol::trace::TraceContext;
+use quipu_protocol::{Checkpoint, CheckpointId, LogConfig, Offset, OffsetRange, Resolution, Timestamp};
+use quipu_raft::clocks::NodeClock;
+use quipu_raft::group::{
+    BarrierError, Group, ProposeError, Resources, Role, Staleness, StartError, StopReason, Transport,
+};
+use quipu_raft::machine::GroupTime;
+use quipu_raft::traces::Traces;
+use quipu_raft::types::{CheckpointAnswer, CheckpointRefusal, CursorAnswer, Outcome, Trimmed};
+use tokio::sync::{Notify, RwLock};
+
+use self::commands::Commands;
+use crate::rounds::{Purpose, Round};
+
+pub use quipu_raft::types::{Cursor, CursorHold, Hold, HoldState};
+
+pub use activity::{Activity, KeepAwake};
+pub use archive::Archive;
+pub use archived::ArchiveAccess;
+pub use archived::ExtentSource;
+pub use checkpoints::LogCheckpoints;
+pub use commands::recovery_command;
+pub use commands::{IssuedProducers, ProducerBounds};
+pub use cursors::{
+    CursorTotals, MAX_CARRIED_BYTES, MAX_CARRIED_COMMITS, MAX_CURSOR_METADATA_BYTES, MAX_CURSORS, MAX_HOLDS,
+    REMEMBERED_COMMITS,
+};
+pub use errors::{AppendError, CommandError, CursorError, ReadError, TrimError};
+pub use forgotten::ForgottenBatch;
+pub use isolation::{Awaited, Isolation, LogRange};
+pub use machine::{Due, Work};
+pub use machine::{HoldUsage, LogMachine, Retained, Retention};
+pub use offsets::read_offset_row;
+pub use producers::{
+    MAX_PRODUCER_SLOTS, Newcomers, PRODUCER_EXPIRY_MS, ProducerState, REMEMBERED_APPENDS, allocated_at,
+    next_producer_id,
+};
+pub use queue::QueueFootprint;
+pub use queue::{AppendConditions, LogOptions};
+pub use read::ReadResult;
+pub use seek::SeekResult;
+pub use settings::{BatchRefusal, check_batch, limits_timestamps};
+pub use view::LogView;
+pub use writer::{MAX_HOLDER_BYTES, REQUEST_ID_BYTES, WriterLease, WriterStatus};
+
+/// An acknowledged append. A majority of the replicas has it on stable storage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Appended {
+    /// Offsets of the records.
+    pub range: OffsetRange,
+    /// True if this append repeats an earlier one that had been applied.
+    pub duplicate: bool,
+}
+
+/// A command to a cursor: commit, claim or delete.
+pub type CursorAction = stored::cursor_command::Action;
+
+/// Read access to a log's cursors.
+pub struct CursorView<'a>(&'a cursors::Cursors, GroupTime);
+
+impl<'a> CursorView<'a> {
+    /// The cursors of `log`.
+    fn of(log: &'a LogMachine) -> Self {
+        Self(log.cursors(), log.log_time())
+    }
+
+    /// Time of the cursor's last commit or claim, by the clock of the log's leader.
+    pub fn committed_at(&self, cursor: &Cursor) -> Timestamp {
+        self.1.by_clock(cursor.committed_at)
+    }
+
+    /// The cursor of that name.
+    pub fn get(&self, name: &str) -> Option<&'a Cursor> {
+        self.0.get(name)
+    }
+
+    /// Cursors whose names begin with `prefix` and come after `after`, by name.
+    pub fn named(&self, prefix: &str, after: &str) -> impl Iterator<Item = (&'a str, &'a Cursor)> + use<'a> {
+        self.0.named(prefix, after)
+    }
+
+    /// Number and size of the cursors.
+    pub fn totals(&self) -> CursorTotals {
+        self.0.totals()
+    }
+}
+
+/// Behaviour of a trim that would delete records that cursors hold.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HoldPolicy {
+    /// The trim is refused and reports the holds, unless they all exceed the log's `max_hold_bytes`.
+    Refuse,
+    /// The holds that only one of these deleted users has used end. For all others, the policy is [`Refuse`](Self::Refuse).
+    EndOf(Vec<String>),
+    /// The trim is done and the holds end.
+    End,
+    /// Like [`End`](Self::End), but refused if it would delete other checkpoints than those with these ids.
+    EndWithCheckpoints(Vec<u64>),
+}
+
+/// Time within which a client retries a request that found no leader or no space. The SDK waits up to 500 ms.
+const RETRY_WAIT: Duration = Duration::from_secs(2);
+
+/// A running replica of a log; clones are handles to the same one.
+#[derive(Clone)]
+pub struct LogReplica {
+    inner: Arc<Inner>,
+}
+
+/// A running replica offers everything that its view does.
+impl Deref for LogReplica {
+    type Target = LogView;
+
+    fn deref(&self) -> &LogView {
+        &self.inner.view
+    }
+}
+
+/// Handle that keeps a replica neither running nor in memory.
+pub struct WeakReplica(Weak<Inner>);
+
+impl WeakReplica {
+    /// True if the answers of a majority to this leader are overdue.
+    pub fn lacks_majority(&self) -> bool {
+        self.0.upgrade().is_some_and(|inner| inner.group.lacks_majority())
+    }
+
+    /// Returns the replica for another request; `None` if it has fallen asleep or is gone.
+    pub fn reuse(&self) -> Option<LogReplica> {
+        self.0.upgrade().filter(|inner| inner.activity.touch()).map(|inner| LogReplica { inner })
+    }
+}
+
+struct Inner {
+    group: Group<LogMachine>,
+    queue: Arc<queue::AppendQueue>,
+    view: LogView,
+    activity: Activity,
+    environment: Environment,
+    commands: Commands,
+    _proposer: Task,
+    /// Retention task. Runs once the log's configuration limits its size or age.
+    retention: Mutex<Option<Task>>,
+    /// Makes that task check the log at once.
+    retention_due: Arc<Notify>,
+    /// See [`LogReplica::voters_lock`].
+    voters_lock: Arc<RwLock<()>>,
+    pass_lock: tokio::sync::Mutex<()>,
+    /// Cloned by each reader that waits for the end of a transaction.
+    held_up: Arc<()>,
+    /// Round of the barriers in flight. They share their heartbeats.
+    barrier_round: tokio::sync::Mutex<Weak<Round>>,
+}
+
+impl LogReplica {
+    /// Starts a replica from what its journal and Kv hold.
+    ///
+    /// # Errors
+    /// See [`Group::start`].
+    pub async fn start<N: Transport>(resources: Resources<N>, log: LogOptions) -> Result<Self, StartError> {
+        let Resources { key, journal, kv, environment, .. } = &resources;
+        let key = *key;
+        let journal = journal.clone();
+        let kv = Arc::clone(kv);
+        let environment = &environment.clone();
+        let clock = log.clock.clone().unwrap_or_else(|| NodeClock::alone(Arc::clone(&environment.clock)));
+        let machine = LogMachine::with_exclusive(log.exclusive);
+        let group = Group::start(resources, machine).await?;
+        let view = LogView {
+            state: Arc::clone(group.state()),
+            journal: journal.clone(),
+            kv,
+            clock: clock.clone(),
+            archives: log.archives.clone(),
+        };
+        let commands = Commands::new(clock, log.issued_producers.clone());
+        let queue = Arc::new(queue::AppendQueue::new(log));
+        let traces = Traces::of(key, environment);
+        let proposer = queue::Proposer {
+            queue: Arc::clone(&queue),
+            group: group.clone(),
+            journal,
+            clock: Arc::clone(&environment.clock),
+            encoder: commands.clone(),
+            traces,
+        };
+        let proposer = environment.tasks.spawn("append-queue", Box::pin(proposer.run()));
+        let inner = Inner {
+            group,
+            queue,
+            view,
+            activity: Activity::new(Arc::clone(&environment.clock)),
+            environment: environment.clone(),
+            commands,
+            _proposer: proposer,
+            retention: Mutex::default(),
+            retention_due: Arc::default(),
+            voters_lock: Arc::default(),
+            pass_lock: tokio::sync::Mutex::default(),
+            held_up: Arc::default(),
+            barrier_round: tokio::sync::Mutex::default(),
+        };
+        let log = Self { inner: Arc::new(inner) };
+        log.start_retention();
+        Ok(log)
+    }
+
+    /// Starts the retention task if retention is configured.
+    fn start_retention(&self) {
+        let Inner { group, queue, view, environment, commands, retention, retention_due, .. } = &*self.inner;
+        let mut retention = retention.lock();
+        if retention.is_none() && Retention::of(&queue.settings().borrow()).is_some() {
+            let trimming = (Arc::clone(&environment.clock), commands.clone(), Arc::clone(retention_due));
+            let kept = retention::enforce(queue.settings().subscribe(), group.clone(), Arc::clone(&view.kv), trimming);
+            *retention = Some(environment.tasks.spawn("log-retention", Box::pin(kept)));
+        }
+    }
+
+    /// Returns a handle that does not keep the replica in memory.
+    pub fn downgrade(&self) -> WeakReplica {
+        WeakReplica(Arc::downgrade(&self.inner))
+    }
+
+    /// True if both are handles to the same start of a replica.
+    pub fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.inner, &other.inner)
+    }
+
+    /// Use of this replica by clients.
+    pub fn activity(&self) -> &Activity {
+        &self.inner.activity
+    }
+
+    /// Returns true if this leader has something to propose. A trim that is due begins now.
+    pub fn has_proposals(&self) -> bool {
+        // Unreadable rows are being restored.
+        let must_trim = self.until_retention(&self.settings()).map_or(true, |left| left == Some(Duration::ZERO));
+        if must_trim {
+            self.inner.retention_due.notify_one();
+        }
+        must_trim || self.inner.queue.footprint() != QueueFootprint::default()
+    }
+
+    /// Raft group of this replica.
+    pub fn group(&self) -> &Group<LogMachine> {
+        &self.inner.group
+    }
+
+    /// Appends a validated batch. Batches are proposed in the order of the calls, not of the
+    /// polls, and several may wait at once.
+    ///
+    /// Has no deadline: if the caller stops waiting, the outcome is unknown.
+    pub fn append(&self, batch: Bytes) -> impl Future<Output = Result<Appended, AppendError>> + Send + use<> {
+        self.append_for(batch, AppendConditions::default(), None)
+    }
+
+    /// Like [`append`](Self::append), but only if `conditions` hold. With a `trace`, the
+    /// replica records spans for the append in the environment's
+    /// [`Spans`](quipu_protocol::environment::Spans).
+    pub fn append_for(
+        &self,
+        batch: Bytes,
+        conditions: AppendConditions,
+        trace: Option<TraceContext>,
+    ) -> impl Future<Output = Result<Appended, AppendError>> + Send + use<> {
+        let pushed = match self.space_shortage() {
+            None => Ok(self.inner.queue.push(batch, conditions, trace, &*self.inner.environment.clock)),
+            Some(shortage) => Err(shortage),
+        };
+        async move { pushed?.await }
+    }
+
+    /// The error for appends, if this replica leads and a disk that it needs is nearly full.
+    pub fn space_shortage(&self) -> Option<CommandError> {
+        queue::space_shortage(&self.inner.group, &self.journal, self.inner.queue.options())
+    }
+
+    /// Current size of the append queue, and the options that bound it.
+    pub fn footprint(&self) -> (QueueFootprint, &LogOptions) {
+        (self.inner.queue.footprint(), self.inner.queue.options())
+    }
+
+    /// Moves the log's start forward to `min(to, stable end)`. The start never moves back.
+    ///
+    /// # Errors
+    /// Trimming again is harmless, whatever the outcome of the first attempt.
+    pub async fn trim(&self, to: Offset, holds: HoldPolicy) -> Result<Trimmed, TrimError> {
+        let Inner { group, commands, .. } = &*self.inner;
+        let LogConfig { retention_bytes, max_hold_bytes, .. } = self.settings();
+        let over = group.view(|log| log.over_before(to, retention_bytes, max_hold_bytes, &*self.kv, self.key()));
+        // While rows are unreadable, every hold counts as within its limit.
+        let past_before = over.unwrap_or_default().get();
+        let mut trim = stored::Trim { to: to.get(), past_before, ..stored::Trim::default() };
+        match holds {
+            HoldPolicy::Refuse => {}
+            HoldPolicy::EndOf(users) => trim.deleted_users = users,
+            HoldPolicy::End => trim.set_on_holds(stored::OnHolds::End),
+            HoldPolicy::EndWithCheckpoints(ids) => {
+                trim.set_on_holds(stored::OnHolds::End);
+                trim.deletable = Some(quipu_protocol::v1::CheckpointIds { ids });
+            }
+        }
+        match group.outcome_of(commands.now(LogCommand::Trim(trim))).await? {
+            Ok(Trimmed { range, ended }) => Ok(Trimmed { range, ended: self.all_by_clock(ended) }),
+            Err::<_, Vec<Hold>>(holds) => Err(TrimError::Held(self.all_by_clock(holds))),
+        }
+    }
+
+    /// Ends the active hold of `cursor` if it has this number, or if that is 0. Returns true if it did.
+    /// Proposed at once, even if the disk is nearly full.
+    ///
+    /// # Errors
+    /// Releasing the same number again is harmless, whatever the outcome of the first attempt.
+    pub async fn release_hold(&self, cursor: String, number: u64) -> Result<bool, ProposeError> {
+        let command = self.inner.commands.now(LogCommand::ReleaseHold(stored::ReleaseHold { cursor, number }));
+        self.inner.group.outcome_of(command).await
+    }
+
+    /// Proposes a command to a checkpoint or an upload at once. Each may be repeated.
+    pub async fn run_checkpoint<T: Outcome<CheckpointAnswer>>(
+        &self,
+        action: stored::checkpoint_command::Action,
+    ) -> Result<Result<T, CheckpointRefusal>, ProposeError> {
+        Ok(self.run_upload(action).await?.map(T::of))
+    }
+
+    /// Like [`run_checkpoint`](Self::run_checkpoint), for any answer.
+    pub async fn run_upload(
+        &self,
+        action: stored::checkpoint_command::Action,
+    ) -> Result<Result<CheckpointAnswer, CheckpointRefusal>, ProposeError> {
+        let command = LogCommand::Checkpoint(stored::CheckpointCommand { action: Some(action) });
+        self.inner.group.outcome_of(self.inner.commands.now(command)).await
+    }
+
+    /// Ends a restore. The inner error says why the state of the backup is invalid.
+    ///
+    /// # Errors
+    /// The call may be repeated, whatever the outcome of the first attempt.
+    pub async fn import(&self, import: stored::ImportLog) -> Result<Result<(), String>, ProposeError> {
+        self.inner.group.outcome_of(self.inner.commands.now(LogCommand::Import(import))).await
+    }
+
+    /// True if `upload` is running here, and was renewed within the last tenth of its time.
+    pub fn is_upload_fresh(&self, upload: CheckpointId) -> bool {
+        let stamp = self.inner.commands.clock().stamp();
+        let (until, now) = self.inner.group.view(|log| (log.checkpoints().expiry(upload), log.log_time().at(stamp)));
+        until.is_some_and(|until| until.get().saturating_sub(now.get()) > checkpoints::UPLOAD_MS / 10 * 9)
+    }
+
+    /// Locked for reading while a checkpoint is committed, and for writing while a voter is added. So
+    /// a checkpoint is on a majority of the old voters and on the new one, or on a majority of the
+    /// new voters.
+    pub fn voters_lock(&self) -> Arc<RwLock<()>> {
+        Arc::clone(&self.inner.voters_lock)
+    }
+
+    /// Returns `None` while this replica makes another pass over its archive.
+    pub fn lock_for_pass(&self) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+        self.inner.pass_lock.try_lock().ok()
+    }
+
+    /// The log's checkpoints from the lowest offset to the highest, and its range. Both include
+    /// everything that was acknowledged before the call. Only the leader can answer.
+    pub async fn checkpoints(&self) -> Result<(Vec<Checkpoint>, OffsetRange), BarrierError> {
+        self.barrier().await?;
+        Ok(self.inner.group.view(|log| (log.checkpoints().kept().to_vec(), log.range())))
+    }
+
+    /// Settles the outcome of the append that begins with `append`'s sequence: if it was not
+    /// applied, it never will be.
+    ///
+    /// # Errors
+    /// Resolving again is harmless, whatever the outcome of the first attempt.
+    pub async fn resolve(&self, append: Producer, user: String) -> Result<Resolution, AppendError> {
+        let Inner { group, commands, .. } = &*self.inner;
+        if !group.view(|log| log.has_room_to_resolve(append.id, &user)) {
+            return Err(AppendError::TooManyProducers { limit: MAX_PRODUCER_SLOTS as u64 });
+        }
+        let resolved = group.outcome_of(commands.now(commands::resolve(append, user))).await;
+        resolved.map_err(|error| AppendError::Command(error.into()))
+    }
+
+    /// Executes a cursor command. Waiting commands are combined with the next append, or into one
+    /// entry per second if there is none. A commit that begins a hold or moves one backward does not wait.
+    ///
+    /// # Errors
+    /// A refused command changes nothing. A commit with a request id, a claim and a deletion can
+    /// be repeated, whatever the outcome of the first attempt.
+    pub async fn run_cursor(
+        &self,
+        name: String,
+        action: CursorAction,
+        user: String,
+    ) -> Result<CursorAnswer, CursorError> {
+        let status = self.inner.group.status();
+        if status.role != Role::Leader {
+            // Fails now, instead of when the command would be proposed.
+            return Err(CommandError::NotLeader { leader: status.leader }.into());
+        }
+        let now = self.inner.environment.clock.monotonic();
+        let due = self.longest_wait(&name, &action).map(|wait| now.saturating_add(wait));
+        let command = stored::CursorCommand { cursor: name, action: Some(action), user };
+        match self.inner.queue.push_command(command, now, due).await?? {
+            CursorAnswer::Claimed(cursor) => {
+                let committed_at = self.local_cursors(|cursors| cursors.committed_at(&cursor));
+                Ok(CursorAnswer::Claimed(Cursor { committed_at, ..cursor }))
+            }
+            answer => Ok(answer),
+        }
+    }
+
+    /// Longest time for which `action` may wait to share an entry; `None` unless it concerns a hold.
+    /// A renewal may wait for half of the time that the hold has left.
+    fn longest_wait(&self, cursor: &str, action: &CursorAction) -> Option<Duration> {
+        let stamp = self.inner.commands.clock().stamp();
+        let (hold, now) = self.inner.group.view(|log| (log.cursors().hold_of(cursor), log.log_time().at(stamp)));
+        let begins_or_extends = |commit: &stored::CommitCursor| {
+            commit.hold_ms > 0 || hold.as_ref().is_some_and(|hold| commit.position < hold.offset.get())
+        };
+        if matches!(action, CursorAction::Commit(commit) if begins_or_extends(commit)) {
+            return Some(Duration::ZERO);
+        }
+        let left = hold?.until.get().saturating_sub(now.get());
+        Some(Duration::from_millis(u64::try_from(left).unwrap_or_default()) / 2)
+    }
+
+    /// Calls `look` with the log's cursors, and returns its result with the log's range. Both
+    /// include everything that was acknowledged before the call. Only the leader can answer.
+    pub async fn cursors<T>(&self, look: impl FnOnce(CursorView<'_>) -> T) -> Result<(T, OffsetRange), BarrierError> {
+        self.barrier().await?;
+        Ok(self.inner.group.view(|log| (look(CursorView::of(log)), log.range())))
+    }
+
+    /// Maximum size of a batch in bytes.
+    pub fn max_batch_bytes(&self) -> u64 {
+        self.inner.queue.max_batch_bytes()
+    }
+
+    /// Configuration of the log, as known on this node.
+    pub fn settings(&self) -> LogConfig {
+        *self.inner.queue.settings().borrow()
+    }
+
+    /// Uses `config` from now on.
+    pub fn follow(&self, config: LogConfig) {
+        if self.inner.queue.settings().send_if_modified(|held| std::mem::replace(held, config) != config) {
+            self.start_retention();
+        }
+    }
+
+    /// Staleness of the ranges and records that this replica returns from now on. Its reach is the
+    /// log's end.
+    pub fn staleness(&self) -> Staleness {
+        self.inner.group.staleness()
+    }
+
+    /// Readable range of the log. Includes everything that was acknowledged before the call. Only
+    /// the leader can answer.
+    pub async fn linearizable_range(&self) -> Result<OffsetRange, BarrierError> {
+        self.barrier().await?;
+        Ok(self.range())
+    }
+
+    /// See [`Group::barrier`]. The log does not fall asleep meanwhile.
+    async fn barrier(&self) -> Result<(), BarrierError> {
+        let _awake = self.inner.activity.keep_awake();
+        let _round = self.barrier_round().await;
+        self.inner.group.barrier().await
+    }
+
+    /// Waits for the log's turn on its node, unless another barrier is in flight.
+    async fn barrier_round(&self) -> Option<Arc<Round>> {
+        let budget = self.inner.queue.options().rounds.as_ref().filter(|_| !self.inner.group.lacks_majority())?;
+        let mut shared = self.inner.barrier_round.lock().await;
+        let round = match shared.upgrade() {
+            Some(round) => round,
+            None => Arc::new(budget.begin(Purpose::Question).await),
+        };
+        *shared = Arc::downgrade(&round);
+        Some(round)
+    }
+
+    /// Holds a request during an election, for at most 250 ms. The log stays awake for the request,
+    /// or for its retry: otherwise each retry would meet another election.
+    pub async fn wait_for_leader(&self) {
+        let Inner { group, activity, .. } = &*self.inner;
+        let _awake = activity.keep_awake();
+        let has_leader = group.wait_for_leader().await;
+        // On a full disk, an election for each retry would use up the room for garbage collection.
+        let is_served = has_leader && self.space_shortage().is_none();
+        activity.expect_request(if is_served { Duration::ZERO } else { RETRY_WAIT });
+    }
+
+    /// Holds a request until the election after a wake-up has ended, at most until `limit` after that wake-up.
+    pub async fn wait_for_first_leader(&self, limit: Duration) {
+        let Inner { group, activity, environment, .. } = &*self.inner;
+        if let Some(left) = (activity.started() + limit).checked_sub(environment.clock.monotonic()) {
+            let _awake = activity.keep_awake();
+            let _ = environment.clock.timeout(left, group.leader_known()).await;
+        }
+    }
+
+    /// Waits until the record at `offset` can be read here. Fails once this replica has stopped.
+    pub async fn wait_past(&self, offset: Offset) -> Result<(), StopReason> {
+        self.wait_for(Awaited { offset, isolation: Isolation::Committed, known_range: None }).await
+    }
+
+    /// Number of readers that wait here for records behind an open transaction.
+    pub fn held_up_readers(&self) -> usize {
+        Arc::strong_count(&self.inner.held_up) - 1
+    }
+
+    /// Waits until the `awaited` record can be read here, or the log's range differs from a known one. Fails once this
+    /// replica has stopped.
+    pub async fn wait_for(&self, awaited: Awaited) -> Result<(), StopReason> {
+        let _reader = self.inner.group.readers().wait();
+        let mut applied = self.inner.group.applied();
+        let stopped = self.inner.group.stopped();
+        let mut stopped = std::pin::pin!(stopped);
+        loop {
+            applied.mark_unchanged();
+            let range = self.log_range();
+            if awaited.is_met_by(range) {
+                return Ok(());
+            }
+            let _held_up = (range.end() > awaited.offset).then(|| Arc::clone(&self.inner.held_up));
+            tokio::select! {
+                biased;
+                reason = &mut stopped => return Err(reason),
+                changed = applied.changed() => changed.map_err(|_| StopReason::Panicked)?,
+            }
+        }
+    }
+
+    /// Refuses further appends, stops the replica and saves its state.
+    pub async fn shutdown(&self) {
+        self.inner.group.shutdown().await;
+    }
+}

@@ -1,0 +1,375 @@
+//! Append queue of one log: it combines waiting appends into Raft entries.
+//!
+//! ```text
+//!   callers ─▶ waiting (bounded) ─▶ one entry of all that waits, up to
+//!                                   entry_bytes ─▶ in flight (bounded)
+//! ```
+//!
+//! A busy log needs one round of consensus for many callers, and an idle one adds no delay.
+//! Entries are proposed in the order of the calls, several before the first is committed.
+//!
+//! Cursor commands wait beside the appends (`waiting`). The next entry with appends
+//! includes them. Without appends, all of them are proposed as one entry, about once per
+//! `cursor_commit_interval`.
+//!
+//! # Invariant
+//! An append is reported as not applied only if openraft never received it, or refused it before
+//! appending.
+
+mod proposer;
+mod waiting;
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use prost::Message as _;
+use quipu_formats::stored;
+use quipu_protocol::environment::Clock;
+use quipu_protocol::trace::TraceContext;
+use quipu_protocol::v1::TransactionKey;
+use quipu_protocol::{LogConfig, Offset, Timestamp, UserName, WriterEpoch};
+use quipu_raft::clocks::NodeClock;
+use quipu_raft::group::{Group, PeerSpace, StopReason};
+use tokio::sync::{Notify, oneshot, watch};
+use waiting::QueuedCommand;
+
+use super::commands::IssuedProducers;
+use super::producers::Newcomers;
+use super::{AppendError, Appended, CommandError, LogMachine};
+use crate::rounds::{Purpose, Round, RoundBudget};
+
+pub(super) use proposer::{Proposer, space_shortage};
+
+/// Initial capacity for an entry's batches. It grows for entries with more.
+const USUAL_BATCHES: usize = 64;
+
+/// Limits and batching of a log's appends.
+#[derive(Clone, Debug)]
+pub struct LogOptions {
+    /// Access to the archive. The node sets it.
+    pub archives: super::ArchiveAccess,
+    /// Maximum size of the waiting batches in bytes. A single batch may always wait.
+    pub append_queue_bytes: u64,
+    /// Maximum number of waiting batches.
+    pub append_queue_batches: usize,
+    /// Maximum size of the batches in one entry in bytes, unless a single batch has more.
+    pub entry_bytes: u64,
+    /// Maximum size of a batch in bytes. It has to fit into an entry of the journal.
+    pub max_batch_bytes: u64,
+    /// Maximum number of entries that are proposed and not yet answered.
+    pub entries_in_flight: usize,
+    /// Nothing is proposed while so many bytes wait for this node's disk. The entries in flight do
+    /// not bound that: a majority of other nodes can commit entries that this disk has not
+    /// written.
+    pub staged_bytes: u64,
+    /// Interval between entries that contain only cursor commands.
+    pub cursor_commit_interval: Duration,
+    /// Maximum number of waiting cursor commands.
+    pub waiting_commands: usize,
+    /// Maximum time that an append waits to be proposed while earlier ones get no answer.
+    pub patience: Duration,
+    /// Initial configuration of the log.
+    pub settings: LogConfig,
+    /// True if the log requires a writer epoch. Set when the log is created.
+    pub exclusive: bool,
+    /// Clock for the stamps and the retention of a log that this node leads; `None` for the clock
+    /// of a node without peers.
+    pub clock: Option<NodeClock>,
+    /// Producer ids that are accepted; `None` accepts all.
+    pub issued_producers: Option<IssuedProducers>,
+    /// Budget that the log shares with the others of its node; `None` for a log without a node.
+    pub rounds: Option<RoundBudget>,
+    /// Free space on the disks of the other nodes; `None` if it is unknown.
+    pub peer_space: Option<PeerSpace>,
+}
+
+/// Defaults, also of the settings of a node.
+impl LogOptions {
+    /// See [`append_queue_bytes`](Self::append_queue_bytes).
+    pub const APPEND_QUEUE_BYTES: u64 = 128 << 20;
+    /// See [`max_batch_bytes`](Self::max_batch_bytes).
+    pub const MAX_BATCH_BYTES: u64 = 64 << 20;
+    /// See [`staged_bytes`](Self::staged_bytes).
+    pub const STAGED_BYTES: u64 = 256 << 20;
+    /// See [`cursor_commit_interval`](Self::cursor_commit_interval).
+    pub const CURSOR_COMMIT_INTERVAL: Duration = Duration::from_secs(1);
+}
+
+impl Default for LogOptions {
+    fn default() -> Self {
+        Self {
+            append_queue_bytes: Self::APPEND_QUEUE_BYTES,
+            append_queue_batches: 8192,
+            entry_bytes: 1 << 20,
+            max_batch_bytes: Self::MAX_BATCH_BYTES,
+            entries_in_flight: 4,
+            staged_bytes: Self::STAGED_BYTES,
+            cursor_commit_interval: Self::CURSOR_COMMIT_INTERVAL,
+            waiting_commands: 4096,
+            patience: Duration::from_secs(2),
+            // Cursors never expire, as nothing else does by default.
+            settings: LogConfig { cursor_expiry_ms: Some(0), ..LogConfig::default() },
+            exclusive: false,
+            clock: None,
+            issued_producers: None,
+            rounds: None,
+            archives: super::ArchiveAccess::default(),
+            peer_space: None,
+        }
+    }
+}
+
+/// Conditions of an append, besides its producer's sequence.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct AppendConditions {
+    /// The log's current writer epoch.
+    pub writer_epoch: Option<WriterEpoch>,
+    /// End of the log before the append.
+    pub expected_end: Option<Offset>,
+    /// Commits of different cursors, at most [`MAX_CARRIED_COMMITS`](super::MAX_CARRIED_COMMITS).
+    /// The append is refused if a cursor refuses its commit. They take effect together.
+    pub cursors: Vec<stored::CarriedCommit>,
+    /// Rule for a producer that the log does not know.
+    pub newcomers: Newcomers,
+    /// Log time until which a search has shown that the batch of a forgotten producer was not stored.
+    pub absent_at: Option<Timestamp>,
+    /// Transaction of a transactional batch, or of a marker.
+    pub transaction: Option<Box<TransactionKey>>,
+    /// User whose shares of the log's limits a new producer, transaction or cursor uses.
+    pub user: Option<UserName>,
+}
+
+/// Sends the answer to one append.
+type AppendResponder = oneshot::Sender<Result<Appended, AppendError>>;
+
+struct QueuedAppend {
+    batch: Bytes,
+    conditions: AppendConditions,
+    since: Duration,
+    trace: Option<TraceContext>,
+    answer: AppendResponder,
+}
+
+impl QueuedAppend {
+    /// Size in an entry, in bytes.
+    fn bytes(&self) -> u64 {
+        self.batch.len() as u64 + carried_bytes(&self.conditions)
+    }
+}
+
+/// Size of the commits and the transaction that an append carries, in bytes.
+fn carried_bytes(conditions: &AppendConditions) -> u64 {
+    let transaction = conditions.transaction.as_ref().map(|key| key.encoded_len() as u64);
+    conditions.cursors.iter().map(|one| one.encoded_len() as u64).chain(transaction).sum()
+}
+
+#[derive(Default)]
+pub(super) struct Queue {
+    waiting: VecDeque<QueuedAppend>,
+    bytes: u64,
+    pub(super) commands: VecDeque<QueuedCommand>,
+    /// Earliest deadline of the waiting commands, if one has a deadline.
+    pub(super) commands_due: Option<Duration>,
+    pub(super) closed: Option<StopReason>,
+}
+
+/// Appends that wait to be proposed.
+pub(super) struct AppendQueue {
+    options: LogOptions,
+    /// Current configuration of the log.
+    settings: watch::Sender<LogConfig>,
+    queue: Mutex<Queue>,
+    pub(super) arrived: Notify,
+    /// Number of entries that are proposed and not yet answered.
+    in_flight: AtomicUsize,
+}
+
+/// Current values of what a log's [`LogOptions`] limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct QueueFootprint {
+    /// Number of cursor commands that wait to be proposed.
+    pub commands: u64,
+    /// Number of batches that wait to be proposed.
+    pub batches: u64,
+    /// Size of the waiting batches in bytes.
+    pub bytes: u64,
+    /// Number of entries that are proposed and not yet answered.
+    pub entries_in_flight: u64,
+}
+
+impl AppendQueue {
+    pub(super) fn new(options: LogOptions) -> Self {
+        let settings = watch::channel(options.settings).0;
+        Self { options, settings, queue: Mutex::default(), arrived: Notify::new(), in_flight: AtomicUsize::new(0) }
+    }
+
+    pub(super) fn settings(&self) -> &watch::Sender<LogConfig> {
+        &self.settings
+    }
+
+    /// Maximum size of a batch in bytes.
+    pub(super) fn max_batch_bytes(&self) -> u64 {
+        let configured = self.settings.borrow().max_batch_bytes.map_or(u64::MAX, u64::from);
+        self.options.max_batch_bytes.min(configured)
+    }
+
+    pub(super) fn options(&self) -> &LogOptions {
+        &self.options
+    }
+
+    pub(super) fn footprint(&self) -> QueueFootprint {
+        let queue = self.lock();
+        QueueFootprint {
+            commands: queue.commands.len() as u64,
+            batches: queue.waiting.len() as u64,
+            bytes: queue.bytes,
+            entries_in_flight: self.in_flight.load(Ordering::Relaxed) as u64,
+        }
+    }
+
+    /// Adds a batch to the queue immediately, and returns a future of its outcome. `trace` is the
+    /// span that requests the append, if it is traced.
+    pub(super) fn push(
+        &self,
+        batch: Bytes,
+        conditions: AppendConditions,
+        trace: Option<TraceContext>,
+        clock: &dyn Clock,
+    ) -> impl Future<Output = Result<Appended, AppendError>> + Send + use<> {
+        let outcome = self.try_push(batch, conditions, trace, clock.monotonic());
+        async move {
+            match outcome?.await {
+                Ok(outcome) => outcome,
+                // The proposer ended while it handled the append.
+                Err(_) => Err(CommandError::OutcomeUnknown.into()),
+            }
+        }
+    }
+
+    fn try_push(
+        &self,
+        batch: Bytes,
+        conditions: AppendConditions,
+        trace: Option<TraceContext>,
+        now: Duration,
+    ) -> Result<oneshot::Receiver<Result<Appended, AppendError>>, AppendError> {
+        let options = &self.options;
+        let bytes = batch.len() as u64;
+        let limit = self.max_batch_bytes();
+        if bytes > limit {
+            return Err(AppendError::TooLarge { bound: "max_batch_bytes", limit, actual: bytes });
+        }
+        let bytes = bytes + carried_bytes(&conditions);
+        let (answer, outcome) = oneshot::channel();
+        {
+            let mut queue = self.lock();
+            if let Some(reason) = &queue.closed {
+                return Err(CommandError::Stopped(reason.clone()).into());
+            }
+            if queue.waiting.len() >= options.append_queue_batches {
+                let limit = options.append_queue_batches as u64;
+                return Err(CommandError::Overloaded { bound: "append_queue_batches", limit }.into());
+            }
+            if !queue.waiting.is_empty() && queue.bytes + bytes > options.append_queue_bytes {
+                let limit = options.append_queue_bytes;
+                return Err(CommandError::Overloaded { bound: "append_queue_bytes", limit }.into());
+            }
+            queue.bytes += bytes;
+            queue.waiting.push_back(QueuedAppend { batch, conditions, since: now, trace, answer });
+        }
+        self.arrived.notify_one();
+        Ok(outcome)
+    }
+
+    /// Waits until there is something to propose, and then for the log's turn on its node.
+    async fn next_round(&self, group: &Group<LogMachine>, clock: &dyn Clock, turn: Duration) -> Option<Round> {
+        self.arrival(clock, turn).await;
+        let budget = self.options.rounds.as_ref().filter(|_| !group.lacks_majority())?;
+        // The proposer calls again as soon as an entry is answered.
+        while self.in_flight.load(Ordering::Relaxed) > 0 && !self.fills_an_entry() && !budget.allows_pipelining() {
+            self.arrived.notified().await;
+        }
+        Some(budget.begin(Purpose::Entry).await).filter(|_| !group.lacks_majority())
+    }
+
+    fn fills_an_entry(&self) -> bool {
+        self.lock().bytes >= self.options.entry_bytes
+    }
+
+    /// Waits until there is a batch, or until commands are due. Commands without a deadline are
+    /// due at `turn`.
+    async fn arrival(&self, clock: &dyn Clock, turn: Duration) {
+        loop {
+            let (batches, commands_at) = {
+                let queue = self.lock();
+                (!queue.waiting.is_empty(), queue.commands_at(turn))
+            };
+            let left = commands_at.map(|at| at.saturating_sub(clock.monotonic()));
+            if batches || left.is_some_and(|left| left.is_zero()) {
+                return;
+            }
+            match left {
+                Some(left) => drop(clock.timeout(left, self.arrived.notified()).await),
+                None => self.arrived.notified().await,
+            }
+        }
+    }
+
+    /// Removes the batches for the next entry from the queue: at most `most_bytes`, or one. Returns
+    /// none if no caller waits any more.
+    fn take(&self, most_bytes: u64) -> Vec<QueuedAppend> {
+        let mut queue = self.lock();
+        let mut bytes = 0;
+        let mut taken = Vec::with_capacity(queue.waiting.len().min(USUAL_BATCHES));
+        while let Some(next) = queue.waiting.front() {
+            let size = next.bytes();
+            if !taken.is_empty() && bytes + size > most_bytes.min(self.options.entry_bytes) {
+                break;
+            }
+            let waiting = queue.pop();
+            // The append was not proposed and no caller waits: drop it.
+            if !waiting.answer.is_closed() {
+                bytes += size;
+                taken.push(waiting);
+            }
+        }
+        taken
+    }
+
+    /// Fails the appends and commands that arrived before `since`.
+    fn expire(&self, since: Duration) {
+        let mut queue = self.lock();
+        while queue.waiting.front().is_some_and(|waiting| waiting.since < since) {
+            let _ = queue.pop().answer.send(Err(CommandError::Unavailable.into()));
+        }
+        waiting::expire(&mut queue.commands, since);
+    }
+
+    /// Rejects queued and future appends.
+    fn close(&self, reason: StopReason) {
+        let mut queue = self.lock();
+        while !queue.waiting.is_empty() {
+            let _ = queue.pop().answer.send(Err(CommandError::Stopped(reason.clone()).into()));
+        }
+        waiting::close(&mut queue.commands, &reason);
+        queue.closed = Some(reason);
+    }
+
+    pub(super) fn lock(&self) -> parking_lot::MutexGuard<'_, Queue> {
+        self.queue.lock()
+    }
+}
+
+impl Queue {
+    fn pop(&mut self) -> QueuedAppend {
+        let waiting = self.waiting.pop_front().expect("the queue is not empty");
+        self.bytes -= waiting.bytes();
+        waiting
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,254 @@
+//! Reading a log by offset.
+//!
+//! ```text
+//!   offset ─▶ row (entry, base, skipped) ─▶ entry's batches ─▶ place patched in
+//! ```
+//!
+//! Returns the bytes as they were appended, shared with the journal's cache. The two header fields
+//! that depend on the batch's place are inserted when the batch is sent. For a reader of committed records,
+//! a [`Marker`] replaces each aborted batch.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use prost::Message;
+use quipu_formats::stored;
+use quipu_protocol::batch::{BatchHeader, BatchKind, Marker, PlacedBatch};
+use quipu_protocol::v1::{KeyCompaction, TransactionKey};
+use quipu_protocol::{Offset, Term};
+use quipu_raft::log_store;
+use quipu_raft::machine::{MachineError, Shared};
+use quipu_raft::types::entry;
+use quipu_storage::journal::{Journal, ReplicaKey};
+use quipu_storage::{Kv, KvError};
+
+use super::LogMachine;
+use super::errors::ReadError;
+use super::isolation::{Isolation, LogRange};
+use super::offsets::{OffsetRow, RowsError, saved_from};
+
+/// Maximum number of rows that one read examines.
+const MAX_ROWS: usize = 256;
+
+/// Result of a read.
+#[derive(Clone, Debug)]
+pub struct ReadResult {
+    /// The batches in order, each with its place. The first may begin before the requested offset.
+    pub batches: Vec<PlacedBatch>,
+    /// Offset after the last batch, at which the next read continues.
+    pub next: Offset,
+    /// Readable range at the time of the read.
+    pub range: LogRange,
+    /// Set if key compaction had changed the log by then.
+    pub compaction: Option<KeyCompaction>,
+}
+
+pub(super) async fn read(
+    state: &Shared<LogMachine>,
+    journal: &Journal,
+    kv: &dyn Kv,
+    from: Offset,
+    max_bytes: u64,
+    isolation: Isolation,
+) -> Result<ReadResult, ReadError> {
+    let mut read = read_stored(state, journal, kv, from, max_bytes, isolation).await?;
+    if isolation == Isolation::Committed {
+        hide_aborted(state, kv, from, &mut read)?;
+    }
+    Ok(read)
+}
+
+/// Replaces each aborted batch of a read from the journal, which began at `from`, with a marker.
+pub(super) fn hide_aborted(
+    state: &Shared<LogMachine>,
+    kv: &dyn Kv,
+    from: Offset,
+    read: &mut ReadResult,
+) -> Result<(), ReadError> {
+    let mut transactional =
+        read.batches.iter_mut().filter(|batch| BatchKind::of(batch.shared()) == BatchKind::Transactional).peekable();
+    if transactional.peek().is_none() {
+        return Ok(());
+    }
+    let aborted = match state.view(|log| log.aborted().search(from..read.next)).finish(kv, state.key()) {
+        Ok(aborted) => aborted,
+        Err(_) if state.lacks_rows() => return Err(RowsError::Kv(KvError::Lost).into()),
+        Err(error) => return state.view(|log| check_is_kept(log, from)).and(Err(error.into())),
+    };
+    let markers: BTreeMap<_, _> = aborted.iter().map(|row| ((row.producer, row.first_offset), row.marker)).collect();
+    for batch in transactional {
+        let base_offset = batch.base_offset().map_err(ReadError::storage)?;
+        let header = BatchHeader { base_offset, ..BatchHeader::parse(batch.shared()).map_err(ReadError::storage)? };
+        let producer = header.producer.map_or(0, |producer| producer.id.get());
+        let base = base_offset.get();
+        if markers.range((producer, 0)..=(producer, base)).next_back().is_some_and(|(_, marker)| base < *marker) {
+            *batch = Marker::in_place_of(&header).into();
+        }
+    }
+    Ok(())
+}
+
+async fn read_stored(
+    state: &Shared<LogMachine>,
+    journal: &Journal,
+    kv: &dyn Kv,
+    from: Offset,
+    max_bytes: u64,
+    isolation: Isolation,
+) -> Result<ReadResult, ReadError> {
+    let (range, mut rows) = rows_from(state, kv, from)?;
+    let until = range.end_for(isolation);
+    rows.retain(|row| row.base.max(from) < until);
+    let mut chunk = ReadResult { batches: Vec::new(), next: from, range, compaction: None };
+    let (Some(first), Some(last)) = (rows.first(), rows.last()) else { return Ok(chunk) };
+    let indexes = first.entry.index.get()..last.entry.index.next().get();
+    let entries = match log_store::read_for_client(journal, state.key(), indexes, max_bytes).await {
+        Ok(entries) => entries,
+        Err(error) => {
+            // The entries may have been purged since the lookup.
+            state.view(|log| check_is_kept(log, from))?;
+            return Err(error.into());
+        }
+    };
+    let mut rows = rows.iter().peekable();
+    let mut bytes = 0;
+    for entry in entries {
+        // Entries between rows contain no appended records.
+        let Some(row) = rows.next_if(|row| row.entry.index == entry.id.index) else { continue };
+        if row.entry != entry.id {
+            let reason = format!("it has {} where the rows have {}", entry.id, row.entry);
+            return Err(ReadError::storage(MachineError::new("the journal", reason)));
+        }
+        let command = entry::command_of(entry).map_err(ReadError::storage)?.unwrap_or_default();
+        for (base, count, batch) in place(row, command).map_err(ReadError::storage)? {
+            let end = base.advance(count);
+            if end <= from {
+                continue;
+            }
+            if base >= until || (!chunk.batches.is_empty() && bytes + batch.len() as u64 > max_bytes) {
+                return Ok(chunk);
+            }
+            bytes += batch.len() as u64;
+            chunk.batches.push(PlacedBatch::new(batch, base, leader_epoch(row.entry.term)));
+            chunk.next = end;
+        }
+    }
+    if chunk.batches.is_empty() { Err(missing(from)) } else { Ok(chunk) }
+}
+
+/// Readable range, and rows starting with the one that contains `from`. There are no rows at the
+/// end of the log.
+pub(super) fn rows_from(
+    state: &Shared<LogMachine>,
+    kv: &dyn Kv,
+    from: Offset,
+) -> Result<(LogRange, Vec<OffsetRow>), ReadError> {
+    let look = |log: &LogMachine| {
+        let recent = log.recent_rows();
+        check_is_kept(log, from).map(|()| (log.log_range(), recent.from(from, MAX_ROWS), recent.first()))
+    };
+    let (range, rows, recent) = state.view(look)?;
+    if from == range.end() {
+        return Ok((range, Vec::new()));
+    }
+    if !range.contains(from) {
+        return Err(ReadError::OutOfRange { range: *range });
+    }
+    let rows = match rows {
+        Some(rows) => Ok(rows),
+        // Rows leave memory only after they have reached Kv.
+        None => saved_from(kv, state.key(), from, recent.unwrap_or(range.end()), MAX_ROWS),
+    };
+    match rows {
+        Ok(rows) if rows.first().is_some_and(|first| first.base <= from && from < first.end()) => Ok((range, rows)),
+        _ if state.view(LogMachine::journal_start) > from => {
+            state.view(|log| check_is_kept(log, from)).and(Err(missing(from)))
+        }
+        _ if state.lacks_rows() => Err(RowsError::Kv(KvError::Lost).into()),
+        Ok(_) => Err(missing(from)),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Fails if the journal has no entry for `from` any more.
+fn check_is_kept(log: &LogMachine, from: Offset) -> Result<(), ReadError> {
+    match log.range() {
+        range if from < range.start() => Err(ReadError::OutOfRange { range }),
+        // Only a later entry says if the record was trimmed or archived.
+        _ if from < log.journal_start() => Err(ReadError::unavailable("this replica is catching up")),
+        _ => Ok(()),
+    }
+}
+
+/// Appended batches of `row`'s entry: base offset, number of records, bytes.
+pub(super) async fn batches_of(
+    journal: &Journal,
+    key: ReplicaKey,
+    row: &OffsetRow,
+) -> Result<Vec<(Offset, u64, Bytes)>, ReadError> {
+    place(row, command_of(journal, key, row).await?).map_err(ReadError::storage)
+}
+
+/// The transaction of each appended batch of `row`'s entry that has one, with the batch's base offset.
+pub(super) async fn transactions_of(
+    journal: &Journal,
+    key: ReplicaKey,
+    row: &OffsetRow,
+) -> Result<Vec<(Offset, TransactionKey)>, ReadError> {
+    let command = command_of(journal, key, row).await?;
+    let conditions = append_in(command.clone()).map_err(ReadError::storage)?.conditions;
+    let mut by_ordinal: BTreeMap<u32, Option<TransactionKey>> =
+        conditions.into_iter().map(|conditions| (conditions.ordinal, conditions.transaction)).collect();
+    let appended_ordinals = (0_u32..).filter(|ordinal| row.skipped.binary_search(ordinal).is_err());
+    let mut transactions = Vec::new();
+    for ((base, ..), ordinal) in place(row, command).map_err(ReadError::storage)?.into_iter().zip(appended_ordinals) {
+        if let Some(transaction) = by_ordinal.remove(&ordinal).flatten() {
+            transactions.push((base, transaction));
+        }
+    }
+    Ok(transactions)
+}
+
+async fn command_of(journal: &Journal, key: ReplicaKey, row: &OffsetRow) -> Result<Bytes, ReadError> {
+    let index = row.entry.index.get();
+    let entries = log_store::read_for_client(journal, key, index..index + 1, u64::MAX).await?;
+    let entry = entries.into_iter().find(|entry| entry.id == row.entry).ok_or_else(|| missing(row.base))?;
+    Ok(entry::command_of(entry).map_err(ReadError::storage)?.unwrap_or_default())
+}
+
+fn append_in(command: Bytes) -> Result<stored::AppendBatches, MachineError> {
+    let refuse = |reason: String| MachineError::new("an entry of the log", reason);
+    match stored::LogCommand::decode(command).map_err(|error| refuse(error.to_string()))?.command {
+        Some(stored::log_command::Command::Append(append)) => Ok(append),
+        _ => Err(refuse("it holds no append".to_owned())),
+    }
+}
+
+/// Appended batches in the `command` of a row's entry: base offset, number of records, bytes.
+fn place(row: &OffsetRow, command: Bytes) -> Result<Vec<(Offset, u64, Bytes)>, MachineError> {
+    let refuse = |reason: String| MachineError::new("an entry of the log", reason);
+    let append = append_in(command)?;
+    let mut base = row.base;
+    let mut placed = Vec::with_capacity(append.batches.len());
+    for (ordinal, batch) in (0_u32..).zip(append.batches) {
+        if row.skipped.binary_search(&ordinal).is_ok() {
+            continue;
+        }
+        let header = BatchHeader::parse(&batch).map_err(|error| refuse(error.to_string()))?;
+        placed.push((base, header.count.into(), batch));
+        base = base.advance(header.count.into());
+    }
+    if base != row.end() {
+        return Err(refuse(format!("its batches end at {base}, its row at {}", row.end())));
+    }
+    Ok(placed)
+}
+
+fn missing(offset: Offset) -> ReadError {
+    ReadError::storage(MachineError::new("the log", format!("there is no row for offset {offset}")))
+}
+
+/// Converts a term to the 32 bits of a batch header.
+fn leader_epoch(term: Term) -> u32 {
+    u32::try_from(term.get()).unwrap_or(u32::MAX)
+}

@@ -1,0 +1,334 @@
+//! Read access to the applied state of a log's replica, whether that runs or not.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use prost::Message as _;
+use quipu_formats::stored;
+use quipu_protocol::{
+    CheckpointId, DiskHold, LogConfig, Offset, OffsetRange, ReplicaId, RetentionDelay, Timestamp, Writers, v1,
+};
+use quipu_raft::clocks::NodeClock;
+use quipu_raft::group::Membership;
+use quipu_raft::machine::{MachineError, Shared};
+use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
+use quipu_storage::{Kv, KvError};
+
+use super::archive::Archive;
+use super::archived::{ArchiveAccess, Archived};
+use super::checkpoints::LogCheckpoints;
+use super::machine::Due;
+use super::offsets::RowsError;
+use super::{
+    CursorView, Hold, HoldUsage, Isolation, LogMachine, LogRange, ProducerState, ReadError, ReadResult, Retained,
+    Retention, SeekResult, WriterStatus, read, seek,
+};
+
+/// Records and cursors of a log, as far as one replica has applied them. The view of a
+/// running replica follows it until it stops.
+#[derive(Clone)]
+pub struct LogView {
+    pub(super) state: Arc<Shared<LogMachine>>,
+    pub(super) journal: Journal,
+    pub(super) kv: Arc<dyn Kv>,
+    pub(super) clock: NodeClock,
+    pub(super) archives: ArchiveAccess,
+}
+
+impl LogView {
+    /// Loads the view of a replica that does not run.
+    pub async fn load(
+        key: ReplicaKey,
+        config: &LogConfig,
+        journal: Journal,
+        kv: Arc<dyn Kv>,
+        clock: NodeClock,
+        archives: ArchiveAccess,
+    ) -> io::Result<Self> {
+        let machine = LogMachine::with_exclusive(config.writers == Writers::Exclusive);
+        let state = Shared::committed_state(machine, &journal, Arc::clone(&kv), key).await?;
+        Ok(Self { state, journal, kv, clock, archives })
+    }
+
+    /// Group and id of the replica.
+    pub fn key(&self) -> ReplicaKey {
+        self.state.key()
+    }
+
+    /// Last applied entry.
+    pub fn applied(&self) -> Option<EntryId> {
+        *self.state.applied().borrow()
+    }
+
+    /// Membership as of the last applied entry.
+    pub fn membership(&self) -> Membership {
+        Membership::of(&self.state.membership())
+    }
+
+    /// Voters in the last membership, committed or not, of a replica that does not run.
+    pub async fn newest_voters(&self) -> io::Result<Vec<BTreeSet<ReplicaId>>> {
+        Ok(Membership::of(&self.state.newest_membership(&self.journal).await?).voters)
+    }
+
+    /// True if the key-value store may have lost rows that this view needs.
+    pub fn lacks_rows(&self) -> bool {
+        self.state.lacks_rows()
+    }
+
+    /// True if entries of at least `step` bytes can be purged.
+    pub fn has_purgeable(&self, step: u64) -> bool {
+        self.state.has_purgeable(step)
+    }
+
+    /// Time until a leader on this node may have to trim, archive or end an upload, unless the log
+    /// changes: zero if it has to now, and `None` if it never has to.
+    pub fn until_retention(&self, config: &LogConfig) -> Result<Option<Duration>, ReadError> {
+        // Only a running leader asks about an overdue transaction.
+        if self.state.view(|log| !log.transactions().open().is_empty()) {
+            return Ok(Some(Duration::ZERO));
+        }
+        let trim = self.view_rows(|log| log.until_retention(config, &self.clock, &*self.kv, self.key()))?;
+        let pass = match self.next_pass(config)? {
+            Due::Now(_) => Some(Duration::ZERO),
+            Due::After(wait) => Some(wait),
+            Due::Never => None,
+        };
+        Ok(self.uploads().into_iter().map(|(_, left)| left).chain(trim).chain(pass).min())
+    }
+
+    /// The next pass over the archive that a leader has to make under `config`, or the time until one may be due.
+    pub fn next_pass(&self, config: &LogConfig) -> Result<Due, ReadError> {
+        self.view_rows(|log| log.next_pass(config, self.archives.step_bytes, &self.clock, &*self.kv, self.key()))
+    }
+
+    /// The log's archive, as of the last entry applied here.
+    pub fn archive(&self) -> Archive {
+        self.state.view(|log| log.archive().clone())
+    }
+
+    /// The records before this offset are only in the object store.
+    pub fn tiered_end(&self) -> Offset {
+        self.state.view(|log| Offset::new(log.archive().stored_end))
+    }
+
+    /// The part of the log that key compaction has changed.
+    pub fn compaction(&self) -> v1::KeyCompaction {
+        self.archive().compaction()
+    }
+
+    /// Permits the purge of the entries before `end`: this node has fsynced an archive with their records.
+    pub fn on_archive_stored(&self, end: Offset) {
+        self.state.on_archived(end.get());
+    }
+
+    /// Log time and leader's clock at which the record at `offset` was appended; without one, the present ones.
+    pub fn times_of(&self, offset: Option<Offset>) -> Result<(Timestamp, Timestamp), ReadError> {
+        let stamp = self.clock.stamp();
+        self.view_rows(|log| {
+            match offset.map(|offset| offset.max(log.range().start())).filter(|offset| log.range().contains(*offset)) {
+                Some(offset) => log.row(offset, &*self.kv, self.key()).map(|row| (row.time, row.clock)),
+                None => Ok((log.log_time().at(stamp), stamp.at)),
+            }
+        })
+    }
+
+    /// The running uploads, and the time until each expires. Only an entry ends one that has expired.
+    pub fn uploads(&self) -> Vec<(CheckpointId, Duration)> {
+        self.state.view(|log| {
+            let left = |id| {
+                let ms =
+                    log.checkpoints().expiry(id)?.get().saturating_sub(log.log_time().at(self.clock.stamp()).get());
+                Some((id, Duration::from_millis(u64::try_from(ms).unwrap_or_default())))
+            };
+            log.checkpoints().running().into_iter().filter_map(left).collect()
+        })
+    }
+
+    /// Readable range of the log, as of the last entry applied here.
+    pub fn range(&self) -> OffsetRange {
+        self.state.view(LogMachine::range)
+    }
+
+    /// Like [`range`](Self::range), with the last stable offset.
+    pub fn log_range(&self) -> LogRange {
+        self.state.view(LogMachine::log_range)
+    }
+
+    /// The producers that the log remembers.
+    pub fn producer_states(&self) -> Vec<ProducerState> {
+        self.state.view(LogMachine::producer_states)
+    }
+
+    /// Reads applied batches, starting with the one that contains `from`. Returns about
+    /// `max_bytes` and at least one batch, or none at the last stable offset.
+    pub async fn read(&self, from: Offset, max_bytes: u64) -> Result<ReadResult, ReadError> {
+        self.read_as(Isolation::Committed, from, max_bytes).await
+    }
+
+    /// Like [`read`](Self::read), for any reader.
+    pub async fn read_as(&self, isolation: Isolation, from: Offset, max_bytes: u64) -> Result<ReadResult, ReadError> {
+        let Self { state, journal, kv, .. } = self;
+        loop {
+            let archived = self.archived();
+            let read = if (archived.range.start()..archived.archive.end()).contains(&from) {
+                Box::pin(archived.read(from, max_bytes)).await
+            } else {
+                read::read(state, journal, &**kv, from, max_bytes, isolation).await
+            };
+            // A pass may have moved the records meanwhile.
+            if read.is_ok() || self.archive().pass == archived.archive.pass {
+                return read.map(|read| ReadResult { compaction: archived.archive.compaction, ..read });
+            }
+        }
+    }
+
+    /// Finds the first record at or after the time `at`. A batch's records are decompressed to at
+    /// most `max_decompressed_bytes`.
+    ///
+    /// # Errors
+    /// When the stored records cannot be read.
+    pub async fn seek(&self, at: Timestamp, max_decompressed_bytes: usize) -> Result<SeekResult, ReadError> {
+        let Self { state, journal, kv, .. } = self;
+        loop {
+            let archived = self.archived();
+            let found = match Box::pin(archived.seek(at, max_decompressed_bytes)).await {
+                Ok(None) => seek::seek(state, journal, &**kv, archived.archive.end(), at, max_decompressed_bytes).await,
+                record => record.map(|record| SeekResult { record, range: *archived.range }),
+            };
+            if found.is_ok() || self.archive().pass == archived.archive.pass {
+                return found;
+            }
+        }
+    }
+
+    fn archived(&self) -> Archived<'_> {
+        self.state.view(|log| Archived {
+            access: &self.archives,
+            key: self.key(),
+            archive: log.archive().clone(),
+            range: log.log_range(),
+        })
+    }
+
+    /// Calls `look` with the log's cursors as of the last entry applied here.
+    pub fn local_cursors<T>(&self, look: impl FnOnce(CursorView<'_>) -> T) -> T {
+        self.state.view(|log| look(CursorView::of(log)))
+    }
+
+    /// Checkpoints and uploads of the log as of the last entry applied here.
+    pub fn local_checkpoints(&self) -> LogCheckpoints {
+        self.state.view(|log| log.checkpoints().clone())
+    }
+
+    /// Like [`local_checkpoints`](Self::local_checkpoints), or as the leader has reported them to a
+    /// replica that has no space for its entries.
+    pub fn newest_checkpoints(&self) -> LogCheckpoints {
+        let newer =
+            self.state.reported().filter(|retained| Some(retained.applied) > self.applied().map(|id| id.index.get()));
+        let state = newer.and_then(|newer| stored::LogState::decode(newer.checkpoints).ok());
+        state
+            .and_then(|mut state| LogCheckpoints::from_snapshot(&mut state).ok())
+            .unwrap_or_else(|| self.local_checkpoints())
+    }
+
+    /// The log's writer, as far as this replica knows.
+    pub fn local_writer(&self) -> WriterStatus {
+        self.state.view(LogMachine::writer)
+    }
+
+    /// Size of the readable batches in the journal, in bytes; 0 if the rows cannot be read.
+    pub fn record_bytes(&self) -> u64 {
+        self.view_rows(|log| log.bytes_from(log.journal_start(), &*self.kv, self.key())).unwrap_or_default()
+    }
+
+    /// Size of the batches with these `offsets` in bytes. Both ends are rounded down to the first
+    /// offset of an entry. Reads offset rows, but no records.
+    ///
+    /// # Errors
+    /// If the offsets are out of range, or the rows cannot be read.
+    pub fn bytes_of(&self, offsets: OffsetRange) -> Result<u64, ReadError> {
+        self.view_rows(|log| {
+            let range = log.local_range();
+            let from = |offset| log.bytes_from(offset, &*self.kv, self.key());
+            if offsets.start() < range.start() || offsets.end() > range.end() {
+                return Ok(Err(ReadError::OutOfRange { range }));
+            }
+            Ok(Ok(from(offsets.start())?.saturating_sub(from(offsets.end())?)))
+        })?
+    }
+
+    /// Size of the readable range, as of the last entry applied here. Reads offset rows, but no
+    /// records.
+    ///
+    /// # Errors
+    /// When the rows cannot be read.
+    pub fn retained(&self) -> Result<Retained, ReadError> {
+        let Self { state, kv, .. } = self;
+        let applied = *state.applied().borrow();
+        self.view_rows(|log| log.retained(applied, &**kv, state.key()))
+    }
+
+    /// Holds that have not expired, as of the last entry applied here, with the records that each one
+    /// keeps. Reads offset rows, but no records.
+    ///
+    /// # Errors
+    /// When the rows cannot be read.
+    pub fn hold_usages(&self) -> Result<Vec<HoldUsage>, ReadError> {
+        let Self { state, kv, clock, .. } = self;
+        let now = clock.stamp();
+        let usages = self.view_rows(|log| log.hold_usages(log.log_time().at(now), &**kv, state.key()))?;
+        Ok(usages.into_iter().map(|usage| HoldUsage { hold: self.by_clock(usage.hold), ..usage }).collect())
+    }
+
+    /// Size of the readable batches in bytes. If one hold keeps more than half of that, returns
+    /// the size that it keeps, and the hold.
+    ///
+    /// # Errors
+    /// When the rows cannot be read.
+    pub fn disk_usage(&self) -> Result<(u64, Option<DiskHold>), ReadError> {
+        let Self { state, kv, clock, .. } = self;
+        let now = clock.stamp();
+        let (bytes, hold) = self.view_rows(|log| log.disk_usage(log.log_time().at(now), &**kv, state.key()))?;
+        Ok((bytes, hold.map(|hold| self.by_clock(hold)).map(|Hold { cursor, until, .. }| DiskHold { cursor, until })))
+    }
+
+    /// Set while records are past their retention age by this node's clock, but are kept because
+    /// part of that time does not count.
+    ///
+    /// # Errors
+    /// When the rows cannot be read.
+    pub fn retention_delay(&self, config: &LogConfig) -> Result<Option<RetentionDelay>, ReadError> {
+        let Self { state, kv, clock, .. } = self;
+        let Some(age) = Retention::of(config).age else { return Ok(None) };
+        let now = clock.stamp();
+        self.view_rows(|log| log.retention_delay(age, now, &**kv, state.key()))
+    }
+
+    /// Reads the log's offset rows. Fails with [`KvError::Lost`] if the metadata store has lost
+    /// them: they are rewritten soon.
+    pub(super) fn view_rows<T>(
+        &self,
+        look: impl FnOnce(&LogMachine) -> Result<T, MachineError>,
+    ) -> Result<T, ReadError> {
+        let state = &self.state;
+        state.view(look).map_err(|error| {
+            if state.lacks_rows() { RowsError::Kv(KvError::Lost).into() } else { ReadError::storage(error) }
+        })
+    }
+
+    /// Size of all batches ever appended, in bytes.
+    pub fn appended_bytes(&self) -> u64 {
+        self.state.view(LogMachine::bytes)
+    }
+
+    /// Converts the expiry of `hold` to the leader's clock.
+    fn by_clock(&self, hold: Hold) -> Hold {
+        Hold { until: self.state.view(LogMachine::log_time).by_clock(hold.until), ..hold }
+    }
+
+    pub(super) fn all_by_clock(&self, holds: Vec<Hold>) -> Vec<Hold> {
+        holds.into_iter().map(|hold| self.by_clock(hold)).collect()
+    }
+}

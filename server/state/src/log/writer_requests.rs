@@ -1,0 +1,65 @@
+//! Requests to a log's leader about the log's [writer](super::writer).
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quipu_formats::stored;
+use quipu_formats::stored::log_command::Command;
+use quipu_protocol::OffsetRange;
+use quipu_raft::group::{BarrierError, ProposeError, Role};
+use quipu_raft::types::{Acquired, EpochMismatch};
+
+use super::{LogMachine, LogReplica, WriterStatus};
+
+impl LogReplica {
+    /// Raises the log's writer epoch, and fences writers with older epochs. A repeated request id
+    /// gets the same answer while it is among the last
+    /// [`REMEMBERED_ACQUISITIONS`](quipu_protocol::REMEMBERED_ACQUISITIONS).
+    ///
+    /// # Errors
+    /// After an unknown outcome, try again with the same request id.
+    pub async fn acquire_writer(
+        &self,
+        request: stored::AcquireWriter,
+    ) -> Result<Result<Acquired, EpochMismatch>, ProposeError> {
+        self.inner.group.outcome_of(self.inner.commands.now(Command::AcquireWriter(request))).await
+    }
+
+    /// Ends the log's lease, if the request with this id has acquired it.
+    ///
+    /// # Errors
+    /// Releasing again is harmless, whatever the outcome of the first attempt.
+    pub async fn release_writer(&self, request_id: Bytes) -> Result<(), ProposeError> {
+        let command = self.inner.commands.now(Command::ReleaseWriter(stored::ReleaseWriter { request_id }));
+        self.inner.group.propose(command).await.map(drop)
+    }
+
+    /// Current writer and range of the log. Both include everything that was acknowledged before
+    /// the call. Only the leader can answer.
+    pub async fn writer(&self) -> Result<(WriterStatus, OffsetRange), BarrierError> {
+        self.writer_unless(|_| false, Duration::ZERO).await
+    }
+
+    /// Like [`writer`](Self::writer), but waits up to `wait` while the writer `is_known` to the
+    /// caller and this replica leads. The log stays awake meanwhile.
+    pub async fn writer_unless(
+        &self,
+        is_known: impl Fn(&WriterStatus) -> bool,
+        wait: Duration,
+    ) -> Result<(WriterStatus, OffsetRange), BarrierError> {
+        let group = &self.inner.group;
+        let _awake = self.inner.activity.keep_awake();
+        self.barrier().await?;
+        let mut applied = group.applied();
+        let changed = async {
+            while is_known(&group.view(LogMachine::writer))
+                && group.status().role == Role::Leader
+                && applied.changed().await.is_ok()
+            {}
+        };
+        if !wait.is_zero() {
+            let _ = self.inner.environment.clock.timeout(wait, changed).await;
+        }
+        Ok(group.view(|log| (log.writer(), log.range())))
+    }
+}

@@ -1,0 +1,6 @@
+//! Assigns groups, sessions and transactional ids to coordinators, by a hash of their names.
+
+/// Position of the coordinator that `shard` selects.
+pub fn number_of<T>(shard: u64, coordinators: &[T]) -> usize {
+    usize::try_from(shard % (coordinators.len() as u64).max(1)).unwrap_or_default()
+}
