@@ -136,7 +136,13 @@ pub(super) async fn run<M: StateMachine>(
             last_attempt = shared.now();
         }
         let has_open_question = !is_reported || shared.divergence.borrow().is_some();
-        let pause = interval * if has_open_question { URGENT_INTERVALS } else { QUIET_INTERVALS };
+        // The others report the same offset at about the same time, and perhaps just after this replica's look.
+        let has_just_reported = shared.now().saturating_sub(last_attempt) < interval;
+        let pause = match (has_open_question, has_just_reported) {
+            (true, _) => interval * URGENT_INTERVALS,
+            (false, true) => interval,
+            (false, false) => interval * QUIET_INTERVALS,
+        };
         let fingerprint = tokio::select! {
             biased;
             _ = shared.stopped.wait() => return,
