@@ -172,7 +172,6 @@ pub const ALL: &[(&str, &str)] = &[
     ("reader-joined", "a member joined a reader group"),
     ("recovered-copy-used", "a backup was recovered and changed beside its running cluster"),
     ("refetched", "a peer returned entries to replace damaged ones"),
-    ("replica-counted-as-gone", "a checkpoint stopped waiting for a silent replica of a state machine"),
     ("replica-fell-behind", "a live replica of a state machine needed records that were trimmed"),
     ("replica-reset", "a replica of a state machine emptied its state, and began again with the first record"),
     ("replica-restarted", "a replica that had stopped without damage was started again"),

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quipu_protocol::{Offset, point};
+use quipu_protocol::Offset;
 use tokio::sync::mpsc;
 
 use super::blocking::PipeReader;
@@ -158,7 +158,6 @@ impl<M: StateMachine> Shared<M> {
             if age < timeout {
                 awaited.push(&report.author);
             } else {
-                point!("replica-counted-as-gone");
                 self.client.delete_state_report(self.log(), report.kind, &report.author).await?;
             }
         }
