@@ -17,6 +17,7 @@
 //! | `replicas` | starts, heartbeats, sleep and wake-ups |
 //! | `tiers` | the search for lost objects, and their repair |
 //! | `readiness` | replicas that keep the node from being ready |
+//! | `leaders` | the search for the leader of a log or a coordinator, anywhere in the cluster |
 //! | `reports` | the status of the node, its logs and its cluster |
 //! | `transactions` | calls between coordinators and participants; markers and timeouts |
 //! | `members` | nodes that join, and replacements of disks and replicas |
@@ -36,6 +37,7 @@ mod config;
 mod context;
 mod errors;
 mod facade;
+mod leaders;
 mod leadership;
 mod members;
 mod membership_plan;
@@ -61,11 +63,12 @@ pub use errors::{
     PlacementError,
 };
 pub use facade::{CoordinatorLookupError, FailedReplica, LocalAccessRules, PeersService, RaftNode, SleepingReplica};
+pub use leaders::{Broker, Leaders, Location, Locations};
 pub use leadership::{Leadership, TransferError};
 pub use placement::Placement;
 pub use readiness::{Absences, Readiness};
 pub use recovery::{Completeness, LogCopy, Recovered, RecoveryError, RecoveryMode, recover};
 pub use replicas::{LogHandle, WakeLane};
-pub use reports::{Broker, CursorLag, Location, Locations, MAX_INSPECTED, ObservedLog, Reports};
+pub use reports::{CursorLag, MAX_INSPECTED, ObservedLog, Reports};
 pub use tiers::Tiers;
 pub use transactions::{TransactionLoad, Transactions};

@@ -145,7 +145,7 @@ impl Directory {
 
     /// The available nodes, and the leaders of logs or coordinators.
     pub(crate) async fn locate(&self, groups: &BTreeSet<LogId>) -> Locations {
-        Box::pin(self.permit.node().reports().locate(groups)).await
+        Box::pin(self.permit.node().leaders().locate(groups)).await
     }
 
     /// Size in bytes of each partition on this node that the caller may see.

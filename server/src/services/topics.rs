@@ -80,7 +80,7 @@ pub(super) async fn describe_topic(
     let _ = directory.refresh().await;
     let topic = directory.topic(Action::Monitor, &request.name).await?;
     let logs = topic.partitions.iter().copied().collect();
-    let mut locations = permit.node().reports().locate_with_ranges(&logs).await;
+    let mut locations = permit.node().leaders().locate_with_ranges(&logs).await;
     let describe = |id: &LogId| {
         let location = locations.logs.remove(id).unwrap_or_default();
         v1::PartitionDescription {

@@ -125,7 +125,7 @@ impl RaftNode {
     /// Description of the loss and of the next step, if a majority of the cluster's nodes have
     /// lost their disks.
     pub fn lost_majority(&self) -> Option<String> {
-        self.parts.members.lost_majority()
+        self.parts.topology.members.lost_majority()
     }
 
     /// Time for which this node's disk has completed no writes, if writes wait and it is at

@@ -60,11 +60,11 @@ impl Components {
                 context.progress().fail(fatal);
             }
         });
-        let members = Arc::clone(&self.members);
+        let members = Arc::clone(&self.topology.members);
         self.context.spawn("registration", async move { members.register().await });
         self.context.spawn("failover", Arc::clone(&self.leadership).watch_peers());
-        self.context.spawn("repair", Arc::clone(&self.repair).run());
-        self.context.spawn("planner", Arc::clone(&self.placement).run());
+        self.context.spawn("repair", Arc::clone(&self.topology.repair).run());
+        self.context.spawn("planner", Arc::clone(&self.topology.placement).run());
         self.checkpoints.spawn_tasks();
         self.context.spawn("archives", Arc::clone(self.replicas.archives()).run());
         if self.replicas.archives().has_store() {
@@ -74,8 +74,8 @@ impl Components {
         // Kafka's clients ask about the peers, and with TLS the audit log needs a route to each of them.
         if !self.context.config().bootstrap.kafka_address.is_empty() || self.context.peers().environment().tls.is_some()
         {
-            let reports = Arc::clone(&self.reports);
-            self.context.spawn("contacts", async move { reports.watch_peers().await });
+            let leaders = Arc::clone(&self.leaders);
+            self.context.spawn("contacts", async move { leaders.watch_peers().await });
         }
         self.replicas.spawn_checks();
         self.replicas.comparisons().spawn_tasks();
@@ -89,7 +89,7 @@ impl Components {
             let removal = bootstrap::watch_for_removal(&parts.context, is_silent);
             let readiness = &parts.readiness;
             let absences = join3(readiness.watch_contact(), readiness.watch_progress(), readiness.watch_returning());
-            join3(absences, parts.members.find_lost_groups(), removal).await;
+            join3(absences, parts.topology.members.find_lost_groups(), removal).await;
         });
         let Self { context, catalog, table, checkpoints, leadership, replicas, .. } = &**self;
         Reconciler::new(context, replicas.reconcile_queue(), catalog, table, checkpoints, leadership, replicas)
@@ -124,7 +124,7 @@ impl Components {
             .map(|founder| Place { replica: ReplicaId::new(founder.catalog_replica), node: NodeId::new(founder.id) })
             .collect();
         let role = prepare_start(self.context.journal(), key, &founders).await.map_err(|error| fatal(&error))?;
-        if let Err(damage) = self.repair.before_start(key).await {
+        if let Err(damage) = self.topology.repair.before_start(key).await {
             return Err(fatal(&StartError::Damaged(damage)));
         }
         let group = loop {
@@ -168,7 +168,7 @@ impl Components {
                 context.progress().fail(Fatal::Journal { reason: reason.to_owned() });
             }
         }));
-        self.repair.watch_journal();
+        self.topology.repair.watch_journal();
         let parts = Arc::downgrade(self);
         self.context.journal().set_seal_hook(Box::new(move || {
             if let Some(parts) = parts.upgrade() {

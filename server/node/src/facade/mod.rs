@@ -42,6 +42,7 @@ use crate::context::NodeContext;
 use crate::errors::{
     AllocateProducerError, CatalogError, ChangeLogError, CreateLogError, Fatal, LogLookupError, NodeStartError,
 };
+use crate::leaders::Leaders;
 use crate::leadership::Leadership;
 use crate::members::Members;
 use crate::placement::Placement;
@@ -85,8 +86,14 @@ struct Components {
     leadership: Arc<Leadership>,
     replicas: Arc<Replicas>,
     readiness: Arc<Readiness>,
+    leaders: Arc<Leaders>,
     reports: Arc<Reports>,
     transactions: Arc<Transactions>,
+    topology: Topology,
+}
+
+/// The components that add and remove nodes and replicas.
+struct Topology {
     members: Arc<Members>,
     placement: Arc<Placement>,
     repair: Arc<Repair>,
@@ -113,12 +120,19 @@ impl Components {
             leadership.clone(),
         ));
         let readiness = Arc::new(Readiness::new(context.clone(), catalog.clone(), table.clone(), chunks.clone()));
+        let leaders = Arc::new(Leaders::new(
+            context.clone(),
+            catalog.clone(),
+            table.clone(),
+            comparisons.clone(),
+            replicas.clone(),
+            readiness.clone(),
+        ));
         let reports = Arc::new(Reports::new(
             context.clone(),
             catalog.clone(),
             table.clone(),
             chunks.clone(),
-            comparisons.clone(),
             replicas.clone(),
             readiness.clone(),
         ));
@@ -127,7 +141,7 @@ impl Components {
             catalog.clone(),
             table.clone(),
             replicas.clone(),
-            reports.clone(),
+            leaders.clone(),
         ));
         let members = Arc::new(Members::new(context.clone(), catalog.clone(), table.clone(), reports.clone()));
         let placement = Arc::new(Placement::new(context.clone(), catalog.clone(), leadership.clone(), reports.clone()));
@@ -148,11 +162,10 @@ impl Components {
             leadership,
             replicas,
             readiness,
+            leaders,
             reports,
             transactions,
-            members,
-            placement,
-            repair,
+            topology: Topology { members, placement, repair },
         }
     }
 
@@ -204,6 +217,11 @@ impl RaftNode {
         &self.parts.transactions
     }
 
+    /// The search for the leaders of logs and coordinators.
+    pub fn leaders(&self) -> &Leaders {
+        &self.parts.leaders
+    }
+
     /// Transfers of leaderships.
     pub fn leadership(&self) -> &Leadership {
         &self.parts.leadership
@@ -211,7 +229,7 @@ impl RaftNode {
 
     /// Drains of nodes, and moves of replicas.
     pub fn placement(&self) -> &Placement {
-        &self.parts.placement
+        &self.parts.topology.placement
     }
 
     /// Replicas that keep this node from being ready.

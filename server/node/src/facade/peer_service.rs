@@ -94,7 +94,7 @@ impl PeersRpc for PeersService {
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
         let outcome = match of_its_sender(request, |message| &message.from)?.from {
-            Some(from) => self.parts.members.add_node(from).await,
+            Some(from) => self.parts.topology.members.add_node(from).await,
             None => Err(refusal(refused::Reason::Malformed, "the call has no introduction")),
         };
         let outcome = match outcome {
@@ -110,7 +110,7 @@ impl PeersRpc for PeersService {
         let outcome = match self.admit(request.from.as_ref(), request.to) {
             Ok(()) => {
                 let from = request.from.map_or(0, |from| from.node);
-                self.parts.members.propose_for_peer(NodeId::new(from), certified, request.command).await
+                self.parts.topology.members.propose_for_peer(NodeId::new(from), certified, request.command).await
             }
             Err(refusal) => propose_reply::Outcome::Refusal(refusal),
         };
@@ -130,7 +130,7 @@ impl PeersRpc for PeersService {
         let request = of_its_sender(request, |message| &message.from)?;
         let range = Index::new(request.first)..Index::new(request.end);
         let outcome = match self.admit(request.from.as_ref(), request.to) {
-            Ok(()) => match self.parts.repair.entries_for_peer(LogId::new(request.group), range).await {
+            Ok(()) => match self.parts.topology.repair.entries_for_peer(LogId::new(request.group), range).await {
                 Ok(entries) => fetch_reply::Outcome::Fetched(Fetched { entries }),
                 Err(error) => fetch_reply::Outcome::Refusal(refusal(refused::Reason::NotNow, error)),
             },
@@ -164,7 +164,7 @@ impl PeersRpc for PeersService {
     async fn locate(&self, request: Request<LocateRequest>) -> Result<Response<LocateReply>, Status> {
         let request = of_its_sender(request, |message| &message.from)?;
         Ok(Response::new(match self.admit(request.from.as_ref(), request.to) {
-            Ok(()) => LocateReply { replicas: self.parts.reports.local_leaders(&request).await, refusal: None },
+            Ok(()) => LocateReply { replicas: self.parts.leaders.answer(&request).await, refusal: None },
             Err(refusal) => LocateReply { replicas: Vec::new(), refusal: Some(refusal) },
         }))
     }

@@ -6,9 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use quipu_protocol::v1::node_status::State;
 use quipu_protocol::v1::{GroupProblem, GroupProblems, NodeStatus};
 use quipu_protocol::{LogId, NodeId};
-use quipu_state::catalog::{Catalog, CatalogLog};
+use quipu_state::catalog::Catalog;
 
 use super::Reports;
+use crate::leaders::electorates;
 use crate::readiness::{MAX_NAMED, problem};
 
 impl Reports {
@@ -150,15 +151,4 @@ fn short_of_majority(
     let of_logs = groups.filter_map(|id| short(*id, catalog.logs().get(id)?.established().collect()));
     let of_catalog = catalog.cluster().and_then(|_| short(LogId::CATALOG, catalog.voters().collect()));
     of_catalog.into_iter().chain(of_logs).collect()
-}
-
-/// Each set of nodes that may have to form a majority of `log`: before, after and during its move.
-pub(super) fn electorates(catalog: &Catalog, log: &CatalogLog) -> Vec<BTreeSet<NodeId>> {
-    let with_disk = |nodes: &mut dyn Iterator<Item = NodeId>| nodes.filter(|node| !catalog.lacks_disk(*node)).collect();
-    let without = |node| with_disk(&mut log.wanted.iter().map(|place| place.node).filter(|other| Some(*other) != node));
-    match &log.moving {
-        None => vec![without(None)],
-        Some(moving) if moving.companion.is_some() => vec![with_disk(&mut log.established()), without(None)],
-        Some(moving) => [moving.to, moving.from, None].map(without).into(),
-    }
 }

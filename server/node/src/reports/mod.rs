@@ -1,18 +1,15 @@
 //! Reports of a node on itself and its replicas, and the status that results from the reports
 //! of all nodes.
 
-mod contacts;
 mod cursor_lags;
 mod disk_usage;
 mod inspection;
-mod locations;
 mod majorities;
 mod moves;
 mod observed_logs;
 
 pub use cursor_lags::CursorLag;
 pub use inspection::MAX_INSPECTED;
-pub use locations::{Broker, Location, Locations};
 #[cfg(test)]
 pub(crate) use moves::NodeFacts;
 pub(crate) use moves::{LOST, Survey, lost_logs};
@@ -40,7 +37,6 @@ use quipu_storage::journal::{EntryId, ReplicaKey};
 
 use crate::catalog_client::CatalogClient;
 use crate::checkpoints::Chunks;
-use crate::comparisons::Comparisons;
 use crate::context::NodeContext;
 use crate::readiness::{Absences, Readiness};
 use crate::replicas::Replicas;
@@ -60,7 +56,6 @@ pub struct Reports {
     catalog: Arc<CatalogClient>,
     table: Arc<ReplicaTable>,
     chunks: Arc<Chunks>,
-    comparisons: Arc<Comparisons>,
     replicas: Arc<Replicas>,
     readiness: Arc<Readiness>,
     /// Nodes that answered when all were last asked, and the time of the last answer.
@@ -68,8 +63,6 @@ pub struct Reports {
     reachable: tokio::sync::Mutex<(Vec<NodeId>, Duration)>,
     #[new(default)]
     largest_logs: Mutex<LargestLogs>,
-    #[new(default)]
-    contacts: Arc<contacts::Contacts>,
     /// The last measurement of the disk.
     #[new(default)]
     disk_account: Arc<Mutex<Option<DiskAccount>>>,

@@ -137,14 +137,14 @@ impl Transactions {
     ) {
         let step = if outcome.commits() { Step::Commit } else { Step::Abort };
         self.catalog.view(|catalog| left.retain(|group| !catalog.is_deleted(*group)));
-        let leaders = self.by_leader(left).await;
+        let leaders = self.leaders.by_leader(left).await;
         let markers = |groups| TransactRequest { decided_at, ..request(step, key, groups) };
         let replies = join_all(leaders.iter().map(|(node, groups)| self.call(*node, markers(groups)))).await;
         for group in replies.into_iter().flatten().flat_map(|reply| reply.marked) {
             left.remove(&LogId::new(group));
         }
         for group in &*left {
-            self.leaders.lock().remove(group);
+            self.leaders.invalidate(*group);
         }
     }
 

@@ -61,7 +61,7 @@ impl Transactions {
             self.catalog.refresh().await.map_err(unreachable)?;
         }
         let coordinators = known();
-        let by_leader = self.by_leader(&coordinators.iter().copied().collect()).await;
+        let by_leader = self.leaders.by_leader(&coordinators.iter().copied().collect()).await;
         let with_leader = |coordinator: LogId| {
             let led = by_leader.iter().find(|(_, led)| led.contains(&coordinator));
             led.map(|(node, _)| (coordinator, *node)).ok_or_else(|| unreachable("it has no leader"))
@@ -93,7 +93,7 @@ impl Transactions {
             let request = TransactRequest { participants: vec![coordinator.get()], ..request.clone() };
             let reply = self.call(node, request).await;
             if reply.is_err() {
-                self.leaders.lock().remove(&coordinator);
+                self.leaders.invalidate(coordinator);
             }
             reply.map_err(|error| v1::Error::unavailable(format!("a coordinator does not answer: {}", error.message)))
         };

@@ -11,7 +11,7 @@
 mod completion;
 mod cuts;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,8 +30,8 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::catalog_client::CatalogClient;
 use crate::context::NodeContext;
+use crate::leaders::Leaders;
 use crate::replicas::Replicas;
-use crate::reports::Reports;
 use crate::table::{LogState, ReplicaTable};
 
 /// Time in which a node answers a step, and for which its caller waits.
@@ -39,8 +39,6 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of steps that a node requests or answers at a time.
 const MAX_STEPS: usize = 16_384;
-/// Number of cached leaders at which all are dropped.
-const MAX_LEADERS: usize = 100_000;
 
 /// See the module.
 #[derive(derive_new::new)]
@@ -50,9 +48,7 @@ pub struct Transactions {
     catalog: Arc<CatalogClient>,
     table: Arc<ReplicaTable>,
     replicas: Arc<Replicas>,
-    reports: Arc<Reports>,
-    #[new(default)]
-    leaders: Mutex<BTreeMap<LogId, NodeId>>,
+    leaders: Arc<Leaders>,
     #[new(value = "Semaphore::new(MAX_STEPS)")]
     steps: Semaphore,
     /// Transactional ids whose markers are due now.
@@ -197,11 +193,11 @@ impl Transactions {
             self.coordinator_id(&key.transactional_id).ok_or_else(|| unreachable("it is not known here"))?;
         // The first leader may be an outdated one from the cache.
         for _ in 0..2 {
-            let Some((node, _)) = self.by_leader(&[coordinator].into()).await.pop_first() else { break };
+            let Some((node, _)) = self.leaders.by_leader(&[coordinator].into()).await.pop_first() else { break };
             match self
                 .call(node, request(step, key, participants))
                 .await
-                .inspect_err(|_| _ = self.leaders.lock().remove(&coordinator))
+                .inspect_err(|_| self.leaders.invalidate(coordinator))
             {
                 Err(v1::Error { kind: Some(Kind::NotLeader(_)), .. }) => {}
                 answer => return answer,
@@ -218,30 +214,6 @@ impl Transactions {
             Box::pin(self.context.peers().transact(node, request, CALL_TIMEOUT)).await.map_err(unreachable)?
         };
         reply.error.take().map_or(Ok(reply), Err)
-    }
-
-    /// Sorts `groups` by the nodes that probably lead them. Omits those without one.
-    async fn by_leader(&self, groups: &BTreeSet<LogId>) -> BTreeMap<NodeId, Vec<LogId>> {
-        let mut sorted = BTreeMap::<_, Vec<_>>::new();
-        let mut unknown = BTreeSet::new();
-        for group in groups {
-            match self.leaders.lock().get(group) {
-                Some(node) => sorted.entry(*node).or_default().push(*group),
-                None => _ = unknown.insert(*group),
-            }
-        }
-        if !unknown.is_empty() {
-            let located = Box::pin(self.reports.locate(&unknown)).await.logs;
-            let mut leaders = self.leaders.lock();
-            if leaders.len() >= MAX_LEADERS {
-                leaders.clear();
-            }
-            for (group, node) in located.into_iter().filter_map(|(group, location)| Some((group, location.leader?))) {
-                leaders.insert(group, node);
-                sorted.entry(node).or_default().push(group);
-            }
-        }
-        sorted
     }
 
     fn coordinator_id(&self, transactional_id: &str) -> Option<LogId> {

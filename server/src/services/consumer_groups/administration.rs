@@ -63,7 +63,7 @@ pub(in crate::services) async fn describe_consumer_group(
     let offsets: BTreeMap<_, _> = offsets_of(&group).into_iter().collect();
     let holders = holders(permit.node(), &group);
     let logs = offsets.keys().chain(holders.keys()).copied().collect();
-    let ranges = permit.node().reports().locate_with_ranges(&logs).await;
+    let ranges = permit.node().leaders().locate_with_ranges(&logs).await;
     let describe = |log: LogId| {
         let (topic, partition) = directory.name_of(log)?;
         let offset = offsets.get(&log).copied();
@@ -168,7 +168,7 @@ fn offsets_of(group: &ConsumerGroup) -> Offsets {
 
 async fn ranges_of<T>(node: &RaftNode, groups: &[(T, Offsets)]) -> Locations {
     let logs = groups.iter().flat_map(|(_, offsets)| offsets).map(|(log, _)| *log).collect();
-    if groups.is_empty() { Locations::default() } else { Box::pin(node.reports().locate_with_ranges(&logs)).await }
+    if groups.is_empty() { Locations::default() } else { Box::pin(node.leaders().locate_with_ranges(&logs)).await }
 }
 
 fn lag(ranges: &Locations, log: LogId, offset: u64) -> Option<u64> {

@@ -1,29 +1,15 @@
-//! The node to which a client should send its requests for a log, whether that runs or sleeps.
+//! Derives the leader of a log, and the replicas that are in sync, from the answers of the nodes. Does no I/O.
 //!
-//! ```text
-//!   ask the nodes of the replicas ─▶ leader of the highest term ─▶ available? ─ no ─▶ the next available replica
-//! ```
-//!
-//! That is also the order in which replicas campaign at a wake-up. A log without a majority has no leader. No caller
-//! waits for a slow peer: `contacts` has its last answers.
+//! The leader is the one that the replica with the highest term names. If that node is not available, it is the next
+//! available replica, because replicas campaign in this order at a wake-up. A log without a majority has no leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::future::join_all;
-use quipu_formats::peer::{LocateRequest, LocatedReplica};
+use quipu_formats::peer::LocatedReplica;
 use quipu_protocol::{LogId, NodeId, Offset, OffsetRange};
-use quipu_raft::group::Group;
-use quipu_raft::machine::Machine;
-use quipu_state::catalog::Catalog;
-use quipu_storage::journal::ReplicaKey;
+use quipu_state::catalog::{Catalog, CatalogLog};
 
-use super::Reports;
-use super::contacts::{NodeReplicas, WATCH_INTERVAL};
-use super::majorities::electorates;
-use crate::table::LogState;
-
-/// Number of peers that a node asks in each interval: all in a cluster of five nodes.
-const WATCHED_AT_ONCE: usize = 4;
+use super::contacts::NodeReplicas;
 
 /// The locations of some logs or coordinators.
 #[derive(Clone, Debug, Default)]
@@ -71,145 +57,9 @@ impl Location {
 }
 
 /// Knowledge of all nodes that are not gone.
-type Replies = BTreeMap<NodeId, NodeReplicas>;
+pub(super) type Replies = BTreeMap<NodeId, NodeReplicas>;
 
-impl Reports {
-    /// Finds the leaders of logs or coordinators. Wakes none of them.
-    pub async fn locate(&self, groups: &BTreeSet<LogId>) -> Locations {
-        self.locations(groups, LocateRequest::default()).await
-    }
-
-    /// Like [`locate`](Self::locate), with the ranges of the logs.
-    pub async fn locate_with_ranges(&self, logs: &BTreeSet<LogId>) -> Locations {
-        self.locations(logs, LocateRequest { with_ranges: true, ..LocateRequest::default() }).await
-    }
-
-    async fn locations(&self, groups: &BTreeSet<LogId>, request: LocateRequest) -> Locations {
-        let questions = self.catalog.view(|catalog| {
-            let mut questions: BTreeMap<_, _> = catalog.nodes().keys().map(|node| (*node, request.clone())).collect();
-            for (id, log) in groups.iter().filter_map(|id| catalog.logs().get_key_value(id)) {
-                for place in &log.wanted {
-                    questions.entry(place.node).or_default().groups.push(id.get());
-                }
-            }
-            for voter in catalog.voters().filter(|_| !groups.is_empty()) {
-                questions.entry(voter).or_default().groups.push(LogId::CATALOG.get());
-            }
-            questions
-        });
-        let asked = questions
-            .unwrap_or_default()
-            .into_iter()
-            .map(|(node, request)| async move { Some((node, self.ask_for_leaders(node, request).await?)) });
-        let replies: Replies = join_all(asked).await.into_iter().flatten().collect();
-        let combined = self.catalog.view(|catalog| {
-            let nodes = catalog.nodes();
-            let logs = catalog.logs();
-            self.contacts.prune(logs.len(), |node| nodes.contains_key(&node), |id| logs.contains_key(&LogId::new(id)));
-            combine(catalog, groups, &replies)
-        });
-        let mut locations = combined.unwrap_or_default();
-        locations.has_majority |=
-            self.readiness.had_majority_within(LogId::CATALOG, self.context.config().group.election_min);
-        // Its registration may not be committed yet.
-        let here = self.context.config().node;
-        let own = &self.context.config().bootstrap;
-        locations
-            .brokers
-            .insert(here, Broker { address: own.kafka_address.clone(), zone: own.zone.clone(), is_late: false });
-        locations.brokers.retain(|_, broker| !broker.address.is_empty());
-        locations
-    }
-
-    /// Asks the peers in turn if they are in sync, until the node ends. So their silence, and a cut link, are known before
-    /// a client asks. The cost does not depend on the number of nodes.
-    pub(crate) async fn watch_peers(&self) {
-        let request = LocateRequest { groups: vec![LogId::CATALOG.get()], ..LocateRequest::default() };
-        loop {
-            let others = self.context.peers().others();
-            if others.is_empty() {
-                self.context.clock().sleep(WATCH_INTERVAL).await;
-            }
-            for nodes in others.chunks(WATCHED_AT_ONCE) {
-                self.context.clock().sleep(WATCH_INTERVAL).await;
-                join_all(nodes.iter().map(|node| self.contacts.ask(&self.context, *node, request.clone()))).await;
-            }
-        }
-    }
-
-    async fn ask_for_leaders(&self, node: NodeId, request: LocateRequest) -> Option<NodeReplicas> {
-        if self.context.is_me(node) {
-            return Some(NodeReplicas::of_answer(self.local_leaders(&request).await));
-        }
-        self.contacts.ask(&self.context, node, request).await
-    }
-
-    /// Answers a peer, or this node.
-    pub(crate) async fn local_leaders(&self, request: &LocateRequest) -> Vec<LocatedReplica> {
-        let mut replicas = Vec::new();
-        if request.groups.is_empty() || self.context.journal().stalled().is_some() {
-            return replicas;
-        }
-        // Kafka's operators see only partitions. These have to show if a coordinator or the catalog is behind.
-        let has_internal_groups = !self.readiness.has_absent_internal_groups();
-        for group in request.groups.iter().copied().map(LogId::new) {
-            tokio::task::consume_budget().await;
-            if group == LogId::CATALOG {
-                replicas.push(LocatedReplica {
-                    group: group.get(),
-                    is_in_sync: !self.readiness.has_absent_replicas(),
-                    is_unreliable_voter: !has_internal_groups || !self.context.peers().detours().is_empty(),
-                    ..LocatedReplica::default()
-                });
-                continue;
-            }
-            let Some(mut replica) = self.local_leader(group) else { continue };
-            replica.is_in_sync = has_internal_groups && !self.readiness.is_absent(group);
-            if request.with_ranges {
-                let Some(range) = self.replicas.local_range(group).await else { continue };
-                replica.start = Some(range.start().get());
-                replica.end = Some(range.end().get());
-            }
-            replicas.push(replica);
-        }
-        replicas
-    }
-
-    fn local_leader(&self, group: LogId) -> Option<LocatedReplica> {
-        let unused = LocatedReplica { group: group.get(), ..LocatedReplica::default() };
-        let here = self.table.lock().get(group);
-        let (Some(here), Some(log)) = (here, self.catalog.log(group)) else {
-            // The replica of a new log appears in a moment.
-            return (self.context.progress().is_ready() && !self.catalog.is_elsewhere(group)).then_some(unused);
-        };
-        let key = ReplicaKey { group, replica: here.replica };
-        let is_following = match &here.state {
-            LogState::Running(replica) => self.has_leader(replica.group()),
-            LogState::Coordinator(replica) => self.has_leader(replica.group()),
-            _ => false,
-        };
-        let vote = self.context.journal().replica(key).and_then(|replica| replica.vote).filter(|vote| vote.committed);
-        let leader = log.wanted.iter().find(|place| vote.is_some_and(|vote| vote.voted_for == Some(place.replica)));
-        let apart_from = log.wanted.iter().find(|place| self.context.peers().has_detour_to(place.node));
-        self.comparisons.votes_in(group).then(|| LocatedReplica {
-            apart_from: apart_from.map_or(0, |place| place.node.get()),
-            term: vote.map_or(0, |vote| vote.term.get()),
-            leader: leader.map_or(0, |place| place.node.get()),
-            is_following,
-            ..unused
-        })
-    }
-
-    /// Returns true if a running replica has just received a heartbeat, or leads a majority.
-    fn has_leader<M: Machine>(&self, group: &Group<M>) -> bool {
-        let now = self.context.clock().monotonic();
-        let timeout = self.context.config().group.election_min;
-        let follows = group.last_heartbeat().is_some_and(|at| now < at + timeout);
-        follows || group.majority_age().is_some_and(|age| age < timeout)
-    }
-}
-
-fn combine(catalog: &Catalog, groups: &BTreeSet<LogId>, replies: &Replies) -> Locations {
+pub(super) fn combine(catalog: &Catalog, groups: &BTreeSet<LogId>, replies: &Replies) -> Locations {
     let voters: BTreeSet<NodeId> = catalog.voters().filter(|node| !catalog.lacks_disk(*node)).collect();
     let is_present = |node: &NodeId| replies.get(node).is_some_and(|reply| reply.is_present);
     let may_be_cut_off = !is_majority(&voters, is_present);
@@ -302,6 +152,17 @@ fn in_sync(
         }
     }
     in_sync
+}
+
+/// Each set of nodes that may have to form a majority of `log`: before, after and during its move.
+pub(crate) fn electorates(catalog: &Catalog, log: &CatalogLog) -> Vec<BTreeSet<NodeId>> {
+    let with_disk = |nodes: &mut dyn Iterator<Item = NodeId>| nodes.filter(|node| !catalog.lacks_disk(*node)).collect();
+    let without = |node| with_disk(&mut log.wanted.iter().map(|place| place.node).filter(|other| Some(*other) != node));
+    match &log.moving {
+        None => vec![without(None)],
+        Some(moving) if moving.companion.is_some() => vec![with_disk(&mut log.established()), without(None)],
+        Some(moving) => [moving.to, moving.from, None].map(without).into(),
+    }
 }
 
 fn is_majority(voters: &BTreeSet<NodeId>, counts: impl Fn(&NodeId) -> bool) -> bool {

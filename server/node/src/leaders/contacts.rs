@@ -19,9 +19,10 @@ use quipu_protocol::{LogId, NodeId};
 use quipu_raft::peers::Peers;
 use tokio::sync::oneshot;
 
-use super::REPORT_TIMEOUT;
 use crate::context::NodeContext;
 
+/// Silence after which a peer is late.
+const LATE_AFTER: Duration = Duration::from_secs(1);
 /// Time for which a caller waits for a new answer, in addition to the peer's shortest round trip.
 const PATIENCE: Duration = Duration::from_millis(100);
 /// Time between the questions that a node asks without a client.
@@ -122,7 +123,7 @@ impl Contacts {
             let deadline = silence.min(GONE_AFTER - silence).max(deadline_for(&request));
             match peers.locate(node, request.clone(), deadline).await {
                 Ok(replicas) => break Some((replicas, asked_at)),
-                Err(_) if clock.monotonic() < asked_at + REPORT_TIMEOUT => failures += 1,
+                Err(_) if clock.monotonic() < asked_at + LATE_AFTER => failures += 1,
                 Err(_) => failures = 0,
             }
         };
@@ -140,7 +141,7 @@ impl Contacts {
 impl Contact {
     /// Returns the time for which the caller waits for the answer; `None` if the peer is not to be asked.
     fn begin_question(&mut self, request: &LocateRequest, now: Duration) -> Option<Duration> {
-        let has_just_answered = self.answered.is_some_and(|at| now < at + REPORT_TIMEOUT);
+        let has_just_answered = self.answered.is_some_and(|at| now < at + LATE_AFTER);
         if request.groups.is_empty() && has_just_answered && !self.is_gone {
             return None;
         }
@@ -204,7 +205,7 @@ impl Contact {
             }
         }
         Some(NodeReplicas {
-            is_present: self.silent_since.is_none_or(|since| now < since + REPORT_TIMEOUT),
+            is_present: self.silent_since.is_none_or(|since| now < since + LATE_AFTER),
             ..NodeReplicas::of_answer(replicas)
         })
     }
@@ -212,7 +213,7 @@ impl Contact {
     /// Returns true if the peer has just answered that all its replicas are in sync.
     fn was_just_in_sync(&self, now: Duration) -> bool {
         let Some(answer) = self.answers.get(&LogId::CATALOG.get()) else { return false };
-        let is_recent = now < answer.asked_at + WATCH_INTERVAL + REPORT_TIMEOUT;
+        let is_recent = now < answer.asked_at + WATCH_INTERVAL + LATE_AFTER;
         is_recent && answer.replica.is_some_and(|replica| replica.is_in_sync)
     }
 }
@@ -221,7 +222,7 @@ impl Answer {
     /// The part that still holds at `now`. The peer may have been restarted since an old answer.
     fn as_of(&self, now: Duration) -> Option<LocatedReplica> {
         let replica = self.replica?;
-        let is_recent = now < self.asked_at + REPORT_TIMEOUT;
+        let is_recent = now < self.asked_at + LATE_AFTER;
         Some(LocatedReplica {
             is_following: replica.is_following && is_recent,
             is_in_sync: replica.is_in_sync && is_recent,
@@ -233,7 +234,7 @@ impl Answer {
 }
 
 fn deadline_for(request: &LocateRequest) -> Duration {
-    REPORT_TIMEOUT + time_for_logs(request)
+    LATE_AFTER + time_for_logs(request)
 }
 
 fn time_for_logs(request: &LocateRequest) -> Duration {
