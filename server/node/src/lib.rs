@@ -64,7 +64,7 @@ pub use errors::{
 };
 pub use facade::{CoordinatorLookupError, FailedReplica, LocalAccessRules, PeersService, RaftNode, SleepingReplica};
 pub use leaders::{Broker, Leaders, Location, Locations};
-pub use leadership::{Leadership, TransferError};
+pub use leadership::{Leadership, LeadershipLoss, TransferError};
 pub use placement::Placement;
 pub use readiness::{Absences, Readiness};
 pub use recovery::{Completeness, LogCopy, Recovered, RecoveryError, RecoveryMode, recover};

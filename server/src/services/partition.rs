@@ -103,7 +103,6 @@ impl Partition {
         deadline: Duration,
     ) -> Result<(Offset, PendingAppend), v1::Error> {
         let shared = Arc::clone(self.permit.shared());
-        let id = self.id;
         let bytes = batch.len();
         let began = shared.environment.clock.monotonic();
         let is_idempotent = BatchHeader::parse(&batch).is_ok_and(|header| header.producer.is_some());
@@ -120,7 +119,7 @@ impl Partition {
                 clock.sleep((began + LEADER_CHECK_AFTER).saturating_sub(clock.monotonic())).await;
                 let is_cut_off = async {
                     loop {
-                        shared.node.wait_for(id, Awaited::NOTHING).await;
+                        shared.node.leadership().wait_for_loss(replica.group()).await;
                         if is_idempotent {
                             return;
                         }

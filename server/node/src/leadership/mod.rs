@@ -1,9 +1,10 @@
 //! Moves leaderships between nodes: before a shutdown, away from a disk that is full or
-//! [hangs](disk_watch), and after the [end of a peer](failover).
+//! [hangs](disk_watch), and after the [end of a peer](failover). Requests can wait for the [`loss`] of one.
 
 mod changes;
 mod disk_watch;
 mod failover;
+mod loss;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,6 +23,8 @@ use crate::catalog_client::CatalogClient;
 use crate::context::NodeContext;
 use crate::reconcile_queue::ReconcileQueue;
 use crate::table::ReplicaTable;
+
+pub use loss::LeadershipLoss;
 
 /// Largest number of logs for which a node campaigns or transfers its leadership at a time.
 pub(crate) const MAX_ELECTIONS: usize = 32;

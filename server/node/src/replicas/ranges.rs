@@ -19,6 +19,7 @@ use quipu_storage::journal::ReplicaKey;
 use tokio::sync::oneshot;
 
 use super::{Replicas, START_TIMEOUT};
+use crate::leadership::LeadershipLoss;
 use crate::table::{LocalLog, LogState, SleepId, SleepingRange};
 
 /// Interval at which a waiting reader checks that this replica still has the newest records.
@@ -96,24 +97,10 @@ impl Replicas {
     /// `None` once the replica has stopped.
     async fn wait_while_running(&self, replica: &LogReplica, awaited: Awaited) -> Option<bool> {
         let group = replica.group();
-        let timeout = self.context.config().group.election_max;
-        let is_replaced = async {
-            let mut roles = group.watch_roles();
-            while roles.leader().is_none_or(|(_, node)| self.context.is_me(node)) && !group.is_cut_off_for(timeout) {
-                let is_late = match self.context.clock().timeout(timeout, roles.changed()).await {
-                    Ok(false) => return false,
-                    changed => changed.is_err(),
-                };
-                if is_late && group.majority_age().is_none_or(|age| age > timeout) {
-                    break;
-                }
-            }
-            true
-        };
         tokio::select! {
             biased;
             Ok(()) = replica.wait_for(awaited) => Some(true),
-            true = is_replaced => Some(false),
+            LeadershipLoss::Replaced = self.leadership.wait_for_loss(group) => Some(false),
             else => self.table.wait_for(group.key().group, |here| (!runs(here.as_ref(), replica)).then_some(None)).await,
         }
     }

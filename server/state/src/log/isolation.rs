@@ -44,10 +44,6 @@ pub struct Awaited {
 }
 
 impl Awaited {
-    /// A wait that no record ends.
-    pub const NOTHING: Self =
-        Self { offset: Offset::new(u64::MAX), isolation: Isolation::Uncommitted, known_range: None };
-
     /// Returns true if the wait ends in a log with this range.
     pub fn is_met_by(&self, range: LogRange) -> bool {
         let has_record = range.end_for(self.isolation) > self.offset;
