@@ -30,18 +30,18 @@ const SIGNALS: usize = 1024;
 /// Largest number of sleeping replicas whose views are kept for further reads.
 const CACHED_VIEWS: usize = 256;
 
-/// A log's replica on this node.
+/// A row of the table: a replica of a log or a coordinator that the catalog assigns to this node.
 #[derive(Clone)]
-pub(crate) struct LocalLog {
+pub(crate) struct AssignedReplica {
     /// Id of the replica.
     pub(crate) replica: ReplicaId,
     /// State of the replica.
-    pub(crate) state: LogState,
+    pub(crate) state: RunState,
 }
 
-/// State of a log's replica.
+/// Says if a replica runs, and holds it while it does.
 #[derive(Clone)]
-pub(crate) enum LogState {
+pub(crate) enum RunState {
     /// Does not run, because its log is idle.
     Asleep(SleepId),
     /// Is being started.
@@ -62,7 +62,7 @@ pub(crate) enum LogState {
     },
 }
 
-impl LogState {
+impl RunState {
     /// True while a task starts or stops the replica.
     pub(crate) fn is_changing(&self) -> bool {
         matches!(self, Self::Starting | Self::Stopping)
@@ -186,7 +186,7 @@ impl Signals {
 /// Content of a [`ReplicaTable`].
 #[derive(Default)]
 pub(crate) struct LocalReplicas {
-    active: BTreeMap<LogId, LocalLog>,
+    active: BTreeMap<LogId, AssignedReplica>,
     asleep: BTreeMap<LogId, Sleeper>,
     /// Sleeping replicas by the time of their next check.
     checks: BTreeSet<(Duration, LogId)>,
@@ -217,12 +217,16 @@ impl ReplicaTable {
     }
 
     /// State of the replica `key`; `None` if it is not assigned to this node.
-    pub(crate) fn state(&self, key: ReplicaKey) -> Option<LogState> {
+    pub(crate) fn state(&self, key: ReplicaKey) -> Option<RunState> {
         self.lock().state(key)
     }
 
     /// Calls `look` now and after each change of the state of `log`, until it returns a value.
-    pub(crate) async fn wait_for<T>(&self, log: LogId, mut look: impl FnMut(Option<LocalLog>) -> Option<T>) -> T {
+    pub(crate) async fn wait_for<T>(
+        &self,
+        log: LogId,
+        mut look: impl FnMut(Option<AssignedReplica>) -> Option<T>,
+    ) -> T {
         loop {
             // Receives notifications from here on.
             let changed = self.signals.of(log).notified();
@@ -266,17 +270,18 @@ impl ReplicaTable {
 }
 
 impl LocalReplicas {
-    pub(crate) fn get(&self, log: LogId) -> Option<LocalLog> {
-        let asleep = |sleeper: &Sleeper| LocalLog { replica: sleeper.replica, state: LogState::Asleep(sleeper.sleep) };
+    pub(crate) fn get(&self, log: LogId) -> Option<AssignedReplica> {
+        let asleep =
+            |sleeper: &Sleeper| AssignedReplica { replica: sleeper.replica, state: RunState::Asleep(sleeper.sleep) };
         self.active.get(&log).cloned().or_else(|| self.asleep.get(&log).map(asleep))
     }
 
-    pub(crate) fn state(&self, key: ReplicaKey) -> Option<LogState> {
+    pub(crate) fn state(&self, key: ReplicaKey) -> Option<RunState> {
         self.get(key.group).filter(|here| here.replica == key.replica).map(|here| here.state)
     }
 
     /// The replicas that do not sleep.
-    pub(crate) fn active(&self) -> &BTreeMap<LogId, LocalLog> {
+    pub(crate) fn active(&self) -> &BTreeMap<LogId, AssignedReplica> {
         &self.active
     }
 
@@ -294,15 +299,15 @@ impl LocalReplicas {
         self.asleep.get(&log).is_some_and(|sleeper| sleeper.sleep == sleep)
     }
 
-    /// Gives `key` a state other than [`LogState::Asleep`].
-    pub(crate) fn set(&mut self, key: ReplicaKey, state: LogState) {
-        assert!(!matches!(state, LogState::Asleep(_)), "each sleep gets a new id");
+    /// Gives `key` a state other than [`RunState::Asleep`].
+    pub(crate) fn set(&mut self, key: ReplicaKey, state: RunState) {
+        assert!(!matches!(state, RunState::Asleep(_)), "each sleep gets a new id");
         self.take(key.group);
         if !self.is_closed {
-            if matches!(state, LogState::Failed { .. }) {
+            if matches!(state, RunState::Failed { .. }) {
                 self.mark_returning(key.group);
             }
-            self.active.insert(key.group, LocalLog { replica: key.replica, state });
+            self.active.insert(key.group, AssignedReplica { replica: key.replica, state });
         }
     }
 
@@ -390,7 +395,7 @@ impl LocalReplicas {
     }
 
     /// Removes all replicas for good, and returns the active ones.
-    pub(crate) fn close(&mut self) -> BTreeMap<LogId, LocalLog> {
+    pub(crate) fn close(&mut self) -> BTreeMap<LogId, AssignedReplica> {
         for signal in &self.signals.states {
             signal.notify_waiters();
         }

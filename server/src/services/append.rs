@@ -30,7 +30,7 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::admission::{Admission, Requests};
-use super::log::{CachedLog, Log, PendingAppend};
+use super::log::{Log, PendingAppend, WeakLog};
 use super::permit::Permit;
 use super::windows::Window;
 use super::{cursors, log_id, parse, shutting_down};
@@ -115,7 +115,7 @@ enum RequestState<E> {
 /// Appends to one log on this stream, oldest first.
 struct LogQueue {
     name: Arc<str>,
-    log: Option<CachedLog>,
+    log: Option<WeakLog>,
     /// True while a lookup or the oldest append is among the events.
     is_busy: bool,
     /// Size of that append.
@@ -192,7 +192,7 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
         }
         self.stuck_check = None;
         for queue in self.queues.values_mut().filter(|queue| queue.oldest_bytes.is_some() && !queue.is_stuck) {
-            if queue.log.as_ref().is_some_and(CachedLog::lacks_majority) {
+            if queue.log.as_ref().is_some_and(WeakLog::lacks_majority) {
                 queue.is_stuck = true;
                 for bytes in queue.pending.iter().map(|append| append.bytes).chain(queue.oldest_bytes) {
                     self.in_flight.remove(bytes);
@@ -261,7 +261,7 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
             return self.answer(request.request, 0, Err(v1::Error::unavailable(CommandError::Unavailable)));
         }
         let cached = queue.log.as_ref().filter(|_| queue.parked.is_empty());
-        let Some(log) = cached.and_then(|log| log.reuse(self.permit.shared(), log_id(request.log_id))) else {
+        let Some(log) = cached.and_then(|log| log.upgrade(self.permit.shared(), log_id(request.log_id))) else {
             if !std::mem::replace(&mut queue.is_busy, true) {
                 self.events.push(look_up(&self.permit, Arc::clone(&queue.name), request.log_id));
             }
@@ -301,7 +301,7 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
             let metrics = &self.permit.shared().metrics;
             let has_failed = match event {
                 Event::LookedUp(_, Ok(log)) => {
-                    queue.log = Some(log.into_cached());
+                    queue.log = Some(log.into_weak());
                     false
                 }
                 Event::LookedUp(id, Err(refusal)) => {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use prost::Message as _;
 use quipu_formats::stored;
-use quipu_node::{ArchiveError, ImportedRecords, LogHandle};
+use quipu_node::{ArchiveError, ImportedRecords, LogReader};
 use quipu_protocol::access::Action;
 use quipu_protocol::{LogId, LogPattern, Offset, Timestamp, UserName, v1};
 
@@ -133,7 +133,7 @@ pub(super) async fn export_times(
 }
 
 /// Opens this node's replica, without waking it.
-pub(super) async fn open_local(permit: &Permit, id: u64) -> Result<LogHandle, v1::Error> {
+pub(super) async fn open_local(permit: &Permit, id: u64) -> Result<LogReader, v1::Error> {
     let LogRef { name, id, .. } = permit.log(id);
     permit.node().local_log(name, id).await.map_err(|error| error_mapping::of_lookup_for_leader(name, error))
 }

@@ -1,11 +1,23 @@
 //! A log that clients append to and change.
+//!
+//! Four types give access to a log's replica on this node:
+//!
+//! | type | the replica | is for |
+//! |---|---|---|
+//! | [`LogView`](quipu_state::LogView) | runs or sleeps | reads of the applied state, during one run or one sleep |
+//! | [`LogReader`] | falls asleep and wakes up | reads that last longer: it takes the next view after each change |
+//! | [`LogReplica`] | runs | proposals and barriers, without regard to the caller |
+//! | [`Log`] | runs | one caller's proposals: it checks them, and converts the errors for the client |
+//!
+//! A stream of appends must not keep its logs in memory. Between requests it holds a [`WeakLog`], which relates to a
+//! [`Log`] as a [`WeakReplica`] does to a [`LogReplica`], and a `Weak` to an `Arc`.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use quipu_formats::stored;
-use quipu_node::LogHandle;
+use quipu_node::LogReader;
 use quipu_protocol::batch::{self, BatchKind, BatchLimits, Inspected, KafkaBatch};
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::trace::TraceContext;
@@ -23,7 +35,7 @@ use super::{SharedNode, error_mapping, shutting_down};
 /// Outcome of a proposed append.
 pub(crate) type PendingAppend = BoxFuture<'static, Result<Appended, v1::Error>>;
 
-/// A log with a replica on this node, which probably leads it.
+/// A running replica that a caller has opened with a [`Permit`]. This node probably leads the log.
 #[derive(Clone)]
 pub(super) struct Log {
     name: LogName,
@@ -33,23 +45,23 @@ pub(super) struct Log {
     user: Option<UserName>,
 }
 
-/// A log that a connection has used before. It may fall asleep meanwhile.
-pub(super) struct CachedLog {
+/// A weak reference to a [`Log`] that a connection has used before. The log may fall asleep meanwhile.
+pub(super) struct WeakLog {
     pub(super) id: LogId,
     name: LogName,
     replica: WeakReplica,
     user: Option<UserName>,
 }
 
-impl CachedLog {
+impl WeakLog {
     pub(super) fn lacks_majority(&self) -> bool {
         self.replica.lacks_majority()
     }
 
     /// Returns the log for a request that means the log `id`, or any of that name. `None` if it has
     /// to be found again.
-    pub(super) fn reuse(&self, shared: &SharedNode, id: Option<LogId>) -> Option<Log> {
-        let replica = self.replica.reuse().filter(|_| id.is_none_or(|id| id == self.id))?;
+    pub(super) fn upgrade(&self, shared: &SharedNode, id: Option<LogId>) -> Option<Log> {
+        let replica = self.replica.upgrade().filter(|_| id.is_none_or(|id| id == self.id))?;
         Some(Log { name: self.name.clone(), replica, shared: Arc::clone(shared), user: self.user.clone() })
     }
 }
@@ -85,8 +97,8 @@ impl Log {
     }
 
     /// Keeps the log for later requests.
-    pub(super) fn into_cached(self) -> CachedLog {
-        CachedLog { id: self.id(), replica: self.replica.downgrade(), name: self.name, user: self.user }
+    pub(super) fn into_weak(self) -> WeakLog {
+        WeakLog { id: self.id(), replica: self.replica.downgrade(), name: self.name, user: self.user }
     }
 
     /// Proposes `batch` after all batches that were proposed before, or rejects it. `client_span` is
@@ -240,10 +252,10 @@ impl Log {
         Ok(if commit.of == self.id().get() { stored::CommitCursor { of: 0, ..commit } } else { commit })
     }
 
-    /// Returns a handle for reads, and the range that includes everything that was acknowledged before.
-    pub(super) async fn into_reader(self) -> Result<(LogHandle, OffsetRange), v1::Error> {
+    /// Returns a reader, and the range that includes everything that was acknowledged before.
+    pub(super) async fn into_reader(self) -> Result<(LogReader, OffsetRange), v1::Error> {
         let range = self.replica.linearizable_range().await.map_err(|error| self.unanswered(error))?;
-        Ok((self.shared.node.handle_of(self.replica), range))
+        Ok((self.shared.node.reader_of(self.replica), range))
     }
 }
 
@@ -253,7 +265,7 @@ pub(super) fn in_memory(bytes: u64) -> usize {
 }
 
 /// Opens this node's replica of the log of `permit`, for reads that do not wake it.
-pub(super) async fn open_local(permit: &Permit, id: u64) -> Result<LogHandle, v1::Error> {
+pub(super) async fn open_local(permit: &Permit, id: u64) -> Result<LogReader, v1::Error> {
     let LogRef { name, id, .. } = permit.log(id);
     let replica = permit.node().local_log(name, id).await;
     let replica = replica.map_err(|error| error_mapping::of_lookup_for_replica(permit.shared(), name, error))?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
-use quipu_node::LogHandle;
+use quipu_node::LogReader;
 use quipu_protocol::access::Action;
 use quipu_protocol::batch::{BatchError, BatchHeader, BatchKind, BatchLimits, Compression, KafkaBatch};
 use quipu_protocol::environment::BoxFuture;
@@ -364,7 +364,7 @@ impl Partition {
         Ok(self.open().await?.view().producer_states())
     }
 
-    async fn open(&self) -> Result<LogHandle, v1::Error> {
+    async fn open(&self) -> Result<LogReader, v1::Error> {
         Box::pin(open_local(&self.permit, self.id.get())).await
     }
 }

@@ -15,7 +15,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_node::{GrowthCredit, LogHandle};
+use quipu_node::{GrowthCredit, LogReader};
 use quipu_protocol::access::Action;
 use quipu_protocol::batch::{BatchHeader, BatchKind, PlacedBatch};
 use quipu_protocol::v1::read_request::From as Start;
@@ -84,7 +84,7 @@ async fn settled_range(
     permit: &Permit,
     id: u64,
     consistency: Consistency,
-) -> Result<(LogHandle, OffsetRange), v1::Error> {
+) -> Result<(LogReader, OffsetRange), v1::Error> {
     if consistency == Consistency::Local {
         let replica = open_local(permit, id).await?;
         let range = replica.view().range();
@@ -97,7 +97,7 @@ async fn settled_range(
 pub(super) fn refusal(
     shared: &SharedNode,
     name: &LogName,
-    replica: &LogHandle,
+    replica: &LogReader,
     at: Offset,
     error: ReadError,
 ) -> v1::Error {
@@ -124,7 +124,7 @@ pub struct Reader {
     shared: SharedNode,
     caller: Caller,
     name: LogName,
-    replica: LogHandle,
+    replica: LogReader,
     /// Offset of the next record to send.
     next: Offset,
     stop: Stop,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{MaybeDone, maybe_done};
-use quipu_node::LogHandle;
+use quipu_node::LogReader;
 use quipu_protocol::Offset;
 use quipu_protocol::batch::PlacedBatch;
 use quipu_protocol::environment::BoxFuture;
@@ -58,10 +58,10 @@ impl ReadAhead {
         Self { is_node_busy: false, slots, slot: None, rest: None, next: None }
     }
 
-    /// Like [`LogHandle::read`]. `from` is the `next` of the last result.
+    /// Like [`LogReader::read`]. `from` is the `next` of the last result.
     pub(super) async fn read(
         &mut self,
-        log: &mut LogHandle,
+        log: &mut LogReader,
         from: Offset,
         max_bytes: u64,
     ) -> Result<ReadResult, ReadError> {
@@ -95,7 +95,7 @@ impl ReadAhead {
         self.rest = self.slot.is_some().then_some(read);
     }
 
-    async fn next_portion(&mut self, log: &mut LogHandle, from: Offset) -> Result<ReadResult, ReadError> {
+    async fn next_portion(&mut self, log: &mut LogReader, from: Offset) -> Result<ReadResult, ReadError> {
         let bytes = if self.is_node_busy { BUSY_PORTION_BYTES } else { PORTION_BYTES };
         let early = match self.next.take() {
             Some(MaybeDone::Future(read)) => read.await,

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use quipu_node::LogHandle;
+use quipu_node::LogReader;
 use quipu_protocol::{LogName, Offset, v1};
 
 use super::{Shared, error_mapping, shutting_down};
@@ -60,7 +60,7 @@ impl ReadConditions {
         &self,
         shared: &Shared,
         name: &LogName,
-        replica: &mut LogHandle,
+        replica: &mut LogReader,
     ) -> Result<(), v1::Error> {
         let Some(last) = self.at_least.get().checked_sub(1).map(Offset::new) else { return Ok(()) };
         if replica.view().range().end() > last {
@@ -87,7 +87,7 @@ impl ReadConditions {
     pub(super) async fn check_age(
         &self,
         shared: &Shared,
-        replica: &mut LogHandle,
+        replica: &mut LogReader,
     ) -> Result<quipu_raft::Staleness, v1::Error> {
         let Some(max_age_ms) = self.max_age_ms else { return Ok(replica.staleness()) };
         replica.keep_awake().await;

@@ -1,6 +1,6 @@
 //! Checks and repairs of the records that logs have in the object store.
 
-use quipu_node::{ArchiveError, LogHandle};
+use quipu_node::{ArchiveError, LogReader};
 use quipu_protocol::v1;
 
 use super::backups::open_local;
@@ -58,7 +58,7 @@ pub(super) async fn write_store_identity(
 }
 
 /// Opens this node's replica without waking it, and checks that no other one has a newer archive.
-async fn open_newest(permit: &Permit, id: u64) -> Result<LogHandle, v1::Error> {
+async fn open_newest(permit: &Permit, id: u64) -> Result<LogReader, v1::Error> {
     let mut log = open_local(permit, id).await?;
     let confirmed = Box::pin(log.confirm_newest()).await;
     confirmed.map_err(|error| error_mapping::of_range(permit.node(), permit.log(id).name, error))?;

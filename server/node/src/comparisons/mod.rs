@@ -20,7 +20,7 @@ use tokio::sync::watch;
 
 use crate::catalog_client::CatalogClient;
 use crate::context::NodeContext;
-use crate::table::{LocalLog, LogState, ReplicaTable};
+use crate::table::{AssignedReplica, ReplicaTable, RunState};
 
 /// Largest number of logs in one request.
 const MAX_LOGS: usize = 4096;
@@ -144,12 +144,14 @@ impl Comparisons {
         let is_placed =
             self.catalog.view(|catalog| catalog.logs().get(&log).is_some_and(|log| !log.is_arriving_at(here)));
         let logs = self.table.lock();
-        let is_intact = logs.get(log).is_some_and(|here| !matches!(here.state, LogState::Failed { .. }));
+        let is_intact = logs.get(log).is_some_and(|here| !matches!(here.state, RunState::Failed { .. }));
         is_placed == Some(true) && is_intact && !logs.is_joining(log)
     }
 
     fn sleeping_entry(&self, group: LogId) -> Option<LastEntry> {
-        let LocalLog { replica, state: LogState::Asleep(_) } = self.table.lock().get(group)? else { return None };
+        let AssignedReplica { replica, state: RunState::Asleep(_) } = self.table.lock().get(group)? else {
+            return None;
+        };
         let last = self.context.last_entry(ReplicaKey { group, replica });
         Some(LastEntry { group: group.get(), last: last.map(convert::send_entry_id) })
     }

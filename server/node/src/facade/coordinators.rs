@@ -8,7 +8,7 @@ use quipu_state::shard::number_of;
 
 use super::RaftNode;
 use crate::catalog_client;
-use crate::table::LogState;
+use crate::table::RunState;
 
 /// This node has no usable replica of the coordinator that stores a reader group.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -127,8 +127,8 @@ impl RaftNode {
             return Err(CoordinatorLookupError::NoReplicaHere { replicas });
         }
         match self.parts.replicas.awake(id, None).await.unwrap_or_default() {
-            Some(LogState::Coordinator(replica)) => Ok(replica),
-            Some(LogState::Failed { reason, .. }) => Err(CoordinatorLookupError::Starting { reason, replicas }),
+            Some(RunState::Coordinator(replica)) => Ok(replica),
+            Some(RunState::Failed { reason, .. }) => Err(CoordinatorLookupError::Starting { reason, replicas }),
             _ => Err(CoordinatorLookupError::Starting { reason: "it has not been started yet".to_owned(), replicas }),
         }
     }

@@ -12,7 +12,7 @@ use quipu_state::catalog::Catalog;
 use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
 
 use super::RaftNode;
-use crate::table::LogState;
+use crate::table::RunState;
 
 /// A log's replica that should run on a node and does not.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,7 +105,7 @@ impl RaftNode {
 
     /// Time at which the running replica of a log was started or woken, by the monotonic clock.
     pub fn started_at(&self, key: ReplicaKey) -> Option<Duration> {
-        let LogState::Running(replica) = self.parts.table.state(key)? else { return None };
+        let RunState::Running(replica) = self.parts.table.state(key)? else { return None };
         Some(replica.activity().started())
     }
 
@@ -153,7 +153,7 @@ impl RaftNode {
     pub fn failed_replicas(&self) -> Vec<FailedReplica> {
         let logs = self.parts.table.lock();
         let failed = logs.active().iter().filter_map(|(log, here)| match &here.state {
-            LogState::Failed { reason, damaged } => {
+            RunState::Failed { reason, damaged } => {
                 Some(FailedReplica { log: *log, replica: here.replica, reason: reason.clone(), damaged: *damaged })
             }
             _ => None,
@@ -173,8 +173,8 @@ impl RaftNode {
         let catalog = self.parts.catalog.replica().and_then(|group| Some((LogId::CATALOG, state_of(&group)?)));
         let logs = self.parts.table.lock().active().clone();
         let logs = logs.into_iter().filter_map(|(log, here)| match here.state {
-            LogState::Running(replica) => Some((log, state_of(replica.group())?)),
-            LogState::Coordinator(replica) => Some((log, state_of(replica.group())?)),
+            RunState::Running(replica) => Some((log, state_of(replica.group())?)),
+            RunState::Coordinator(replica) => Some((log, state_of(replica.group())?)),
             _ => None,
         });
         catalog.into_iter().chain(logs).map(|(log, (applied, snapshot))| (log, applied, snapshot)).collect()
@@ -184,8 +184,8 @@ impl RaftNode {
     pub fn lossy_snapshot(&self) -> Option<String> {
         let logs = self.parts.table.lock().active().clone();
         let of_logs = logs.into_values().find_map(|here| match here.state {
-            LogState::Running(replica) => replica.group().view(snapshot_loss),
-            LogState::Coordinator(replica) => replica.group().view(snapshot_loss),
+            RunState::Running(replica) => replica.group().view(snapshot_loss),
+            RunState::Coordinator(replica) => replica.group().view(snapshot_loss),
             _ => None,
         });
         of_logs.or_else(|| self.parts.catalog.view(snapshot_loss)?)

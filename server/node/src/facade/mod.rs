@@ -49,9 +49,9 @@ use crate::placement::Placement;
 use crate::readiness::Readiness;
 use crate::reconcile_queue::ReconcileQueue;
 use crate::repair::Repair;
-use crate::replicas::{LogHandle, QueueTimeout, Replicas, WakeLane};
+use crate::replicas::{LogReader, QueueTimeout, Replicas, WakeLane};
 use crate::reports::Reports;
-use crate::table::{LogState, ReplicaTable};
+use crate::table::{ReplicaTable, RunState};
 use crate::tiers::Tiers;
 use crate::transactions::Transactions;
 
@@ -291,7 +291,7 @@ impl RaftNode {
     ) -> Result<LogReplica, LogLookupError> {
         let (id, replicas) = self.parts.catalog.look_up_local(name, id).await?;
         match self.parts.replicas.awake(id, lane).await {
-            Ok(Some(LogState::Running(replica))) => Ok(replica),
+            Ok(Some(RunState::Running(replica))) => Ok(replica),
             Ok(other) => Err(unusable(other, replicas)),
             Err(QueueTimeout) => Err(LogLookupError::WakeUpsExhausted {
                 limit: self.parts.context.config().sleep.concurrent_wake_ups as u64,
@@ -303,17 +303,17 @@ impl RaftNode {
     ///
     /// # Errors
     /// See [`log_as`](Self::log_as). Also if the replica has not received its log.
-    pub async fn local_log(&self, name: &LogName, id: Option<LogId>) -> Result<LogHandle, LogLookupError> {
+    pub async fn local_log(&self, name: &LogName, id: Option<LogId>) -> Result<LogReader, LogLookupError> {
         let (id, replicas) = self.parts.catalog.look_up_local(name, id).await?;
-        match LogHandle::open(&self.parts.replicas, id).await {
-            Ok(handle) => self.parts.readiness.check_received(handle.view(), replicas).map(|()| handle),
+        match LogReader::open(&self.parts.replicas, id).await {
+            Ok(reader) => self.parts.readiness.check_received(reader.view(), replicas).map(|()| reader),
             Err(state) => Err(unusable(state, replicas)),
         }
     }
 
-    /// Returns a handle for reads from `replica` that stays valid when its log falls asleep.
-    pub fn handle_of(&self, replica: LogReplica) -> LogHandle {
-        LogHandle::of(&self.parts.replicas, replica)
+    /// Returns a reader of `replica` that stays valid when its log falls asleep.
+    pub fn reader_of(&self, replica: LogReplica) -> LogReader {
+        LogReader::of(&self.parts.replicas, replica)
     }
 
     /// Range of `log` that includes everything that was acknowledged before the call. Wakes the log only if
@@ -504,10 +504,10 @@ impl RaftNode {
 }
 
 /// Error for a local replica that cannot be used in this `state`.
-fn unusable(state: Option<LogState>, replicas: Vec<NodeAddress>) -> LogLookupError {
+fn unusable(state: Option<RunState>, replicas: Vec<NodeAddress>) -> LogLookupError {
     match state {
-        Some(LogState::Failed { reason, damaged: true }) => LogLookupError::Damaged { reason, replicas },
-        Some(LogState::Failed { reason, .. }) => LogLookupError::Starting { reason, replicas },
+        Some(RunState::Failed { reason, damaged: true }) => LogLookupError::Damaged { reason, replicas },
+        Some(RunState::Failed { reason, .. }) => LogLookupError::Starting { reason, replicas },
         _ => LogLookupError::Starting { reason: "it has not been started yet".to_owned(), replicas },
     }
 }

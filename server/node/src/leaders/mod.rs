@@ -28,7 +28,7 @@ use crate::comparisons::Comparisons;
 use crate::context::NodeContext;
 use crate::readiness::Readiness;
 use crate::replicas::Replicas;
-use crate::table::{LogState, ReplicaTable};
+use crate::table::{ReplicaTable, RunState};
 use contacts::{Contacts, NodeReplicas, WATCH_INTERVAL};
 use locations::{Replies, combine};
 
@@ -202,8 +202,8 @@ impl Leaders {
         };
         let key = ReplicaKey { group, replica: here.replica };
         let is_following = match &here.state {
-            LogState::Running(replica) => self.has_leader(replica.group()),
-            LogState::Coordinator(replica) => self.has_leader(replica.group()),
+            RunState::Running(replica) => self.has_leader(replica.group()),
+            RunState::Coordinator(replica) => self.has_leader(replica.group()),
             _ => false,
         };
         let vote = self.context.journal().replica(key).and_then(|replica| replica.vote).filter(|vote| vote.committed);

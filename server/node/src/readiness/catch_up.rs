@@ -19,7 +19,7 @@ use quipu_storage::journal::ReplicaKey;
 
 use super::Readiness;
 use super::falling_behind::last_proposed;
-use crate::table::LogState;
+use crate::table::RunState;
 
 /// Number of logs in one request.
 const PAGE: usize = 4_096;
@@ -105,12 +105,12 @@ impl Readiness {
         };
         let state = self.table.state(key);
         match state {
-            Some(LogState::Running(replica)) => {
+            Some(RunState::Running(replica)) => {
                 let has_applied = reaches(replica.group().known_commit(), replica.group().status());
                 self.chunks.follow(&replica);
                 has_applied
             }
-            Some(LogState::Coordinator(replica)) => reaches(replica.group().known_commit(), replica.group().status()),
+            Some(RunState::Coordinator(replica)) => reaches(replica.group().known_commit(), replica.group().status()),
             _ => self.table.lock().sleeper(key.group).is_some_and(|sleeper| sleeper.is_applied),
         }
     }
@@ -123,14 +123,14 @@ impl Readiness {
         let mut logs = self.table.lock();
         let state = logs.state(key);
         // It may have failed again meanwhile.
-        if works(state.as_ref()) && (has_space || matches!(state, Some(LogState::Asleep(_)))) {
+        if works(state.as_ref()) && (has_space || matches!(state, Some(RunState::Asleep(_)))) {
             logs.returning.remove(&key.group);
         }
     }
 }
 
-fn works(state: Option<&LogState>) -> bool {
-    matches!(state, Some(LogState::Running(_) | LogState::Coordinator(_) | LogState::Asleep(_)))
+fn works(state: Option<&RunState>) -> bool {
+    matches!(state, Some(RunState::Running(_) | RunState::Coordinator(_) | RunState::Asleep(_)))
 }
 
 /// True if a replica has all committed entries. `is_newer` has an element for each other replica:

@@ -15,7 +15,7 @@ use quipu_raft::group::{Group, GroupStatus, Role};
 use quipu_raft::machine::Machine;
 
 use super::Readiness;
-use crate::table::LogState;
+use crate::table::RunState;
 
 impl Readiness {
     /// Watches the node's contact with its cluster, until the node ends.
@@ -76,8 +76,8 @@ impl Readiness {
         for group in awake {
             let here = self.table.lock().get(group);
             let applied = match here.map(|here| here.state) {
-                Some(LogState::Running(replica)) => self.applied_if_behind(replica.group()),
-                Some(LogState::Coordinator(replica)) => self.applied_if_behind(replica.group()),
+                Some(RunState::Running(replica)) => self.applied_if_behind(replica.group()),
+                Some(RunState::Coordinator(replica)) => self.applied_if_behind(replica.group()),
                 _ => None,
             };
             if let Some(applied) = applied {

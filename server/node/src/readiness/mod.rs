@@ -34,7 +34,7 @@ use crate::catalog_client::CatalogClient;
 use crate::checkpoints::Chunks;
 use crate::context::NodeContext;
 use crate::errors::LogLookupError;
-use crate::table::{LogState, ReplicaTable};
+use crate::table::{ReplicaTable, RunState};
 
 /// Largest number of groups that a report names for one kind of problem.
 pub(crate) const MAX_NAMED: usize = 100;
@@ -128,7 +128,7 @@ impl Readiness {
         };
         let logs = self.table.lock();
         let failure = |group: &LogId| match &logs.active().get(group)?.state {
-            LogState::Failed { reason, .. } if logs.returning.contains(group) => Some(reason),
+            RunState::Failed { reason, .. } if logs.returning.contains(group) => Some(reason),
             _ => None,
         };
         let failed: Vec<LogId> = logs.active().keys().copied().filter(|group| failure(group).is_some()).collect();
@@ -232,8 +232,8 @@ impl Readiness {
         }
         let here = self.table.lock().get(group)?;
         match here.state {
-            LogState::Running(replica) => Some(replica.group().staleness()),
-            LogState::Coordinator(replica) => Some(replica.group().staleness()),
+            RunState::Running(replica) => Some(replica.group().staleness()),
+            RunState::Coordinator(replica) => Some(replica.group().staleness()),
             _ => None,
         }
     }

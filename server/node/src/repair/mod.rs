@@ -41,7 +41,7 @@ use crate::leadership::Leadership;
 use crate::members::Members;
 use crate::reconcile_queue::ReconcileQueue;
 use crate::replicas::Replicas;
-use crate::table::{LogState, ReplicaTable};
+use crate::table::{ReplicaTable, RunState};
 
 /// Pause before a failed repair is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -167,8 +167,8 @@ impl Repair {
     /// Updates the reason for which a damaged replica of a log does not run.
     fn note_waiting(&self, key: ReplicaKey, why: &str) {
         let mut logs = self.table.lock();
-        if let Some(LogState::Failed { damaged: true, .. }) = logs.state(key) {
-            logs.set(key, LogState::Failed { reason: why.to_owned(), damaged: true });
+        if let Some(RunState::Failed { damaged: true, .. }) = logs.state(key) {
+            logs.set(key, RunState::Failed { reason: why.to_owned(), damaged: true });
         }
     }
 
@@ -193,7 +193,7 @@ impl Repair {
                 tracing::info!(%key, "a damaged replica is repaired");
                 self.table.note_restart(key);
                 let mut logs = self.table.lock();
-                if let Some(LogState::Failed { .. }) = logs.state(key) {
+                if let Some(RunState::Failed { .. }) = logs.state(key) {
                     logs.remove(key.group);
                 }
                 self.reconcile_queue.push(key.group);
@@ -215,10 +215,10 @@ impl Repair {
         let state = {
             let mut logs = self.table.lock();
             match logs.state(key).ok_or("the local copy of the catalog does not have its log")? {
-                LogState::Failed { damaged: true, .. } => return Ok(()),
-                LogState::Starting | LogState::Stopping => return Err("it is being started or stopped"),
+                RunState::Failed { damaged: true, .. } => return Ok(()),
+                RunState::Starting | RunState::Stopping => return Err("it is being started or stopped"),
                 state => {
-                    logs.set(key, LogState::Stopping);
+                    logs.set(key, RunState::Stopping);
                     state
                 }
             }
@@ -226,7 +226,7 @@ impl Repair {
         self.context.peers().registry().remove(key.group, key.replica);
         state.shutdown().await;
         let reason = format!("its entries are damaged: {damage}");
-        self.table.lock().set(key, LogState::Failed { reason, damaged: true });
+        self.table.lock().set(key, RunState::Failed { reason, damaged: true });
         Ok(())
     }
 

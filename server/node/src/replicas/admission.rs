@@ -27,7 +27,7 @@ use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
 use super::{Cause, Replicas};
 use crate::config::NodeConfig;
-use crate::table::{LogState, SleepId};
+use crate::table::{RunState, SleepId};
 
 /// Longest wait of a request for its turn. A client's attempt lasts 5 s.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -114,7 +114,7 @@ impl Replicas {
         lane: Option<&WakeLane>,
     ) -> Result<(), QueueTimeout> {
         let has_ended = self.table.wait_for(key.group, |here| {
-            (!matches!(here.map(|here| here.state), Some(LogState::Asleep(current)) if current == sleep)).then_some(())
+            (!matches!(here.map(|here| here.state), Some(RunState::Asleep(current)) if current == sleep)).then_some(())
         });
         let turn = async {
             let WakeAdmission { common_lane, door, requests, .. } = &self.wake_admission;

@@ -23,7 +23,7 @@ use quipu_state::log::LogReplica;
 use super::Replicas;
 use super::elections::{Contender, Elections, LeaderNodes};
 use crate::leadership::MAX_ELECTIONS;
-use crate::table::LogState;
+use crate::table::RunState;
 
 /// Number of logs that send their own heartbeats with one beat, as long as the election timeout allows it.
 const LOGS_PER_BEAT: usize = 96;
@@ -85,14 +85,14 @@ impl Replicas {
 
     /// Visits all replicas. The logs were left out of the last `skipped` beats.
     fn beat(&self, beat: u64, skipped: u64, elections: &mut Elections, heartbeats: &mut HeartbeatSender) -> Visit {
-        let states: Vec<LogState> = self.table.lock().active().values().map(|here| here.state.clone()).collect();
+        let states: Vec<RunState> = self.table.lock().active().values().map(|here| here.state.clone()).collect();
         let now = self.context.clock().monotonic();
         let options = &self.context.config().group;
         let mut leaders = LeaderNodes::new(options);
         let catalog =
             self.catalog.replica().map(|catalog| (beat_internal(&catalog, &mut leaders, heartbeats, now), catalog));
         let mut coordinators = Vec::new();
-        for coordinator in states.iter().filter_map(LogState::coordinator) {
+        for coordinator in states.iter().filter_map(RunState::coordinator) {
             let standing = beat_internal(coordinator.group(), &mut leaders, heartbeats, now);
             coordinators.push((standing, coordinator));
         }
@@ -100,7 +100,7 @@ impl Replicas {
         let mut most_missed = 0;
         let mut uncovered = Vec::new();
         let mut overdue = Vec::new();
-        for replica in states.iter().filter_map(LogState::log) {
+        for replica in states.iter().filter_map(RunState::log) {
             let group = replica.group();
             if skipped > 0 {
                 group.count_skipped_beats(skipped, options.heartbeat, now);

@@ -32,7 +32,7 @@ use super::restarts::is_on_stable_storage;
 use super::{Cause, Replicas};
 use crate::config::NodeConfig;
 use crate::membership_plan::has_membership_change;
-use crate::table::LogState;
+use crate::table::RunState;
 
 /// With more replicas awake on a node, most logs sleep after [`CROWDED_SLEEP_AFTER`] at the latest.
 const CROWDED: usize = 1_024;
@@ -222,9 +222,9 @@ impl Replicas {
     /// Answers the question or the decision of a leader.
     pub(super) fn answer_sleep(self: &Arc<Self>, key: ReplicaKey, request: Sleep) -> Option<bool> {
         let replica = match self.table.state(key)? {
-            LogState::Running(replica) if self.context.journal().stalled().is_none() => replica,
+            RunState::Running(replica) if self.context.journal().stalled().is_none() => replica,
             // Its replacement needs a leader.
-            LogState::Failed { damaged: true, .. } => return Some(false),
+            RunState::Failed { damaged: true, .. } => return Some(false),
             _ => return None,
         };
         if request.last.is_some_and(|last| replica.group().waits_for_space(last.index)) {
@@ -249,12 +249,12 @@ impl Replicas {
     fn fall_asleep(self: &Arc<Self>, replica: &LogReplica, limit: Duration, decision: Option<Decision>) -> bool {
         let key = replica.key();
         let mut logs = self.table.lock();
-        let runs = matches!(logs.state(key), Some(LogState::Running(current)) if current.is(replica));
+        let runs = matches!(logs.state(key), Some(RunState::Running(current)) if current.is(replica));
         if !runs || !replica.activity().close_if_idle(limit) {
             return false;
         }
         self.context.peers().registry().remove(key.group, key.replica);
-        logs.set(key, LogState::Stopping);
+        logs.set(key, RunState::Stopping);
         drop(logs);
         self.context.spawn("replica-sleep", Arc::clone(self).stop_for_sleep(replica.clone(), decision));
         true
@@ -296,7 +296,7 @@ impl Replicas {
         }
         if reason != StopReason::Shutdown {
             let damaged = self.context.journal().damage(key).is_some();
-            return self.table.lock().set(key, LogState::Failed { reason: reason.to_string(), damaged });
+            return self.table.lock().set(key, RunState::Failed { reason: reason.to_string(), damaged });
         }
         let decision = decision.filter(|decision| stored_log.last == Some(decision.last));
         // Without a leader, work may be left that cannot be done now.

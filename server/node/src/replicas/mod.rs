@@ -29,7 +29,7 @@ mod beat;
 mod checks;
 mod elections;
 mod idle;
-mod log_handle;
+mod log_reader;
 mod ranges;
 mod restarts;
 mod space_watch;
@@ -57,11 +57,11 @@ use crate::comparisons::Comparisons;
 use crate::context::NodeContext;
 use crate::leadership::Leadership;
 use crate::reconcile_queue::ReconcileQueue;
-use crate::table::{LogState, ReplicaTable};
+use crate::table::{ReplicaTable, RunState};
 
 pub(crate) use admission::QueueTimeout;
 pub use admission::WakeLane;
-pub use log_handle::LogHandle;
+pub use log_reader::LogReader;
 #[cfg(test)]
 pub(crate) use start::FirstRole;
 pub(crate) use start::prepare_start;
@@ -161,7 +161,7 @@ impl SleepControl for Replicas {
 
     fn accepts_candidate(&self, key: ReplicaKey, last: Option<EntryId>) -> Option<bool> {
         let journal = self.context.journal();
-        let has_failed = matches!(self.table.state(key), Some(LogState::Failed { .. }));
+        let has_failed = matches!(self.table.state(key), Some(RunState::Failed { .. }));
         let can_lead = !has_failed && journal.damage(key).is_none() && journal.stalled().is_none();
         journal.replica(key).filter(|_| can_lead).map(|own| own.durable.max(own.snapshot) <= last)
     }

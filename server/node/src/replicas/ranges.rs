@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 
 use super::{Replicas, START_TIMEOUT};
 use crate::leadership::LeadershipLoss;
-use crate::table::{LocalLog, LogState, SleepId, SleepingRange};
+use crate::table::{AssignedReplica, RunState, SleepId, SleepingRange};
 
 /// Interval at which a waiting reader checks that this replica still has the newest records.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -36,7 +36,7 @@ impl Replicas {
             let here = self.settled(log).await?;
             let key = ReplicaKey { group: log, replica: here.replica };
             match here.state {
-                LogState::Running(replica) => {
+                RunState::Running(replica) => {
                     replica.group().wait_for_leader().await;
                     if Box::pin(replica.group().barrier()).await.is_ok() {
                         return Some(replica.log_range());
@@ -45,7 +45,7 @@ impl Replicas {
                         return None;
                     }
                 }
-                LogState::Asleep(sleep) => match self.confirm_asleep(key, sleep).await {
+                RunState::Asleep(sleep) => match self.confirm_asleep(key, sleep).await {
                     Some(range) => return Some(range),
                     None => self.wake_detached(key, sleep).await?,
                 },
@@ -69,8 +69,8 @@ impl Replicas {
     pub(crate) async fn local_range(&self, log: LogId) -> Option<LogRange> {
         let here = self.settled(log).await?;
         match here.state {
-            LogState::Running(replica) => Some(replica.log_range()),
-            LogState::Asleep(sleep) => {
+            RunState::Running(replica) => Some(replica.log_range()),
+            RunState::Asleep(sleep) => {
                 Some(self.sleeping_range(ReplicaKey { group: log, replica: here.replica }, sleep).await?.offsets)
             }
             _ => None,
@@ -82,8 +82,8 @@ impl Replicas {
         loop {
             let Some(here) = self.settled(log).await else { return false };
             let outcome = match here.state {
-                LogState::Running(replica) => Box::pin(self.wait_while_running(&replica, awaited)).await,
-                LogState::Asleep(sleep) => {
+                RunState::Running(replica) => Box::pin(self.wait_while_running(&replica, awaited)).await,
+                RunState::Asleep(sleep) => {
                     self.wait_while_asleep(ReplicaKey { group: log, replica: here.replica }, sleep, awaited).await
                 }
                 _ => Some(false),
@@ -169,8 +169,8 @@ impl Replicas {
     }
 
     /// The local replica, once it neither starts nor stops. That of a new log may take a moment to appear.
-    async fn settled(&self, log: LogId) -> Option<LocalLog> {
-        let unchanging = |here: Option<LocalLog>| here.filter(|here| !here.state.is_changing());
+    async fn settled(&self, log: LogId) -> Option<AssignedReplica> {
+        let unchanging = |here: Option<AssignedReplica>| here.filter(|here| !here.state.is_changing());
         if let Some(here) = unchanging(self.table.lock().get(log)) {
             return Some(here);
         }
@@ -179,6 +179,6 @@ impl Replicas {
     }
 }
 
-fn runs(here: Option<&LocalLog>, replica: &LogReplica) -> bool {
+fn runs(here: Option<&AssignedReplica>, replica: &LogReplica) -> bool {
     here.and_then(|here| here.state.log()).is_some_and(|running| running.is(replica))
 }

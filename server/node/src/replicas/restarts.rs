@@ -22,7 +22,7 @@ use quipu_storage::journal::{Journal, ReplicaKey};
 use tokio::sync::oneshot;
 
 use super::Replicas;
-use crate::table::{LocalLog, LogState};
+use crate::table::{AssignedReplica, RunState};
 
 /// Wait before the first restart. Doubled with each further failure.
 const FIRST_WAIT: Duration = Duration::from_secs(1);
@@ -79,8 +79,8 @@ impl Restarts {
 }
 
 /// True if the replica does not run and its entries are intact.
-fn has_failed(here: &LocalLog) -> bool {
-    matches!(here.state, LogState::Failed { damaged: false, .. })
+fn has_failed(here: &AssignedReplica) -> bool {
+    matches!(here.state, RunState::Failed { damaged: false, .. })
 }
 
 impl Replicas {

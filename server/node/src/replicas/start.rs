@@ -14,7 +14,7 @@ use quipu_state::log::{IssuedProducers, LogOptions, LogReplica, ProducerBounds};
 use quipu_storage::journal::{Journal, ReplicaKey};
 
 use super::{Cause, Replicas};
-use crate::table::{LogState, SleepId};
+use crate::table::{RunState, SleepId};
 
 /// A new log elects its leader at once while fewer replicas are awake on its first node. Otherwise
 /// it sleeps until its first use.
@@ -49,7 +49,7 @@ impl Replicas {
             logs.mark_returning(key.group);
         }
         if let Some(damage) = damage {
-            return logs.set(key, LogState::Failed { reason: StartError::Damaged(damage).to_string(), damaged: true });
+            return logs.set(key, RunState::Failed { reason: StartError::Damaged(damage).to_string(), damaged: true });
         }
         let cause = if log.kind == GroupKind::ReaderGroups || self.context.config().sleep.after.is_none() {
             Cause::NeverSleeps
@@ -62,7 +62,7 @@ impl Replicas {
             drop(logs);
             return self.comparisons.compare_later(key.group);
         };
-        logs.set(key, LogState::Starting);
+        logs.set(key, RunState::Starting);
         drop(logs);
         self.context.spawn("replica", Arc::clone(self).run_replica(key, cause, None));
     }
@@ -73,7 +73,7 @@ impl Replicas {
         if logs.still_sleeps(key.group, sleep) {
             let now = self.context.clock().monotonic();
             let slept = logs.sleeper(key.group).and_then(|sleeper| Some(now.saturating_sub(sleeper.since?)));
-            logs.set(key, LogState::Starting);
+            logs.set(key, RunState::Starting);
             drop(logs);
             self.wake_ups.fetch_add(1, Ordering::Relaxed);
             self.context.spawn("replica", Arc::clone(self).run_replica(key, cause, slept));
@@ -87,15 +87,15 @@ impl Replicas {
             self.table.lock().remove(key.group);
             return self.reconcile_queue.push(key.group);
         };
-        let failed = |reason| LogState::Failed { reason, damaged: self.context.journal().damage(key).is_some() };
+        let failed = |reason| RunState::Failed { reason, damaged: self.context.journal().damage(key).is_some() };
         match self.run_until_stopped(&catalog, key, &log, cause, slept).await {
             Ok(StopReason::Shutdown) => {}
             Ok(reason) => {
                 let failed = failed(reason.to_string());
                 let mut logs = self.table.lock();
                 let has_stopped = match logs.state(key) {
-                    Some(LogState::Running(replica)) => replica.group().is_stopped(),
-                    Some(LogState::Coordinator(replica)) => replica.group().is_stopped(),
+                    Some(RunState::Running(replica)) => replica.group().is_stopped(),
+                    Some(RunState::Coordinator(replica)) => replica.group().is_stopped(),
                     _ => false,
                 };
                 if has_stopped {
@@ -126,7 +126,7 @@ impl Replicas {
             let replica =
                 Box::pin(CoordinatorReplica::start(self.context.resources(key), catalog.clone(), stamps)).await?;
             self.leadership.watch_leaders(replica.group(), None);
-            self.publish(replica.group(), LogState::Coordinator(replica.clone()));
+            self.publish(replica.group(), RunState::Coordinator(replica.clone()));
             role.take(replica.group()).await;
             return Ok(replica.group().stopped().await);
         }
@@ -139,7 +139,7 @@ impl Replicas {
             // Requests wait for the election, instead of being sent to the last leader.
             group.on_leader_lost(group.status().term);
         }
-        self.publish(group, LogState::Running(replica.clone()));
+        self.publish(group, RunState::Running(replica.clone()));
         // The log may have been altered during the start.
         if let Some(log) = self.catalog.log(key.group) {
             replica.follow(log.config);
@@ -157,7 +157,7 @@ impl Replicas {
     }
 
     /// Makes a started replica available to peers and clients.
-    fn publish<M: Machine>(&self, group: &Group<M>, state: LogState) {
+    fn publish<M: Machine>(&self, group: &Group<M>, state: RunState) {
         let key = group.key();
         point!("replica-started");
         let mut logs = self.table.lock();

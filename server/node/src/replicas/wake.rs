@@ -17,7 +17,7 @@ use quipu_storage::journal::ReplicaKey;
 
 use super::admission::{QueueTimeout, WakeLane};
 use super::{Cause, Replicas, START_TIMEOUT};
-use crate::table::{LocalLog, LogState};
+use crate::table::{AssignedReplica, RunState};
 
 impl Replicas {
     /// State of this node's replica of `group` once it runs or has failed, for a client's request.
@@ -26,17 +26,17 @@ impl Replicas {
         self: &Arc<Self>,
         group: LogId,
         lane: Option<&WakeLane>,
-    ) -> Result<Option<LogState>, QueueTimeout> {
+    ) -> Result<Option<RunState>, QueueTimeout> {
         loop {
             let settled = self.table.wait_for(group, |here| {
                 here.filter(|here| match &here.state {
-                    LogState::Starting | LogState::Stopping => false,
-                    LogState::Running(running) => running.activity().touch(),
-                    LogState::Asleep(_) | LogState::Coordinator(_) | LogState::Failed { .. } => true,
+                    RunState::Starting | RunState::Stopping => false,
+                    RunState::Running(running) => running.activity().touch(),
+                    RunState::Asleep(_) | RunState::Coordinator(_) | RunState::Failed { .. } => true,
                 })
             });
             match self.context.clock().timeout(START_TIMEOUT, settled).await {
-                Ok(LocalLog { replica, state: LogState::Asleep(sleep) }) => {
+                Ok(AssignedReplica { replica, state: RunState::Asleep(sleep) }) => {
                     Box::pin(self.wake_in_turn(ReplicaKey { group, replica }, sleep, lane)).await?;
                 }
                 settled => return Ok(settled.ok().map(|here| here.state)),
@@ -48,7 +48,7 @@ impl Replicas {
     /// replicas are being started.
     pub(super) async fn wake_unless_late(self: &Arc<Self>, key: ReplicaKey, leader_term: Option<Term>) {
         let settled = self.table.wait_for(key.group, |here| match here.filter(|here| here.replica == key.replica) {
-            Some(LocalLog { state: LogState::Asleep(sleep), .. }) => {
+            Some(AssignedReplica { state: RunState::Asleep(sleep), .. }) => {
                 // The leader of an older term may still run, and has to learn of the newer one.
                 let ended_term = self.table.lock().sleeper(key.group)?.ended_term;
                 if leader_term.is_some() && leader_term == ended_term {
@@ -68,7 +68,7 @@ impl Replicas {
         settled.await;
         // openraft refuses votes at the instant of its start, which lasts on a coarse or simulated clock.
         // The last leader would lose every election after a wake-up.
-        if let Some(LogState::Running(replica)) = self.table.state(key)
+        if let Some(RunState::Running(replica)) = self.table.state(key)
             && replica.activity().started() == self.context.clock().monotonic()
         {
             self.context.clock().sleep(Duration::from_millis(1)).await;
@@ -115,7 +115,7 @@ impl Replicas {
     /// Makes `key` campaign, unless it has done so or has followed a leader since it woke up.
     /// Returns false if it cannot lead.
     pub(super) async fn campaign_once(&self, key: ReplicaKey) -> bool {
-        let Some(LogState::Running(replica)) = self.table.state(key) else { return false };
+        let Some(RunState::Running(replica)) = self.table.state(key) else { return false };
         let group = replica.group();
         let is_leaving = self.leadership.is_leaving();
         let is_unfit = self.context.journal().stalled().is_some() || self.leadership.should_leave_lead_to_others(key);

@@ -40,7 +40,7 @@ use crate::checkpoints::Chunks;
 use crate::context::NodeContext;
 use crate::readiness::{Absences, Readiness};
 use crate::replicas::Replicas;
-use crate::table::{LogState, ReplicaTable};
+use crate::table::{ReplicaTable, RunState};
 
 /// A node that does not answer within this time is reported as down.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -192,8 +192,8 @@ impl Reports {
                 (None, None) => {
                     let here = self.table.lock().get(group)?;
                     let state = match here.state {
-                        LogState::Failed { damaged: true, .. } => State::Damaged,
-                        LogState::Failed { .. } => State::Failed,
+                        RunState::Failed { damaged: true, .. } => State::Damaged,
+                        RunState::Failed { .. } => State::Failed,
                         _ => State::Starting,
                     };
                     (here.replica, state, Role::Unspecified, [None; 3])
@@ -235,10 +235,10 @@ impl Reports {
             }
             _ if last.is_none() => Vec::new(),
             _ if self.context.journal().stalled().is_some() => return None,
-            (None, LogState::Asleep(sleep)) => {
+            (None, RunState::Asleep(sleep)) => {
                 self.replicas.sleeping_view(key, sleep).await?.newest_voters().await.ok()?
             }
-            (None, LogState::Failed { damaged: false, .. }) => {
+            (None, RunState::Failed { damaged: false, .. }) => {
                 let log = self.catalog.log(key.group).filter(|log| log.kind == GroupKind::Records)?;
                 self.replicas.load_view(key, &log).await?.newest_voters().await.ok()?
             }

@@ -8,7 +8,7 @@ use quipu_state::log::{HoldUsage, LogView};
 use quipu_storage::journal::ReplicaKey;
 
 use super::Reports;
-use crate::table::LogState;
+use crate::table::RunState;
 
 /// A log's replica on a node, for metrics.
 #[derive(Clone, derive_more::Debug)]
@@ -50,8 +50,8 @@ impl Reports {
         let key = ReplicaKey { group, replica: here.replica };
         let settled_at = here.state.log().map(|replica| replica.activity().started() + self.context.election_limit());
         let (view, status) = match here.state {
-            LogState::Running(replica) => (LogView::clone(&replica), Some(replica.group().status())),
-            LogState::Asleep(sleep) if self.context.journal().stalled().is_none() => {
+            RunState::Running(replica) => (LogView::clone(&replica), Some(replica.group().status())),
+            RunState::Asleep(sleep) if self.context.journal().stalled().is_none() => {
                 (Box::pin(self.replicas.sleeping_view(key, sleep)).await?, None)
             }
             _ => return None,

@@ -24,7 +24,7 @@ use crate::archives::{
 };
 use crate::catalog_client::CatalogClient;
 use crate::context::NodeContext;
-use crate::replicas::{LogHandle, Replicas};
+use crate::replicas::{LogReader, Replicas};
 
 /// Number of objects that one call reads, and that one call looks for.
 const READ_PER_CALL: usize = 16;
@@ -49,7 +49,7 @@ impl Tiers {
     /// If this node cannot use the store. The call may be repeated.
     pub async fn check(
         &self,
-        log: &mut LogHandle,
+        log: &mut LogReader,
         from: u64,
         reads: bool,
     ) -> Result<v1::CheckTierResponse, ArchiveError> {
@@ -77,7 +77,7 @@ impl Tiers {
     ///
     /// # Errors
     /// Unless all nodes have the same first key. The call may be repeated.
-    pub async fn rekey(&self, log: &mut LogHandle, from: u64) -> Result<v1::CheckTierResponse, ArchiveError> {
+    pub async fn rekey(&self, log: &mut LogReader, from: u64) -> Result<v1::CheckTierResponse, ArchiveError> {
         let (objects, next) = self.page(log, from, READ_PER_CALL).await?;
         if objects.is_empty() {
             return Ok(v1::CheckTierResponse::default());
@@ -199,7 +199,7 @@ impl Tiers {
     /// At most `count` objects of `log` that end after `from`, and the `from` of those after them.
     async fn page(
         &self,
-        log: &LogHandle,
+        log: &LogReader,
         from: u64,
         count: usize,
     ) -> Result<(Vec<StoredObject>, Option<u64>), ArchiveError> {
@@ -213,7 +213,7 @@ impl Tiers {
     /// Keeps those of the objects that were just `found` which no pass has replaced. Fails if other nodes have one.
     async fn really_lost(
         &self,
-        log: &mut LogHandle,
+        log: &mut LogReader,
         mut found: Vec<LostObject>,
     ) -> Result<Vec<LostObject>, ArchiveError> {
         if found.is_empty() {
@@ -244,7 +244,7 @@ impl Tiers {
     }
 
     /// The names of the objects that the local replica has now.
-    async fn names_in(&self, log: &mut LogHandle) -> Result<BTreeSet<String>, ArchiveError> {
+    async fn names_in(&self, log: &mut LogReader) -> Result<BTreeSet<String>, ArchiveError> {
         log.renew().await;
         let objects = self.archives().objects_of(log.view()).await?;
         Ok(objects.into_iter().map(|object| object.name).collect())
@@ -256,7 +256,7 @@ impl Tiers {
         if claim.named.is_empty() {
             return Ok(());
         }
-        let opened = LogHandle::open(&self.replicas, LogId::new(claim.log)).await;
+        let opened = LogReader::open(&self.replicas, LogId::new(claim.log)).await;
         let mut log = opened.map_err(|_| ArchiveError::Overtaken)?;
         log.confirm_newest().await.map_err(|_| ArchiveError::Overtaken)?;
         let names = self.names_in(&mut log).await?;

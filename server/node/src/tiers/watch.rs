@@ -15,7 +15,7 @@ use quipu_state::catalog::{Catalog, StoreId};
 
 use super::Tiers;
 use crate::archives::{ArchiveError, LostObject, Obstacle, find_missing, find_unreadable, ranges_of};
-use crate::replicas::LogHandle;
+use crate::replicas::LogReader;
 
 /// Time between two searches of all logs.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(3_600);
@@ -127,7 +127,7 @@ impl Tiers {
             findings.set_lost_objects(id, Vec::new());
             return Ok(());
         }
-        let mut log = LogHandle::open(&self.replicas, id).await.map_err(|_| ArchiveError::Overtaken)?;
+        let mut log = LogReader::open(&self.replicas, id).await.map_err(|_| ArchiveError::Overtaken)?;
         let objects = archives.objects_of(log.view()).await?;
         let known = findings.lost_objects(id);
         let known_names: BTreeSet<&String> = known.iter().map(|lost| &lost.object.name).collect();

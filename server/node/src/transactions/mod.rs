@@ -32,7 +32,7 @@ use crate::catalog_client::CatalogClient;
 use crate::context::NodeContext;
 use crate::leaders::Leaders;
 use crate::replicas::Replicas;
-use crate::table::{LogState, ReplicaTable};
+use crate::table::{ReplicaTable, RunState};
 
 /// Time in which a node answers a step, and for which its caller waits.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -174,11 +174,11 @@ impl Transactions {
 
     async fn write_marker(&self, group: LogId, key: &TransactionKey, decision: Decision) -> Option<()> {
         match self.replicas.awake(group, None).await.ok()?? {
-            LogState::Running(log) => {
+            RunState::Running(log) => {
                 log.wait_for_leader().await;
                 log.write_marker(key, decision).await.ok()
             }
-            LogState::Coordinator(coordinator) => coordinator.write_marker(key, decision).await.ok(),
+            RunState::Coordinator(coordinator) => coordinator.write_marker(key, decision).await.ok(),
             _ => None,
         }
     }
@@ -232,11 +232,11 @@ impl Transactions {
             .collect()
     }
 
-    fn state(&self, group: LogId) -> Option<LogState> {
+    fn state(&self, group: LogId) -> Option<RunState> {
         Some(self.table.lock().get(group)?.state)
     }
 
-    fn running(&self) -> Vec<(LogId, LogState)> {
+    fn running(&self) -> Vec<(LogId, RunState)> {
         self.table.lock().active().iter().map(|(id, here)| (*id, here.state.clone())).collect()
     }
 }
@@ -247,10 +247,10 @@ fn request(step: Step, key: &TransactionKey, participants: &[LogId]) -> Transact
 }
 
 /// Calls `look` with the open transactions of a replica that leads.
-fn participant<T>(state: &LogState, look: impl FnOnce(&Participant) -> T) -> Option<T> {
+fn participant<T>(state: &RunState, look: impl FnOnce(&Participant) -> T) -> Option<T> {
     match state {
-        LogState::Running(log) if log.group().leads() => Some(log.group().view(|machine| look(machine.transactions()))),
-        LogState::Coordinator(replica) if replica.group().leads() => {
+        RunState::Running(log) if log.group().leads() => Some(log.group().view(|machine| look(machine.transactions()))),
+        RunState::Coordinator(replica) if replica.group().leads() => {
             Some(replica.group().view(|machine| look(machine.offset_transactions())))
         }
         _ => None,

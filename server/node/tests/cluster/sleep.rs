@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use quipu_node::LogHandle;
+use quipu_node::LogReader;
 use quipu_protocol::v1::{self, LogConfig};
 use quipu_protocol::{LogAlteration, Offset};
 
@@ -40,11 +40,11 @@ fn wake_ups(cluster: &Cluster) -> u64 {
     cluster.running().map(|(_, node)| node.wake_ups()).sum()
 }
 
-async fn local(cluster: &Cluster, node: u64) -> LogHandle {
+async fn local(cluster: &Cluster, node: u64) -> LogReader {
     cluster.node(node).local_log(&log_name("log-0"), None).await.expect("a local replica")
 }
 
-async fn read(handle: &mut LogHandle) -> Vec<String> {
+async fn read(handle: &mut LogReader) -> Vec<String> {
     let chunk = handle.read(Offset::ZERO, 1 << 20).await.expect("readable");
     chunk.batches.into_iter().flat_map(|batch| values(&batch.into_bytes())).collect()
 }

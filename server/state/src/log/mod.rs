@@ -162,7 +162,7 @@ impl Deref for LogReplica {
     }
 }
 
-/// Handle that keeps a replica neither running nor in memory.
+/// A weak reference to a [`LogReplica`]. It keeps the replica neither running nor in memory.
 pub struct WeakReplica(Weak<Inner>);
 
 impl WeakReplica {
@@ -172,7 +172,7 @@ impl WeakReplica {
     }
 
     /// Returns the replica for another request; `None` if it has fallen asleep or is gone.
-    pub fn reuse(&self) -> Option<LogReplica> {
+    pub fn upgrade(&self) -> Option<LogReplica> {
         self.0.upgrade().filter(|inner| inner.activity.touch()).map(|inner| LogReplica { inner })
     }
 }

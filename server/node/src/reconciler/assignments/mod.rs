@@ -19,7 +19,7 @@ use super::removal::Removals;
 use crate::context::NodeContext;
 use crate::reconcile_queue::ReconcileQueue;
 use crate::replicas::Replicas;
-use crate::table::{LogState, ReplicaTable};
+use crate::table::{ReplicaTable, RunState};
 
 /// Replicas that have to be started or stopped.
 #[derive(Debug, Default, PartialEq)]
@@ -76,8 +76,8 @@ impl Assignments {
         let entry = |catalog: &Catalog| catalog.logs().get(&key.group).map(|log| (log.config, log.moving.is_some()));
         let Some((config, is_moving)) = catalog.view(entry) else { return };
         match self.table.state(key) {
-            Some(LogState::Running(replica)) => replica.follow(config),
-            Some(LogState::Asleep(_))
+            Some(RunState::Running(replica)) => replica.follow(config),
+            Some(RunState::Asleep(_))
                 if is_moving
                     || config.is_compacted()
                     || config.is_tiered()
@@ -85,7 +85,7 @@ impl Assignments {
             {
                 self.table.lock().schedule_check(key.group, self.context.clock().monotonic());
             }
-            Some(LogState::Starting) => self.reconcile_queue.push_for_next_pass(key.group),
+            Some(RunState::Starting) => self.reconcile_queue.push_for_next_pass(key.group),
             _ => {}
         }
     }

@@ -34,7 +34,7 @@ use quipu_storage::journal::{Journal, ReplicaKey};
 use super::Scope;
 use crate::checkpoints::Checkpoints;
 use crate::context::NodeContext;
-use crate::table::{LogState, ReplicaTable};
+use crate::table::{ReplicaTable, RunState};
 
 #[derive(Default)]
 struct Keys {
@@ -58,7 +58,7 @@ pub(super) struct Removals {
 
 impl Removals {
     /// Removes `key` permanently, after it has stopped.
-    pub(crate) fn remove(&self, catalog: &Group<Catalog>, key: ReplicaKey, running: Option<LogState>) {
+    pub(crate) fn remove(&self, catalog: &Group<Catalog>, key: ReplicaKey, running: Option<RunState>) {
         if !self.keys.lock().under_way.insert(key) {
             return;
         }

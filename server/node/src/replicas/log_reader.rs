@@ -10,11 +10,11 @@ use quipu_state::log::{Isolation, KeepAwake, LogReplica, LogView, ReadError, Rea
 use quipu_storage::journal::ReplicaKey;
 
 use super::{Replicas, START_TIMEOUT};
-use crate::table::{LocalLog, LogState, SleepId};
+use crate::table::{AssignedReplica, RunState, SleepId};
 
-/// A local replica for a reader. It neither wakes its log nor keeps it awake, unless a method says
-/// so.
-pub struct LogHandle {
+/// Reads a local replica for any length of time. A [`LogView`] ends with one run or one sleep of its replica; this
+/// type then takes the next one. It neither wakes its log nor keeps it awake, unless a method says so.
+pub struct LogReader {
     replicas: Arc<Replicas>,
     source: Source,
     awake: Option<KeepAwake>,
@@ -55,8 +55,8 @@ impl Replicas {
 
     /// Waits until `sleep` has ended. Ends it if the replica is known to lack entries.
     async fn wait_for_wake_up(self: &Arc<Self>, key: ReplicaKey, sleep: SleepId) {
-        let is_behind = |here: Option<LocalLog>| match here.map(|here| here.state) {
-            Some(LogState::Asleep(current)) if current == sleep => {
+        let is_behind = |here: Option<AssignedReplica>| match here.map(|here| here.state) {
+            Some(RunState::Asleep(current)) if current == sleep => {
                 self.table.lock().sleeper(key.group).is_some_and(|sleeper| sleeper.is_behind).then_some(true)
             }
             _ => Some(false),
@@ -68,7 +68,7 @@ impl Replicas {
     }
 }
 
-impl LogHandle {
+impl LogReader {
     pub(crate) fn of(replicas: &Arc<Replicas>, replica: LogReplica) -> Self {
         Self {
             replicas: Arc::clone(replicas),
@@ -82,17 +82,17 @@ impl LogHandle {
     ///
     /// # Errors
     /// The state in which it cannot be read; `None` after too long a wait.
-    pub(crate) async fn open(replicas: &Arc<Replicas>, group: LogId) -> Result<Self, Option<LogState>> {
+    pub(crate) async fn open(replicas: &Arc<Replicas>, group: LogId) -> Result<Self, Option<RunState>> {
         let source = async {
             loop {
                 let here = replicas.table.wait_for(group, |here| here.filter(|here| !here.state.is_changing())).await;
                 let key = ReplicaKey { group, replica: here.replica };
                 match here.state {
-                    LogState::Running(replica) => {
+                    RunState::Running(replica) => {
                         replica.group().readers().on_read();
                         return Ok(Source::Running(replica));
                     }
-                    LogState::Asleep(sleep) => match Box::pin(replicas.sleeping_view(key, sleep)).await {
+                    RunState::Asleep(sleep) => match Box::pin(replicas.sleeping_view(key, sleep)).await {
                         Some(view) => return Ok(Source::Asleep(sleep, view)),
                         // The timeout around this loop ends the attempts.
                         None => _ = Box::pin(replicas.wake_in_turn(key, sleep, None)).await,
@@ -113,7 +113,7 @@ impl LogHandle {
         }
     }
 
-    /// Staleness of what this handle returns from now on. A sleeping replica does not know its age.
+    /// Staleness of what this reader returns from now on. A sleeping replica does not know its age.
     pub fn staleness(&self) -> Staleness {
         match &self.source {
             Source::Running(replica) => replica.staleness(),
@@ -212,7 +212,7 @@ impl LogHandle {
         }
     }
 
-    /// Wakes the log, and keeps it awake while this handle exists, so that the replica knows its
+    /// Wakes the log, and keeps it awake while this reader exists, so that the replica knows its
     /// age. After a wake-up, waits for the first heartbeats.
     pub async fn keep_awake(&mut self) {
         if self.awake.is_some() && !self.is_outdated() {
