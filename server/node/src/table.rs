@@ -169,11 +169,21 @@ struct Signals {
     checks: Notify,
     /// Notified when a replica falls asleep.
     sleeps: Notify,
+    /// Coordinators whose replicas have started since [`ReplicaTable::started_coordinators`] last returned.
+    started_coordinators: Mutex<BTreeSet<LogId>>,
+    /// Notified when that set grows.
+    coordinator_starts: Notify,
 }
 
 impl Default for Signals {
     fn default() -> Self {
-        Self { states: (0..SIGNALS).map(|_| Notify::new()).collect(), checks: Notify::new(), sleeps: Notify::new() }
+        Self {
+            states: (0..SIGNALS).map(|_| Notify::new()).collect(),
+            checks: Notify::new(),
+            sleeps: Notify::new(),
+            started_coordinators: Mutex::default(),
+            coordinator_starts: Notify::new(),
+        }
     }
 }
 
@@ -254,6 +264,15 @@ impl ReplicaTable {
         self.signals.checks.notified().await;
     }
 
+    /// Waits until replicas of coordinators have started, and returns those that still run. Each start is returned
+    /// once, so there must be only one caller. May be cancelled.
+    pub(crate) async fn started_coordinators(&self) -> Vec<CoordinatorReplica> {
+        self.signals.coordinator_starts.notified().await;
+        let replicas = self.lock();
+        let started = std::mem::take(&mut *self.signals.started_coordinators.lock());
+        started.iter().filter_map(|id| replicas.active.get(id)?.state.coordinator().cloned()).collect()
+    }
+
     /// Repairs of a replica since the node started.
     pub(crate) fn repair_status(&self, key: ReplicaKey) -> RepairStatus {
         self.repairs.lock().get(&key).copied().unwrap_or_default()
@@ -306,6 +325,10 @@ impl LocalReplicas {
         if !self.is_closed {
             if matches!(state, RunState::Failed { .. }) {
                 self.mark_returning(key.group);
+            }
+            if matches!(state, RunState::Coordinator(_)) {
+                self.signals.started_coordinators.lock().insert(key.group);
+                self.signals.coordinator_starts.notify_one();
             }
             self.active.insert(key.group, AssignedReplica { replica: key.replica, state });
         }

@@ -7,16 +7,17 @@
 //! | a participant | one that stays open | asks the coordinator, and ends it unless it is open there |
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::{join, join_all};
+use futures_util::future::{OptionFuture, join, join_all};
 use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
 use quipu_formats::peer::TransactRequest;
 use quipu_formats::peer::transact_request::Step;
 use quipu_protocol::environment::BoxFuture;
-use quipu_protocol::v1::{TransactionKey, TransactionState};
+use quipu_protocol::v1::{TransactionDescription, TransactionKey, TransactionState};
 use quipu_protocol::{LogId, point};
 use quipu_state::coordinator::CoordinatorReplica;
 use quipu_state::participant::Participant;
@@ -24,7 +25,7 @@ use tokio::sync::Semaphore;
 
 use super::{Transactions, participant, request};
 
-/// Interval at which a coordinator's leader looks at its unfinished transactions.
+/// Interval at which a coordinator's leader looks for timeouts, while it has unfinished transactions.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The same for a participant. It asks about those that it finds twice.
 const ASK_INTERVAL: Duration = Duration::from_secs(5);
@@ -33,64 +34,129 @@ const FIRST_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// Number of transactions whose markers or questions are in flight.
 const AT_ONCE: usize = 256;
 
-/// A transactional id, and the number of its transaction.
-type Job = (String, u64);
 /// Longest wait of a request for late markers, which covers an election or a cut link, and the pause between its attempts.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(4);
 const FETCH_RETRY_DELAY: Duration = Duration::from_millis(200);
 
+/// A transaction that its coordinator's leader has to complete.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Job {
+    transactional_id: String,
+    number: u64,
+}
+
+impl Job {
+    fn of(transaction: TransactionDescription) -> Self {
+        Self { transactional_id: transaction.transactional_id, number: transaction.number }
+    }
+}
+
 impl Transactions {
     pub(crate) async fn run(self: Arc<Self>) {
-        join(self.complete_due(), self.resolve_overdue()).await;
+        join(self.follow_coordinators(), self.resolve_overdue()).await;
     }
 
-    async fn complete_due(&self) {
-        let clock = self.context.clock();
-        let turns = &Semaphore::new(AT_ONCE);
-        let mut running = FuturesUnordered::new();
-        let mut begun = BTreeSet::new();
-        let mut deadlines = BTreeMap::new();
-        let mut check = clock.sleep(CHECK_INTERVAL);
+    /// Follows each replica of a coordinator from its start to its stop.
+    async fn follow_coordinators(&self) {
+        let turns = Semaphore::new(AT_ONCE);
+        let mut followed = FuturesUnordered::new();
         loop {
-            let due: Vec<Job> = tokio::select! {
+            tokio::select! {
                 biased;
-                () = &mut check => {
-                    check = clock.sleep(CHECK_INTERVAL);
-                    self.due(&mut deadlines)
+                started = self.table.started_coordinators() => {
+                    for coordinator in started {
+                        followed.push(self.follow(coordinator, &turns));
+                    }
                 }
-                Some(job) = running.next() => {
-                    begun.remove(&job);
-                    continue;
-                }
-                () = self.on_decided.notified() => self.take_decided(),
-            };
-            for job in due {
-                if begun.insert(job.clone()) {
-                    running.push(async move {
-                        // After a failure, the next check finds it again.
-                        let _ = self.complete(&job, turns).await;
-                        job
-                    });
-                }
+                Some(()) = followed.next() => {}
             }
         }
     }
 
-    fn take_decided(&self) -> Vec<Job> {
-        let decided = std::mem::take(&mut *self.decided.lock()).into_iter();
-        let rows = decided.filter_map(|id| self.local_coordinator(&id)?.local_transaction(&id));
-        rows.filter(|row| row.state().is_ending()).map(|row| (row.id, row.number)).collect()
+    /// Completes the transactions of `coordinator` during each term in which it leads, until it stops.
+    async fn follow(&self, coordinator: CoordinatorReplica, turns: &Semaphore) {
+        let group = coordinator.group();
+        let mut roles = group.watch_roles();
+        loop {
+            let leader = roles.leader();
+            let leads = leader.is_some_and(|(_, node)| self.context.is_me(node));
+            let next_leader = async {
+                while roles.changed().await {
+                    if roles.leader() != leader {
+                        return ControlFlow::Continue(());
+                    }
+                }
+                ControlFlow::Break(())
+            };
+            let flow = tokio::select! {
+                biased;
+                _ = group.stopped() => ControlFlow::Break(()),
+                flow = next_leader => flow,
+                () = self.lead(&coordinator, turns), if leads => ControlFlow::Break(()),
+            };
+            if flow.is_break() {
+                return;
+            }
+        }
     }
 
+    /// Does the work of one term. Returns only if the replica stops.
+    ///
+    /// Each applied entry may be a decision, whoever has proposed it. The first round finds those of earlier leaders.
+    /// A timer runs only while there are unfinished transactions. It finds timeouts, and repeats failed attempts.
+    async fn lead(&self, coordinator: &CoordinatorReplica, turns: &Semaphore) {
+        let mut applied = coordinator.group().applied();
+        let mut seen_decisions = None;
+        let mut deadlines = BTreeMap::new();
+        let mut check = None;
+        let mut due = Vec::new();
+        let mut begun = BTreeSet::new();
+        let mut running = FuturesUnordered::new();
+        loop {
+            applied.mark_unchanged();
+            let counts = coordinator.transaction_counts();
+            if seen_decisions != Some(counts.decisions) {
+                seen_decisions = Some(counts.decisions);
+                due.extend(coordinator.decided_transactions().into_iter().map(Job::of));
+            }
+            if check.is_none() && counts.unfinished > 0 {
+                check = Some(self.context.clock().sleep(CHECK_INTERVAL));
+            }
+            for job in due.drain(..) {
+                if begun.insert(job.clone()) {
+                    running.push(async move {
+                        self.complete(coordinator, &job, turns).await;
+                        job
+                    });
+                }
+            }
+            tokio::select! {
+                biased;
+                Some(()) = OptionFuture::from(check.as_mut()) => {
+                    check = None;
+                    due = self.due(coordinator, &mut deadlines);
+                }
+                Some(job) = running.next() => {
+                    begun.remove(&job);
+                }
+                changed = applied.changed() => if changed.is_err() {
+                    return;
+                },
+            }
+        }
+    }
+
+    /// Returns the transactions that are decided, or open after their timeout.
+    ///
     /// The `deadlines` are monotonic times, so that a clock that is set back delays no abort.
-    fn due(&self, deadlines: &mut BTreeMap<Job, Duration>) -> Vec<Job> {
+    fn due(&self, coordinator: &CoordinatorReplica, deadlines: &mut BTreeMap<Job, Duration>) -> Vec<Job> {
         let now = self.context.clock().monotonic();
         let known = std::mem::take(deadlines);
         let mut due = Vec::new();
-        for transaction in self.led_coordinators().iter().flat_map(CoordinatorReplica::unfinished_transactions) {
+        for transaction in coordinator.unfinished_transactions() {
             let is_decided = transaction.state().is_ending();
-            let job = (transaction.transactional_id, transaction.number);
             let left = Duration::from_millis(transaction.timeout_ms.saturating_sub(transaction.age_ms));
+            let job = Job::of(transaction);
             let deadline = known.get(&job).copied().unwrap_or(now.saturating_add(left));
             if is_decided || deadline <= now {
                 due.push(job.clone());
@@ -100,31 +166,40 @@ impl Transactions {
         due
     }
 
-    async fn complete(&self, (id, number): &Job, turns: &Semaphore) -> Option<()> {
-        let coordinator = self.local_coordinator(id)?;
-        let row = || coordinator.local_transaction(id).filter(|row| row.number == *number);
-        if row()?.state() == TransactionState::Open {
-            coordinator.abort_transaction(id, *number).await.ok()?;
+    /// Takes one transaction to its end. After a failure, the next check finds it again.
+    ///
+    /// 1. A transaction that is still open has exceeded its timeout, and is aborted.
+    /// 2. The markers are repeated until each participant has confirmed its own.
+    /// 3. The coordinator records the completion, and the id may begin its next transaction.
+    async fn complete(&self, coordinator: &CoordinatorReplica, job: &Job, turns: &Semaphore) {
+        let Job { transactional_id: id, number } = job;
+        let current_row = || coordinator.local_transaction(id).filter(|row| row.number == *number);
+        if current_row().is_some_and(|row| row.state() == TransactionState::Open) {
+            if coordinator.abort_transaction(id, *number).await.is_err() {
+                return;
+            }
             tracing::info!(transactional_id = id, "a transaction has exceeded its timeout");
             point!("transaction-timed-out");
         }
-        let row = row().filter(|row| row.state().is_ending())?;
+
+        let Some(row) = current_row().filter(|row| row.state().is_ending()) else { return };
         point!("transaction-decided");
         let key = TransactionKey { transactional_id: id.clone(), producer: row.begun_by, number: *number };
-        let mut left = row.participants.iter().copied().map(LogId::new).collect();
+        let mut unmarked = row.participants.iter().copied().map(LogId::new).collect();
         let mut delay = FIRST_RETRY_DELAY;
-        while coordinator.group().leads() && !coordinator.group().is_stopped() {
+        loop {
             let turn = turns.acquire().await;
-            self.send_markers(&key, row.state(), row.decided_at, &mut left).await;
+            self.send_markers(&key, row.state(), row.decided_at, &mut unmarked).await;
             drop(turn);
-            if left.is_empty() {
-                return coordinator.complete_transaction(id, *number).await.ok();
+            if unmarked.is_empty() {
+                break;
             }
             point!("markers-repeated");
             self.context.clock().sleep(delay).await;
             delay = CHECK_INTERVAL.min(delay * 2);
         }
-        None
+
+        let _ = coordinator.complete_transaction(id, *number).await;
     }
 
     /// Removes the participants that need no marker any more from `left`.

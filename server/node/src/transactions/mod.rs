@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use parking_lot::Mutex;
 use quipu_formats::peer::transact_request::Step;
 use quipu_formats::peer::{TransactReply, TransactRequest};
 use quipu_protocol::v1::error::Kind;
@@ -26,7 +25,7 @@ use quipu_raft::gauge::Gauge;
 use quipu_state::catalog::Catalog;
 use quipu_state::coordinator::{CoordinatorError, CoordinatorReplica};
 use quipu_state::participant::{Decision, Participant};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Semaphore;
 
 use crate::catalog_client::CatalogClient;
 use crate::context::NodeContext;
@@ -51,11 +50,6 @@ pub struct Transactions {
     leaders: Arc<Leaders>,
     #[new(value = "Semaphore::new(MAX_STEPS)")]
     steps: Semaphore,
-    /// Transactional ids whose markers are due now.
-    #[new(default)]
-    decided: Mutex<BTreeSet<String>>,
-    #[new(default)]
-    on_decided: Notify,
 }
 
 /// The unfinished transactions on one node.
@@ -91,12 +85,6 @@ impl Transactions {
             _ => self.ask_coordinator(if adds { Step::Add } else { Step::Verify }, &key, participants).await?.number,
         };
         Ok(TransactionKey { number, ..key })
-    }
-
-    /// Begins to write the markers of a transaction that this node has decided.
-    pub fn complete_soon(&self, transactional_id: &str) {
-        self.decided.lock().insert(transactional_id.to_owned());
-        self.on_decided.notify_one();
     }
 
     /// Numbers for metrics.

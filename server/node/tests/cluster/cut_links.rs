@@ -3,15 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quipu_formats::stored::TransactionCommand;
-use quipu_formats::stored::transaction_command::{Action, End, Init};
-use quipu_protocol::batch::{Producer, in_transaction};
+use quipu_protocol::NodeId;
 use quipu_protocol::v1::{self, Detour};
-use quipu_protocol::{NodeId, Offset, ProducerEpoch, Sequence, TransactionalId};
-use quipu_raft::Role;
-use quipu_state::{AppendConditions, CoordinatorReplica, LogReplica};
 
-use crate::cluster::{Cluster, address, batch, is_up, log_name};
+use crate::cluster::{Cluster, address, is_up, log_name};
 
 /// Time after a cut within which everything has to work again.
 const RECOVERY: Duration = Duration::from_secs(5);
@@ -116,75 +111,6 @@ async fn peer_that_is_back_while_the_relays_are_tried_gets_no_detour() {
     cluster.wires.mend_between(&address(leader), &address(peer));
     cluster.environment.clock.sleep(Duration::from_millis(700)).await;
     assert_eq!(detours(&cluster, leader).await, []);
-}
-
-/// The node that coordinates `id`, and its replica.
-async fn coordinator_of(cluster: &Cluster, id: &TransactionalId) -> (u64, CoordinatorReplica) {
-    cluster.node(1).coordinator_id(id.stable_hash()).await.expect("the coordinators exist");
-    let leading = async || {
-        for node in 1..=3 {
-            let Ok(replica) = cluster.node(node).coordinator_of_shard(id.stable_hash()).await else { continue };
-            if replica.group().status().role == Role::Leader {
-                return Some((node, replica));
-            }
-        }
-        None
-    };
-    cluster.eventually("the coordinator has a leader", leading).await
-}
-
-/// Appends the first record of a log in a transaction. Cuts the link between its leader and the coordinator, and commits.
-async fn commit_across_a_cut(cluster: &Cluster) -> (u64, LogReplica) {
-    cluster.create(1, "orders", v1::LogConfig::default()).await;
-    let (leader, log) = cluster.leader("orders").await;
-    let mut ids = (0..100).map(|number| format!("shop-{number}"));
-    let (transactional_id, elsewhere, coordinator) = loop {
-        let id = ids.next().expect("another node leads a coordinator");
-        let (node, coordinator) = coordinator_of(cluster, &id.parse().expect("a good id")).await;
-        if node != leader {
-            break (id, node, coordinator);
-        }
-    };
-    let (id, _) = cluster.node(1).allocate_producer().await.expect("an id");
-    let command = |producer, action| TransactionCommand {
-        transactional_id: transactional_id.clone(),
-        producer,
-        proposed_at: 0,
-        spare_producer: id.get(),
-        connection: 0,
-        action: Some(action),
-    };
-    let init = Action::Init(Init { timeout_ms: 60_000, ..Init::default() });
-    let producer = coordinator.change_transaction(command(None, init)).await.expect("it begins").next;
-
-    let key = v1::TransactionKey { transactional_id: transactional_id.clone(), producer, number: 0 };
-    let key = cluster.node(leader).transactions().enlist(key, &[log.key().group], true).await.expect("it is open");
-    let first = Producer { id, epoch: ProducerEpoch::new(0), sequence: Sequence::new(0) };
-    let conditions = AppendConditions { transaction: Some(Box::new(key)), ..AppendConditions::default() };
-    log.append_for(in_transaction(batch(&[b"paid"]), first), conditions, None).await.expect("it is stored");
-
-    cluster.wires.hold_between(&address(leader), &address(elsewhere));
-    let commit = Action::End(End { commit: true, ..End::default() });
-    assert!(coordinator.change_transaction(command(producer, commit)).await.expect("it ends").is_committed);
-    assert_eq!(log.log_range().stable_end, Offset::ZERO);
-    (leader, log)
-}
-
-#[tokio::test(start_paused = true)]
-async fn transaction_becomes_readable_although_its_coordinator_is_cut_from_the_logs_leader() {
-    let (cluster, _) = three_nodes().await;
-    let (_, log) = commit_across_a_cut(&cluster).await;
-    let is_readable = async || (log.log_range().stable_end > Offset::ZERO).then_some(());
-    let readable = cluster.eventually("the marker arrives", is_readable);
-    cluster.environment.clock.timeout(RECOVERY, readable).await.expect("it arrives during the cut");
-}
-
-#[tokio::test(start_paused = true)]
-async fn leader_fetches_a_late_marker_for_a_request_that_depends_on_it() {
-    let (cluster, _) = three_nodes().await;
-    let (leader, log) = commit_across_a_cut(&cluster).await;
-    cluster.node(leader).transactions().fetch_markers(log.key().group).await;
-    assert_eq!(log.log_range().stable_end, Offset::new(2));
 }
 
 #[tokio::test(start_paused = true)]

@@ -22,3 +22,4 @@ mod sleep;
 mod slow_disks;
 mod space;
 mod staleness;
+mod transactions;

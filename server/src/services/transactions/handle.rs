@@ -140,7 +140,6 @@ impl TransactionHandle {
                 Box::pin(node.allocate_producer()).await.map_err(error_mapping::of_allocate_producer)?.0.get();
             answer = replica.change_transaction(command).await;
         }
-        node.transactions().complete_soon(self.id.as_str());
         answer.map_err(|error| of_coordinator(node, &replica, error))
     }
 

@@ -51,6 +51,7 @@ pub use owner::Owner;
 pub use replica::{CoordinatorError, CoordinatorReplica, ExpectedProtocol, JoinedGeneration, MemberAssignment};
 pub use replica::{CoordinatorFootprint, REST_PER_PAUSE};
 pub use state::{GroupCoordinator, Member, ReaderGroup};
+pub use transactions::TransactionCounts;
 pub use writer_sessions::WriterSession;
 
 pub use quipu_protocol::{MAX_SESSION_MS, MIN_SESSION_MS};

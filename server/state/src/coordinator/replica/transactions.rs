@@ -11,7 +11,7 @@ use quipu_protocol::v1::transaction_refused::Reason;
 use quipu_protocol::v1::{TransactionDescription, TransactionKey, TransactionState};
 
 use super::{CoordinatorError, CoordinatorReplica};
-use crate::coordinator::transactions::user_of;
+use crate::coordinator::transactions::{TransactionCounts, user_of};
 use crate::coordinator::{GroupCoordinator, Refused, TransactionAnswer};
 use crate::participant::Decision;
 
@@ -139,6 +139,17 @@ impl CoordinatorReplica {
     /// State of the transactional id `id` as this replica has applied it, which may be stale; `None` for an unknown id.
     pub fn local_transaction(&self, id: &str) -> Option<TransactionalId> {
         self.group().view(|coordinator| coordinator.transactions.all().get(id).cloned())
+    }
+
+    /// The transactions that wait for their markers, as this replica has applied them. The list may be stale.
+    pub fn decided_transactions(&self) -> Vec<TransactionDescription> {
+        self.group()
+            .view(|coordinator| coordinator.transactions.decided().map(|row| self.summary(coordinator, row)).collect())
+    }
+
+    /// Counts the transactions that this replica has applied.
+    pub fn transaction_counts(&self) -> TransactionCounts {
+        self.group().view(|coordinator| coordinator.transactions.counts())
     }
 
     /// The unfinished transactions as this replica has applied them, without their logs. The list may be stale.

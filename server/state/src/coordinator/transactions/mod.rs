@@ -39,6 +39,17 @@ pub(super) struct TransactionalIds {
     pub(super) commits: u64,
     /// Derived from `rows`.
     unfinished: BTreeSet<String>,
+    /// The unfinished ids that wait for their markers. Derived from `rows`.
+    decided: BTreeSet<String>,
+}
+
+/// Numbers that show in constant time if a coordinator's transactions need its leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TransactionCounts {
+    /// Number of transactions that are open, or wait for their markers.
+    pub unfinished: usize,
+    /// Grows with each transaction that is committed or aborted.
+    pub decisions: u64,
 }
 
 impl TransactionalIds {
@@ -48,6 +59,16 @@ impl TransactionalIds {
 
     pub(super) fn unfinished(&self) -> impl Iterator<Item = &TransactionalId> {
         self.unfinished.iter().map(|id| &self.rows[id])
+    }
+
+    pub(super) fn decided(&self) -> impl Iterator<Item = &TransactionalId> {
+        self.decided.iter().map(|id| &self.rows[id])
+    }
+
+    pub(super) fn counts(&self) -> TransactionCounts {
+        // Each number was given to one transaction, which is either still open or was decided.
+        let open = self.unfinished.len() - self.decided.len();
+        TransactionCounts { unfinished: self.unfinished.len(), decisions: self.last_number.wrapping_sub(open as u64) }
     }
 
     /// This coordinator's part of a [cut](crate::cut) at this moment.
@@ -160,6 +181,11 @@ impl TransactionalIds {
             self.unfinished.insert(row.id.clone());
         } else {
             self.unfinished.remove(&row.id);
+        }
+        if row.state().is_ending() {
+            self.decided.insert(row.id.clone());
+        } else {
+            self.decided.remove(&row.id);
         }
         self.rows.insert(row.id.clone(), row);
     }
