@@ -32,25 +32,23 @@
 //! - A change compares only the affected logs and reader groups with each other, and no state is locked meanwhile.
 
 mod apply;
-mod assignment;
+mod assignor;
 mod commands;
 mod consumers;
-mod heartbeats;
 mod matching;
 mod owner;
 mod replica;
-mod session_timers;
 mod state;
+mod timers;
 mod transactions;
 mod writer_sessions;
 
-pub use assignment::{LogAssignment, SharedLog, plan};
 pub use commands::{Matched, NewMember, encode};
 pub use consumers::{ASSIGNORS, ConsumerGroup};
 pub use owner::Owner;
 pub use replica::{CoordinatorError, CoordinatorReplica, ExpectedProtocol, JoinedGeneration, MemberAssignment};
 pub use replica::{CoordinatorFootprint, REST_PER_PAUSE};
-pub use state::{GroupCoordinator, Member, ReaderGroup};
+pub use state::{GroupCoordinator, LogAssignment, Member, ReaderGroup, SharedLog};
 pub use transactions::TransactionCounts;
 pub use writer_sessions::WriterSession;
 

@@ -8,7 +8,7 @@ use quipu_formats::stored;
 use quipu_protocol::{Generation, LogId, LogPattern, MemberId, Offset, ReaderGroupName, Timestamp};
 use quipu_raft::machine::{GroupTime, MachineError};
 
-use super::assignment::{LogAssignment, SharedLog, plan};
+use super::assignor::{Assignor, Pool};
 use super::consumers::ConsumerGroups;
 use super::transactions::TransactionalIds;
 use super::writer_sessions::WriterSessions;
@@ -70,6 +70,24 @@ pub struct Member {
     pub request_id: Bytes,
     /// The user that it counts against; empty without a login.
     pub user: String,
+}
+
+/// A log of a reader group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SharedLog {
+    /// Current holder.
+    pub held: Option<LogAssignment>,
+}
+
+/// Assignment of a log to a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogAssignment {
+    /// The member.
+    pub member: MemberId,
+    /// Generation at which the log was assigned.
+    pub generation: Generation,
+    /// True if the member has been asked to return the log.
+    pub returning: bool,
 }
 
 /// Upper bound of all counters. Larger values are corrupt.
@@ -219,11 +237,10 @@ impl ReaderGroup {
             self.left_out = 0;
             return !std::mem::take(&mut self.logs).is_empty();
         }
-        let members: Vec<MemberId> = self.members.keys().copied().collect();
         for shared_log in self.logs.values_mut() {
             shared_log.held = shared_log.held.filter(|held| self.members.contains_key(&held.member));
         }
-        let wanted = plan(&members, &self.logs);
+        let wanted = self.plan();
         let mut changed = false;
         for (log, shared_log) in &mut self.logs {
             let member = wanted[log];
@@ -233,6 +250,31 @@ impl ReaderGroup {
             changed |= shared_log.held != before;
         }
         changed
+    }
+
+    /// Returns the member that is to have each log.
+    fn plan(&self) -> BTreeMap<LogId, MemberId> {
+        let members: Vec<MemberId> = self.members.keys().copied().collect();
+        let shares = (0..members.len()).map(|position| (position, Vec::new())).collect();
+        let mut pool = Pool { free: Vec::new(), shares };
+        // A member with too many logs first loses those that it is returning already, and then its newest ones.
+        let mut logs: Vec<(&LogId, &SharedLog)> = self.logs.iter().collect();
+        logs.sort_by_key(|(_, shared_log)| shared_log.held.map(|held| (held.returning, held.generation)));
+        for (log, shared_log) in logs {
+            let holder = shared_log.held.and_then(|held| members.binary_search(&held.member).ok());
+            match holder {
+                Some(position) => pool.shares.entry(position).or_default().push(*log),
+                None => pool.free.push(*log),
+            }
+        }
+        Assignor::Uniform.assign(std::slice::from_mut(&mut pool), members.len());
+        let mut planned = BTreeMap::new();
+        for (position, share) in pool.shares {
+            for log in share {
+                planned.insert(log, members[position]);
+            }
+        }
+        planned
     }
 
     fn to_stored(&self, name: &ReaderGroupName) -> stored::ReaderGroup {

@@ -159,6 +159,19 @@ fn log_that_is_no_longer_requested_back_is_not_taken() {
 }
 
 #[test]
+fn logs_that_are_being_returned_are_moved_first() {
+    let mut story = Story::of_logs(1..=4);
+    let first = story.joins("billing");
+    story.joins("billing");
+    let readers = story.coordinator.groups.get_mut(&name("billing")).unwrap();
+    for (log, shared_log) in &mut readers.logs {
+        shared_log.held.as_mut().unwrap().returning = log.get() <= 2;
+    }
+    assert!(!readers.rebalance(Generation::new(9)));
+    assert_eq!(story.has("billing", first), [(1, 1, true), (2, 1, true), (3, 1, false), (4, 1, false)]);
+}
+
+#[test]
 fn repeated_join_gets_its_first_answer() {
     let mut story = Story::of_logs(1..=2);
     let joining = story.joining("billing");
@@ -400,67 +413,84 @@ mod heartbeats {
     use std::time::Duration;
 
     use super::*;
-    use crate::coordinator::heartbeats::HeartbeatTracker;
+    use crate::coordinator::timers::{PerTerm, ReaderTimers};
 
-    fn seconds(seconds: u64) -> Duration {
-        Duration::from_secs(seconds)
+    const MS: fn(u64) -> Duration = Duration::from_millis;
+
+    /// The leader of a reader group with two members, of which the first has to return a log. Sessions last 6 s.
+    struct Leader {
+        story: Story,
+        members: [MemberId; 2],
+        timers: PerTerm<ReaderTimers>,
+        term: Term,
+        now: Duration,
+    }
+
+    impl Leader {
+        fn new() -> Self {
+            let mut story = Story::of_logs(1..=2);
+            let members = [story.joins("billing"), story.joins("billing")];
+            Self { story, members, timers: PerTerm::default(), term: Term::new(1), now: MS(10_000) }
+        }
+
+        /// Checks as planned until the time `end_ms`, before which nothing may be due. Returns the members and the logs
+        /// that are due then.
+        fn due_at(&mut self, end_ms: u64) -> (Vec<MemberId>, Vec<(LogId, Generation)>) {
+            loop {
+                let due = self.timers.of_term(self.term).unwrap().check(&self.story.coordinator, self.now);
+                if self.now == MS(end_ms) {
+                    return (
+                        due.expired.into_values().flatten().collect(),
+                        due.overdue.into_values().flatten().collect(),
+                    );
+                }
+                assert!(due.expired.is_empty() && due.overdue.is_empty(), "{due:?} at {:?}", self.now);
+                self.now = due.next_check.unwrap().min(MS(end_ms));
+            }
+        }
+
+        fn heartbeat(&mut self, member: MemberId) {
+            self.timers.latest().on_heartbeat(&name("billing"), member, MS(6_000), self.now);
+        }
     }
 
     #[test]
     fn member_without_heartbeats_is_due_after_its_session_time() {
-        let mut story = Story::of_logs(1..=2);
-        let (first, second) = (story.joins("billing"), story.joins("billing"));
-        let (mut tracker, term) = (HeartbeatTracker::default(), Term::new(1));
-        assert_eq!(tracker.check(&story.coordinator, term, seconds(10)).next, Some(seconds(16)));
-        tracker.on_heartbeat(first, term, seconds(14));
-        let due = tracker.check(&story.coordinator, term, seconds(16));
-        assert_eq!(due.expired, BTreeMap::from([(name("billing"), vec![second])]));
-        assert_eq!(due.next, Some(seconds(20)));
+        let mut leader = Leader::new();
+        let [first, second] = leader.members;
+        leader.due_at(14_000);
+        leader.heartbeat(first);
+        assert_eq!(leader.due_at(16_000).0, [second]);
+        leader.story.apply(drop_members(&name("billing"), &[second]));
+        leader.heartbeat(second);
+        assert_eq!(leader.due_at(20_000), (vec![first], vec![]));
     }
 
     #[test]
     fn new_leader_gives_each_member_a_full_session() {
-        let mut story = Story::of_logs(1..=2);
-        story.joins("billing");
-        let mut tracker = HeartbeatTracker::default();
-        tracker.check(&story.coordinator, Term::new(1), seconds(10));
-        let due = tracker.check(&story.coordinator, Term::new(3), seconds(16));
-        assert!(due.expired.is_empty());
-        assert_eq!(due.next, Some(seconds(22)));
+        let mut leader = Leader::new();
+        leader.due_at(15_000);
+        leader.term = Term::new(3);
+        assert_eq!(leader.due_at(21_000).0, leader.members);
     }
 
     #[test]
-    fn paused_leader_gives_each_member_a_full_session() {
-        let mut story = Story::of_logs(1..=2);
-        story.joins("billing");
-        story.joins("billing");
-        let (mut tracker, term) = (HeartbeatTracker::default(), Term::new(1));
-        assert_eq!(tracker.check(&story.coordinator, term, seconds(10)).next, Some(seconds(16)));
-        let mut punctual = HeartbeatTracker::default();
-        punctual.check(&story.coordinator, term, seconds(10));
-        let late = Duration::from_millis(16_250);
-        let due = punctual.check(&story.coordinator, term, late);
-        assert_eq!((due.expired.len(), due.overdue.len()), (1, 1), "it was only late");
-        let due = tracker.check(&story.coordinator, term, late + Duration::from_millis(1));
-        assert!(due.expired.is_empty() && due.overdue.is_empty());
-        assert_eq!(due.next, Some(late + Duration::from_millis(6_001)));
-        assert_eq!(
-            tracker.check(&story.coordinator, term, late + seconds(6) + Duration::from_millis(1)).expired.len(),
-            1
-        );
+    fn paused_leader_leaves_each_member_most_of_its_remaining_time() {
+        let mut leader = Leader::new();
+        leader.due_at(10_000);
+        leader.now = MS(60_000);
+        assert_eq!(leader.due_at(64_450).0, leader.members);
     }
 
     #[test]
     fn log_that_is_not_returned_is_due_after_a_session() {
-        let mut story = Story::of_logs(1..=2);
-        let (first, second) = (story.joins("billing"), story.joins("billing"));
-        let (mut tracker, term) = (HeartbeatTracker::default(), Term::new(1));
-        tracker.check(&story.coordinator, term, seconds(10));
-        for member in [first, second] {
-            tracker.on_heartbeat(member, term, seconds(15));
+        let mut leader = Leader::new();
+        leader.due_at(15_000);
+        for member in leader.members {
+            leader.heartbeat(member);
         }
-        let due = tracker.check(&story.coordinator, term, seconds(16));
-        assert!(due.expired.is_empty());
-        assert_eq!(due.overdue, BTreeMap::from([(name("billing"), story.asked_for("billing", first))]));
+        let asked = leader.story.asked_for("billing", leader.members[0]);
+        assert_eq!(asked.len(), 1);
+        assert_eq!(leader.due_at(16_000), (vec![], asked));
     }
 }

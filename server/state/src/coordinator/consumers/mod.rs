@@ -16,9 +16,9 @@
 //! - Of the commits that take effect, the one that arrived last sets the offset. The order of markers does not matter.
 //! - A generation has one set of assignments, which members get only after its entry is committed.
 
-mod assignors;
 mod group;
 mod reconciliation;
+mod targets;
 #[cfg(test)]
 mod tests;
 mod usage;
@@ -33,8 +33,8 @@ use crate::cut::{self, AtCut};
 use crate::participant::Participant;
 use usage::Accounts;
 
-pub use assignors::ASSIGNORS;
 pub use group::ConsumerGroup;
+pub use targets::ASSIGNORS;
 pub(crate) use usage::Usage;
 
 /// The consumer groups of one coordinator.

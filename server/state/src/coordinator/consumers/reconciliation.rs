@@ -13,8 +13,8 @@ use quipu_formats::stored::consumer_group_command::Reconcile;
 use quipu_formats::stored::{Consumer, ConsumerId, MemberProgress, TopicPartition};
 use quipu_protocol::v1::ConsumerGroupState::{CompletingRebalance, Empty, Stable};
 
-use super::assignors;
 use super::group::{ConsumerGroup, Fits, PARTITION_BYTES, bytes_of};
+use super::targets;
 use super::usage::Usage;
 use crate::coordinator::{ConsumerRefusal, Refused};
 
@@ -62,7 +62,7 @@ impl ConsumerGroup {
                 .chain([&member])
         };
         let bytes = self.bytes + bytes_of(&member) - before.as_ref().map_or(0, bytes_of);
-        let partitions: usize = assignors::topics_of(members()).values().map(|topic| topic.partitions as usize).sum();
+        let partitions: usize = targets::partition_counts(members()).values().map(|count| *count as usize).sum();
         fits(Usage { members: members().count(), bytes: bytes + partitions * PARTITION_BYTES, ..self.usage() })?;
 
         self.bytes = bytes;
@@ -175,12 +175,14 @@ impl ConsumerGroup {
         let mut members: Vec<_> = self.members.values_mut().collect();
         // Static members come first, as in Kafka. So their ranges do not depend on the ids of the others.
         members.sort_by_cached_key(|member| (member.instance.is_none(), member.instance.clone()));
-        let (assignor, targets) = assignors::assign(&members.iter().map(|member| &**member).collect::<Vec<_>>());
+        let subscribers: Vec<&Consumer> = members.iter().map(|member| &**member).collect();
+        let assignor = targets::preferred_assignor(&subscribers);
+        let targets = targets::compute(assignor, &subscribers);
         for (member, target) in members.into_iter().zip(targets) {
             member.progress.get_or_insert_default().target = target;
         }
         self.generation = self.generation.saturating_add(1);
-        self.protocol = assignor.to_owned();
+        self.protocol = assignor.name().to_owned();
         self.update_state();
     }
 

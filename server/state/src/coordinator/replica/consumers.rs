@@ -13,11 +13,10 @@ use quipu_protocol::{LogId, point};
 
 use super::{CoordinatorError, CoordinatorReplica, NO_MAJORITY, Shared};
 use crate::catalog::Catalog;
+use crate::coordinator::timers::CHECK_INTERVAL;
 use crate::coordinator::{ConsumerGroup, ConsumerRefusal, Owner, Refused};
 
-/// Interval at which a leader checks sessions and deadlines, while there are members.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Interval at which it looks for expired groups, and for offsets of deleted logs.
+/// Interval at which a leader looks for expired groups, and for offsets of deleted logs.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// Longest wait for a commit of the coordinator. The client then looks for its leader again.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -65,7 +64,7 @@ impl CoordinatorReplica {
         shared.leads()?;
         let random = &shared.environment.random;
         let id = format!("{client:.200}-{:016x}{:016x}", random.next(), random.next());
-        shared.consumer_timers.issue(id.clone());
+        shared.issued_ids.lock().add(id.clone());
         Ok(id)
     }
 
@@ -83,7 +82,7 @@ impl CoordinatorReplica {
         let member = join.member.as_ref().ok_or(Refused::UnknownMember)?;
         let sender = ConsumerId { member: member.id.clone(), instance: member.instance.clone(), generation: -1 };
         loop {
-            join.is_new = shared.consumer_timers.redeem(&sender.member);
+            join.is_new = shared.issued_ids.lock().redeem(&sender.member);
             let least: i32 =
                 shared.in_time(shared.propose(command(id, owner, None, Action::Join(join.clone())))).await?;
             let joined = shared.wait_for_group(id, &sender, |group, member| {
@@ -245,7 +244,7 @@ impl Shared {
                 }
                 _ => Box::pin(self.barrier()).await.map(|()| look())??,
             };
-            self.consumer_timers.on_heartbeat(id, &sender.member, self.now());
+            self.consumer_timers.lock().latest().on_heartbeat(id, &sender.member, session, self.now());
             if let Some(value) = value {
                 return Ok(value);
             }
@@ -290,8 +289,9 @@ impl Shared {
 
     async fn end_waits(&self) -> Result<(), CoordinatorError> {
         let term = self.settle().await?;
-        let due =
-            self.group.view(|coordinator| self.consumer_timers.check(coordinator.consumers.all(), term, self.now()));
+        let due = self.with_timers(&self.consumer_timers, term, |timers, coordinator, now| {
+            timers.check(coordinator.consumers.all(), now)
+        })?;
         let proposals = due.into_iter().map(|(group, action)| {
             if let Action::Leave(leave) = &action {
                 tracing::info!(group, members = ?leave.members, "removing consumers that miss heartbeats");

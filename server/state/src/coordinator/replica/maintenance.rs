@@ -19,6 +19,7 @@ use quipu_protocol::UserName;
 use super::{CoordinatorError, Shared};
 use crate::catalog::Catalog;
 use crate::coordinator::matching::{Matching, States};
+use crate::coordinator::timers::ReaderTimers;
 use crate::coordinator::{GroupCoordinator, commands};
 
 /// Delay before a failed proposal is tried again.
@@ -76,7 +77,7 @@ impl Maintenance {
     async fn round(&mut self) -> Result<Option<Duration>, CoordinatorError> {
         let shared = &self.shared;
         let term = shared.settle().await?;
-        let due = shared.group.view(|coordinator| shared.heartbeats().check(coordinator, term, shared.now()));
+        let due = shared.with_timers(&shared.reader_timers, term, ReaderTimers::check)?;
         // At most one entry per check: the next one may be proposed in another term with other
         // heartbeats, and members may have sent heartbeats while it waited.
         if let Some((group, members)) = due.expired.first_key_value() {
@@ -98,7 +99,7 @@ impl Maintenance {
             return Ok(Some(self.shared.now()));
         }
         self.match_logs().await?;
-        Ok(due.next)
+        Ok(due.next_check)
     }
 
     /// Groups without members whose owner does not exist. If this node's copy of the catalog only

@@ -1,9 +1,9 @@
 //! Replica of a coordinator, and the members' requests to its leader.
 
 mod commit_pause;
-mod consumer_timers;
 mod consumers;
 mod cuts;
+mod issued_ids;
 mod maintenance;
 mod sessions;
 mod transactions;
@@ -12,7 +12,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quipu_formats::stored::coordinator_command::Command;
 use quipu_protocol::environment::{Environment, Task};
 use quipu_protocol::{Generation, LogId, LogPattern, MemberId, NodeId, ReaderGroupName, ReplicaId, Term, v1};
@@ -20,8 +20,7 @@ use quipu_raft::clocks::NodeClock;
 use quipu_raft::group::{BarrierError, Group, ProposeError, Resources, Role, StartError, StopReason, Transport};
 use quipu_raft::types::Outcome;
 
-use super::heartbeats::HeartbeatTracker;
-use super::session_timers::SessionTimers;
+use super::timers::{ConsumerTimers, PerTerm, ReaderTimers, SessionTimers};
 use super::{
     CoordinatorAnswer, GroupCoordinator, LogAssignment, MAX_GROUP_LOGS, Matched, Member, NewMember, ReaderGroup,
     Refused, commands,
@@ -55,9 +54,10 @@ pub(super) struct Shared {
     pub(super) catalog: Group<Catalog>,
     pub(super) environment: Environment,
     stamps: NodeClock,
-    heartbeats: Arc<Mutex<HeartbeatTracker>>,
-    timers: Arc<Mutex<SessionTimers>>,
-    consumer_timers: Arc<consumer_timers::ConsumerTimers>,
+    reader_timers: Arc<Mutex<PerTerm<ReaderTimers>>>,
+    consumer_timers: Arc<Mutex<PerTerm<ConsumerTimers>>>,
+    session_timers: Arc<Mutex<PerTerm<SessionTimers>>>,
+    issued_ids: Arc<Mutex<issued_ids::IssuedIds>>,
     commit_pause: Arc<commit_pause::CommitPause>,
 }
 
@@ -116,9 +116,10 @@ impl CoordinatorReplica {
             catalog,
             environment,
             stamps,
-            heartbeats: Arc::default(),
-            timers: Arc::default(),
+            reader_timers: Arc::default(),
             consumer_timers: Arc::default(),
+            session_timers: Arc::default(),
+            issued_ids: Arc::default(),
         };
         let running = shared.clone();
         let maintenance = async move {
@@ -158,12 +159,16 @@ impl CoordinatorReplica {
         let shared = &self.inner.shared;
         shared.settle().await?;
         let matched = shared.matched(&joining.pattern);
+        let name = joining.group.clone();
         let (member, generation, session_ms) = shared.propose(commands::join(joining, &matched)).await?;
         quipu_protocol::point!("reader-joined");
-        // The join counts as a heartbeat, whichever leader it was proposed by.
-        if let Ok(term) = shared.leads() {
-            shared.heartbeats().on_heartbeat(member, term, shared.now());
-        }
+        // A repeated join finds a member whose timer runs already.
+        shared.reader_timers.lock().latest().on_heartbeat(
+            &name,
+            member,
+            Duration::from_millis(session_ms),
+            shared.now(),
+        );
         Ok((member, generation, session_ms))
     }
 
@@ -201,7 +206,7 @@ impl CoordinatorReplica {
         wait: Duration,
     ) -> Result<MemberAssignment, CoordinatorError> {
         let shared = &self.inner.shared;
-        let term = shared.settle().await?;
+        shared.settle().await?;
         let mut found = shared.look(name, |group| session_of(group, member));
         if found.is_err() {
             // This replica may have lost the leadership without having noticed.
@@ -210,7 +215,7 @@ impl CoordinatorReplica {
         }
         let session = found?;
         shared.is_followed(session).await?;
-        shared.heartbeats().on_heartbeat(member, term, shared.now());
+        shared.reader_timers.lock().latest().on_heartbeat(name, member, session, shared.now());
         let is_held = |group: &ReaderGroup| {
             let held = |(log, generation): &(LogId, Generation)| {
                 let held = group.logs.get(log).and_then(|log| log.held);
@@ -249,13 +254,14 @@ impl CoordinatorReplica {
         let described = |group: &ReaderGroup| {
             let now = shared.now();
             let silent_ms = |last| u64::try_from(now.saturating_sub(last).as_millis()).unwrap_or(u64::MAX);
-            let heartbeats = shared.heartbeats();
+            let mut timers = shared.reader_timers.lock();
+            let timers = timers.latest();
             let member = |(id, member): (&MemberId, &Member)| v1::ReaderMemberDescription {
                 member: id.get(),
                 client: member.client.clone(),
                 session_ms: member.session_ms,
                 joined: member.joined.get(),
-                since_heartbeat_ms: heartbeats.last_heartbeat(*id).map_or(0, silent_ms),
+                since_heartbeat_ms: timers.last_heartbeat(name, *id).map_or(0, silent_ms),
                 assignments: shared.named(group, *id),
             };
             Ok(v1::DescribeReaderGroupResponse {
@@ -345,8 +351,18 @@ impl Shared {
         self.environment.clock.monotonic()
     }
 
-    pub(super) fn heartbeats(&self) -> MutexGuard<'_, HeartbeatTracker> {
-        self.heartbeats.lock()
+    /// Calls `change` with the timers of `term`, the state and the time. No entry is applied meanwhile.
+    fn with_timers<Timers: Default, T>(
+        &self,
+        timers: &Mutex<PerTerm<Timers>>,
+        term: Term,
+        change: impl FnOnce(&mut Timers, &GroupCoordinator, Duration) -> T,
+    ) -> Result<T, CoordinatorError> {
+        self.group.view(|coordinator| {
+            let mut timers = timers.lock();
+            let timers = timers.of_term(term).ok_or(CoordinatorError::NotLeader { leader: None })?;
+            Ok(change(timers, coordinator, self.now()))
+        })
     }
 
     /// The term in which this replica leads.
@@ -362,7 +378,9 @@ impl Shared {
     /// committed. Checked once per term.
     pub(super) async fn settle(&self) -> Result<Term, CoordinatorError> {
         let term = self.leads()?;
-        if self.heartbeats().term() != Some(term) {
+        // The timers of reader groups enter a term only after this function has returned it.
+        let is_settled = self.reader_timers.lock().term() == Some(term);
+        if !is_settled {
             self.barrier().await?;
         }
         Ok(term)

@@ -19,7 +19,7 @@ use quipu_formats::stored::coordinator_command::Command;
 use quipu_protocol::{Term, point};
 
 use super::{CoordinatorError, CoordinatorReplica, Shared};
-use crate::coordinator::session_timers::{Confirmation, SessionTimers, Step};
+use crate::coordinator::timers::{Confirmation, SessionTimers, Step};
 use crate::coordinator::writer_sessions::WriterSessions;
 use crate::coordinator::{Owner, Refused, WriterSession};
 
@@ -175,10 +175,8 @@ impl Shared {
         term: Term,
         change: impl FnOnce(&mut SessionTimers, &WriterSessions, Duration) -> T,
     ) -> Result<T, CoordinatorError> {
-        self.group.view(|coordinator| {
-            let mut timers = self.timers.lock();
-            let timers = timers.of_term(term).ok_or(CoordinatorError::NotLeader { leader: None })?;
-            Ok(change(timers, &coordinator.sessions, self.now()))
+        self.with_timers(&self.session_timers, term, |timers, coordinator, now| {
+            change(timers, &coordinator.sessions, now)
         })
     }
 }
