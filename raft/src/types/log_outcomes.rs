@@ -5,6 +5,7 @@ use quipu_protocol::{
     Checkpoint, CheckpointId, CursorRefusal, LogId, Offset, OffsetRange, ProducerEpoch, Resolution, Sequence,
     Timestamp, WriterEpoch, v1,
 };
+use quipu_storage::chunks::PinId;
 
 pub use quipu_formats::stored::HoldState;
 
@@ -177,8 +178,6 @@ pub enum CheckpointAnswer {
     Aborted(bool),
     /// True if the checkpoint existed.
     Deleted(bool),
-    /// A command to the archive was applied.
-    Archived,
 }
 
 /// Reason why a command to a checkpoint or an upload was refused.
@@ -210,6 +209,42 @@ pub enum CheckpointRefusal {
     },
 }
 
+/// Id of a rewrite of a log's archive, and of the archive that it writes. From 1, never reused in the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+pub struct RewriteId(u64);
+
+impl RewriteId {
+    /// Wraps a number from a command, a snapshot or the name of an object.
+    pub const fn new(value: u64) -> Self {
+        Self(value)
+    }
+
+    /// The number, for a command or a snapshot.
+    pub const fn get(self) -> u64 {
+        self.0
+    }
+}
+
+impl From<RewriteId> for PinId {
+    fn from(rewrite: RewriteId) -> Self {
+        Self::new(rewrite.get())
+    }
+}
+
+/// Reason why the commit of a rewrite was refused. The log keeps its archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RewriteRefusal {
+    /// The rewrite was committed or aborted before, or another one has begun.
+    #[error("the rewrite has ended")]
+    Ended,
+    /// The new archive ends before the present one, or at an offset that the log does not allow.
+    #[error("the archive does not fit the offsets of the log")]
+    OutOfRange,
+    /// A hold or a checkpoint needs records that the key compaction may have removed.
+    #[error("the key compaction has passed a hold")]
+    Held,
+}
+
 impl From<Hold> for v1::Hold {
     fn from(hold: Hold) -> Self {
         Self { cursor: hold.cursor, owner: hold.owner, offset: hold.offset.get(), until: hold.until.get() }
@@ -231,6 +266,10 @@ pub enum LogReply {
     Released(bool),
     /// Outcome of a command to a checkpoint or an upload.
     Checkpoint(Result<CheckpointAnswer, CheckpointRefusal>),
+    /// A rewrite of the archive has begun.
+    RewriteBegun(RewriteId),
+    /// Outcome of the commit of a rewrite.
+    RewriteCommitted(Result<(), RewriteRefusal>),
     /// Acquired writer epoch.
     Acquired(Acquired),
     /// The writer epoch was not acquired.
@@ -246,6 +285,8 @@ outcomes! { LogReply:
     Result<Trimmed, Vec<Hold>> { Trim(trimmed) => Ok(trimmed), Held(holds) => Err(holds) }
     bool { Released(released) => released }
     Result<CheckpointAnswer, CheckpointRefusal> { Checkpoint(answer) => answer }
+    RewriteId { RewriteBegun(rewrite) => rewrite }
+    Result<(), RewriteRefusal> { RewriteCommitted(outcome) => outcome }
     Result<Acquired, EpochMismatch> { Acquired(acquired) => Ok(acquired), EpochMismatch(mismatch) => Err(mismatch) }
     Resolution { Resolved(resolution) => resolution }
     Result<(), String> { Imported(outcome) => outcome }

@@ -97,18 +97,18 @@ pub struct StorageOptions {
     pub space_check_interval: Duration,
 }
 
-/// Object store of a node, and the limits of its passes over archives.
+/// Object store of a node, and the limits of its rewrites of archives.
 #[derive(Clone, Debug)]
 pub struct ArchiveOptions {
     /// Store for the records beyond the local retention of logs. The same on all nodes.
     pub store: Option<quipu_objects::Store>,
     /// Memory for indexes and extents that were read, in bytes.
     pub cache_bytes: u64,
-    /// Size of an object, and of new records that are worth a pass, in bytes.
+    /// Size of an object, and of new records that are worth a rewrite, in bytes.
     pub step_bytes: u64,
     /// Maximum number of new keys in one key compaction.
     pub max_keys: usize,
-    /// Bytes that all passes read per second, while the node replicates appends.
+    /// Bytes that all rewrites read per second, while the node replicates appends.
     pub busy_bytes_per_second: u64,
 }
 

@@ -10,8 +10,9 @@
 //! | `reconcile_queue` | groups that the reconciler has to check |
 //! | `catalog_client` | the local copy of the catalog, and calls to its leader |
 //! | `table` | the state of each local replica |
-//! | `checkpoints` | chunks of checkpoints |
-//! | `archives` | key compaction, and records in the object store |
+//! | `chunks` | the chunks of checkpoints and archives: their files, replication and repair |
+//! | `checkpoints` | uploads and reads of checkpoints |
+//! | `archives` | the old parts of logs: key compaction, tiering, and reads |
 //! | `comparisons` | comparisons of sleeping replicas with peers |
 //! | `leadership` | transfers of leadership, and failover |
 //! | `replicas` | starts, heartbeats, sleep and wake-ups |
@@ -32,6 +33,7 @@ mod archives;
 mod bootstrap;
 mod catalog_client;
 mod checkpoints;
+mod chunks;
 mod comparisons;
 mod config;
 mod context;
@@ -54,7 +56,8 @@ mod tiers;
 mod transactions;
 
 pub use archives::{ArchiveError, Archives, GrowthCredit, ImportedRecords};
-pub use checkpoints::{CheckpointError, Checkpoints, ChunkCounters};
+pub use checkpoints::{CheckpointError, Checkpoints};
+pub use chunks::{ChunkCounters, ChunkError};
 pub use config::{
     ArchiveOptions, BootstrapOptions, ConfigError, NodeConfig, ProcessInfo, SleepOptions, StorageOptions,
 };

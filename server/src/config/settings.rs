@@ -176,7 +176,7 @@ settings! {
         archive_cache_bytes = "archive.cache_bytes", Bytes, ArchiveOptions::CACHE_BYTES, KIB => 1024 * GIB,
             "Memory for records that were read from compacted logs and from the object store. Allow 32 MiB for each reader of the store.";
         archive_max_keys = "archive.max_keys", Count, ArchiveOptions::MAX_KEYS as u64, 1 => 1_000_000_000,
-            "Number of new keys that one pass of key compaction handles. The default needs 75 MiB. More keys take further passes.";
+            "Number of new keys that one run of key compaction handles. The default needs 75 MiB. More keys take further runs.";
         archive_bytes_per_second = "archive.bytes_per_second", Bytes, ArchiveOptions::BUSY_BYTES_PER_SECOND, MIB => 1024 * GIB,
             "Amount of data per second that key compaction, uploads and backups read while the node replicates appends. A log that grows gets four times its growth in addition. An idle node has no limit.";
         max_connections = "server.max_connections", Count, 4_096, 8 => 1_000_000,
@@ -236,7 +236,7 @@ settings! {
         floor_step_bytes = "log.floor_step_bytes", Bytes, GROUP.floor_step_bytes, 1 => GIB,
             "Amount of trimmed records of a log after which their entries are purged. Each purge writes the log's state once more.";
         archive_step_bytes = "archive.step_bytes", Bytes, ArchiveOptions::STEP_BYTES, 1 => 64 * MIB,
-            "Size of an object, and of new records that are worth a pass.";
+            "Size of an object, and of new records that are worth a rewrite.";
         capacity_bytes = "storage.capacity_bytes", Bytes, 0, 0 => 1024 * GIB,
             "Size that the node assumes for its disk, to rehearse a full one. 0 for that of the file system.";
         http_connections = "server.http_connections", Count, 64, 1 => 4_096,

@@ -142,7 +142,7 @@ impl MetricsSnapshot {
             cursors,
             cursors_left_out,
             holds,
-            chunks: node.checkpoints().counters(),
+            chunks: node.chunk_counters(),
             archive: node.archives().status(),
             sessions: shared.resync_sessions.list(shared.environment.clock.monotonic()),
             failed_replicas: node.failed_replicas(),

@@ -72,7 +72,7 @@ pub(super) async fn export_log(
     let mut log = open_local(permit, request.log_id).await?;
     let id = log.view().key().group;
     if request.delays_passes && log.view().has_transactions() {
-        node.archives().delay_passes(id);
+        node.archives().delay_rewrites(id);
     }
     let name = permit.log(request.log_id).name;
     Box::pin(log.confirm_newest()).await.map_err(|error| error_mapping::of_range(node, name, error))?;

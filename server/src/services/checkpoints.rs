@@ -1,7 +1,7 @@
 //! Checkpoints: uploads, the list, and reads of chunks.
 
 use quipu_formats::stored;
-use quipu_node::CheckpointError;
+use quipu_node::{CheckpointError, ChunkError};
 use quipu_protocol::chunk_list::{MAX_CHUNK_BYTES, MAX_CHUNKS_PER_CALL};
 use quipu_protocol::v1::checkpoint_refused::Reason;
 use quipu_protocol::v1::session::Phase;
@@ -115,7 +115,8 @@ pub(super) async fn read_chunk(
     let replica = open_local(permit, request.log_id).await?;
     let session = report.and_then(|report| SessionRead::open(permit, report, Phase::Checkpoint));
     let buffer = shared.read_buffers.reserve(MAX_CHUNK_BYTES as u64).await;
-    let read = shared.node.checkpoints().read_chunk(replica.view(), checkpoint, hash);
+    let checkpoints = shared.node.checkpoints();
+    let read = checkpoints.read_chunk(replica.view(), checkpoint, hash);
     let data =
         unless_disk_hangs(shared, async { read.await.map_err(|error| refused(None, checkpoint, error)) }).await?;
     let bytes = data.len() as u64;
@@ -146,9 +147,13 @@ fn refused(led: Option<&Log>, id: CheckpointId, error: CheckpointError) -> v1::E
             };
             v1::Error::checkpoint_refused(id, reason, refusal)
         }
-        (error @ CheckpointError::ChunkMissing(_), _) => v1::Error::checkpoint_refused(id, Reason::ChunkMissing, error),
-        (error @ CheckpointError::NoSpace(_), _) => v1::Error::checkpoint_refused(id, Reason::NoSpace, error),
-        (CheckpointError::Invalid(reason), _) => v1::Error::invalid_argument("chunks", reason),
+        (CheckpointError::Chunks(error @ ChunkError::Missing(_)), _) => {
+            v1::Error::checkpoint_refused(id, Reason::ChunkMissing, error)
+        }
+        (CheckpointError::Chunks(error @ ChunkError::NoSpace(_)), _) => {
+            v1::Error::checkpoint_refused(id, Reason::NoSpace, error)
+        }
+        (CheckpointError::Chunks(ChunkError::Invalid(reason)), _) => v1::Error::invalid_argument("chunks", reason),
         (CheckpointError::Barrier(error), Some(log)) => log.unanswered(error),
         (CheckpointError::Command(error), Some(log)) => log.refused(error),
         (error, _) => v1::Error::unavailable(error),

@@ -275,12 +275,12 @@ fn leader_commands(now: i64) -> Vec<Bytes> {
 
 /// Commands to a log: it is restored, compacted and trimmed.
 fn archive_commands(now: i64) -> Vec<Bytes> {
-    use stored::checkpoint_command::Action;
+    use stored::archive_command::Action;
     use stored::log_command::Command;
-    let run = |action| Command::Checkpoint(stored::CheckpointCommand { action: Some(action) });
-    let commit = |pass, imported_start: Option<u64>| {
+    let run = |action| Command::Archive(stored::ArchiveCommand { action: Some(action) });
+    let commit = |rewrite, imported_start: Option<u64>| {
         let archive = Some(stored::Archive {
-            pass,
+            rewrite,
             root: vec![1; 32].into(),
             end: 9,
             outline: vec![stored::Span { start: 2, end: 9, bytes: 100, ..Default::default() }],
@@ -288,18 +288,14 @@ fn archive_commands(now: i64) -> Vec<Bytes> {
             tombstones: vec![stored::TombstoneMark { end: 7, time: now }],
             ..Default::default()
         });
-        run(Action::CommitArchive(stored::CommitArchive {
-            archive,
-            compacts: imported_start.is_none(),
-            imported_start,
-        }))
+        run(Action::Commit(stored::CommitRewrite { archive, compacts: imported_start.is_none(), imported_start }))
     };
     let state = snapshot_after::<LogMachine>(&leader_commands(now));
     let commands = [
-        run(Action::BeginPass(true)),
+        run(Action::Begin(stored::BeginRewrite { may_write_objects: true })),
         commit(1, Some(2)),
         Command::Import(stored::ImportLog { restored_by: 7, numbered_after: 50, state, ..Default::default() }),
-        run(Action::BeginPass(false)),
+        run(Action::Begin(stored::BeginRewrite { may_write_objects: false })),
         commit(2, None),
         run(Action::Swept(2)),
         Command::Trim(stored::Trim { to: 4, ..Default::default() }),

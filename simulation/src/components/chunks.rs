@@ -5,9 +5,9 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quipu_protocol::{CheckpointId, Digest, LogId};
+use quipu_protocol::{Digest, LogId};
 use quipu_storage::MemoryDisk;
-use quipu_storage::chunks::ChunkStore;
+use quipu_storage::chunks::{ChunkStore, PinId};
 
 use super::{Checked, Script};
 use crate::chunk_files;
@@ -18,9 +18,9 @@ const LOG: LogId = LogId::new(1);
 /// State of the uploads of one log.
 #[derive(Clone, Default)]
 struct Uploads {
-    last: CheckpointId,
-    running: Vec<CheckpointId>,
-    kept: Vec<CheckpointId>,
+    last: PinId,
+    running: Vec<PinId>,
+    kept: Vec<PinId>,
 }
 
 struct Run<'a> {
@@ -32,8 +32,8 @@ struct Run<'a> {
     /// All states of the log, and the one that this replica has applied.
     states: Vec<Uploads>,
     applied: usize,
-    unsynced: Vec<(CheckpointId, Digest)>,
-    confirmed: BTreeMap<CheckpointId, BTreeSet<Digest>>,
+    unsynced: Vec<(PinId, Digest)>,
+    confirmed: BTreeMap<PinId, BTreeSet<Digest>>,
 }
 
 pub(super) fn run(script: &mut Script) -> Checked {
@@ -64,7 +64,7 @@ impl Run<'_> {
         self.states.last().cloned().unwrap_or_default()
     }
 
-    fn chunks_of(&self, uploads: &[CheckpointId]) -> BTreeSet<Digest> {
+    fn chunks_of(&self, uploads: &[PinId]) -> BTreeSet<Digest> {
         uploads.iter().filter_map(|upload| self.confirmed.get(upload)).flatten().copied().collect()
     }
 
@@ -97,7 +97,7 @@ impl Run<'_> {
     fn begin_or_end_upload(&mut self) {
         let mut state = self.newest();
         if state.running.len() <= self.script.below(3) {
-            state.last = CheckpointId::new(state.last.get() + 1);
+            state.last = PinId::new(state.last.get() + 1);
             state.running.push(state.last);
         } else {
             let ended = state.running.remove(self.script.below(state.running.len()));

@@ -13,7 +13,7 @@ use super::{READING_LIMIT, Run};
 use crate::chunk_files;
 use crate::scenario::{Job, LogPlan};
 
-/// Limit until every replica has exactly the chunks of the checkpoints. A failed pass waits up to 30 s.
+/// Limit until every replica has exactly the chunks of the checkpoints. A failed check of the chunks waits up to 30 s.
 const TIDY_LIMIT: Duration = Duration::from_secs(45);
 /// Interval at which the disks are checked for that.
 const TIDY_INTERVAL: Duration = Duration::from_millis(200);

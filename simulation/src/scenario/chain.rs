@@ -39,8 +39,8 @@ pub(super) const STORAGE_POINTS: &[&str] = &[
     "journal-written",
 ];
 
-/// Points of a pass.
-pub(super) const ARCHIVE_POINTS: &[&str] = &["pass-begun", "archive-written", "archive-committed", "snapshot-kept"];
+/// Points of a rewrite of an archive.
+pub(super) const ARCHIVE_POINTS: &[&str] = &["rewrite-begun", "archive-written", "archive-committed", "snapshot-kept"];
 
 /// Points of a transaction.
 pub(super) const TRANSACTION_POINTS: &[&str] =
@@ -111,8 +111,8 @@ pub(super) fn draw(chance: &mut StdRng, points: &[&str]) -> Vec<Step> {
     (0..length).map(step).collect()
 }
 
-/// Deposes a leader as it commits a pass, and then its successors, so that it may lead again.
-pub(super) fn overtaken_pass(chance: &mut StdRng) -> Vec<Step> {
+/// Deposes a leader as it commits an archive, and then its successors, so that it may lead again.
+pub(super) fn overtaken_rewrite(chance: &mut StdRng) -> Vec<Step> {
     let step = |point: &str| Step {
         after: Some(point.to_owned()),
         action: Action::CutOff,

@@ -266,7 +266,7 @@ impl Scenario {
         ];
         let [first, second] = [(); 2].map(|()| pick(chance, &kinds));
         self = match chance.random_range(0..6) {
-            0 => Self { chain: chain::overtaken_pass(chance), ..self },
+            0 => Self { chain: chain::overtaken_rewrite(chance), ..self },
             1 | 2 => self.often(chance, &[first]).chained(chance, ARCHIVE_POINTS),
             _ => self.often(chance, &[first]).often(chance, &[second]),
         };

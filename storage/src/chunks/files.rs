@@ -15,8 +15,9 @@ use std::io::{self, ErrorKind};
 
 use bytes::{Buf as _, Bytes};
 use quipu_protocol::chunk_list::MAX_CHUNK_BYTES;
-use quipu_protocol::{CheckpointId, Digest, LogId};
+use quipu_protocol::{Digest, LogId};
 
+use super::PinId;
 use crate::disk::{Access, AlignedBuffer, Disk, is_unreadable, read_whole_file};
 
 pub(super) const ROOT: &str = "chunks";
@@ -38,7 +39,7 @@ pub(super) struct Directory<'a> {
 #[derive(Default)]
 pub(super) struct Listing {
     pub(super) chunks: Vec<Digest>,
-    pub(super) marks: Vec<CheckpointId>,
+    pub(super) marks: Vec<PinId>,
     /// Names of the files of interrupted writes.
     unfinished: Vec<String>,
 }
@@ -74,7 +75,7 @@ impl Directory<'_> {
             if let Ok(hash) = name.parse::<Digest>() {
                 listing.chunks.push(hash);
             }
-            if let Some(mark) = name.strip_prefix(MARK).and_then(|id| id.parse().ok()).map(CheckpointId::new) {
+            if let Some(mark) = name.strip_prefix(MARK).and_then(|id| id.parse().ok()).map(PinId::new) {
                 listing.marks.push(mark);
             }
             if name.ends_with(UNFINISHED) {
@@ -117,7 +118,7 @@ impl Directory<'_> {
     }
 
     /// Replaces the mark `old`, or creates the first one if that is 0. Durable after [`sync`](Self::sync).
-    pub(super) fn move_mark(self, old: CheckpointId, new: CheckpointId) -> io::Result<()> {
+    pub(super) fn move_mark(self, old: PinId, new: PinId) -> io::Result<()> {
         let [from, to] = [old, new].map(|id| self.file(format_args!("{MARK}{id}")));
         match self.disk.rename(&from, &to) {
             Err(error) if error.kind() == ErrorKind::NotFound => {

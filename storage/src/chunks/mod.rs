@@ -1,18 +1,20 @@
-//! Chunks of checkpoints: files beside the journal, named by their hashes, in one directory per log.
+//! Chunks of checkpoints and archives: files beside the journal, named by their hashes, in one directory per log.
 //!
 //! ```text
-//!   upload 5:   pin or store each chunk ─▶ sync ─▶ the replica confirms ─▶ … ─▶ 5 has ended
+//!   pin 5:      pin or store each chunk ─▶ sync ─▶ the replica confirms ─▶ … ─▶ 5 has ended
 //!   collection:                             keeps the pinned chunks            drops the pins
 //! ```
 //!
-//! A collection deletes the chunks that no checkpoint names. It acts on the log's state as this
+//! Chunks are written before a checkpoint or an archive names them. Meanwhile they are pinned under a [`PinId`].
+//!
+//! A collection deletes the chunks that nothing names. It acts on the log's state as this
 //! replica has applied it, which may be old, and older still after a restart. Pins are in memory.
 //! So the directory has a durable mark: the highest id for which this replica has confirmed chunks.
 //!
 //! # Invariant
-//! A collection deletes chunks only if its state knows every upload whose pins may have been lost,
-//! and none of them is running. So a chunk that was confirmed for an upload stays until the upload
-//! has ended, and then as long as its checkpoint exists.
+//! A collection deletes chunks only if its state knows every id whose pins may have been lost,
+//! and none of them is running. So a confirmed chunk stays until its upload or rewrite
+//! has ended, and then as long as the resulting checkpoint or archive exists.
 //!
 //! Every method blocks. Callers run them one at a time, on [`Lane::Chunks`](crate::Lane::Chunks).
 
@@ -33,6 +35,29 @@ use crate::disk::{Disk, is_unopened};
 /// Number of files of a deleted log that one call removes.
 const REMOVALS_PER_CALL: usize = 4_096;
 
+/// Id under which chunks are pinned: that of a checkpoint's upload, or of an archive's rewrite. A log takes both from one
+/// sequence, which begins at 1.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+pub struct PinId(u64);
+
+impl PinId {
+    /// Wraps a number from the network or a disk.
+    pub const fn new(value: u64) -> Self {
+        Self(value)
+    }
+
+    /// The number, for the network or a disk.
+    pub const fn get(self) -> u64 {
+        self.0
+    }
+}
+
+impl From<CheckpointId> for PinId {
+    fn from(upload: CheckpointId) -> Self {
+        Self(upload.get())
+    }
+}
+
 /// The chunks of all logs of a node.
 pub struct ChunkStore {
     disk: Arc<dyn Disk>,
@@ -47,16 +72,16 @@ pub struct ChunkStore {
 
 struct LogChunks {
     /// The mark in the directory; 0 for none.
-    mark: CheckpointId,
-    /// Uploads up to this one may have had pins that are lost.
-    forgotten: CheckpointId,
-    pins: BTreeMap<CheckpointId, Pins>,
+    mark: PinId,
+    /// Ids up to this one may have had pins that are lost.
+    forgotten: PinId,
+    pins: BTreeMap<PinId, Pins>,
     is_synced: bool,
 }
 
-/// Chunks that were intact when an upload needed them.
+/// Chunks that were intact when they were pinned under one id.
 struct Pins {
-    /// False if the upload may have had further pins.
+    /// False if the id may have had further pins.
     is_complete: bool,
     /// Their sizes in bytes.
     chunks: BTreeMap<Digest, u64>,
@@ -120,34 +145,34 @@ impl ChunkStore {
         Ok(None)
     }
 
-    /// Size of a chunk that is pinned for `upload`, unless it was found damaged since.
-    pub fn pinned(&self, log: LogId, upload: CheckpointId, hash: Digest) -> Option<u64> {
-        let size = self.logs.get(&log)?.pins.get(&upload)?.chunks.get(&hash)?;
+    /// Size of a chunk that is pinned for `pin`, unless it was found damaged since.
+    pub fn pinned(&self, log: LogId, pin: PinId, hash: Digest) -> Option<u64> {
+        let size = self.logs.get(&log)?.pins.get(&pin)?.chunks.get(&hash)?;
         (!self.damaged.contains(&(log, hash))).then_some(*size)
     }
 
-    /// Pins a chunk for `upload` and returns its size; `None` if it is missing or damaged. Reads it
+    /// Pins a chunk for `pin` and returns its size; `None` if it is missing or damaged. Reads it
     /// unless it is pinned already.
-    pub fn pin(&mut self, log: LogId, upload: CheckpointId, hash: Digest) -> io::Result<Option<u64>> {
-        if let Some(size) = self.pinned(log, upload, hash) {
+    pub fn pin(&mut self, log: LogId, pin: PinId, hash: Digest) -> io::Result<Option<u64>> {
+        if let Some(size) = self.pinned(log, pin, hash) {
             return Ok(Some(size));
         }
         let Some(data) = self.read(log, hash)? else { return Ok(None) };
         point!("chunk-reused");
-        self.pins(log, upload)?.chunks.insert(hash, data.len() as u64);
+        self.pins(log, pin)?.chunks.insert(hash, data.len() as u64);
         Ok(Some(data.len() as u64))
     }
 
-    /// Stores a chunk for `upload`, and pins it. The caller has checked its hash.
-    pub fn store(&mut self, log: LogId, upload: CheckpointId, hash: Digest, data: &[u8]) -> io::Result<()> {
-        if self.pin(log, upload, hash)?.is_none() {
+    /// Stores a chunk for `pin`, and pins it. The caller has checked its hash.
+    pub fn store(&mut self, log: LogId, pin: PinId, hash: Digest, data: &[u8]) -> io::Result<()> {
+        if self.pin(log, pin, hash)?.is_none() {
             self.restore(log, hash, data)?;
-            self.pins(log, upload)?.chunks.insert(hash, data.len() as u64);
+            self.pins(log, pin)?.chunks.insert(hash, data.len() as u64);
         }
         Ok(())
     }
 
-    /// Stores a chunk that a checkpoint names. The caller has checked its hash.
+    /// Stores a chunk that a checkpoint or an archive names. The caller has checked its hash.
     pub fn restore(&mut self, log: LogId, hash: Digest, data: &[u8]) -> io::Result<()> {
         self.load(log)?.is_synced = false;
         self.directory(log).write(hash, data)?;
@@ -155,21 +180,21 @@ impl ChunkStore {
         Ok(())
     }
 
-    /// Chunks that this replica may have confirmed for `upload`, apart from damaged ones: all of `log`, if pins are lost.
-    pub fn of_upload(&mut self, log: LogId, upload: CheckpointId) -> io::Result<Vec<Digest>> {
+    /// Chunks that this replica may have confirmed for `pin`, apart from damaged ones: all of `log`, if pins are lost.
+    pub fn confirmed_for(&mut self, log: LogId, pin: PinId) -> io::Result<Vec<Digest>> {
         let LogChunks { forgotten, pins, .. } = self.load(log)?;
-        let mut hashes = match pins.get(&upload) {
+        let mut hashes = match pins.get(&pin) {
             Some(pins) if pins.is_complete => pins.chunks.keys().copied().collect(),
-            None if upload > *forgotten => Vec::new(),
+            None if pin > *forgotten => Vec::new(),
             _ => self.list(log)?,
         };
         hashes.retain(|hash| !self.damaged.contains(&(log, *hash)));
         Ok(hashes)
     }
 
-    /// Lists whose entries are all pinned for `upload`. The caller adds them.
-    pub fn pinned_lists(&mut self, log: LogId, upload: CheckpointId) -> io::Result<&mut BTreeSet<ChunkRef>> {
-        Ok(&mut self.pins(log, upload)?.lists)
+    /// Lists whose entries are all pinned for `pin`. The caller adds them.
+    pub fn pinned_lists(&mut self, log: LogId, pin: PinId) -> io::Result<&mut BTreeSet<ChunkRef>> {
+        Ok(&mut self.pins(log, pin)?.lists)
     }
 
     /// Makes all chunks of `log` and its mark durable.
@@ -186,24 +211,17 @@ impl ChunkStore {
         Ok(())
     }
 
-    /// Begins a collection for a state of `log` with these uploads: the `last` one, and those that
+    /// Begins a collection for a state of `log` with these ids of pins: the `last` one, and those that
     /// are `running`. Drops the pins of the others. Returns true if it may [`remove`](Self::remove)
-    /// chunks that no checkpoint of this state names.
+    /// chunks that neither a checkpoint nor the archive of this state names.
     ///
-    /// `newest` is the highest id of these checkpoints. No older state may remove chunks from now on.
-    pub fn begin_collection(
-        &mut self,
-        log: LogId,
-        last: CheckpointId,
-        running: &[CheckpointId],
-        newest: CheckpointId,
-    ) -> io::Result<bool> {
+    /// `newest` is the highest id of these checkpoints and this archive. No older state may remove chunks from now on.
+    pub fn begin_collection(&mut self, log: LogId, last: PinId, running: &[PinId], newest: PinId) -> io::Result<bool> {
         let LogChunks { forgotten, pins, .. } = self.raise_mark(log, newest)?;
-        let has_ended = |upload: &CheckpointId| *upload <= last && !running.contains(upload);
+        let has_ended = |pin: &PinId| *pin <= last && !running.contains(pin);
         *forgotten = pins.keys().copied().filter(has_ended).fold(newest.max(*forgotten), Ord::max);
-        pins.retain(|upload, _| !has_ended(upload));
-        let has_all_pins =
-            |upload: &CheckpointId| pins.get(upload).map_or(*upload > *forgotten, |pinned| pinned.is_complete);
+        pins.retain(|pin, _| !has_ended(pin));
+        let has_all_pins = |pin: &PinId| pins.get(pin).map_or(*pin > *forgotten, |pinned| pinned.is_complete);
         Ok(last >= *forgotten && running.iter().all(has_all_pins))
     }
 
@@ -247,7 +265,7 @@ impl ChunkStore {
         })
     }
 
-    fn raise_mark(&mut self, log: LogId, id: CheckpointId) -> io::Result<&mut LogChunks> {
+    fn raise_mark(&mut self, log: LogId, id: PinId) -> io::Result<&mut LogChunks> {
         let disk = Arc::clone(&self.disk);
         let chunks = self.load(log)?;
         if id > chunks.mark {
@@ -258,10 +276,10 @@ impl ChunkStore {
         Ok(chunks)
     }
 
-    fn pins(&mut self, log: LogId, upload: CheckpointId) -> io::Result<&mut Pins> {
-        let chunks = self.raise_mark(log, upload)?;
-        let none = Pins { is_complete: upload > chunks.forgotten, chunks: BTreeMap::new(), lists: BTreeSet::new() };
-        Ok(chunks.pins.entry(upload).or_insert(none))
+    fn pins(&mut self, log: LogId, pin: PinId) -> io::Result<&mut Pins> {
+        let chunks = self.raise_mark(log, pin)?;
+        let none = Pins { is_complete: pin > chunks.forgotten, chunks: BTreeMap::new(), lists: BTreeSet::new() };
+        Ok(chunks.pins.entry(pin).or_insert(none))
     }
 }
 

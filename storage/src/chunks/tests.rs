@@ -15,14 +15,14 @@ impl Rig {
     }
 
     fn confirm(&mut self, upload: u64, data: &str) -> io::Result<()> {
-        self.store.store(LOG, CheckpointId::new(upload), hash(data), data.as_bytes())?;
+        self.store.store(LOG, PinId::new(upload), hash(data), data.as_bytes())?;
         self.store.sync(LOG)
     }
 
     /// Collects for a state without checkpoints. Returns the number of chunks that are left.
     fn collect(&mut self, last: u64, running: &[u64]) -> usize {
-        let running: Vec<_> = running.iter().copied().map(CheckpointId::new).collect();
-        if self.store.begin_collection(LOG, CheckpointId::new(last), &running, CheckpointId::default()).unwrap() {
+        let running: Vec<_> = running.iter().copied().map(PinId::new).collect();
+        if self.store.begin_collection(LOG, PinId::new(last), &running, PinId::default()).unwrap() {
             let all = self.store.list(LOG).unwrap();
             self.store.remove(LOG, &all).unwrap();
         }
@@ -56,7 +56,7 @@ fn reused_chunk_is_kept_until_its_upload_has_ended() {
     let mut rig = Rig::on(MemoryDisk::new(1));
     rig.confirm(1, "reused").unwrap();
     rig.confirm(1, "dropped").unwrap();
-    assert_eq!(rig.store.pin(LOG, CheckpointId::new(2), hash("reused")).unwrap(), Some(6));
+    assert_eq!(rig.store.pin(LOG, PinId::new(2), hash("reused")).unwrap(), Some(6));
     assert_eq!(rig.collect(1, &[]), 1, "the state does not know upload 2 yet");
     assert_eq!([rig.collect(2, &[2]), usize::from(rig.has("reused")), rig.collect(2, &[])], [1, 1, 0]);
 }
@@ -65,7 +65,7 @@ fn reused_chunk_is_kept_until_its_upload_has_ended() {
 fn state_that_is_older_than_the_last_collection_removes_nothing() {
     let mut rig = Rig::on(MemoryDisk::new(1));
     rig.confirm(3, "a").unwrap();
-    let id = CheckpointId::new(3);
+    let id = PinId::new(3);
     assert!(rig.store.begin_collection(LOG, id, &[], id).unwrap());
     assert_eq!([rig.collect(2, &[]), rig.collect(3, &[3]), rig.collect(3, &[])], [1, 1, 0]);
 }
@@ -118,7 +118,7 @@ fn damaged_chunk_is_neither_returned_nor_reused_and_is_replaced() {
             20 => rig.disk.break_reads(&path("abc"), 0, 1),
             byte => rig.disk.flip_bit(&path("abc"), byte, 0),
         }
-        assert_eq!(rig.store.pin(LOG, CheckpointId::new(2), hash("abc")).unwrap(), None);
+        assert_eq!(rig.store.pin(LOG, PinId::new(2), hash("abc")).unwrap(), None);
         assert_eq!((rig.has("abc"), rig.store.damaged(LOG)), (false, [hash("abc")].into()));
         rig.confirm(1, "abc").unwrap();
         assert_eq!((rig.has("abc"), rig.store.damaged(LOG)), (true, [].into()));
@@ -130,7 +130,7 @@ fn removal_of_a_log_leaves_the_equal_chunks_of_others() {
     let mut rig = Rig::on(MemoryDisk::new(1));
     let other = LogId::new(70);
     rig.confirm(1, "a").unwrap();
-    rig.store.store(other, CheckpointId::new(1), hash("a"), b"a").unwrap();
+    rig.store.store(other, PinId::new(1), hash("a"), b"a").unwrap();
     assert!(rig.store.remove_log(other).unwrap() && rig.store.remove_log(other).unwrap());
     assert_eq!((rig.store.logs().unwrap(), rig.has("a")), (vec![LOG], true));
 }

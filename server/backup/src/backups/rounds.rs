@@ -8,7 +8,7 @@
 //! 3. Copy the *tail* of each log, up to an end after the cut. It has all records of the transactions in the cut, and
 //!    all records that these have read. Markers replace the batches of other transactions.
 //!
-//! A backup holds no records. If a trim, a pass or a deletion takes some that the third step needs, the round is
+//! A backup holds no records. If a trim, a rewrite of the archive or a deletion takes some that the third step needs, the round is
 //! repeated. It keeps what the first step has copied.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +28,7 @@ use crate::manifest::Manifest;
 const MAX_ROUNDS: u32 = 20;
 
 /// The pause before a round grows by this much. All pauses together outlast the time for which the nodes refuse to
-/// delay the passes of a log again.
+/// delay the rewrites of a log again.
 const PAUSE_PER_ROUND: Duration = Duration::from_millis(50);
 
 /// Number of logs whose states are requested at a time.

@@ -1,4 +1,4 @@
-//! Errors of passes, and of reads from an archive.
+//! Errors of rewrites, and of reads from an archive.
 
 use std::sync::Arc;
 
@@ -6,10 +6,10 @@ use quipu_objects::StoreError;
 use quipu_protocol::NodeId;
 use quipu_protocol::batch::BatchError;
 use quipu_raft::group::ProposeError;
-use quipu_raft::types::CheckpointRefusal;
+use quipu_raft::types::RewriteRefusal;
 use quipu_state::log::ReadError;
 
-use crate::checkpoints::CheckpointError;
+use crate::chunks::ChunkError;
 use crate::errors::CatalogError;
 
 /// Error of an operation on an archive. Each may be repeated.
@@ -50,7 +50,7 @@ pub enum ArchiveError {
     Store(#[from] StoreError),
     /// Chunks cannot be read or stored.
     #[error(transparent)]
-    Chunks(Arc<CheckpointError>),
+    Chunks(Arc<ChunkError>),
     /// Records cannot be read.
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -67,20 +67,20 @@ impl ArchiveError {
     /// Returns true if chunks do not exist. That is a loss only if the newest archive names them.
     pub(super) fn is_missing(&self) -> bool {
         match self {
-            Self::Chunks(error) => matches!(**error, CheckpointError::ChunkMissing(_)),
+            Self::Chunks(error) => matches!(**error, ChunkError::Missing(_)),
             other => matches!(other, Self::Invalid(_)),
         }
     }
 }
 
-impl From<CheckpointError> for ArchiveError {
-    fn from(error: CheckpointError) -> Self {
+impl From<ChunkError> for ArchiveError {
+    fn from(error: ChunkError) -> Self {
         Self::Chunks(Arc::new(error))
     }
 }
 
-impl From<CheckpointRefusal> for ArchiveError {
-    fn from(_: CheckpointRefusal) -> Self {
+impl From<RewriteRefusal> for ArchiveError {
+    fn from(_: RewriteRefusal) -> Self {
         Self::Overtaken
     }
 }

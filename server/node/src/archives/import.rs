@@ -34,18 +34,34 @@ impl Archives {
     pub async fn import(&self, log: &LogReplica, records: ImportedRecords) -> Result<Offset, ArchiveError> {
         let ImportedRecords { expected_end, start, gaps_end, .. } = records;
         let batches = self.compute(move || check(records)).await??;
-        let _only = log.lock_for_pass().ok_or(ArchiveError::Overtaken)?;
+        let _only = log.lock_for_rewrite().ok_or(ArchiveError::Overtaken)?;
         let _awake = log.activity().keep_awake();
         let mut writer = ArchiveWriter::begin(self, log).await?;
         if writer.before.end != expected_end {
             writer.abort().await;
             return Ok(log.range().end());
         }
+        if let Err(error) = self.append_to_archive(log, &mut writer, &batches, start, gaps_end).await {
+            writer.abort().await;
+            return Err(error);
+        }
+        Ok(log.range().end())
+    }
+
+    /// Commits an archive with the present extents and `batches`. It begins at `start`, and may have gaps before `gaps_end`.
+    async fn append_to_archive(
+        &self,
+        log: &LogReplica,
+        writer: &mut ArchiveWriter<'_>,
+        batches: &[Bytes],
+        start: u64,
+        gaps_end: u64,
+    ) -> Result<(), ArchiveError> {
         let old = self.load_index(log.key().group, &writer.before).await?;
         writer.extents.clone_from(&old.extents);
         let (time, clock) = log.times_of(None)?;
         writer
-            .add(&batches, Span { first_time: time.get(), time: time.get(), clock: clock.get(), ..Span::default() })
+            .add(batches, Span { first_time: time.get(), time: time.get(), clock: clock.get(), ..Span::default() })
             .await?;
         let mut archive = writer.finish(&old).await?;
         archive.end = archive.end.max(start);
@@ -53,9 +69,8 @@ impl Archives {
             archive.compaction.get_or_insert_default().gaps_end = gaps_end.min(archive.end);
         }
         writer
-            .commit(stored::CommitArchive { archive: Some(archive), compacts: false, imported_start: Some(start) })
-            .await?;
-        Ok(log.range().end())
+            .commit(stored::CommitRewrite { archive: Some(archive), compacts: false, imported_start: Some(start) })
+            .await
     }
 }
 

@@ -7,16 +7,17 @@
 //! Pages and lists end where their hashes say so. A change at either end of an archive changes few of them.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use bytes::Bytes;
 use prost::Message as _;
 use quipu_formats::stored::{self, Span};
-use quipu_protocol::Digest;
 use quipu_protocol::chunk_list::{ChunkList, ChunkRef, ChunkSize, Level};
+use quipu_protocol::{Digest, Offset};
 use quipu_state::log::Archive;
 
 use super::error::ArchiveError;
-use crate::checkpoints::CheckpointError;
+use crate::chunks::ChunkError;
 
 /// Size at which a page ends at the latest.
 const PAGE_BYTES: usize = 128 << 10;
@@ -26,7 +27,7 @@ const SPANS_PER_SIZE: usize = 4;
 
 /// Batches that are stored and read together.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Extent {
+pub(crate) struct Extent {
     pub(super) span: Span,
     /// Hashes of its chunks, or the one of its object. Not empty. All chunks but the last have the average size, rounded up.
     pub(super) hashes: Vec<Digest>,
@@ -35,7 +36,7 @@ pub(super) struct Extent {
 
 #[derive(Default)]
 pub(crate) struct Index {
-    pub(super) extents: Vec<Extent>,
+    pub(crate) extents: Vec<Extent>,
     /// Its root, lists and pages.
     pub(super) chunks: BTreeSet<Digest>,
 }
@@ -44,10 +45,10 @@ impl Index {
     /// Reads the index of `archive`. `chunk` returns the chunk with a hash.
     pub(crate) async fn load<F>(archive: &Archive, chunk: impl Fn(Digest) -> F) -> Result<Self, ArchiveError>
     where
-        F: Future<Output = Result<Bytes, CheckpointError>>,
+        F: Future<Output = Result<Bytes, ChunkError>>,
     {
         let mut index = Self::default();
-        let Some((_, root)) = archive.root() else { return Ok(index) };
+        let Some(root) = archive.root() else { return Ok(index) };
         let lists = ChunkList::decode(&chunk(root.hash).await?, Level::Root, root.bytes);
         let mut left = archive.pages as usize;
         index.chunks.insert(root.hash);
@@ -64,6 +65,18 @@ impl Index {
             }
         }
         Ok(index)
+    }
+
+    /// The extents that end after `offset`.
+    pub(super) fn extents_from(&self, offset: Offset) -> &[Extent] {
+        let first = self.extents.partition_point(|extent| extent.span.end <= offset.get());
+        &self.extents[first..]
+    }
+
+    /// The extents whose last offset is among `offsets`.
+    pub(super) fn extents_ending_in(&self, offsets: Range<Offset>) -> &[Extent] {
+        let later = self.extents_from(offsets.start);
+        &later[..later.partition_point(|extent| extent.span.end <= offsets.end.get())]
     }
 
     fn add_page(&mut self, page: Bytes) -> Result<(), ArchiveError> {

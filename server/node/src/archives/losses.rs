@@ -1,4 +1,4 @@
-//! Replaces lost objects by a pass, on an operator's request.
+//! Replaces lost objects by a rewrite, on an operator's request.
 //!
 //! If their records are given up, the new object has only markers. Readers of both protocols skip its offsets, like those
 //! of an aborted transaction. A reader that builds a state recognizes these markers, and fails.
@@ -14,9 +14,8 @@ use quipu_state::log::LogReplica;
 
 use super::Archives;
 use super::error::ArchiveError;
-use super::identity::Witnesses;
 use super::index::{self, Index};
-use super::objects::{StoredObject, find_missing, find_unreadable};
+use super::store::{StoredObject, Witnesses, find_missing, find_unreadable, objects_from};
 use super::writer::ArchiveWriter;
 
 /// Largest number of offsets of one marker.
@@ -28,16 +27,16 @@ impl Archives {
     /// # Errors
     /// If any of these records can be read, or a hold or a checkpoint needs them. The call may be repeated.
     pub async fn accept_loss(&self, log: &LogReplica, offsets: Range<u64>) -> Result<(), ArchiveError> {
-        let _only = log.lock_for_pass().ok_or(ArchiveError::Overtaken)?;
+        let _only = log.lock_for_rewrite().ok_or(ArchiveError::Overtaken)?;
         let _awake = log.activity().keep_awake();
         let mut writer = ArchiveWriter::begin_in_store(self, log).await?;
         let outcome = self.replace_with_markers(log, &mut writer, offsets).await;
-        // Does nothing after a commit. The next pass deletes the damaged objects.
+        // Does nothing after a commit. The next rewrite deletes the damaged objects.
         writer.abort().await;
         outcome
     }
 
-    /// Replaces the object `name` with a new one of this cluster that has `batches`. The caller has the lock for passes.
+    /// Replaces the object `name` with a new one of this cluster that has `batches`. The caller has the lock for rewrites.
     pub(crate) async fn replace_object(
         &self,
         log: &LogReplica,
@@ -70,10 +69,10 @@ impl Archives {
         let old = self.load_index(log.key().group, &writer.before).await?;
         let first = old.extents.partition_point(|extent| extent.span.end <= offsets.start);
         let count = old.extents[first..].partition_point(|extent| extent.span.start < offsets.end);
-        let replaced = Index { extents: old.extents[first..][..count].to_vec(), ..Index::default() };
-        let objects = replaced.objects_from(log.range().start());
+        let replaced = &old.extents[first..][..count];
+        let objects = objects_from(replaced, log.range().start());
         let covered = objects.first().zip(objects.last()).map(|(first, last)| first.kept_from..last.offsets.end);
-        let span = replaced.extents.iter().map(|extent| extent.span).reduce(index::joined);
+        let span = replaced.iter().map(|extent| extent.span).reduce(index::joined);
         let (Some(span), true) = (span, covered.as_ref() == Some(&offsets) && objects.len() == count) else {
             let Range { start, end } = offsets;
             return Err(ArchiveError::Refused(format!(
@@ -128,7 +127,7 @@ async fn replace_extents(
         writer.keep(extent).await?;
     }
     let archive = writer.finish(old).await?;
-    writer.commit(stored::CommitArchive { archive: Some(archive), compacts: false, imported_start: None }).await
+    writer.commit(stored::CommitRewrite { archive: Some(archive), compacts: false, imported_start: None }).await
 }
 
 /// Fails if a hold or a checkpoint is before `end`. Its state could never catch up.

@@ -1,4 +1,4 @@
-//! The rate that all passes and backups of a node share while it replicates appends.
+//! The rate that all rewrites and backups of a node share while it replicates appends.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ const CREDIT_PER_APPENDED_BYTE: u64 = 4;
 /// Longest pause. A client would take a longer one for a failure.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
-/// The bytes that one pass or backup may read without a pause, because its log has grown since it began.
+/// The bytes that one rewrite or backup may read without a pause, because its log has grown since it began.
 #[derive(Debug)]
 pub struct GrowthCredit {
     used: u64,

@@ -15,7 +15,7 @@ use super::Archives;
 use super::cache::Cache;
 use super::error::ArchiveError;
 use super::index::{Extent, Index};
-use super::objects::StoredObject;
+use super::store::{StoredObject, objects_from};
 
 /// Longest wait of a reader, whose other logs may wait too. The load continues for its next attempt.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -104,11 +104,11 @@ impl Archives {
             return Ok(Vec::new());
         }
         let index = self.cached_index(log.key().group, &archive).await?;
-        Ok(index.objects_from(log.range().start()))
+        Ok(objects_from(&index.extents, log.range().start()))
     }
 
     async fn cached_index(self: &Arc<Self>, log: LogId, archive: &Archive) -> Result<Arc<Index>, ArchiveError> {
-        let Some((_, root)) = archive.root() else { return Ok(Arc::default()) };
+        let Some(root) = archive.root() else { return Ok(Arc::default()) };
         let archives = Arc::clone(self);
         let archive = archive.clone();
         let load = async move {
@@ -145,20 +145,20 @@ impl Archives {
         }
         let mut chunks = Vec::new();
         for hash in &extent.hashes {
-            chunks.push(self.checkpoints.chunk(log, *hash).await?);
+            chunks.push(self.chunk_replication.chunk(log, *hash).await?);
         }
         Ok(if chunks.len() == 1 { chunks.remove(0) } else { chunks.concat().into() })
     }
 
     pub(super) async fn load_index(&self, log: LogId, archive: &Archive) -> Result<Index, ArchiveError> {
-        Index::load(archive, |hash| self.checkpoints.chunk(log, hash)).await
+        Index::load(archive, |hash| self.chunk_replication.chunk(log, hash)).await
     }
 
-    /// Returns true if a majority confirms that no pass has replaced `archive`.
+    /// Returns true if a majority confirms that no rewrite has replaced `archive`.
     async fn is_newest(&self, key: ReplicaKey, archive: &Archive) -> bool {
         let Some(log) = self.table.state(key).and_then(|state| state.log().cloned()) else { return false };
-        let pass = archive.pass;
-        let confirmed = async move { log.group().barrier().await.is_ok() && log.archive().pass == pass };
+        let rewrite = archive.rewrite();
+        let confirmed = async move { log.group().barrier().await.is_ok() && log.archive().rewrite() == rewrite };
         self.context.environment().tasks.start("archive-load", confirmed).await == Some(true)
     }
 }

@@ -1,4 +1,4 @@
-//! The report of a node on its passes and on the object store.
+//! The report of a node on its rewrites and on the object store.
 
 use quipu_objects::Store;
 use quipu_protocol::v1;
@@ -20,7 +20,7 @@ impl Archives {
             store_problem: self.store_problem().unwrap_or_default(),
             ..Default::default()
         };
-        self.add_passes(&mut status);
+        self.add_rewrites(&mut status);
         self.add_losses(&mut status);
         status
     }
@@ -36,11 +36,11 @@ impl Archives {
             .then(|| "it has no archive.store, and logs may have records in a store".to_owned())
     }
 
-    fn add_passes(&self, status: &mut v1::ArchiveStatus) {
+    fn add_rewrites(&self, status: &mut v1::ArchiveStatus) {
         for (id, (_, work)) in self.due() {
             match work {
-                Work::Compact { bytes, .. } => status.compaction_lag_bytes += bytes,
-                Work::Upload { bytes, .. } => status.upload_lag_bytes += bytes,
+                Work::CompactKeys { bytes, .. } => status.compaction_lag_bytes += bytes,
+                Work::MoveToStore { bytes, .. } => status.upload_lag_bytes += bytes,
                 Work::Tidy => {}
             }
             let reason = self.failures.lock().get(&id).map(|failure| failure.reason.clone());

@@ -3,51 +3,51 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quipu_formats::stored::checkpoint_command::Action;
 use quipu_formats::stored::{self, Span};
 use quipu_objects::StoreError;
 use quipu_protocol::batch::BatchHeader;
 use quipu_protocol::chunk_list::MAX_CHUNK_BYTES;
 use quipu_protocol::environment::BoxFuture;
-use quipu_protocol::{CheckpointId, Digest, LogConfig, point};
+use quipu_protocol::{Digest, LogConfig, point};
+use quipu_raft::types::RewriteId;
 use quipu_state::catalog::StoreId;
 use quipu_state::log::{Archive, LogReplica};
 
 use super::error::ArchiveError;
-use super::identity::Witnesses;
 use super::index::{self, Extent, Index};
+use super::store::Witnesses;
 use super::{Archives, CHECK_INTERVAL};
-use crate::checkpoints::{CheckpointError, Room};
+use crate::chunks::{ChunkError, Room};
 
-/// Maximum number of objects of a pass that the store has not confirmed yet.
+/// Maximum number of objects of a rewrite that the store has not confirmed yet.
 const MAX_UNCONFIRMED: usize = 4;
 
-/// Number of times that a chunk waits for slow replicas, before the pass is given up.
+/// Number of times that a chunk waits for slow replicas, before the rewrite is given up.
 const MAX_WAITS: u32 = 20;
 
 /// Retention deletes whole extents. One covers at most this fraction of the retention time.
 const EXTENTS_PER_RETENTION: u64 = 8;
 
-/// Size of the chunks of a pass that yields to appends. Their fsyncs wait for the disk behind that of a chunk.
+/// Size of the chunks of a rewrite that yields to appends. Their fsyncs wait for the disk behind that of a chunk.
 const PACED_CHUNK_BYTES: usize = 128 << 10;
 
 type Upload = BoxFuture<'static, Option<Result<Digest, StoreError>>>;
 
-/// A pass that has begun. Until it ends, no other one changes the archive.
+/// A rewrite that has begun. Until it ends, no other one changes the archive.
 pub(super) struct ArchiveWriter<'a> {
     owner: &'a Archives,
     log: &'a LogReplica,
     pub(super) config: LogConfig,
-    pub(super) id: CheckpointId,
+    pub(super) id: RewriteId,
     pub(super) before: Archive,
     pub(super) extents: Vec<Extent>,
-    /// True while the pass yields to appends.
+    /// True while the rewrite yields to appends.
     pub(super) is_paced: bool,
     /// True if new extents become objects.
     uses_store: bool,
     /// Set before the first object is written.
     store: Option<StoreId>,
-    /// Names of the objects of this pass.
+    /// Names of the objects of this rewrite.
     objects: Vec<String>,
     /// The batches of the next extent.
     open: Option<(Span, Vec<u8>)>,
@@ -61,7 +61,7 @@ impl<'a> ArchiveWriter<'a> {
         Self::begin_with(owner, log, config, config.is_tiered()).await
     }
 
-    /// Begins a pass that writes objects, even if the log has no local retention any more.
+    /// Begins a rewrite that writes objects, even if the log has no local retention any more.
     pub(super) async fn begin_in_store(owner: &'a Archives, log: &'a LogReplica) -> Result<Self, ArchiveError> {
         Self::begin_with(owner, log, log.settings(), true).await
     }
@@ -75,8 +75,8 @@ impl<'a> ArchiveWriter<'a> {
         if uses_store {
             owner.store()?;
         }
-        let id = log.run_checkpoint(Action::BeginPass(uses_store)).await??;
-        point!("pass-begun");
+        let id = log.begin_rewrite(stored::BeginRewrite { may_write_objects: uses_store }).await?;
+        point!("rewrite-begun");
         Ok(Self {
             owner,
             log,
@@ -146,7 +146,7 @@ impl<'a> ArchiveWriter<'a> {
             self.store_chunks(some, Room::Reserve).await?;
         }
         Ok(stored::Archive {
-            pass: self.id.get(),
+            rewrite: self.id.get(),
             end: archive.end.max(self.before.end),
             compaction: self.before.compaction,
             tombstones: self.before.tombstones.clone(),
@@ -154,23 +154,23 @@ impl<'a> ArchiveWriter<'a> {
         })
     }
 
-    pub(super) async fn commit(&mut self, commit: stored::CommitArchive) -> Result<(), ArchiveError> {
+    pub(super) async fn commit(&mut self, commit: stored::CommitRewrite) -> Result<(), ArchiveError> {
         let _same_voters = self.log.voters_lock().read_owned().await;
         self.check_is_wanted()?;
         point!("archive-written");
-        self.log.run_upload(Action::CommitArchive(commit)).await??;
+        self.log.commit_rewrite(commit).await??;
         point!("archive-committed");
         Ok(())
     }
 
-    /// Ends a pass that has failed, so that the replicas remove its chunks. Otherwise the next pass does.
+    /// Ends a rewrite that has failed, so that the replicas remove its chunks. Otherwise the next rewrite does.
     pub(super) async fn abort(self) {
         drop(self.unconfirmed);
-        let _ = self.log.run_upload(Action::Abort(self.id.get())).await;
+        let _ = self.log.abort_rewrite(self.id).await;
     }
 
     pub(super) fn check_is_wanted(&self) -> Result<(), ArchiveError> {
-        let is_wanted = self.log.settings() == self.config && self.log.local_checkpoints().pass() == Some(self.id);
+        let is_wanted = self.log.settings() == self.config && self.log.running_rewrite() == Some(self.id);
         is_wanted.then_some(()).ok_or(ArchiveError::Overtaken)
     }
 
@@ -226,8 +226,8 @@ impl<'a> ArchiveWriter<'a> {
         let mut waits = 0;
         loop {
             self.check_is_wanted()?;
-            match self.owner.checkpoints.store_chunks(self.log, self.id, chunks.clone(), room).await {
-                Err(CheckpointError::Unavailable(_)) if waits < MAX_WAITS => waits += 1,
+            match self.owner.chunk_replication.store_on_majority(self.log, self.id.into(), chunks.clone(), room).await {
+                Err(ChunkError::Unavailable(_)) if waits < MAX_WAITS => waits += 1,
                 stored => return Ok(stored.map(drop)?),
             }
             self.owner.context.clock().sleep(CHECK_INTERVAL).await;

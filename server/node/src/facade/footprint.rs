@@ -45,8 +45,8 @@ impl RaftNode {
         gauges.extend(self.coordinator_gauges());
         gauges.extend(self.journal_gauges(groups as u64));
         gauges.extend(self.parts.context.peers().footprint());
-        gauges.push(self.parts.checkpoints.chunks().calls());
-        gauges.push(self.parts.checkpoints.chunks().served_calls());
+        gauges.push(self.parts.chunk_replication.chunks().calls());
+        gauges.push(self.parts.chunk_replication.chunks().served_calls());
         gauges.extend(self.parts.replicas.gauges());
         gauges.push(self.parts.transactions.gauge());
         gauges

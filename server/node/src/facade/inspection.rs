@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quipu_protocol::{Checkpoint, Index, LogId, NodeId, ReplicaId};
+use quipu_protocol::{Checkpoint, CheckpointId, Index, LogId, NodeId, ReplicaId};
 use quipu_raft::clocks::Skew;
 use quipu_raft::group::{Group, GroupStatus};
 use quipu_raft::machine::Machine;
@@ -67,9 +67,9 @@ impl RaftNode {
     pub fn applied_archive(&self, log: LogId) -> Option<(Index, Checkpoint, u64)> {
         let replica = self.parts.table.lock().get(log)?.state.log()?.clone();
         let archive = replica.archive();
-        let (id, root) = archive.root()?;
+        let root = archive.root()?;
         let archive = Checkpoint {
-            id,
+            id: CheckpointId::new(archive.rewrite().get()),
             offset: archive.end(),
             bytes: root.bytes,
             root: root.hash,

@@ -65,7 +65,8 @@ impl Components {
         self.context.spawn("failover", Arc::clone(&self.leadership).watch_peers());
         self.context.spawn("repair", Arc::clone(&self.topology.repair).run());
         self.context.spawn("planner", Arc::clone(&self.topology.placement).run());
-        self.checkpoints.spawn_tasks();
+        self.chunk_replication.spawn_tasks();
+        self.context.spawn("upload-expiry", self.checkpoints().expire_uploads());
         self.context.spawn("archives", Arc::clone(self.replicas.archives()).run());
         if self.replicas.archives().has_store() {
             self.context.spawn("tier-watch", self.tiers().watch());
@@ -91,8 +92,8 @@ impl Components {
             let absences = join3(readiness.watch_contact(), readiness.watch_progress(), readiness.watch_returning());
             join3(absences, parts.topology.members.find_lost_groups(), removal).await;
         });
-        let Self { context, catalog, table, checkpoints, leadership, replicas, .. } = &**self;
-        Reconciler::new(context, replicas.reconcile_queue(), catalog, table, checkpoints, leadership, replicas)
+        let Self { context, catalog, table, chunk_replication, leadership, replicas, .. } = &**self;
+        Reconciler::new(context, replicas.reconcile_queue(), catalog, table, chunk_replication, leadership, replicas)
             .run()
             .await;
         Ok(())

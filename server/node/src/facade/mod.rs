@@ -35,7 +35,8 @@ use tokio::sync::watch;
 
 use crate::archives::Archives;
 use crate::catalog_client::{self, CatalogClient};
-use crate::checkpoints::{Checkpoints, Chunks};
+use crate::checkpoints::Checkpoints;
+use crate::chunks::{ChunkCounters, ChunkReplication, Chunks};
 use crate::comparisons::Comparisons;
 use crate::config::NodeConfig;
 use crate::context::NodeContext;
@@ -82,7 +83,7 @@ struct Components {
     context: Arc<NodeContext>,
     catalog: Arc<CatalogClient>,
     table: Arc<ReplicaTable>,
-    checkpoints: Arc<Checkpoints>,
+    chunk_replication: Arc<ChunkReplication>,
     leadership: Arc<Leadership>,
     replicas: Arc<Replicas>,
     readiness: Arc<Readiness>,
@@ -105,8 +106,10 @@ impl Components {
         let catalog = Arc::new(CatalogClient::new(context.clone()));
         let table = Arc::new(ReplicaTable::new());
         let chunks = Arc::new(Chunks::new(&context));
-        let checkpoints = Arc::new(Checkpoints::new(context.clone(), catalog.clone(), table.clone(), chunks.clone()));
-        let archives = Arc::new(Archives::new(context.clone(), catalog.clone(), table.clone(), checkpoints.clone()));
+        let chunk_replication =
+            Arc::new(ChunkReplication::new(context.clone(), catalog.clone(), table.clone(), chunks.clone()));
+        let archives =
+            Arc::new(Archives::new(context.clone(), catalog.clone(), table.clone(), chunk_replication.clone()));
         let comparisons = Arc::new(Comparisons::new(context.clone(), catalog.clone(), table.clone()));
         let leadership =
             Arc::new(Leadership::new(context.clone(), catalog.clone(), table.clone(), reconcile_queue.clone()));
@@ -158,7 +161,7 @@ impl Components {
             context,
             catalog,
             table,
-            checkpoints,
+            chunk_replication,
             leadership,
             replicas,
             readiness,
@@ -167,6 +170,11 @@ impl Components {
             transactions,
             topology: Topology { members, placement, repair },
         }
+    }
+
+    /// Checkpoints have no state outside of their logs.
+    fn checkpoints(&self) -> Checkpoints {
+        Checkpoints::new(self.context.clone(), self.table.clone(), self.chunk_replication.clone())
     }
 
     /// It has no state of its own: its findings are with the archives.
@@ -203,8 +211,13 @@ impl RaftNode {
     }
 
     /// Uploads and reads of checkpoints.
-    pub fn checkpoints(&self) -> &Checkpoints {
-        &self.parts.checkpoints
+    pub fn checkpoints(&self) -> Checkpoints {
+        self.parts.checkpoints()
+    }
+
+    /// Counts of the chunks of checkpoints and archives.
+    pub fn chunk_counters(&self) -> ChunkCounters {
+        self.parts.chunk_replication.counters()
     }
 
     /// Key compaction, and records in the object store.

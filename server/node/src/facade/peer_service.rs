@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::Components;
 use crate::bootstrap;
-use crate::checkpoints::CheckpointError;
+use crate::chunks::ChunkError;
 
 /// The service that a node's peers call.
 #[derive(Clone)]
@@ -181,7 +181,7 @@ impl PeersRpc for PeersService {
         let request = of_its_sender(request, |message| &message.from)?;
         let fetched = async {
             self.admit(request.from.as_ref(), request.to)?;
-            Ok(self.parts.checkpoints.chunk_for_peer(LogId::new(request.group), &request.hash).await?)
+            Ok(self.parts.chunk_replication.chunk_for_peer(LogId::new(request.group), &request.hash).await?)
         };
         Ok(Response::new(match fetched.await {
             Ok(data) => FetchChunkReply { data: data.unwrap_or_default(), refusal: None },
@@ -199,10 +199,8 @@ impl PeersRpc for PeersService {
             let key = ReplicaKey { group: LogId::new(group), replica: ReplicaId::new(replica) };
             let leader = from.as_ref().map(|from| NodeId::new(from.node));
             let chunks = chunks.ok_or_else(|| refusal(refused::Reason::Malformed, "the call names no chunks"))?;
-            match self.parts.checkpoints.secure_chunks(key, &chunks, leader).await {
-                Err(CheckpointError::NoSpace(low)) => {
-                    Ok((false, Some(quipu_raft::peers::convert::send_low_space(low))))
-                }
+            match self.parts.chunk_replication.secure_chunks(key, &chunks, leader).await {
+                Err(ChunkError::NoSpace(low)) => Ok((false, Some(quipu_raft::peers::convert::send_low_space(low)))),
                 secured => Ok((secured?, None)),
             }
         };

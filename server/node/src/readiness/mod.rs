@@ -31,7 +31,7 @@ use quipu_state::catalog::Catalog;
 use quipu_state::log::LogView;
 
 use crate::catalog_client::CatalogClient;
-use crate::checkpoints::Chunks;
+use crate::chunks::Chunks;
 use crate::context::NodeContext;
 use crate::errors::LogLookupError;
 use crate::table::{ReplicaTable, RunState};

@@ -19,7 +19,7 @@ use quipu_state::catalog;
 
 use super::{PASS_INTERVAL, Scope};
 use crate::catalog_client::CatalogClient;
-use crate::checkpoints::Checkpoints;
+use crate::chunks::ChunkReplication;
 use crate::context::NodeContext;
 use crate::leadership::Leadership;
 use crate::membership_plan::{Step, depends_on_plan, is_settled, next_step, wanted_in_catalog, wanted_in_log};
@@ -34,7 +34,7 @@ pub(super) struct Memberships {
     context: Arc<NodeContext>,
     reconcile_queue: Arc<ReconcileQueue>,
     catalog: Arc<CatalogClient>,
-    checkpoints: Arc<Checkpoints>,
+    chunk_replication: Arc<ChunkReplication>,
     leadership: Arc<Leadership>,
     /// Groups whose membership may not be what it should be.
     #[new(default)]
@@ -167,7 +167,7 @@ impl Memberships {
                         return Ok(false);
                     }
                 }
-                let Ok(_lock) = self.checkpoints.admit_voters(group, change).await else { return Ok(false) };
+                let Ok(_lock) = self.chunk_replication.admit_voters(group, change).await else { return Ok(false) };
                 tracing::info!(group = group.get(), step = ?change, "changing a membership");
                 quipu_protocol::point!("membership-step");
                 local.endpoint.change_membership(change.clone(), term).await.map(|()| true)

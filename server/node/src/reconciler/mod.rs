@@ -41,7 +41,7 @@ use quipu_state::catalog::{self, Catalog, CatalogNode};
 use removal::Removals;
 
 use crate::catalog_client::CatalogClient;
-use crate::checkpoints::Checkpoints;
+use crate::chunks::ChunkReplication;
 use crate::context::NodeContext;
 use crate::errors::Fatal;
 use crate::leadership::Leadership;
@@ -87,7 +87,7 @@ impl Reconciler {
         reconcile_queue: &Arc<ReconcileQueue>,
         catalog: &Arc<CatalogClient>,
         table: &Arc<ReplicaTable>,
-        checkpoints: &Arc<Checkpoints>,
+        chunk_replication: &Arc<ChunkReplication>,
         leadership: &Arc<Leadership>,
         replicas: &Arc<Replicas>,
     ) -> Self {
@@ -97,12 +97,12 @@ impl Reconciler {
             catalog: Arc::clone(catalog),
             table: Arc::clone(table),
             assignments: Assignments::new(context.clone(), reconcile_queue.clone(), table.clone(), replicas.clone()),
-            removals: Removals::new(context.clone(), table.clone(), checkpoints.clone()),
+            removals: Removals::new(context.clone(), table.clone(), chunk_replication.clone()),
             memberships: Arc::new(Memberships::new(
                 context.clone(),
                 reconcile_queue.clone(),
                 catalog.clone(),
-                checkpoints.clone(),
+                chunk_replication.clone(),
                 leadership.clone(),
             )),
             nodes: BTreeMap::new(),

@@ -56,7 +56,7 @@ use quipu_storage::journal::{EntryId, ReplicaKey, Vote};
 use quipu_storage::{Disk, Kv, KvError, identity};
 
 use crate::bootstrap;
-use crate::checkpoints::Chunks;
+use crate::chunks::Chunks;
 use crate::config::NodeConfig;
 use crate::context::NodeContext;
 use crate::errors::NodeStartError;

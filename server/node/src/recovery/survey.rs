@@ -15,8 +15,8 @@ use quipu_state::log::LogMachine;
 use quipu_storage::journal::{ReplicaKey, ReplicaState};
 
 use super::Recovery;
-use crate::archives::{Index, check_identity, find_missing, ranges_of};
-use crate::checkpoints::CheckpointError;
+use crate::archives::{Index, check_identity, find_missing, objects_from, ranges_of};
+use crate::chunks::ChunkError;
 use crate::repair::has_corrupt_entries;
 
 /// The part of a log that a data directory has.
@@ -118,7 +118,7 @@ impl Recovery {
             Completeness::LacksRecords { before: state.local_range().start() }
         } else if !Membership::of(&membership).is_voter(replica) {
             Completeness::Resyncing
-        } else if !self.chunks.has_all_of(id, state.checkpoints()).await? {
+        } else if !self.chunks.has_all_of(id, &state.chunk_owners()).await? {
             Completeness::LacksChunks
         } else {
             self.examine_tier(id, &state, store).await
@@ -129,13 +129,13 @@ impl Recovery {
 
     /// Looks for the objects of a log whose replica is complete otherwise.
     async fn examine_tier(&self, log: LogId, state: &LogMachine, store: Option<StoreId>) -> Completeness {
-        let archive = state.checkpoints().archive();
+        let archive = state.archive();
         if archive.stored_bytes == 0 {
             return Completeness::Complete;
         }
         let chunk = |hash| async move {
             let chunk = self.chunks.on_disk(move |chunks| chunks.read(log, hash)).await?;
-            chunk.ok_or(CheckpointError::ChunkMissing(hash))
+            chunk.ok_or(ChunkError::Missing(hash))
         };
         let Ok(index) = Index::load(archive, chunk).await else { return Completeness::LacksChunks };
         let (Some(store), Some(id)) = (&self.context.config().archive.store, store) else {
@@ -143,7 +143,7 @@ impl Recovery {
         };
         let found = async {
             check_identity(store, id).await?;
-            find_missing(store, id, index.objects_from(state.range().start())).await
+            find_missing(store, id, objects_from(&index.extents, state.range().start())).await
         };
         let ranges = match found.await {
             Ok(lost) => ranges_of(&lost),

@@ -52,7 +52,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::archives::Archives;
 use crate::catalog_client::CatalogClient;
-use crate::checkpoints::Chunks;
+use crate::chunks::Chunks;
 use crate::comparisons::Comparisons;
 use crate::context::NodeContext;
 use crate::leadership::Leadership;

@@ -36,7 +36,7 @@ use quipu_state::log::{HoldUsage, LogView};
 use quipu_storage::journal::{EntryId, ReplicaKey};
 
 use crate::catalog_client::CatalogClient;
-use crate::checkpoints::Chunks;
+use crate::chunks::Chunks;
 use crate::context::NodeContext;
 use crate::readiness::{Absences, Readiness};
 use crate::replicas::Replicas;

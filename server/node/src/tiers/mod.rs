@@ -111,7 +111,7 @@ impl Tiers {
     /// If this replica does not lead, or if this node or a majority cannot use the store. The call may be repeated.
     pub async fn refill(&self, log: &LogReplica, start: u64, batches: Bytes) -> Result<bool, ArchiveError> {
         // Otherwise the loss could be accepted at the same time.
-        let _only = log.lock_for_pass().ok_or(ArchiveError::Overtaken)?;
+        let _only = log.lock_for_rewrite().ok_or(ArchiveError::Overtaken)?;
         let _awake = log.activity().keep_awake();
         log.group().barrier().await.map_err(|_| ArchiveError::Overtaken)?;
 
@@ -210,7 +210,7 @@ impl Tiers {
         Ok((objects, next))
     }
 
-    /// Keeps those of the objects that were just `found` which no pass has replaced. Fails if other nodes have one.
+    /// Keeps those of the objects that were just `found` which no rewrite has replaced. Fails if other nodes have one.
     async fn really_lost(
         &self,
         log: &mut LogReader,
@@ -224,7 +224,7 @@ impl Tiers {
         found.retain(|lost| names.contains(&lost.object.name));
         match confirmed {
             Ok(()) => {}
-            // A follower may have all records, and still miss the newest trim or pass.
+            // A follower may have all records, and still miss the newest trim or rewrite.
             Err(BarrierError::NotLeader { leader: Some((_, leader)) }) => {
                 let names: Vec<String> = found.iter().map(|lost| lost.object.name.clone()).collect();
                 let named = self.archives().confirm_named(leader, log.view().key().group, &names).await;

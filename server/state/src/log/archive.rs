@@ -7,15 +7,22 @@
 //!                             gaps end
 //! ```
 //!
-//! Only the leader computes an archive, in a *pass*. One command commits it, so that all replicas stay equal.
+//! An archive never changes. The leader writes the next one in a *rewrite*, for key compaction or for tiering. One command
+//! commits it, so that all replicas stay equal.
+//!
+//! ```text
+//!   begin ─▶ running ─┬▶ committed: its archive replaces the present one ─▶ swept
+//!                     └▶ aborted, or ended by the next begin
+//! ```
 
 use std::sync::{Arc, LazyLock};
 
 use quipu_formats::stored::{self, Span};
+use quipu_protocol::Offset;
 use quipu_protocol::chunk_list::ChunkRef;
 use quipu_protocol::v1::{ArchiveSummary, KeyCompaction};
-use quipu_protocol::{CheckpointId, Offset};
 use quipu_raft::machine::MachineError;
+use quipu_raft::types::{RewriteId, RewriteRefusal};
 
 use super::offsets::{MAX_APPENDED_BYTES, MAX_OFFSET};
 
@@ -47,9 +54,15 @@ impl Archive {
             .ok_or_else(|| MachineError::new("a log's archive", "its numbers contradict each other"))
     }
 
-    /// The pass that has written it, and the root of its chunks; `None` if it has no records.
-    pub fn root(&self) -> Option<(CheckpointId, ChunkRef)> {
-        Some((CheckpointId::new(self.pass), ChunkRef { hash: self.root[..].try_into().ok()?, bytes: self.root_bytes }))
+    /// Id of the rewrite that has written it; 0 before the first one.
+    pub fn rewrite(&self) -> RewriteId {
+        RewriteId::new(self.rewrite)
+    }
+
+    /// The root of its chunks; `None` if it has no records.
+    pub fn root(&self) -> Option<ChunkRef> {
+        let hash = self.root[..].try_into().ok()?;
+        Some(ChunkRef { hash, bytes: self.root_bytes })
     }
 
     /// Offset at which the archive ends, and the entries of the journal take over.
@@ -79,6 +92,104 @@ impl Archive {
             local_bytes: self.bytes_from(Offset::ZERO).saturating_sub(self.stored_bytes),
             stored_bytes: self.stored_bytes,
             compaction: self.compaction,
+        })
+    }
+}
+
+/// The archive of a log, and the rewrites that replace it.
+///
+/// Invariant: `current.rewrite <= last_rewrite`, and `unswept_since <= last_rewrite`.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct ArchiveState {
+    current: Archive,
+    /// The last rewrite that has begun. Only this one can be committed.
+    last_rewrite: RewriteId,
+    is_rewriting: bool,
+    /// First rewrite that may have left unused objects in the store.
+    unswept_since: Option<RewriteId>,
+}
+
+impl ArchiveState {
+    /// The archive, which is empty before the first rewrite.
+    pub(super) fn current(&self) -> &Archive {
+        &self.current
+    }
+
+    pub(super) fn running_rewrite(&self) -> Option<RewriteId> {
+        self.is_rewriting.then_some(self.last_rewrite)
+    }
+
+    pub(super) fn unswept_since(&self) -> Option<RewriteId> {
+        self.unswept_since
+    }
+
+    /// Begins the rewrite `id`, and so ends the one that is running.
+    pub(super) fn begin_rewrite(&mut self, id: RewriteId, begin: stored::BeginRewrite) {
+        assert!(id > self.last_rewrite, "rewrite {id} does not follow rewrite {}", self.last_rewrite);
+        self.last_rewrite = id;
+        self.is_rewriting = true;
+        let may_leave_objects = begin.may_write_objects || self.current.stored_bytes > 0;
+        if may_leave_objects && self.unswept_since.is_none() {
+            self.unswept_since = Some(id);
+        }
+    }
+
+    /// Replaces the archive, if the rewrite of the `new` one is still running. In that case no other archive was
+    /// committed since the rewrite has read the present one.
+    pub(super) fn commit_rewrite(&mut self, new: Archive) -> Result<(), RewriteRefusal> {
+        if self.running_rewrite() != Some(new.rewrite()) {
+            return Err(RewriteRefusal::Ended);
+        }
+        self.is_rewriting = false;
+        self.current = new;
+        Ok(())
+    }
+
+    pub(super) fn abort_rewrite(&mut self, id: RewriteId) {
+        if id == self.last_rewrite {
+            self.is_rewriting = false;
+        }
+    }
+
+    /// Records that the store has no unused objects of the rewrites up to `id`.
+    pub(super) fn mark_swept(&mut self, id: RewriteId) {
+        // A later rewrite may have written objects, and the sweep after it has to look for them.
+        if id == self.last_rewrite {
+            self.unswept_since = None;
+        }
+    }
+
+    /// Encodes it for a snapshot; `None` before the first rewrite.
+    pub(super) fn snapshot(&self) -> Option<stored::ArchiveState> {
+        if self.last_rewrite.get() == 0 {
+            return None;
+        }
+        Some(stored::ArchiveState {
+            archive: Some(stored::Archive::clone(&self.current)),
+            last_rewrite: self.last_rewrite.get(),
+            is_rewriting: self.is_rewriting,
+            unswept_since: self.unswept_since.map_or(0, RewriteId::get),
+        })
+    }
+
+    /// Takes it out of a snapshot that contains the log's end and its last pin.
+    pub(super) fn from_snapshot(state: &mut stored::LogState) -> Result<Self, MachineError> {
+        let Some(stored::ArchiveState { archive, last_rewrite, is_rewriting, unswept_since }) = state.archive.take()
+        else {
+            return Ok(Self::default());
+        };
+        let current = Archive::checked(archive.unwrap_or_default())?;
+        let has_valid_ids =
+            (1..=state.last_pin).contains(&last_rewrite) && current.rewrite.max(unswept_since) <= last_rewrite;
+        if !has_valid_ids || current.end > state.end {
+            let reason = format!("there cannot be the archive {} up to offset {}", current.rewrite, current.end);
+            return Err(MachineError::new("the archive of a log's snapshot", reason));
+        }
+        Ok(Self {
+            current,
+            last_rewrite: RewriteId::new(last_rewrite),
+            is_rewriting,
+            unswept_since: (unswept_since > 0).then_some(RewriteId::new(unswept_since)),
         })
     }
 }

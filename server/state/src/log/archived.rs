@@ -33,7 +33,7 @@ pub trait ExtentSource: Send + Sync {
 pub struct ArchiveAccess {
     /// The part of the node that loads extents. Without it, reads from the archive fail as unavailable.
     pub source: Option<Weak<dyn ExtentSource>>,
-    /// Size of new records that is worth a pass.
+    /// Size of new records that is worth a rewrite.
     pub step_bytes: u64,
 }
 

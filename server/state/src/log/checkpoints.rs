@@ -1,4 +1,4 @@
-//! Checkpoints, the archive and their uploads in a log's state. Their chunks are [files](quipu_storage::chunks).
+//! Checkpoints and their uploads in a log's state. Their chunks are [files](quipu_storage::chunks).
 //!
 //! ```text
 //!   begin ─▶ upload ─┬▶ commit ─▶ checkpoint ─┬▶ deleted
@@ -14,12 +14,11 @@ use std::collections::BTreeSet;
 
 use quipu_formats::stored;
 use quipu_formats::stored::checkpoint_command::Action;
-use quipu_protocol::chunk_list::ChunkRef;
 use quipu_protocol::{Checkpoint, CheckpointId, Digest, MAX_KEPT_CHECKPOINTS, Offset, OffsetRange, Timestamp, point};
 use quipu_raft::machine::{GroupTime, MachineError};
 use quipu_raft::types::{CheckpointAnswer, CheckpointRefusal, Hold};
 
-use super::archive::Archive;
+use super::chunk_owners::PinSequence;
 
 /// Maximum number of running uploads of a log. A further one ends the one that expires first.
 const MAX_UPLOADS: usize = 8;
@@ -28,22 +27,14 @@ pub(crate) const UPLOAD_MS: i64 = 10 * 60 * 1_000;
 /// Log time without a renewal after which an exclusive upload may end another one, in ms. An upload
 /// in use is renewed after a tenth of [`UPLOAD_MS`].
 const ABANDONED_MS: i64 = UPLOAD_MS / 5;
-/// Upper bound of an id. Larger values are corrupt.
-const MAX_ID: u64 = 1 << 62;
 
 /// The checkpoints and uploads of one log.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LogCheckpoints {
-    last_id: CheckpointId,
     /// Sorted by offset, and then by id.
     kept: Vec<Checkpoint>,
     /// Sorted by id.
     uploads: Vec<Upload>,
-    archive: Archive,
-    /// The upload that may replace the archive. It holds no records, and ends when another one begins.
-    pass: Option<CheckpointId>,
-    /// First pass that may have left unused objects in the store.
-    unswept_since: Option<CheckpointId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,11 +46,6 @@ struct Upload {
 }
 
 impl LogCheckpoints {
-    /// Id of the last upload; 0 if the log never had one.
-    pub fn last_id(&self) -> CheckpointId {
-        self.last_id
-    }
-
     /// The checkpoints, from the lowest offset to the highest.
     pub fn kept(&self) -> &[Checkpoint] {
         &self.kept
@@ -70,43 +56,14 @@ impl LogCheckpoints {
         self.kept.iter().copied().find(|checkpoint| checkpoint.id == id)
     }
 
-    /// The log's archive, which is empty before the first pass.
-    pub fn archive(&self) -> &Archive {
-        &self.archive
-    }
-
-    /// Id of the running pass, which is the upload that may replace the archive.
-    pub fn pass(&self) -> Option<CheckpointId> {
-        self.pass
-    }
-
-    /// Id of the first pass that may have left unused objects in the store; `None` if no sweep is needed.
-    pub fn unswept_since(&self) -> Option<CheckpointId> {
-        self.unswept_since
-    }
-
-    /// Ids and roots of the checkpoints and the archive.
-    pub fn roots(&self) -> Vec<(CheckpointId, ChunkRef)> {
-        self.kept
-            .iter()
-            .map(|checkpoint| (checkpoint.id, ChunkRef { hash: checkpoint.root, bytes: checkpoint.bytes }))
-            .chain(self.archive.root())
-            .collect()
-    }
-
-    /// Ids of the running uploads, including a pass.
+    /// Ids of the running uploads.
     pub fn running(&self) -> Vec<CheckpointId> {
-        self.uploads.iter().map(|upload| upload.id).chain(self.pass).collect()
+        self.uploads.iter().map(|upload| upload.id).collect()
     }
 
     /// Log time at which the upload `id` ends, if it is running.
     pub(crate) fn expiry(&self, id: CheckpointId) -> Option<Timestamp> {
         self.uploads.iter().find(|upload| upload.id == id).map(|upload| upload.until)
-    }
-
-    /// True if the upload `id` has begun and is not running any more.
-    pub fn has_ended(&self, id: CheckpointId) -> bool {
-        id <= self.last_id && self.expiry(id).is_none() && self.pass != Some(id)
     }
 
     pub(super) fn holds(&self) -> impl Iterator<Item = Hold> {
@@ -130,11 +87,6 @@ impl LogCheckpoints {
         self.uploads.clear();
     }
 
-    /// Gives later uploads ids above `number`.
-    pub(super) fn number_after(&mut self, number: u64) {
-        self.last_id = self.last_id.max(CheckpointId::new(number));
-    }
-
     /// Removes everything before the log's new `start`.
     pub(super) fn trim(&mut self, start: Offset) {
         self.kept.retain(|checkpoint| checkpoint.offset >= start);
@@ -156,7 +108,7 @@ impl LogCheckpoints {
         true
     }
 
-    /// Executes a command while the log has `range`.
+    /// Executes a command. A new upload has to begin in `range`, or at its end.
     ///
     /// # Errors
     /// If no leader of this version proposes such a command.
@@ -165,10 +117,11 @@ impl LogCheckpoints {
         action: &Action,
         range: OffsetRange,
         time: GroupTime,
+        pins: &mut PinSequence,
     ) -> Result<Result<CheckpointAnswer, CheckpointRefusal>, MachineError> {
         let until = Timestamp::new(time.now().get().saturating_add(UPLOAD_MS));
         Ok(match action {
-            Action::Begin(begin) => self.begin(*begin, range, until).map(CheckpointAnswer::Running),
+            Action::Begin(begin) => self.begin(*begin, range, until, pins).map(CheckpointAnswer::Running),
             Action::Renew(id) => {
                 let upload = self.uploads.iter_mut().find(|upload| upload.id.get() == *id);
                 upload.ok_or(CheckpointRefusal::Gone).map(|upload| {
@@ -181,27 +134,6 @@ impl LogCheckpoints {
                 let root = root.map_err(|error| MachineError::new("the commit of a checkpoint", error.to_string()))?;
                 self.commit(commit, root, time.by_clock(time.now())).map(CheckpointAnswer::Committed)
             }
-            Action::BeginPass(uses_store) => {
-                self.last_id = CheckpointId::new(self.last_id.get() + 1);
-                self.pass = Some(self.last_id);
-                if *uses_store || self.archive.stored_bytes > 0 {
-                    self.unswept_since.get_or_insert(self.last_id);
-                }
-                Ok(CheckpointAnswer::Running(self.last_id))
-            }
-            Action::CommitArchive(commit) => {
-                let archive = Archive::checked(commit.archive.clone().unwrap_or_default())?;
-                // No other archive was committed since this pass began.
-                self.pass.take_if(|pass| pass.get() == archive.pass).ok_or(CheckpointRefusal::Gone).map(|_| {
-                    self.archive = archive;
-                    CheckpointAnswer::Archived
-                })
-            }
-            Action::Swept(pass) => {
-                // A later pass may have written objects, and the pass after it has to look for them.
-                self.unswept_since.take_if(|_| self.last_id.get() == *pass);
-                Ok(CheckpointAnswer::Archived)
-            }
             Action::Abort(id) => self.abort(CheckpointId::new(*id)).map(CheckpointAnswer::Aborted),
             Action::Delete(id) => self.delete(CheckpointId::new(*id)).map(CheckpointAnswer::Deleted),
         })
@@ -212,6 +144,7 @@ impl LogCheckpoints {
         stored::BeginUpload { offset, request_id, unless_checkpoint_from }: stored::BeginUpload,
         range: OffsetRange,
         until: Timestamp,
+        pins: &mut PinSequence,
     ) -> Result<CheckpointId, CheckpointRefusal> {
         let offset = Offset::new(offset);
         let is_repeated =
@@ -219,9 +152,6 @@ impl LogCheckpoints {
         if let Some(upload) = self.uploads.iter().find(is_repeated) {
             return Ok(upload.id);
         }
-        // A state among the gaps may lack keys.
-        let complete = Offset::new(self.archive.compaction().gaps_end).clamp(range.start(), range.end());
-        let range = OffsetRange::new(complete, range.end());
         if !(range.start()..=range.end()).contains(&offset) {
             return Err(CheckpointRefusal::OutOfRange(range));
         }
@@ -233,9 +163,9 @@ impl LogCheckpoints {
             let idlest = self.uploads.iter().min_by_key(|upload| upload.until).map(|upload| upload.id);
             self.uploads.retain(|upload| Some(upload.id) != idlest);
         }
-        self.last_id = CheckpointId::new(self.last_id.get() + 1);
-        self.uploads.push(Upload { id: self.last_id, offset, request_id, until });
-        Ok(self.last_id)
+        let id = CheckpointId::new(pins.issue().get());
+        self.uploads.push(Upload { id, offset, request_id, until });
+        Ok(id)
     }
 
     /// Ends all uploads for an exclusive one that lasts `until` then, unless it is not needed or
@@ -279,7 +209,7 @@ impl LogCheckpoints {
         if self.get(id).is_some() {
             return Err(CheckpointRefusal::AlreadyCommitted);
         }
-        let was_running = self.expiry(id).is_some() || self.pass.take_if(|pass| *pass == id).is_some();
+        let was_running = self.expiry(id).is_some();
         self.uploads.retain(|upload| upload.id != id);
         Ok(was_running)
     }
@@ -294,40 +224,31 @@ impl LogCheckpoints {
         Ok(existed)
     }
 
-    /// Encodes them for a snapshot; `None` if the log never had an upload.
+    /// Encodes them for a snapshot; `None` if there are none.
     pub(super) fn snapshot(&self) -> Option<stored::Checkpoints> {
-        let upload = |upload: &Upload| stored::Upload {
+        if self.kept.is_empty() && self.uploads.is_empty() {
+            return None;
+        }
+        let encode = |upload: &Upload| stored::Upload {
             id: upload.id.get(),
             offset: upload.offset.get(),
             request_id: upload.request_id,
             until: upload.until.get(),
         };
-        (self.last_id.get() > 0).then(|| stored::Checkpoints {
-            last_id: self.last_id.get(),
+        Some(stored::Checkpoints {
             kept: self.kept.iter().copied().map(Into::into).collect(),
-            uploads: self.uploads.iter().map(upload).collect(),
-            archive: (self.archive != Archive::default()).then(|| stored::Archive::clone(&self.archive)),
-            pass: self.pass.map_or(0, CheckpointId::get),
-            unswept_since: self.unswept_since.map_or(0, CheckpointId::get),
+            uploads: self.uploads.iter().map(encode).collect(),
         })
     }
 
-    /// Takes them out of a snapshot that contains the log's start and end.
+    /// Takes them out of a snapshot that contains the log's start, its end and its last pin.
     pub(super) fn from_snapshot(state: &mut stored::LogState) -> Result<Self, MachineError> {
         let refuse = |reason: String| MachineError::new("the checkpoints of a log's snapshot", reason);
-        let stored::Checkpoints { last_id, kept, uploads, archive, pass, unswept_since } =
-            state.checkpoints.take().unwrap_or_default();
-        if last_id > MAX_ID || kept.len() > MAX_KEPT_CHECKPOINTS as usize || uploads.len() > MAX_UPLOADS {
+        let last_id = state.last_pin;
+        let stored::Checkpoints { kept, uploads } = state.checkpoints.take().unwrap_or_default();
+        if kept.len() > MAX_KEPT_CHECKPOINTS as usize || uploads.len() > MAX_UPLOADS {
             return Err(refuse(format!("{} checkpoints and {} uploads up to {last_id}", kept.len(), uploads.len())));
         }
-        let archive = archive.map(Archive::checked).transpose()?.unwrap_or_default();
-        if archive.end > state.end
-            || archive.pass.max(pass).max(unswept_since) > last_id
-            || (last_id == 0 && archive != Archive::default())
-        {
-            return Err(refuse(format!("there cannot be the archive {} up to offset {}", archive.pass, archive.end)));
-        }
-        let [pass, unswept_since] = [pass, unswept_since].map(|id| (id > 0).then_some(CheckpointId::new(id)));
         let mut ids = BTreeSet::new();
         for (id, offset) in kept
             .iter()
@@ -351,12 +272,8 @@ impl LogCheckpoints {
             until: Timestamp::new(upload.until),
         };
         Ok(Self {
-            last_id: CheckpointId::new(last_id),
             kept: kept.map_err(|error| refuse(error.to_string()))?,
             uploads: uploads.into_iter().map(upload).collect(),
-            archive,
-            pass,
-            unswept_since,
         })
     }
 }

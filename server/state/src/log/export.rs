@@ -63,7 +63,7 @@ impl LogView {
         if read.batches.iter().any(is_transactional) {
             // Only an entry names the transaction of a batch.
             if offsets.start < self.archive().end() {
-                point!("cut-overtaken-by-a-pass");
+                point!("cut-overtaken-by-a-rewrite");
                 response.is_overtaken = true;
                 return Ok(response);
             }

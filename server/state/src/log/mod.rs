@@ -14,6 +14,7 @@ mod activity;
 mod archive;
 mod archived;
 mod checkpoints;
+mod chunk_owners;
 mod commands;
 mod cursors;
 mod errors;
@@ -27,6 +28,7 @@ mod producers;
 mod queue;
 mod read;
 mod retention;
+mod rewrites;
 mod seek;
 mod settings;
 mod times;
@@ -65,6 +67,7 @@ pub use archive::Archive;
 pub use archived::ArchiveAccess;
 pub use archived::ExtentSource;
 pub use checkpoints::LogCheckpoints;
+pub use chunk_owners::ChunkOwners;
 pub use commands::recovery_command;
 pub use commands::{IssuedProducers, ProducerBounds};
 pub use cursors::{
@@ -191,7 +194,7 @@ struct Inner {
     retention_due: Arc<Notify>,
     /// See [`LogReplica::voters_lock`].
     voters_lock: Arc<RwLock<()>>,
-    pass_lock: tokio::sync::Mutex<()>,
+    rewrite_lock: tokio::sync::Mutex<()>,
     /// Cloned by each reader that waits for the end of a transaction.
     held_up: Arc<()>,
     /// Round of the barriers in flight. They share their heartbeats.
@@ -242,7 +245,7 @@ impl LogReplica {
             retention: Mutex::default(),
             retention_due: Arc::default(),
             voters_lock: Arc::default(),
-            pass_lock: tokio::sync::Mutex::default(),
+            rewrite_lock: tokio::sync::Mutex::default(),
             held_up: Arc::default(),
             barrier_round: tokio::sync::Mutex::default(),
         };
@@ -367,16 +370,9 @@ impl LogReplica {
         &self,
         action: stored::checkpoint_command::Action,
     ) -> Result<Result<T, CheckpointRefusal>, ProposeError> {
-        Ok(self.run_upload(action).await?.map(T::of))
-    }
-
-    /// Like [`run_checkpoint`](Self::run_checkpoint), for any answer.
-    pub async fn run_upload(
-        &self,
-        action: stored::checkpoint_command::Action,
-    ) -> Result<Result<CheckpointAnswer, CheckpointRefusal>, ProposeError> {
         let command = LogCommand::Checkpoint(stored::CheckpointCommand { action: Some(action) });
-        self.inner.group.outcome_of(self.inner.commands.now(command)).await
+        let answer: Result<CheckpointAnswer, _> = self.inner.group.outcome_of(self.inner.commands.now(command)).await?;
+        Ok(answer.map(T::of))
     }
 
     /// Ends a restore. The inner error says why the state of the backup is invalid.
@@ -399,11 +395,6 @@ impl LogReplica {
     /// new voters.
     pub fn voters_lock(&self) -> Arc<RwLock<()>> {
         Arc::clone(&self.inner.voters_lock)
-    }
-
-    /// Returns `None` while this replica makes another pass over its archive.
-    pub fn lock_for_pass(&self) -> Option<tokio::sync::MutexGuard<'_, ()>> {
-        self.inner.pass_lock.try_lock().ok()
     }
 
     /// The log's checkpoints from the lowest offset to the highest, and its range. Both include

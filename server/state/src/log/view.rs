@@ -13,12 +13,14 @@ use quipu_protocol::{
 use quipu_raft::clocks::NodeClock;
 use quipu_raft::group::Membership;
 use quipu_raft::machine::{MachineError, Shared};
+use quipu_raft::types::RewriteId;
 use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
 use quipu_storage::{Kv, KvError};
 
 use super::archive::Archive;
 use super::archived::{ArchiveAccess, Archived};
 use super::checkpoints::LogCheckpoints;
+use super::chunk_owners::ChunkOwners;
 use super::machine::Due;
 use super::offsets::RowsError;
 use super::{
@@ -90,22 +92,32 @@ impl LogView {
             return Ok(Some(Duration::ZERO));
         }
         let trim = self.view_rows(|log| log.until_retention(config, &self.clock, &*self.kv, self.key()))?;
-        let pass = match self.next_pass(config)? {
+        let rewrite = match self.next_rewrite(config)? {
             Due::Now(_) => Some(Duration::ZERO),
             Due::After(wait) => Some(wait),
             Due::Never => None,
         };
-        Ok(self.uploads().into_iter().map(|(_, left)| left).chain(trim).chain(pass).min())
+        Ok(self.uploads().into_iter().map(|(_, left)| left).chain(trim).chain(rewrite).min())
     }
 
-    /// The next pass over the archive that a leader has to make under `config`, or the time until one may be due.
-    pub fn next_pass(&self, config: &LogConfig) -> Result<Due, ReadError> {
-        self.view_rows(|log| log.next_pass(config, self.archives.step_bytes, &self.clock, &*self.kv, self.key()))
+    /// The next rewrite of the archive that a leader has to make under `config`, or the time until one may be due.
+    pub fn next_rewrite(&self, config: &LogConfig) -> Result<Due, ReadError> {
+        self.view_rows(|log| log.next_rewrite(config, self.archives.step_bytes, &self.clock, &*self.kv, self.key()))
     }
 
     /// The log's archive, as of the last entry applied here.
     pub fn archive(&self) -> Archive {
         self.state.view(|log| log.archive().clone())
+    }
+
+    /// The rewrite that may replace the archive, as of the last entry applied here.
+    pub fn running_rewrite(&self) -> Option<RewriteId> {
+        self.state.view(|log| log.archive_state().running_rewrite())
+    }
+
+    /// The first rewrite that may have left unused objects in the store; `None` if no sweep is needed.
+    pub fn unswept_since(&self) -> Option<RewriteId> {
+        self.state.view(|log| log.archive_state().unswept_since())
     }
 
     /// The records before this offset are only in the object store.
@@ -177,8 +189,8 @@ impl LogView {
             } else {
                 read::read(state, journal, &**kv, from, max_bytes, isolation).await
             };
-            // A pass may have moved the records meanwhile.
-            if read.is_ok() || self.archive().pass == archived.archive.pass {
+            // A rewrite may have moved the records meanwhile.
+            if read.is_ok() || self.archive().rewrite() == archived.archive.rewrite() {
                 return read.map(|read| ReadResult { compaction: archived.archive.compaction, ..read });
             }
         }
@@ -197,7 +209,7 @@ impl LogView {
                 Ok(None) => seek::seek(state, journal, &**kv, archived.archive.end(), at, max_decompressed_bytes).await,
                 record => record.map(|record| SeekResult { record, range: *archived.range }),
             };
-            if found.is_ok() || self.archive().pass == archived.archive.pass {
+            if found.is_ok() || self.archive().rewrite() == archived.archive.rewrite() {
                 return found;
             }
         }
@@ -222,15 +234,28 @@ impl LogView {
         self.state.view(|log| log.checkpoints().clone())
     }
 
-    /// Like [`local_checkpoints`](Self::local_checkpoints), or as the leader has reported them to a
-    /// replica that has no space for its entries.
-    pub fn newest_checkpoints(&self) -> LogCheckpoints {
-        let newer =
-            self.state.reported().filter(|retained| Some(retained.applied) > self.applied().map(|id| id.index.get()));
-        let state = newer.and_then(|newer| stored::LogState::decode(newer.checkpoints).ok());
-        state
-            .and_then(|mut state| LogCheckpoints::from_snapshot(&mut state).ok())
-            .unwrap_or_else(|| self.local_checkpoints())
+    /// Returns true if this replica has applied the end of `upload`: its commit, its abort or its expiry.
+    pub fn has_upload_ended(&self, upload: CheckpointId) -> bool {
+        self.state.view(|log| log.has_upload_ended(upload))
+    }
+
+    /// Everything that needs chunks, as of the last entry applied here.
+    pub fn local_chunk_owners(&self) -> ChunkOwners {
+        self.state.view(LogMachine::chunk_owners)
+    }
+
+    /// Like [`local_chunk_owners`](Self::local_chunk_owners), or as the leader has reported them to a replica that has no
+    /// space for its entries.
+    pub fn newest_chunk_owners(&self) -> ChunkOwners {
+        let applied = self.applied().map(|id| id.index.get());
+        if let Some(reported) = self.state.reported()
+            && Some(reported.applied) > applied
+            && let Ok(state) = stored::LogState::decode(reported.chunk_owners)
+            && let Ok(owners) = ChunkOwners::from_snapshot(state)
+        {
+            return owners;
+        }
+        self.local_chunk_owners()
     }
 
     /// The log's writer, as far as this replica knows.

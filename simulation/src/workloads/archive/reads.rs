@@ -158,7 +158,7 @@ impl Workload<'_> {
 
     pub(super) async fn hold(&self) {
         let client = &self.context.client;
-        // Many short holds meet a running pass. Few long ones let the log sleep.
+        // Many short holds meet a running key compaction. Few long ones let the log sleep.
         let (pause_ms, hold_ms) = if self.context.below(2) == 0 { (900, 400) } else { (4_000, 1_500) };
         for number in 0.. {
             self.context.pause(pause_ms).await;

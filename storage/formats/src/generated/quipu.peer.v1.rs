@@ -617,7 +617,7 @@ pub mod secure_chunks_request {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Part {
         #[prost(uint64, tag = "1")]
-        pub upload: u64,
+        pub pin: u64,
         #[prost(bytes = "bytes", repeated, tag = "2")]
         pub hashes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
         /// True for chunks that free space, and may therefore use the reserve of a disk.
@@ -627,7 +627,7 @@ pub mod secure_chunks_request {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Whole {
         #[prost(uint64, tag = "1")]
-        pub upload: u64,
+        pub pin: u64,
         #[prost(bytes = "bytes", tag = "2")]
         pub root: ::prost::bytes::Bytes,
         #[prost(uint64, tag = "3")]
@@ -636,7 +636,7 @@ pub mod secure_chunks_request {
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Shared {
         #[prost(uint64, tag = "1")]
-        pub upload: u64,
+        pub pin: u64,
         /// The future voter.
         #[prost(uint64, tag = "2")]
         pub node: u64,
@@ -646,20 +646,20 @@ pub mod secure_chunks_request {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Kept {
         #[prost(uint64, repeated, tag = "1")]
-        pub checkpoints: ::prost::alloc::vec::Vec<u64>,
+        pub roots: ::prost::alloc::vec::Vec<u64>,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Chunks {
-        /// Some chunks of an upload. The replica pins them until the upload ends.
+        /// Some chunks of an upload or a rewrite. The replica pins them until that ends.
         #[prost(message, tag = "5")]
         Part(Part),
         /// All chunks of an upload, likewise.
         #[prost(message, tag = "6")]
         Whole(Whole),
-        /// All chunks of these checkpoints. The replica fetches them in the background.
+        /// All chunks of the checkpoints and the archive with these ids. The replica fetches them in the background.
         #[prost(message, tag = "7")]
         Kept(Kept),
-        /// The chunks that the replica has of an upload. It makes a future voter pin them.
+        /// The chunks that the replica has of an upload or a rewrite. It makes a future voter pin them.
         #[prost(message, tag = "8")]
         Shared(Shared),
     }
@@ -974,9 +974,9 @@ pub struct Retained {
     /// The log's start.
     #[prost(uint64, tag = "2")]
     pub start: u64,
-    /// An encoded quipu.stored.v1.LogState with only the start, the end and the checkpoints.
+    /// An encoded quipu.stored.v1.LogState with only the start, the end, the checkpoints and the archive.
     #[prost(bytes = "bytes", tag = "3")]
-    pub checkpoints: ::prost::bytes::Bytes,
+    pub chunk_owners: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Entry {
@@ -1405,7 +1405,7 @@ pub mod peers_client {
             }
             call(&mut self.0, request.into_request())
         }
-        /// Returns a chunk of a log's checkpoints, if the node has an intact copy.
+        /// Returns a chunk of a log's checkpoints or archive, if the node has an intact copy.
         pub fn fetch_chunk(
             &mut self,
             request: impl tonic::IntoRequest<super::FetchChunkRequest>,
@@ -1554,7 +1554,7 @@ pub mod peers_server {
         ) -> impl Future<
             Output = Result<tonic::Response<super::TransactReply>, tonic::Status>,
         > + Send;
-        /// Returns a chunk of a log's checkpoints, if the node has an intact copy.
+        /// Returns a chunk of a log's checkpoints or archive, if the node has an intact copy.
         fn fetch_chunk(
             &self,
             request: tonic::Request<super::FetchChunkRequest>,

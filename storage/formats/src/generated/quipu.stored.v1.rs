@@ -66,7 +66,7 @@ pub struct LogCommand {
     /// leader's copy of the catalog; 0 if unknown.
     #[prost(int64, tag = "101")]
     pub next_producer: i64,
-    #[prost(oneof = "log_command::Command", tags = "2, 3, 4, 5, 6, 52, 53, 60, 61")]
+    #[prost(oneof = "log_command::Command", tags = "2, 3, 4, 5, 6, 52, 53, 54, 60, 61")]
     pub command: ::core::option::Option<log_command::Command>,
 }
 /// Nested message and enum types in `LogCommand`.
@@ -87,6 +87,8 @@ pub mod log_command {
         ReleaseHold(super::ReleaseHold),
         #[prost(message, tag = "53")]
         Checkpoint(super::CheckpointCommand),
+        #[prost(message, tag = "54")]
+        Archive(super::ArchiveCommand),
         #[prost(message, tag = "60")]
         Recover(super::RecoverLog),
         #[prost(message, tag = "61")]
@@ -146,14 +148,14 @@ pub struct ReleaseHold {
     #[prost(uint64, tag = "2")]
     pub number: u64,
 }
-#[derive(Clone, PartialEq, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckpointCommand {
-    #[prost(oneof = "checkpoint_command::Action", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "checkpoint_command::Action", tags = "1, 2, 3, 4, 5")]
     pub action: ::core::option::Option<checkpoint_command::Action>,
 }
 /// Nested message and enum types in `CheckpointCommand`.
 pub mod checkpoint_command {
-    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Action {
         #[prost(message, tag = "1")]
         Begin(super::BeginUpload),
@@ -168,14 +170,6 @@ pub mod checkpoint_command {
         /// Id of an upload. Refused for a checkpoint.
         #[prost(uint64, tag = "5")]
         Abort(u64),
-        /// Begins a pass over the archive, and ends an earlier one. True if it may write to the object store.
-        #[prost(bool, tag = "6")]
-        BeginPass(bool),
-        #[prost(message, tag = "7")]
-        CommitArchive(super::CommitArchive),
-        /// The object store has no unused objects of the passes up to this one.
-        #[prost(uint64, tag = "8")]
-        Swept(u64),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -208,23 +202,12 @@ pub struct CommitCheckpoint {
 /// Checkpoints and uploads in a log's state.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Checkpoints {
-    /// Id of the last upload.
-    #[prost(uint64, tag = "1")]
-    pub last_id: u64,
     /// Sorted by offset, and then by id.
-    #[prost(message, repeated, tag = "2")]
+    #[prost(message, repeated, tag = "1")]
     pub kept: ::prost::alloc::vec::Vec<::quipu_protocol::v1::Checkpoint>,
     /// Sorted by id.
-    #[prost(message, repeated, tag = "3")]
+    #[prost(message, repeated, tag = "2")]
     pub uploads: ::prost::alloc::vec::Vec<Upload>,
-    #[prost(message, optional, tag = "4")]
-    pub archive: ::core::option::Option<Archive>,
-    /// Id of the running pass, which is that of an upload; 0 for none.
-    #[prost(uint64, tag = "5")]
-    pub pass: u64,
-    /// First pass that may have left unused objects in the store; 0 for none.
-    #[prost(uint64, tag = "6")]
-    pub unswept_since: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Upload {
@@ -824,9 +807,15 @@ pub struct LogState {
     /// Unset until the first acquisition.
     #[prost(message, optional, tag = "5")]
     pub writer: ::core::option::Option<Writer>,
-    /// Unset until the first upload.
+    /// Unset without checkpoints and uploads.
     #[prost(message, optional, tag = "6")]
     pub checkpoints: ::core::option::Option<Checkpoints>,
+    /// Unset until the first rewrite.
+    #[prost(message, optional, tag = "7")]
+    pub archive: ::core::option::Option<ArchiveState>,
+    /// Id of the last upload or rewrite. Both pin chunks, so their ids come from one sequence.
+    #[prost(uint64, tag = "8")]
+    pub last_pin: u64,
     /// Largest producer id whose state was dropped. An unknown producer with an id up to
     /// this one may have appended before.
     #[prost(int64, tag = "16")]
@@ -1894,9 +1883,9 @@ pub struct ConsumerGroup {
 /// The old part of a log.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Archive {
-    /// The pass that has written it.
+    /// Id of the rewrite that has written it.
     #[prost(uint64, tag = "1")]
-    pub pass: u64,
+    pub rewrite: u64,
     /// Root of its chunks, and their size. Empty if it has no extents.
     #[prost(bytes = "bytes", tag = "2")]
     pub root: ::prost::bytes::Bytes,
@@ -1970,8 +1959,51 @@ pub struct Extent {
     #[prost(string, tag = "3")]
     pub object: ::prost::alloc::string::String,
 }
+/// The archive of a log, and the rewrites that replace it.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct CommitArchive {
+pub struct ArchiveState {
+    #[prost(message, optional, tag = "1")]
+    pub archive: ::core::option::Option<Archive>,
+    /// Id of the last rewrite that has begun.
+    #[prost(uint64, tag = "2")]
+    pub last_rewrite: u64,
+    /// True until that rewrite is committed or aborted.
+    #[prost(bool, tag = "3")]
+    pub is_rewriting: bool,
+    /// First rewrite that may have left unused objects in the store; 0 for none.
+    #[prost(uint64, tag = "4")]
+    pub unswept_since: u64,
+}
+/// A step of a rewrite of the archive: for key compaction, for tiering, or to restore records.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ArchiveCommand {
+    #[prost(oneof = "archive_command::Action", tags = "1, 2, 3, 4")]
+    pub action: ::core::option::Option<archive_command::Action>,
+}
+/// Nested message and enum types in `ArchiveCommand`.
+pub mod archive_command {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Action {
+        /// Also ends the rewrite that is running.
+        #[prost(message, tag = "1")]
+        Begin(super::BeginRewrite),
+        #[prost(message, tag = "2")]
+        Commit(super::CommitRewrite),
+        /// Id of a rewrite that has failed.
+        #[prost(uint64, tag = "3")]
+        Abort(u64),
+        /// The object store has no unused objects of the rewrites up to the one with this id.
+        #[prost(uint64, tag = "4")]
+        Swept(u64),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BeginRewrite {
+    #[prost(bool, tag = "1")]
+    pub may_write_objects: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CommitRewrite {
     #[prost(message, optional, tag = "1")]
     pub archive: ::core::option::Option<Archive>,
     /// True if records were removed.

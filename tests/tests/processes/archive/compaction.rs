@@ -147,7 +147,7 @@ async fn replica_starts_from_a_compacted_log_without_a_checkpoint() {
     compacted_to(&cluster, "prices", 1_000).await;
     let replica = within(cluster.client().replica(&log, Map::default()).start()).await.expect("starts");
     assert_eq!(within(replica.read(|map| map.0.len())).await.expect("is read"), 100);
-    // Keeps the next pass from overtaking the proposal.
+    // Keeps the next compaction from overtaking the proposal.
     let cursor = cluster.client().cursor(&log, &"test".parse().expect("a name"));
     cursor.hold(Offset::new(1_000), Duration::from_secs(600)).await.expect("holds");
     assert_eq!(within(replica.propose_keyed("7", None)).await.expect("is applied"), record(907).value);

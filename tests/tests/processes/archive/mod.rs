@@ -83,7 +83,7 @@ async fn offsets(cluster: &Cluster, log: &str, config: ReaderConfig) -> Vec<u64>
 }
 
 pub(crate) async fn archive(cluster: &Cluster, log: &str, is_done: impl Fn(&ArchiveSummary) -> bool) -> ArchiveSummary {
-    eventually("a pass ends", async || {
+    eventually("a rewrite of the archive ends", async || {
         let archive = cluster.describe(log).await.archive;
         archive.filter(&is_done).ok_or(format!("{archive:?}"))
     })

@@ -236,7 +236,7 @@ async fn point_inside_a_transaction_that_is_compacted_in_part_is_refused() {
     let mut first = teller(cluster, "first", LONG).await;
     let mut second = teller(cluster, "second", LONG).await;
     let committed_later = transfer(&mut first, logs, 1).await;
-    // It keeps the pass from the marker of the first one.
+    // It keeps the rewrite from the marker of the first one.
     let _open = transfer(&mut second, logs, 2).await;
     let inside = &point().await;
     committed_later.commit().await.expect("is committed");

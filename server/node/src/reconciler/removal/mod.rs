@@ -32,7 +32,7 @@ use quipu_storage::Kv;
 use quipu_storage::journal::{Journal, ReplicaKey};
 
 use super::Scope;
-use crate::checkpoints::Checkpoints;
+use crate::chunks::ChunkReplication;
 use crate::context::NodeContext;
 use crate::table::{ReplicaTable, RunState};
 
@@ -48,7 +48,7 @@ struct Keys {
 pub(super) struct Removals {
     context: Arc<NodeContext>,
     table: Arc<ReplicaTable>,
-    checkpoints: Arc<Checkpoints>,
+    chunk_replication: Arc<ChunkReplication>,
     #[new(default)]
     keys: Arc<Mutex<Keys>>,
     /// True once the rows from before the start have been checked.
@@ -62,8 +62,8 @@ impl Removals {
         if !self.keys.lock().under_way.insert(key) {
             return;
         }
-        self.checkpoints.chunks().check_soon(key.group);
-        let checkpoints = Arc::clone(&self.checkpoints);
+        self.chunk_replication.chunks().check_soon(key.group);
+        let chunk_replication = Arc::clone(&self.chunk_replication);
         let keys = Arc::clone(&self.keys);
         let peers = Arc::clone(self.context.peers());
         let journal = self.context.journal().clone();
@@ -76,7 +76,7 @@ impl Removals {
             peers.forget_replica(key);
             let forgotten = forget(&catalog, &journal, &*kv, key).await;
             // The chunks of a log that lives on elsewhere can go only now.
-            checkpoints.chunks().check_soon(key.group);
+            chunk_replication.chunks().check_soon(key.group);
             let mut keys = keys.lock();
             keys.under_way.remove(&key);
             match forgotten {

@@ -163,21 +163,24 @@ fn exclusive_upload_ends_another_one_that_was_not_renewed_for_two_minutes() {
 
 #[test]
 fn snapshot_with_an_impossible_checkpoint_is_refused() {
+    fn checkpoints(state: &mut stored::LogState) -> &mut stored::Checkpoints {
+        state.checkpoints.as_mut().unwrap()
+    }
     let mut story = Story::new();
     story.put(3, false);
     story.put(5, false);
     story.begin(6, 0).unwrap();
-    let spoilers: [fn(&mut stored::Checkpoints); 6] = [
-        |checkpoints| checkpoints.last_id = 2,
-        |checkpoints| checkpoints.last_id = u64::MAX,
-        |checkpoints| checkpoints.kept.reverse(),
-        |checkpoints| checkpoints.kept[0].root.truncate(31),
-        |checkpoints| checkpoints.uploads[0].id = 1,
-        |checkpoints| checkpoints.uploads[0].offset = 11,
+    let spoilers: [fn(&mut stored::LogState); 6] = [
+        |state| state.last_pin = 2,
+        |state| state.last_pin = u64::MAX,
+        |state| checkpoints(state).kept.reverse(),
+        |state| checkpoints(state).kept[0].root.truncate(31),
+        |state| checkpoints(state).uploads[0].id = 1,
+        |state| checkpoints(state).uploads[0].offset = 11,
     ];
     for spoil in spoilers {
         let mut state = stored::LogState::decode(story.log.snapshot()).unwrap();
-        spoil(state.checkpoints.as_mut().unwrap());
+        spoil(&mut state);
         LogMachine::new().install(&state.encode_to_vec().into()).unwrap_err();
     }
 }

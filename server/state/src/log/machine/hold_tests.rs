@@ -39,6 +39,8 @@ impl Story {
         copy.install(&self.log.snapshot()).unwrap();
         assert_eq!(copy.cursors, self.log.cursors, "a snapshot has all of it");
         assert_eq!(copy.checkpoints, self.log.checkpoints);
+        assert_eq!(copy.archive, self.log.archive);
+        assert_eq!(copy.pins, self.log.pins);
         reply
     }
 

@@ -6,15 +6,16 @@
 //!   commands. No clock is read.
 
 mod append;
-mod passes;
+mod archive;
 mod restore;
 mod retained;
 pub(super) mod retention;
+mod rewrite_plan;
 mod transactions;
 
-pub use passes::{Due, Work};
 pub use retained::{HoldUsage, Retained};
 pub use retention::Retention;
+pub use rewrite_plan::{Due, Work};
 
 use std::ops::Range;
 
@@ -22,7 +23,7 @@ use bytes::Bytes;
 use prost::Message;
 use quipu_formats::{peer, stored};
 use quipu_protocol::batch::{BatchKind, LogChecksum, Producer};
-use quipu_protocol::{Offset, OffsetRange, ProducerEpoch, ProducerId, Sequence, Timestamp};
+use quipu_protocol::{CheckpointId, Offset, OffsetRange, ProducerEpoch, ProducerId, Sequence, Timestamp};
 use quipu_raft::clocks::Stamp;
 use quipu_raft::machine::{CompactionPoint, GroupTime, Machine, MachineError, Purgeable, Row, check_rules};
 use quipu_raft::types::{CommandOutcome, Hold, HoldState, LogReply, Trimmed};
@@ -30,8 +31,9 @@ use quipu_storage::Kv;
 use quipu_storage::journal::{EntryId, ReplicaKey};
 
 use super::aborted::{self, Aborted};
-use super::archive::Archive;
+use super::archive::{Archive, ArchiveState};
 use super::checkpoints::LogCheckpoints;
+use super::chunk_owners::{ChunkOwners, PinSequence};
 use super::cursors::Cursors;
 use super::offsets::{MAX_APPENDED_BYTES, MAX_OFFSET, OffsetRow, RecentRows, saved_from};
 use super::producers::Producers;
@@ -51,6 +53,8 @@ pub struct LogMachine {
     writer: Writer,
     cursors: Cursors,
     checkpoints: LogCheckpoints,
+    archive: ArchiveState,
+    pins: PinSequence,
     /// Uploads get higher ids, since the cluster was recovered.
     numbered_after: u64,
     /// Id of the restore that has filled the log; 0 for none.
@@ -83,6 +87,8 @@ impl PartialEq for LogMachine {
             writer,
             cursors,
             checkpoints,
+            archive,
+            pins,
             numbered_after,
             restored_by,
             exclusive,
@@ -98,6 +104,7 @@ impl PartialEq for LogMachine {
             && *history == other.history
             && (transactions, aborted.last) == (&other.transactions, other.aborted.last)
             && (producers, writer, cursors) == (&other.producers, &other.writer, &other.cursors)
+            && (archive, pins) == (&other.archive, &other.pins)
             && (checkpoints, numbered_after, exclusive) == (&other.checkpoints, &other.numbered_after, &other.exclusive)
     }
 }
@@ -155,8 +162,23 @@ impl LogMachine {
         &self.checkpoints
     }
 
-    pub(crate) fn archive(&self) -> &Archive {
-        self.checkpoints.archive()
+    /// Archive of the log, which is empty before the first rewrite.
+    pub fn archive(&self) -> &Archive {
+        self.archive.current()
+    }
+
+    pub(super) fn archive_state(&self) -> &ArchiveState {
+        &self.archive
+    }
+
+    /// The checkpoints, uploads, archive and rewrite whose chunks the replicas have to keep.
+    pub fn chunk_owners(&self) -> ChunkOwners {
+        ChunkOwners::of(self.pins, &self.checkpoints, &self.archive)
+    }
+
+    /// Returns true if the id `upload` has been issued, and no upload with it is running.
+    pub(super) fn has_upload_ended(&self, upload: CheckpointId) -> bool {
+        self.pins.last() >= upload.into() && self.checkpoints.expiry(upload).is_none()
     }
 
     /// Range from the log's start to its end.
@@ -232,14 +254,11 @@ impl LogMachine {
         let action = command.action.ok_or_else(|| unknown("a command to a checkpoint"))?;
         // Only now: nodes look for the chunks of every log that ever had an id of an upload.
         if matches!(action, stored::checkpoint_command::Action::Begin(_)) {
-            self.checkpoints.number_after(self.numbered_after);
-        }
-        if let stored::checkpoint_command::Action::CommitArchive(commit) = action {
-            return self.commit_archive(commit).map(LogReply::Checkpoint);
+            self.pins.skip_to(self.numbered_after);
         }
         // Two equal restores may run at once. The second copy of a checkpoint must not displace an older one.
         let is_second_copy = self.restored_by != 0 && self.checkpoints.remove_first_copy(&action);
-        let answer = self.checkpoints.run(&action, self.range(), self.time)?;
+        let answer = self.checkpoints.run(&action, self.range_without_gaps(), self.time, &mut self.pins)?;
         if let (stored::checkpoint_command::Action::Commit(commit), Ok(_)) = (action, answer)
             && !is_second_copy
             && let Some(oldest) = self.checkpoints.kept().first().filter(|_| commit.trim)
@@ -251,6 +270,12 @@ impl LogMachine {
             });
         }
         Ok(LogReply::Checkpoint(answer))
+    }
+
+    /// The offsets after the gaps of key compaction. A checkpoint of a state among the gaps could lack keys.
+    fn range_without_gaps(&self) -> OffsetRange {
+        let gaps_end = Offset::new(self.archive().compaction().gaps_end);
+        OffsetRange::new(gaps_end.clamp(self.start, self.end), self.end)
     }
 
     /// Holds that are active at the current log time, by cursor.
@@ -389,6 +414,7 @@ impl Machine for LogMachine {
             }
             Some(Command::Trim(trim)) => Ok(self.trim(&trim)),
             Some(Command::Checkpoint(command)) => self.run_checkpoint_command(command),
+            Some(Command::Archive(command)) => self.run_archive_command(command),
             Some(Command::Import(import)) => {
                 Ok(LogReply::Imported(self.import(&import).map_err(|error| error.to_string())))
             }
@@ -434,6 +460,8 @@ impl Machine for LogMachine {
             bytes: self.bytes,
             times: Some(self.times.snapshot()),
             checkpoints: self.checkpoints.snapshot(),
+            archive: self.archive.snapshot(),
+            last_pin: self.pins.last().get(),
             numbered_after: self.numbered_after,
             restored_by: self.restored_by,
             checksum: self.history.checksum.0,
@@ -468,7 +496,9 @@ impl Machine for LogMachine {
             return Err(refuse("a transaction is outside of the log".to_owned()));
         }
         let cursors = Cursors::from_snapshot(&mut state)?;
+        let pins = PinSequence::from_snapshot(&state)?;
         let checkpoints = LogCheckpoints::from_snapshot(&mut state)?;
+        let archive = ArchiveState::from_snapshot(&mut state)?;
         *self = Self {
             start: Offset::new(state.start),
             end: Offset::new(state.end),
@@ -477,6 +507,8 @@ impl Machine for LogMachine {
             writer: Writer::from_snapshot(state.writer, Offset::new(state.end))?,
             cursors,
             checkpoints,
+            archive,
+            pins,
             numbered_after: check_number(state.numbered_after)?,
             restored_by: state.restored_by,
             transactions,
@@ -528,11 +560,15 @@ impl Machine for LogMachine {
     }
 
     fn still_needed(&self) -> Option<peer::Retained> {
-        let start = self.start.get();
-        let end = self.end.get();
-        let checkpoints = self.checkpoints.snapshot();
-        let state = stored::LogState { start, end, checkpoints, ..stored::LogState::default() };
-        Some(peer::Retained { applied: 0, start, checkpoints: state.encode_to_vec().into() })
+        let owners = stored::LogState {
+            start: self.start.get(),
+            end: self.end.get(),
+            checkpoints: self.checkpoints.snapshot(),
+            archive: self.archive.snapshot(),
+            last_pin: self.pins.last().get(),
+            ..stored::LogState::default()
+        };
+        Some(peer::Retained { applied: 0, start: self.start.get(), chunk_owners: owners.encode_to_vec().into() })
     }
 
     fn purgeable(&self, kv: &dyn Kv, key: ReplicaKey, start: u64) -> Result<Option<Purgeable>, MachineError> {

@@ -1,6 +1,6 @@
 //! Transactional batches and markers in a log's state.
 //!
-//! Invariant: No trim and no pass goes beyond the last stable offset.
+//! Invariant: No trim and no rewrite of the archive goes beyond the last stable offset.
 
 use quipu_formats::stored::{AbortedRow, AppendConditions};
 use quipu_protocol::batch::{BatchHeader, BatchKind, Marker};

@@ -79,7 +79,7 @@ impl Findings {
     }
 
     /// The lost offsets around the object `name`, if that is known to be lost.
-    pub(super) fn lost_around(&self, log: LogId, name: &str) -> Option<OffsetRange> {
+    pub(in crate::archives) fn lost_around(&self, log: LogId, name: &str) -> Option<OffsetRange> {
         let state = self.state.lock();
         let lost = state.lost.get(&log)?;
         let offset = Offset::new(lost.iter().find(|lost| lost.object.name == name)?.object.kept_from);

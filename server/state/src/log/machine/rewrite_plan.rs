@@ -1,27 +1,23 @@
-//! Passes over a log's archive: the next one that is due, and the conditions of its commit.
-//!
-//! Invariant: Key compaction removes no record at or after a hold or a checkpoint.
+//! Decides when the leader has to rewrite a log's archive, and for which work. Changes nothing.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use quipu_formats::stored;
-use quipu_formats::stored::checkpoint_command::Action;
-use quipu_protocol::{Index, LogConfig, Offset, Term, Timestamp, point};
+use quipu_protocol::{LogConfig, Offset};
 use quipu_raft::clocks::NodeClock;
 use quipu_raft::machine::MachineError;
-use quipu_raft::types::{CheckpointAnswer, CheckpointRefusal};
 use quipu_storage::Kv;
-use quipu_storage::journal::{EntryId, ReplicaKey};
+use quipu_storage::journal::ReplicaKey;
 
 use super::LogMachine;
 use super::retention::{CHECK_INTERVAL, Now, Retention, milliseconds};
 use crate::log::offsets::OffsetRow;
 
-/// The next pass of a log that does not change.
+/// Time of the next rewrite, unless the log changes.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Due {
-    /// It is due now, with this task.
+    /// It is due now, with this work.
     Now(Work),
     /// It may be due after this time.
     After(Duration),
@@ -29,32 +25,32 @@ pub enum Due {
     Never,
 }
 
-/// Task of a pass. Each also drops the extents before the log's start.
+/// Purpose of a rewrite. Each rewrite also drops the extents before the log's start.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Work {
-    /// Removes the records that the `new` ones replace, and the tombstones before `expired`.
-    Compact {
-        /// Offsets of the records that this pass compacts for the first time.
+    /// Key compaction: removes the records that the `new` ones supersede, and the tombstones before `expired`.
+    CompactKeys {
+        /// Offsets of the records that are compacted for the first time.
         new: Range<Offset>,
         /// Size of the `new` records in bytes.
         bytes: u64,
         /// Offset before which tombstones have outlived their retention.
         expired: Offset,
     },
-    /// Moves records to the object store.
-    Upload {
+    /// Tiering: moves records to the object store.
+    MoveToStore {
         /// Offsets of the records to move.
         offsets: Range<Offset>,
         /// Size of these records in bytes.
         bytes: u64,
     },
-    /// Only cleans up: extents before the log's start, and the remains of earlier passes.
+    /// Only cleans up: extents before the log's start, and the remains of earlier rewrites.
     Tidy,
 }
 
 impl LogMachine {
-    /// The pass that a leader with this `clock` has to make. Records of `step_bytes` are worth one.
-    pub(in crate::log) fn next_pass(
+    /// The rewrite that a leader with this `clock` has to make. Records of `step_bytes` are worth one.
+    pub(in crate::log) fn next_rewrite(
         &self,
         config: &LogConfig,
         step_bytes: u64,
@@ -63,7 +59,7 @@ impl LogMachine {
         key: ReplicaKey,
     ) -> Result<Due, MachineError> {
         let is_untidy = self.archive().outline.first().is_some_and(|first| first.end <= self.start.get())
-            || self.checkpoints.pass().or(self.checkpoints.unswept_since()).is_some();
+            || self.archive.running_rewrite().or(self.archive.unswept_since()).is_some();
         if config.restoring.is_some() || !(is_untidy || config.is_compacted() || config.is_tiered()) {
             return Ok(Due::Never);
         }
@@ -74,57 +70,6 @@ impl LogMachine {
         let planner = Planner { log: self, config, step_bytes, now: Now::of(self.time, stamp), kv, key };
         let due = if config.is_compacted() { planner.compaction()? } else { planner.upload()? };
         Ok(if is_untidy && !matches!(due, Due::Now(_)) { Due::Now(Work::Tidy) } else { due })
-    }
-
-    pub(super) fn commit_archive(
-        &mut self,
-        commit: stored::CommitArchive,
-    ) -> Result<Result<CheckpointAnswer, CheckpointRefusal>, MachineError> {
-        let (end, compacted_end) = commit
-            .archive
-            .as_ref()
-            .map_or((0, 0), |archive| (archive.end, archive.compaction.unwrap_or_default().compacted_end));
-        let imported_start = commit.imported_start;
-        let fits = match imported_start {
-            Some(start) => {
-                let is_unused = self.restored_by == 0 && self.archive().end() == self.end && self.holds().is_empty();
-                is_unused && start <= end
-            }
-            None => end <= self.stable_end().get(),
-        };
-        let passes_hold = commit.compacts && self.holds().iter().any(|hold| hold.offset.get() < compacted_end);
-        if passes_hold {
-            point!("pass-overtaken-by-a-hold");
-        }
-        if !fits || passes_hold || end < self.archive().end {
-            return Ok(Err(CheckpointRefusal::OutOfRange(self.range())));
-        }
-        let answer = self.checkpoints.run(&Action::CommitArchive(commit), self.range(), self.time)?;
-        if let (Some(start), Ok(_)) = (imported_start, answer) {
-            self.start = self.start.max(Offset::new(start));
-            self.end = Offset::new(end);
-            self.bytes = self.bytes.max(self.archive().bytes_from(Offset::ZERO));
-            self.history.appended_at = self.time.by_clock(self.time.now());
-            self.rows = Default::default();
-        }
-        Ok(answer)
-    }
-
-    /// The span with `offset` as a row. It has the age and the position of its last byte, so that no limit deletes it early.
-    pub(super) fn archived_row(&self, offset: Offset, kv: &dyn Kv, key: ReplicaKey) -> Result<OffsetRow, MachineError> {
-        let span = self.archive().outline.iter().find(|span| span.end > offset.get());
-        let span = span.ok_or_else(|| MachineError::new("the archive", format!("it lacks offset {offset}")))?;
-        let base = offset.min(Offset::new(span.start));
-        Ok(OffsetRow {
-            entry: EntryId { term: Term::new(0), index: Index::new(0) },
-            base,
-            records: span.end - base.get(),
-            skipped: Vec::new(),
-            time: Timestamp::new(span.time),
-            clock: Timestamp::new(span.clock),
-            position: self.bytes.saturating_sub(self.bytes_from(Offset::new(span.end), kv, key)? + 1),
-            newest: Timestamp::new(span.newest),
-        })
     }
 }
 
@@ -170,14 +115,14 @@ impl Planner<'_> {
         };
         let marks = &log.archive().tombstones;
         let expired = marks.iter().take_while(|mark| left(mark).is_zero()).last().map(|mark| Offset::new(mark.end));
-        // Tombstones alone cause a pass a little later, which then removes more of them.
+        // Tombstones alone cause a rewrite a little later, which then removes more of them.
         let tombstones_wait = marks.first().map(|mark| {
             retention
                 .saturating_add(retention / 8)
                 .saturating_sub(milliseconds(now.log.get().saturating_sub(mark.time)))
         });
         if [records_wait, tombstones_wait].contains(&Some(Duration::ZERO)) {
-            return Ok(Due::Now(Work::Compact { new, bytes, expired: expired.unwrap_or_default() }));
+            return Ok(Due::Now(Work::CompactKeys { new, bytes, expired: expired.unwrap_or_default() }));
         }
         Ok(earliest([hold_ends, records_wait, tombstones_wait, self.until_age(&(new.end..limit), Some(min_lag))?]))
     }
@@ -195,7 +140,7 @@ impl Planner<'_> {
         // A slow log would otherwise get an object for each entry.
         let wait = self.until_age(&local, limits.age.map(|age| age.saturating_add(age / 4)))?;
         let is_due = !offsets.is_empty() && (bytes >= self.step_bytes || wait == Some(Duration::ZERO));
-        Ok(if is_due { Due::Now(Work::Upload { offsets, bytes }) } else { earliest([wait]) })
+        Ok(if is_due { Due::Now(Work::MoveToStore { offsets, bytes }) } else { earliest([wait]) })
     }
 
     /// End of the first `offsets` whose rows are old.

@@ -6,25 +6,23 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use quipu_protocol::{CheckpointId, Digest, LogId, NodeId, point};
-use quipu_raft::types::CheckpointRefusal;
-use quipu_state::log::LogView;
+use quipu_protocol::{Digest, LogId, NodeId};
 
-use super::{CheckpointError, Checkpoints};
+use super::{ChunkError, ChunkReplication};
 
 /// Longest wait for one chunk from one peer.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Fetches chunks of one log. Asks the peer that had the last one, or else all peers at once.
-pub(super) struct Fetcher<'a> {
-    pub(super) owner: &'a Checkpoints,
+pub(crate) struct Fetcher<'a> {
+    pub(super) owner: &'a ChunkReplication,
     pub(super) log: LogId,
     pub(super) source: Option<NodeId>,
 }
 
 impl Fetcher<'_> {
-    /// Reads a chunk from this node's disk. New damage schedules a pass, which replaces it.
-    pub(super) async fn read_here(&self, hash: Digest) -> Result<Option<Bytes>, CheckpointError> {
+    /// Reads a chunk from this node's disk. New damage schedules a check, which replaces it.
+    pub(crate) async fn read_here(&self, hash: Digest) -> Result<Option<Bytes>, ChunkError> {
         let log = self.log;
         let read = self.owner.chunks.on_disk(move |store| {
             let before = store.damaged_count();
@@ -39,31 +37,32 @@ impl Fetcher<'_> {
     }
 
     /// Reads a chunk from this node's disk, for a caller that replaces it if it is damaged.
-    pub(super) async fn read_quietly(&self, hash: Digest) -> Result<Option<Bytes>, CheckpointError> {
+    pub(super) async fn read_quietly(&self, hash: Digest) -> Result<Option<Bytes>, ChunkError> {
         let log = self.log;
         Ok(self.owner.chunks.on_disk(move |store| store.read(log, hash)).await?)
     }
 
-    async fn fetch_or_read_again(&mut self, hash: Digest) -> Result<Bytes, CheckpointError> {
+    /// Gets a chunk that [`read_here`](Self::read_here) has not found.
+    pub(crate) async fn fetch_or_read_again(&mut self, hash: Digest) -> Result<Bytes, ChunkError> {
         // This node may have stored it meanwhile, and the peers may have lost it.
         match self.fetch(hash).await {
-            Err(missing @ CheckpointError::ChunkMissing(_)) => self.read_here(hash).await?.ok_or(missing),
+            Err(missing @ ChunkError::Missing(_)) => self.read_here(hash).await?.ok_or(missing),
             fetched => fetched,
         }
     }
 
     /// Gets a chunk from a peer.
-    pub(crate) async fn fetch(&mut self, hash: Digest) -> Result<Bytes, CheckpointError> {
+    pub(crate) async fn fetch(&mut self, hash: Digest) -> Result<Bytes, ChunkError> {
         let Self { owner, log, .. } = *self;
         let ask = |peer| async move { (peer, owner.context.peers().fetch_chunk(peer, log, hash, FETCH_TIMEOUT).await) };
-        let replicas = owner.catalog.log(log).ok_or(CheckpointRefusal::Gone)?.wanted;
+        let replicas = owner.catalog.log(log).ok_or(ChunkError::UnknownLog)?.wanted;
         let first = self.source.take();
         let others =
             replicas.iter().map(|place| place.node).filter(|peer| !owner.context.is_me(*peer) && Some(*peer) != first);
         let answers =
             futures_util::stream::iter(first).then(ask).chain(others.map(ask).collect::<FuturesUnordered<_>>());
         let mut answers = std::pin::pin!(answers);
-        let mut failure = CheckpointError::ChunkMissing(hash);
+        let mut failure = ChunkError::Missing(hash);
         while let Some((peer, answer)) = answers.next().await {
             match answer {
                 Ok(Some(data)) => {
@@ -73,7 +72,7 @@ impl Fetcher<'_> {
                 }
                 Ok(None) => {}
                 Err(error) => {
-                    failure = CheckpointError::Unavailable(format!("cannot fetch a chunk from node {peer}: {error}"));
+                    failure = ChunkError::Unavailable(format!("cannot fetch a chunk from node {peer}: {error}"));
                 }
             }
         }
@@ -81,41 +80,22 @@ impl Fetcher<'_> {
     }
 }
 
-impl Checkpoints {
+impl ChunkReplication {
+    pub(crate) fn fetcher(&self, log: LogId) -> Fetcher<'_> {
+        Fetcher { owner: self, log, source: None }
+    }
+
     /// Answers a peer that fetches a chunk.
-    pub(crate) async fn chunk_for_peer(&self, log: LogId, hash: &[u8]) -> Result<Option<Bytes>, CheckpointError> {
-        Fetcher { owner: self, log, source: None }.read_here(hash.try_into()?).await
+    pub(crate) async fn chunk_for_peer(&self, log: LogId, hash: &[u8]) -> Result<Option<Bytes>, ChunkError> {
+        self.fetcher(log).read_here(hash.try_into()?).await
     }
 
     /// Returns a chunk of `log` from this node's disk, or else from a peer.
-    pub(crate) async fn chunk(&self, log: LogId, hash: Digest) -> Result<Bytes, CheckpointError> {
-        let mut fetcher = Fetcher { owner: self, log, source: None };
+    pub(crate) async fn chunk(&self, log: LogId, hash: Digest) -> Result<Bytes, ChunkError> {
+        let mut fetcher = self.fetcher(log);
         match fetcher.read_here(hash).await {
             Ok(Some(data)) => Ok(data),
             _ => fetcher.fetch_or_read_again(hash).await,
         }
-    }
-
-    /// Returns a chunk of `checkpoint` of the log of `view`. Gets it from a peer if this node has no
-    /// intact copy. Does not wake the log.
-    ///
-    /// # Errors
-    /// If the checkpoint was deleted, or no replica that answers has the chunk.
-    pub async fn read_chunk(
-        &self,
-        view: &LogView,
-        checkpoint: CheckpointId,
-        hash: Digest,
-    ) -> Result<Bytes, CheckpointError> {
-        let mut fetcher = Fetcher { owner: self, log: view.key().group, source: None };
-        if let Ok(Some(data)) = fetcher.read_here(hash).await {
-            return Ok(data);
-        }
-        let local = view.local_checkpoints();
-        if local.has_ended(checkpoint) && local.get(checkpoint).is_none() {
-            return Err(CheckpointRefusal::Gone.into());
-        }
-        point!("chunk-read-from-a-peer");
-        fetcher.fetch_or_read_again(hash).await
     }
 }

@@ -1,34 +1,31 @@
-//! Replication of the chunks of checkpoints.
+//! Replication of chunks, which checkpoints and archives consist of.
 //!
 //! ```text
-//!   client ─ chunks ─▶ leader ─ hashes ─▶ follower      `upload`, `secure`
-//!                        ▲                   │
-//!                        └───── fetch ───────┘          `fetch`
+//!   upload or rewrite ─ chunks ─▶ leader ─ hashes ─▶ follower      `majority`, `secure`
+//!                                   ▲                   │
+//!                                   └───── fetch ───────┘          `fetch`
 //!
-//!   commit:  root ─▶ a majority pins and fsyncs all chunks ─▶ command in the log
-//!   each replica, after each change of its checkpoints:  fetch what is missing, remove the rest
+//!   each replica, after each change of its state:  fetch missing chunks, remove unused ones      `maintenance`
 //! ```
 //!
-//! Chunks travel beside the log, and only by their hash: any copy that matches it is the right one.
-//! The [state](quipu_state::log::LogCheckpoints) of the log decides which chunks are needed, and the
+//! Chunks travel beside the log, and only by their hash: any copy that matches it is the right one. To *secure* a chunk
+//! is to pin it, to fetch it if it is missing, and to fsync it.
+//!
+//! The [state](quipu_state::log::ChunkOwners) of the log decides which chunks are needed, and the
 //! [store](quipu_storage::chunks) keeps that safe while a replica's state is behind.
 //!
-//! # Invariant
-//! A majority of the voters had fsynced all chunks of a checkpoint when its command was proposed.
-//! A replica that has become a voter since has fsynced all of them that still existed.
-//!
 //! Invariants:
-//! - A checkpoint is proposed only after a majority of the voters has fsynced all its chunks. A learner becomes a voter
-//!   only after it has them too, and no checkpoint is committed between that check and the change. The same holds for
-//!   the confirmed chunks of running uploads.
-//! - A chunk is removed only if the replica's own applied state knows every upload for which it has confirmed chunks,
-//!   and no checkpoint or pin names it.
+//! - A checkpoint or an archive is proposed only after a majority of the voters has fsynced all its chunks. A learner
+//!   becomes a voter only after it has them too, and nothing is committed between that check and the change. The same
+//!   holds for the confirmed chunks of running uploads and rewrites.
+//! - A chunk is removed only if the replica's own applied state knows every pin for which it has confirmed chunks,
+//!   and no root or pin names it.
 
 mod fetch;
 mod maintenance;
+mod majority;
 mod presence;
 mod secure;
-mod upload;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -40,13 +37,11 @@ use parking_lot::{Mutex, MutexGuard};
 use quipu_formats::peer;
 use quipu_formats::peer::refusal::Reason;
 use quipu_protocol::chunk_list::{ChunkListError, MAX_CHUNK_BYTES};
-use quipu_protocol::{ByteCount, CheckpointId, Digest, DigestError, LogId, NodeId};
+use quipu_protocol::{ByteCount, Digest, DigestError, LogId, NodeId};
 use quipu_raft::gauge::Gauge;
-use quipu_raft::group::{BarrierError, ProposeError};
+use quipu_raft::group::BarrierError;
 use quipu_raft::peers::refusal;
-use quipu_raft::types::CheckpointRefusal;
-use quipu_state::log::CommandError;
-use quipu_storage::chunks::ChunkStore;
+use quipu_storage::chunks::{ChunkStore, PinId};
 use quipu_storage::journal::LowSpace;
 use quipu_storage::{Disk, Lane, Operation};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
@@ -63,19 +58,19 @@ const MAX_CALLS_TO_A_PEER: usize = 16;
 /// Maximum number of such calls that this node works on, from all nodes. Further ones wait.
 const MAX_SERVED_CALLS: usize = 1_024;
 
-/// Error of an operation on a checkpoint or an upload.
+/// Error of an operation on chunks.
 #[derive(Debug, thiserror::Error)]
-pub enum CheckpointError {
-    /// The log's state does not allow it.
-    #[error(transparent)]
-    Refused(#[from] CheckpointRefusal),
+pub enum ChunkError {
+    /// This node's copy of the catalog lacks the log, so that its other replicas are unknown.
+    #[error("the log was deleted")]
+    UnknownLog,
     /// A hash, a chunk or a list is not what the caller says.
     #[error("{0}")]
     Invalid(String),
     /// Every replica has answered, and none has an intact copy of this chunk.
     #[error("no replica has an intact copy of chunk {0}")]
-    ChunkMissing(Digest),
-    /// A disk that the upload needs has no space for its chunks. An upload ends with this error.
+    Missing(Digest),
+    /// A disk that is needed for a majority has no space for the chunks.
     #[error("a disk has {} free, and checkpoints need {} (storage.low_space_bytes)", ByteCount(.0.free), ByteCount(.0.bound))]
     NoSpace(LowSpace),
     /// A disk has failed, or too few replicas have answered. A repetition may succeed.
@@ -84,9 +79,6 @@ pub enum CheckpointError {
     /// This replica has failed to confirm that it leads.
     #[error(transparent)]
     Barrier(#[from] BarrierError),
-    /// A command has failed, and its outcome may be unknown.
-    #[error(transparent)]
-    Command(#[from] CommandError),
 }
 
 /// Counts of chunks since the start of a node, and its present state.
@@ -96,27 +88,27 @@ pub struct ChunkCounters {
     pub fetched_bytes: u64,
     /// Number of chunks that it has removed.
     pub removed: u64,
-    /// Number of chunks of checkpoints that it lacks or has found damaged, and will fetch.
+    /// Number of needed chunks that it lacks or has found damaged, and will fetch.
     pub missing: u64,
     /// Number of logs whose chunks have to be checked.
     pub unchecked_logs: u64,
 }
 
-/// Uploads, reads and repairs the chunks of checkpoints.
+/// Copies chunks between the replicas of their log, and repairs them.
 #[derive(derive_new::new)]
 #[new(visibility = "pub(crate)")]
-pub struct Checkpoints {
+pub(crate) struct ChunkReplication {
     context: Arc<NodeContext>,
     catalog: Arc<CatalogClient>,
     table: Arc<ReplicaTable>,
     chunks: Arc<Chunks>,
 }
 
-impl Checkpoints {
+impl ChunkReplication {
     /// Starts the tasks that keep the chunks of this node complete and intact.
     pub(crate) fn spawn_tasks(self: &Arc<Self>) {
-        self.context.spawn("checkpoint-watch", Arc::clone(self).watch());
-        self.context.spawn("chunk-maintenance", Arc::clone(self).run_passes());
+        self.context.spawn("chunk-watch", Arc::clone(self).watch());
+        self.context.spawn("chunk-maintenance", Arc::clone(self).run_checks());
         self.context.spawn("chunk-count", Arc::clone(self).count_files());
         self.context.spawn("chunk-scrub", Arc::clone(self).scrub());
     }
@@ -125,8 +117,8 @@ impl Checkpoints {
         &self.chunks
     }
 
-    /// Counts of the chunks of checkpoints.
-    pub fn counters(&self) -> ChunkCounters {
+    /// Counts of the chunks of this node.
+    pub(crate) fn counters(&self) -> ChunkCounters {
         let chunks = &self.chunks;
         let (missing, unchecked_logs) = chunks.backlog();
         let [fetched_bytes, removed] =
@@ -249,45 +241,42 @@ impl Chunks {
     }
 
     /// Fails if there is no space for another chunk.
-    async fn check_space(&self, room: Room) -> Result<(), CheckpointError> {
+    async fn check_space(&self, room: Room) -> Result<(), ChunkError> {
         let disk = Arc::clone(&self.disk);
         let bound = room.bound(self.min_free_bytes);
         self.on_disk(move |_| check_space(&*disk, bound)).await?
     }
 
-    /// Pins a chunk for `upload` and returns its size. If it is missing or damaged, stores `data`, or
+    /// Pins a chunk for `pin` and returns its size. If it is missing or damaged, stores `data`, or
     /// returns `None` without them.
     async fn pin(
         &self,
         log: LogId,
-        upload: CheckpointId,
+        pin: PinId,
         hash: Digest,
         data: Option<Bytes>,
         room: Room,
-    ) -> Result<Option<u64>, CheckpointError> {
+    ) -> Result<Option<u64>, ChunkError> {
         let disk = Arc::clone(&self.disk);
         let bound = room.bound(self.min_free_bytes);
         let sizes = Arc::clone(&self.sizes);
         let pinned = self.on_disk(move |store| match data {
             Some(data) if data.is_empty() || data.len() > MAX_CHUNK_BYTES || Digest::of(&data) != hash => {
                 let expected = format!("1 to {MAX_CHUNK_BYTES} bytes with that BLAKE3 hash");
-                Ok(Err(CheckpointError::Invalid(format!(
-                    "the {} bytes of chunk {hash} are not {expected}",
-                    data.len()
-                ))))
+                Ok(Err(ChunkError::Invalid(format!("the {} bytes of chunk {hash} are not {expected}", data.len()))))
             }
             Some(data) => {
                 let bytes = data.len() as u64;
-                if store.pin(log, upload, hash)?.is_none() {
+                if store.pin(log, pin, hash)?.is_none() {
                     if let Err(shortage) = check_space(&*disk, bound)? {
                         return Ok(Err(shortage));
                     }
-                    match store.store(log, upload, hash, &data) {
+                    match store.store(log, pin, hash, &data) {
                         // A file system that reports no size, or a quota.
                         Err(error)
                             if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
                         {
-                            return Ok(Err(CheckpointError::NoSpace(LowSpace { free: 0, bound })));
+                            return Ok(Err(ChunkError::NoSpace(LowSpace { free: 0, bound })));
                         }
                         stored => stored?,
                     }
@@ -295,48 +284,42 @@ impl Chunks {
                 }
                 Ok(Ok(Some(bytes)))
             }
-            None => store.pin(log, upload, hash).map(Ok),
+            None => store.pin(log, pin, hash).map(Ok),
         });
         // Also if the caller stops waiting.
-        let _pinning = self.begin_pin(log, upload);
+        let _pinning = self.begin_pin(log, pin);
         pinned.await?
     }
 }
 
 /// Reads the free space for each chunk: uploads fill a disk faster than the node checks it.
-fn check_space(disk: &dyn Disk, bound: u64) -> io::Result<Result<(), CheckpointError>> {
+fn check_space(disk: &dyn Disk, bound: u64) -> io::Result<Result<(), ChunkError>> {
     let free = disk.free_bytes()?;
-    Ok(if free < bound { Err(CheckpointError::NoSpace(LowSpace { free, bound })) } else { Ok(()) })
+    Ok(if free < bound { Err(ChunkError::NoSpace(LowSpace { free, bound })) } else { Ok(()) })
 }
 
-impl From<io::Error> for CheckpointError {
+impl From<io::Error> for ChunkError {
     fn from(error: io::Error) -> Self {
-        tracing::warn!(%error, "an operation on the chunks of checkpoints has failed");
+        tracing::warn!(%error, "an operation on chunks has failed");
         Self::Unavailable(error.to_string())
     }
 }
 
-impl From<DigestError> for CheckpointError {
+impl From<DigestError> for ChunkError {
     fn from(error: DigestError) -> Self {
         Self::Invalid(error.to_string())
     }
 }
 
-impl From<ChunkListError> for CheckpointError {
+impl From<ChunkListError> for ChunkError {
     fn from(error: ChunkListError) -> Self {
         Self::Invalid(error.to_string())
     }
 }
 
-impl From<ProposeError> for CheckpointError {
-    fn from(error: ProposeError) -> Self {
-        Self::Command(error.into())
-    }
-}
-
-impl From<CheckpointError> for peer::Refusal {
-    fn from(error: CheckpointError) -> Self {
-        let is_malformed = matches!(error, CheckpointError::Invalid(_));
+impl From<ChunkError> for peer::Refusal {
+    fn from(error: ChunkError) -> Self {
+        let is_malformed = matches!(error, ChunkError::Invalid(_));
         refusal(if is_malformed { Reason::Malformed } else { Reason::NotNow }, error.to_string())
     }
 }

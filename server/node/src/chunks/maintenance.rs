@@ -2,11 +2,11 @@
 //!
 //! ```text
 //!   the checkpoints of a log have changed ─┐          ┌▶ read the roots and lists
-//!   a chunk is damaged, or has disappeared ┼▶ pass ───┼▶ remove chunks that they do not name
+//!   a chunk is damaged, or has disappeared ┼▶ check ───┼▶ remove chunks that they do not name
 //!   the log was deleted; the node starts ──┘ (one log)└▶ fetch missing and damaged ones
 //! ```
 //!
-//! A pass wakes no log, and only logs with checkpoints get one.
+//! A check wakes no log, and only logs with checkpoints get one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,21 +14,21 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use quipu_protocol::chunk_list::{ChunkList, ChunkRef, Level};
-use quipu_protocol::{CheckpointId, Digest, LogId, Offset, point};
+use quipu_protocol::{Digest, LogId, Offset, point};
 use quipu_raft::RateLimiter;
-use quipu_state::log::{LogCheckpoints, LogView};
+use quipu_state::log::{ChunkOwners, LogView};
+use quipu_storage::chunks::PinId;
 
 use super::fetch::Fetcher;
-use super::{CheckpointError, Checkpoints, Chunks, Room};
+use super::{ChunkError, ChunkReplication, Chunks, Room};
 use crate::config::MIN_SCRUB_INTERVAL;
 
 /// Interval at which the running replicas are checked for changes of their checkpoints.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
-/// Pause before a failed pass is repeated. It doubles with each failure, up to the second value.
+/// Pause before a failed check is repeated. It doubles with each failure, up to the second value.
 const RETRY_DELAY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
-/// Time for which a pass fetches chunks. Then other logs have their turn, and the next pass has a newer state.
+/// Time for which a check fetches chunks. Then other logs have their turn, and the next check has a newer state.
 const FETCH_TIME: Duration = Duration::from_secs(10);
 /// Pause between two counts of the files of all logs, after each log, and for each of its files.
 const COUNT_PAUSES: [Duration; 3] = [Duration::from_secs(5), Duration::from_millis(50), Duration::from_micros(100)];
@@ -38,27 +38,27 @@ const REMOVALS_AT_ONCE: usize = 256;
 /// Number of chunks that an upload to the object store usually changes at most.
 const INDEX_CHUNKS: usize = 8;
 
-/// Logs with checkpoints or chunks, and the order of their passes.
+/// Logs with checkpoints or chunks, and the order of their checks.
 #[derive(Default)]
 pub(super) struct Schedule {
     logs: BTreeMap<LogId, Tracked>,
-    /// Times and logs of the passes that are due.
+    /// Times and logs of the checks that are due.
     due: BTreeSet<(Duration, LogId)>,
-    /// The log whose pass is running.
+    /// The log whose check is running.
     current: Option<LogId>,
-    /// Time at which the last pass began. New passes come after those that were due by then.
+    /// Time at which the last check began. New checks come after those that were due by then.
     now: Duration,
 }
 
 #[derive(Default)]
 struct Tracked {
     /// The state as this node last saw it.
-    state: LogCheckpoints,
+    state: ChunkOwners,
     /// Checkpoints of which this node has fsynced every chunk that any replica has.
-    checked: Vec<CheckpointId>,
-    /// Number of chunks that the last pass has found missing, and has not fetched yet.
+    checked: Vec<PinId>,
+    /// Number of chunks that the last check has found missing, and has not fetched yet.
     missing: usize,
-    /// Number of chunks that the checkpoints named in the last complete pass.
+    /// Number of chunks that the checkpoints named in the last complete check.
     named: usize,
     /// End of the last archive of which this node has fsynced every chunk.
     archived_end: Offset,
@@ -67,7 +67,7 @@ struct Tracked {
 }
 
 impl Schedule {
-    /// Schedules a pass for a known log, unless it has an earlier one.
+    /// Schedules a check for a known log, unless it has an earlier one.
     fn add(&mut self, log: LogId, at: Duration) {
         let Some(tracked) = self.logs.get_mut(&log).filter(|tracked| tracked.due_at.is_none_or(|due| at < due)) else {
             return;
@@ -78,8 +78,8 @@ impl Schedule {
         self.due.insert((at, log));
     }
 
-    /// Begins the next pass, or returns the time until one is due.
-    fn take(&mut self, now: Duration) -> Result<(LogId, LogCheckpoints), Option<Duration>> {
+    /// Begins the next check, or returns the time until one is due.
+    fn take(&mut self, now: Duration) -> Result<(LogId, ChunkOwners), Option<Duration>> {
         self.now = now;
         self.current = None;
         let (at, log) = self.due.first().copied().ok_or(None)?;
@@ -94,18 +94,18 @@ impl Schedule {
     }
 }
 
-/// Schedules a pass when it is dropped, if its upload has ended by then. The pass drops the pin.
+/// Schedules a check when it is dropped, if its pin has ended by then. The check drops the pin.
 pub(super) struct Pinning<'a> {
     chunks: &'a Chunks,
     log: LogId,
-    upload: CheckpointId,
+    pin: PinId,
 }
 
 impl Drop for Pinning<'_> {
     fn drop(&mut self) {
         // An unknown log may have been deleted.
         let is_late =
-            self.chunks.schedule.lock().logs.get(&self.log).is_none_or(|tracked| tracked.state.has_ended(self.upload));
+            self.chunks.schedule.lock().logs.get(&self.log).is_none_or(|tracked| tracked.state.has_ended(self.pin));
         if is_late {
             self.chunks.track(self.log);
         }
@@ -113,22 +113,22 @@ impl Drop for Pinning<'_> {
 }
 
 impl Chunks {
-    /// Schedules a pass if the checkpoints or uploads of `view` have changed.
+    /// Schedules a check if the checkpoints or uploads of `view` have changed.
     pub(crate) fn follow(&self, view: &LogView) {
         let log = view.key().group;
-        let state = view.newest_checkpoints();
-        if state.last_id().get() == 0 {
+        let state = view.newest_chunk_owners();
+        if !state.may_have_chunks() {
             return;
         }
         let before = std::mem::replace(&mut self.schedule.lock().logs.entry(log).or_default().state, state.clone());
         let archived_end = self.schedule.lock().logs.get(&log).map(|tracked| tracked.archived_end).unwrap_or_default();
         view.on_archive_stored(archived_end);
-        if (before.last_id(), before.roots(), before.running()) != (state.last_id(), state.roots(), state.running()) {
+        if before != state {
             self.check_soon(log);
         }
     }
 
-    /// Schedules a pass if `log` has checkpoints or chunks.
+    /// Schedules a check if `log` has checkpoints or chunks.
     pub(crate) fn check_soon(&self, log: LogId) {
         let mut schedule = self.schedule.lock();
         if schedule.logs.contains_key(&log) {
@@ -140,7 +140,7 @@ impl Chunks {
 
     /// True if this node has fsynced the chunks of these checkpoints, apart from any that no replica has.
     pub(super) fn has_checked(&self, log: LogId, checkpoints: &[u64]) -> bool {
-        let is_checked = |tracked: &Tracked, id: &u64| tracked.checked.contains(&CheckpointId::new(*id));
+        let is_checked = |tracked: &Tracked, id: &u64| tracked.checked.contains(&PinId::new(*id));
         self.schedule.lock().logs.get(&log).is_some_and(|tracked| checkpoints.iter().all(|id| is_checked(tracked, id)))
     }
 
@@ -150,11 +150,11 @@ impl Chunks {
         self.schedule.lock().logs.get(&log).is_none_or(is_checked)
     }
 
-    pub(super) fn begin_pin(&self, log: LogId, upload: CheckpointId) -> Pinning<'_> {
-        Pinning { chunks: self, log, upload }
+    pub(super) fn begin_pin(&self, log: LogId, pin: PinId) -> Pinning<'_> {
+        Pinning { chunks: self, log, pin }
     }
 
-    /// Numbers of missing chunks, and of logs whose passes are due or running.
+    /// Numbers of missing chunks, and of logs whose checks are due or running.
     pub(super) fn backlog(&self) -> (u64, u64) {
         let schedule = self.schedule.lock();
         let logs: BTreeSet<LogId> = schedule.due.iter().map(|(_, log)| *log).chain(schedule.current).collect();
@@ -172,26 +172,21 @@ impl Chunks {
     }
 }
 
-impl Checkpoints {
+impl ChunkReplication {
     /// Follows the checkpoints of the running replicas. Those of sleeping ones come from their checks.
-    /// Ends uploads that only take space.
     pub(crate) async fn watch(self: Arc<Self>) {
         loop {
             self.context.clock().sleep(WATCH_INTERVAL).await;
-            let mut running: Vec<_> =
+            let running: Vec<_> =
                 self.table.lock().active().values().filter_map(|here| here.state.log().cloned()).collect();
-            running.retain(|replica| replica.newest_checkpoints().last_id().get() != 0);
             for replica in &running {
                 self.chunks.follow(replica);
             }
-            // The next round repeats what has not been committed by then.
-            let ended = join_all(running.iter().map(super::upload::end_futile_uploads));
-            let _ = self.context.clock().timeout(WATCH_INTERVAL, ended).await;
         }
     }
 
-    /// Makes the passes that are due, one at a time.
-    pub(super) async fn run_passes(self: Arc<Self>) {
+    /// Makes the checks that are due, one at a time.
+    pub(super) async fn run_checks(self: Arc<Self>) {
         let chunks = &self.chunks;
         let clock = self.context.clock();
         match chunks.on_disk(|store| store.logs()).await {
@@ -205,7 +200,7 @@ impl Checkpoints {
         loop {
             let next = chunks.schedule.lock().take(clock.monotonic());
             match next {
-                Ok((log, state)) => match self.measured_pass(log, &state).await {
+                Ok((log, state)) => match self.measured_check(log, &state).await {
                     Ok(()) => chunks.update(log, |tracked| tracked.retry_delay = Duration::ZERO),
                     Err(error) => {
                         let mut delay = Duration::ZERO;
@@ -215,7 +210,7 @@ impl Checkpoints {
                         });
                         // At first, the usual reason is a state that is behind.
                         if delay == RETRY_DELAY.1 {
-                            tracing::warn!(log = self.catalog.log_name(log), %error, "cannot complete the checkpoints of a log");
+                            tracing::warn!(log = self.catalog.log_name(log), %error, "cannot complete the chunks of a log");
                         }
                         chunks.schedule.lock().add(log, clock.monotonic() + delay);
                     }
@@ -226,13 +221,13 @@ impl Checkpoints {
         }
     }
 
-    async fn measured_pass(&self, log: LogId, state: &LogCheckpoints) -> Result<(), CheckpointError> {
-        let passed = self.pass(log, state).await;
+    async fn measured_check(&self, log: LogId, state: &ChunkOwners) -> Result<(), ChunkError> {
+        let checked = self.check(log, state).await;
         self.chunks.measure(log).await?;
-        passed
+        checked
     }
 
-    async fn pass(&self, log: LogId, state: &LogCheckpoints) -> Result<(), CheckpointError> {
+    async fn check(&self, log: LogId, state: &ChunkOwners) -> Result<(), ChunkError> {
         let chunks = &self.chunks;
         if self.catalog.view(|catalog| catalog.is_deleted(log)) == Some(true) || self.catalog.is_elsewhere(log) {
             // The log may be moved back.
@@ -247,44 +242,44 @@ impl Checkpoints {
             }
             return Ok(());
         }
-        let last = state.last_id();
-        let running = state.running();
-        let ids: Vec<CheckpointId> = state.roots().into_iter().map(|(id, _)| id).collect();
+        let last = state.last_pin();
+        let running = state.running().to_vec();
+        let ids = state.root_ids();
         let newest = ids.iter().copied().max().unwrap_or_default();
         let may_remove = chunks.on_disk(move |store| store.begin_collection(log, last, &running, newest)).await?;
-        let mut pass =
-            Pass { fetcher: Fetcher { owner: self, log, source: None }, named: BTreeSet::new(), lost: Vec::new() };
-        pass.read_lists(state).await?;
+        let mut check =
+            Check { fetcher: Fetcher { owner: self, log, source: None }, named: BTreeSet::new(), lost: Vec::new() };
+        check.read_lists(state).await?;
         let (stored, damaged) = chunks.on_disk(move |store| Ok((store.list(log)?, store.damaged(log)))).await?;
         // A list that is lost may name any chunk.
-        if may_remove && pass.lost.is_empty() {
-            pass.remove_others(&stored).await?;
+        if may_remove && check.lost.is_empty() {
+            check.remove_others(&stored).await?;
         }
         let is_missing = |hash: &&Digest| stored.binary_search(hash).is_err() || damaged.contains(hash);
-        let missing: Vec<Digest> = pass.named.iter().filter(is_missing).copied().collect();
+        let missing: Vec<Digest> = check.named.iter().filter(is_missing).copied().collect();
         let frees_space = state.archive().stored_bytes > 0 && missing.len() <= INDEX_CHUNKS;
         let deadline = self.context.clock().monotonic() + FETCH_TIME;
         for (done, hash) in missing.iter().enumerate() {
-            chunks.update(log, |tracked| tracked.missing = missing.len() - done + pass.lost.len());
+            chunks.update(log, |tracked| tracked.missing = missing.len() - done + check.lost.len());
             let now = self.context.clock().monotonic();
             if now >= deadline {
                 chunks.schedule.lock().add(log, now);
                 return Ok(());
             }
-            pass.restore(*hash, Room::of(frees_space)).await?;
+            check.restore(*hash, Room::of(frees_space)).await?;
         }
         chunks.on_disk(move |store| store.sync(log)).await?;
         chunks.update(log, |tracked| {
             tracked.checked = ids;
-            tracked.missing = pass.lost.len();
-            tracked.named = pass.named.len();
+            tracked.missing = check.lost.len();
+            tracked.named = check.named.len();
         });
-        if pass.lost.is_empty() && state.archive().root().is_some() {
+        if check.lost.is_empty() && state.archive().root().is_some() {
             chunks.update(log, |tracked| tracked.archived_end = state.archive().end());
             self.table.lock().schedule_check(log, self.context.clock().monotonic());
         }
-        if let Some(hash) = pass.lost.first() {
-            return Err(CheckpointError::ChunkMissing(*hash));
+        if let Some(hash) = check.lost.first() {
+            return Err(ChunkError::Missing(*hash));
         }
         Ok(())
     }
@@ -294,7 +289,7 @@ impl Checkpoints {
         let chunks = &self.chunks;
         let clock = self.context.clock();
         let [after_all, after_log, for_file] = COUNT_PAUSES;
-        // A log whose pass is due has its own delay between retries.
+        // A log whose check is due has its own delay between retries.
         let expected = |log| {
             chunks
                 .schedule
@@ -341,8 +336,8 @@ impl Checkpoints {
     }
 }
 
-/// The work of one pass.
-struct Pass<'a> {
+/// The work of one check.
+struct Check<'a> {
     fetcher: Fetcher<'a>,
     /// Chunks that the checkpoints name, as far as their lists were read.
     named: BTreeSet<Digest>,
@@ -350,10 +345,10 @@ struct Pass<'a> {
     lost: Vec<Digest>,
 }
 
-impl Pass<'_> {
-    async fn read_lists(&mut self, state: &LogCheckpoints) -> Result<(), CheckpointError> {
+impl Check<'_> {
+    async fn read_lists(&mut self, state: &ChunkOwners) -> Result<(), ChunkError> {
         let mut lists = BTreeSet::new();
-        for (_, root) in state.roots() {
+        for &(_, root) in state.roots() {
             lists.extend(self.entries(root, Level::Root).await?);
         }
         for list in lists {
@@ -364,7 +359,7 @@ impl Pass<'_> {
     }
 
     /// The entries of a list; none if it is lost.
-    async fn entries(&mut self, list: ChunkRef, level: Level) -> Result<Vec<ChunkRef>, CheckpointError> {
+    async fn entries(&mut self, list: ChunkRef, level: Level) -> Result<Vec<ChunkRef>, ChunkError> {
         let chunk = match self.fetcher.read_quietly(list.hash).await? {
             // Not stored yet: a full disk needs the lists to find the chunks that it may remove.
             None => self.fetch(list.hash).await?,
@@ -376,10 +371,10 @@ impl Pass<'_> {
     }
 
     /// Fetches a chunk; `None` if it is lost.
-    async fn fetch(&mut self, hash: Digest) -> Result<Option<Bytes>, CheckpointError> {
+    async fn fetch(&mut self, hash: Digest) -> Result<Option<Bytes>, ChunkError> {
         let data = match self.fetcher.fetch(hash).await {
             // The only copy may be this one, and its last read may have been wrong.
-            Err(CheckpointError::ChunkMissing(_)) => self.fetcher.read_quietly(hash).await?,
+            Err(ChunkError::Missing(_)) => self.fetcher.read_quietly(hash).await?,
             fetched => Some(fetched?),
         };
         if data.is_none() {
@@ -392,7 +387,7 @@ impl Pass<'_> {
     }
 
     /// Fetches and stores a chunk, unless it is lost.
-    async fn restore(&mut self, hash: Digest, room: Room) -> Result<(), CheckpointError> {
+    async fn restore(&mut self, hash: Digest, room: Room) -> Result<(), ChunkError> {
         let Fetcher { owner, log, .. } = self.fetcher;
         owner.chunks.check_space(room).await?;
         if let Some(data) = self.fetch(hash).await? {
@@ -402,7 +397,7 @@ impl Pass<'_> {
         Ok(())
     }
 
-    async fn remove_others(&self, stored: &[Digest]) -> Result<(), CheckpointError> {
+    async fn remove_others(&self, stored: &[Digest]) -> Result<(), ChunkError> {
         let Fetcher { owner, log, .. } = self.fetcher;
         let others: Vec<Digest> = stored.iter().copied().filter(|hash| !self.named.contains(hash)).collect();
         for some in others.chunks(REMOVALS_AT_ONCE).map(<[Digest]>::to_vec) {

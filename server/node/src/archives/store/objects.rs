@@ -1,6 +1,6 @@
 //! The objects that an archive names, and the search for lost ones.
 //!
-//! An object that this search finds is lost only if the newest archive still names it: a pass may have deleted it.
+//! An object that this search finds is lost only if the newest archive still names it: a rewrite may have deleted it.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -10,9 +10,9 @@ use quipu_objects::{READS_OF_DAMAGED, Store, StoreError};
 use quipu_protocol::{Digest, Offset, OffsetRange};
 use quipu_state::catalog::StoreId;
 
-use super::error::ArchiveError;
 use super::identity::check_identity;
-use super::index::Index;
+use crate::archives::error::ArchiveError;
+use crate::archives::index::Extent;
 
 /// Number of objects that are read at a time.
 const READS_AT_ONCE: usize = 4;
@@ -41,18 +41,16 @@ pub(crate) struct LostObject {
     pub(crate) is_damaged: bool,
 }
 
-impl Index {
-    /// The objects that have records from `start` on, in the order of their offsets.
-    pub(crate) fn objects_from(&self, start: Offset) -> Vec<StoredObject> {
-        let mut objects = Vec::new();
-        for extent in self.extents.iter().filter(|extent| extent.span.end > start.get()) {
-            let Some(name) = extent.object.clone() else { continue };
-            let offsets = extent.span.start..extent.span.end;
-            let kept_from = offsets.start.max(start.get());
-            objects.push(StoredObject { name, hash: extent.hashes[0], offsets, kept_from, bytes: extent.span.bytes });
-        }
-        objects
+/// The objects of `extents` that have records from `start` on, in the order of their offsets.
+pub(crate) fn objects_from(extents: &[Extent], start: Offset) -> Vec<StoredObject> {
+    let mut objects = Vec::new();
+    for extent in extents.iter().filter(|extent| extent.span.end > start.get()) {
+        let Some(name) = extent.object.clone() else { continue };
+        let offsets = extent.span.start..extent.span.end;
+        let kept_from = offsets.start.max(start.get());
+        objects.push(StoredObject { name, hash: extent.hashes[0], offsets, kept_from, bytes: extent.span.bytes });
     }
+    objects
 }
 
 /// Returns those of `objects` that the store `id` lacks. Fails if `store` is another one.

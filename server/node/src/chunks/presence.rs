@@ -1,19 +1,19 @@
-//! Checks that the chunks of checkpoints are on this node's disk, without the help of peers.
+//! Checks that the needed chunks are on this node's disk, without the help of peers.
 
 use std::collections::BTreeSet;
 use std::io;
 
+use quipu_protocol::LogId;
 use quipu_protocol::chunk_list::{ChunkList, ChunkRef, Level};
-use quipu_protocol::{CheckpointId, LogId};
-use quipu_state::log::LogCheckpoints;
-use quipu_storage::chunks::ChunkStore;
+use quipu_state::log::ChunkOwners;
+use quipu_storage::chunks::{ChunkStore, PinId};
 
 use super::Chunks;
 
 impl Chunks {
-    /// Returns true if every chunk of the checkpoints in `state` is intact. Reads all of them.
-    pub(crate) async fn has_all_of(&self, log: LogId, state: &LogCheckpoints) -> io::Result<bool> {
-        let kept = state.roots();
+    /// Returns true if every chunk of the checkpoints and the archive in `state` is intact. Reads all of them.
+    pub(crate) async fn has_all_of(&self, log: LogId, state: &ChunkOwners) -> io::Result<bool> {
+        let kept = state.roots().to_vec();
         if kept.is_empty() {
             return Ok(true);
         }
@@ -21,7 +21,7 @@ impl Chunks {
     }
 }
 
-fn has_all(store: &mut ChunkStore, log: LogId, roots: &[(CheckpointId, ChunkRef)]) -> io::Result<bool> {
+fn has_all(store: &mut ChunkStore, log: LogId, roots: &[(PinId, ChunkRef)]) -> io::Result<bool> {
     let mut chunks = BTreeSet::new();
     let mut entries = |list: ChunkRef, level| -> io::Result<Option<Vec<ChunkRef>>> {
         let chunk = store.read(log, list.hash)?;

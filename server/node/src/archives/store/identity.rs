@@ -28,8 +28,8 @@ use quipu_protocol::{Digest, LogId, NodeId, point};
 use quipu_raft::group::Membership;
 use quipu_state::catalog::{Catalog, StoreId};
 
-use super::Archives;
-use super::error::ArchiveError;
+use crate::archives::Archives;
+use crate::archives::error::ArchiveError;
 
 /// Maximum number of objects in one claim.
 const MAX_CLAIMED_OBJECTS: usize = 64;

@@ -1,28 +1,28 @@
 //! Deletes unused objects.
 //!
 //! ```text
-//!   logs/CLUSTER/LOG/PASS-OFFSET
+//!   logs/CLUSTER/LOG/REWRITE-OFFSET
 //! ```
 //!
 //! A cluster writes and deletes only below its own id. A later archive has only objects of this one, and of later
-//! passes. So a sweep is safe however late it is, even on a node that has lost its leadership.
+//! rewrites. So a sweep is safe however late it is, even on a node that has lost its leadership.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use quipu_formats::stored::checkpoint_command::Action;
-use quipu_protocol::{CheckpointId, LogId, point};
+use quipu_protocol::{LogId, point};
 use quipu_raft::group::Group;
+use quipu_raft::types::RewriteId;
 use quipu_state::catalog::Catalog;
 use quipu_state::log::LogReplica;
 
-use super::error::ArchiveError;
-use super::index::Extent;
-use super::{Archives, CHECK_INTERVAL, MAX_RETRY_DELAY};
+use crate::archives::error::ArchiveError;
+use crate::archives::index::Extent;
+use crate::archives::{Archives, CHECK_INTERVAL, MAX_RETRY_DELAY};
 
-/// One in so many passes lists the objects without a reason: a write of a former leader may have arrived late.
-const PASSES_PER_LISTING: u64 = 256;
+/// One in so many rewrites lists the objects without a reason: a write of a former leader may have arrived late.
+const REWRITES_PER_LISTING: u64 = 256;
 
 /// Longest pause between two searches for deleted logs. After a deletion, the pauses double up to it.
 const MAX_SEARCH_INTERVAL: Duration = Duration::from_secs(3_600);
@@ -30,7 +30,7 @@ const MAX_SEARCH_INTERVAL: Duration = Duration::from_secs(3_600);
 const DELETIONS_AT_ONCE: usize = 8;
 
 impl Archives {
-    pub(super) fn directory_of(&self, log: LogId) -> String {
+    pub(in crate::archives) fn directory_of(&self, log: LogId) -> String {
         format!("{}/{log}", self.directory())
     }
 
@@ -43,27 +43,27 @@ impl Archives {
         format!("logs/{}", self.context.peers().cluster().unwrap_or_default())
     }
 
-    /// Deletes the objects that are unused since `pass` has committed the extents `new` instead of `old`,
+    /// Deletes the objects that are unused since `rewrite` has committed the extents `new` instead of `old`,
     /// which may be unknown.
-    pub(super) async fn sweep(
+    pub(in crate::archives) async fn sweep(
         &self,
         log: &LogReplica,
-        pass: CheckpointId,
+        rewrite: RewriteId,
         old: Option<&[Extent]>,
         new: &[Extent],
     ) -> Result<(), ArchiveError> {
-        let Some(since) = log.local_checkpoints().unswept_since() else { return Ok(()) };
+        let Some(since) = log.unswept_since() else { return Ok(()) };
         let directory = self.directory_of(log.key().group);
         let own =
             |extent: &Extent| Some(extent.object.as_ref()?.strip_prefix(&directory)?.strip_prefix('/')?.to_owned());
-        let needs_listing = since < pass || new.is_empty() || pass.get().is_multiple_of(PASSES_PER_LISTING);
+        let needs_listing = since < rewrite || new.is_empty() || rewrite.get().is_multiple_of(REWRITES_PER_LISTING);
         let mut unused: BTreeSet<String> = match old.filter(|_| !needs_listing) {
             Some(old) => old.iter().filter_map(own).collect(),
             None => self.store()?.list(&directory).await?,
         };
         let used: BTreeSet<String> = new.iter().filter_map(own).collect();
         let has_ended = |name: &str| {
-            name.split_once('-').and_then(|(id, _)| id.parse().ok()).is_some_and(|id: u64| id <= pass.get())
+            name.split_once('-').and_then(|(id, _)| id.parse().ok()).is_some_and(|id: u64| id <= rewrite.get())
         };
         unused.retain(|name| has_ended(name) && !used.contains(name));
         let has_looked = needs_listing || !unused.is_empty();
@@ -72,12 +72,12 @@ impl Archives {
             // Otherwise the objects would stay in the right store for ever.
             self.check_store().await?;
         }
-        log.run_upload(Action::Swept(pass.get())).await??;
+        log.mark_swept(rewrite).await?;
         Ok(())
     }
 
     /// Deletes the objects of deleted logs, while this node leads the catalog.
-    pub(super) async fn sweep_deleted_logs(&self) {
+    pub(in crate::archives) async fn sweep_deleted_logs(&self) {
         let clock = self.context.clock();
         let mut seen = None;
         let mut pause = CHECK_INTERVAL;

@@ -1,4 +1,4 @@
-//! Makes one replica pin, fetch and fsync the chunks of an upload.
+//! Makes one replica pin, fetch and fsync chunks.
 //!
 //! One call works for a limited time. The pins are its progress: the next call continues there.
 
@@ -7,16 +7,17 @@ use std::time::Duration;
 
 use quipu_formats::peer::secure_chunks_request::{Chunks, Part, Shared, Whole};
 use quipu_protocol::chunk_list::{ChunkList, ChunkRef, Level, MAX_CHUNKS_PER_CALL};
-use quipu_protocol::{CheckpointId, Digest, NodeId, ReplicaId};
+use quipu_protocol::{Digest, NodeId, ReplicaId};
+use quipu_storage::chunks::PinId;
 use quipu_storage::journal::ReplicaKey;
 
 use super::fetch::Fetcher;
-use super::{CheckpointError, Checkpoints, Room};
+use super::{ChunkError, ChunkReplication, Room};
 
 /// Time after which a call begins no work on another chunk.
 const WORK_TIME: Duration = Duration::from_millis(500);
 
-impl Checkpoints {
+impl ChunkReplication {
     /// Returns true if the replica `key` has fsynced all `chunks`, and false if it needs another
     /// call. `source` is a node that probably has them.
     pub(crate) async fn secure_chunks(
@@ -24,28 +25,28 @@ impl Checkpoints {
         key: ReplicaKey,
         chunks: &Chunks,
         source: Option<NodeId>,
-    ) -> Result<bool, CheckpointError> {
+    ) -> Result<bool, ChunkError> {
         let Some(state) = self.table.state(key) else {
-            return Err(CheckpointError::Unavailable(format!("this node does not have the replica {key}")));
+            return Err(ChunkError::Unavailable(format!("this node does not have the replica {key}")));
         };
         let _permit = self.chunks.securing.acquire().await;
         let log = key.group;
         let deadline = self.context.clock().monotonic() + WORK_TIME;
-        let work = |upload| Work {
+        let work = |pin| Work {
             fetcher: Fetcher { owner: self, log, source },
-            upload: CheckpointId::new(upload),
+            pin: PinId::new(pin),
             deadline,
             room: Room::of(matches!(chunks, Chunks::Part(part) if part.frees_space)),
         };
         let is_complete = match chunks {
-            Chunks::Part(part) => work(part.upload).pin_part(part).await?,
-            Chunks::Whole(whole) => work(whole.upload).pin_whole(whole).await?,
+            Chunks::Part(part) => work(part.pin).pin_part(part).await?,
+            Chunks::Whole(whole) => work(whole.pin).pin_whole(whole).await?,
             Chunks::Shared(shared) => return self.share(key, *shared).await,
             Chunks::Kept(kept) => {
                 if let Some(replica) = state.log() {
                     self.chunks.follow(replica);
                 }
-                return Ok(self.chunks.has_checked(log, &kept.checkpoints));
+                return Ok(self.chunks.has_checked(log, &kept.roots));
             }
         };
         if is_complete {
@@ -54,17 +55,17 @@ impl Checkpoints {
         Ok(is_complete)
     }
 
-    /// Makes a future voter secure the chunks that the replica `key` has of an upload.
-    async fn share(&self, key: ReplicaKey, Shared { upload, node, replica }: Shared) -> Result<bool, CheckpointError> {
+    /// Makes a future voter secure the chunks that the replica `key` has confirmed for a pin.
+    async fn share(&self, key: ReplicaKey, Shared { pin, node, replica }: Shared) -> Result<bool, ChunkError> {
         let node = NodeId::new(node);
         let to = ReplicaKey { replica: ReplicaId::new(replica), ..key };
         if to == key {
             return Ok(true);
         }
-        let hashes = self.chunks.on_disk(move |store| store.of_upload(key.group, CheckpointId::new(upload))).await?;
+        let hashes = self.chunks.on_disk(move |store| store.confirmed_for(key.group, PinId::new(pin))).await?;
         for hashes in hashes.chunks(MAX_CHUNKS_PER_CALL) {
             let part = Chunks::Part(Part {
-                upload,
+                pin,
                 hashes: hashes.iter().map(|hash| hash.to_bytes()).collect(),
                 frees_space: false,
             });
@@ -76,31 +77,31 @@ impl Checkpoints {
     }
 }
 
-/// One call for one upload.
+/// One call for one pin.
 struct Work<'a> {
     fetcher: Fetcher<'a>,
-    upload: CheckpointId,
+    pin: PinId,
     deadline: Duration,
     room: Room,
 }
 
 impl Work<'_> {
-    async fn pin_part(mut self, part: &Part) -> Result<bool, CheckpointError> {
+    async fn pin_part(mut self, part: &Part) -> Result<bool, ChunkError> {
         if part.hashes.len() > MAX_CHUNKS_PER_CALL {
             let count = part.hashes.len();
-            return Err(CheckpointError::Invalid(format!("{count} chunks: the limit is {MAX_CHUNKS_PER_CALL}")));
+            return Err(ChunkError::Invalid(format!("{count} chunks: the limit is {MAX_CHUNKS_PER_CALL}")));
         }
         let hashes = part.hashes.iter().map(|hash| Ok((hash[..].try_into()?, None)));
-        self.pin_all(hashes.collect::<Result<_, CheckpointError>>()?).await
+        self.pin_all(hashes.collect::<Result<_, ChunkError>>()?).await
     }
 
-    async fn pin_whole(mut self, whole: &Whole) -> Result<bool, CheckpointError> {
+    async fn pin_whole(mut self, whole: &Whole) -> Result<bool, ChunkError> {
         let chunks = &self.fetcher.owner.chunks;
         let log = self.fetcher.log;
-        let upload = self.upload;
+        let pin = self.pin;
         let root =
             self.pin_list(ChunkRef { hash: whole.root[..].try_into()?, bytes: whole.bytes }, Level::Root).await?;
-        let done = chunks.on_disk(move |store| store.pinned_lists(log, upload).cloned()).await?;
+        let done = chunks.on_disk(move |store| store.pinned_lists(log, pin).cloned()).await?;
         for (count, list) in root.entries.into_iter().filter(|list| !done.contains(list)).enumerate() {
             if count > 0 && self.is_late() {
                 return Ok(false);
@@ -109,30 +110,28 @@ impl Work<'_> {
             if !self.pin_all(entries.into_iter().map(|entry| (entry.hash, Some(entry.bytes))).collect()).await? {
                 return Ok(false);
             }
-            chunks.on_disk(move |store| Ok(store.pinned_lists(log, upload)?.insert(list))).await?;
+            chunks.on_disk(move |store| Ok(store.pinned_lists(log, pin)?.insert(list))).await?;
         }
         Ok(true)
     }
 
-    async fn pin_list(&mut self, list: ChunkRef, level: Level) -> Result<ChunkList, CheckpointError> {
+    async fn pin_list(&mut self, list: ChunkRef, level: Level) -> Result<ChunkList, ChunkError> {
         self.pin(list.hash).await?;
-        let unreadable = || CheckpointError::Unavailable(format!("chunk {} has become unreadable", list.hash));
+        let unreadable = || ChunkError::Unavailable(format!("chunk {} has become unreadable", list.hash));
         let chunk = self.fetcher.read_here(list.hash).await?.ok_or_else(unreadable)?;
         Ok(ChunkList::decode(&chunk, level, list.bytes)?)
     }
 
     /// Pins chunks, and checks their sizes where these are given. Returns false if the time is over.
-    async fn pin_all(&mut self, mut wanted: VecDeque<(Digest, Option<u64>)>) -> Result<bool, CheckpointError> {
+    async fn pin_all(&mut self, mut wanted: VecDeque<(Digest, Option<u64>)>) -> Result<bool, ChunkError> {
         let chunks = &self.fetcher.owner.chunks;
         let log = self.fetcher.log;
-        let upload = self.upload;
+        let pin = self.pin;
         // One operation skips all that earlier calls have pinned.
         wanted = chunks
             .on_disk(move |store| {
                 wanted.retain(|(hash, size)| {
-                    store
-                        .pinned(log, upload, *hash)
-                        .is_none_or(|pinned_size| size.is_some_and(|size| size != pinned_size))
+                    store.pinned(log, pin, *hash).is_none_or(|pinned_size| size.is_some_and(|size| size != pinned_size))
                 });
                 Ok(wanted)
             })
@@ -140,9 +139,7 @@ impl Work<'_> {
         while let Some((hash, expected)) = wanted.pop_front() {
             let size = self.pin(hash).await?;
             if let Some(expected) = expected.filter(|expected| *expected != size) {
-                return Err(CheckpointError::Invalid(format!(
-                    "chunk {hash} has {size} bytes: its list says {expected}"
-                )));
+                return Err(ChunkError::Invalid(format!("chunk {hash} has {size} bytes: its list says {expected}")));
             }
             if self.is_late() && !wanted.is_empty() {
                 return Ok(false);
@@ -152,17 +149,17 @@ impl Work<'_> {
     }
 
     /// Pins a chunk, and fetches it if needed. Returns its size.
-    async fn pin(&mut self, hash: Digest) -> Result<u64, CheckpointError> {
+    async fn pin(&mut self, hash: Digest) -> Result<u64, ChunkError> {
         let chunks = &self.fetcher.owner.chunks;
         let log = self.fetcher.log;
-        let upload = self.upload;
-        if let Some(size) = chunks.pin(log, upload, hash, None, self.room).await? {
+        let pin = self.pin;
+        if let Some(size) = chunks.pin(log, pin, hash, None, self.room).await? {
             return Ok(size);
         }
         chunks.check_space(self.room).await?;
         let data = self.fetcher.fetch(hash).await?;
         let size = data.len() as u64;
-        chunks.pin(log, upload, hash, Some(data), self.room).await?;
+        chunks.pin(log, pin, hash, Some(data), self.room).await?;
         Ok(size)
     }
 

@@ -1,0 +1,83 @@
+//! The first step of key compaction: the newest offset of each key among the new records. Does no I/O.
+
+use std::collections::HashMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use quipu_protocol::batch::{self, Marker, RecordSummary};
+use quipu_protocol::{Digest, Offset, point};
+
+/// A hash stands for its key, so that the size of the map does not depend on the size of the keys.
+type KeyHash = [u8; 16];
+
+/// The newest offset of each key.
+///
+/// Invariant: The map has the key of every readable record in `new`.
+pub(super) struct KeyMap {
+    newest: HashMap<KeyHash, Offset>,
+    max_keys: usize,
+    /// Keeps clients from choosing keys with equal hashes.
+    salt: [u8; 8],
+    /// Offsets of the new records. A full map shortens them.
+    new: Range<Offset>,
+    /// Lower bound of the new records that stay because they have no key, or because it is unknown.
+    first_without_key: Option<Offset>,
+}
+
+impl KeyMap {
+    pub(super) fn new(new: Range<Offset>, max_keys: usize, salt: u64) -> Self {
+        assert!(new.start <= new.end, "the new records begin at {}, after their end {}", new.start, new.end);
+        Self { newest: HashMap::new(), max_keys, salt: salt.to_le_bytes(), new, first_without_key: None }
+    }
+
+    /// Offset up to which the log can be compacted with this map.
+    pub(super) fn end(&self) -> Offset {
+        self.new.end
+    }
+
+    /// Adds the keys of the next batch.
+    pub(super) fn add(&mut self, batch: &Bytes) {
+        let visited = batch::visit(batch, |record| self.add_record(record));
+        // A log without `log.check_records` can have malformed batches. They stay, like markers for lost records.
+        if visited.is_err() || Marker::is_loss(batch) {
+            self.first_without_key = Some(self.new.start);
+        }
+        assert!(self.newest.len() <= self.max_keys, "{} keys exceed the limit of {}", self.newest.len(), self.max_keys);
+    }
+
+    /// Returns true if a new record after `offset` has this `key`.
+    pub(super) fn supersedes(&self, key: &[u8], offset: Offset) -> bool {
+        self.newest.get(&self.hash(key)).is_some_and(|newest| *newest > offset)
+    }
+
+    /// Offset before which no new record stays. Examines all keys.
+    pub(super) fn first_survivor(&self) -> Offset {
+        let survivors = self.newest.values().copied().chain(self.first_without_key);
+        survivors.min().unwrap_or(self.new.start)
+    }
+
+    fn add_record(&mut self, record: RecordSummary<'_>) {
+        if !self.new.contains(&record.offset) {
+            return;
+        }
+        let Some(key) = record.key else {
+            self.first_without_key.get_or_insert(record.offset);
+            return;
+        };
+        let key = self.hash(key);
+        if let Some(newest) = self.newest.get_mut(&key) {
+            *newest = record.offset;
+        } else if self.newest.len() < self.max_keys {
+            self.newest.insert(key, record.offset);
+        } else {
+            // The compaction ends here. Beyond this record, it could remove a tombstone and keep the value before it.
+            point!("key-map-full");
+            self.new.end = record.offset;
+        }
+    }
+
+    fn hash(&self, key: &[u8]) -> KeyHash {
+        let hash = Digest::of_fields([Some(&self.salt[..]), Some(key)]);
+        std::array::from_fn(|at| hash.as_bytes()[at])
+    }
+}

@@ -1,0 +1,104 @@
+//! Key compaction: removes the records that a newer record with the same key supersedes. The others keep their offsets.
+//!
+//! ```text
+//!             compacted before     │ new             │ too young, or held
+//!   offset    2    5    6          │ 7    8    9     │ 10   11
+//!   key       a    b    c          │ a    d    a     │ b    a
+//!   stays          ●    ●          │      ●    ●     │ ●    ●       the map: a → 9, d → 8
+//! ```
+//!
+//! The state machine's [plan](quipu_state::log::Work::CompactKeys) names the *new* records. Only their keys are kept in
+//! memory: among the records that were compacted before, none supersedes another.
+//!
+//! A *tombstone* is a record with a key and no value. It supersedes the older records of its key like any other. A later
+//! compaction removes the tombstone itself, after readers have had `delete_retention_ms` to see it.
+
+mod key_map;
+mod survivors;
+mod tombstones;
+
+use std::ops::Range;
+
+use quipu_formats::stored;
+use quipu_protocol::Offset;
+
+use self::key_map::KeyMap;
+use self::survivors::{Outcome, SurvivorFilter};
+use super::error::ArchiveError;
+use super::index::Extent;
+use super::rewrite::{Portion, Rewrite};
+
+/// Writes and commits an archive in which the `new` records are compacted, and the tombstones before `expired` are removed.
+///
+/// 1. Map each key of the new records to its newest offset. If the map fills up, the compaction ends at that record, and
+///    the next one continues there.
+/// 2. Copy the old archive and the new records, without those that the map supersedes and without expired tombstones.
+///    An extent that loses nothing is kept as it is.
+/// 3. Commit the archive, with the offset up to which it is compacted and a mark for the tombstones that remain. The log
+///    refuses the commit if a hold has begun before that offset meanwhile.
+pub(super) async fn compact(
+    mut rewrite: Rewrite<'_, '_>,
+    new: Range<Offset>,
+    expired: Offset,
+) -> Result<(), ArchiveError> {
+    let keys = map_newest_offsets(&mut rewrite, new).await?;
+    let outcome = copy_survivors(&mut rewrite, keys, expired).await?;
+    commit(rewrite, &outcome).await
+}
+
+async fn map_newest_offsets(rewrite: &mut Rewrite<'_, '_>, new: Range<Offset>) -> Result<KeyMap, ArchiveError> {
+    let archives = rewrite.archives;
+    let salt = archives.context.environment().random.next();
+    let mut keys = KeyMap::new(new.clone(), archives.options().max_keys, salt);
+    let mut unread = new;
+    while let Some(Portion { batches, .. }) = rewrite.read_next(&mut unread).await? {
+        let add_batches = move || {
+            for batch in &batches {
+                keys.add(batch);
+            }
+            keys
+        };
+        keys = archives.compute(add_batches).await?;
+        unread.end = keys.end();
+    }
+    Ok(keys)
+}
+
+async fn copy_survivors(rewrite: &mut Rewrite<'_, '_>, keys: KeyMap, expired: Offset) -> Result<Outcome, ArchiveError> {
+    let archives = rewrite.archives;
+    let max_batch_bytes = rewrite.writer.config.max_batch_bytes.unwrap_or_default() as usize;
+    let mut unread = Offset::ZERO..keys.end();
+    let (first_survivor, keys) = archives.compute(move || (keys.first_survivor(), keys)).await?;
+    let mut filter = SurvivorFilter::new(keys, expired, max_batch_bytes);
+    loop {
+        // In a log with few keys, most new records are superseded. Their entries need not be read again.
+        if rewrite.is_past_old_archive(unread.start) {
+            unread.start = unread.start.max(first_survivor);
+        }
+        let Some(Portion { batches, span, extent }) = rewrite.read_next(&mut unread).await? else { break };
+        let survivors;
+        (survivors, filter) = archives.compute(move || (filter.apply(&batches), filter)).await?;
+        match extent {
+            Some(extent) if survivors.is_unchanged && is_worth_keeping(extent, rewrite.writer.extent_bytes()) => {
+                rewrite.writer.keep(extent).await?;
+            }
+            _ => rewrite.writer.add(&survivors.batches, span).await?,
+        }
+    }
+    // The old archive reaches beyond the new records if it was restored from a backup, or if the log was tiered before.
+    rewrite.keep_extents_from(unread.start).await?;
+    Ok(filter.into_outcome())
+}
+
+/// Returns false for an unchanged extent that is copied nevertheless. An object is brought back to the replicas, and a
+/// small extent is merged with its neighbors. New extents have `extent_bytes`.
+fn is_worth_keeping(extent: &Extent, extent_bytes: u64) -> bool {
+    extent.object.is_none() && extent.span.bytes >= extent_bytes / 2
+}
+
+async fn commit(mut rewrite: Rewrite<'_, '_>, outcome: &Outcome) -> Result<(), ArchiveError> {
+    let mut archive = rewrite.finish().await?;
+    let (now, _) = rewrite.log.times_of(None)?;
+    outcome.record_in(&mut archive, now);
+    rewrite.writer.commit(stored::CommitRewrite { archive: Some(archive), compacts: true, imported_start: None }).await
+}

@@ -1,0 +1,101 @@
+//! The second step of key compaction: decides which records stay. Does no I/O.
+//!
+//! Invariants:
+//! - A record is removed only for a newer one of its key before [`KeyMap::end`], or as an expired tombstone.
+//! - The last record or marker stays. Otherwise a reader would never reach the log's end.
+//! - A marker for lost records stays. Otherwise a state would be built without them, and without an error.
+
+use bytes::Bytes;
+use quipu_formats::stored;
+use quipu_protocol::batch::{self, BatchHeader, BatchKind, Marker, RecordSummary};
+use quipu_protocol::{Offset, Timestamp};
+
+use super::key_map::KeyMap;
+use super::tombstones::Tombstones;
+
+/// Filters the batches of one key compaction, in the order of their offsets.
+pub(super) struct SurvivorFilter {
+    keys: KeyMap,
+    tombstones: Tombstones,
+    max_batch_bytes: usize,
+}
+
+/// The records that stay of some batches.
+pub(super) struct Survivors {
+    pub(super) batches: Vec<Bytes>,
+    /// True if these are the original batches, byte for byte.
+    pub(super) is_unchanged: bool,
+}
+
+/// The facts about a key compaction that its archive records.
+pub(super) struct Outcome {
+    compacted_end: Offset,
+    tombstones: Tombstones,
+}
+
+impl SurvivorFilter {
+    /// Removes the records that `keys` supersede, and the tombstones before `expired`.
+    pub(super) fn new(keys: KeyMap, expired: Offset, max_batch_bytes: usize) -> Self {
+        Self { keys, tombstones: Tombstones::new(expired), max_batch_bytes }
+    }
+
+    /// Filters the next `batches`.
+    pub(super) fn apply(&mut self, batches: &[Bytes]) -> Survivors {
+        let mut survivors = Vec::new();
+        for batch in batches {
+            if self.is_obsolete_marker(batch) {
+                continue;
+            }
+            match batch::retain(batch, self.max_batch_bytes, |record| self.keeps(record)) {
+                Ok(filtered) => survivors.extend(filtered),
+                // The batch cannot be rewritten, and stays whole. Its values would come back without their tombstones.
+                Err(_) => {
+                    self.tombstones.keep_all();
+                    survivors.push(batch.clone());
+                }
+            }
+        }
+        Survivors { is_unchanged: survivors == batches, batches: survivors }
+    }
+
+    pub(super) fn into_outcome(self) -> Outcome {
+        Outcome { compacted_end: self.keys.end(), tombstones: self.tombstones }
+    }
+
+    /// Returns true for a marker of a transaction before the last offset. The archive has no aborted records, so no reader
+    /// needs it.
+    fn is_obsolete_marker(&self, batch: &Bytes) -> bool {
+        let Ok(header) = BatchHeader::parse_sparse(batch) else { return false };
+        header.kind == BatchKind::Control && header.end() < self.keys.end() && !Marker::is_loss(batch)
+    }
+
+    fn keeps(&mut self, record: RecordSummary<'_>) -> bool {
+        let Some(key) = record.key else { return true };
+        let is_last_or_later = record.offset.next() >= self.keys.end();
+        if is_last_or_later {
+            return true;
+        }
+        if self.keys.supersedes(key, record.offset) {
+            return false;
+        }
+        if record.is_tombstone {
+            return self.tombstones.keeps(record.offset);
+        }
+        true
+    }
+}
+
+impl Outcome {
+    /// Adds these facts to the `archive` that is proposed at the log time `now`.
+    pub(super) fn record_in(&self, archive: &mut stored::Archive, now: Timestamp) {
+        let end = self.compacted_end.get();
+        let removed_end = self.tombstones.removed_end().get();
+        assert!(removed_end <= end, "tombstones were removed up to {removed_end}, beyond the compacted end {end}");
+        archive.end = archive.end.max(end);
+        let compaction = archive.compaction.get_or_insert_default();
+        compaction.compacted_end = end;
+        compaction.gaps_end = compaction.gaps_end.max(end);
+        compaction.tombstones_from = compaction.tombstones_from.max(removed_end);
+        self.tombstones.update_marks(&mut archive.tombstones, self.compacted_end, now);
+    }
+}

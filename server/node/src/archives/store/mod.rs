@@ -1,0 +1,17 @@
+//! The object store, as the archives use it.
+//!
+//! | module | task |
+//! |---|---|
+//! | `identity` | proves that this node and its peers use the cluster's store |
+//! | `objects` | looks for the objects that an archive names |
+//! | `findings` | remembers lost objects, and problems of the store |
+//! | `sweep` | names new objects, and deletes unused ones |
+
+mod findings;
+mod identity;
+mod objects;
+mod sweep;
+
+pub(crate) use findings::{Findings, Obstacle};
+pub(crate) use identity::{Witnesses, check_identity};
+pub(crate) use objects::{LostObject, StoredObject, find_missing, find_unreadable, objects_from, ranges_of};
