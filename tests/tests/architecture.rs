@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 const CRATES: &[(&str, &str, &[&str])] = &[
     ("sdk/protocol", "quipu-protocol", &[]),
     ("sdk/protocol/codegen", "quipu-codegen", &[]),
+    ("sdk/protocol/fakes", "quipu-fakes", &["quipu-protocol"]),
     ("storage/formats", "quipu-formats", &["quipu-protocol"]),
     ("storage", "quipu-storage", &["quipu-protocol", "quipu-formats"]),
     ("storage/objects", "quipu-objects", &["quipu-protocol"]),
