@@ -110,6 +110,7 @@ const CRATES: &[(&str, &str, &[&str])] = &[
         "simulation/fuzz",
         "quipu-fuzz",
         &[
+            "quipu-fakes",
             "quipu-kafka",
             "quipu-protocol",
             "quipu-formats",
@@ -121,7 +122,7 @@ const CRATES: &[(&str, &str, &[&str])] = &[
         ],
     ),
     ("server/embedded", "quipu-embedded", &["quipu-rocksdb", "quipu-storage", "quipu-server", "quipu-sdk"]),
-    ("server/test-kit", "quipu-test", &["quipu-storage", "quipu-server", "quipu-sdk"]),
+    ("server/test-kit", "quipu-test", &["quipu-fakes", "quipu-storage", "quipu-server", "quipu-sdk"]),
     ("integrations/locks", "quipu-locks", &["quipu-embedded"]),
     // Tests use the public interfaces of real processes.
     ("tests", "quipu-tests", &["quipu-protocol", "quipu-sdk", "quipu-postgres"]),

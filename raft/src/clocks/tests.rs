@@ -1,6 +1,4 @@
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-
-use quipu_protocol::environment::BoxFuture;
+use quipu_fakes::TestClock;
 
 use super::*;
 
@@ -73,50 +71,27 @@ fn extreme_timestamps_cause_no_panic() {
     }
 }
 
-/// Clocks that a test sets.
-#[derive(Default)]
-struct ManualClock {
-    monotonic_ms: AtomicU64,
-    off_by_ms: AtomicI64,
+/// Returns a stopped clock whose wall time equals its monotonic time.
+fn clock_at_zero() -> Arc<TestClock> {
+    Arc::new(TestClock::stopped().starting_at(Timestamp::new(0)))
 }
 
-impl ManualClock {
-    fn pass(&self, duration: Duration) {
-        self.monotonic_ms.fetch_add(duration.as_millis().try_into().unwrap(), Ordering::Relaxed);
-    }
-}
-
-impl Clock for ManualClock {
-    fn monotonic(&self) -> Duration {
-        Duration::from_millis(self.monotonic_ms.load(Ordering::Relaxed))
-    }
-
-    fn wall(&self) -> Timestamp {
-        let off_by = self.off_by_ms.load(Ordering::Relaxed);
-        Timestamp::new(i64::try_from(self.monotonic().as_millis()).unwrap() + off_by)
-    }
-
-    fn sleep(&self, _: Duration) -> BoxFuture<'static, ()> {
-        unreachable!("nobody waits")
-    }
-}
-
-fn of_three() -> (Arc<ManualClock>, NodeClock) {
-    let set = Arc::new(ManualClock::default());
-    let clock = NodeClock::among_peers(Arc::clone(&set) as _, Duration::from_secs(10));
+fn of_three() -> (Arc<TestClock>, NodeClock) {
+    let machine = clock_at_zero();
+    let clock = NodeClock::among_peers(Arc::clone(&machine) as _, Duration::from_secs(10));
     clock.expect_peers();
-    (set, clock)
+    (machine, clock)
 }
 
 const RIGHT: ClockEstimate = ClockEstimate { at_zero_ms: 0, error_ms: 1 };
 
 #[test]
 fn own_clock_is_untrusted_exactly_while_it_is_wrong() {
-    let (set, clock) = of_three();
+    let (machine, clock) = of_three();
     clock.record(NodeId::new(2), RIGHT, Source::Direct);
     clock.record(NodeId::new(3), RIGHT, Source::Relayed);
     for (off_by, in_doubt) in [(0, false), (9_999, false), (10_001, true), (-HOUR, true), (-9_999, false)] {
-        set.off_by_ms.store(off_by, Ordering::Relaxed);
+        machine.set_skew_ms(off_by);
         assert_eq!(clock.is_untrusted(), in_doubt, "{off_by}");
         assert_eq!(clock.stamp().at.get(), if in_doubt { 0 } else { off_by });
     }
@@ -124,27 +99,27 @@ fn own_clock_is_untrusted_exactly_while_it_is_wrong() {
 
 #[test]
 fn own_clock_is_untrusted_without_a_recent_reading_of_a_peer() {
-    let (set, clock) = of_three();
+    let (machine, clock) = of_three();
     assert_eq!((clock.skew(), clock.is_untrusted()), (Skew::Unmeasured, true));
     clock.record(NodeId::new(2), RIGHT, Source::Direct);
     assert!(!clock.is_untrusted());
-    set.pass(READING_EXPIRES_AFTER);
+    machine.advance(READING_EXPIRES_AFTER);
     assert!(!clock.is_untrusted());
-    set.pass(Duration::from_millis(1));
+    machine.advance(Duration::from_millis(1));
     assert_eq!((clock.skew(), clock.is_untrusted()), (Skew::Unmeasured, true));
 }
 
 #[test]
 fn node_without_peers_trusts_its_own_clock() {
-    let set = Arc::new(ManualClock::default());
-    let clock = NodeClock::alone(Arc::clone(&set) as _);
-    set.off_by_ms.store(HOUR, Ordering::Relaxed);
+    let machine = clock_at_zero();
+    let clock = NodeClock::alone(Arc::clone(&machine) as _);
+    machine.set_skew_ms(HOUR);
     assert_eq!((clock.skew(), clock.is_untrusted(), clock.stamp().at.get()), (Skew::Alone, false, HOUR));
 }
 
 #[test]
 fn best_reading_of_a_clock_is_kept_for_a_limited_time() {
-    let (set, clock) = of_three();
+    let (machine, clock) = of_three();
     let peer = NodeId::new(2);
     let at_most = |clock: &NodeClock| match clock.skew() {
         Skew::Ahead { at_most_ms, .. } => at_most_ms,
@@ -155,45 +130,45 @@ fn best_reading_of_a_clock_is_kept_for_a_limited_time() {
     assert_eq!(at_most(&clock), 5);
     clock.record(peer, ClockEstimate { at_zero_ms: 0, error_ms: 2 }, Source::Direct);
     assert_eq!(at_most(&clock), 2);
-    set.pass(BEST_READING_LIFETIME + Duration::from_millis(1));
+    machine.advance(BEST_READING_LIFETIME + Duration::from_millis(1));
     clock.record(peer, ClockEstimate { at_zero_ms: 0, error_ms: 900 }, Source::Direct);
     assert_eq!(at_most(&clock), 900);
 }
 
 #[test]
 fn only_recent_direct_readings_are_passed_on() {
-    let (set, clock) = of_three();
+    let (machine, clock) = of_three();
     clock.record(NodeId::new(2), ClockEstimate { at_zero_ms: 40, error_ms: 3 }, Source::Direct);
     clock.record(NodeId::new(3), RIGHT, Source::Relayed);
-    set.pass(BEST_READING_LIFETIME);
+    machine.advance(BEST_READING_LIFETIME);
     let shown = KnownClock { node: 2, wall_ms: 10_040, error_ms: 3 };
-    assert_eq!(clock.readings(set.monotonic()), [shown]);
-    set.pass(Duration::from_millis(1));
-    assert_eq!(clock.readings(set.monotonic()), []);
+    assert_eq!(clock.readings(machine.monotonic()), [shown]);
+    machine.advance(Duration::from_millis(1));
+    assert_eq!(clock.readings(machine.monotonic()), []);
 }
 
 #[test]
 fn single_peer_never_moves_a_stamp_forward() {
     for (by, stamped_by) in [(72 * HOUR, 0), (-72 * HOUR, -72 * HOUR)] {
-        let (set, clock) = of_three();
-        let wall = set.wall().get();
-        clock.record(NodeId::new(2), ahead(wall, set.monotonic(), by, 0), Source::Direct);
+        let (machine, clock) = of_three();
+        let wall = machine.wall().get();
+        clock.record(NodeId::new(2), ahead(wall, machine.monotonic(), by, 0), Source::Direct);
         assert_eq!(clock.stamp().at, Timestamp::new(wall + stamped_by), "the peer is {by} ms ahead");
         assert!(clock.is_untrusted());
         // A second peer that agrees with this node decides.
-        clock.record(NodeId::new(3), ahead(wall, set.monotonic(), 0, 0), Source::Direct);
+        clock.record(NodeId::new(3), ahead(wall, machine.monotonic(), 0, 0), Source::Direct);
         assert_eq!(clock.stamp().at, Timestamp::new(wall));
     }
 }
 
 #[test]
 fn clock_is_steady_since_its_last_jump_and_ignores_small_steps() {
-    let set = Arc::new(ManualClock::default());
-    set.pass(Duration::from_secs(7));
-    let clock = NodeClock::alone(Arc::clone(&set) as _);
+    let machine = clock_at_zero();
+    machine.advance(Duration::from_secs(7));
+    let clock = NodeClock::alone(Arc::clone(&machine) as _);
     let steady = |seconds: u64, off_by: i64| {
-        set.pass(Duration::from_secs(seconds));
-        set.off_by_ms.store(off_by, Ordering::Relaxed);
+        machine.advance(Duration::from_secs(seconds));
+        machine.set_skew_ms(off_by);
         clock.stamp().steady_ms / 1_000
     };
     assert_eq!(steady(100, 0), 100, "since the start");
@@ -206,13 +181,13 @@ fn clock_is_steady_since_its_last_jump_and_ignores_small_steps() {
 
 #[test]
 fn jump_of_the_own_clock_does_not_reset_stamps_from_the_median() {
-    let (set, clock) = of_three();
+    let (machine, clock) = of_three();
     for peer in [2, 3] {
         clock.record(NodeId::new(peer), RIGHT, Source::Direct);
     }
     for off_by in [0, 72 * HOUR, 0] {
-        set.pass(Duration::from_secs(10));
-        set.off_by_ms.store(off_by, Ordering::Relaxed);
-        assert_eq!(u128::from(clock.stamp().steady_ms), set.monotonic().as_millis());
+        machine.advance(Duration::from_secs(10));
+        machine.set_skew_ms(off_by);
+        assert_eq!(u128::from(clock.stamp().steady_ms), machine.monotonic().as_millis());
     }
 }

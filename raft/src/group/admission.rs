@@ -117,7 +117,7 @@ mod tests {
 
     #[tokio::test]
     async fn other_entries_than_the_applied_ones_are_an_error_unless_their_leader_is_deposed() {
-        let replica = Replica::start(quipu_sdk::system::environment()).await;
+        let replica = Replica::start(quipu_fakes::environment(1)).await;
         replica.answer(append(2, 2)).await;
         replica.applied().wait_for(|applied| applied.is_some_and(|entry| entry.index.get() == 1)).await.unwrap();
         let reply::Kind::Appended(to_deposed) = replica.answer(append(1, 1)).await else { panic!("a refusal") };

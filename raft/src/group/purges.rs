@@ -77,44 +77,23 @@ impl PendingPurge {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU64, Ordering};
-
-    use quipu_protocol::Timestamp;
-    use quipu_protocol::environment::BoxFuture;
+    use quipu_fakes::TestClock;
 
     use super::*;
     use crate::types::RaftLogId;
 
-    /// A clock that shows the given number of seconds.
-    #[derive(Default)]
-    struct Seconds(AtomicU64);
-
-    impl Clock for Seconds {
-        fn monotonic(&self) -> Duration {
-            Duration::from_secs(self.0.load(Ordering::Relaxed))
-        }
-
-        fn wall(&self) -> Timestamp {
-            Timestamp::new(0)
-        }
-
-        fn sleep(&self, _: Duration) -> BoxFuture<'static, ()> {
-            Box::pin(std::future::pending())
-        }
-    }
-
     #[test]
     fn follower_that_delays_a_purge_for_too_long_is_cut_off() {
-        let clock = Arc::new(Seconds::default());
+        let clock = Arc::new(TestClock::stopped());
         let purges = PendingPurge::new(Arc::clone(&clock) as _);
         let is_cut = |matching| purges.check(Ok(Ok(Some(RaftLogId::new_term_index(1, matching))))).is_err();
         assert!(!is_cut(3), "nothing is to be purged");
         purges.request(Index::new(10), None);
-        clock.0.store(4, Ordering::Relaxed);
+        clock.advance_to(Duration::from_secs(4));
         // Another compaction follows. The purge is as old as the first pending request.
         purges.request(Index::new(20), Some(Index::new(5)));
         assert!(!is_cut(3));
-        clock.0.store(5, Ordering::Relaxed);
+        clock.advance_to(Duration::from_secs(5));
         assert!(is_cut(3) && is_cut(19) && !is_cut(20));
         purges.request(Index::new(30), Some(Index::new(20)));
         assert!(!is_cut(20), "the last purge was done: it has time again");

@@ -155,27 +155,13 @@ pub(crate) async fn gather() {
 
 #[cfg(test)]
 mod tests {
-    use parking_lot::Mutex;
-
-    use quipu_protocol::environment::BoxFuture;
+    use quipu_fakes::TestTasks;
 
     use super::*;
 
-    /// Starts tasks and counts them.
-    #[derive(Default)]
-    struct Counted(Mutex<usize>);
-
-    impl Spawn for Counted {
-        #[expect(clippy::disallowed_methods, reason = "this is how an environment starts a task")]
-        fn spawn(&self, _name: &'static str, future: BoxFuture<'static, ()>) -> Task {
-            *self.0.lock() += 1;
-            Task::new(tokio::spawn(future))
-        }
-    }
-
-    fn environment() -> (Arc<Counted>, Environment) {
-        let counted = Arc::new(Counted::default());
-        let environment = Environment { tasks: Arc::clone(&counted) as _, ..quipu_sdk::system::environment() };
+    fn environment() -> (Arc<TestTasks>, Environment) {
+        let counted = Arc::new(TestTasks::default());
+        let environment = Environment { tasks: Arc::clone(&counted) as _, ..quipu_fakes::environment(1) };
         (counted, environment)
     }
 
@@ -187,7 +173,7 @@ mod tests {
             Runtime::spawn(child).await.unwrap()
         });
         assert_eq!(answer.await, 7);
-        assert_eq!(*counted.0.lock(), 2);
+        assert_eq!(counted.started(), 2);
     }
 
     #[tokio::test]

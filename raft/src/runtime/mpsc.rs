@@ -185,7 +185,7 @@ mod tests {
             Suite::test_mpsc_buffer_size_range().await;
             Suite::test_mpsc_backpressure().await;
         };
-        crate::runtime::scope(&quipu_sdk::system::environment(), all).await;
+        crate::runtime::scope(&quipu_fakes::environment(1), all).await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -200,7 +200,7 @@ mod tests {
                     number += 1;
                 }
             };
-            quipu_sdk::system::environment().tasks.spawn("sender", Box::pin(count))
+            quipu_fakes::environment(1).tasks.spawn("sender", Box::pin(count))
         });
         let mut next = [0; 3];
         for _ in 0..20_000 {

@@ -186,7 +186,7 @@ mod tests {
             Suite::test_watch_multiple_receivers().await;
             Suite::test_watch_subscribe().await;
         };
-        crate::runtime::scope(&quipu_sdk::system::environment(), all).await;
+        crate::runtime::scope(&quipu_fakes::environment(1), all).await;
     }
 
     #[test]
@@ -209,7 +209,7 @@ mod tests {
                 answer.send(value).unwrap();
             }
         };
-        let _echo = quipu_sdk::system::environment().tasks.spawn("echo", Box::pin(echo));
+        let _echo = quipu_fakes::environment(1).tasks.spawn("echo", Box::pin(echo));
         for value in 1..20_000 {
             ask.send(value).unwrap();
             answered.changed().await.unwrap();

@@ -8,16 +8,16 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::select_all;
 use openraft::async_runtime::watch::WatchReceiver;
+use quipu_fakes::{START_TIME, environment};
 use quipu_protocol::batch::{BatchBuilder, Compression, Producer, Record, records};
 use quipu_protocol::environment::{Environment, Spans};
-use quipu_protocol::{ClusterId, Incarnation, LogId, NodeId, Offset, OffsetRange, ReplicaId, Timestamp};
+use quipu_protocol::{ClusterId, Incarnation, LogId, NodeId, Offset, OffsetRange, ReplicaId};
 use quipu_raft::group::{Resources, bootstrap};
 use quipu_raft::{GroupOptions, Machine, ProposeError, Role, StartError};
 use quipu_state::{AppendError, Appended, CommandError, HoldPolicy, LogOptions, LogReplica, TrimError};
 use quipu_storage::journal::{Journal, JournalConfig, Owner, ReplicaKey};
 use quipu_storage::{Kv, MemoryDisk, MemoryKv};
 
-use crate::environment::{EPOCH_MS, environment};
 use crate::network::Switch;
 
 /// Largest number of bytes that may wait for a replica's disk.
@@ -239,7 +239,7 @@ impl Cluster {
 pub(crate) fn batch(values: &[&str], producer: Option<Producer>) -> Bytes {
     let mut builder = BatchBuilder::new(Compression::None);
     for value in values {
-        builder.push(&Record::new(Timestamp::new(EPOCH_MS), Bytes::copy_from_slice(value.as_bytes()))).unwrap();
+        builder.push(&Record::new(START_TIME, Bytes::copy_from_slice(value.as_bytes()))).unwrap();
     }
     builder.finish(producer).unwrap()
 }

@@ -15,6 +15,7 @@ use openraft::storage::{
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader, StorageError};
+use quipu_fakes::{SeededRandom, environment};
 use quipu_protocol::{ClusterId, Incarnation, NodeId, ReplicaId};
 use quipu_raft::machine::SnapshotBuilder;
 use quipu_raft::runtime::scope;
@@ -22,8 +23,6 @@ use quipu_raft::types::{Entry, RaftLogId, StoredMembership, Vote};
 use quipu_raft::{CompactionPoint, LogStore, Machine, MachineError, MachineStore, TypeConfig};
 use quipu_storage::journal::{EntryId, Journal, JournalConfig, Owner, ReplicaKey};
 use quipu_storage::{Disk, Kv, LsmKv, MemoryDisk, MemoryKv, SystemDisk};
-
-use crate::environment::{Seeded, environment};
 
 const GROUP: quipu_protocol::LogId = quipu_protocol::LogId::new(3);
 
@@ -206,7 +205,7 @@ impl RaftStateMachine<TypeConfig> for GapFiller {
 async fn stores(disk: Arc<dyn Disk>, kv: Arc<dyn Kv>) -> (LateStartLog, GapFiller) {
     let owner = Owner { cluster: ClusterId::new(1), node: NodeId::new(1), incarnation: Incarnation::new(1) };
     let config = JournalConfig { segment_bytes: 1 << 20, tail_cache_bytes: 1 << 20, ..JournalConfig::default() };
-    let (journal, _) = Journal::open(disk, Arc::clone(&kv), Arc::new(Seeded::new(1)), config, owner).unwrap();
+    let (journal, _) = Journal::open(disk, Arc::clone(&kv), Arc::new(SeededRandom::new(1)), config, owner).unwrap();
     let key = ReplicaKey { group: GROUP, replica: ReplicaId::new(1) };
     let log = LogStore::new(key, journal, 1 << 20);
     let machine = MachineStore::open(&log, Concatenation::default(), kv, 1 << 20).await.unwrap();

@@ -9,7 +9,6 @@ mod barriers;
 mod bootstrap;
 mod cluster;
 mod conformance;
-mod environment;
 mod metadata;
 mod network;
 mod sharing;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use openraft::raft::AppendEntriesRequest;
 use openraft::{EntryPayload, Membership, Snapshot, SnapshotMeta};
+use quipu_fakes::environment;
 use quipu_protocol::environment::Environment;
 use quipu_protocol::{ClusterId, Incarnation, Index, NodeId, Term};
 use quipu_raft::group::Resources;
@@ -16,7 +17,6 @@ use quipu_storage::{Kv, Lane, MemoryDisk, MemoryKv};
 
 use crate::cluster::{Cluster, batch, key};
 use crate::conformance::Concatenation;
-use crate::environment::environment;
 use crate::network::Switch;
 use crate::stories::story;
 

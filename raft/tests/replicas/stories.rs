@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use quipu_fakes::START_TIME;
 use quipu_protocol::batch::{BatchHeader, Producer};
 use quipu_protocol::{Index, Offset, OffsetRange, ProducerEpoch, ProducerId, ReplicaId, Sequence};
 use quipu_raft::group::BarrierError;
@@ -13,7 +14,6 @@ use quipu_state::{AppendError, CommandError, ReadError, next_producer_id};
 use quipu_storage::{Batch, Kv, Space};
 
 use crate::cluster::{Cluster, STAGED_BYTES, batch, key};
-use crate::environment::EPOCH_MS;
 
 /// Runs a test. One that makes no progress fails as soon as the paused clock has passed all its
 /// timeouts.
@@ -22,7 +22,7 @@ pub(crate) async fn story<F: Future>(story: F) -> F::Output {
 }
 
 fn producer(sequence: i32) -> Option<Producer> {
-    let id = next_producer_id(ProducerId::new(0), quipu_protocol::Timestamp::new(EPOCH_MS));
+    let id = next_producer_id(ProducerId::new(0), START_TIME);
     Some(Producer { id, epoch: ProducerEpoch::new(0), sequence: Sequence::new(sequence) })
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quipu_fakes::START_TIME;
 use quipu_protocol::batch::Producer;
 use quipu_protocol::{NodeId, Offset, OffsetRange, ProducerEpoch, ProducerId, Sequence};
 use quipu_raft::Member;
@@ -10,7 +11,6 @@ use quipu_state::{AppendConditions, AppendError, ReadError, next_producer_id};
 use quipu_storage::{Batch, Kv, Space};
 
 use crate::cluster::{Cluster, batch, key};
-use crate::environment::EPOCH_MS;
 use crate::stories::story;
 
 fn range(start: u64, end: u64) -> OffsetRange {
@@ -18,7 +18,7 @@ fn range(start: u64, end: u64) -> OffsetRange {
 }
 
 fn producer(sequence: i32) -> Option<Producer> {
-    let id = next_producer_id(ProducerId::new(0), quipu_protocol::Timestamp::new(EPOCH_MS));
+    let id = next_producer_id(ProducerId::new(0), START_TIME);
     Some(Producer { id, epoch: ProducerEpoch::new(0), sequence: Sequence::new(sequence) })
 }
 

@@ -34,14 +34,9 @@ impl Backoff {
 
 #[cfg(test)]
 mod tests {
-    use super::{Backoff, Duration, Random};
+    use quipu_fakes::ConstantRandom;
 
-    struct Constant(u64);
-    impl Random for Constant {
-        fn next(&self) -> u64 {
-            self.0
-        }
-    }
+    use super::{Backoff, Duration};
 
     #[test]
     fn waits_double_up_to_the_limit_with_jitter_in_the_upper_half() {
@@ -49,10 +44,10 @@ mod tests {
         for (draw, share) in [(0, 0.5), (u64::MAX, 1.0)] {
             let mut backoff = Backoff::new(millis(20), millis(50));
             for expect in [20, 40, 50, 50] {
-                assert_eq!(backoff.next(&Constant(draw)), millis(expect).mul_f64(share));
+                assert_eq!(backoff.next(&ConstantRandom(draw)), millis(expect).mul_f64(share));
             }
             backoff.reset();
-            assert_eq!(backoff.next(&Constant(draw)), millis(20).mul_f64(share));
+            assert_eq!(backoff.next(&ConstantRandom(draw)), millis(20).mul_f64(share));
         }
     }
 }

@@ -60,33 +60,11 @@ impl Renewal {
 
 #[cfg(test)]
 mod tests {
-    use std::future::{pending, ready};
-    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::future::ready;
 
-    use quipu_protocol::Timestamp;
+    use quipu_fakes::TestClock;
 
     use super::*;
-
-    /// A clock whose sleeps end at once if they begin while `run` is set, and never otherwise.
-    #[derive(Default)]
-    struct Days {
-        run: AtomicBool,
-    }
-
-    impl Clock for Days {
-        fn monotonic(&self) -> Duration {
-            Duration::ZERO
-        }
-
-        fn wall(&self) -> Timestamp {
-            Timestamp::new(0)
-        }
-
-        fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
-            assert_eq!(duration, RENEWAL_INTERVAL);
-            if self.run.load(Ordering::Relaxed) { Box::pin(ready(())) } else { Box::pin(pending()) }
-        }
-    }
 
     fn look(renewal: &mut Renewal, claimed: Result<Option<Position>, PositionError>) -> (Poll<bool>, usize) {
         let mut claims = 0;
@@ -100,14 +78,18 @@ mod tests {
 
     #[test]
     fn idle_position_is_claimed_again_before_it_expires() {
-        let clock = Arc::new(Days::default());
+        let clock = Arc::new(TestClock::stopped());
         let mut renewal = Renewal::new(clock.clone());
         assert_eq!(look(&mut renewal, Ok(None)), (Poll::Pending, 0));
-        clock.run.store(true, Ordering::Relaxed);
+        clock.advance(RENEWAL_INTERVAL / 2);
         renewal.postpone();
-        clock.run.store(false, Ordering::Relaxed);
+        clock.advance(RENEWAL_INTERVAL - Duration::from_millis(1));
+        assert_eq!(look(&mut renewal, Ok(None)), (Poll::Pending, 0), "the interval has begun again");
+        clock.advance(Duration::from_millis(1));
         assert_eq!(look(&mut renewal, Err(PositionError::Fenced)), (Poll::Ready(false), 1));
         assert_eq!(look(&mut renewal, Ok(None)), (Poll::Ready(true), 1), "what failed is tried again");
         assert_eq!(look(&mut renewal, Ok(None)), (Poll::Pending, 0), "and what succeeded is not");
+        clock.advance(RENEWAL_INTERVAL);
+        assert_eq!(look(&mut renewal, Ok(None)), (Poll::Ready(true), 1), "the next interval has passed");
     }
 }

@@ -4,7 +4,6 @@
 
 mod deleted_logs;
 mod examples;
-mod frozen;
 mod holds;
 mod interface;
 mod producing;

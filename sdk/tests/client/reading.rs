@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::frozen::Freezer;
 use crate::scripted::{OnRead, ScriptedCluster, log, text};
 use futures_util::{FutureExt, TryStreamExt};
+use quipu_fakes::Gateway;
 use quipu_protocol::v1;
 use quipu_sdk::{
     Client, ClientConfig, Consistency, Environment, NodeId, Offset, OffsetAt, OnTrimmed, ReadError, ReadFrom, Reader,
@@ -363,8 +363,8 @@ async fn unknown_log_is_an_error_with_its_name() {
 #[tokio::test(start_paused = true)]
 async fn following_reader_detects_a_dead_connection() {
     let cluster = filled(1).await;
-    let freezer = Arc::new(Freezer::around(cluster.environment()));
-    let environment = Environment { network: freezer.clone(), ..cluster.environment() };
+    let gateway = Arc::new(Gateway::to(cluster.environment().network));
+    let environment = Environment { network: gateway.clone(), ..cluster.environment() };
     let config = ClientConfig { keep_alive: Duration::from_millis(50), ..cluster.client_config() };
     let client = Client::new(config, environment).expect("a good configuration");
     let config = ReaderConfig { follow: true, consistency: Consistency::Local, ..ReaderConfig::default() };
@@ -373,7 +373,7 @@ async fn following_reader_detects_a_dead_connection() {
         assert_eq!(next(&mut reader).await.1, value);
     }
     // The open connection transfers nothing any more. A new one works.
-    freezer.freeze();
+    gateway.freeze();
     cluster.fill(&["k"]).await;
     assert_eq!(next(&mut reader).await, (10, "k".to_owned()));
     assert_eq!(cluster.reads().len(), 2, "it has opened another stream");

@@ -74,31 +74,11 @@ pub(crate) fn after_grace(grace: Duration, give_up: impl FnOnce() + Send + 'stat
 
 #[cfg(test)]
 mod tests {
-    use parking_lot::Mutex;
-
     use futures_util::FutureExt as _;
-    use quipu_protocol::Timestamp;
-    use quipu_protocol::environment::BoxFuture;
+    use quipu_fakes::TestClock;
     use rustix::process::{getpid, kill_process};
 
     use super::*;
-
-    #[derive(Default)]
-    struct ManualClock(Mutex<Duration>);
-
-    impl Clock for ManualClock {
-        fn monotonic(&self) -> Duration {
-            *self.0.lock()
-        }
-
-        fn wall(&self) -> Timestamp {
-            Timestamp::new(0)
-        }
-
-        fn sleep(&self, _: Duration) -> BoxFuture<'static, ()> {
-            Box::pin(std::future::pending())
-        }
-    }
 
     /// Signals this process and waits until every listener has been notified.
     async fn terminate(notified: &mut Signal) {
@@ -108,14 +88,14 @@ mod tests {
 
     #[tokio::test]
     async fn simultaneous_signals_are_one_request_to_end() {
-        let clock = Arc::new(ManualClock::default());
+        let clock = Arc::new(TestClock::stopped());
         let mut signals = Signals::with_clock(Arc::clone(&clock) as Arc<dyn Clock>).expect("signals can be handled");
         let mut notified = signal(SignalKind::terminate()).expect("signals can be handled");
         terminate(&mut notified).await;
         assert_eq!(signals.next().now_or_never(), Some("SIGTERM"));
         terminate(&mut notified).await;
         assert_eq!(signals.next().now_or_never(), None, "the copy for the process group");
-        *clock.0.lock() += SAME_REQUEST;
+        clock.advance(SAME_REQUEST);
         terminate(&mut notified).await;
         assert_eq!(signals.next().now_or_never(), Some("SIGTERM"), "a second request");
     }

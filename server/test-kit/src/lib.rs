@@ -19,20 +19,20 @@
 //! Like an assertion, each call panics if it cannot do its work.
 #![forbid(unsafe_code)]
 
-mod clock;
-mod network;
 mod node;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quipu_fakes::{MemoryNetwork, TestClock};
 pub use quipu_sdk as sdk;
 use quipu_sdk::{Client, Environment, LogName};
 
-use crate::clock::MovedClock;
-use crate::network::MemoryNetwork;
 pub use crate::node::Node;
+
+/// Founders repeat their first requests after pauses up to this long, which only a real network needs.
+const FOUNDING_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Starts a cluster with the nodes `1..=nodes`, and returns once all of them serve.
 pub async fn cluster(nodes: u64) -> Cluster {
@@ -43,20 +43,21 @@ pub async fn cluster(nodes: u64) -> Cluster {
 pub async fn cluster_with(nodes: u64, settings: &[(&str, u64)]) -> Cluster {
     assert!(nodes > 0, "a cluster needs at least one node");
     let system = sdk::system::environment();
-    let clock = Arc::new(MovedClock::new(system.clock.wall()));
-    let network = MemoryNetwork::new(Arc::clone(&system.tasks));
+    let clock = Arc::new(TestClock::running().starting_at(system.clock.wall()));
+    let network = MemoryNetwork::default();
     let environment = Environment { clock: clock.clone(), network: Arc::new(network.clone()), ..system };
     let nodes: Vec<_> = (1..=nodes).map(|id| Node::new(id, nodes, settings, &environment, &network)).collect();
+    clock.shorten_sleeps(FOUNDING_RETRY_DELAY);
     join_all(nodes.iter().map(Node::start)).await;
     join_all(nodes.iter().map(Node::serving)).await;
-    clock.on_founded();
+    clock.stop_shortening_sleeps();
     Cluster { nodes, clock, environment }
 }
 
 /// Nodes with their disks, their network and their clock. Dropping it ends them.
 pub struct Cluster {
     nodes: Vec<Node>,
-    clock: Arc<MovedClock>,
+    clock: Arc<TestClock>,
     environment: Environment,
 }
 

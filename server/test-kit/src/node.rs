@@ -6,14 +6,13 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::select;
 use parking_lot::Mutex;
+use quipu_fakes::MemoryNetwork;
 use quipu_sdk::environment::{BoxFuture, Spawn, Task};
 use quipu_sdk::{Client, ClientConfig, Environment, NodeId};
 use quipu_server::config::{Draft, ServerConfig};
 use quipu_server::{NodeEnvironment, Server};
 use quipu_storage::{MemoryDisk, MemoryKv};
 use tokio_util::sync::{CancellationToken, DropGuard};
-
-use crate::network::MemoryNetwork;
 
 /// Settings for a disk in memory, and for a fast start.
 const SETTINGS: [(&str, u64); 3] =
@@ -51,8 +50,11 @@ impl Node {
         let draft = SETTINGS.iter().chain(settings).try_fold(draft, |draft, (key, value)| draft.set(key, *value));
         Self {
             config: draft.and_then(Draft::validate).unwrap_or_else(|error| panic!("{error}")),
-            environment: Environment { network: Arc::new(network.on(id)), ..around.clone() },
-            network: network.on(id),
+            environment: Environment {
+                network: Arc::new(network.on(&machine_name(NodeId::new(id)))),
+                ..around.clone()
+            },
+            network: network.clone(),
             machine: Mutex::new(Machine {
                 disk: Arc::new(MemoryDisk::new(id)),
                 kv: Arc::new(MemoryKv::new()),
@@ -126,12 +128,12 @@ impl Node {
 
     /// Silently holds back all messages between this machine and others, until [`reconnect`](Self::reconnect).
     pub fn cut_off(&self) {
-        self.network.cut_off();
+        self.network.isolate(&machine_name(self.id()));
     }
 
     /// Ends [`cut_off`](Self::cut_off).
     pub fn reconnect(&self) {
-        self.network.reconnect();
+        self.network.reconnect(&machine_name(self.id()));
     }
 
     /// Takes all free space of the disk, and waits until the node has noticed.
@@ -174,6 +176,11 @@ impl Node {
             waited += INTERVAL;
         }
     }
+}
+
+/// Returns the name that the network has for the machine of a node.
+fn machine_name(node: NodeId) -> String {
+    format!("node-{}", node.get())
 }
 
 /// Tasks that all end with their process.

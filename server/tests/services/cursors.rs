@@ -15,9 +15,8 @@ use quipu_protocol::{ProducerEpoch, ProducerId, Sequence, v1};
 use tonic::Status;
 
 use crate::batches::batch;
-use crate::clock::MovedClock;
 use crate::http::metrics;
-use crate::node::{LOG, Node, config_with, kind, within};
+use crate::node::{LOG, Node, config_with, environment_with_clock, kind, within};
 
 fn to(cursor: &str, position: u64) -> v1::CursorCommit {
     v1::CursorCommit { cursor: cursor.to_owned(), position, ..v1::CursorCommit::default() }
@@ -301,12 +300,12 @@ async fn log_has_a_maximum_number_of_cursors() {
 #[tokio::test]
 async fn cursor_without_commits_expires() {
     let settings = [("log.cursor_commit_interval_ms", 0)];
-    let (clock, environment) = MovedClock::environment();
+    let (clock, environment) = environment_with_clock();
     let node = Node::start_in(environment, config_with(1, &settings)).await;
     let config = v1::LogConfig { cursor_expiry_ms: Some(200), ..v1::LogConfig::default() };
     let node = node.having(config).await;
     node.commits(to("old", 0)).await.expect("is committed");
-    clock.pass(Duration::from_millis(300));
+    clock.advance(Duration::from_millis(300));
     node.append(LOG, batch(&["a"])).await.expect("is appended");
     assert_eq!(node.cursor("old").await, None);
     // With the changed configuration, it is kept for ever.
@@ -314,14 +313,14 @@ async fn cursor_without_commits_expires() {
     let request = v1::AlterLogRequest { name: LOG.to_owned(), change: Some(change), id: 0 };
     within(node.cluster().alter_log(request)).await.expect("is altered");
     node.commits(to("old", 0)).await.expect("is committed");
-    clock.pass(Duration::from_millis(300));
+    clock.advance(Duration::from_millis(300));
     node.append(LOG, batch(&["a"])).await.expect("is appended");
     assert_eq!(node.position("old").await, Some(0));
 }
 
 #[tokio::test]
 async fn export_after_a_cut_has_the_earlier_cursors_except_carried_ones() {
-    let (clock, environment) = MovedClock::environment();
+    let (clock, environment) = environment_with_clock();
     let node = Node::start_in(environment, config_with(1, &[("log.cursor_commit_interval_ms", 0)])).await;
     node.create(LOG, v1::LogConfig::default()).await.expect("is created");
     let export = async |earlier_state| {
@@ -333,7 +332,7 @@ async fn export_after_a_cut_has_the_earlier_cursors_except_carried_ones() {
     node.commits(to("carried", 1)).await.expect("is committed");
     let before = export(None).await;
 
-    clock.pass(Duration::from_secs(1));
+    clock.advance(Duration::from_secs(1));
     node.commits(to("plain", 2)).await.expect("is committed");
     node.commits(to("new", 2)).await.expect("is committed");
     node.append_as(carrying(batch(&["c"]), vec![to("carried", 2)])).await.expect("is appended");

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
+use quipu_fakes::TestClock;
 use quipu_protocol::v1;
 use quipu_protocol::v1::cursor_hold::State;
 use quipu_protocol::v1::cursor_refused::Reason;
@@ -11,15 +12,14 @@ use quipu_protocol::v1::error::Kind;
 use tonic::{Response, Status};
 
 use crate::batches::batch;
-use crate::clock::MovedClock;
 use crate::http::metrics;
-use crate::node::{LOG, Node, config_with, kind, within};
+use crate::node::{LOG, Node, config_with, environment_with_clock, kind, within};
 
 const TEN_MINUTES: u64 = 600_000;
 
 /// A node with four records in its log, on which commits wait for a minute.
-async fn start(max_hold_bytes: Option<u64>) -> (Arc<MovedClock>, Node) {
-    let (clock, environment) = MovedClock::environment();
+async fn start(max_hold_bytes: Option<u64>) -> (Arc<TestClock>, Node) {
+    let (clock, environment) = environment_with_clock();
     let node = Node::start_in(environment, config_with(1, &[("log.cursor_commit_interval_ms", 60_000)])).await;
     let node =
         node.having(v1::LogConfig { max_hold_ms: Some(TEN_MINUTES), max_hold_bytes, ..Default::default() }).await;
@@ -145,7 +145,7 @@ async fn renewal_is_written_before_its_hold_expires() {
     let passing = async {
         node.waiting_commands(1).await;
         // Half of what the hold had left, and much less than a minute.
-        clock.pass(Duration::from_secs(5));
+        clock.advance(Duration::from_secs(5));
     };
     join(commit(&node, "short", 2, 0), passing).await.0.expect("it is renewed");
     assert_eq!(hold_of(&node, "short").await.state(), State::Active);

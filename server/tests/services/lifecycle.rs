@@ -13,8 +13,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 
 use crate::batches::batch;
-use crate::clock::MovedClock;
-use crate::node::{LOG, Node, config, environment, kind, outside, within};
+use crate::node::{LOG, Node, config, environment, environment_with_clock, kind, outside, within};
 
 #[tokio::test]
 async fn health_is_reported_for_the_node_and_each_service() {
@@ -40,7 +39,7 @@ async fn health_changes_when_the_node_ends() {
 
 #[tokio::test]
 async fn a_connection_that_sends_nothing_for_ten_seconds_is_closed() {
-    let (clock, environment) = MovedClock::environment();
+    let (clock, environment) = environment_with_clock();
     let node = Node::start_in(environment, config(1)).await;
     let mut silent = within(node.environment.network.connect("node:1")).await.expect("is accepted");
     let mut received = Vec::new();
@@ -49,7 +48,7 @@ async fn a_connection_that_sends_nothing_for_ten_seconds_is_closed() {
     within(async {
         loop {
             // Its time begins once the node has accepted it.
-            clock.pass(Duration::from_secs(10));
+            clock.advance(Duration::from_secs(10));
             tokio::select! {
                 biased;
                 _ = &mut closed => return,

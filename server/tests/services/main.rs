@@ -4,7 +4,6 @@
 mod appends;
 mod batches;
 mod checkpoints;
-mod clock;
 mod cursors;
 mod holds;
 mod http;
@@ -12,7 +11,6 @@ mod identity;
 mod kafka;
 mod lifecycle;
 mod log_ids;
-mod network;
 mod node;
 mod operator;
 mod other_builds;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quipu_fakes::{MemoryNetwork, TestClock};
 use quipu_protocol::environment::Environment;
 use quipu_protocol::transport::{ChannelOptions, channel};
 use quipu_protocol::v1;
@@ -18,7 +19,6 @@ use tonic::{Response, Status};
 use tonic_health::pb::health_client::HealthClient;
 
 use crate::http::metrics;
-use crate::network::MemoryNetwork;
 
 /// Timeout of each step. A test that waits longer has failed.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -32,8 +32,16 @@ pub(crate) struct Node {
     pub(crate) environment: Environment,
 }
 
+/// Returns the system's environment with a new network in memory.
 pub(crate) fn environment() -> Environment {
     Environment { network: Arc::new(MemoryNetwork::default()), ..quipu_sdk::system::environment() }
+}
+
+/// Returns an [`environment`] and its clock, which the test can advance instead of waiting.
+pub(crate) fn environment_with_clock() -> (Arc<TestClock>, Environment) {
+    let system = environment();
+    let clock = Arc::new(TestClock::running().starting_at(system.clock.wall()));
+    (Arc::clone(&clock), Environment { clock, ..system })
 }
 
 pub(crate) fn outside(environment: &Environment, disk: Arc<MemoryDisk>) -> NodeEnvironment {

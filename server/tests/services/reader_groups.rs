@@ -14,8 +14,7 @@ use quipu_sdk::{
     OnTrimmed, Position, PositionError, Positions, Producer, ProducerConfig, ReadError,
 };
 
-use crate::clock::MovedClock;
-use crate::node::{Node, config, config_with, kind, within};
+use crate::node::{Node, config, config_with, environment_with_clock, kind, within};
 
 #[path = "../../../sdk/examples/reader_group.rs"]
 #[allow(dead_code, reason = "its own `main` is not called")]
@@ -139,13 +138,13 @@ async fn returned_log_is_assigned_to_another_member() {
 
 #[tokio::test]
 async fn member_without_heartbeats_loses_its_logs_and_has_to_join_again() {
-    let (clock, environment) = MovedClock::environment();
+    let (clock, environment) = environment_with_clock();
     let node = Node::start_in(environment, config(1)).await.with_logs(2).await;
     let silent = v1::JoinReaderGroupRequest { session_ms: 1_000, ..joining(1) };
     let silent = node.joins(silent).await.expect("joined").member;
     let other = node.joins(joining(2)).await.expect("joined").member;
     let mut known = node.beats(other, 0, Vec::new()).await.expect("a member").generation;
-    clock.pass(Duration::from_secs(1));
+    clock.advance(Duration::from_secs(1));
     within(async {
         loop {
             let answer = node.waits(other, known).await.expect("a member");

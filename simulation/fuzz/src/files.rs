@@ -4,13 +4,14 @@
 //! Input: a byte (bit 7: sealed; bit 0: the file), then the file's content. An identity is also
 //! opened on a disk, as by a start.
 
+use quipu_fakes::SeededRandom;
 use quipu_formats::stored;
 use quipu_protocol::{ClusterId, NodeId};
 use quipu_storage::identity::{self, FORMAT_VERSION, IDENTITY_FILE};
 use quipu_storage::journal::fuzzing;
 use quipu_storage::{Access, AlignedBuffer, Disk, MemoryDisk};
 
-use crate::image::{self, Counting};
+use crate::image::{self};
 use crate::{choice, replay, seal};
 
 const SEALED: u8 = 0x80;
@@ -44,7 +45,7 @@ fn start(content: &[u8], before: &stored::Identity) {
     disk.write_at(file, 0, &AlignedBuffer::padded(content)).expect("memory accepts it");
     disk.close(file);
     let cluster = Some(ClusterId::new(0xC1));
-    match identity::open(&disk, &Counting::default(), NodeId::new(before.node), cluster) {
+    match identity::open(&disk, &SeededRandom::new(1), NodeId::new(before.node), cluster) {
         Ok(opened) => {
             let expected = stored::Identity { boot_count: before.boot_count + 1, ..before.clone() };
             assert_eq!(opened.identity, expected, "a start is counted");

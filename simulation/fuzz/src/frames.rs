@@ -5,10 +5,11 @@
 
 use std::sync::Arc;
 
+use quipu_fakes::SeededRandom;
 use quipu_storage::journal::{Journal, fuzzing};
 use quipu_storage::{MemoryDisk, MemoryKv};
 
-use crate::image::{CONFIG, Counting, OWNER};
+use crate::image::{CONFIG, OWNER};
 use crate::{choice, replay, seal};
 
 const SEALED: u8 = 0x80;
@@ -51,7 +52,7 @@ pub fn run(input: &[u8]) {
 pub fn seeds() -> Vec<Vec<u8>> {
     let disk = Arc::new(MemoryDisk::new(1));
     let kv = Arc::new(MemoryKv::new());
-    let opened = fuzzing::open(disk.clone(), kv.clone(), Arc::new(Counting::default()), CONFIG, OWNER);
+    let opened = fuzzing::open(disk.clone(), kv.clone(), Arc::new(SeededRandom::new(1)), CONFIG, OWNER);
     let (journal, _): (Journal, _) = opened.expect("a new disk");
     replay::execute_steps(&journal, 30);
     let mut seeds = Vec::new();

@@ -11,8 +11,6 @@
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-use quipu_protocol::environment::Random;
 use quipu_protocol::{ClusterId, Incarnation, NodeId};
 use quipu_storage::journal::{JournalConfig, Owner};
 use quipu_storage::{Access, AlignedBuffer, Batch, Disk, Kv, MemoryDisk, MemoryKv, Space};
@@ -175,16 +173,4 @@ fn pieces(content: &[u8]) -> Vec<(usize, &[u8])> {
         }
     }
     pieces.into_iter().map(|(start, end)| (start, &content[start..end])).collect()
-}
-
-/// Different numbers that are the same in every run.
-#[derive(Default)]
-pub(crate) struct Counting(Mutex<u64>);
-
-impl Random for Counting {
-    fn next(&self) -> u64 {
-        let mut last = self.0.lock();
-        *last = last.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        *last
-    }
 }

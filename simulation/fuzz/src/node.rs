@@ -1,23 +1,18 @@
 //! A cluster of one node in this thread, with disk, index and network in memory.
 
-use std::collections::BTreeMap;
-use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
-use parking_lot::Mutex;
-use quipu_protocol::environment::{BoxFuture, Connection, Environment, Listener, Network, Tls};
+use quipu_fakes::MemoryNetwork;
+use quipu_protocol::environment::{Environment, Tls};
 use quipu_protocol::transport::{ChannelOptions, channel};
 use quipu_protocol::v1::cluster_client::ClusterClient;
 use quipu_protocol::{TopicName, v1};
 use quipu_server::config::Draft;
 use quipu_server::{NodeEnvironment, Server};
 use quipu_storage::{Kv, MemoryDisk, MemoryKv};
-use tokio::io::{DuplexStream, duplex};
 use tokio::runtime::Runtime;
-use tokio::sync::mpsc;
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::Channel;
@@ -27,7 +22,6 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Log that exists from the start.
 pub(crate) const LOG: &str = "orders";
 
-const PIPE_BYTES: usize = 64 << 10;
 /// Addresses for gRPC, for HTTP and for Kafka's protocol.
 pub(crate) const ADDRESS: &str = "node:1";
 pub(crate) const HTTP_ADDRESS: &str = "http:1";
@@ -61,8 +55,11 @@ impl Node {
     pub(crate) fn start_with(node: Option<Arc<dyn Tls>>, client: Option<Arc<dyn Tls>>) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         let disk = Arc::new(MemoryDisk::new(1));
-        let environment =
-            Environment { network: Arc::new(Pipes::default()), tls: client, ..quipu_sdk::system::environment() };
+        let environment = Environment {
+            network: Arc::new(MemoryNetwork::default()),
+            tls: client,
+            ..quipu_sdk::system::environment()
+        };
         let kv: Arc<dyn Kv> = Arc::new(MemoryKv::new());
         let outside = NodeEnvironment {
             environment: Environment { tls: node, ..environment.clone() },
@@ -109,51 +106,6 @@ impl Node {
         self.runtime
             .block_on(async { tokio::time::timeout(REQUEST_TIMEOUT, conversation).await })
             .expect("the node answers")
-    }
-}
-
-/// Listeners by address, whose connections are pipes.
-#[derive(Default)]
-struct Pipes {
-    listening: Mutex<BTreeMap<String, mpsc::Sender<DuplexStream>>>,
-}
-
-impl Network for Pipes {
-    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Connection>>> {
-        Box::pin(async move {
-            let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
-            let listener = self.listening.lock().get(address).cloned().ok_or_else(refused)?;
-            let (ours, theirs) = duplex(PIPE_BYTES);
-            listener.send(theirs).await.map_err(|_| refused())?;
-            Ok(Box::new(ours) as Box<dyn Connection>)
-        })
-    }
-
-    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
-        Box::pin(async move {
-            let (sender, accepted) = mpsc::channel(16);
-            self.listening.lock().insert(address.to_owned(), sender);
-            Ok(Box::new(Accepting { accepted }) as Box<dyn Listener>)
-        })
-    }
-}
-
-struct Accepting {
-    accepted: mpsc::Receiver<DuplexStream>,
-}
-
-const NOWHERE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
-
-impl Listener for Accepting {
-    fn local_address(&self) -> io::Result<SocketAddr> {
-        Ok(NOWHERE)
-    }
-
-    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Connection>, SocketAddr)>> {
-        Box::pin(async move {
-            let connection = self.accepted.recv().await.ok_or(io::ErrorKind::NotConnected)?;
-            Ok((Box::new(connection) as Box<dyn Connection>, NOWHERE))
-        })
     }
 }
 

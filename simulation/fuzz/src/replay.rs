@@ -12,13 +12,14 @@ use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
 use bytes::Bytes;
+use quipu_fakes::SeededRandom;
 use quipu_protocol::{Index, LogId, ReplicaId, Term};
 use quipu_storage::journal::{
     Done, Entry, EntryId, Journal, JournalError, OpenError, ReplayReport, ReplicaKey, ReplicaState, Vote, fuzzing,
 };
 use quipu_storage::{MemoryDisk, MemoryKv};
 
-use crate::image::{self, CONFIG, Counting, Image, OWNER, SEALED};
+use crate::image::{self, CONFIG, Image, OWNER, SEALED};
 
 /// Maximum number of entries in an image: a descriptor takes 16 bytes.
 const MAX_ENTRIES: u64 = 6 * 16 * 4096 / 16;
@@ -55,7 +56,7 @@ pub fn run(input: &[u8]) {
 }
 
 fn open(disk: &Arc<MemoryDisk>, kv: &Arc<MemoryKv>) -> Result<(Journal, ReplayReport), OpenError> {
-    fuzzing::open(disk.clone(), kv.clone(), Arc::new(Counting::default()), CONFIG, OWNER)
+    fuzzing::open(disk.clone(), kv.clone(), Arc::new(SeededRandom::new(1)), CONFIG, OWNER)
 }
 
 fn files(disk: &MemoryDisk) -> Vec<(String, Option<Vec<u8>>)> {

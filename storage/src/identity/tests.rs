@@ -1,26 +1,16 @@
 //! Identity of a data directory, and the reasons for which one is refused.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-
 use proptest::prelude::*;
+use quipu_fakes::SeededRandom;
 
 use super::*;
 use crate::disk::{Access, AlignedBuffer, MemoryDisk};
-
-/// Counts up, so that every number is different.
-struct Counting(AtomicU64);
-
-impl Random for Counting {
-    fn next(&self) -> u64 {
-        self.0.fetch_add(1, Ordering::Relaxed)
-    }
-}
 
 const NODE: NodeId = NodeId::new(3);
 const CLUSTER: ClusterId = ClusterId::new(77);
 
 fn start(disk: &MemoryDisk) -> Result<Opened, IdentityError> {
-    open(disk, &Counting(AtomicU64::new(1000)), NODE, Some(CLUSTER))
+    open(disk, &SeededRandom::new(1000), NODE, Some(CLUSTER))
 }
 
 fn joined(cluster: ClusterId) -> MemoryDisk {
@@ -40,7 +30,7 @@ fn empty_directory_gets_an_identity_and_keeps_it() {
     assert_eq!((first.identity.node, first.identity.boot_count, first.identity.cluster_id), (3, 1, 0));
     assert_ne!(first.identity.incarnation, 0);
 
-    let second = open(&disk, &Counting(AtomicU64::new(5)), NODE, None).unwrap();
+    let second = open(&disk, &SeededRandom::new(5), NODE, None).unwrap();
     assert!(!second.is_new);
     assert_eq!(second.identity, stored::Identity { boot_count: 2, ..first.identity });
 }
@@ -94,11 +84,11 @@ fn directory_of_another_node_or_cluster_is_refused_and_unchanged() {
     let before = read(&disk).unwrap();
     let refused = start(&disk).unwrap_err();
     assert!(matches!(refused, IdentityError::OtherCluster { found, expected: CLUSTER } if found.get() == 78));
-    let refused = open(&disk, &Counting(AtomicU64::new(1)), NodeId::new(4), None).unwrap_err();
+    let refused = open(&disk, &SeededRandom::new(1), NodeId::new(4), None).unwrap_err();
     assert!(matches!(refused, IdentityError::OtherNode { found: NODE, expected } if expected.get() == 4));
     assert_eq!(refused.to_string(), "the data directory belongs to node 3, not to node 4");
     assert_eq!(read(&disk).unwrap(), before);
-    open(&disk, &Counting(AtomicU64::new(1)), NODE, None).expect("no cluster in particular is expected");
+    open(&disk, &SeededRandom::new(1), NODE, None).expect("no cluster in particular is expected");
 }
 
 #[test]

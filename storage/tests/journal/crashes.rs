@@ -17,28 +17,19 @@ use std::ops::Range;
 use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use quipu_protocol::environment::Random;
+use quipu_fakes::SeededRandom;
 use quipu_protocol::{ClusterId, Incarnation, Index, LogId, NodeId, ReplicaId, Term};
 use quipu_storage::journal::{
     Entry, EntryId, Journal, JournalConfig, JournalError, OpenError, Owner, ReadError, ReplayReport, ReplicaKey, Vote,
 };
 use quipu_storage::{Disk, Kv, Lane, MemoryDisk, MemoryKv};
 use rand::rngs::StdRng;
-use rand::{Rng, RngExt, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const CONFIG: JournalConfig =
     JournalConfig { segment_bytes: 1024 * 1024, tail_cache_bytes: 64 * 1024, ..JournalConfig::DEFAULT };
 
 const OWNER: Owner = Owner { cluster: ClusterId::new(7), node: NodeId::new(1), incarnation: Incarnation::new(99) };
-
-struct Seeded(Mutex<StdRng>);
-
-impl Random for Seeded {
-    fn next(&self) -> u64 {
-        self.0.lock().next_u64()
-    }
-}
 
 /// One call, as it was made.
 #[derive(Clone, Debug)]
@@ -114,7 +105,7 @@ fn open(disk: &Arc<MemoryDisk>, kv: &Arc<MemoryKv>, seed: u64) -> (Journal, Repl
 }
 
 fn try_open(disk: &Arc<MemoryDisk>, kv: &Arc<MemoryKv>, seed: u64) -> Result<(Journal, ReplayReport), OpenError> {
-    let random = Arc::new(Seeded(Mutex::new(StdRng::seed_from_u64(seed))));
+    let random = Arc::new(SeededRandom::new(seed));
     let (disk, kv): (Arc<dyn Disk>, Arc<dyn Kv>) = (disk.clone(), kv.clone());
     Journal::open(disk, kv, random, CONFIG, OWNER)
 }

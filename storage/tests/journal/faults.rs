@@ -2,15 +2,12 @@
 
 use std::sync::{Arc, mpsc};
 
-use parking_lot::Mutex;
-use quipu_protocol::environment::Random;
+use quipu_fakes::SeededRandom;
 use quipu_protocol::{ClusterId, Incarnation, Index, LogId, NodeId, ReplicaId, Term};
 use quipu_storage::journal::{
     Entry, EntryId, Journal, JournalConfig, JournalError, OpenError, Owner, ReplayReport, ReplicaKey, Vote,
 };
 use quipu_storage::{Disk, Kv, Lane, MemoryDisk, MemoryKv};
-use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
 
 const CONFIG: JournalConfig =
     JournalConfig { segment_bytes: 1024 * 1024, tail_cache_bytes: 64 * 1024, ..JournalConfig::DEFAULT };
@@ -19,14 +16,6 @@ const OWNER: Owner = Owner { cluster: ClusterId::new(7), node: NodeId::new(1), i
 
 const A: ReplicaKey = ReplicaKey { group: LogId::new(1), replica: ReplicaId::new(1) };
 const B: ReplicaKey = ReplicaKey { group: LogId::new(2), replica: ReplicaId::new(2) };
-
-struct Seeded(Mutex<StdRng>);
-
-impl Random for Seeded {
-    fn next(&self) -> u64 {
-        self.0.lock().next_u64()
-    }
-}
 
 fn try_open(disk: &Arc<MemoryDisk>, kv: &Arc<MemoryKv>) -> Result<(Journal, ReplayReport), OpenError> {
     open_with(CONFIG, disk, kv)
@@ -37,7 +26,7 @@ fn open_with(
     disk: &Arc<MemoryDisk>,
     kv: &Arc<MemoryKv>,
 ) -> Result<(Journal, ReplayReport), OpenError> {
-    let random = Arc::new(Seeded(Mutex::new(StdRng::seed_from_u64(disk.changes()))));
+    let random = Arc::new(SeededRandom::new(disk.changes()));
     let (disk, kv): (Arc<dyn Disk>, Arc<dyn Kv>) = (disk.clone(), kv.clone());
     Journal::open(disk, kv, random, config, OWNER)
 }

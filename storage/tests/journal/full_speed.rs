@@ -3,11 +3,10 @@
 
 use std::ops::Range;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
-use quipu_protocol::environment::Random;
+use quipu_fakes::SeededRandom;
 use quipu_protocol::{ClusterId, Incarnation, Index, LogId, NodeId, ReplicaId, Term};
 use quipu_storage::journal::{Entry, EntryId, Journal, JournalConfig, Owner, ReadError, ReplicaKey};
 use quipu_storage::{Disk, Kv, LsmKv, OpenKv, SystemDisk};
@@ -15,14 +14,6 @@ use quipu_storage::{Disk, Kv, LsmKv, OpenKv, SystemDisk};
 const WRITERS: u64 = 4;
 const APPENDS: u64 = 600;
 const BATCH: u64 = 3;
-
-struct Counting(AtomicU64);
-
-impl Random for Counting {
-    fn next(&self) -> u64 {
-        self.0.fetch_add(0x9E37_79B9_7F4A_7C15, Ordering::Relaxed)
-    }
-}
 
 fn open(root: &Path, disk: &Arc<dyn Disk>, engine: OpenKv) -> (Journal, Arc<dyn Kv>) {
     let kv = engine(&root.join("metadata")).unwrap();
@@ -33,7 +24,7 @@ fn open(root: &Path, disk: &Arc<dyn Disk>, engine: OpenKv) -> (Journal, Arc<dyn 
         ..JournalConfig::DEFAULT
     };
     let owner = Owner { cluster: ClusterId::new(7), node: NodeId::new(1), incarnation: Incarnation::new(99) };
-    let random = Arc::new(Counting(AtomicU64::new(u64::from(std::process::id()))));
+    let random = Arc::new(SeededRandom::new(u64::from(std::process::id())));
     let (journal, report) = Journal::open(disk.clone(), kv.clone(), random, config, owner).unwrap();
     assert!(report.damage.is_empty(), "{report:?}");
     (journal, kv)

@@ -1,14 +1,13 @@
 //! Disks, nodes and readers that stop responding, and leaders that a client cannot reach.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quipu_fakes::Gateway;
 use quipu_protocol::transport::{ChannelOptions, channel};
 use quipu_protocol::v1::records_client::RecordsClient;
 use quipu_protocol::v1::{ReadRequest, read_request};
-use quipu_sdk::environment::{BoxFuture, Connection, Listener, Network};
 use quipu_sdk::{
     AppendError, Client, ClientConfig, Consistency, Environment, LogName, ProducerConfig, ReaderConfig, system,
 };
@@ -82,32 +81,15 @@ async fn new_clients_wait_for_no_timeout_of_a_silent_leader() {
     join_all(calls).await;
 }
 
-/// A network with one address, which leads to a node.
-struct Balancer {
-    network: Arc<dyn Network>,
-    node: String,
-}
-
-impl Network for Balancer {
-    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Connection>>> {
-        match address {
-            "balancer:7000" => self.network.connect(&self.node),
-            _ => Box::pin(async { Err(io::ErrorKind::HostUnreachable.into()) }),
-        }
-    }
-
-    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
-        self.network.listen(address)
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn error_behind_a_load_balancer_names_the_leaders_address() {
     let cluster = Cluster::start(3).await;
     let log = cluster.create("orders").await;
     eventually("an append fails, and names the leader", async || {
-        let (leader, node) = (cluster.leader_of("orders").await, cluster.follower_of("orders").await.address().into());
-        let network = Arc::new(Balancer { network: system::environment().network, node });
+        let leader = cluster.leader_of("orders").await;
+        let follower = cluster.follower_of("orders").await.address().to_owned();
+        let balancer = move |address: &str| (address == "balancer:7000").then(|| follower.clone());
+        let network = Arc::new(Gateway::to(system::environment().network).redirecting(balancer));
         let environment = Environment { network, ..system::environment() };
         let client = Client::new(ClientConfig::new(["balancer:7000"]), environment).expect("a client");
         let config = ProducerConfig { delivery_timeout: Duration::from_secs(1), ..ProducerConfig::default() };

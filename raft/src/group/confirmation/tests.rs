@@ -1,11 +1,10 @@
-use std::sync::atomic::{AtomicU64, Ordering};
-
 use bytes::Bytes;
 use futures_util::StreamExt;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{NetStreamAppend, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::type_config::alias::SnapshotOf;
+use quipu_fakes::TestClock;
 use quipu_protocol::Index;
 
 use super::*;
@@ -14,33 +13,9 @@ use crate::types::{Member, RaftLogId, TypeConfig, Vote};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 
-/// A clock that a test sets.
-#[derive(Default)]
-struct ManualClock(AtomicU64);
-
-impl ManualClock {
-    fn set(&self, ms: u64) {
-        self.0.store(ms, Ordering::Relaxed);
-    }
-}
-
-impl Clock for ManualClock {
-    fn monotonic(&self) -> Duration {
-        MS(self.0.load(Ordering::Relaxed))
-    }
-
-    fn wall(&self) -> quipu_protocol::Timestamp {
-        unreachable!("nothing here goes by the wall clock")
-    }
-
-    fn sleep(&self, _duration: Duration) -> quipu_protocol::environment::BoxFuture<'static, ()> {
-        unreachable!("nothing here waits for time to pass")
-    }
-}
-
 /// The answers to leader 1, and its clock.
-fn leader() -> (Arc<ManualClock>, AckTracker) {
-    let clock = Arc::new(ManualClock::default());
+fn leader() -> (Arc<TestClock>, AckTracker) {
+    let clock = Arc::new(TestClock::stopped());
     (Arc::clone(&clock), AckTracker::new(clock))
 }
 
@@ -90,10 +65,10 @@ fn half_of_the_voters_is_no_majority() {
 fn answer_counts_only_for_the_request_that_it_answers() {
     let (clock, acks) = leader();
     let two = voters([&[1, 2]]);
-    clock.set(100);
+    clock.advance_to(MS(100));
     let before = acks.on_send();
     // The leader is paused and resumed. Then a barrier is requested.
-    clock.set(9_000);
+    clock.advance_to(MS(9_000));
     let mark = acks.mark();
     let after = acks.on_send();
     acks.on_answer(Term::new(5), 2, before);
@@ -120,7 +95,7 @@ fn late_answer_never_lowers_the_confirmed_time() {
     let two = voters([&[1, 2]]);
     let early = acks.on_send();
     let mark = acks.mark();
-    clock.set(70);
+    clock.advance_to(MS(70));
     answers(&acks, &[2]);
     acks.on_answer(Term::new(5), 2, early);
     assert!(acks.has_majority_since(mark, in_term(5, &two)));
@@ -132,7 +107,7 @@ fn answers_of_another_term_do_not_count() {
     let (clock, acks) = leader();
     let two = voters([&[1, 2]]);
     let mark = acks.mark();
-    clock.set(10);
+    clock.advance_to(MS(10));
     let (old, new) = (acks.on_send(), acks.on_send());
     acks.on_answer(Term::new(5), 2, old);
     assert!(acks.has_majority_since(mark, in_term(5, &two)));
@@ -152,11 +127,11 @@ fn joint_membership_needs_a_majority_of_both_sets() {
     let (clock, acks) = leader();
     let joint = voters([&[1, 2, 3], &[4, 5, 6]]);
     let mark = acks.mark();
-    clock.set(20);
+    clock.advance_to(MS(20));
     answers(&acks, &[2, 3]);
     assert!(!acks.has_majority_since(mark, in_term(5, &joint)));
     assert_eq!(acks.majority_as_of(MS(50), in_term(5, &joint)), None);
-    clock.set(30);
+    clock.advance_to(MS(30));
     answers(&acks, &[4, 5]);
     assert!(acks.has_majority_since(mark, in_term(5, &joint)));
     // The old set as of now, through the leader, and as of 20; the new set as of 30.
@@ -190,7 +165,7 @@ fn single_voter_is_a_majority_and_an_empty_set_has_none() {
 #[test]
 fn majority_is_never_confirmed_for_a_future_time() {
     let (clock, acks) = leader();
-    clock.set(40);
+    clock.advance_to(MS(40));
     answers(&acks, &[2, 3]);
     assert_eq!(acks.majority_as_of(MS(39), in_term(5, &voters([&[1, 2, 3]]))), Some(MS(39)));
 }
@@ -255,7 +230,7 @@ async fn follower_that_delays_a_purge_still_gets_heartbeats() {
     let (clock, acks) = leader();
     let purges = Arc::new(PendingPurge::new(Arc::clone(&clock) as _));
     purges.request(Index::new(10), None);
-    clock.set(60_000);
+    clock.advance_to(MS(60_000));
     let mut network = AckNetwork::new(Accepting, Arc::new(acks), purges);
     let member = Member::default();
     let clients = [network.new_client(2, &member).await, network.new_heartbeat_client(2, &member).await];
@@ -290,7 +265,7 @@ async fn recent_answer_of_each_follower_saves_one_heartbeat_but_not_that_of_a_ba
         acks.state.borrow().next > before
     };
     answers(&acks, &[4]);
-    clock.set(900);
+    clock.advance_to(MS(900));
     answers(&acks, &[2, 3, 5]);
     acks.answer_next_heartbeats(MS(500));
     for (replica, is_sent) in [(2, false), (2, true), (3, false), (4, true)] {
@@ -307,11 +282,11 @@ fn silence_spares_the_followers_whose_answers_would_renew_the_majority() {
     let majority = || acks.majority_as_of(clock.monotonic(), in_term(5, &five));
     let silent = |term| [2, 3, 4, 5].map(|replica| acks.is_silent_to(Term::new(term), replica));
     answers(&acks, &[2, 3, 4]);
-    clock.set(1_900);
+    clock.advance_to(MS(1_900));
     answers(&acks, &[2]);
     acks.set_silence(Some((Term::new(5), Silence::ToReached { majority_as_of: majority() })));
     assert_eq!([silent(5), silent(6)], [[true, false, false, false], [false; 4]]);
-    clock.set(5_000);
+    clock.advance_to(MS(5_000));
     answers(&acks, &[5]);
     assert_eq!(majority(), Some(MS(1_900)), "this news ends the silence");
 }

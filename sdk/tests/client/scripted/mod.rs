@@ -6,14 +6,14 @@
 
 mod proxy;
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
+use quipu_fakes::Gateway;
 use quipu_protocol::batch::{BatchBuilder, PlacedBatch, records};
-use quipu_protocol::environment::{BoxFuture, Connection, Environment, Listener, Network};
+use quipu_protocol::environment::Environment;
 use quipu_protocol::transport::{ChannelOptions, channel};
 use quipu_protocol::v1;
 use quipu_protocol::v1::append_response::Outcome;
@@ -77,7 +77,8 @@ impl ScriptedCluster {
     /// Returns an environment in which the address of a node leads to its proxy.
     pub(crate) fn environment(&self) -> Environment {
         let direct = self.nodes.environment();
-        Environment { network: Arc::new(ToProxies(direct.network)), ..direct }
+        let gateway = Gateway::to(direct.network).redirecting(|address| Some(proxy_of(address)));
+        Environment { network: Arc::new(gateway), ..direct }
     }
 }
 
@@ -270,16 +271,4 @@ pub(crate) fn text(value: Option<Bytes>) -> String {
 
 fn proxy_of(address: &str) -> String {
     format!("proxy-of-{address}")
-}
-
-struct ToProxies(Arc<dyn Network>);
-
-impl Network for ToProxies {
-    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Connection>>> {
-        Box::pin(async move { self.0.connect(&proxy_of(address)).await })
-    }
-
-    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
-        self.0.listen(address)
-    }
 }

@@ -4,11 +4,10 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use clap::Parser;
 use quipu_admin::failure::Failure;
-use quipu_sdk::environment::{BoxFuture, Clock};
+use quipu_fakes::TestClock;
 use quipu_sdk::system::tls::{Authority, CertificateInfo, JoinToken, SystemTls};
 use quipu_sdk::{Environment, NodeId, Secret, Subject, Timestamp, system};
 use tempfile::TempDir;
@@ -28,21 +27,8 @@ struct Line {
     connection: ConnectionArguments,
 }
 
-/// A clock that stands at the beginning of a day.
-struct Day(i64);
-
-impl Clock for Day {
-    fn monotonic(&self) -> Duration {
-        Duration::ZERO
-    }
-
-    fn wall(&self) -> Timestamp {
-        Timestamp::new(FIRST_DAY_MS + self.0 * DAY_MS)
-    }
-
-    fn sleep(&self, _: Duration) -> BoxFuture<'static, ()> {
-        Box::pin(std::future::ready(()))
-    }
+fn start_of_day(day: i64) -> Timestamp {
+    Timestamp::new(FIRST_DAY_MS + day * DAY_MS)
 }
 
 struct Scratch {
@@ -63,8 +49,10 @@ impl Scratch {
         scratch
     }
 
+    /// Returns an environment whose clock stands at the beginning of the day.
     fn environment(&self) -> Environment {
-        Environment { clock: Arc::new(Day(self.day)), ..system::environment() }
+        let clock = TestClock::stopped().starting_at(start_of_day(self.day));
+        Environment { clock: Arc::new(clock), ..system::environment() }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -158,7 +146,7 @@ async fn renewal_has_a_new_key_and_keeps_the_hosts() {
     assert!(scratch.is_usable("node") && renewed.key != former.key);
     assert_eq!(renewed.subject, Some(Subject::Node(NodeId::new(1))));
     assert_eq!(renewed.hosts, ["a.example", "node.quipu.internal"]);
-    assert_eq!(renewed.expires_at, Day(402).wall());
+    assert_eq!(renewed.expires_at, start_of_day(402));
 }
 
 #[tokio::test]
@@ -207,7 +195,7 @@ async fn description_has_the_remaining_lifetime() {
     for (day, state) in
         [(-9, "not valid yet"), (65, "2031-01-01T00:00:00Z (300 days left)"), (370, "expired 5 days ago")]
     {
-        let text = show::describe("tls.crt", &certificate, Day(day).wall());
+        let text = show::describe("tls.crt", &certificate, start_of_day(day));
         assert!(text.starts_with("tls.crt: node 1\n") && text.contains(state), "{text}");
     }
 }

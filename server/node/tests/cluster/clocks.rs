@@ -1,14 +1,9 @@
 //! Nodes with wrong wall clocks: retention by age, and the expiry of producers, while the
 //! leader's clock is wrong.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::Duration;
-
 use bytes::Bytes;
 use quipu_formats::stored;
 use quipu_protocol::batch::{BatchBuilder, Compression, Producer, Record};
-use quipu_protocol::environment::{BoxFuture, Clock, Environment};
 use quipu_protocol::v1::{self, NodeStatus};
 use quipu_protocol::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 use quipu_raft::Skew;
@@ -18,36 +13,6 @@ use crate::cluster::{Cluster, batch, log_name};
 
 const HOUR_MS: i64 = 3_600_000;
 const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
-
-/// The system's clock, with a wall clock that a test can change.
-pub(crate) struct WallClock {
-    system: Arc<dyn Clock>,
-    off_by_ms: AtomicI64,
-}
-
-impl WallClock {
-    pub(crate) fn new(environment: &Environment) -> Self {
-        Self { system: Arc::clone(&environment.clock), off_by_ms: AtomicI64::new(0) }
-    }
-
-    pub(crate) fn set_off_by(&self, milliseconds: i64) {
-        self.off_by_ms.store(milliseconds, Ordering::Relaxed);
-    }
-}
-
-impl Clock for WallClock {
-    fn monotonic(&self) -> Duration {
-        self.system.monotonic()
-    }
-
-    fn wall(&self) -> Timestamp {
-        Timestamp::new(self.system.wall().get() + self.off_by_ms.load(Ordering::Relaxed))
-    }
-
-    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
-        self.system.sleep(duration)
-    }
-}
 
 /// Creates a log that keeps four batches, and none older than ten minutes.
 async fn log_that_keeps_little(cluster: &Cluster) -> (u64, LogReplica) {

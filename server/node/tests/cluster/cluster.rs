@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quipu_fakes::{MemoryNetwork, TestClock};
 use quipu_node::{NodeConfig, RaftNode};
 use quipu_node::{NodeStartError, Recovered, RecoveryError, RecoveryMode, recover};
 use quipu_protocol::batch::{BatchBuilder, Compression, Record};
@@ -18,17 +19,18 @@ use quipu_state::LogReplica;
 use quipu_storage::journal::JournalConfig;
 use quipu_storage::{Disk, Kv, MemoryDisk, MemoryKv};
 
-use crate::clocks::WallClock;
 use crate::failing_kv::FailingKv;
-use crate::network::Wires;
 
 /// Longest wait for an event, even on a busy machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The nodes 1, 2, … of a cluster, running or not.
 pub(crate) struct Cluster {
-    pub(crate) wires: Wires,
+    /// The network. The machine of each node is named after its [`address`].
+    pub(crate) wires: MemoryNetwork,
+    /// Environment of the test itself. Its clock is always right.
     pub(crate) environment: Environment,
+    clock: Arc<TestClock>,
     nodes: BTreeMap<u64, Node>,
     segment_bytes: u64,
     tail_cache_bytes: u64,
@@ -42,7 +44,7 @@ pub(crate) struct Cluster {
 struct Node {
     /// Number with which it is started.
     number: u64,
-    wall: Arc<WallClock>,
+    clock: Arc<TestClock>,
     disk: Arc<MemoryDisk>,
     kv: Arc<MemoryKv>,
     keeps_states: Arc<AtomicBool>,
@@ -62,11 +64,12 @@ pub(crate) fn address(node: u64) -> String {
 }
 
 impl Node {
-    fn new(number: u64, environment: &Environment) -> Self {
-        let (disk, wall) = (new_disk(environment), Arc::new(WallClock::new(environment)));
+    fn new(number: u64, environment: &Environment, clock: &TestClock) -> Self {
+        let disk = new_disk(environment);
+        let clock = Arc::new(clock.for_another_machine());
         let kv = Arc::new(MemoryKv::new());
         let (keeps_states, hides_states) = (Arc::default(), Arc::default());
-        Self { number, wall, disk, kv, keeps_states, hides_states, replaces_disk: false, running: None }
+        Self { number, clock, disk, kv, keeps_states, hides_states, replaces_disk: false, running: None }
     }
 }
 
@@ -83,14 +86,19 @@ impl Cluster {
     ///
     /// The heartbeats of hundreds of replicas can be more than one thread of a busy machine sends in real time.
     pub(crate) fn on_paused_clock(nodes: u64) -> Self {
-        Self::in_environment(nodes, crate::environment::environment(1))
+        Self::in_environment(nodes, quipu_fakes::environment(1))
     }
 
-    fn in_environment(nodes: u64, environment: Environment) -> Self {
+    /// Takes the tasks, the random numbers and the time of day from `base`.
+    fn in_environment(nodes: u64, base: Environment) -> Self {
+        let wires = MemoryNetwork::default();
+        let clock = Arc::new(TestClock::running().starting_at(base.clock.wall()));
+        let environment = Environment { clock: clock.clone(), network: Arc::new(wires.clone()), ..base };
         Self {
-            wires: Wires::new(&environment),
-            nodes: (1..=nodes).map(|id| (id, Node::new(id, &environment))).collect(),
+            wires,
+            nodes: (1..=nodes).map(|id| (id, Node::new(id, &environment, &clock))).collect(),
             environment,
+            clock,
             segment_bytes: 4 << 20,
             tail_cache_bytes: JournalConfig::default().tail_cache_bytes,
             scrub_interval: Duration::from_secs(3600),
@@ -166,7 +174,7 @@ impl Cluster {
     /// Adds a node with an empty disk, which the other nodes were not configured with.
     pub(crate) async fn join(&mut self) -> u64 {
         let id = self.nodes.keys().last().map_or(1, |last| last + 1);
-        self.nodes.insert(id, Node::new(id, &self.environment));
+        self.nodes.insert(id, Node::new(id, &self.environment, &self.clock));
         self.start(id).await;
         self.ready(id).await;
         id
@@ -176,7 +184,7 @@ impl Cluster {
     /// of `node`. Returns the id that the tests use for it.
     pub(crate) fn add_process_as(&mut self, node: u64) -> u64 {
         let id = self.nodes.keys().last().map_or(1, |last| last + 1);
-        self.nodes.insert(id, Node::new(node, &self.environment));
+        self.nodes.insert(id, Node::new(node, &self.environment, &self.clock));
         id
     }
 
@@ -220,6 +228,13 @@ impl Cluster {
         config
     }
 
+    /// Returns the environment of a node: its own clock, and the network as its machine sees it.
+    fn environment_of(&self, id: u64) -> Environment {
+        let clock = self.nodes[&id].clock.clone();
+        let network = Arc::new(self.wires.on(&address(id)));
+        Environment { clock, network, ..self.environment.clone() }
+    }
+
     fn storage(&self, id: u64) -> (Arc<dyn Disk>, Arc<dyn Kv>) {
         let entry = &self.nodes[&id];
         let disk: Arc<dyn Disk> = Arc::clone(&entry.disk) as _;
@@ -233,7 +248,8 @@ impl Cluster {
 
     /// Recovers the cluster from the disk of one node, which must not be running.
     pub(crate) async fn recover_from(&mut self, id: u64) -> Result<Recovered, RecoveryError> {
-        let ((disk, kv), environment) = (self.storage(id), self.wires.environment(&address(id)));
+        let (disk, kv) = self.storage(id);
+        let environment = self.environment_of(id);
         self.wires.mend(&address(id));
         let recovered = recover(self.config(id), environment, disk, || Ok(kv), RecoveryMode::EvenIfIncomplete).await;
         // The process of the recovery has ended.
@@ -242,8 +258,7 @@ impl Cluster {
     }
 
     pub(crate) async fn try_start(&mut self, id: u64) -> Result<(), NodeStartError> {
-        let environment = self.wires.environment(&address(id));
-        let environment = Environment { clock: Arc::clone(&self.nodes[&id].wall) as _, ..environment };
+        let environment = self.environment_of(id);
         self.wires.mend(&address(id));
         let (disk, kv) = self.storage(id);
         let node = RaftNode::start(self.config(id), environment.clone(), disk, || Ok(kv)).await?;
@@ -321,7 +336,7 @@ impl Cluster {
 
     /// Sets how far the node's wall clock is ahead of the time; negative if it is behind.
     pub(crate) fn set_clock_off_by(&self, id: u64, milliseconds: i64) {
-        self.nodes[&id].wall.set_off_by(milliseconds);
+        self.nodes[&id].clock.set_skew_ms(milliseconds);
     }
 
     pub(crate) fn ids(&self) -> Vec<u64> {

@@ -8,15 +8,12 @@ mod coordinators;
 mod cut_links;
 mod damage;
 mod deletion;
-#[path = "../../../../raft/tests/replicas/environment.rs"]
-mod environment;
 mod failing_kv;
 mod failover;
 mod large;
 mod locations;
 mod lost_disks;
 mod metadata;
-mod network;
 mod old_copies;
 mod sleep;
 mod slow_disks;

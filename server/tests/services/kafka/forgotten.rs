@@ -9,8 +9,7 @@ use quipu_protocol::{ProducerEpoch, ProducerId, v1};
 use super::client::{Kafka, batch_with, producing};
 use super::connect;
 use crate::batches::batch;
-use crate::clock::MovedClock;
-use crate::node::{Node, config};
+use crate::node::{Node, config, environment_with_clock};
 
 const CROWD: i64 = 16_500;
 const BATCHES_PER_REQUEST: i64 = 500;
@@ -34,7 +33,7 @@ async fn crowd(kafka: &mut Kafka, last: Producer) {
 
 #[tokio::test]
 async fn retry_of_a_forgotten_producer_is_never_stored_twice_and_its_new_batch_is_stored() {
-    let (clock, environment) = MovedClock::environment();
+    let (clock, environment) = environment_with_clock();
     let node = Node::start_in(environment, config(1)).await;
     let mut kafka = connect(&node).await;
     assert_eq!(kafka.create(1, &[]).await, ErrorCode::NONE);
@@ -55,7 +54,7 @@ async fn retry_of_a_forgotten_producer_is_never_stored_twice_and_its_new_batch_i
         kafka.produce(0, batch.clone()).await.expect("is stored");
     }
     crowd(&mut kafka, renewed(0).expect("a producer")).await;
-    clock.pass(Duration::from_secs(6 * 60));
+    clock.advance(Duration::from_secs(6 * 60));
 
     let mut kafka = connect(&node).await;
     let forgetting = kafka.produce(0, early[0].clone()).await;

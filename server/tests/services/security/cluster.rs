@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quipu_fakes::TestClock;
 use quipu_protocol::access::{Action, Quotas, Secret, Subject};
 use quipu_protocol::environment::Environment;
 use quipu_protocol::v1::cluster_client::ClusterClient;
@@ -18,8 +19,7 @@ use tempfile::TempDir;
 
 use super::identity::Identity;
 use super::{POLL_INTERVAL, answer, eventually, parsed, permission};
-use crate::clock::MovedClock;
-use crate::node::{outside, within};
+use crate::node::{environment_with_clock, outside, within};
 
 /// Lifetime of the CA and of certificates. No test moves the clock that far.
 const DAY: Duration = Duration::from_secs(86_400);
@@ -34,7 +34,7 @@ pub(super) struct Cluster {
     pub(super) disks: Vec<Arc<MemoryDisk>>,
     pub(super) authority: Authority,
     /// Clock of the nodes.
-    pub(super) clock: Arc<MovedClock>,
+    pub(super) clock: Arc<TestClock>,
     /// Environment of the nodes, which take their TLS from `directories`.
     pub(super) environment: Environment,
     pub(super) admin: Identity,
@@ -61,7 +61,7 @@ impl Cluster {
     }
 
     pub(super) fn without_nodes() -> Self {
-        let ((clock, environment), authority) = (MovedClock::environment(), authority());
+        let ((clock, environment), authority) = (environment_with_clock(), authority());
         let admin = Identity::new(&environment, Some(issue(&authority, &Subject::User(UserName::admin()), DAY)));
         let client = admin.client();
         Self {
@@ -204,7 +204,7 @@ impl Cluster {
             tokio::select! {
                 biased;
                 output = &mut future => return output,
-                () = tokio::time::sleep(POLL_INTERVAL) => self.clock.pass(Duration::from_secs(1)),
+                () = tokio::time::sleep(POLL_INTERVAL) => self.clock.advance(Duration::from_secs(1)),
             }
         }
     }

@@ -24,7 +24,7 @@ async fn probes_need_neither_tls_nor_a_login() {
 #[tokio::test]
 async fn node_whose_certificate_has_expired_is_not_ready() {
     let cluster = Cluster::start().await;
-    cluster.clock.pass(25 * 60 * MINUTE);
+    cluster.clock.advance(25 * 60 * MINUTE);
     assert_eq!(cluster.plaintext().get("http:1", "/readyz").await.0, 503);
     assert!(cluster.servers[0].why_not_ready().is_some_and(|why| why.contains("certificate has expired")));
 }

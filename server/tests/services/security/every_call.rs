@@ -99,7 +99,7 @@ async fn every_call_is_refused_with_an_expired_certificate() {
     let cluster = cluster_with_secret_logs().await;
     let admin = cluster.certified(&Subject::User(UserName::admin()), 10 * MINUTE);
     within(admin.client().status()).await.expect("the certificate is still valid");
-    cluster.clock.pass(11 * MINUTE);
+    cluster.clock.advance(11 * MINUTE);
     check_handshakes(&cluster, &admin).await;
 }
 

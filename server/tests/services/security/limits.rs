@@ -106,7 +106,7 @@ async fn connection_without_a_login_gets_any_number_of_health_checks() {
         // They exceed the bytes and the time before a login.
         for number in 0..3_000 {
             answer(health.check(HealthCheckRequest::default())).await.expect("needs no login");
-            cluster.clock.pass(Duration::from_millis(if number % 100 == 0 { 500 } else { 0 }));
+            cluster.clock.advance(Duration::from_millis(if number % 100 == 0 { 500 } else { 0 }));
         }
     }
     assert_eq!(cluster.metric(CLOSED).await, 0);

@@ -145,6 +145,6 @@ async fn join_token_yields_one_certificate_of_its_node() {
 async fn join_token_expires() {
     let cluster = Cluster::start().await;
     let token = token_for_node_4(&cluster).await;
-    cluster.clock.pass(11 * MINUTE);
+    cluster.clock.advance(11 * MINUTE);
     assert_refused(&cluster, &token).await;
 }

@@ -58,7 +58,7 @@ async fn append_quota_delays_and_then_refuses_with_the_time_to_wait() {
     assert_eq!(cluster.metric("quipu_quota_delays_total").await, 1);
     assert_eq!(cluster.end(LOG).await, 2);
 
-    cluster.clock.pass(wait);
+    cluster.clock.advance(wait);
     appends.append().await.expect("the quota has room again");
 }
 
@@ -116,7 +116,7 @@ async fn read_quota_ends_a_stream_with_the_time_to_wait() {
     let rest = v1::ReadRequest { from: Some(v1::read_request::From::Offset(1)), ..following(LOG) };
     let again = answer(RecordsClient::new(link.clone()).read(rest.clone())).await;
     retry_after(again.err(), "read_bytes_per_second", RATE);
-    cluster.clock.pass(wait);
+    cluster.clock.advance(wait);
     assert_eq!(read(link, rest).await.0.next, 2);
 }
 
@@ -140,7 +140,7 @@ async fn stored_bytes_count_the_logs_of_others_that_a_user_writes_to_until_they_
     let append = async || answer(RecordsClient::new(ann.link()).append_one(append_of(LOG, batch_of(100_000)))).await;
     append().await.expect("is within the quota");
     append().await.expect("crosses it");
-    cluster.clock.pass(retry_after(append().await.err(), "stored_bytes", 150_000));
+    cluster.clock.advance(retry_after(append().await.err(), "stored_bytes", 150_000));
     retry_after(append().await.err(), "stored_bytes", 150_000);
     within(ann.client().trim(&parsed::<LogName>(LOG), Offset::new(2))).await.expect("is trimmed");
     eventually(async || append().await.ok()).await;

@@ -129,7 +129,7 @@ async fn expiry_of_a_certificate_ends_its_open_streams_only() {
     let cluster = cluster_with_log().await;
     let mut others = Streams::open(&cluster.user("ann", &APPEND_AND_READ).await).await;
     let streams = Streams::open(&cluster.certified(&Subject::User(parsed("ann")), 2 * MINUTE)).await;
-    cluster.clock.pass(3 * MINUTE);
+    cluster.clock.advance(3 * MINUTE);
     streams.ended().await;
     others.appends.append().await.expect("is appended");
 }
@@ -145,7 +145,7 @@ async fn old_secret_works_until_its_end_which_ends_its_open_streams() {
     let after = Streams::open(&old).await;
     let mut with_new = Streams::open(&cluster.anonymous().with_secret("ann", &secret)).await;
 
-    cluster.clock.pass(3 * MINUTE);
+    cluster.clock.advance(3 * MINUTE);
     before.ended().await;
     after.ended().await;
     let refused = answer(ClusterClient::new(old.link()).status(v1::StatusRequest::default())).await;
@@ -179,7 +179,7 @@ async fn set_secret_carries_a_producer_and_a_follower_through_a_rotation() {
     within(cluster.access().rotate_secret(&name, &new, 2 * MINUTE)).await.expect("is rotated");
     login.set_secret(&new);
     append_and_read("between").await;
-    cluster.clock.pass(3 * MINUTE);
+    cluster.clock.advance(3 * MINUTE);
     left_behind.ended().await;
     append_and_read("after").await;
     assert_eq!(cluster.end(LOG).await, 4);
@@ -197,7 +197,7 @@ async fn status_without_majority(max_rules_age_ms: u64) -> [Result<(), String>; 
     for server in &cluster.servers[1..] {
         within(server.shutdown()).await;
     }
-    cluster.clock.pass(MINUTE);
+    cluster.clock.advance(MINUTE);
     let user = cluster.hurry(user.status(v1::StatusRequest::default())).await;
     let admin = cluster.hurry(admin.status(v1::StatusRequest::default())).await;
     [user, admin].map(|answer| answer.map(drop).map_err(|status| format!("{:?}: {}", status.code(), status.message())))

@@ -1,9 +1,11 @@
 //! Distinguishes torn commits from damaged ones, and finds the owner of the damage.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use quipu_fakes::SeededRandom;
 use quipu_protocol::{BootCount, Incarnation, Index};
 
 use super::rig::{Memory, OWNER, TestJournal, entries, entry, id, key, tiny, vote};
@@ -237,7 +239,7 @@ fn frames_from_an_earlier_use_of_a_file_are_ignored() {
     // Another seed for the journal's randomness: another nonce.
     let config = tiny(SEGMENT_BYTES);
     let open = |memory: &Memory| {
-        let random = super::rig::Seeded::new(4711);
+        let random = Arc::new(SeededRandom::new(4711));
         crate::journal::Journal::open_with_any_config(memory.disk.clone(), memory.kv.clone(), random, config, OWNER, 0)
             .unwrap()
     };
@@ -276,7 +278,7 @@ fn missing_truncated_or_foreign_segment_is_refused() {
     assert!(matches!(refusal(&swapped), OpenError::WrongSegment { .. }));
     let mut other = OWNER;
     other.node = quipu_protocol::NodeId::new(99);
-    let random = super::rig::Seeded::new(1);
+    let random = Arc::new(SeededRandom::new(1));
     let config = tiny(SEGMENT_BYTES);
     let foreign = memory.kill(6);
     let opened = crate::journal::Journal::open_with_any_config(

@@ -1,8 +1,11 @@
 //! Expected bytes on disk: any change of them requires a new version of the format.
 
 use std::fmt::Write as _;
+use std::sync::Arc;
 
-use super::rig::{Memory, OWNER, Seeded, entry, id, key, tiny, vote};
+use quipu_fakes::SeededRandom;
+
+use super::rig::{Memory, OWNER, entry, id, key, tiny, vote};
 use crate::journal::Journal;
 use crate::journal::format::FIRST_COMMIT;
 
@@ -28,7 +31,7 @@ fn journal_format_has_not_changed() {
     let opened = Journal::open_with_any_config(
         memory.disk.clone(),
         memory.kv.clone(),
-        Seeded::new(7),
+        Arc::new(SeededRandom::new(7)),
         tiny(32 * 1024),
         OWNER,
         0,

@@ -6,11 +6,8 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use quipu_protocol::environment::Random;
+use quipu_fakes::SeededRandom;
 use quipu_protocol::{ClusterId, Incarnation, Index, LogId, NodeId, ReplicaId, Term};
-use rand::rngs::StdRng;
-use rand::{RngExt, SeedableRng};
 
 use crate::disk::{Disk, MemoryDisk};
 use crate::journal::{
@@ -22,21 +19,6 @@ use crate::kv::{Kv, MemoryKv};
 /// Owner of the tests' journals.
 pub(super) const OWNER: Owner =
     Owner { cluster: ClusterId::new(0xC1), node: NodeId::new(3), incarnation: Incarnation::new(0x0D15_C000) };
-
-/// Random numbers from a seed.
-pub(super) struct Seeded(Mutex<StdRng>);
-
-impl Seeded {
-    pub(super) fn new(seed: u64) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(StdRng::seed_from_u64(seed))))
-    }
-}
-
-impl Random for Seeded {
-    fn next(&self) -> u64 {
-        self.0.lock().random()
-    }
-}
 
 /// Segments of `segment_bytes`, even below the minimum, and a cache without durable
 /// entries, so that reads use the disk.
@@ -108,7 +90,7 @@ impl TestJournal {
     ) -> Result<(Self, ReplayReport), OpenError> {
         // A new seed each time: a nonce is never used twice.
         static OPENED: AtomicU64 = AtomicU64::new(0);
-        let seed = Seeded::new(config.segment_bytes + OPENED.fetch_add(1, Ordering::Relaxed));
+        let seed = Arc::new(SeededRandom::new(config.segment_bytes + OPENED.fetch_add(1, Ordering::Relaxed)));
         Journal::open_with_any_config(disk, kv, seed, config, OWNER, 0).map(|(journal, report)| (Self(journal), report))
     }
 

@@ -4,9 +4,9 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
-use quipu_sdk::environment::{BoxFuture, Connection, Listener, Network};
+use quipu_fakes::Gateway;
+use quipu_sdk::environment::Connection;
 use quipu_sdk::{Client, ClientConfig, Environment};
 use quipu_tests::{Cluster, ClusterShape, Identity, Load, Secured, http_get, metric, not_tested, within};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -57,12 +57,12 @@ async fn closed_in_floods(shape: ClusterShape) -> Option<[u64; 2]> {
     let secret = cluster.user_with_secret("billing", "read", "orders").await;
     let (billing, anonymous) = (cluster.login("billing", &secret), Identity::by_certificate(&cluster.path("public")));
 
-    let network = Arc::new(Counted { network: Arc::clone(&shop.environment().network), opened: AtomicU64::new(0) });
-    let environment = Environment { network: Arc::<Counted>::clone(&network), ..shop.environment().clone() };
+    let gateway = Arc::new(Gateway::to(Arc::clone(&shop.environment().network)));
+    let environment = Environment { network: gateway.clone(), ..shop.environment().clone() };
     let client = Client::new(ClientConfig::new([node.address()]), environment).expect("a client");
     let load = Load::start(&orders, &client, &client);
     load.continues().await;
-    let opened = network.opened.load(Ordering::Relaxed);
+    let opened = gateway.attempts();
 
     let (mut flood, mut closed) = (Vec::new(), [0; 2]);
     for (address, closed) in [node.address(), http.as_str()].into_iter().zip(&mut closed) {
@@ -82,7 +82,7 @@ async fn closed_in_floods(shape: ClusterShape) -> Option<[u64; 2]> {
     }
 
     load.stop().await;
-    assert_eq!(network.opened.load(Ordering::Relaxed), opened, "the client has kept its connections");
+    assert_eq!(gateway.attempts(), opened, "the client has kept its connections");
     cluster.has_leaked_nothing().await;
     Some(closed)
 }
@@ -99,21 +99,4 @@ async fn stall(environment: &Environment, address: &str, number: u64) -> io::Res
         _ => return Ok(environment.tls.as_ref().expect("TLS").connect(connection, address).await?.connection),
     }
     Ok(connection)
-}
-
-/// A network that counts the connections that it opens.
-struct Counted {
-    network: Arc<dyn Network>,
-    opened: AtomicU64,
-}
-
-impl Network for Counted {
-    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Connection>>> {
-        self.opened.fetch_add(1, Ordering::Relaxed);
-        self.network.connect(address)
-    }
-
-    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
-        self.network.listen(address)
-    }
 }
