@@ -74,4 +74,4 @@ pub use recovery::{Completeness, LogCopy, Recovered, RecoveryError, RecoveryMode
 pub use replicas::{LogReader, WakeLane};
 pub use reports::{CursorLag, MAX_INSPECTED, ObservedLog, Reports};
 pub use tiers::Tiers;
-pub use transactions::{TransactionLoad, Transactions};
+pub use transactions::{Enlistment, TransactionLoad, Transactions};

@@ -9,6 +9,7 @@ use quipu_formats::stored::{CommittedOffset, ConsumerId};
 use quipu_kafka::{
     ErrorCode, offset_commit as commit, offset_delete as delete, offset_fetch as fetch, txn_offset_commit as txn,
 };
+use quipu_node::Enlistment;
 use quipu_protocol::LogId;
 use quipu_protocol::access::Action;
 use quipu_protocol::v1::TransactionalProducer;
@@ -65,8 +66,9 @@ pub(super) async fn txn_offset_commit(call: &Call, request: txn::Request) -> Res
         let group = call.group(&request.group_id).await?;
         let coordinator =
             GroupHandle::coordinator(&call.directory, &request.group_id).await.map_err(Failure::of_group)?;
+        let enlistment = if call.header.version >= 5 { Enlistment::Add } else { Enlistment::Verify };
         let key = transaction
-            .enlist(producer, &[coordinator], call.header.version >= 5)
+            .enlist(producer, &[coordinator], enlistment)
             .await
             .map_err(|error| Failure::of_enlisting(error, call.header.version >= 4))?;
         let stored = group.commit(sender, offsets, Some(key)).await;

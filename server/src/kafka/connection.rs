@@ -280,7 +280,7 @@ fn dispatch<'a>(
             let (response, memory) =
                 fetch::fetch(call, fetches, decode_request(&call.header, body, MAX_ELEMENTS)?).await;
             let pieces = encode_response::<quipu_kafka::fetch::Request>(&call.header, &response);
-            Ok(Response { pieces, _memory: memory.map(|(bytes, buffer)| send_queue.track(bytes, buffer)) })
+            Ok(Response { pieces, _memory: memory.map(|memory| send_queue.track(memory.bytes, memory.buffer)) })
         }),
         ApiKey::InitProducerId => run(call, body, produce::init_producer_id),
         ApiKey::ListOffsets => run(call, body, offsets::list_offsets),
@@ -306,9 +306,9 @@ fn dispatch<'a>(
         ApiKey::AddPartitionsToTxn => run(call, body, transactions::add_partitions_to_txn),
         ApiKey::AddOffsetsToTxn => run(call, body, transactions::add_offsets_to_txn),
         ApiKey::EndTxn => run(call, body, transactions::end_txn),
-        ApiKey::DescribeProducers => run(call, body, transactions::describe_producers),
-        ApiKey::DescribeTransactions => run(call, body, transactions::describe_transactions),
-        ApiKey::ListTransactions => run(call, body, transactions::list_transactions),
+        ApiKey::DescribeProducers => run(call, body, transactions::administration::describe_producers),
+        ApiKey::DescribeTransactions => run(call, body, transactions::administration::describe_transactions),
+        ApiKey::ListTransactions => run(call, body, transactions::administration::list_transactions),
         ApiKey::CreateTopics => run(call, body, topics::create_topics),
         ApiKey::DeleteTopics => run(call, body, topics::delete_topics),
         ApiKey::CreatePartitions => run(call, body, topics::create_partitions),

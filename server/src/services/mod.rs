@@ -81,7 +81,7 @@ pub(crate) use partition::{Partition, Position};
 pub use permit::Sender;
 pub use read::Reader;
 pub use read_buffers::Buffered;
-pub(crate) use transactions::TransactionHandle;
+pub(crate) use transactions::{ANY_CONNECTION, TransactionHandle};
 
 /// Maximum of `max_batch_bytes` for every log.
 pub(crate) const MAX_BATCH_BYTES: usize = 64 << 20;

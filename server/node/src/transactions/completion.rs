@@ -1,42 +1,31 @@
-//! Ends transactions without their clients.
+//! Takes decided transactions to their end, on the node that leads their coordinator. No client has to ask for that.
 //!
-//! | leader of | finds | does |
-//! |---|---|---|
-//! | a coordinator | a decided transaction | writes markers until all participants have one |
-//! | a coordinator | an open one after its timeout | aborts it |
-//! | a participant | one that stays open | asks the coordinator, and ends it unless it is open there |
+//! 1. The node [follows](Transactions::follow) each of its replicas of a coordinator, and waits until it leads.
+//! 2. The [leader](Transactions::lead) looks for new decisions after each applied entry.
+//! 3. It [completes](Transactions::complete) each of them: it repeats the [markers](super::markers) until all
+//!    participants have one, and then records that in a further entry.
+//!
+//! The leader also aborts a transaction that is still open after its timeout. The end of its term cancels all this work,
+//! and the next leader finds it again in the coordinator's state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
-use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
-use futures_util::future::{OptionFuture, join, join_all};
-use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
-use quipu_formats::peer::TransactRequest;
-use quipu_formats::peer::transact_request::Step;
-use quipu_protocol::environment::BoxFuture;
+use futures_util::future::OptionFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use quipu_formats::stored::TransactionalId;
 use quipu_protocol::v1::{TransactionDescription, TransactionKey, TransactionState};
 use quipu_protocol::{LogId, point};
 use quipu_state::coordinator::CoordinatorReplica;
-use quipu_state::participant::Participant;
 use tokio::sync::Semaphore;
 
-use super::{Transactions, participant, request};
+use super::{MAX_IN_FLIGHT, Transactions};
 
 /// Interval at which a coordinator's leader looks for timeouts, while it has unfinished transactions.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// The same for a participant. It asks about those that it finds twice.
-const ASK_INTERVAL: Duration = Duration::from_secs(5);
 /// First pause before markers are repeated. It doubles up to [`CHECK_INTERVAL`].
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(10);
-/// Number of transactions whose markers or questions are in flight.
-const AT_ONCE: usize = 256;
-
-/// Longest wait of a request for late markers, which covers an election or a cut link, and the pause between its attempts.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(4);
-const FETCH_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// A transaction that its coordinator's leader has to complete.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,13 +41,9 @@ impl Job {
 }
 
 impl Transactions {
-    pub(crate) async fn run(self: Arc<Self>) {
-        join(self.follow_coordinators(), self.resolve_overdue()).await;
-    }
-
     /// Follows each replica of a coordinator from its start to its stop.
-    async fn follow_coordinators(&self) {
-        let turns = Semaphore::new(AT_ONCE);
+    pub(super) async fn follow_coordinators(&self) {
+        let turns = Semaphore::new(MAX_IN_FLIGHT);
         let mut followed = FuturesUnordered::new();
         loop {
             tokio::select! {
@@ -131,18 +116,19 @@ impl Transactions {
                 }
             }
             tokio::select! {
-                biased;
-                Some(()) = OptionFuture::from(check.as_mut()) => {
-                    check = None;
-                    due = self.due(coordinator, &mut deadlines);
-                }
-                Some(job) = running.next() => {
-                    begun.remove(&job);
-                }
-                changed = applied.changed() => if changed.is_err() {
-                    return;
-                },
-            }
+                            biased;
+                            Some(()) = OptionFuture::from(check.as_mut()) => {
+                                check = None;
+                                due = self.due(coordinator, &mut deadlines);
+                            }
+                            Some(job) = running.next() => {
+                                let was_begun = begun.remove(&job);
+            assert!(was_begun, "transaction {} was completed twice at once", job.number);
+                            }
+                            changed = applied.changed() => if changed.is_err() {
+                                return;
+                            },
+                        }
         }
     }
 
@@ -174,101 +160,48 @@ impl Transactions {
     async fn complete(&self, coordinator: &CoordinatorReplica, job: &Job, turns: &Semaphore) {
         let Job { transactional_id: id, number } = job;
         let current_row = || coordinator.local_transaction(id).filter(|row| row.number == *number);
-        if current_row().is_some_and(|row| row.state() == TransactionState::Open) {
+        let is_open = || current_row().is_some_and(|row| row.state() == TransactionState::Open);
+        if is_open() {
             if coordinator.abort_transaction(id, *number).await.is_err() {
                 return;
             }
+            assert!(!is_open(), "transaction {number} is open after its abort was applied");
             tracing::info!(transactional_id = id, "a transaction has exceeded its timeout");
             point!("transaction-timed-out");
         }
 
-        let Some(row) = current_row().filter(|row| row.state().is_ending()) else { return };
+        let Some(decided) = current_row().filter(|row| row.state().is_ending()) else { return };
         point!("transaction-decided");
-        let key = TransactionKey { transactional_id: id.clone(), producer: row.begun_by, number: *number };
-        let mut unmarked = row.participants.iter().copied().map(LogId::new).collect();
+        self.mark_all_participants(&decided, turns).await;
+
+        if coordinator.complete_transaction(id, *number).await.is_err() {
+            return;
+        }
+        // The id may have begun its next transaction already.
+        if let Some(completed) = current_row() {
+            let marked = decided.state();
+            let recorded = completed.state();
+            assert!(!recorded.is_unfinished(), "transaction {number} is {recorded:?} after its completion was applied");
+            assert!(recorded.commits() == marked.commits(), "transaction {number} was {marked:?}, and is {recorded:?}");
+        }
+    }
+
+    /// Repeats the markers of a decided transaction until each participant has one.
+    async fn mark_all_participants(&self, decided: &TransactionalId, turns: &Semaphore) {
+        let key =
+            TransactionKey { transactional_id: decided.id.clone(), producer: decided.begun_by, number: decided.number };
+        let mut unmarked = decided.participants.iter().copied().map(LogId::new).collect();
         let mut delay = FIRST_RETRY_DELAY;
         loop {
             let turn = turns.acquire().await;
-            self.send_markers(&key, row.state(), row.decided_at, &mut unmarked).await;
+            self.send_markers(&key, decided.state(), decided.decided_at, &mut unmarked).await;
             drop(turn);
             if unmarked.is_empty() {
-                break;
+                return;
             }
             point!("markers-repeated");
             self.context.clock().sleep(delay).await;
             delay = CHECK_INTERVAL.min(delay * 2);
         }
-
-        let _ = coordinator.complete_transaction(id, *number).await;
-    }
-
-    /// Removes the participants that need no marker any more from `left`.
-    async fn send_markers(
-        &self,
-        key: &TransactionKey,
-        outcome: TransactionState,
-        decided_at: i64,
-        left: &mut BTreeSet<LogId>,
-    ) {
-        let step = if outcome.commits() { Step::Commit } else { Step::Abort };
-        self.catalog.view(|catalog| left.retain(|group| !catalog.is_deleted(*group)));
-        let leaders = self.leaders.by_leader(left).await;
-        let markers = |groups| TransactRequest { decided_at, ..request(step, key, groups) };
-        let replies = join_all(leaders.iter().map(|(node, groups)| self.call(*node, markers(groups)))).await;
-        for group in replies.into_iter().flatten().flat_map(|reply| reply.marked) {
-            left.remove(&LogId::new(group));
-        }
-        for group in &*left {
-            self.leaders.invalidate(*group);
-        }
-    }
-
-    async fn resolve_overdue(&self) {
-        let mut seen = BTreeSet::new();
-        loop {
-            self.context.clock().sleep(ASK_INTERVAL).await;
-            let mut open = BTreeMap::<_, (TransactionKey, BTreeSet<LogId>)>::new();
-            for (group, state) in self.running() {
-                for key in participant(&state, Participant::keys).unwrap_or_default() {
-                    open.entry((key.producer_id(), key.number)).or_insert((key, BTreeSet::new())).1.insert(group);
-                }
-            }
-            let before = std::mem::replace(&mut seen, open.keys().copied().collect());
-            open.retain(|transaction, _| before.contains(transaction));
-            stream::iter(open.into_values())
-                .for_each_concurrent(AT_ONCE, |(key, groups)| async move {
-                    self.resolve(key, groups).await;
-                })
-                .await;
-        }
-    }
-
-    /// Fetches the markers of the decided transactions that are still open in `group`, which this node leads.
-    ///
-    /// Kafka's clients learn of a commit before its markers are written. Their next request must not fail for that.
-    pub fn fetch_markers(&self, group: LogId) -> BoxFuture<'_, ()> {
-        let here = self.table.lock().get(group);
-        let open = here.and_then(|here| participant(&here.state, Participant::keys)).unwrap_or_default();
-        let fetch = move |key: TransactionKey| async move {
-            while !self.resolve(key.clone(), BTreeSet::from([group])).await {
-                self.context.clock().sleep(FETCH_RETRY_DELAY).await;
-            }
-        };
-        let all = stream::iter(open).for_each_concurrent(AT_ONCE, fetch).boxed();
-        Box::pin(async move {
-            // Without their coordinator, the transactions count as open.
-            let _ = self.context.clock().timeout(FETCH_TIMEOUT, all).await;
-        })
-    }
-
-    /// Asks the coordinator about a transaction. Returns true if that is open, or if the `participants` have its markers.
-    async fn resolve(&self, key: TransactionKey, mut participants: BTreeSet<LogId>) -> bool {
-        let Ok(reply) = self.ask_coordinator(Step::Resolve, &key, &[]).await else { return false };
-        if reply.state() == TransactionState::Open {
-            return true;
-        }
-        point!("overdue-transaction-ended");
-        self.send_markers(&key, reply.state(), reply.decided_at, &mut participants).await;
-        participants.is_empty()
     }
 }

@@ -1,4 +1,4 @@
-//! Makes a [cut](quipu_state::cut), in three steps. Each goes to all coordinators at once.
+//! Makes a cut: one state of all coordinators, which a backup saves. Each of its three steps goes to all of them at once.
 //!
 //! 1. Pause the commits, and collect the unfinished transactions.
 //! 2. Collect the offsets of the consumer groups, with those of the committed transactions.
@@ -17,7 +17,8 @@ use quipu_protocol::{LogId, NodeId, point};
 use quipu_state::catalog::Catalog;
 use quipu_state::coordinator::{CoordinatorError, REST_PER_PAUSE};
 
-use super::{Transactions, unreachable};
+use super::Transactions;
+use super::steps::no_coordinator;
 
 /// Longest pause of each attempt, in ms, as far as the caller allows it.
 const PAUSES_MS: [u64; 12] = [50, 50, 50, 50, 50, 50, 50, 50, 100, 200, 400, MAX_PAUSE_MS];
@@ -25,7 +26,11 @@ const DEFAULT_PAUSE_MS: u64 = 50;
 const MAX_PAUSE_MS: u64 = 800;
 
 /// A coordinator, and the node that leads it.
-type Leader = (LogId, NodeId);
+#[derive(Clone, Copy)]
+struct Leader {
+    coordinator: LogId,
+    node: NodeId,
+}
 
 impl Transactions {
     /// Fixes which transactions are committed now, and returns that with the offsets of all consumer groups.
@@ -45,6 +50,7 @@ impl Transactions {
                 return Ok(CutTransactionsResponse { time, ..cut });
             }
             point!("cut-repeated");
+            // A coordinator does not pause again before it has rested.
             let paused = clock.monotonic().saturating_sub(began).min(Duration::from_millis(pause_ms));
             clock.sleep(self.context.environment().random.jittered(paused * 2 * (REST_PER_PAUSE + 1))).await;
         }
@@ -58,15 +64,18 @@ impl Transactions {
     async fn coordinator_leaders(&self) -> Result<Vec<Leader>, v1::Error> {
         let known = || self.catalog.view(Catalog::coordinators).unwrap_or_default();
         if known().is_empty() {
-            self.catalog.refresh().await.map_err(unreachable)?;
+            self.catalog.refresh().await.map_err(no_coordinator)?;
         }
         let coordinators = known();
         let by_leader = self.leaders.by_leader(&coordinators.iter().copied().collect()).await;
-        let with_leader = |coordinator: LogId| {
-            let led = by_leader.iter().find(|(_, led)| led.contains(&coordinator));
-            led.map(|(node, _)| (coordinator, *node)).ok_or_else(|| unreachable("it has no leader"))
-        };
-        coordinators.into_iter().map(with_leader).collect()
+        let mut leaders = Vec::new();
+        for coordinator in coordinators {
+            let Some((&node, _)) = by_leader.iter().find(|(_, led)| led.contains(&coordinator)) else {
+                return Err(no_coordinator("it has no leader"));
+            };
+            leaders.push(Leader { coordinator, node });
+        }
+        Ok(leaders)
     }
 
     /// Returns `None` if a transaction was committed meanwhile.
@@ -87,9 +96,10 @@ impl Transactions {
         Ok(Some(CutTransactionsResponse { cut, groups, ..CutTransactionsResponse::default() }))
     }
 
+    /// Sends one step to all coordinators at once. Returns their replies in the order of `leaders`.
     async fn ask_all(&self, leaders: &[Leader], request: TransactRequest) -> Result<Vec<TransactReply>, v1::Error> {
         let request = &request;
-        let ask = |&(coordinator, node): &Leader| async move {
+        let ask = |&Leader { coordinator, node }: &Leader| async move {
             let request = TransactRequest { participants: vec![coordinator.get()], ..request.clone() };
             let reply = self.call(node, request).await;
             if reply.is_err() {
@@ -102,8 +112,7 @@ impl Transactions {
 
     /// Answers one step of a cut, as the leader of a coordinator.
     pub(super) async fn answer_for_cut(&self, request: TransactRequest) -> Result<TransactReply, CoordinatorError> {
-        let state = request.participants.first().and_then(|id| self.state(LogId::new(*id)));
-        let coordinator = state.and_then(|state| state.coordinator().cloned());
+        let coordinator = request.participants.first().and_then(|id| self.local_coordinator(LogId::new(*id)));
         let coordinator = coordinator.ok_or(CoordinatorError::NotLeader { leader: None })?;
         match request.step() {
             Step::Pause => coordinator.pause_for_cut(Duration::from_millis(request.pause_ms.min(MAX_PAUSE_MS))).await,

@@ -1,30 +1,47 @@
-//! The steps of transactions between a coordinator and the participants, wherever their leaders are.
+//! Carries transactions between their coordinator and their participants, wherever the leaders of these are.
 //!
-//! ```text
-//!   coordinator   open: number n, participants ──▶ decision ──▶ answer to the client      complete
-//!                   ▲                                  │                                     ▲
-//!   participant   asks for n ─▶ writes with n          └─▶ marker with n ────────────────────┘
-//! ```
+//! The *coordinator* of a transactional id is the Raft group that stores the outcome. A *participant* is a log that the
+//! transaction writes to, or a coordinator with consumer groups whose offsets it commits.
 //!
-//! Every step is an entry, and may be repeated. The memory of this component is only a cache.
+//! # From the first write to a readable commit
+//!
+//! 1. **Enlist.** Before the first write to a participant, the coordinator records that participant and returns the
+//!    transaction's number: [`Transactions::enlist`].
+//! 2. **Write.** The participant stores the batches with that number. The first one fixes its
+//!    [last stable offset](quipu_state::LogRange::stable_end), at which readers of committed records wait.
+//! 3. **Decide.** The client's commit becomes one entry of the coordinator: [`CoordinatorReplica::change_transaction`].
+//!    Once that is applied, the outcome is final, and a Kafka client gets its answer.
+//! 4. **Notice.** The coordinator's leader watches the applied entries, and finds the decision: [`completion`]. A new
+//!    leader finds those of its predecessors in the same way.
+//! 5. **Mark.** It sends a marker to the leader of each participant, which appends it: [`markers`] and
+//!    [`LogReplica::write_marker`](quipu_state::LogReplica::write_marker).
+//! 6. **Read.** A replica that applies the marker closes the transaction in its [`Participant`]. Its last stable offset
+//!    advances, which ends the [wait of its readers](quipu_state::LogReplica::wait_for).
+//! 7. **Complete.** After the last marker, a further entry of the coordinator lets the id begin its next transaction.
+//!
+//! An abort takes the same steps. A participant that misses its marker asks for the outcome: [`overdue`]. Backups need
+//! one view of all coordinators: [`cuts`]. All these steps travel between nodes as the same message: [`steps`].
+//!
+//! Invariant: Each change is an entry of a group, and may be repeated. This component keeps nothing that a crash could lose.
 
 mod completion;
 mod cuts;
+mod markers;
+mod overdue;
+mod steps;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::join;
 use quipu_formats::peer::transact_request::Step;
-use quipu_formats::peer::{TransactReply, TransactRequest};
-use quipu_protocol::v1::error::Kind;
 use quipu_protocol::v1::{self, TransactionKey};
-use quipu_protocol::{LogId, NodeId, Timestamp, TransactionalId};
+use quipu_protocol::{LogId, TransactionalId};
 use quipu_raft::gauge::Gauge;
 use quipu_state::catalog::Catalog;
-use quipu_state::coordinator::{CoordinatorError, CoordinatorReplica};
-use quipu_state::participant::{Decision, Participant};
+use quipu_state::coordinator::CoordinatorReplica;
+use quipu_state::participant::Participant;
 use tokio::sync::Semaphore;
 
 use crate::catalog_client::CatalogClient;
@@ -33,13 +50,12 @@ use crate::leaders::Leaders;
 use crate::replicas::Replicas;
 use crate::table::{ReplicaTable, RunState};
 
-/// Time in which a node answers a step, and for which its caller waits.
-const STEP_TIMEOUT: Duration = Duration::from_secs(2);
-const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of steps that a node requests or answers at a time.
 const MAX_STEPS: usize = 16_384;
+/// Maximum number of transactions for which one task has markers or questions in flight.
+const MAX_IN_FLIGHT: usize = 256;
 
-/// See the module.
+/// A node's part in transactions, as the leader of coordinators and of participants.
 #[derive(derive_new::new)]
 #[new(visibility = "pub(crate)")]
 pub struct Transactions {
@@ -50,6 +66,15 @@ pub struct Transactions {
     leaders: Arc<Leaders>,
     #[new(value = "Semaphore::new(MAX_STEPS)")]
     steps: Semaphore,
+}
+
+/// The way in which a write obtains the number of its transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Enlistment {
+    /// The write adds its participants, and begins a transaction if none is open.
+    Add,
+    /// The client has added the participants before. The coordinator only verifies that.
+    Verify,
 }
 
 /// The unfinished transactions on one node.
@@ -66,8 +91,12 @@ pub struct TransactionLoad {
 }
 
 impl Transactions {
-    /// Returns `key` with the number under which it may write to `participants`. If it `adds` them, that may begin
-    /// the transaction.
+    /// Completes transactions until the node ends.
+    pub(crate) async fn run(self: Arc<Self>) {
+        join(self.follow_coordinators(), self.resolve_overdue()).await;
+    }
+
+    /// Returns `key` with the number under which it may write to `participants`.
     ///
     /// # Errors
     /// The call may be repeated.
@@ -75,28 +104,46 @@ impl Transactions {
         &self,
         key: TransactionKey,
         participants: &[LogId],
-        adds: bool,
+        enlistment: Enlistment,
     ) -> Result<TransactionKey, v1::Error> {
-        let known = |group: &LogId| participant(&self.state(*group)?, |transactions| transactions.number_of(&key))?;
-        let numbers: BTreeSet<_> = participants.iter().map(known).collect();
-        let number = match Vec::from_iter(numbers)[..] {
-            // A participant refuses a number that is outdated.
-            [Some(number)] => number,
-            _ => self.ask_coordinator(if adds { Step::Add } else { Step::Verify }, &key, participants).await?.number,
+        // The local number may be outdated. That is safe, because a participant refuses a write after its marker.
+        if let Some(number) = self.number_in_all(&key, participants) {
+            return Ok(TransactionKey { number, ..key });
+        }
+        let step = match enlistment {
+            Enlistment::Add => Step::Add,
+            Enlistment::Verify => Step::Verify,
         };
-        Ok(TransactionKey { number, ..key })
+        let reply = self.ask_coordinator(step, &key, participants).await?;
+        Ok(TransactionKey { number: reply.number, ..key })
     }
 
-    /// Numbers for metrics.
+    /// Returns the number of the transaction if this node leads all `participants`, and it is open in each of them.
+    fn number_in_all(&self, key: &TransactionKey, participants: &[LogId]) -> Option<u64> {
+        let mut numbers = BTreeSet::new();
+        for group in participants {
+            let state = self.state(*group)?;
+            let number = view_if_leader(&state, |participant| participant.number_of(key)).flatten()?;
+            numbers.insert(number);
+        }
+        if numbers.len() == 1 { numbers.pop_first() } else { None }
+    }
+
+    /// Counts the unfinished transactions and their effects, for metrics.
     pub fn load(&self) -> TransactionLoad {
         let mut load = TransactionLoad::default();
-        for transaction in self.led_coordinators().iter().flat_map(CoordinatorReplica::unfinished_transactions) {
-            load.unfinished += 1;
-            load.oldest = load.oldest.max(Duration::from_millis(transaction.age_ms));
+        for coordinator in self.led_coordinators() {
+            for transaction in coordinator.unfinished_transactions() {
+                load.unfinished += 1;
+                load.oldest = load.oldest.max(Duration::from_millis(transaction.age_ms));
+            }
         }
-        for log in self.running().iter().filter_map(|(_, state)| state.log()) {
-            let range = log.log_range();
-            load.unstable_records += if log.group().leads() { range.end().since(range.stable_end) } else { 0 };
+        for (_, state) in self.awake_replicas() {
+            let Some(log) = state.log() else { continue };
+            if log.group().leads() {
+                let range = log.log_range();
+                load.unstable_records += range.end().since(range.stable_end);
+            }
             load.held_up_readers += log.held_up_readers();
         }
         load
@@ -110,132 +157,35 @@ impl Transactions {
         }
     }
 
-    /// Answers a peer, or this node.
-    pub(crate) async fn answer(&self, request: TransactRequest) -> TransactReply {
-        let failed = |error| TransactReply { error: Some(error), ..TransactReply::default() };
-        let Ok(_step) = self.steps.try_acquire() else { return failed(too_many_steps()) };
-        let step = request.step();
-        let key = &request.transaction.clone().unwrap_or_default();
-        if let Step::Commit | Step::Abort = step {
-            let at = Timestamp::new(request.decided_at);
-            let decision = if step == Step::Commit { Decision::Commit { at } } else { Decision::Abort };
-            let marked = request.participants.into_iter().map(|group| async move {
-                let written = self.write_marker(LogId::new(group), key, decision);
-                self.context.clock().timeout(STEP_TIMEOUT, written).await.ok()?.map(|()| group)
-            });
-            return TransactReply {
-                marked: join_all(marked).await.into_iter().flatten().collect(),
-                ..TransactReply::default()
-            };
-        }
-        let answered = async {
-            if let Step::Pause | Step::Offsets | Step::Resume = step {
-                return Box::pin(self.answer_for_cut(request)).await;
-            }
-            let coordinator =
-                self.local_coordinator(&key.transactional_id).ok_or(CoordinatorError::NotLeader { leader: None })?;
-            let mut reply = TransactReply::default();
-            match step {
-                Step::Add => reply.number = coordinator.add_participants(key, request.participants, 0).await?,
-                Step::Verify => reply.number = coordinator.verify_participants(key, &request.participants).await?,
-                _ => {
-                    let (state, decided_at) = coordinator.resolve_transaction(key).await?;
-                    reply.set_state(state);
-                    reply.decided_at = decided_at;
-                }
-            }
-            Ok(reply)
-        };
-        match self
-            .context
-            .clock()
-            .timeout(STEP_TIMEOUT, answered)
-            .await
-            .unwrap_or(Err(CoordinatorError::OutcomeUnknown))
-        {
-            Ok(reply) => reply,
-            Err(CoordinatorError::Refused(refused)) => failed(refused.into()),
-            Err(CoordinatorError::NotLeader { .. }) => failed(v1::Error::not_leader(None, Vec::new())),
-            Err(error) => failed(unreachable(error)),
-        }
-    }
-
-    async fn write_marker(&self, group: LogId, key: &TransactionKey, decision: Decision) -> Option<()> {
-        match self.replicas.awake(group, None).await.ok()?? {
-            RunState::Running(log) => {
-                log.wait_for_leader().await;
-                log.write_marker(key, decision).await.ok()
-            }
-            RunState::Coordinator(coordinator) => coordinator.write_marker(key, decision).await.ok(),
-            _ => None,
-        }
-    }
-
-    async fn ask_coordinator(
-        &self,
-        step: Step,
-        key: &TransactionKey,
-        participants: &[LogId],
-    ) -> Result<TransactReply, v1::Error> {
-        let coordinator =
-            self.coordinator_id(&key.transactional_id).ok_or_else(|| unreachable("it is not known here"))?;
-        // The first leader may be an outdated one from the cache.
-        for _ in 0..2 {
-            let Some((node, _)) = self.leaders.by_leader(&[coordinator].into()).await.pop_first() else { break };
-            match self
-                .call(node, request(step, key, participants))
-                .await
-                .inspect_err(|_| self.leaders.invalidate(coordinator))
-            {
-                Err(v1::Error { kind: Some(Kind::NotLeader(_)), .. }) => {}
-                answer => return answer,
-            }
-        }
-        Err(unreachable("it has no leader"))
-    }
-
-    async fn call(&self, node: NodeId, request: TransactRequest) -> Result<TransactReply, v1::Error> {
-        let mut reply = if self.context.is_me(node) {
-            Box::pin(self.answer(request)).await
-        } else {
-            let _step = self.steps.try_acquire().map_err(|_| too_many_steps())?;
-            Box::pin(self.context.peers().transact(node, request, CALL_TIMEOUT)).await.map_err(unreachable)?
-        };
-        reply.error.take().map_or(Ok(reply), Err)
-    }
-
+    /// The coordinator that is responsible for `transactional_id`, by the local copy of the catalog.
     fn coordinator_id(&self, transactional_id: &str) -> Option<LogId> {
-        let hash = transactional_id.parse::<TransactionalId>().ok()?.stable_hash();
-        let all = self.catalog.view(Catalog::coordinators)?;
-        all.get(quipu_state::shard::number_of(hash, &all)).copied()
+        let id: TransactionalId = transactional_id.parse().ok()?;
+        let coordinators = self.catalog.view(Catalog::coordinators)?;
+        coordinators.get(quipu_state::shard::number_of(id.stable_hash(), &coordinators)).copied()
     }
 
-    fn local_coordinator(&self, transactional_id: &str) -> Option<CoordinatorReplica> {
-        self.state(self.coordinator_id(transactional_id)?)?.coordinator().cloned()
+    /// This node's replica of the coordinator `group`, if it runs.
+    fn local_coordinator(&self, group: LogId) -> Option<CoordinatorReplica> {
+        self.state(group)?.coordinator().cloned()
     }
 
     fn led_coordinators(&self) -> Vec<CoordinatorReplica> {
-        let all = self.catalog.view(Catalog::coordinators).unwrap_or_default().into_iter();
-        all.filter_map(|id| self.state(id)?.coordinator().filter(|coordinator| coordinator.group().leads()).cloned())
-            .collect()
+        let ids = self.catalog.view(Catalog::coordinators).unwrap_or_default();
+        let local = ids.into_iter().filter_map(|id| self.local_coordinator(id));
+        local.filter(|coordinator| coordinator.group().leads()).collect()
     }
 
     fn state(&self, group: LogId) -> Option<RunState> {
         Some(self.table.lock().get(group)?.state)
     }
 
-    fn running(&self) -> Vec<(LogId, RunState)> {
+    fn awake_replicas(&self) -> Vec<(LogId, RunState)> {
         self.table.lock().active().iter().map(|(id, here)| (*id, here.state.clone())).collect()
     }
 }
 
-fn request(step: Step, key: &TransactionKey, participants: &[LogId]) -> TransactRequest {
-    let participants = participants.iter().map(|group| group.get()).collect();
-    TransactRequest { step: step.into(), transaction: Some(key.clone()), participants, ..Default::default() }
-}
-
-/// Calls `look` with the open transactions of a replica that leads.
-fn participant<T>(state: &RunState, look: impl FnOnce(&Participant) -> T) -> Option<T> {
+/// Calls `look` with the transactions that are open in a replica. Returns `None` unless the replica leads.
+fn view_if_leader<T>(state: &RunState, look: impl FnOnce(&Participant) -> T) -> Option<T> {
     match state {
         RunState::Running(log) if log.group().leads() => Some(log.group().view(|machine| look(machine.transactions()))),
         RunState::Coordinator(replica) if replica.group().leads() => {
@@ -243,12 +193,4 @@ fn participant<T>(state: &RunState, look: impl FnOnce(&Participant) -> T) -> Opt
         }
         _ => None,
     }
-}
-
-fn unreachable(reason: impl std::fmt::Display) -> v1::Error {
-    v1::Error::unavailable(format!("the transaction's coordinator does not answer: {reason}"))
-}
-
-fn too_many_steps() -> v1::Error {
-    v1::Error::overloaded("transaction_steps", MAX_STEPS as u64)
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quipu_formats::stored::TransactionCommand;
 use quipu_formats::stored::transaction_command::{Action, End, Init};
+use quipu_node::Enlistment;
 use quipu_protocol::batch::{Producer, in_transaction};
 use quipu_protocol::{Offset, ProducerEpoch, Sequence, TransactionalId, v1};
 use quipu_raft::Role;
@@ -63,8 +64,12 @@ impl OpenTransaction {
         let producer = coordinator.change_transaction(command(None, init)).await.expect("it begins").next;
 
         let key = v1::TransactionKey { transactional_id: transactional_id.clone(), producer, number: 0 };
-        let key =
-            cluster.node(log_leader).transactions().enlist(key, &[log.key().group], true).await.expect("it is open");
+        let key = cluster
+            .node(log_leader)
+            .transactions()
+            .enlist(key, &[log.key().group], Enlistment::Add)
+            .await
+            .expect("it is open");
         let first = Producer { id, epoch: ProducerEpoch::new(0), sequence: Sequence::new(0) };
         let conditions = AppendConditions { transaction: Some(Box::new(key)), ..AppendConditions::default() };
         log.append_for(in_transaction(batch(&[b"paid"]), first), conditions, None).await.expect("it is stored");

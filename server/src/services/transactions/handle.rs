@@ -1,8 +1,13 @@
-//! A transactional id, for both protocols.
+//! A transactional id, for both protocols. Checks the caller's permission, and passes its requests to the coordinator.
+//!
+//! A commit ends here with [`TransactionHandle::end`], once the coordinator has applied the decision. The node's
+//! [`Transactions`](quipu_node::Transactions) notice that entry, and write the markers that make the records readable.
+//! The header of their module, `quipu_node::transactions`, has all steps.
 
 use futures_util::FutureExt as _;
 use quipu_formats::stored::TransactionCommand;
 use quipu_formats::stored::transaction_command::{Action, End, Init};
+use quipu_node::Enlistment;
 use quipu_protocol::v1::transaction_refused::Reason;
 use quipu_protocol::v1::{self, TransactionDescription, TransactionKey, TransactionalProducer};
 use quipu_protocol::{LogId, TransactionalId};
@@ -13,6 +18,9 @@ use crate::services::directory::Directory;
 use crate::services::permit::Permit;
 use crate::services::reader_groups::{of_coordinator, of_lookup};
 use crate::services::{error_mapping, parse};
+
+/// Number of the connection for requests whose order the coordinator need not check.
+pub(crate) const ANY_CONNECTION: u64 = 0;
 
 /// An id that the caller may see. It need not exist. Changes check their own permission.
 pub(crate) struct TransactionHandle {
@@ -27,7 +35,8 @@ impl TransactionHandle {
 
     pub(super) async fn of(permit: &Permit, id: &str) -> Result<Self, v1::Error> {
         let id: TransactionalId = parse("transactional_id", id)?;
-        Ok(Self { permit: permit.for_need(Need::SeeTransaction(id.clone())).await?, id })
+        let permit = permit.for_need(Need::SeeTransaction(id.clone())).await?;
+        Ok(Self { permit, id })
     }
 
     /// The ids that this node coordinates and the caller may see.
@@ -64,9 +73,9 @@ impl TransactionHandle {
         }
         self.coordinator().await?;
         let init = Init { timeout_ms, owner: self.permit.caller().owner().to_stored(), request_id };
-        let next = self.change(producer, Action::Init(init), 0).await?.next;
+        let answer = self.change(producer, Action::Init(init), ANY_CONNECTION).await?;
         self.wait_for_markers().await?;
-        next.ok_or_else(|| v1::Error::transaction_refused(Reason::Fenced))
+        answer.next.ok_or_else(|| v1::Error::transaction_refused(Reason::Fenced))
     }
 
     /// Adds participants at the coordinator, in version 1 of Kafka's protocol.
@@ -78,9 +87,10 @@ impl TransactionHandle {
     ) -> Result<(), v1::Error> {
         let key = self.key(Some(producer)).await?;
         let replica = self.replica().await?;
-        let added =
-            replica.add_participants(&key, participants.iter().map(|log| log.get()).collect(), connection).await;
-        added.map(drop).map_err(|error| of_coordinator(self.permit.node(), &replica, error))
+        let participants = participants.iter().map(|log| log.get()).collect();
+        let added = replica.add_participants(&key, participants, connection).await;
+        added.map_err(|error| of_coordinator(self.permit.node(), &replica, error))?;
+        Ok(())
     }
 
     /// Returns the key for writes to `participants`, on the node that leads them.
@@ -88,11 +98,13 @@ impl TransactionHandle {
         &self,
         producer: TransactionalProducer,
         participants: &[LogId],
-        adds: bool,
+        enlistment: Enlistment,
     ) -> Result<TransactionKey, v1::Error> {
-        self.permit.node().transactions().enlist(self.key(Some(producer)).await?, participants, adds).boxed().await
+        let key = self.key(Some(producer)).await?;
+        self.permit.node().transactions().enlist(key, participants, enlistment).boxed().await
     }
 
+    /// Commits or aborts the open transaction of `producer`. Returns once the decision is final, before its markers.
     pub(crate) async fn end(
         &self,
         producer: TransactionalProducer,
@@ -102,10 +114,13 @@ impl TransactionHandle {
         self.change(Some(producer), Action::End(end), connection).await
     }
 
+    /// Aborts the transaction `number` for an operator, unless it is decided.
     pub(super) async fn abort(&self, number: u64) -> Result<(), v1::Error> {
-        self.change(None, Action::Abort(number), 0).await.map(drop)
+        self.change(None, Action::Abort(number), ANY_CONNECTION).await?;
+        Ok(())
     }
 
+    /// Waits briefly until the last decided transaction is complete.
     pub(super) async fn wait_for_markers(&self) -> Result<(), v1::Error> {
         if self.replica().await?.wait_for_markers(self.id.as_str()).await {
             Ok(())
@@ -122,6 +137,7 @@ impl TransactionHandle {
         Ok(described)
     }
 
+    /// Proposes `action` to the coordinator, and waits until it is applied.
     async fn change(
         &self,
         producer: Option<TransactionalProducer>,
@@ -136,14 +152,16 @@ impl TransactionHandle {
             TransactionCommand { transactional_id, producer, connection, action: Some(action), ..Default::default() };
         let mut answer = replica.change_transaction(command.clone()).await;
         if answer == Err(Refused::NeedsProducerId.into()) {
-            command.spare_producer =
-                Box::pin(node.allocate_producer()).await.map_err(error_mapping::of_allocate_producer)?.0.get();
+            // The id is new, or its epochs are used up. Only the catalog allots producer ids.
+            let allotted = Box::pin(node.allocate_producer()).await;
+            let (spare_producer, _) = allotted.map_err(error_mapping::of_allocate_producer)?;
+            command.spare_producer = spare_producer.get();
             answer = replica.change_transaction(command).await;
         }
         answer.map_err(|error| of_coordinator(node, &replica, error))
     }
 
-    /// Checks the permission for changes.
+    /// Checks the permission for changes, and returns a key without a number.
     async fn key(&self, producer: Option<TransactionalProducer>) -> Result<TransactionKey, v1::Error> {
         self.permit.for_need(Need::Transaction(self.id.clone())).await?;
         Ok(TransactionKey { transactional_id: self.id.to_string(), producer, number: 0 })

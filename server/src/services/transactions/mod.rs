@@ -3,6 +3,7 @@
 mod handle;
 
 use quipu_formats::stored::transaction_command::End;
+use quipu_node::Enlistment;
 use quipu_protocol::batch::BatchHeader;
 use quipu_protocol::{ProducerId, v1};
 use quipu_state::{AppendConditions, Newcomers};
@@ -12,16 +13,14 @@ use super::permit::Permit;
 use super::reader_groups::{of_coordinator, of_lookup};
 use super::{append, page_size};
 
-pub(crate) use handle::TransactionHandle;
+pub(crate) use handle::{ANY_CONNECTION, TransactionHandle};
 
 pub(super) async fn init_transactions(
     permit: &Permit,
     request: v1::InitTransactionsRequest,
 ) -> Result<v1::TransactionalProducer, v1::Error> {
-    TransactionHandle::of(permit, &request.transactional_id)
-        .await?
-        .init(None, request.timeout_ms, request.request_id)
-        .await
+    let handle = TransactionHandle::of(permit, &request.transactional_id).await?;
+    handle.init(None, request.timeout_ms, request.request_id).await
 }
 
 pub(super) async fn append_in_transaction(
@@ -37,23 +36,24 @@ pub(super) async fn append_in_transaction(
     let log = Log::open(permit, request.log_id).await?;
     log.check_accepts_transactions()?;
     let id = log.id();
-    let transaction = Some(Box::new(handle.enlist(producer.into(), &[id], true).await?));
+    let key = handle.enlist(producer.into(), &[id], Enlistment::Add).await?;
     // A log forgets a producer only between its transactions.
     let newcomers = Newcomers::Resuming { below: ProducerId::default() };
-    let appended = log
-        .append(request.batch, AppendConditions { transaction, newcomers, ..Default::default() }, permit.span())?
-        .await;
+    let conditions = AppendConditions { transaction: Some(Box::new(key)), newcomers, ..Default::default() };
+    let pending = log.append(request.batch, conditions, permit.span())?;
+    let appended = pending.await;
     permit.shared().count_append(began, bytes, &appended);
     Ok(append::response(0, id, Ok(appended?)))
 }
 
+/// Decides a transaction, and waits briefly for its markers. So a client can usually read its records at once.
 pub(super) async fn end_transaction(
     permit: &Permit,
     request: v1::EndTransactionRequest,
 ) -> Result<v1::EndTransactionResponse, v1::Error> {
     let handle = TransactionHandle::of(permit, &request.transactional_id).await?;
     let end = End { commit: request.commit, raises_epoch: true, refuses_empty_commit: false };
-    let ended = handle.end(request.producer.unwrap_or_default(), end, 0).await?;
+    let ended = handle.end(request.producer.unwrap_or_default(), end, ANY_CONNECTION).await?;
     // A log without a majority delays its readers, but changes no outcome.
     let _ = handle.wait_for_markers().await;
     Ok(v1::EndTransactionResponse { is_committed: ended.is_committed, next: ended.next })
@@ -65,7 +65,11 @@ pub(super) async fn list_transactions(
 ) -> Result<v1::ListTransactionsResponse, v1::Error> {
     let (replica, coordinators) = match permit.node().coordinator_numbered(request.coordinator as usize).await {
         Ok(numbered) => numbered,
-        Err(error) => return of_lookup(error).map_or_else(|| Ok(v1::ListTransactionsResponse::default()), Err),
+        Err(error) => match of_lookup(error) {
+            Some(refusal) => return Err(refusal),
+            // There is no such coordinator, and so it has no transactions.
+            None => return Ok(v1::ListTransactionsResponse::default()),
+        },
     };
     let later = replica
         .list_transactions(&request.after, request.all)
@@ -93,7 +97,7 @@ pub(super) async fn abort_transaction(
 ) -> Result<v1::TransactionDescription, v1::Error> {
     let handle = TransactionHandle::of(permit, &request.transactional_id).await?;
     handle.abort(request.number).await?;
-    // The description shows if they are missing.
+    // The description shows if markers are still missing.
     let _ = handle.wait_for_markers().await;
     handle.describe().await
 }

@@ -1,23 +1,23 @@
 //! Reads: the start and the end of a log, and its batches from an offset on.
 //!
-//! ```text
-//!   settle the range ──▶ from ──▶ answer ──▶ answer ──▶ … ──▶ wait at the end
-//!   (majority asked,      │      (while a client does not read an answer,     │
-//!    or local)            │       the next one is not created)                │
-//!                         └ the first answer always contains                  ▼
-//!                           the reader's position              done, or follow
-//! ```
+//! 1. [`Reader::open`] settles the log's range: a linearizable read awaits a barrier, and a local one takes the replica as
+//!    it is. It then fixes the first offset, and the [`Stop`].
+//! 2. Each [`Reader::answer`] reserves memory, and takes the next batches from a [`LogReader`]. The first answer is sent
+//!    even without records, because it contains the reader's position.
+//! 3. At the last stable offset, the read [waits for more](Reader::wait_for_more), unless it has reached its stop.
 //!
 //! Only background reads read ahead. Otherwise an answer is created when the connection has accepted the last
 //! one, so that a slow reader needs memory for only two. All readers share the node's
 //! [read buffers](super::read_buffers).
+
+mod stop;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_node::{GrowthCredit, LogReader};
 use quipu_protocol::access::Action;
-use quipu_protocol::batch::{BatchHeader, BatchKind, PlacedBatch};
+use quipu_protocol::batch::PlacedBatch;
 use quipu_protocol::v1::read_request::From as Start;
 use quipu_protocol::v1::session::Phase;
 use quipu_protocol::{LogName, Offset, OffsetRange, Timestamp, v1};
@@ -33,6 +33,7 @@ use super::resync::{self, SessionRead};
 use super::staleness::{self, Consistency, ReadConditions};
 use super::{SharedNode, background, error_mapping, shutting_down, unless_disk_hangs};
 use crate::security::{Caller, Need, Traffic};
+use stop::Stop;
 
 /// Interval at which a linearizable read that waits at the end checks that its replica has the
 /// newest records. At a replica that was cut off, it would wait for ever.
@@ -50,7 +51,7 @@ pub(super) async fn offsets(permit: &Permit, request: v1::OffsetsRequest) -> Res
     let (replica, mut range) = settled_range(permit, request.log_id, consistency).await?;
     let mut staleness = None;
     if consistency == Consistency::Local {
-        // Determined before the range, which can only be newer then.
+        // The staleness is determined before the range, which can only be newer then.
         staleness = Some(staleness::of(permit.shared(), replica.staleness()));
         range = replica.view().range();
     }
@@ -113,7 +114,7 @@ pub(super) fn refusal(
 /// Size limit of an answer, by the caller's quota and the node's free memory.
 pub(super) fn answer_limit(shared: &SharedNode, caller: &Caller) -> u64 {
     let share = caller.rate(Traffic::Read).map_or(u64::MAX, |rate| rate.div_ceil(ANSWERS_PER_SECOND));
-    share.min(if shared.read_buffers.is_short() { SMALL_ANSWER_BYTES as u64 } else { u64::MAX })
+    if shared.read_buffers.is_short() { share.min(SMALL_ANSWER_BYTES as u64) } else { share }
 }
 
 /// One answer of a read.
@@ -142,54 +143,6 @@ pub struct Reader {
     /// Set if the session yields to appends.
     credit: Option<GrowthCredit>,
     _busy: TaskTrackerToken,
-}
-
-/// End of a read.
-#[derive(Clone, Copy)]
-struct Stop {
-    /// Offset after the last of `max_records`, unless there are further gaps before it.
-    counted: Option<Offset>,
-    /// `None` if the read follows the log.
-    end: Option<Offset>,
-}
-
-impl Stop {
-    /// Computes the end of a read of `max_records` from `from` on. Unless the read follows the log,
-    /// it ends at `end` at the latest.
-    fn of(max_records: Option<u64>, from: Offset, follow: bool, end: Offset) -> Self {
-        // A count beyond the last offset is no limit.
-        let counted = max_records.and_then(|count| from.get().checked_add(count)).map(Offset::new);
-        Self { counted, end: (!follow).then_some(end) }
-    }
-
-    /// Records from this offset on are not sent.
-    fn before(self) -> Option<Offset> {
-        self.counted.into_iter().chain(self.end).min()
-    }
-
-    fn reached(self, next: Offset) -> bool {
-        self.before().is_some_and(|before| next >= before)
-    }
-
-    /// Extends the read by the offsets without records in `read`, which was made from `next` on.
-    fn skip_gaps(&mut self, mut next: Offset, read: &ReadResult) {
-        if let Some(gaps_end) =
-            read.compaction.map(|compaction| Offset::new(compaction.gaps_end)).filter(|end| next < *end)
-        {
-            // The records that replace the removed ones may be newer than the read.
-            self.end = self.end.map(|end| end.max(gaps_end));
-        }
-        for batch in &read.batches {
-            let Some(counted) = self.counted.filter(|_| !self.reached(next)) else { break };
-            let (Ok(base), Ok(header)) = (batch.base_offset(), BatchHeader::parse_sparse(batch.shared())) else {
-                break;
-            };
-            let records = if header.kind == BatchKind::Control { 0 } else { header.count };
-            let gaps = base.get().saturating_sub(next.get()) + u64::from(header.span - records);
-            self.counted = counted.get().checked_add(gaps).map(Offset::new);
-            next = base.advance(header.span.into());
-        }
-    }
 }
 
 #[derive(PartialEq)]
@@ -227,19 +180,22 @@ impl Reader {
         }
         // A read waits for the transactions that are open before its barrier.
         let end = range.end().min(Offset::new(request.at_least)).max(range.stable_end).max(next);
+        let end = if follow { None } else { Some(end) };
+        let max_records = if max_records == 0 { None } else { Some(max_records) };
         let bound = shared.settings.read_response_bytes;
         let phase = if follow { Phase::Live } else { Phase::Records };
+        let yields = session.as_ref().is_some_and(|session| session.yields);
         Ok(Self {
             background_bytes: background.then_some(background::BUSY_ANSWER_BYTES),
             ahead: ReadAhead::new(shared.read_ahead.clone()),
-            credit: session.as_ref().filter(|session| session.yields).map(|_| GrowthCredit::new(replica.view())),
+            credit: yields.then(|| GrowthCredit::new(replica.view())),
             session: session.and_then(|report| SessionRead::open(permit, report, phase)),
             shared: Arc::clone(shared),
             caller: permit.caller().clone(),
             name: name.clone(),
             replica,
             next,
-            stop: Stop::of((max_records != 0).then_some(max_records), next, follow, end),
+            stop: Stop::of(max_records, next, end),
             max_bytes: if max_bytes == 0 { bound } else { bound.min(max_bytes.into()) },
             last_bytes: 0,
             consistency,
@@ -252,31 +208,40 @@ impl Reader {
     /// Returns the next answer; `None` if the read is complete or has failed. The first answer
     /// always contains the reader's position.
     pub async fn answer(&mut self) -> Option<Result<Records, v1::Error>> {
-        if self.progress == Progress::Failed || (self.progress == Progress::Running && self.stop.reached(self.next)) {
-            return None;
+        match self.progress {
+            Progress::Failed => return None,
+            Progress::Running if self.stop.reached(self.next) => return None,
+            Progress::NotStarted | Progress::Running => {}
         }
         let answer = if self.caller.is_unchecked() { self.read().await } else { Box::pin(self.read_checked()).await };
-        if let Ok(records) = &answer
-            && (self.background_bytes.is_some() || self.session.is_some())
-        {
-            let bytes = records.batches.iter().map(|batch| batch.len() as u64).sum();
-            if let Some(limit) = &mut self.background_bytes {
-                *limit = background::admit(&self.shared, bytes).await;
-                self.ahead.is_node_busy = *limit == background::BUSY_ANSWER_BYTES;
-            }
-            if let Some(credit) = &mut self.credit {
-                let pause = self.shared.node.archives().pause_for(self.replica.view(), credit, bytes);
-                if !pause.is_zero() {
-                    self.shared.environment.clock.sleep(pause).await;
-                }
-            }
-            if let Some(session) = &self.session {
-                session.on_answer(bytes, OffsetRange::new(self.next, self.next.max(Offset::new(records.end))));
-            }
+        if let Ok(records) = &answer {
+            self.pace(records).await;
         }
         self.shared.metrics.read_answer(&answer);
         self.progress = if answer.is_ok() { Progress::Running } else { Progress::Failed };
         Some(answer)
+    }
+
+    /// Delays the answer of a read that yields to appends, and reports the progress of a session.
+    async fn pace(&mut self, records: &Records) {
+        if self.background_bytes.is_none() && self.session.is_none() {
+            return;
+        }
+        let bytes = size_of_batches(&records.batches);
+        if let Some(limit) = &mut self.background_bytes {
+            *limit = background::admit(&self.shared, bytes).await;
+            self.ahead.is_node_busy = *limit == background::BUSY_ANSWER_BYTES;
+        }
+        if let Some(credit) = &mut self.credit {
+            let pause = self.shared.node.archives().pause_for(self.replica.view(), credit, bytes);
+            if !pause.is_zero() {
+                self.shared.environment.clock.sleep(pause).await;
+            }
+        }
+        if let Some(session) = &self.session {
+            let unread = OffsetRange::new(self.next, self.next.max(Offset::new(records.end)));
+            session.on_answer(bytes, unread);
+        }
     }
 
     /// Reads within the caller's quota, and only as long as it has the permission.
@@ -284,24 +249,27 @@ impl Reader {
         let caller = self.caller.clone();
         let need = Need::Log(&[Action::Read], self.name.clone());
         caller.pace(Traffic::Read, 0).await?;
-        let records = tokio::select! {
+        let outcome = tokio::select! {
             biased;
             records = self.read() => Some(records),
             () = caller.until_denied(&need) => None,
         };
         caller.authorize(&need).await?;
-        let records =
-            records.ok_or_else(|| v1::Error::unavailable("the user's permissions have changed: read again"))??;
-        caller.charge(Traffic::Read, records.batches.iter().map(|batch| batch.len() as u64).sum());
+        let Some(outcome) = outcome else {
+            return Err(v1::Error::unavailable("the user's permissions have changed: read again"));
+        };
+        let records = outcome?;
+        caller.charge(Traffic::Read, size_of_batches(&records.batches));
         Ok(records)
     }
 
-    /// A replica whose disk hangs gets no new records, and may not notice that it has a successor.
+    /// Fails if the disk hangs. The replica then gets no new records, and may not notice that it has a successor.
     async fn read(&mut self) -> Result<Records, v1::Error> {
         let shared = Arc::clone(&self.shared);
         unless_disk_hangs(&shared, self.read_or_wait()).await
     }
 
+    /// Reads the next batches, and waits for some unless an empty answer is due.
     async fn read_or_wait(&mut self) -> Result<Records, v1::Error> {
         // The first answer contains the reader's position, even at the end.
         let mut is_due = self.progress == Progress::NotStarted;
@@ -311,23 +279,23 @@ impl Reader {
             }
 
             let max_bytes = self.max_bytes.min(answer_limit(&self.shared, &self.caller));
-            // Determined before the read, whose data can only be newer then.
-            let before = self.conditions.check_age(&self.shared, &mut self.replica).await?;
+            // The staleness is determined before the read, whose data can only be newer then.
+            let staleness = self.conditions.check_age(&self.shared, &mut self.replica).await?;
             let buffer = self.shared.read_buffers.reserve(max_bytes.max(self.last_bytes)).await;
             let read = match self.background_bytes {
                 Some(limit) => self.ahead.read(&mut self.replica, self.next, limit.min(max_bytes)).await,
                 None => self.replica.read(self.next, max_bytes).await,
             };
             let read = read.map_err(|error| refusal(&self.shared, &self.name, &self.replica, self.next, error))?;
-            self.last_bytes = read.batches.iter().map(|batch| batch.len() as u64).sum();
+            self.last_bytes = size_of_batches(&read.batches);
             let Some(buffer) = self.shared.read_buffers.resize(buffer, self.last_bytes) else {
                 // A reader that waits for memory must have none. It reads these batches again.
                 self.ahead = ReadAhead::new(self.shared.read_ahead.clone());
                 continue;
             };
             if !read.batches.is_empty() || is_due || self.stop.reached(self.next) {
-                let local = self.consistency == Consistency::Local;
-                let staleness = local.then(|| staleness::of(&self.shared, before));
+                let is_local = self.consistency == Consistency::Local;
+                let staleness = is_local.then(|| staleness::of(&self.shared, staleness));
                 let ReadResult { batches, next, range, compaction } = self.take(read);
                 let start = range.start().get();
                 let end = range.stable_end.get();
@@ -336,11 +304,12 @@ impl Reader {
                 return Ok(Buffered { message, buffer });
             }
             self.wait_for_more().await?;
-            is_due = self.stop.end.is_some();
+            // A read that does not follow answers after each wait, so that its client sees that it is alive.
+            is_due = !self.stop.follows();
         }
     }
 
-    /// Cuts `read` at the end of the read, and advances behind it.
+    /// Drops the batches behind the stop, and advances the position behind the others.
     fn take(&mut self, read: ReadResult) -> ReadResult {
         self.stop.skip_gaps(self.next, &read);
         let ReadResult { mut batches, mut next, range, compaction } = read;
@@ -361,7 +330,7 @@ impl Reader {
         let Self { shared, name, replica, .. } = self;
         let is_local = self.consistency == Consistency::Local;
         let is_succeeded = replica.is_succeeded();
-        let interval = if self.stop.end.is_some() { KEEP_ALIVE_INTERVAL } else { LEADER_CHECK_INTERVAL };
+        let interval = if self.stop.follows() { LEADER_CHECK_INTERVAL } else { KEEP_ALIVE_INTERVAL };
         tokio::select! {
             biased;
             grown = shared.shutdown.run_until_cancelled(replica.wait_past(self.next)) => {
@@ -374,10 +343,14 @@ impl Reader {
         if is_local {
             return Ok(());
         }
-        // Boxed, because it is large and rare.
+        // This future is boxed, because it is large and rare.
         let confirmed = Box::pin(replica.confirm_newest()).await;
         confirmed.map_err(|error| error_mapping::of_range(&shared.node, name, error))
     }
+}
+
+fn size_of_batches(batches: &[PlacedBatch]) -> u64 {
+    batches.iter().map(|batch| batch.len() as u64).sum()
 }
 
 fn starts_before(batch: &PlacedBatch, before: Offset) -> bool {
