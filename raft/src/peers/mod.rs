@@ -69,6 +69,7 @@ pub use framing::{StreamKind, bundles, convert};
 pub use inbound::registry::{LocalReplica, Registry, SleepControl};
 pub use inbound::{requests, stream};
 pub use outbound::network::GroupNetwork;
+pub use outbound::unary::UnaryError;
 
 /// Deadlines of requests to peers.
 #[derive(Clone, Copy, Debug)]

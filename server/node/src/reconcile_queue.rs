@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use quipu_protocol::LogId;
 use tokio::sync::Notify;
 
-/// See the module.
+/// The groups that other components want the reconciler to check.
 #[derive(Default)]
 pub(crate) struct ReconcileQueue {
     groups: Mutex<BTreeSet<LogId>>,

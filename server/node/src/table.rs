@@ -142,6 +142,13 @@ pub(crate) struct SleepingRange {
     pub(crate) is_settled: bool,
 }
 
+/// The earliest of the scheduled checks of sleeping replicas.
+pub(crate) enum NextCheck {
+    Due(ReplicaKey, SleepId),
+    After(Duration),
+    None,
+}
+
 /// Repairs of one replica since the node started.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RepairStatus {
@@ -155,7 +162,7 @@ pub(crate) struct RepairStatus {
     pub(crate) is_beyond_repair: bool,
 }
 
-/// See the module.
+/// The local replicas, and notifications of their changes.
 pub(crate) struct ReplicaTable {
     replicas: Mutex<LocalReplicas>,
     repairs: Mutex<BTreeMap<ReplicaKey, RepairStatus>>,
@@ -238,7 +245,7 @@ impl ReplicaTable {
         mut look: impl FnMut(Option<AssignedReplica>) -> Option<T>,
     ) -> T {
         loop {
-            // Receives notifications from here on.
+            // The future receives notifications from here on, so that no change after the look is missed.
             let changed = self.signals.of(log).notified();
             let here = self.lock().get(log);
             if let Some(value) = look(here) {
@@ -365,7 +372,9 @@ impl LocalReplicas {
     pub(crate) fn mark_joining(&mut self, log: LogId) {
         match self.lost.get_mut(&log) {
             Some(was_joining) => *was_joining = true,
-            None => self.joining.extend([log]),
+            None => {
+                self.joining.insert(log);
+            }
         }
     }
 
@@ -428,8 +437,10 @@ impl LocalReplicas {
 
     /// Schedules a check of `log` if it sleeps, unless an earlier one is scheduled.
     pub(crate) fn schedule_check(&mut self, log: LogId, at: Duration) {
-        let sleeper = self.asleep.get_mut(&log).filter(|sleeper| sleeper.check_at.is_none_or(|before| at < before));
-        let Some(sleeper) = sleeper else { return };
+        let Some(sleeper) = self.asleep.get_mut(&log) else { return };
+        if sleeper.check_at.is_some_and(|before| before <= at) {
+            return;
+        }
         if let Some(before) = sleeper.check_at.replace(at) {
             self.checks.remove(&(before, log));
         }
@@ -439,19 +450,16 @@ impl LocalReplicas {
         }
     }
 
-    /// Removes the first check that is due at `now`.
-    ///
-    /// # Errors
-    /// The time until the next one, if there is any.
-    pub(crate) fn take_check(&mut self, now: Duration) -> Result<(ReplicaKey, SleepId), Option<Duration>> {
-        let (at, log) = *self.checks.first().ok_or(None)?;
+    /// Removes the first check if it is due at `now`.
+    pub(crate) fn take_check(&mut self, now: Duration) -> NextCheck {
+        let Some(&(at, log)) = self.checks.first() else { return NextCheck::None };
         if at > now {
-            return Err(Some(at - now));
+            return NextCheck::After(at - now);
         }
         self.checks.pop_first();
         let sleeper = self.asleep.get_mut(&log).expect("only sleeping replicas have checks");
         sleeper.check_at = None;
-        Ok((ReplicaKey { group: log, replica: sleeper.replica }, sleeper.sleep))
+        NextCheck::Due(ReplicaKey { group: log, replica: sleeper.replica }, sleeper.sleep)
     }
 
     /// Time at which the next check is due, or was.

@@ -4,5 +4,5 @@ mod commit_notices;
 pub(super) mod link;
 mod matched;
 pub(super) mod network;
-mod unary;
+pub(super) mod unary;
 pub(super) mod vetoes;

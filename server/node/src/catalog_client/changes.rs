@@ -130,8 +130,6 @@ impl CatalogClient {
             if left.is_zero() {
                 return Err(CatalogError::Unavailable { reason });
             }
-            // Boxed, because otherwise everything down to the network would be part of each
-            // caller's future.
             let asked = hint.take();
             let tried = async {
                 tokio::select! {
@@ -140,13 +138,14 @@ impl CatalogClient {
                     leader = self.next_leader(&mut last_leader, asked) => Err(AttemptError::NotLeader(Some(leader))),
                 }
             };
+            // Without the box, everything down to the network would be part of each caller's future.
             let tried: BoxFuture<'_, _> = Box::pin(tried);
             match clock.timeout(left, tried).await {
                 Ok(Ok(reply)) => {
                     self.wait_for_copy(reply.version).await;
                     return Ok(reply);
                 }
-                // Asked at once, but not forever: two nodes may name each other.
+                // The named leader is asked at once. The hops are counted, because two nodes may name each other.
                 Ok(Err(AttemptError::NotLeader(Some(leader)))) if !self.context.is_me(leader) => {
                     hint = Some(leader);
                     hops += 1;
@@ -175,7 +174,7 @@ impl CatalogClient {
         self.replica()?.status().leader.map(|(_, node)| node)
     }
 
-    /// Completes once the catalog has another leader than the `known` one, unless that is the `asked`
+    /// Completes once the catalog has another leader than the `last_leader`, unless that is the `asked`
     /// node. A silent node would otherwise hold the request until its timeout.
     async fn next_leader(&self, last_leader: &mut Option<NodeId>, asked: Option<NodeId>) -> NodeId {
         let asked = asked.or_else(|| self.catalog_leader());
@@ -184,7 +183,8 @@ impl CatalogClient {
             let leader = self.catalog_leader().filter(|leader| ![*last_leader, asked].contains(&Some(*leader)));
             self.context.clock().sleep(RETRY_DELAY * 2).await;
             if let Some(leader) = leader {
-                return *last_leader.insert(leader);
+                *last_leader = Some(leader);
+                return leader;
             }
         }
     }

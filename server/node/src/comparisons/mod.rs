@@ -69,25 +69,41 @@ impl Comparisons {
     /// Has `log` compared with all its other nodes, as soon as they answer.
     pub(crate) fn compare_later(&self, log: LogId) {
         for peer in self.catalog.other_nodes_of(log) {
-            self.uncompared.send_modify(|peers| peers.entry(peer).or_default().logs.extend([log]));
+            self.uncompared.send_modify(|peers| {
+                peers.entry(peer).or_default().logs.insert(log);
+            });
         }
     }
 
     /// Cancels the comparisons of a log whose replica is removed.
     pub(crate) fn cancel(&self, log: LogId) {
-        self.uncompared
-            .send_modify(|peers| peers.retain(|_, pending| !pending.logs.remove(&log) || !pending.logs.is_empty()));
+        self.uncompared.send_modify(|peers| {
+            let mut finished = Vec::new();
+            for (peer, pending) in peers.iter_mut() {
+                let was_pending = pending.logs.remove(&log);
+                if was_pending && pending.logs.is_empty() {
+                    finished.push(*peer);
+                }
+            }
+            for peer in finished {
+                peers.remove(&peer);
+            }
+        });
     }
 
+    /// Compares all logs that wait for `peer`, a page at a time. Those without a result wait for the next round.
     async fn compare_with(&self, peer: NodeId) {
         if self.catalog.view(|catalog| catalog.nodes().contains_key(&peer)) == Some(false) {
             return self.uncompared.send_modify(|peers| drop(peers.remove(&peer)));
         }
         // A peer that is down costs one empty request, however many logs wait for it.
         if self.context.peers().compare(peer, Vec::new(), ANSWER_TIMEOUT).await.is_err() {
-            return self
-                .uncompared
-                .send_modify(|peers| _ = peers.entry(peer).and_modify(|pending| pending.is_silent = true));
+            self.uncompared.send_modify(|peers| {
+                if let Some(pending) = peers.get_mut(&peer) {
+                    pending.is_silent = true;
+                }
+            });
+            return;
         }
         let mut logs = Vec::new();
         let mut again = Vec::new();
@@ -131,8 +147,13 @@ impl Comparisons {
                 // The log may have moved away. Without entries, this node must not confirm those of the peer.
                 _ if own.is_none() && self.catalog.is_elsewhere(log) => reply.newer.push(*group),
                 std::cmp::Ordering::Greater => reply.newer.push(*group),
-                std::cmp::Ordering::Less if !self.mark_behind(log) => reply.undecided.push(*group),
-                _ => {}
+                std::cmp::Ordering::Less => {
+                    let sleeps = self.mark_behind(log);
+                    if !sleeps {
+                        reply.undecided.push(*group);
+                    }
+                }
+                std::cmp::Ordering::Equal => {}
             }
         }
         Ok(reply)

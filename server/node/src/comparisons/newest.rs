@@ -79,11 +79,14 @@ impl Comparisons {
         self.newest_checks.hurried.notify_one();
     }
 
+    /// Sends one request to each peer, and answers the readers of a log once this node and the peers without newer
+    /// entries are a majority. The other readers get a no when the last peer has answered.
     async fn ask_peers(self: Arc<Self>, page: Vec<(LogId, Vec<oneshot::Sender<()>>)>) {
         let mut requests: BTreeMap<NodeId, Vec<LastEntry>> = BTreeMap::new();
         let mut questions = BTreeMap::new();
         for (log, readers) in page {
-            let (Some(own), others) = (self.sleeping_entry(log), self.catalog.other_nodes_of(log)) else { continue };
+            let Some(own) = self.sleeping_entry(log) else { continue };
+            let others = self.catalog.other_nodes_of(log);
             questions.insert(log.get(), Question { missing: others.len().div_ceil(2), readers });
             for peer in others {
                 requests.entry(peer).or_default().push(own);
@@ -96,29 +99,29 @@ impl Comparisons {
         };
         let mut answers: FuturesUnordered<_> = requests.into_iter().map(ask).collect();
         loop {
-            questions.retain(|_, question| !question.answer_if_confirmed());
+            for question in questions.values_mut().filter(|question| question.missing == 0) {
+                question.confirm();
+            }
+            questions.retain(|_, question| question.missing > 0);
             if questions.is_empty() {
                 return;
             }
             let Some((replicas, reply)) = answers.next().await else { return };
-            let Ok(mut newer) = reply.map(|reply| [reply.newer, reply.without_vote].concat()) else { continue };
-            newer.sort_unstable();
-            for LastEntry { group, .. } in
-                replicas.into_iter().filter(|asked| newer.binary_search(&asked.group).is_err())
-            {
-                questions.entry(group).and_modify(|question| question.missing -= 1);
+            let Ok(reply) = reply else { continue };
+            let unconfirmed: BTreeSet<u64> = reply.newer.into_iter().chain(reply.without_vote).collect();
+            for asked in replicas.iter().filter(|asked| !unconfirmed.contains(&asked.group)) {
+                if let Some(question) = questions.get_mut(&asked.group) {
+                    question.missing -= 1;
+                }
             }
         }
     }
 }
 
 impl Question {
-    fn answer_if_confirmed(&mut self) -> bool {
-        if self.missing == 0 {
-            for reader in self.readers.drain(..) {
-                let _ = reader.send(());
-            }
+    fn confirm(&mut self) {
+        for reader in self.readers.drain(..) {
+            let _ = reader.send(());
         }
-        self.missing == 0
     }
 }

@@ -5,14 +5,14 @@ use tokio::sync::watch;
 
 use crate::errors::Fatal;
 
-/// See the module.
+/// The stage that a node has reached since its start.
 pub(crate) struct Progress {
     node: NodeId,
     stage: watch::Sender<Stage>,
     /// Peers that belong to another cluster, and the next step. `None` without such peers, or
     /// once a peer of this node's own cluster has answered.
     foreign_peers: watch::Sender<Option<String>>,
-    /// What a node without a cluster waits for.
+    /// The reason why a node without a cluster still waits.
     no_cluster: watch::Sender<Option<String>>,
 }
 

@@ -63,7 +63,7 @@ impl RaftNode {
     }
 
     /// The last applied entry of the replica of `log`, and its archive as a checkpoint at its end, if it runs and has one.
-    /// Also returns the offset before which it may purge archived entries.
+    /// The result includes the offset before which it may purge archived entries.
     pub fn applied_archive(&self, log: LogId) -> Option<(Index, Checkpoint, u64)> {
         let replica = self.parts.table.lock().get(log)?.state.log()?.clone();
         let archive = replica.archive();

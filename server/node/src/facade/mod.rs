@@ -340,7 +340,7 @@ impl RaftNode {
         self.parts.replicas.served_range(log).await
     }
 
-    /// Returns true once what is `awaited` has happened here, and false once this node may no longer
+    /// Returns true once the `awaited` condition is met here, and false once this node may no longer
     /// serve `log`. Does not wake it.
     pub async fn wait_for(&self, log: LogId, awaited: Awaited) -> bool {
         self.parts.replicas.wait_for(log, awaited).await
@@ -477,7 +477,7 @@ impl RaftNode {
         self.parts.context.progress().foreign_peers()
     }
 
-    /// What a new node waits for, until it has created or joined a cluster.
+    /// The reason why a new node still waits, until it has created or joined a cluster.
     pub fn why_no_cluster(&self) -> Option<String> {
         self.parts.context.progress().why_no_cluster().map(|reason| format!("the node waits for a cluster: {reason}"))
     }

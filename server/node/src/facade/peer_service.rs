@@ -132,7 +132,7 @@ impl PeersRpc for PeersService {
         let outcome = match self.admit(request.from.as_ref(), request.to) {
             Ok(()) => match self.parts.topology.repair.entries_for_peer(LogId::new(request.group), range).await {
                 Ok(entries) => fetch_reply::Outcome::Fetched(Fetched { entries }),
-                Err(error) => fetch_reply::Outcome::Refusal(refusal(refused::Reason::NotNow, error)),
+                Err(error) => fetch_reply::Outcome::Refusal(refusal(refused::Reason::NotNow, error.to_string())),
             },
             Err(refusal) => fetch_reply::Outcome::Refusal(refusal),
         };

@@ -56,17 +56,21 @@ impl Location {
     }
 }
 
-/// Knowledge of all nodes that are not gone.
+/// The answers of all nodes that are not gone.
 pub(super) type Replies = BTreeMap<NodeId, NodeReplicas>;
 
+/// Combines the `replies` of the nodes into the locations of `groups`, and the list of brokers.
 pub(super) fn combine(catalog: &Catalog, groups: &BTreeSet<LogId>, replies: &Replies) -> Locations {
     let voters: BTreeSet<NodeId> = catalog.voters().filter(|node| !catalog.lacks_disk(*node)).collect();
     let is_present = |node: &NodeId| replies.get(node).is_some_and(|reply| reply.is_present);
     let may_be_cut_off = !is_majority(&voters, is_present);
     let reliable_voters = voters.iter().filter_map(|node| replies.get(node)).filter(|reply| is_reliable(reply)).count();
+    // A voter is missing, and the others would be no majority without a further one.
     let needs_all_voters = reliable_voters < voters.len() && 2 * reliable_voters <= voters.len() + 2;
-    let locate = |id: &LogId| {
-        let log = catalog.logs().get(id)?;
+
+    let mut logs = BTreeMap::new();
+    for id in groups {
+        let Some(log) = catalog.logs().get(id) else { continue };
         let replicas = log.wanted.iter().map(|place| place.node).collect();
         let reply_of = |node| replies.get(&node).filter(|reply| reply.is_present)?.replicas.get(&id.get()).copied();
         let mut location = location(replicas, &electorates(catalog, log), reply_of);
@@ -76,16 +80,14 @@ pub(super) fn combine(catalog: &Catalog, groups: &BTreeSet<LogId>, replies: &Rep
         if needs_all_voters {
             location.show_under_replicated();
         }
-        Some((*id, location))
-    };
-    let logs: BTreeMap<_, _> = groups.iter().filter_map(locate).collect();
+        logs.insert(*id, location);
+    }
 
     let leaders: BTreeSet<NodeId> = logs.values().filter_map(|log| log.leader).collect();
     let mut brokers = BTreeMap::new();
     for (id, node) in catalog.nodes() {
-        let reply = replies.get(id);
-        if reply.is_some() || leaders.contains(id) {
-            let is_late = !reply.is_some_and(|reply| reply.is_present);
+        if replies.contains_key(id) || leaders.contains(id) {
+            let is_late = !is_present(id);
             brokers.insert(*id, Broker { address: node.kafka_address.clone(), zone: node.zone.clone(), is_late });
         }
     }
@@ -99,7 +101,7 @@ fn is_reliable(reply: &NodeReplicas) -> bool {
     reply.is_present && of_catalog.is_some_and(|replica| !replica.is_unreliable_voter)
 }
 
-/// The late peer that led `group` at its last answer. A node that hears no majority must not take it from its clients.
+/// The late peer that led `group` at its last answer. A node that reaches no majority must not hide it from its clients.
 fn late_leader(group: LogId, replies: &Replies) -> Option<NodeId> {
     let late = replies.iter().filter(|(_, reply)| !reply.is_present);
     let replicas = late.filter_map(|(node, reply)| Some((*node, reply.replicas.get(&group.get())?)));
@@ -107,6 +109,8 @@ fn late_leader(group: LogId, replies: &Replies) -> Option<NodeId> {
     leaders.max_by_key(|(_, replica)| replica.term).map(|(node, _)| node)
 }
 
+/// Locates one log.
+///
 /// `electorates` are the sets of nodes that may elect the log's leader. `reply_of` returns a replica that is available.
 fn location(
     replicas: Vec<NodeId>,
@@ -156,12 +160,15 @@ fn in_sync(
 
 /// Each set of nodes that may have to form a majority of `log`: before, after and during its move.
 pub(crate) fn electorates(catalog: &Catalog, log: &CatalogLog) -> Vec<BTreeSet<NodeId>> {
-    let with_disk = |nodes: &mut dyn Iterator<Item = NodeId>| nodes.filter(|node| !catalog.lacks_disk(*node)).collect();
-    let without = |node| with_disk(&mut log.wanted.iter().map(|place| place.node).filter(|other| Some(*other) != node));
+    let has_disk = |node: &NodeId| !catalog.lacks_disk(*node);
+    let wanted_without = |absent: Option<NodeId>| -> BTreeSet<NodeId> {
+        log.wanted.iter().map(|place| place.node).filter(|node| Some(*node) != absent).filter(has_disk).collect()
+    };
+    let all = wanted_without(None);
     match &log.moving {
-        None => vec![without(None)],
-        Some(moving) if moving.companion.is_some() => vec![with_disk(&mut log.established()), without(None)],
-        Some(moving) => [moving.to, moving.from, None].map(without).into(),
+        None => vec![all],
+        Some(moving) if moving.companion.is_some() => vec![log.established().filter(has_disk).collect(), all],
+        Some(moving) => vec![wanted_without(moving.to), wanted_without(moving.from), all],
     }
 }
 

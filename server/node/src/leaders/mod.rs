@@ -21,6 +21,7 @@ use quipu_formats::peer::{LocateRequest, LocatedReplica};
 use quipu_protocol::{LogId, NodeId};
 use quipu_raft::group::Group;
 use quipu_raft::machine::Machine;
+use quipu_state::catalog::Catalog;
 use quipu_storage::journal::ReplicaKey;
 
 use crate::catalog_client::CatalogClient;
@@ -103,23 +104,10 @@ impl Leaders {
     }
 
     async fn locations(&self, groups: &BTreeSet<LogId>, request: LocateRequest) -> Locations {
-        let questions = self.catalog.view(|catalog| {
-            let mut questions: BTreeMap<_, _> = catalog.nodes().keys().map(|node| (*node, request.clone())).collect();
-            for (id, log) in groups.iter().filter_map(|id| catalog.logs().get_key_value(id)) {
-                for place in &log.wanted {
-                    questions.entry(place.node).or_default().groups.push(id.get());
-                }
-            }
-            for voter in catalog.voters().filter(|_| !groups.is_empty()) {
-                questions.entry(voter).or_default().groups.push(LogId::CATALOG.get());
-            }
-            questions
-        });
-        let asked = questions
-            .unwrap_or_default()
-            .into_iter()
-            .map(|(node, request)| async move { Some((node, self.ask_for_leaders(node, request).await?)) });
-        let replies: Replies = join_all(asked).await.into_iter().flatten().collect();
+        let questions = self.catalog.view(|catalog| questions(catalog, groups, &request)).unwrap_or_default();
+        let ask = |(node, request)| async move { Some((node, self.ask_for_leaders(node, request).await?)) };
+        let replies: Replies = join_all(questions.into_iter().map(ask)).await.into_iter().flatten().collect();
+
         let combined = self.catalog.view(|catalog| {
             let nodes = catalog.nodes();
             let logs = catalog.logs();
@@ -129,7 +117,8 @@ impl Leaders {
         let mut locations = combined.unwrap_or_default();
         locations.has_majority |=
             self.readiness.had_majority_within(LogId::CATALOG, self.context.config().group.election_min);
-        // Its registration may not be committed yet.
+
+        // This node is a broker even if its registration is not committed yet.
         let here = self.context.config().node;
         let own = &self.context.config().bootstrap;
         locations
@@ -162,7 +151,8 @@ impl Leaders {
         self.contacts.ask(&self.context, node, request).await
     }
 
-    /// Answers a peer, or this node.
+    /// Returns the leaders that the local replicas know, to a peer or to this node. The entry for the catalog describes
+    /// the whole node instead.
     pub(crate) async fn answer(&self, request: &LocateRequest) -> Vec<LocatedReplica> {
         let mut replicas = Vec::new();
         if request.groups.is_empty() || self.context.journal().stalled().is_some() {
@@ -193,6 +183,7 @@ impl Leaders {
         replicas
     }
 
+    /// Returns the leader that the replica of `group` has last accepted; `None` unless that replica is intact and votes.
     fn local_leader(&self, group: LogId) -> Option<LocatedReplica> {
         let unused = LocatedReplica { group: group.get(), ..LocatedReplica::default() };
         let here = self.table.lock().get(group);
@@ -225,4 +216,21 @@ impl Leaders {
         let follows = group.last_heartbeat().is_some_and(|at| now < at + timeout);
         follows || group.majority_age().is_some_and(|age| age < timeout)
     }
+}
+
+/// Returns a question for each node. It names those of the `groups` that have a replica there, and the catalog for a voter.
+fn questions(catalog: &Catalog, groups: &BTreeSet<LogId>, request: &LocateRequest) -> BTreeMap<NodeId, LocateRequest> {
+    let mut questions: BTreeMap<_, _> = catalog.nodes().keys().map(|node| (*node, request.clone())).collect();
+    for id in groups {
+        let Some(log) = catalog.logs().get(id) else { continue };
+        for place in &log.wanted {
+            questions.entry(place.node).or_default().groups.push(id.get());
+        }
+    }
+    if !groups.is_empty() {
+        for voter in catalog.voters() {
+            questions.entry(voter).or_default().groups.push(LogId::CATALOG.get());
+        }
+    }
+    questions
 }

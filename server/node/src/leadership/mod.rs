@@ -104,13 +104,16 @@ impl Leadership {
     /// if that succeeded.
     pub(crate) async fn hand_over_one(&self, group: LogId, local: &LocalReplica) -> bool {
         let status = local.endpoint.status();
+        if status.role != Role::Leader {
+            return false;
+        }
         let others = status.matched.iter().filter(|(id, _)| **id != local.replica);
         let others = others.filter(|(id, _)| status.membership.is_voter(**id));
         let Some((to, _)) = others.max_by_key(|(id, matched)| (self.is_ready_with_space(&status, **id), **matched))
         else {
             return false;
         };
-        status.role == Role::Leader && self.transfer(group, local, *to).await
+        self.transfer(group, local, *to).await
     }
 
     /// Transfers the leadership of `log` to its replica on `node`. Returns false if that is this node.
@@ -131,7 +134,10 @@ impl Leadership {
         let to = to.ok_or(TransferError::NoVoter(node))?;
         // The leader accepts no appends during a transfer.
         let is_fit = self.following(&local).contains(&to) && self.context.peers().space().low_space(node).is_none();
-        if is_fit && self.transfer(log, &local, to).await { Ok(true) } else { Err(TransferError::Unfit(node)) }
+        if !is_fit || !self.transfer(log, &local, to).await {
+            return Err(TransferError::Unfit(node));
+        }
+        Ok(true)
     }
 
     /// The leader `local`, and the replicas that have answered it within an election timeout.

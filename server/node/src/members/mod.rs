@@ -130,29 +130,9 @@ impl Members {
         certified: Option<NodeId>,
         command: Bytes,
     ) -> propose_reply::Outcome {
-        let malformed = |why: &str| propose_reply::Outcome::Refusal(refusal(Reason::Malformed, why));
-        let command = match stored::CatalogCommand::decode(command.clone()) {
-            _ if command.is_empty() => None,
-            Ok(stored::CatalogCommand {
-                command: Some(Command::ChangeAccess(stored::ChangeAccess { change: None, .. })),
-                ..
-            }) => {
-                return malformed("a change of access of a newer version");
-            }
-            // Anybody could otherwise plant a user while the cluster still accepts plaintext.
-            Ok(stored::CatalogCommand { command: Some(Command::ChangeAccess(_)), .. }) if certified.is_none() => {
-                return malformed("users can be changed only after all nodes have certificates");
-            }
-            Ok(stored::CatalogCommand { command: Some(command), .. }) => {
-                if let Command::RegisterNode(member) = &command
-                    && let Err(refusal) = check_starts(member.id, member.boot_count)
-                {
-                    return propose_reply::Outcome::Refusal(refusal);
-                }
-                Some(command)
-            }
-            Ok(_) => return malformed("a command of a newer version"),
-            Err(_) => return malformed("the command cannot be read"),
+        let command = match decode_command(command, certified) {
+            Ok(command) => command,
+            Err(refusal) => return propose_reply::Outcome::Refusal(refusal),
         };
         let here = async {
             // A node that joins is registered by another one. So this disk is a member already.
@@ -216,4 +196,26 @@ impl Members {
             other => Err(refusal(Reason::NotNow, format!("unexpected reply of the catalog: {other:?}"))),
         }
     }
+}
+
+/// Decodes and checks a command from a peer. An empty one asks only for the catalog's version, and yields `None`.
+fn decode_command(encoded: Bytes, certified: Option<NodeId>) -> Result<Option<Command>, Refusal> {
+    if encoded.is_empty() {
+        return Ok(None);
+    }
+    let malformed = |why: &str| refusal(Reason::Malformed, why);
+    let decoded = stored::CatalogCommand::decode(encoded).map_err(|_| malformed("the command cannot be read"))?;
+    let command = decoded.command.ok_or_else(|| malformed("a command of a newer version"))?;
+    match &command {
+        Command::ChangeAccess(access) if access.change.is_none() => {
+            return Err(malformed("a change of access of a newer version"));
+        }
+        // Anybody could otherwise plant a user while the cluster still accepts plaintext.
+        Command::ChangeAccess(_) if certified.is_none() => {
+            return Err(malformed("users can be changed only after all nodes have certificates"));
+        }
+        Command::RegisterNode(member) => check_starts(member.id, member.boot_count)?,
+        _ => {}
+    }
+    Ok(Some(command))
 }

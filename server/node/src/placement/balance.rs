@@ -53,8 +53,13 @@ pub(super) struct Balance {
     candidates: BTreeMap<(usize, usize), BTreeSet<Candidate>>,
 }
 
-/// True if an operator has placed the log, its size, and its position.
-type Candidate = (bool, u64, usize);
+/// A log that may move. The order puts those last that an operator has placed.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    is_hand_placed: bool,
+    bytes: u64,
+    log: usize,
+}
 
 struct Node {
     id: NodeId,
@@ -113,14 +118,15 @@ impl Balance {
     pub(super) fn of(catalog: &Catalog, survey: &Survey, sizes: &BTreeMap<LogId, u64>) -> Self {
         let mut zones = BTreeMap::new();
         let usable = catalog.nodes().iter().filter(|(_, node)| node.is_usable());
-        let nodes = usable.filter_map(|(id, _)| {
-            let facts = survey.get(id)?;
+        let mut nodes = Vec::new();
+        for (id, _) in usable {
+            let Some(facts) = survey.get(id) else { continue };
             // A fifth of what the disk can hold stays free for appends.
             let space = facts.space.saturating_sub(facts.space / 5 + facts.bytes / 5);
             let zone = *zones.entry(catalog.zone_of(*id)).or_insert(*id);
-            Some(Node { id: *id, zone, load: NodeLoad::default(), space, logs: BTreeSet::new() })
-        });
-        let mut nodes: Vec<Node> = nodes.collect();
+            nodes.push(Node { id: *id, zone, load: NodeLoad::default(), space, logs: BTreeSet::new() });
+        }
+
         let mut logs = Vec::new();
         for (id, log) in catalog.logs() {
             let bytes = sizes.get(id).map_or(0, |bytes| MAX_LOG_BYTES.min(*bytes));
@@ -143,10 +149,14 @@ impl Balance {
         Self { nodes, logs, steps: Vec::new(), candidates: BTreeMap::new() }
     }
 
+    /// Makes the steps in the model, one goal after the other.
     pub(super) fn plan(mut self) -> Plan {
         let before = self.loads();
         for log in 0..self.logs.len() {
-            while self.steps.len() < MAX_STEPS && self.spread(log).is_some() {}
+            while self.steps.len() < MAX_STEPS {
+                let Some((from, to)) = self.move_out_of_zone(log) else { break };
+                self.relocate(Goal::Zones, log, from, to);
+            }
         }
         self.even_out(Goal::Replicas, Self::move_replica);
         self.even_out(Goal::Bytes, Self::swap_replicas);
@@ -157,15 +167,22 @@ impl Balance {
         Plan { nodes: nodes.collect(), steps: self.steps }
     }
 
-    fn even_out(&mut self, goal: Goal, step: fn(&mut Self, usize, usize) -> Option<()>) {
+    /// Repeats `try_step` for the most uneven pair of nodes that allows a step, until no pair does.
+    fn even_out(&mut self, goal: Goal, try_step: fn(&mut Self, usize, usize) -> bool) {
         self.candidates.clear();
         // A swap has two steps.
-        while self.steps.len() + 1 < MAX_STEPS
-            && uneven_pairs(goal, &self.loads()).any(|(from, to)| step(self, from, to).is_some())
-        {}
+        'steps: while self.steps.len() + 1 < MAX_STEPS {
+            for (from, to) in uneven_pairs(goal, &self.loads()) {
+                if try_step(self, from, to) {
+                    continue 'steps;
+                }
+            }
+            return;
+        }
     }
 
-    fn spread(&mut self, log: usize) -> Option<()> {
+    /// Returns the nodes of a move that takes a replica of `log` out of a zone with half of its replicas.
+    fn move_out_of_zone(&self, log: usize) -> Option<(usize, usize)> {
         let homes = &self.logs[log].nodes;
         let rank = |from, node: usize| (self.neighbours(log, from, node), self.nodes[node].load.replicas);
         let from = *homes.iter().max_by_key(|node| rank(**node, **node))?;
@@ -175,69 +192,80 @@ impl Balance {
         }
         let targets = (0..self.nodes.len()).filter(|to| self.allows(Goal::Zones, log, from, *to));
         let to = targets.min_by_key(|to| rank(from, *to))?;
-        if self.neighbours(log, from, to) >= neighbours {
-            return None;
-        }
-        self.relocate(Goal::Zones, log, from, to);
-        Some(())
+        (self.neighbours(log, from, to) < neighbours).then_some((from, to))
     }
 
-    fn move_replica(&mut self, from: usize, to: usize) -> Option<()> {
-        let [more, less] = [from, to].map(|node| self.nodes[node].load);
+    /// Moves one replica. Returns false if none can move.
+    fn move_replica(&mut self, from: usize, to: usize) -> bool {
+        let more = self.nodes[from].load;
+        let less = self.nodes[to].load;
         // Logs of this size even out the bytes as well.
         let ideal = more.bytes.saturating_sub(less.bytes) / (more.replicas - less.replicas);
-        let log = self.choose(Goal::Replicas, from, to, ideal)?;
+        let Some(log) = self.choose(Goal::Replicas, from, to, ideal) else { return false };
         self.relocate(Goal::Replicas, log, from, to);
-        Some(())
+        true
     }
 
-    fn swap_replicas(&mut self, from: usize, to: usize) -> Option<()> {
-        let [more, less] = [from, to].map(|node| self.nodes[node].load);
+    /// Moves a large replica, and a small one back unless `from` has more replicas. Returns false if that gains too little.
+    fn swap_replicas(&mut self, from: usize, to: usize) -> bool {
+        let more = self.nodes[from].load;
+        let less = self.nodes[to].load;
         let gap = more.bytes - less.bytes;
-        let small = if more.replicas > less.replicas { None } else { Some(self.choose(Goal::Bytes, to, from, 0)?) };
+        let mut small = None;
+        if more.replicas <= less.replicas {
+            let Some(log) = self.choose(Goal::Bytes, to, from, 0) else { return false };
+            small = Some(log);
+        }
         let returned = small.map_or(0, |log| self.logs[log].bytes);
-        let large = self.choose(Goal::Bytes, from, to, gap / 2 + returned)?;
+        let Some(large) = self.choose(Goal::Bytes, from, to, gap / 2 + returned) else { return false };
         // The gain has to be worth the copies, and must not merely reverse the gap.
         let gain = self.logs[large].bytes.saturating_sub(returned);
         let is_worthwhile = gain > returned.max(gap / 1_000) && gain <= gap / 4 * 3;
         if !is_worthwhile {
-            return None;
+            return false;
         }
         self.relocate(Goal::Bytes, large, from, to);
         if let Some(small) = small {
             self.relocate(Goal::Bytes, small, to, from);
         }
-        Some(())
+        true
     }
 
-    fn move_leader(&mut self, from: usize, to: usize) -> Option<()> {
-        let log = self.choose(Goal::Leaders, from, to, 0)?;
-        let position = self.logs[log].nodes.iter().position(|node| *node == to)?;
-        self.logs[log].nodes.swap(0, position);
+    /// Changes the preferred leader of one log. Returns false if `to` has no replica of a log that `from` leads.
+    fn move_leader(&mut self, from: usize, to: usize) -> bool {
+        let Some(log) = self.choose(Goal::Leaders, from, to, 0) else { return false };
+        let homes = &mut self.logs[log].nodes;
+        let position =
+            homes.iter().position(|node| *node == to).expect("the chosen log has a replica on its new leader");
+        homes.swap(0, position);
         self.record(Goal::Leaders, log, from, to, NodeLoad { leaders: 1, ..NodeLoad::default() });
-        Some(())
+        true
     }
 
     /// The log that can go `from` one node `to` another, and whose size is nearest to `ideal`.
     fn choose(&mut self, goal: Goal, from: usize, to: usize, ideal: u64) -> Option<usize> {
-        let mut candidates = self.candidates.remove(&(from, to)).unwrap_or_else(|| {
-            let logs = self.nodes[from].logs.iter().filter(|log| self.allows(goal, **log, from, to));
-            logs.map(|log| (self.logs[*log].is_hand_placed, self.logs[*log].bytes, *log)).collect()
-        });
-        let chosen = loop {
-            let Some(&(is_hand_placed, ..)) = candidates.first() else { break None };
-            let key = (is_hand_placed, ideal, 0);
-            let nearest = candidates.range(..key).next_back().into_iter().chain(candidates.range(key..).next());
-            let nearest = *nearest.min_by_key(|(is_hand_placed, bytes, _)| (*is_hand_placed, bytes.abs_diff(ideal)))?;
-            if self.allows(goal, nearest.2, from, to) {
-                break Some(nearest.2);
+        let mut candidates = self.candidates.remove(&(from, to)).unwrap_or_else(|| self.all_candidates(goal, from, to));
+        let mut chosen = None;
+        while let Some(candidate) = nearest(&candidates, ideal) {
+            // Steps since the candidates were listed may have ruled it out.
+            if self.allows(goal, candidate.log, from, to) {
+                chosen = Some(candidate.log);
+                break;
             }
-            candidates.remove(&nearest);
-        };
+            candidates.remove(&candidate);
+        }
         self.candidates.insert((from, to), candidates);
         chosen
     }
 
+    fn all_candidates(&self, goal: Goal, from: usize, to: usize) -> BTreeSet<Candidate> {
+        let allowed = self.nodes[from].logs.iter().copied().filter(|log| self.allows(goal, *log, from, to));
+        let candidate =
+            |log: usize| Candidate { is_hand_placed: self.logs[log].is_hand_placed, bytes: self.logs[log].bytes, log };
+        allowed.map(candidate).collect()
+    }
+
+    /// Returns true if a step for `goal` may take `log` from one node to another.
     fn allows(&self, goal: Goal, log: usize, from: usize, to: usize) -> bool {
         let Log { nodes, bytes, .. } = &self.logs[log];
         if goal == Goal::Leaders {
@@ -286,4 +314,13 @@ impl Balance {
     fn loads(&self) -> Vec<NodeLoad> {
         self.nodes.iter().map(|node| node.load).collect()
     }
+}
+
+/// The candidate whose size is nearest to `ideal`. One that an operator has placed is chosen only if there is no other.
+fn nearest(candidates: &BTreeSet<Candidate>, ideal: u64) -> Option<Candidate> {
+    let wanted = Candidate { is_hand_placed: candidates.first()?.is_hand_placed, bytes: ideal, log: 0 };
+    let smaller = candidates.range(..wanted).next_back();
+    let larger = candidates.range(wanted..).next();
+    let both = smaller.into_iter().chain(larger).copied();
+    both.min_by_key(|candidate| (candidate.is_hand_placed, candidate.bytes.abs_diff(ideal)))
 }

@@ -126,51 +126,66 @@ impl Placement {
         if !is_due {
             return Ok(());
         }
-        let unplanned = self.read(|catalog| {
-            let is_idle = !balancer.has_steps() && catalog.moves().next().is_none();
-            Ok((is_idle && !balancer.rests(catalog, now)).then(|| (catalog.version(), is_balanced(catalog, survey))))
-        })?;
-        if let Some((version, is_balanced)) = unplanned {
-            if !is_balanced {
-                balancer.steps = self.plan_balance(survey).await?.steps.into();
-            }
-            balancer.rested = (!balancer.has_steps()).then_some((version, now));
+        self.plan_if_idle(balancer, survey, now).await?;
+        let taken = self.take_steps(&mut balancer.steps, survey).await;
+        if taken.is_err() {
+            // Later steps rely on earlier ones.
+            balancer.steps.clear();
         }
-        // Later steps rely on earlier ones.
-        self.take_steps(&mut balancer.steps, survey).await.inspect_err(|_| balancer.steps.clear())
+        taken
     }
 
+    /// Makes a new plan once the last one is carried out, unless a recent one was empty.
+    async fn plan_if_idle(
+        &self,
+        balancer: &mut Balancer,
+        survey: &Survey,
+        now: Duration,
+    ) -> Result<(), PlacementError> {
+        let unplanned = self.read(|catalog| {
+            if balancer.has_steps() || catalog.moves().next().is_some() || balancer.rests(catalog, now) {
+                return Ok(None);
+            }
+            Ok(Some((catalog.version(), is_balanced(catalog, survey))))
+        })?;
+        let Some((version, is_balanced)) = unplanned else { return Ok(()) };
+        if !is_balanced {
+            balancer.steps = self.plan_balance(survey).await?.steps.into();
+        }
+        balancer.rested = if balancer.has_steps() { None } else { Some((version, now)) };
+        Ok(())
+    }
+
+    /// Begins the first steps whose logs do not move at present. Drops those that the cluster has outdated.
     async fn take_steps(&self, steps: &mut VecDeque<Step>, survey: &Survey) -> Result<(), PlacementError> {
         for _ in 0..STEPS_PER_ROUND {
-            let next = self.read(|catalog| {
-                let may_begin = catalog.is_balancing() && catalog.moves().count() < CONCURRENT_MOVES;
-                let is_free = |step: &Step| catalog.moves().all(|(log, _)| log != step.log);
-                let step =
-                    steps.iter().position(is_free).filter(|_| may_begin).and_then(|position| steps.remove(position));
-                Ok(step.map(|step| (step, catalog.group_name(step.log), is_sound(catalog, survey, step))))
-            })?;
-            match next {
-                None => break,
-                Some((step, log, true)) => {
-                    self.change(step.command()).await?;
-                    point!("balance-step");
-                    tracing::info!(log, from = step.from.get(), to = step.to.get(), goal = ?step.goal, "balancing");
-                }
-                Some((.., false)) => {}
+            let position = self.read(|catalog| Ok(next_step(catalog, steps)))?;
+            let Some(position) = position else { break };
+            let step = steps.remove(position).expect("the position is that of a step");
+            if !self.read(|catalog| Ok(is_sound(catalog, survey, step)))? {
+                continue;
             }
+            let log = self.read(|catalog| Ok(catalog.group_name(step.log)))?;
+            self.change(step.command()).await?;
+            point!("balance-step");
+            tracing::info!(log, from = step.from.get(), to = step.to.get(), goal = ?step.goal, "balancing");
         }
         Ok(())
     }
 
+    /// Computes a plan on a thread for blocking work.
     async fn plan_balance(&self, survey: &Survey) -> Result<Plan, PlacementError> {
         let unavailable =
             || PlacementError::Refused(v1::Error::unavailable("a node did not report the sizes of its logs"));
-        // One at a time, also if callers give up.
+        // The job holds the lock, so that plans are computed one at a time even if their callers give up.
         let turn = self.planning.clone().lock_owned().await;
         let sizes = self.reports.sizes_on(survey.keys().copied().collect()).await.ok_or_else(unavailable)?;
         let model = self.read(|catalog| Ok(Balance::of(catalog, survey, &sizes)))?;
         let (sender, plan) = oneshot::channel();
-        let job = move || drop((sender.send(model.plan()), turn));
+        let job = move || {
+            let _ = sender.send(model.plan());
+            drop(turn);
+        };
         self.context.environment().tasks.spawn_blocking("balance-plan", Box::new(job));
         plan.await.map_err(|_| unavailable())
     }
@@ -182,10 +197,11 @@ impl Placement {
         loop {
             self.context.clock().sleep(self.context.election_limit()).await;
             let misplaced = if is_balancing() { self.reports.leaders_to_return() } else { BTreeSet::new() };
-            // Not at once: the preferred leader may have handed over because it shuts down.
+            // A leadership waits for one round: the preferred leader may have handed over because it shuts down.
             let due: Vec<_> = misplaced.intersection(&before).copied().collect();
-            for logs in due.chunk_by(|one, other| one.0 == other.0) {
-                let is_up = self.reports.facts_of(logs[0].0).await.is_some_and(|facts| facts.is_up);
+            for logs in due.chunk_by(|(one, _), (other, _)| one == other) {
+                let (preferred, _) = logs[0];
+                let is_up = self.reports.facts_of(preferred).await.is_some_and(|facts| facts.is_up);
                 for (node, log) in logs {
                     if is_up && is_balancing() && self.leadership.transfer_to(*log, *node).await == Ok(true) {
                         point!("leader-returned");
@@ -195,6 +211,14 @@ impl Placement {
             before = misplaced;
         }
     }
+}
+
+/// Position of the first of `steps` whose log does not move; `None` if no step may begin now.
+fn next_step(catalog: &Catalog, steps: &VecDeque<Step>) -> Option<usize> {
+    if !catalog.is_balancing() || catalog.moves().count() >= CONCURRENT_MOVES {
+        return None;
+    }
+    steps.iter().position(|step| catalog.moves().all(|(log, _)| log != step.log))
 }
 
 /// Reason for which the cluster is not balanced now.
@@ -210,6 +234,7 @@ fn obstacle(catalog: &Catalog, survey: &Survey) -> Option<String> {
     })
 }
 
+/// Number of moves in progress, and of leaderships that have to return.
 fn pending(catalog: &Catalog, survey: &Survey) -> u64 {
     survey.values().map(|facts| facts.leaders_to_return).fold(catalog.moves().count() as u64, u64::saturating_add)
 }
@@ -224,10 +249,11 @@ fn is_balanced(catalog: &Catalog, survey: &Survey) -> bool {
             bytes: facts.bytes,
         })
         .collect();
+    if !is_even(&loads) {
+        return false;
+    }
     let mut replicated = catalog.logs().values().filter(|log| log.wanted.len() > 1);
-    is_even(&loads)
-        && !(catalog.has_zones()
-            && replicated.any(|log| catalog.fatal_zone(&log.established().collect::<Vec<_>>()).is_some()))
+    !catalog.has_zones() || replicated.all(|log| catalog.fatal_zone(&log.established().collect::<Vec<_>>()).is_none())
 }
 
 /// False if the cluster has changed since `step` was planned, so that it would fail or do harm.

@@ -49,47 +49,66 @@ pub(super) fn is_waiting(catalog: &Catalog, log: &CatalogLog) -> bool {
 /// Next move of a `log` that [waits](is_waiting) for one, and has so many `bytes`.
 pub(super) fn next_move(catalog: &Catalog, log: &CatalogLog, survey: &Survey, bytes: u64) -> Result<Route, Obstacle> {
     let nodes = || log.wanted.iter().map(|place| place.node);
-    let check_majority = |without: Option<NodeId>| {
-        let voters = || nodes().filter(|node| Some(*node) != without && !catalog.lacks_disk(*node));
-        let has_majority = 2 * voters().filter(|node| survey.contains_key(node)).count() > voters().count();
-        has_majority.then_some(()).ok_or(Obstacle::Minority)
-    };
-    check_majority(None)?;
+    check_majority(catalog, log, survey, None)?;
+    // The replica with the highest urgency leaves first.
     let urgency = |node: &NodeId| {
-        (
-            !belongs(catalog, log, *node),
-            !survey.contains_key(node),
-            catalog.in_zone_of(*node, nodes()),
-            catalog.replicas_on(*node),
-        )
+        let is_misplaced = !belongs(catalog, log, *node);
+        let is_silent = !survey.contains_key(node);
+        (is_misplaced, is_silent, catalog.in_zone_of(*node, nodes()), catalog.replicas_on(*node))
     };
     if log.wanted.len() > catalog.replicas_due(log) {
         // A node without a disk has no copy.
         let from = nodes().max_by_key(|node| (catalog.lacks_disk(*node), urgency(node)));
-        return check_majority(from).map(|()| Route { from, to: None, companion: None });
+        check_majority(catalog, log, survey, from)?;
+        return Ok(Route { from, to: None, companion: None });
     }
+
     let from = nodes().max_by_key(urgency).filter(|node| !belongs(catalog, log, *node));
-    let is_restore =
-        from.and_then(|node| catalog.nodes().get(&node)).is_some_and(|node| node.is_dead && node.is_active());
+    let leaving = from.and_then(|node| catalog.nodes().get(&node));
+    let is_restore = leaving.is_some_and(|node| node.is_dead && node.is_active());
     if is_restore && is_outage(catalog, survey) {
         return Err(Obstacle::Outage);
     }
-    let successor = from.and_then(|node| catalog.nodes().get(&node)?.successor);
-    let choose = |chosen: Option<NodeId>| {
-        let taken = || nodes().chain(chosen);
-        let candidates = || {
-            survey.keys().copied().filter(|node| belongs(catalog, log, *node) && taken().all(|other| other != *node))
-        };
-        let fitting = candidates().filter(|node| has_space(catalog, survey, *node, bytes));
-        let neighbours = |node: NodeId| catalog.in_zone_of(node, taken().filter(|other| Some(*other) != from));
-        match fitting.min_by_key(|node| (Some(*node) != successor, neighbours(*node), catalog.replicas_on(*node))) {
-            None if candidates().next().is_some() => Err(Obstacle::TargetsFull(bytes)),
-            best => best.ok_or(Obstacle::TargetsSilent),
-        }
-    };
-    let to = Some(choose(None)?);
-    let companion = (from.is_none() && catalog.needs_two_more(log)).then(|| choose(to)).transpose()?;
-    Ok(Route { from, to, companion })
+    let mut route = Route { from, to: None, companion: None };
+    route.to = Some(choose_target(catalog, log, survey, bytes, route)?);
+    if from.is_none() && catalog.needs_two_more(log) {
+        route.companion = Some(choose_target(catalog, log, survey, bytes, route)?);
+    }
+    Ok(route)
+}
+
+/// Checks that a majority of the nodes of `log` answers, `without` one that leaves.
+fn check_majority(
+    catalog: &Catalog,
+    log: &CatalogLog,
+    survey: &Survey,
+    without: Option<NodeId>,
+) -> Result<(), Obstacle> {
+    let nodes = log.wanted.iter().map(|place| place.node);
+    let voters: Vec<NodeId> = nodes.filter(|node| Some(*node) != without && !catalog.lacks_disk(*node)).collect();
+    let answering = voters.iter().filter(|node| survey.contains_key(node)).count();
+    if 2 * answering > voters.len() { Ok(()) } else { Err(Obstacle::Minority) }
+}
+
+/// Chooses a node for a new replica of `log`, in addition to the target that `route` may have already.
+fn choose_target(
+    catalog: &Catalog,
+    log: &CatalogLog,
+    survey: &Survey,
+    bytes: u64,
+    route: Route,
+) -> Result<NodeId, Obstacle> {
+    let taken = || log.wanted.iter().map(|place| place.node).chain(route.to);
+    let is_candidate = |node: &NodeId| belongs(catalog, log, *node) && taken().all(|other| other != *node);
+    let candidates: Vec<NodeId> = survey.keys().copied().filter(is_candidate).collect();
+    if candidates.is_empty() {
+        return Err(Obstacle::TargetsSilent);
+    }
+    let successor = route.from.and_then(|node| catalog.nodes().get(&node)?.successor);
+    let neighbours = |node: NodeId| catalog.in_zone_of(node, taken().filter(|other| Some(*other) != route.from));
+    let fitting = candidates.into_iter().filter(|node| has_space(catalog, survey, *node, bytes));
+    let best = fitting.min_by_key(|node| (Some(*node) != successor, neighbours(*node), catalog.replicas_on(*node)));
+    best.ok_or(Obstacle::TargetsFull(bytes))
 }
 
 /// Reason why the catalog keeps its present `voters`, although it should have others.
@@ -114,6 +133,7 @@ pub(super) fn is_outage(catalog: &Catalog, survey: &Survey) -> bool {
     3 * catalog.active_nodes().filter(|node| !survey.contains_key(node)).count() > catalog.active_nodes().count()
 }
 
+/// Returns true if `node` may keep or get a replica of `log`.
 fn belongs(catalog: &Catalog, log: &CatalogLog, node: NodeId) -> bool {
     let has_substitute = || catalog.nodes().iter().any(|(id, node)| node.is_usable() && log.replica_on(*id).is_none());
     catalog.nodes().get(&node).is_some_and(|node| {

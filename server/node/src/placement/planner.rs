@@ -47,8 +47,10 @@ struct Backlog {
 impl Backlog {
     /// Returns true if there is something to plan or to watch.
     fn update(&mut self, catalog: &Catalog) -> bool {
-        let changed = self.version.replace(catalog.version()).and_then(|version| catalog.changed_since(version));
-        for id in changed.unwrap_or_else(|| catalog.logs().keys().chain(&self.waiting).copied().collect()) {
+        let changed = self.version.and_then(|version| catalog.changed_since(version));
+        self.version = Some(catalog.version());
+        let to_check = changed.unwrap_or_else(|| catalog.logs().keys().chain(&self.waiting).copied().collect());
+        for id in to_check {
             if catalog.logs().get(&id).is_some_and(|log| is_waiting(catalog, log)) {
                 self.waiting.insert(id);
             } else {
@@ -75,18 +77,18 @@ impl Placement {
         let mut was_balancing = false;
         loop {
             let (version, is_balancing) = catalog.view(|catalog| (catalog.version(), catalog.is_balancing()));
-            let is_switched = std::mem::replace(&mut was_balancing, is_balancing) != is_balancing;
+            let is_switched = was_balancing != is_balancing;
+            was_balancing = is_balancing;
             if catalog.status().role != Role::Leader {
                 backlog = Backlog::default();
                 balancer = Balancer::default();
-            } else if catalog.view(|catalog| backlog.update(catalog))
-                || is_switched
-                || balancer.has_steps()
-                || clock.monotonic() >= survey_due
-            {
-                survey_due = clock.monotonic() + self.context.election_limit();
-                if let Err(error) = self.plan_round(&mut backlog, &mut balancer).await {
-                    tracing::warn!(%error, "the planner cannot continue yet");
+            } else {
+                let has_backlog = catalog.view(|catalog| backlog.update(catalog));
+                if has_backlog || is_switched || balancer.has_steps() || clock.monotonic() >= survey_due {
+                    survey_due = clock.monotonic() + self.context.election_limit();
+                    if let Err(error) = self.plan_round(&mut backlog, &mut balancer).await {
+                        tracing::warn!(%error, "the planner cannot continue yet");
+                    }
                 }
             }
             let changed = async {
@@ -101,6 +103,12 @@ impl Placement {
         }
     }
 
+    /// Makes one round.
+    ///
+    /// 1. A survey shows which nodes answer, and for how long the others have been silent.
+    /// 2. Long silences mark nodes as dead, and cancel the moves to them.
+    /// 3. The logs whose replicas are not where they should be begin their moves.
+    /// 4. The balancer takes its steps.
     async fn plan_round(&self, backlog: &mut Backlog, balancer: &mut Balancer) -> Result<(), PlacementError> {
         let survey = self.reports.survey().await;
         let now = self.context.clock().monotonic();
@@ -173,6 +181,7 @@ impl Placement {
         Ok(())
     }
 
+    /// Begins moves of the waiting logs, which take turns. Only those that could move if they were empty are measured.
     async fn begin_moves(&self, backlog: &mut Backlog, mut survey: Survey) {
         let lost = lost_logs(&survey);
         let plan = |id: LogId, survey: &Survey, bytes: u64| {
@@ -186,9 +195,8 @@ impl Placement {
         let movable: Vec<LogId> =
             in_turn.copied().filter(|id| plan(*id, &survey, 0).is_some()).take(LOGS_PER_ROUND).collect();
         for id in movable {
-            if self.catalog.view(|catalog| catalog.moves().filter(|(id, _)| !lost.contains(id)).count())
-                >= Some(CONCURRENT_MOVES)
-            {
+            let moving = self.catalog.view(|catalog| catalog.moves().filter(|(id, _)| !lost.contains(id)).count());
+            if moving.is_some_and(|moving| moving >= CONCURRENT_MOVES) {
                 return;
             }
             backlog.last = id;
@@ -205,7 +213,9 @@ impl Placement {
             tracing::info!(log, from = from.map(NodeId::get), to = to.map(NodeId::get), bytes, "a move has begun");
             // It may be finished before this round is, and then counts nowhere else.
             for target in to.into_iter().chain(companion) {
-                survey.entry(target).and_modify(|facts| facts.space = facts.space.saturating_sub(bytes));
+                if let Some(facts) = survey.get_mut(&target) {
+                    facts.space = facts.space.saturating_sub(bytes);
+                }
             }
         }
     }

@@ -34,7 +34,7 @@ use crate::catalog_client::CatalogClient;
 use crate::chunks::Chunks;
 use crate::context::NodeContext;
 use crate::errors::LogLookupError;
-use crate::table::{ReplicaTable, RunState};
+use crate::table::{LocalReplicas, ReplicaTable, RunState};
 
 /// Largest number of groups that a report names for one kind of problem.
 pub(crate) const MAX_NAMED: usize = 100;
@@ -66,19 +66,26 @@ pub struct Readiness {
     catalog: Arc<CatalogClient>,
     table: Arc<ReplicaTable>,
     chunks: Arc<Chunks>,
-    /// A version of the catalog, and its result of [`Self::single_copies_elsewhere`].
     #[new(default)]
-    single_copies: Mutex<(u64, usize)>,
+    single_copies: Mutex<SingleCopies>,
+}
+
+/// The result of [`Readiness::single_copies_elsewhere`] for one version of the catalog.
+#[derive(Default)]
+struct SingleCopies {
+    version: u64,
+    count: usize,
 }
 
 impl Readiness {
     /// True if [`Absences::absent`] would not be empty.
     pub fn has_absent_replicas(&self) -> bool {
         self.note_voters();
-        self.catalog_absence().is_some() || {
-            let logs = self.table.lock();
-            !logs.joining.is_empty() || !logs.returning.is_empty()
+        if self.catalog_absence().is_some() {
+            return true;
         }
+        let logs = self.table.lock();
+        !logs.joining.is_empty() || !logs.returning.is_empty()
     }
 
     /// Number of logs that are growing with the cluster, and still have their only copy on another node. Their new replicas
@@ -86,10 +93,11 @@ impl Readiness {
     pub fn single_copies_elsewhere(&self) -> usize {
         let count = self.catalog.view(|catalog| {
             let mut known = self.single_copies.lock();
-            if known.0 != catalog.version() {
-                *known = (catalog.version(), catalog.single_copies_elsewhere(self.context.config().node));
+            if known.version != catalog.version() {
+                known.version = catalog.version();
+                known.count = catalog.single_copies_elsewhere(self.context.config().node);
             }
-            known.1
+            known.count
         });
         count.unwrap_or(0)
     }
@@ -122,33 +130,33 @@ impl Readiness {
         self.note_voters();
         let of_catalog = self.catalog_absence();
         let internal = self.catalog.view(Catalog::internal_groups).unwrap_or_default();
-        let (joining, returning) = match self.context.journal().low_space() {
-            Some(_) => (JOINING_WITHOUT_SPACE, RETURNING_WITHOUT_SPACE),
-            None => (JOINING, RETURNING),
-        };
+        let is_full = self.context.journal().low_space().is_some();
+
         let logs = self.table.lock();
-        let failure = |group: &LogId| match &logs.active().get(group)?.state {
-            RunState::Failed { reason, .. } if logs.returning.contains(group) => Some(reason),
-            _ => None,
-        };
-        let failed: Vec<LogId> = logs.active().keys().copied().filter(|group| failure(group).is_some()).collect();
+        let failed: Vec<LogId> =
+            logs.active().keys().copied().filter(|group| failure(&logs, *group).is_some()).collect();
+        // A report names only the first ones: the catalog, internal groups, failed replicas, and then all others.
         let is_absent = |group: &&LogId| logs.joining.contains(*group) || logs.returning.contains(*group);
         let all = || logs.joining.union(&logs.returning);
+        let mut absent = Vec::from_iter(of_catalog.clone());
         let mut named = BTreeSet::new();
-        let by_urgency = internal.iter().filter(is_absent).chain(&failed).chain(all());
-        let of_logs = by_urgency.filter(|group| named.insert(**group)).map(|group| match failure(group) {
-            Some(reason) => problem(*group, format!("the replica does not run: {reason}")),
-            None if logs.joining.contains(group) => problem(*group, joining),
-            None => GroupProblem { votes: true, ..problem(*group, returning) },
-        });
-        let absent: Vec<GroupProblem> = of_catalog.iter().cloned().chain(of_logs).take(MAX_NAMED).collect();
+        for group in internal.iter().filter(is_absent).chain(&failed).chain(all()).copied() {
+            if absent.len() == MAX_NAMED {
+                break;
+            }
+            if named.insert(group) {
+                absent.push(absence(&logs, group, is_full));
+            }
+        }
         let count = all().count() + usize::from(of_catalog.is_some());
         let is_joining = !logs.joining.is_empty() || of_catalog.is_some_and(|problem| !problem.votes);
-        let lost_first = internal.iter().filter(|group| logs.lost.contains_key(*group));
-        let lost = lost_first.chain(logs.lost.keys().filter(|group| !internal.contains(group)));
-        let lost = lost.take(MAX_NAMED).map(|group| problem(*group, LOST)).collect();
+
+        let lost_internal = internal.iter().filter(|group| logs.lost.contains_key(*group));
+        let lost_logs = logs.lost.keys().filter(|group| !internal.contains(group));
+        let lost = lost_internal.chain(lost_logs).take(MAX_NAMED).map(|group| problem(*group, LOST)).collect();
         let lost_count = logs.lost.len();
         drop(logs);
+
         Absences {
             absent: self.named(count, absent),
             is_joining,
@@ -254,6 +262,25 @@ impl Readiness {
         }
         GroupProblems { count: count as u64, first }
     }
+}
+
+/// The reason for which the returning replica of `group` does not run, if it has failed.
+fn failure(logs: &LocalReplicas, group: LogId) -> Option<&str> {
+    match &logs.active().get(&group)?.state {
+        RunState::Failed { reason, .. } if logs.returning.contains(&group) => Some(reason),
+        _ => None,
+    }
+}
+
+/// Describes the absent replica of `group`.
+fn absence(logs: &LocalReplicas, group: LogId, is_disk_full: bool) -> GroupProblem {
+    if let Some(reason) = failure(logs, group) {
+        return problem(group, format!("the replica does not run: {reason}"));
+    }
+    if logs.joining.contains(&group) {
+        return problem(group, if is_disk_full { JOINING_WITHOUT_SPACE } else { JOINING });
+    }
+    GroupProblem { votes: true, ..problem(group, if is_disk_full { RETURNING_WITHOUT_SPACE } else { RETURNING }) }
 }
 
 /// A problem without the name of its group.

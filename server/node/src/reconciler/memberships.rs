@@ -21,6 +21,7 @@ use super::{PASS_INTERVAL, Scope};
 use crate::catalog_client::CatalogClient;
 use crate::chunks::ChunkReplication;
 use crate::context::NodeContext;
+use crate::errors::CatalogError;
 use crate::leadership::Leadership;
 use crate::membership_plan::{Step, depends_on_plan, is_settled, next_step, wanted_in_catalog, wanted_in_log};
 use crate::reconcile_queue::ReconcileQueue;
@@ -54,6 +55,30 @@ enum Work {
     Report(Box<Command>),
 }
 
+/// The result of one task.
+enum Progress {
+    /// The next task can follow at once.
+    Made,
+    /// The task is repeated with the next pass of the reconciler, not at once: the cause may still exist.
+    Postponed,
+}
+
+/// A task has failed, and is repeated with the next pass of the reconciler.
+#[derive(Debug, thiserror::Error)]
+enum WorkError {
+    #[error(transparent)]
+    Catalog(#[from] CatalogError),
+    /// The group did not accept a change, or did not confirm its leader.
+    #[error(transparent)]
+    Group(Box<dyn std::error::Error + Send + Sync>),
+}
+
+impl WorkError {
+    fn of_group(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
+        Self::Group(error.into())
+    }
+}
+
 impl Memberships {
     /// Makes the next change in each group that this node leads: in those of `scope`, and in
     /// those that were not finished before.
@@ -66,7 +91,11 @@ impl Memberships {
         if self.catalog.view(|catalog| catalog.emptied_nodes().next()).flatten().is_some() {
             unsettled.insert(LogId::CATALOG);
         }
-        unsettled.retain(|group| self.change_next(*group));
+        for group in std::mem::take(&mut *unsettled) {
+            if self.change_next(group) {
+                unsettled.insert(group);
+            }
+        }
     }
 
     /// Makes the next change in `group` if this node leads it. Returns true if more changes may
@@ -87,10 +116,13 @@ impl Memberships {
                 quipu_protocol::point!("membership-step-failed", group = group.get());
             }
             match taken {
-                Ok(Ok(true)) => this.reconcile_queue.request_pass(),
-                // Retried with the next pass, not at once: the cause may still exist.
-                Ok(Ok(false)) => tracing::debug!(group = group.get(), "a change of a membership has to wait"),
-                Ok(Err(why)) => tracing::warn!(group = group.get(), why, "changing a membership failed"),
+                Ok(Ok(Progress::Made)) => this.reconcile_queue.request_pass(),
+                Ok(Ok(Progress::Postponed)) => {
+                    tracing::debug!(group = group.get(), "a change of a membership has to wait");
+                }
+                Ok(Err(error)) => {
+                    tracing::warn!(group = group.get(), why = error.to_string(), "changing a membership failed");
+                }
                 Err(_) => tracing::warn!(group = group.get(), "changing a membership takes long"),
             }
         });
@@ -105,7 +137,10 @@ impl Memberships {
 
     /// Like [`work_of`](Self::work_of), if only these replicas are `following`.
     fn work_with(&self, group: LogId, local: &LocalReplica, following: &BTreeSet<ReplicaId>) -> Option<(Term, Work)> {
-        let status = Some(local.endpoint.status()).filter(|status| status.role == Role::Leader)?;
+        let status = local.endpoint.status();
+        if status.role != Role::Leader {
+            return None;
+        }
         let work = self.catalog.view(|catalog| {
             let log = catalog.logs().get(&group).map(Box::as_ref);
             let (wanted, report) = match group {
@@ -123,7 +158,7 @@ impl Memberships {
                 None => Some(Work::Wait),
             }
         });
-        Some((status.term, work??))
+        Some((status.term, work.flatten()?))
     }
 
     /// Returns true once the replicas that `task` relies on have answered again. Their earlier answers
@@ -147,42 +182,51 @@ impl Memberships {
         clock.timeout(self.context.config().group.election_max, confirmed).await.is_ok()
     }
 
-    /// Returns true if the next task can follow at once.
-    async fn run(&self, group: LogId, local: &LocalReplica, term: Term, work: Work) -> Result<bool, String> {
+    /// Does `work`, as the leader of `term`.
+    async fn run(&self, group: LogId, local: &LocalReplica, term: Term, work: Work) -> Result<Progress, WorkError> {
         let is_still_due = || self.work_of(group, local) == Some((term, work.clone()));
         match &work {
             Work::Wait => {
                 let has_ended = async {
-                    while let Some(changes) = Some(local.endpoint.status_changes()).filter(|_| is_still_due()) {
+                    loop {
+                        let changes = local.endpoint.status_changes();
+                        if !is_still_due() {
+                            return;
+                        }
                         changes.await;
                     }
                 };
-                Ok(self.context.clock().timeout(PASS_INTERVAL, has_ended).await.is_ok())
+                if self.context.clock().timeout(PASS_INTERVAL, has_ended).await.is_err() {
+                    return Ok(Progress::Postponed);
+                }
             }
-            Work::Step(Step::HandOver(to)) => Ok(self.leadership.transfer(group, local, *to).await),
+            Work::Step(Step::HandOver(to)) => {
+                if !self.leadership.transfer(group, local, *to).await {
+                    return Ok(Progress::Postponed);
+                }
+            }
             Work::Step(Step::Change(change)) => {
                 if depends_on_plan(change, &local.endpoint.status().membership) {
-                    self.catalog.refresh().await.map_err(|error| error.to_string())?;
+                    self.catalog.refresh().await?;
                     if !is_still_due() || !self.followers_confirm(group, local, (term, work.clone())).await {
-                        return Ok(false);
+                        return Ok(Progress::Postponed);
                     }
                 }
-                let Ok(_lock) = self.chunk_replication.admit_voters(group, change).await else { return Ok(false) };
+                let Ok(_lock) = self.chunk_replication.admit_voters(group, change).await else {
+                    return Ok(Progress::Postponed);
+                };
                 tracing::info!(group = group.get(), step = ?change, "changing a membership");
                 quipu_protocol::point!("membership-step");
-                local.endpoint.change_membership(change.clone(), term).await.map(|()| true)
+                local.endpoint.change_membership(change.clone(), term).await.map_err(WorkError::of_group)?;
             }
             Work::Report(report) => {
-                local.endpoint.confirm_leadership().await?;
+                local.endpoint.confirm_leadership().await.map_err(WorkError::of_group)?;
                 if !is_still_due() {
-                    return Ok(false);
+                    return Ok(Progress::Postponed);
                 }
-                self.catalog
-                    .change_and_wait(Command::clone(report))
-                    .await
-                    .map(|_| true)
-                    .map_err(|error| error.to_string())
+                self.catalog.change_and_wait(Command::clone(report)).await?;
             }
         }
+        Ok(Progress::Made)
     }
 }

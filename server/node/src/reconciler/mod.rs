@@ -64,7 +64,7 @@ enum Scope {
     Groups(BTreeSet<LogId>),
 }
 
-/// See the module.
+/// The task that compares this node with the catalog.
 pub(crate) struct Reconciler {
     context: Arc<NodeContext>,
     reconcile_queue: Arc<ReconcileQueue>,
@@ -129,12 +129,19 @@ impl Reconciler {
         }
     }
 
+    /// Makes one pass.
+    ///
+    /// 1. The node ends if the catalog has replaced or removed its disk.
+    /// 2. The connections to the peers follow the catalog's nodes.
+    /// 3. Local replicas are started, stopped and removed.
+    /// 4. Once the catalog has this disk, the node is ready, and changes the memberships of the groups that it leads.
     async fn pass(&mut self, catalog: &Group<Catalog>) {
         self.register_founders(catalog).await;
         let here = self.context.config().node;
         let disk = self.context.disk_incarnation();
-        let (founded, counted) = catalog.view(|catalog| (catalog.cluster().is_some(), catalog.has_disk(here, disk)));
-        if !founded {
+        let (is_founded, has_this_disk) =
+            catalog.view(|catalog| (catalog.cluster().is_some(), catalog.has_disk(here, disk)));
+        if !is_founded {
             return;
         }
         if catalog.view(|catalog| catalog.has_replaced(here, disk)) {
@@ -148,12 +155,12 @@ impl Reconciler {
         self.update_nodes(catalog);
         let policy = catalog.view(Catalog::policy);
         self.context.peers().copy_pace().set_rates(policy.copy_rate, policy.busy_copy_rate);
-        // Determined before the catalog is read, which can only be newer then.
+        // The staleness is determined before the catalog is read, which can only be newer then.
         let has_caught_up = catalog.staleness().as_of.is_some();
         let (version, scope) = self.scope(catalog);
         self.assignments.start_and_stop(catalog, &self.removals, &scope).await;
         self.removals.sweep(catalog, &scope);
-        if !counted {
+        if !has_this_disk {
             // The disk is new, and its copy of the catalog is not up to date yet.
             return;
         }

@@ -33,9 +33,6 @@
 //!   the recovery trims them.
 //! - No number is issued twice. Ids of logs, replicas, uploads and members, writer epochs, sessions,
 //!   holds and generations continue above [`Catalog::unissued_number`].
-//!
-//! Invariant: One cluster id names one history. A recovery gives a directory a new id before it writes an entry, and
-//! every counter continues above the numbers that the former cluster can have issued.
 
 mod survey;
 
@@ -194,6 +191,7 @@ impl Recovery {
         join_all(asked).await.into_iter().flatten().next()
     }
 
+    /// Takes the steps in the header of this module.
     async fn recover(&self, mode: RecoveryMode) -> Result<Recovered, RecoveryError> {
         let here = self.context.config().node;
         let identity = self.context.identity();
@@ -249,10 +247,12 @@ impl Recovery {
     /// Gives the directory the id of a new cluster, unless an interrupted recovery has. Returns it.
     fn leave_cluster(&self, catalog: &Catalog) -> io::Result<ClusterId> {
         let left = self.context.remember_cluster(|identity| {
-            if std::mem::replace(&mut identity.is_recovering, true) {
+            if identity.is_recovering {
                 return;
             }
-            let former = std::mem::replace(&mut identity.cluster_id, self.context.environment().random.next().max(1));
+            let former = identity.cluster_id;
+            identity.is_recovering = true;
+            identity.cluster_id = self.context.environment().random.next().max(1);
             if identity.journal_cluster_id == 0 {
                 identity.journal_cluster_id = former;
             }
@@ -265,6 +265,7 @@ impl Recovery {
         Ok(ClusterId::new(self.context.identity().cluster_id))
     }
 
+    /// Gives each coordinator a new state, with the offsets and outcomes of this node's former replica if that is intact.
     async fn recover_coordinators(&self, catalog: &Catalog, origin: &Origin) -> io::Result<()> {
         for group in catalog.coordinators() {
             let Some(key) = self.replica_here(catalog, group) else { continue };

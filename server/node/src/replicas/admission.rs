@@ -45,7 +45,7 @@ pub struct WakeLane(Arc<Mutex<()>>);
 /// A request has waited too long for its turn.
 pub(crate) struct QueueTimeout;
 
-/// See the module.
+/// The queues and permits of wake-ups.
 pub(super) struct WakeAdmission {
     common_lane: WakeLane,
     door: Mutex<()>,

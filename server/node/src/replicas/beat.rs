@@ -84,13 +84,20 @@ impl Replicas {
     }
 
     /// Visits all replicas. The logs were left out of the last `skipped` beats.
+    ///
+    /// 1. Each replica counts the beat. A leader joins the node's heartbeats if they can cover it.
+    /// 2. The node sends its heartbeats, and the other leaders send their own.
+    /// 3. Replicas whose leader is overdue get the permission to campaign. This needs the standings of all replicas.
     fn beat(&self, beat: u64, skipped: u64, elections: &mut Elections, heartbeats: &mut HeartbeatSender) -> Visit {
         let states: Vec<RunState> = self.table.lock().active().values().map(|here| here.state.clone()).collect();
         let now = self.context.clock().monotonic();
         let options = &self.context.config().group;
         let mut leaders = LeaderNodes::new(options);
-        let catalog =
-            self.catalog.replica().map(|catalog| (beat_internal(&catalog, &mut leaders, heartbeats, now), catalog));
+        let mut catalog = None;
+        if let Some(group) = self.catalog.replica() {
+            let standing = beat_internal(&group, &mut leaders, heartbeats, now);
+            catalog = Some((standing, group));
+        }
         let mut coordinators = Vec::new();
         for coordinator in states.iter().filter_map(RunState::coordinator) {
             let standing = beat_internal(coordinator.group(), &mut leaders, heartbeats, now);
@@ -108,15 +115,20 @@ impl Replicas {
             let standing = group.count_beat();
             leaders.record(standing);
             match standing {
-                Standing::Leading if !heartbeats.add(group, now) => uncovered.push(group),
+                Standing::Leading => {
+                    let is_covered = heartbeats.add(group, now);
+                    if !is_covered {
+                        uncovered.push(group);
+                    }
+                }
                 Standing::Overdue { .. } => overdue.push((standing, replica)),
                 Standing::Following { missed, .. } => most_missed = most_missed.max(missed),
-                Standing::Leading => {}
             }
             if group.has_grown() {
                 self.context.peers().copy_pace().record_append(now);
             }
         }
+
         heartbeats.send(now);
         let is_calm = uncovered.is_empty() && overdue.is_empty();
         let spare = options.beats_to_spare(most_missed).min(options.max_heartbeat_stride() - 1).min(MAX_SKIPPED_BEATS);

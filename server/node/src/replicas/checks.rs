@@ -6,14 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_protocol::point;
+use quipu_protocol::{DiskHold, point};
 use quipu_state::catalog::CatalogLog;
 use quipu_state::log::LogView;
 use quipu_storage::journal::ReplicaKey;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{Cause, Replicas};
-use crate::table::SleepId;
+use crate::table::{NextCheck, SleepId, Sleeper, SleepingRange};
 
 /// Time by which each sleeping replica lengthens the pause before a postponed check. This bounds
 /// the rate of such checks.
@@ -29,12 +29,45 @@ const BUSY_SHARE: usize = 16;
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Work of a sleeping replica.
+#[derive(Clone, Copy)]
 enum Work {
     None,
     /// It has to join its group, to catch up, to finish a move, to save its state or to purge entries.
     Replicate,
     /// A trim may be due after this time, and is due if that is zero.
     Trim(Duration),
+}
+
+/// The facts about a sleeping replica that its saved state shows.
+struct Findings {
+    work: Work,
+    disk_usage: Option<(u64, Option<DiskHold>)>,
+    record_bytes: u64,
+    range: Option<SleepingRange>,
+    /// True if it has cursors, and was the last leader.
+    reports_cursors: bool,
+    is_applied: bool,
+    votes: bool,
+}
+
+/// The facts about the node that decide when work is done.
+struct Timing {
+    now: Duration,
+    /// Shortest sleep before the same work is tried again.
+    rest: Duration,
+    /// Pause before a postponed check.
+    retry_delay: Duration,
+    /// Time for which a due trim is left to the replicas that campaign before this one.
+    turn: Duration,
+    is_disk_full: bool,
+    is_clock_untrusted: bool,
+}
+
+/// The result of a check.
+enum Next {
+    Sleep,
+    CheckAt(Duration),
+    Wake { should_lead: bool },
 }
 
 impl Replicas {
@@ -52,7 +85,7 @@ impl Replicas {
         {
             let next = self.table.lock().take_check(clock.monotonic());
             match next {
-                Ok((key, sleep)) => {
+                NextCheck::Due(key, sleep) => {
                     self.check(key, sleep, permit).await;
                     let is_woken = !self.table.lock().still_sleeps(key.group, sleep);
                     let exceeds_share = limit - permits.available_permits() >= limit.div_ceil(BUSY_SHARE);
@@ -60,85 +93,100 @@ impl Replicas {
                         clock.sleep(BUSY_PAUSE).await;
                     }
                 }
-                Err(Some(left)) => drop(clock.timeout(left, self.table.earlier_check()).await),
-                Err(None) => self.table.earlier_check().await,
+                NextCheck::After(left) => drop(clock.timeout(left, self.table.earlier_check()).await),
+                NextCheck::None => self.table.earlier_check().await,
             }
         }
     }
 
+    /// Checks one replica.
+    ///
+    /// 1. Its saved state is loaded and [examined](Self::examine), without the lock of the table.
+    /// 2. The table records the findings, so that reports and readers need not load that state.
+    /// 3. [`decide`] lets the replica sleep on, schedules another check, or wakes it.
     async fn check(self: &Arc<Self>, key: ReplicaKey, sleep: SleepId, permit: OwnedSemaphorePermit) {
         let Some(log) = self.catalog.log(key.group) else { return };
         let view = self.load_view(key, &log).await;
         if let Some(view) = &view {
             self.chunks.follow(view);
         }
-        let work = view.as_ref().map_or(Work::Replicate, |view| self.work_of(view, &log));
-        let usage = view.as_ref().and_then(|view| view.disk_usage().ok());
-        let record_bytes = view.as_ref().map_or(0, LogView::record_bytes);
-        let is_full = self.context.journal().low_space().is_some();
-        let reports_cursors = self.catalog.last_leader(key, &log).is_some_and(|place| place.replica == key.replica)
-            && view.as_ref().is_some_and(|view| view.local_cursors(|cursors| cursors.totals().count > 0));
+        let findings = self.examine(key, &log, view);
         let lacks_majority = self.comparisons.lacks_majority(key.group);
-        let is_clock_untrusted = self.context.peers().clock().is_untrusted();
-        let last = self.context.last_entry(key);
-        let is_applied = last.is_none() || view.as_ref().is_some_and(|view| view.applied() == last);
-        let range = view.as_ref().map(|view| self.range_of(view, &log));
-        let votes = view.is_some_and(|view| view.membership().is_settled_voter(key.replica));
-        // The last leader trims. The others follow one by one if it does not.
-        let before = self.catalog.candidates(key).into_iter().take_while(|place| place.replica != key.replica);
-        let turn: Duration = before.map(|_| self.context.election_limit()).sum();
+        let timing = self.timing(key);
 
-        let now = self.context.clock().monotonic();
         let mut logs = self.table.lock();
         if !logs.still_sleeps(key.group, sleep) {
             return;
         }
-        if votes {
+        if findings.votes {
             logs.joining.remove(&key.group);
         }
-        if let Some((bytes, hold)) = usage {
+        if let Some((bytes, hold)) = findings.disk_usage {
             logs.set_size(key.group, bytes, hold);
         }
-        if reports_cursors {
+        if findings.reports_cursors {
             logs.with_cursors.insert(key.group);
         }
-        let sleeping = u32::try_from(logs.sleeping().len()).unwrap_or(u32::MAX);
-        let retry_delay = self.context.config().group.election_max + RETRY_DELAY_PER_REPLICA * sleeping;
+        let can_elect = !lacks_majority && !logs.lost.contains_key(&key.group);
         let Some(sleeper) = logs.sleeper(key.group) else { return };
-        let rested_at = sleeper.since.map(|since| since + self.context.config().group.election_max).unwrap_or_default();
-        sleeper.record_bytes = record_bytes;
-        sleeper.is_applied = is_applied;
-        sleeper.range = range;
-        let waits_for_space = is_full && sleeper.since.is_some_and(|since| now < since + MIN_SLEEP_WITHOUT_SPACE);
-        let should_lead = match work {
-            _ if waits_for_space && (sleeper.is_behind || matches!(work, Work::Replicate)) => {
-                return logs.schedule_check(key.group, now + retry_delay);
-            }
-            _ if sleeper.is_behind => false,
-            // Its last run has left this work, and the next one may do so too.
-            Work::Replicate if now < rested_at => return logs.schedule_check(key.group, rested_at),
-            Work::Replicate => false,
-            Work::None => return,
-            Work::Trim(Duration::ZERO) if turn.is_zero() || sleeper.is_trim_overdue => true,
-            Work::Trim(left) => {
-                sleeper.is_trim_overdue = left.is_zero();
-                let pause = match left {
-                    Duration::ZERO => turn,
-                    _ if is_clock_untrusted => left.max(retry_delay),
-                    _ => left,
-                };
-                return logs.schedule_check(key.group, now.saturating_add(pause));
-            }
-        };
-        if lacks_majority || logs.lost.contains_key(&key.group) {
+        sleeper.record_bytes = findings.record_bytes;
+        sleeper.is_applied = findings.is_applied;
+        sleeper.range = findings.range;
+
+        match decide(findings.work, sleeper, &timing) {
+            Next::Sleep => {}
+            Next::CheckAt(at) => logs.schedule_check(key.group, at),
             // It would hold its permit for several election timeouts, and delay the other logs.
-            return logs.schedule_check(key.group, now + retry_delay);
+            Next::Wake { .. } if !can_elect => logs.schedule_check(key.group, timing.now + timing.retry_delay),
+            Next::Wake { should_lead } => {
+                drop(logs);
+                if should_lead {
+                    point!("woken-for-retention");
+                }
+                self.wake(key, sleep, Cause::Work { permit, should_lead });
+            }
         }
-        drop(logs);
-        if should_lead {
-            point!("woken-for-retention");
+    }
+
+    /// A replica without a `view` has to run, because its state cannot be loaded otherwise.
+    fn examine(&self, key: ReplicaKey, log: &CatalogLog, view: Option<LogView>) -> Findings {
+        let last = self.context.last_entry(key);
+        let Some(view) = view else {
+            return Findings {
+                work: Work::Replicate,
+                disk_usage: None,
+                record_bytes: 0,
+                range: None,
+                reports_cursors: false,
+                is_applied: last.is_none(),
+                votes: false,
+            };
+        };
+        let was_leader = self.catalog.last_leader(key, log).is_some_and(|place| place.replica == key.replica);
+        Findings {
+            work: self.work_of(&view, log),
+            disk_usage: view.disk_usage().ok(),
+            record_bytes: view.record_bytes(),
+            range: Some(self.range_of(&view, log)),
+            reports_cursors: was_leader && view.local_cursors(|cursors| cursors.totals().count > 0),
+            is_applied: last.is_none() || view.applied() == last,
+            votes: view.membership().is_settled_voter(key.replica),
         }
-        self.wake(key, sleep, Cause::Work { permit, should_lead });
+    }
+
+    fn timing(&self, key: ReplicaKey) -> Timing {
+        let election_max = self.context.config().group.election_max;
+        let sleeping = u32::try_from(self.table.lock().sleeping().len()).unwrap_or(u32::MAX);
+        // The last leader trims. The others follow one by one if it does not.
+        let earlier = self.catalog.candidates(key).into_iter().take_while(|place| place.replica != key.replica);
+        Timing {
+            is_disk_full: self.context.journal().low_space().is_some(),
+            is_clock_untrusted: self.context.peers().clock().is_untrusted(),
+            turn: earlier.map(|_| self.context.election_limit()).sum(),
+            now: self.context.clock().monotonic(),
+            rest: election_max,
+            retry_delay: election_max + RETRY_DELAY_PER_REPLICA * sleeping,
+        }
     }
 
     fn work_of(&self, view: &LogView, log: &CatalogLog) -> Work {
@@ -158,6 +206,41 @@ impl Replicas {
         if !votes || view.applied() != last || view.has_purgeable(self.context.config().group.floor_step_bytes) {
             return Work::Replicate;
         }
-        view.until_retention(&log.config).map_or(Work::Replicate, |left| left.map_or(Work::None, Work::Trim))
+        match view.until_retention(&log.config) {
+            Ok(Some(left)) => Work::Trim(left),
+            Ok(None) => Work::None,
+            Err(_) => Work::Replicate,
+        }
+    }
+}
+
+/// Decides if a replica wakes up for its `work`. Records in `sleeper` that a due trim was left to other replicas.
+fn decide(work: Work, sleeper: &mut Sleeper, timing: &Timing) -> Next {
+    let Timing { now, rest, retry_delay, turn, .. } = *timing;
+    let needs_space = sleeper.is_behind || matches!(work, Work::Replicate);
+    let has_just_run = sleeper.since.is_some_and(|since| now < since + MIN_SLEEP_WITHOUT_SPACE);
+    if needs_space && timing.is_disk_full && has_just_run {
+        return Next::CheckAt(now + retry_delay);
+    }
+    if sleeper.is_behind {
+        return Next::Wake { should_lead: false };
+    }
+    match work {
+        Work::None => Next::Sleep,
+        Work::Replicate => match sleeper.since {
+            // Its last run has left this work, and the next one may do so too.
+            Some(since) if now < since + rest => Next::CheckAt(since + rest),
+            _ => Next::Wake { should_lead: false },
+        },
+        Work::Trim(Duration::ZERO) if turn.is_zero() || sleeper.is_trim_overdue => Next::Wake { should_lead: true },
+        Work::Trim(Duration::ZERO) => {
+            sleeper.is_trim_overdue = true;
+            Next::CheckAt(now.saturating_add(turn))
+        }
+        Work::Trim(left) => {
+            sleeper.is_trim_overdue = false;
+            let pause = if timing.is_clock_untrusted { left.max(retry_delay) } else { left };
+            Next::CheckAt(now.saturating_add(pause))
+        }
     }
 }

@@ -47,8 +47,15 @@ struct Decision {
     last: EntryId,
     /// True if every member has that entry.
     is_unanimous: bool,
-    /// Members that this replica has to notify, and true for those that have answered.
-    members: Vec<((ReplicaId, NodeId), bool)>,
+    /// Members that this replica has to notify.
+    members: Vec<Member>,
+}
+
+struct Member {
+    replica: ReplicaId,
+    node: NodeId,
+    /// True if it has answered the leader's question.
+    has_answered: bool,
 }
 
 impl Replicas {
@@ -87,7 +94,7 @@ impl Replicas {
         self.sleep_after(replica).is_none_or(|limit| !replica.activity().until_idle(limit).is_zero())
     }
 
-    /// Returns true if `replica` campaigns even without clients. See the module.
+    /// Returns true if `replica` campaigns even without clients. The invariant of this module limits that.
     pub(super) fn campaigns_unused(&self, replica: &LogReplica) -> bool {
         let awake_for = self.context.clock().monotonic().saturating_sub(replica.activity().started());
         replica.group().last_heartbeat().is_some() || awake_for < self.context.election_limit() / 2
@@ -110,6 +117,11 @@ impl Replicas {
         std::future::pending().await
     }
 
+    /// Returns once the replica falls asleep or stops. Each round of its loop has three steps:
+    ///
+    /// 1. The `permit` of a check is released if something other than that check's work keeps the log awake.
+    /// 2. An unused leader tries to put the log to sleep. An unused replica without a leader falls asleep alone.
+    /// 3. The task waits until the replica may be unused, the next attempt is due, or a role changes.
     async fn wait_until_idle(self: &Arc<Self>, replica: &LogReplica, mut permit: Option<OwnedSemaphorePermit>) {
         let group = replica.group();
         let activity = replica.activity();
@@ -121,9 +133,13 @@ impl Replicas {
         loop {
             let now = clock.monotonic();
             let leads = group.leads();
-            if leads && last_led.replace(now) < group.last_heartbeat() {
-                // The clients of the former leader are about to arrive.
-                activity.touch();
+            if leads {
+                let has_taken_over = last_led < group.last_heartbeat();
+                if has_taken_over {
+                    // The clients of the former leader are about to arrive.
+                    activity.touch();
+                }
+                last_led = Some(now);
             }
             let had_leader = last_led.max(group.last_heartbeat());
             if permit.is_some()
@@ -143,21 +159,15 @@ impl Replicas {
             if !pause.is_zero() {
                 retry_delay = FIRST_RETRY_DELAY;
             } else if leads {
-                if let Some(decision) = self.ask_members(replica).await
-                    && self.fall_asleep(replica, limit, Some(decision))
-                {
+                if self.sleep_as_leader(replica, limit).await {
                     return;
-                }
-                // Without a majority, its last entries are never committed.
-                let is_cut_off = group.majority_age().is_some_and(|age| age >= self.context.election_limit());
-                if is_cut_off && !group.is_compacting() && self.fall_asleep(replica, limit, None) {
-                    return point!("slept-without-leader");
                 }
                 pause = retry_delay;
                 retry_delay = interval.min(retry_delay * 3 / 2);
-            } else if is_leaderless && !group.is_compacting() && self.fall_asleep(replica, limit, None) {
-                return point!("slept-without-leader");
+            } else if is_leaderless && self.sleep_alone(replica, limit) {
+                return;
             } else {
+                // A follower waits for the question of its leader.
                 pause = Duration::MAX;
             }
             // A log that sleeps early on a crowded node has to notice that soon.
@@ -176,6 +186,27 @@ impl Replicas {
                 Err(_) => {}
             }
         }
+    }
+
+    /// Tries to put the log to sleep. Returns true if the replica has begun to stop.
+    async fn sleep_as_leader(self: &Arc<Self>, replica: &LogReplica, limit: Duration) -> bool {
+        if let Some(decision) = self.ask_members(replica).await
+            && self.fall_asleep(replica, limit, Some(decision))
+        {
+            return true;
+        }
+        // Without a majority, its last entries are never committed.
+        let is_cut_off = replica.group().majority_age().is_some_and(|age| age >= self.context.election_limit());
+        is_cut_off && self.sleep_alone(replica, limit)
+    }
+
+    /// Tries to stop a replica without the decision of a leader. Returns true if it has begun to stop.
+    fn sleep_alone(self: &Arc<Self>, replica: &LogReplica, limit: Duration) -> bool {
+        if replica.group().is_compacting() || !self.fall_asleep(replica, limit, None) {
+            return false;
+        }
+        point!("slept-without-leader");
+        true
     }
 
     fn has_ample_room(&self) -> bool {
@@ -204,6 +235,7 @@ impl Replicas {
             let leads = status.role == Role::Leader && status.term == last.term;
             (leads && !replica.has_proposals()).then_some((last, status.membership.replicas))
         };
+        // The wait for a round takes time, so the group is checked before and after it.
         quiet()?;
         let _round = self.rounds.begin(Purpose::Question).await;
         let (last, mut members) = quiet()?;
@@ -212,14 +244,23 @@ impl Replicas {
         let question = Sleep { last: Some(convert::send_entry_id(last)), ..Sleep::default() };
         let answers = members.iter().map(|(member, node)| network.ask(*member, *node, request::Kind::Sleep(question)));
         let answers = join_all(answers).await;
-        if answers.contains(&Some(false)) || quiet()?.0 != last {
+        if answers.contains(&Some(false)) {
             return None;
         }
-        let members = members.into_iter().zip(answers.iter().map(Option::is_some)).collect();
+        let (last_now, _) = quiet()?;
+        if last_now != last {
+            return None;
+        }
+        let member = |((replica, node), answer): ((ReplicaId, NodeId), &Option<bool>)| Member {
+            replica,
+            node,
+            has_answered: answer.is_some(),
+        };
+        let members = members.into_iter().zip(&answers).map(member).collect();
         Some(Decision { last, is_unanimous: !answers.contains(&None), members })
     }
 
-    /// Answers the question or the decision of a leader.
+    /// Answers the question or the decision of a leader: true if this replica agrees. `None` counts as no answer.
     pub(super) fn answer_sleep(self: &Arc<Self>, key: ReplicaKey, request: Sleep) -> Option<bool> {
         let replica = match self.table.state(key)? {
             RunState::Running(replica) if self.context.journal().stalled().is_none() => replica,
@@ -240,7 +281,7 @@ impl Replicas {
         if !request.decided {
             return Some(replica.activity().until_idle(limit).is_zero());
         }
-        // Even if it was used since the question: a wake-up is faster than an election timeout.
+        // The replica stops even if it was used since the question: a wake-up is faster than an election timeout.
         let decision = Decision { last, is_unanimous: request.unanimous, members: Vec::new() };
         Some(self.fall_asleep(&replica, Duration::ZERO, Some(decision)))
     }
@@ -260,6 +301,7 @@ impl Replicas {
         true
     }
 
+    /// Stops a replica, and sends the `decision` of a leader to the other members.
     async fn stop_for_sleep(self: Arc<Self>, replica: LogReplica, decision: Option<Decision>) {
         let key = replica.key();
         self.context.peers().forget_replica(key);
@@ -269,23 +311,22 @@ impl Replicas {
         }
         point!("replica-unloaded");
         let network = GroupNetwork::new(Arc::clone(self.context.peers()), key.group, key.replica);
-        let notify = |have_answered: bool| {
-            join_all(decision.iter().flat_map(|Decision { last, is_unanimous, members }| {
-                let sleep =
-                    Sleep { last: Some(convert::send_entry_id(*last)), decided: true, unanimous: *is_unanimous };
-                let members = members.iter().filter(move |(_, has_answered)| *has_answered == have_answered);
-                let network = &network;
-                members.map(move |((member, node), _)| network.ask(*member, *node, request::Kind::Sleep(sleep)))
-            }))
+        let Some(Decision { last, is_unanimous, members }) = &decision else {
+            return self.finish_sleep(&replica, None).await;
         };
+        let sleep = Sleep { last: Some(convert::send_entry_id(*last)), decided: true, unanimous: *is_unanimous };
+        let notify = |member: &Member| network.ask(member.replica, member.node, request::Kind::Sleep(sleep));
+        let (answering, silent): (Vec<&Member>, Vec<&Member>) = members.iter().partition(|member| member.has_answered);
+        let silent_notified = join_all(silent.into_iter().map(notify));
         let finish = async {
             // Until they have stopped, their leases would refuse the next election.
-            notify(true).await;
+            join_all(answering.into_iter().map(notify)).await;
             self.finish_sleep(&replica, decision.as_ref()).await;
         };
-        join(notify(false), finish).await;
+        join(silent_notified, finish).await;
     }
 
+    /// Records the sleep of a replica once it has stopped, or its failure.
     async fn finish_sleep(&self, replica: &LogReplica, decision: Option<&Decision>) {
         let key = replica.key();
         let mut reason = replica.group().stopped().await;

@@ -13,14 +13,10 @@
 //! follower, with the vote and the entries in its journal. Every leader wins an election in a new
 //! term. So a lost, late or repeated message of this module costs time, but never safety.
 //!
-//! # Invariant
-//! A sleeping replica that lacks committed entries has a check scheduled, or a replica that has
-//! them is awake or will compare its last entry with it. Nothing is stored for this: a node
-//! checks and compares all replicas after its start.
-//!
-//! Invariants:
-//! - A sleep is a clean stop, and a wake-up is a restart. Nothing about a sleep is stored, and every leader after one
-//!   wins an election in a new term. Periodic work visits only the replicas that are awake.
+//! # Invariants
+//! - A sleeping replica that lacks committed entries has a check scheduled, or a replica that has them is awake or will
+//!   compare its last entry with it. Nothing is stored for this: a node checks and compares all replicas after its start.
+//! - Periodic work visits only the replicas that are awake.
 //! - Wake-ups, elections and rounds of messages in progress are bounded on each node. Each place expires, so that logs
 //!   without a majority block no others. The catalog and the coordinators need no place.
 

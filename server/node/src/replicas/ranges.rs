@@ -28,6 +28,16 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Number of times that a replica may wake up or fall asleep during one confirmation.
 const MAX_CHANGES: usize = 3;
 
+/// The reason why the wait of a reader has ended.
+enum WaitEnd {
+    /// Its condition is met.
+    Met,
+    /// This replica may lack the newest records.
+    InDoubt,
+    /// The replica has stopped or woken up. The wait continues in its next state.
+    StateChanged,
+}
+
 impl Replicas {
     /// Range that includes everything that was acknowledged before the call. `None` if the reader has to
     /// ask another node, or again later.
@@ -77,49 +87,59 @@ impl Replicas {
         }
     }
 
-    /// Returns true once what is `awaited` has happened here, and false once it may happen only elsewhere.
+    /// Returns true once the `awaited` condition is met here, and false once it may be met only on another node.
     pub(crate) async fn wait_for(&self, log: LogId, awaited: Awaited) -> bool {
         loop {
             let Some(here) = self.settled(log).await else { return false };
-            let outcome = match here.state {
+            let key = ReplicaKey { group: log, replica: here.replica };
+            let end = match here.state {
                 RunState::Running(replica) => Box::pin(self.wait_while_running(&replica, awaited)).await,
-                RunState::Asleep(sleep) => {
-                    self.wait_while_asleep(ReplicaKey { group: log, replica: here.replica }, sleep, awaited).await
-                }
-                _ => Some(false),
+                RunState::Asleep(sleep) => self.wait_while_asleep(key, sleep, awaited).await,
+                _ => WaitEnd::InDoubt,
             };
-            if let Some(is_met) = outcome {
-                return is_met;
+            match end {
+                WaitEnd::Met => return true,
+                WaitEnd::InDoubt => return false,
+                WaitEnd::StateChanged => {}
             }
         }
     }
 
-    /// `None` once the replica has stopped.
-    async fn wait_while_running(&self, replica: &LogReplica, awaited: Awaited) -> Option<bool> {
+    async fn wait_while_running(&self, replica: &LogReplica, awaited: Awaited) -> WaitEnd {
         let group = replica.group();
         tokio::select! {
             biased;
-            Ok(()) = replica.wait_for(awaited) => Some(true),
-            LeadershipLoss::Replaced = self.leadership.wait_for_loss(group) => Some(false),
-            else => self.table.wait_for(group.key().group, |here| (!runs(here.as_ref(), replica)).then_some(None)).await,
+            Ok(()) = replica.wait_for(awaited) => return WaitEnd::Met,
+            LeadershipLoss::Replaced = self.leadership.wait_for_loss(group) => return WaitEnd::InDoubt,
+            else => {}
         }
+        // The replica has stopped. The table shows that a moment later.
+        self.table.wait_for(group.key().group, |here| (!runs(here.as_ref(), replica)).then_some(())).await;
+        WaitEnd::StateChanged
     }
 
-    /// `None` once the sleep has ended.
-    async fn wait_while_asleep(&self, key: ReplicaKey, sleep: SleepId, awaited: Awaited) -> Option<bool> {
-        let mut range = self.sleeping_range(key, sleep).await.map(|range| range.offsets);
-        while range.is_some_and(|range| !awaited.is_met_by(range)) {
-            let ended =
+    /// Waits for the end of `sleep`. Meanwhile the peers have to confirm at intervals that they have no newer entries.
+    async fn wait_while_asleep(&self, key: ReplicaKey, sleep: SleepId, awaited: Awaited) -> WaitEnd {
+        let clock = self.context.clock();
+        let mut known = self.sleeping_range(key, sleep).await.map(|range| range.offsets);
+        while let Some(range) = known {
+            if awaited.is_met_by(range) {
+                return WaitEnd::Met;
+            }
+            let has_woken =
                 self.table.wait_for(key.group, |_| (!self.table.lock().still_sleeps(key.group, sleep)).then_some(()));
             // All readers ask at the same moments, and share their requests.
-            let past = self.context.clock().monotonic().as_millis() % CHECK_INTERVAL.as_millis();
+            let past = clock.monotonic().as_millis() % CHECK_INTERVAL.as_millis();
             let left = CHECK_INTERVAL - Duration::from_millis(past.try_into().unwrap_or_default());
-            self.context.clock().timeout(left, ended).await.err()?;
-            range = self.confirm_asleep(key, sleep).await;
+            if clock.timeout(left, has_woken).await.is_ok() {
+                return WaitEnd::StateChanged;
+            }
+            known = self.confirm_asleep(key, sleep).await;
         }
-        Some(range.is_some())
+        WaitEnd::InDoubt
     }
 
+    /// Returns the range of a sleeping replica if a majority has no newer entries.
     async fn confirm_asleep(&self, key: ReplicaKey, sleep: SleepId) -> Option<LogRange> {
         let range = self.sleeping_range(key, sleep).await.filter(|range| range.is_settled)?;
         self.comparisons.hurry();
@@ -132,6 +152,7 @@ impl Replicas {
         Some(range.offsets)
     }
 
+    /// Wakes the log in a task of its own, so that a paused caller holds no place in the queue.
     async fn wake_detached(self: &Arc<Self>, key: ReplicaKey, sleep: SleepId) -> Option<()> {
         let replicas = Arc::clone(self);
         let (sender, woken) = oneshot::channel();
@@ -141,6 +162,7 @@ impl Replicas {
         woken.await.ok()?
     }
 
+    /// Returns the range from the table, or else from the replica's saved state. `None` if `sleep` has ended.
     async fn sleeping_range(&self, key: ReplicaKey, sleep: SleepId) -> Option<SleepingRange> {
         let known = self.table.lock().sleeper(key.group)?.range;
         let range = match known {
@@ -148,8 +170,11 @@ impl Replicas {
             None => self.range_of(&Box::pin(self.sleeping_view(key, sleep)).await?, &self.catalog.log(key.group)?),
         };
         let mut logs = self.table.lock();
-        logs.still_sleeps(key.group, sleep).then_some(())?;
-        Some(*logs.sleeper(key.group)?.range.insert(range))
+        if !logs.still_sleeps(key.group, sleep) {
+            return None;
+        }
+        logs.sleeper(key.group)?.range = Some(range);
+        Some(range)
     }
 
     pub(super) fn range_of(&self, view: &LogView, log: &CatalogLog) -> SleepingRange {

@@ -48,11 +48,10 @@ impl Restarts {
     fn due(&mut self, failed: &[ReplicaKey], now: Duration) -> Vec<ReplicaKey> {
         // A replica that ran for as long as its last wait begins with the first wait again.
         self.scheduled.retain(|key, restart| failed.contains(key) || now < restart.at);
-        let is_due = |key: &&ReplicaKey| {
-            let first = Restart { at: now + FIRST_WAIT, wait: FIRST_WAIT };
-            self.scheduled.entry(**key).or_insert(first).at <= now
-        };
-        failed.iter().filter(is_due).copied().collect()
+        for key in failed {
+            self.scheduled.entry(*key).or_insert(Restart { at: now + FIRST_WAIT, wait: FIRST_WAIT });
+        }
+        failed.iter().copied().filter(|key| self.scheduled[key].at <= now).collect()
     }
 
     /// Records a restart at `now`. If the replica fails again, it waits longer.

@@ -55,7 +55,10 @@ impl Replicas {
                 interval /= FASTER_WHILE_LOW;
             } else {
                 // Replicas whose entries are not durable yet are retried with the next check.
-                was_low = !restarts.run(&self, was_low).await && was_low;
+                let all_started = restarts.run(&self, was_low).await;
+                if all_started {
+                    was_low = false;
+                }
             }
             let _ = clock.timeout(interval, is_back.notified()).await;
         }

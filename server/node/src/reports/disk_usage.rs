@@ -102,7 +102,8 @@ impl Reports {
         *self.disk_account.lock()
     }
 
-    fn find_largest_logs(&self) -> Vec<DiskUsage> {
+    /// Returns the running logs with the most bytes, each with its size and the hold that keeps most of it.
+    fn largest_running(&self) -> Vec<(u64, Option<DiskHold>, LogReplica)> {
         let mut logs: Vec<(u64, LogReplica)> = {
             let logs = self.table.lock().active().clone();
             let running = logs.values().filter_map(|here| here.state.log());
@@ -124,23 +125,33 @@ impl Reports {
             largest.sort_by_key(|(bytes, ..)| Reverse(*bytes));
             largest.truncate(REPORTED);
         }
+        largest
+    }
+
+    /// Takes the largest running logs, the largest sleeping ones, and those with the largest checkpoints. Returns the
+    /// largest of all these.
+    fn find_largest_logs(&self) -> Vec<DiskUsage> {
+        let running = self.largest_running();
         let chunks = self.chunks.sizes().clone();
         let usage = |id: LogId, bytes, hold, delay| {
             let checkpoint_bytes = chunks.get(&id).copied().unwrap_or_default();
-            (id, DiskUsage { log: self.catalog.log_name(id), bytes, checkpoint_bytes, hold, delay })
+            DiskUsage { log: self.catalog.log_name(id), bytes, checkpoint_bytes, hold, delay }
         };
-        let of_running = |(bytes, hold, log): (u64, Option<DiskHold>, LogReplica)| {
+        let mut largest = BTreeMap::new();
+        for (bytes, hold, log) in running {
+            let id = log.group().key().group;
             let leads = log.group().status().role == Role::Leader;
-            let delay = leads.then(|| log.retention_delay(&log.settings()).ok().flatten()).flatten();
-            usage(log.group().key().group, bytes, hold, delay)
-        };
-        let mut largest: BTreeMap<LogId, DiskUsage> = largest.into_iter().map(of_running).collect();
+            let delay = if leads { log.retention_delay(&log.settings()).ok().flatten() } else { None };
+            largest.insert(id, usage(id, bytes, hold, delay));
+        }
         let asleep: Vec<_> = self.table.lock().largest_sleeping().take(REPORTED).collect();
-        largest.extend(asleep.into_iter().map(|(log, bytes, hold)| usage(log, bytes, hold, None)));
+        for (log, bytes, hold) in asleep {
+            largest.insert(log, usage(log, bytes, hold, None));
+        }
         let mut by_chunks: Vec<LogId> = chunks.keys().copied().collect();
         by_chunks.sort_by_key(|log| Reverse(chunks[log]));
         for log in by_chunks.into_iter().take(REPORTED) {
-            largest.entry(log).or_insert_with(|| usage(log, self.record_bytes(log), None, None).1);
+            largest.entry(log).or_insert_with(|| usage(log, self.record_bytes(log), None, None));
         }
         let total = |usage: &DiskUsage| usage.bytes + usage.checkpoint_bytes;
         let mut largest: Vec<DiskUsage> = largest.into_values().filter(|usage| total(usage) > 0).collect();
@@ -160,7 +171,7 @@ impl Reports {
     }
 }
 
-/// Completes an account whose records and checkpoints are `known`.
+/// Completes an account that has only the records and checkpoints of the logs.
 fn measure(disk: &dyn Disk, journal: &Journal, logs_only: DiskAccount) -> io::Result<DiskAccount> {
     let JournalBytes { written, reserved } = journal.bytes()?;
     // Includes a damaged store that was moved aside.

@@ -24,6 +24,9 @@ pub const MAX_INSPECTED: usize = 1_000;
 
 impl Reports {
     /// Returns a page of the logs of `pattern` that the caller `sees`.
+    ///
+    /// 1. The logs of the `selection` are listed in their order, and the page is cut from that list.
+    /// 2. Each node reports its replicas of these logs. The replica that has applied the most stands for its log.
     pub async fn inspect_logs(
         &self,
         selection: LogSelection,
@@ -33,13 +36,42 @@ impl Reports {
         sees: &(dyn Fn(&LogName) -> bool + Sync),
     ) -> v1::InspectLogsResponse {
         let mut nodes = self.catalog.view(|catalog| catalog.nodes().keys().copied().collect()).unwrap_or_default();
+        let ids = self.select_logs(&mut nodes, selection, pattern, sees).await;
+        let start = usize::try_from(page.start).unwrap_or(usize::MAX);
+        let end = usize::try_from(page.end).unwrap_or(usize::MAX);
+        let page: Vec<LogId> = ids.iter().copied().take(end).skip(start).collect();
+        let mut contents = self.foremost_contents(nodes, &page, cursor_prefix).await;
+
+        let mut logs = Vec::new();
+        let mut topics = BTreeSet::new();
+        for id in page {
+            if let Some((topic, _)) = self.catalog.view(|catalog| catalog.topic_of(id)).flatten()
+                && !topic.is_plain_log
+            {
+                topics.insert(topic.name.to_string());
+            }
+            if let Some(log) = self.catalog.view(|catalog| catalog.summary(id)).flatten() {
+                logs.push(v1::InspectedLog { content: contents.remove(&log.id), log: Some(log) });
+            }
+        }
+        v1::InspectLogsResponse { logs, total: ids.len() as u64, topics: topics.into_iter().collect() }
+    }
+
+    /// Lists all logs of a `selection` in its order. Removes those of the `nodes` that were asked and did not answer.
+    async fn select_logs(
+        &self,
+        nodes: &mut Vec<NodeId>,
+        selection: LogSelection,
+        pattern: Option<&LogPattern>,
+        sees: &(dyn Fn(&LogName) -> bool + Sync),
+    ) -> Vec<LogId> {
         let mut sizes = BTreeMap::<LogId, u64>::new();
         if matches!(selection, LogSelection::BySize | LogSelection::Awake | LogSelection::WithCursors) {
             let asked = StatusRequest { selection: selection.into(), ..StatusRequest::default() };
-            let selected = self.ask_each(&mut nodes, asked).await.into_iter().flat_map(|report| report.selected);
+            let selected = self.ask_each(nodes, asked).await.into_iter().flat_map(|report| report.selected);
             sizes.extend(selected.map(|size| (LogId::new(size.log), size.bytes)));
         }
-        // `sees` may read the catalog itself.
+        // The names are copied, because `sees` may read the catalog itself.
         let named = self.catalog.view(|catalog| {
             let selected = catalog.names_after("", pattern).filter(|(name, id)| match selection {
                 LogSelection::ByName | LogSelection::BySize => true,
@@ -54,21 +86,26 @@ impl Reports {
         if selection == LogSelection::BySize {
             ids.sort_by_cached_key(|id| Reverse(sizes.get(id).copied().unwrap_or(0)));
         }
-        let [start, end] = [page.start, page.end].map(|bound| usize::try_from(bound).unwrap_or(usize::MAX));
-        let page = ids.iter().take(end).skip(start);
-        let inspected: Vec<u64> = page.clone().map(|id| id.get()).collect();
-        nodes.retain(|_| !inspected.is_empty());
+        ids
+    }
+
+    /// Returns the content of each of the `logs`, from the replica that has applied the most. This node wins a tie.
+    async fn foremost_contents(
+        &self,
+        mut nodes: Vec<NodeId>,
+        logs: &[LogId],
+        cursor_prefix: String,
+    ) -> BTreeMap<u64, v1::LogContent> {
+        if logs.is_empty() {
+            return BTreeMap::new();
+        }
+        let inspected = logs.iter().map(|id| id.get()).collect();
         let asked = StatusRequest { inspected, cursor_prefix, ..StatusRequest::default() };
-        let mut contents: Vec<_> =
-            self.ask_each(&mut nodes, asked).await.into_iter().flat_map(|report| report.contents).collect();
+        let reports = self.ask_each(&mut nodes, asked).await;
+        let mut contents: Vec<_> = reports.into_iter().flat_map(|report| report.contents).collect();
         contents.sort_by_key(|content| (content.applied_index, self.context.is_me(NodeId::new(content.node))));
-        let mut foremost: BTreeMap<u64, _> = contents.into_iter().map(|content| (content.id, content)).collect();
-        let topics = page.clone().filter_map(|id| self.catalog.view(|catalog| catalog.topic_of(*id))?);
-        let topics: BTreeSet<_> =
-            topics.filter(|(topic, _)| !topic.is_plain_log).map(|(topic, _)| topic.name.to_string()).collect();
-        let summaries = page.filter_map(|id| self.catalog.view(|catalog| catalog.summary(*id))?);
-        let logs = summaries.map(|log| v1::InspectedLog { content: foremost.remove(&log.id), log: Some(log) });
-        v1::InspectLogsResponse { logs: logs.collect(), total: ids.len() as u64, topics: topics.into_iter().collect() }
+        // A later content of a log replaces an earlier one.
+        contents.into_iter().map(|content| (content.id, content)).collect()
     }
 
     /// Returns the number of the journal's commits, and true if one is running.
@@ -76,7 +113,7 @@ impl Reports {
         (self.context.journal().counters().fsyncs, self.context.journal().awaits_disk())
     }
 
-    /// Removes those of the `nodes` that do not answer.
+    /// Sends `request` to all `nodes`, and removes those that do not answer.
     async fn ask_each(&self, nodes: &mut Vec<NodeId>, request: StatusRequest) -> Vec<NodeReport> {
         let limit = TIMEOUT + TIMEOUT_PER_LOG * u32::try_from(request.inspected.len()).unwrap_or(0);
         let reports = join_all(nodes.iter().map(|node| self.ask(*node, request.clone(), limit))).await;
@@ -114,7 +151,7 @@ impl Reports {
     }
 }
 
-/// Unreadable rows are restored soon. Until then the sizes are 0.
+/// Describes a replica with at most `most` cursors and checkpoints each. While rows are unreadable, its sizes are 0.
 fn content(log: &LogView, prefix: &str, most: usize) -> v1::LogContent {
     let range = log.range();
     let writer = log.local_writer();
@@ -136,7 +173,7 @@ fn content(log: &LogView, prefix: &str, most: usize) -> v1::LogContent {
         });
         inspected.take(most).collect()
     });
-    let time_of = |offset| Some(log.times_of(offset).ok()?.0.get());
+    let time_of = |offset| log.times_of(offset).ok().map(|(log_time, _)| log_time.get());
     let age = || u64::try_from(time_of(None)?.saturating_sub(time_of(Some(range.start()))?)).ok();
     v1::LogContent {
         applied_index: index(log.applied()),
