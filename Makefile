@@ -96,30 +96,11 @@ ci: ## run everything that has to pass before a change lands
 build: set-up ## build target/debug/quipu quickly, without optimization
 	cargo build --bin quipu
 
+# PostgreSQL and MinIO keep their files in TMPDIR, and /tmp may be in memory.
 .PHONY: bench
 bench: optimized ## run a benchmark for developers, such as BENCH="failover --rounds 5" (default: list them)
 	$(BUILD_COMPLETE) --profile dist --bin quipu --bin quipu-bench
-	"$(DIST)/quipu-bench" $(or $(BENCH),--help)
-
-.PHONY: restart-bench
-restart-bench: release ## measure how fast a node with 2 GiB serves again after SIGKILL
-	scripts/restart-bench "$(RELEASE)/quipu"
-
-.PHONY: bench-burst
-bench-burst: optimized ## wake 10,000 logs at once on one core, beside another client's appends
-	$(BUILD_COMPLETE) --profile dist --bin quipu --bin quipu-bench
-	scripts/bench-burst "$(DIST)/quipu"
-
-.PHONY: bench-recovery
-bench-recovery: optimized ## measure a move of 2 GiB, idle and beside appends, and a lost disk with 10,000 logs
-	$(BUILD_COMPLETE) --profile dist --bin quipu --bin quipu-bench
-	scripts/bench-recovery "$(DIST)/quipu" move
-	scripts/bench-recovery "$(DIST)/quipu" lost-disk
-
-.PHONY: bench-postgres
-bench-postgres: optimized ## compare Quipu with other standbys of PostgreSQL (options in BENCH, such as "--rounds 5")
-	@QUIPU_REQUIRE_POSTGRES=1 scripts/set-up postgresql
-	scripts/bench-postgres "$(DIST)/quipu" "$(DIST)/quipu-postgres" $(BENCH)
+	TMPDIR="$${TMPDIR:-/var/tmp}" "$(DIST)/quipu-bench" $(or $(BENCH),--help)
 
 .PHONY: profile
 profile: release ## draw a flame graph of three nodes during BENCH (default: "append")

@@ -5,7 +5,7 @@
  * sent before the disk has completed the write.
  *
  * Each call also lasts SLOW_FDATASYNC_MICROSECONDS longer, if that is set.
- * scripts/bench-postgres models a slower disk with it. */
+ * `quipu-bench postgres` models a slower disk with it. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>

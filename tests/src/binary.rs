@@ -58,10 +58,15 @@ fn find(name: &str, variable: &str) -> PathBuf {
     path
 }
 
-/// Directory of this test's profile, to which cargo writes binaries, such as `target/debug`.
+/// Directory of this program's profile, to which cargo writes binaries, such as `target/debug`.
 pub(crate) fn artifacts() -> PathBuf {
-    let test = env::current_exe().expect("the running test's path");
-    test.ancestors().nth(2).expect("a test lies in PROFILE/deps").to_owned()
+    let program = env::current_exe().expect("the running program's path");
+    let mut directory = program.parent().expect("a program lies in a directory").to_owned();
+    // Cargo puts tests and examples one level below binaries such as `quipu-bench`.
+    if directory.ends_with("deps") || directory.ends_with("examples") {
+        directory.pop();
+    }
+    directory
 }
 
 /// Directory for files of tests. It is on the disk of the build, because a file system in

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use quipu_protocol::{LogName, NodeId, ReplicaId};
@@ -10,7 +11,7 @@ use quipu_sdk::{Client, ClientConfig, Consistency, LogConfig, LogDescription, Re
 use tempfile::TempDir;
 
 use crate::binary::scratch;
-use crate::{Appender, Auditor, Command, Hosts, Ledger, LossyDisk, Node, Ports, Stall, eventually};
+use crate::{Appender, Auditor, Command, Hosts, Ledger, LossyDisk, Node, Ports, Stall, eventually, shim};
 
 /// Default settings of every node. Journal segments are small, so that a test's data spans
 /// many of them, and a starting node prepares little.
@@ -52,6 +53,14 @@ impl ClusterShape {
         self
     }
 
+    /// Removes all changes of settings so far, also those that make tests quick. Benchmarks begin with this.
+    #[must_use]
+    pub fn as_in_production(mut self) -> Self {
+        self.settings.clear();
+        self.internal.clear();
+        self
+    }
+
     /// Changes a setting of every node, as `quipu serve --set` does.
     #[must_use]
     pub fn setting(mut self, key: &str, value: u64) -> Self {
@@ -71,6 +80,12 @@ impl ClusterShape {
     pub fn stallable(mut self) -> Self {
         self.stallable = true;
         self
+    }
+
+    /// Lets each fsync of every node last `delay` longer.
+    #[must_use]
+    pub fn with_slow_fsync(self, delay: Duration) -> Self {
+        self.variables(shim::slow_fsync_variables(shim::library(), delay))
     }
 
     /// Gives every node a network namespace of its own, see [`Cluster::hosts`].
@@ -376,7 +391,7 @@ impl Cluster {
     }
 
     /// Delays every fdatasync of a node until the returned value is dropped.
-    pub fn stall(&self, node: &Node) -> crate::shim::Held<'_> {
+    pub fn stall(&self, node: &Node) -> shim::Held<'_> {
         let number = usize::try_from(node.id().get()).expect("a small number");
         self.stalls.get(number - 1).expect("the cluster was not started `stallable`").hold()
     }

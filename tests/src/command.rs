@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::path::Path;
 use std::process::Stdio;
+use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
 
@@ -14,6 +15,7 @@ pub struct Command {
     line: String,
     command: tokio::process::Command,
     input: Vec<u8>,
+    timeout: Duration,
 }
 
 impl Command {
@@ -39,7 +41,7 @@ impl Command {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         let words = command.as_std().get_args().map(|word| word.to_string_lossy().into_owned());
         let line = std::iter::once(name.to_owned()).chain(words).collect::<Vec<_>>().join(" ");
-        Self { line, command, input: Vec::new() }
+        Self { line, command, input: Vec::new(), timeout: TIMEOUT }
     }
 
     /// Sets an environment variable.
@@ -56,10 +58,17 @@ impl Command {
         self
     }
 
+    /// Sets the time that [`Self::run`] waits for its end. Default: [`TIMEOUT`].
+    #[must_use]
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
+    }
+
     /// Runs it and waits for its end.
     ///
     /// # Panics
-    /// If it does not end within [`TIMEOUT`].
+    /// If it does not end within its [timeout](Self::timeout).
     pub async fn run(mut self) -> Finished {
         let mut child = self.command.spawn().unwrap_or_else(|error| panic!("{}: {error}", self.line));
         let mut stdin = child.stdin.take().expect("a pipe");
@@ -68,9 +77,9 @@ impl Command {
             let _ = stdin.write_all(&self.input).await;
         };
         let running = async { tokio::join!(feed, child.wait_with_output()).1 };
-        let output = tokio::time::timeout(TIMEOUT, running)
+        let output = tokio::time::timeout(self.timeout, running)
             .await
-            .unwrap_or_else(|_| panic!("`{}` did not end within {TIMEOUT:?}", self.line))
+            .unwrap_or_else(|_| panic!("`{}` did not end within {:?}", self.line, self.timeout))
             .expect("a child can be awaited");
         Finished {
             line: self.line,

@@ -13,6 +13,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::time::Duration;
 
 use crate::binary::scratch;
 use crate::eventually;
@@ -71,8 +72,17 @@ impl Drop for Held<'_> {
     }
 }
 
+/// Returns the variables with which each fsync and fdatasync of a process lasts `delay` longer.
+/// `library` is the path of [`library`], or of a copy.
+pub(crate) fn slow_fsync_variables(library: &Path, delay: Duration) -> Vec<(String, String)> {
+    vec![
+        ("LD_PRELOAD".to_owned(), library.to_str().expect("a path in UTF-8").to_owned()),
+        ("SLOW_FDATASYNC_MICROSECONDS".to_owned(), delay.as_micros().to_string()),
+    ]
+}
+
 /// The compiled library.
-fn library() -> &'static Path {
+pub(crate) fn library() -> &'static Path {
     static LIBRARY: OnceLock<PathBuf> = OnceLock::new();
     LIBRARY.get_or_init(|| {
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("shim/stall_fdatasync.c");

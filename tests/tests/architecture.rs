@@ -129,7 +129,7 @@ const CRATES: &[(&str, &str, &[&str])] = &[
     (
         "tests/bench",
         "quipu-bench",
-        &["quipu", "quipu-protocol", "quipu-sdk", "quipu-admin", "quipu-cli", "quipu-output"],
+        &["quipu", "quipu-protocol", "quipu-sdk", "quipu-admin", "quipu-cli", "quipu-output", "quipu-tests"],
     ),
 ];
 

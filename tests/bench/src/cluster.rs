@@ -1,4 +1,4 @@
-//! The clusters of benchmarks that start their own nodes.
+//! The clusters of `failover`, `takeover` and `tls`. They are started as `quipu up` starts them.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -3,12 +3,20 @@
 //! Benchmarks that start their own nodes run the program `quipu` from the same directory.
 #![forbid(unsafe_code)]
 
+mod archive;
+mod burst;
 mod cluster;
+mod console;
 mod failover;
+mod figures;
+mod harness;
 mod logs;
+mod lost_disk;
+mod moves;
 mod overload;
+mod postgres;
 mod replica;
-mod report;
+mod restart;
 mod takeover;
 mod tls;
 
@@ -22,8 +30,9 @@ use quipu_cli::connection::ConnectionArguments;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Measure many logs, overload, replicated state, failovers, takeovers and TLS.
+/// Measure Quipu under load, under faults, and beside other programs.
 ///
+/// `logs`, `overload` and `replica` use a cluster that runs. The others start their own nodes.
 /// `quipu bench` measures appends, reads and disks.
 #[derive(Debug, Parser)]
 #[command(name = "quipu-bench", max_term_width = 100)]
@@ -39,12 +48,20 @@ enum Benchmark {
     Logs(logs::LogsArguments),
     Overload(overload::OverloadArguments),
     Replica(replica::ReplicaArguments),
-    Report(report::ReportArguments),
     Failover(failover::FailoverArguments),
     Takeover(takeover::TakeoverArguments),
     #[command(hide = true)]
     Candidate(takeover::candidate::CandidateArguments),
     Tls(tls::TlsArguments),
+    Restart(restart::RestartArguments),
+    LostDisk(lost_disk::LostDiskArguments),
+    Move(moves::MoveArguments),
+    Burst(burst::BurstArguments),
+    Compaction(archive::compaction::CompactionArguments),
+    Tiering(archive::tiering::TieringArguments),
+    Background(archive::background::BackgroundArguments),
+    Console(console::ConsoleArguments),
+    Postgres(postgres::PostgresArguments),
 }
 
 #[tokio::main]
@@ -63,10 +80,18 @@ async fn run(Arguments { benchmark, connection }: Arguments) -> Result<(), Failu
             overload::run(&arguments, &connection.client(environment)?, environment).await
         }
         Benchmark::Replica(arguments) => replica::run(&arguments, &connection, environment).await,
-        Benchmark::Report(arguments) => report::run(&arguments, &connection.client(environment)?, environment).await,
         Benchmark::Failover(arguments) => failover::run(arguments, environment).await,
         Benchmark::Takeover(arguments) => takeover::run(arguments, environment).await,
         Benchmark::Candidate(arguments) => takeover::candidate::run(arguments, environment).await,
         Benchmark::Tls(arguments) => tls::run(arguments, environment).await,
+        Benchmark::Restart(arguments) => arguments.common.report(restart::measure(&arguments)).await,
+        Benchmark::LostDisk(arguments) => arguments.common.report(lost_disk::measure(&arguments)).await,
+        Benchmark::Move(arguments) => arguments.common.report(moves::measure(&arguments)).await,
+        Benchmark::Burst(arguments) => arguments.common.report(burst::measure(&arguments)).await,
+        Benchmark::Compaction(arguments) => arguments.common.report(archive::compaction::measure(&arguments)).await,
+        Benchmark::Tiering(arguments) => arguments.common.report(archive::tiering::measure(&arguments)).await,
+        Benchmark::Background(arguments) => arguments.common.report(archive::background::measure(&arguments)).await,
+        Benchmark::Console(arguments) => arguments.common.report(console::measure(&arguments)).await,
+        Benchmark::Postgres(arguments) => arguments.common.report(postgres::measure(&arguments)).await,
     }
 }

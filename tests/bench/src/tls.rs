@@ -203,9 +203,8 @@ impl Pairs {
     /// Returns the medians of one figure: plaintext, secured, their ratio, and their difference.
     fn medians(&self, figure: usize) -> [f64; 4] {
         let median = |of: fn(f64, f64) -> f64| {
-            let mut values: Vec<f64> = self.pairs.iter().map(|pair| of(pair[0][figure], pair[1][figure])).collect();
-            values.sort_by(f64::total_cmp);
-            values[(values.len() - 1) / 2].midpoint(values[values.len() / 2])
+            let values: Vec<f64> = self.pairs.iter().map(|pair| of(pair[0][figure], pair[1][figure])).collect();
+            crate::figures::median(&values)
         };
         [
             median(|plaintext, _| plaintext),

@@ -1,6 +1,8 @@
 //! `quipu-bench` does the work that it reports. No test depends on a measured time.
 
-use quipu_tests::{Cluster, Command};
+use quipu_tests::postgres::Installation;
+use quipu_tests::{Cluster, Command, Minio};
+use serde_json::Value;
 
 const BENCH: &str = env!("CARGO_BIN_EXE_quipu-bench");
 
@@ -52,17 +54,6 @@ async fn replica_benchmark_measures_every_pair_and_leaves_no_logs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn report_is_one_page_with_every_point_and_leaves_no_logs() {
-    let cluster = Cluster::start(1).await;
-    let file = cluster.directory().join("report.html");
-    let output = format!("--output={}", file.display());
-    bench_of(&cluster, ["report", "--point-ms=1", "--max-logs=10", &output]).succeeds().await;
-    let page = std::fs::read_to_string(file).expect("the page");
-    assert_eq!(["<svg", "<tr><td>", "NaN", "src=", "href="].map(|part| page.matches(part).count()), [6, 14, 0, 0, 0]);
-    assert!(cluster.client().list_logs().await.expect("the logs").is_empty());
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn writer_of_the_failover_benchmark_outlives_its_leader() {
     let scratch = Cluster::of(3).prepare();
     let directory = format!("--data-dir={}", scratch.directory().join("bench").display());
@@ -103,7 +94,106 @@ async fn tls_benchmark_measures_both_clusters_in_every_pair() {
     }
 }
 
-async fn takeover(arguments: &[&str]) -> serde_json::Value {
+#[tokio::test(flavor = "multi_thread")]
+async fn restart_benchmark_reads_the_last_record_and_fails_above_its_limit() {
+    let finished = on_own_nodes("restart --mebibytes=1 --limit=0s").is_refused().await;
+    let figures = finished.mentions("to serve: expected at most 0ns").json();
+    assert_eq!(figures["records"], 1024, "{figures}");
+    assert!(positive(&figures, "until it serves, ms") < positive(&figures, "until the last record is read, ms"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a benchmark"]
+async fn lost_disk_benchmark_ends_when_the_logs_are_back() {
+    let figures = on_own_nodes("lost-disk --logs=5 --set=raft.sleep_after_ms=200").succeeds().await.json();
+    positive(&figures, "until all logs are back, ms");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn move_benchmark_moves_a_replica_back_and_forth() {
+    let figures = on_own_nodes("move --mebibytes=1 --pairs=2 --records=20").succeeds().await.json();
+    positive(&figures, "median p99 beside a move ÷ alone");
+    positive(&figures, "lowest speed of a move, MB/s");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a benchmark"]
+async fn burst_benchmark_delivers_every_record_beside_a_bystander() {
+    let bench = on_own_nodes("burst --logs=5 --limit=90s --idle=100ms --set=raft.sleep_after_ms=2000");
+    let figures = bench.succeeds().await.json();
+    positive(&figures, "until all records are delivered, ms");
+    positive(&figures, "appends of the bystander");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compaction_benchmark_leaves_less_than_it_appends() {
+    let figures = on_own_nodes("compaction --distinct-keys=1000 --keys=1000 --updates=6").succeeds().await.json();
+    assert!(positive(&figures, "live data, MB") < positive(&figures, "appended values, MB"), "{figures}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a benchmark"]
+async fn tiering_benchmark_replaces_a_disk_before_and_after_the_uploads() {
+    if Minio::find().await.is_none() {
+        return;
+    }
+    let figures = on_own_nodes("tiering --megabytes=8 --local-megabytes=1 --settle=0s").succeeds().await.json();
+    for name in ["a lost disk with the whole log, ms", "in the object store, MB", "a lost disk with the local part, ms"]
+    {
+        positive(&figures, name);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a benchmark"]
+async fn background_benchmark_measures_each_kind_of_work() {
+    if Minio::find().await.is_none() {
+        return;
+    }
+    let figures = on_own_nodes("background --megabytes=1 --pairs=1 --records=50 --settle=0s").succeeds().await.json();
+    for work in ["compaction", "backup", "upload"] {
+        positive(&figures, &format!("median p99 beside {work} ÷ alone"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn console_benchmark_finds_its_pages_and_their_intervals() {
+    let figures = on_own_nodes("console --logs=2 --set=raft.sleep_after_ms=200").succeeds().await.json();
+    for name in ["/backups: latency, ms", "/: interval, s", "/records?log=orders&follow=1: interval, s"] {
+        positive(&figures, name);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a benchmark"]
+async fn postgres_benchmark_compares_quipu_with_a_quorum() {
+    if Installation::find().is_none() {
+        return;
+    }
+    let bench = on_own_nodes("postgres --rounds=2 --seconds=1 --clients=2 --scale=1 --fsync-us=100");
+    positive(&bench.succeeds().await.json(), "--clients 2: speed of Quipu ÷ ANY 2");
+}
+
+/// Returns a benchmark that starts its own nodes, with small segments. Spaces separate the arguments in `line`.
+fn on_own_nodes(line: &str) -> Command {
+    let mut bench = Command::program(BENCH, line.split(' ').chain(["--set=journal.segment_bytes=4194304", "--json"]));
+    // The benchmark has to find the same programs as this test.
+    for name in ["QUIPU_BINARY", "QUIPU_POSTGRES_BINARY", "QUIPU_POSTGRES_BIN", "QUIPU_CACHE"] {
+        if let Ok(value) = std::env::var(name) {
+            bench = bench.variable(name, &value);
+        }
+    }
+    bench
+}
+
+/// Returns a figure, and asserts that it is above zero.
+#[track_caller]
+fn positive(figures: &Value, name: &str) -> f64 {
+    let figure = figures[name].as_f64().filter(|figure| *figure > 0.0);
+    figure.unwrap_or_else(|| panic!("{name:?} is not positive in {figures}"))
+}
+
+async fn takeover(arguments: &[&str]) -> Value {
     let scratch = Cluster::of(3).prepare();
     let directory = format!("--data-dir={}", scratch.directory().join("bench").display());
     let port = format!("--base-port={}", scratch.ports().first());

@@ -19,12 +19,19 @@ pub struct Server {
     postgres: &'static Installation,
     data: PathBuf,
     port: u16,
+    /// Environment variables of its processes.
+    variables: Vec<(String, String)>,
     process: Option<Daemon>,
 }
 
 impl Server {
-    pub(super) fn new(postgres: &'static Installation, data: PathBuf, port: u16) -> Self {
-        Self { postgres, data, port, process: None }
+    pub(super) fn new(
+        postgres: &'static Installation,
+        data: PathBuf,
+        port: u16,
+        variables: Vec<(String, String)>,
+    ) -> Self {
+        Self { postgres, data, port, variables, process: None }
     }
 
     /// Its data directory.
@@ -55,6 +62,7 @@ impl Server {
         assert!(self.process.is_none(), "{} runs already", self.data());
         let mut command = self.postgres.command(self.postgres.program("postgres"), self.home());
         command.args(["-D", self.data(), "-p", &self.port.to_string(), "-k", ""]);
+        command.envs(self.variables.iter().cloned());
         self.process = Some(Daemon::start(command, self.data.with_extension("log"), Signal::QUIT));
         eventually(&format!("{} accepts connections", self.data()), async || {
             self.process().still_runs();

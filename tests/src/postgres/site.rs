@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use quipu_postgres::log::WalLog;
 use quipu_postgres::wal::Lsn;
@@ -14,7 +15,7 @@ use super::daemon::Daemon;
 use super::installation::Installation;
 use super::server::Server;
 use super::template;
-use crate::{Cluster, Command, Ports};
+use crate::{Cluster, Command, Ports, shim};
 
 /// Name of the log with the WAL.
 pub const LOG: &str = "wal";
@@ -30,6 +31,8 @@ pub struct Site {
     client: Client,
     binary: PathBuf,
     variables: Vec<(&'static str, String)>,
+    /// Variables that slow down the fsync of servers, and of tools in the background.
+    fsync_variables: Vec<(String, String)>,
     ports: Ports,
     used_ports: Cell<u16>,
     daemons: Cell<u32>,
@@ -60,6 +63,7 @@ impl Site {
             client: cluster.client().clone(),
             binary: postgres.reachable_binary(directory.path()),
             variables: vec![("QUIPU_BOOTSTRAP", cluster.bootstrap()), ("QUIPU_POSTGRES_LOG", LOG.to_owned())],
+            fsync_variables: Vec::new(),
             ports: Ports::take(),
             used_ports: Cell::new(0),
             daemons: Cell::new(0),
@@ -70,6 +74,13 @@ impl Site {
     /// Sets a variable for all later runs of `quipu-postgres`.
     pub fn set_variable(&mut self, name: &'static str, value: &str) {
         self.variables.push((name, value.to_owned()));
+    }
+
+    /// Lets each fsync of later servers, and of later tools in the background, last `delay` longer.
+    pub fn slow_down_fsync(&mut self, delay: Duration) {
+        // The servers' user may be unable to reach the directory of the build.
+        let copy = self.write("slow-fsync.so", fs::read(shim::library()).expect("the library was compiled"));
+        self.fsync_variables = shim::slow_fsync_variables(copy.as_ref(), delay);
     }
 
     /// Opens the log.
@@ -118,9 +129,14 @@ impl Site {
 
     /// Starts a command of `quipu-postgres` in the background.
     pub fn spawn(&self, arguments: &[&str]) -> Daemon {
-        let number = self.daemons.replace(self.daemons.get() + 1);
-        let output = self.path(&format!("{}-{number}.log", arguments[0]));
-        Daemon::start(self.process(arguments), output.into(), Signal::KILL)
+        self.start_daemon(arguments[0], self.process(arguments))
+    }
+
+    /// Starts one of PostgreSQL's programs in the background.
+    pub fn spawn_tool(&self, name: &str, arguments: &[&str]) -> Daemon {
+        let mut command = self.postgres.command(self.postgres.program(name), self.directory.path());
+        command.args(arguments).envs(self.fsync_variables.iter().cloned());
+        self.start_daemon(name, command)
     }
 
     /// The setting that fetches WAL from `log`, in a cluster without TLS.
@@ -132,7 +148,7 @@ impl Site {
     /// A server whose data directory does not exist yet.
     pub fn empty_server(&self) -> Server {
         let port = self.port();
-        Server::new(self.postgres, self.path(&format!("server-{port}")).into(), port)
+        Server::new(self.postgres, self.path(&format!("server-{port}")).into(), port, self.fsync_variables.clone())
     }
 
     /// A copy of a server that does not run.
@@ -227,6 +243,12 @@ impl Site {
         receiver.prints("streaming from").await;
         server.has_synchronous_standby().await;
         receiver
+    }
+
+    fn start_daemon(&self, name: &str, command: std::process::Command) -> Daemon {
+        let number = self.daemons.replace(self.daemons.get() + 1);
+        let output = self.path(&format!("{name}-{number}.log"));
+        Daemon::start(command, output.into(), Signal::KILL)
     }
 
     fn process(&self, arguments: &[&str]) -> std::process::Command {

@@ -9,6 +9,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::ReplicaArguments;
+use crate::figures;
 
 /// Rate and latency of one kind of call.
 #[derive(Clone, Copy, Serialize)]
@@ -71,9 +72,8 @@ impl Comparison {
 }
 
 fn median(pairs: &[Pair], value: impl Fn(&Pair) -> f64) -> f64 {
-    let mut values: Vec<f64> = pairs.iter().map(value).collect();
-    values.sort_by(f64::total_cmp);
-    rounded(values[(values.len() - 1) / 2].midpoint(values[values.len() / 2]))
+    let values: Vec<f64> = pairs.iter().map(value).collect();
+    rounded(figures::median(&values))
 }
 
 pub(super) fn print(arguments: &ReplicaArguments, writes: &Comparison, reads: &Comparison) -> io::Result<()> {
