@@ -170,13 +170,13 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "acknowledged at 1")]
-    fn lost_record_is_found() {
+    fn check_panics_if_a_copy_lacks_an_acknowledged_record() {
         check(NodeId::new(1), &copy(&["a"]), &ledger(&[(0, "a"), (1, "b")], &[]));
     }
 
     #[test]
     #[should_panic(expected = "is there twice")]
-    fn duplicate_record_in_a_copy_is_found() {
+    fn check_panics_if_a_copy_has_a_record_twice() {
         check(NodeId::new(1), &copy(&["a", "b", "b"]), &ledger(&[(0, "a")], &["b"]));
     }
 

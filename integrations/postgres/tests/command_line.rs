@@ -34,7 +34,7 @@ fn with_profiles(home: &Path, profiles: &str, arguments: &[&str]) -> (Option<i32
 }
 
 #[test]
-fn help_describes_every_command() {
+fn help_explains_each_command_and_its_connection_flags() {
     let text = help(&[]);
     let (_, commands) = text.split_once("Commands:\n").expect("a heading");
     // A description may continue on a line with a deeper indentation.

@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn disk_restored_from_an_old_copy_is_refused() {
+    fn peer_that_introduces_itself_from_an_older_disk_is_not_admitted() {
         let mut history = DiskHistory::default();
         history.admit(&introduction(10, 5, 1), CLUSTER, NOW).expect("first seen");
         history.admit(&introduction(10, 5, 1), CLUSTER, NOW).expect("the same start again");

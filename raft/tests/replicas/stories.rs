@@ -31,20 +31,6 @@ fn range(start: u64, end: u64) -> OffsetRange {
 }
 
 #[tokio::test(start_paused = true)]
-async fn appended_records_are_read_from_every_replica() {
-    story(async {
-        let cluster = Cluster::start(3).await;
-        let first = cluster.append(batch(&["a", "b"], None)).await;
-        let second = cluster.append(batch(&["c"], None)).await;
-        assert_eq!((first.range, second.range), (range(0, 2), range(2, 3)));
-        for replica in cluster.running() {
-            assert_eq!(cluster.values(replica, 3).await, ["a", "b", "c"]);
-        }
-    })
-    .await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn read_may_start_within_a_batch() {
     story(async {
         let cluster = Cluster::start(1).await;
@@ -102,7 +88,7 @@ async fn acknowledged_append_survives_a_leader_crash_and_its_retry_is_stored_onc
 }
 
 #[tokio::test(start_paused = true)]
-async fn acknowledged_appends_survive_power_loss_of_all_replicas() {
+async fn replicas_restart_with_the_same_state_after_all_lose_power() {
     story(async {
         let mut cluster = Cluster::start(3).await;
         for n in 0..40 {

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn delay_of_retention_has_its_duration_and_its_end() {
+    fn retention_delay_is_printed_and_rebuilt_from_its_fields() {
         let delay = RetentionDelay::of_fields(29 * 86_400_000 + 5, 1_800_178_259_999).expect("there is one");
         assert_eq!(
             delay.to_string(),

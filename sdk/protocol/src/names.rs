@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_names_are_refused_with_the_reason() {
+    fn each_kind_of_name_has_its_own_length_and_characters() {
         assert_eq!(refusal::<LogName>(""), "a log name has 1 to 255 bytes; this one is empty");
         assert_eq!(refusal::<LogName>(&"x".repeat(256)), "a log name has at most 255 bytes; this one has 256");
         for (text, place) in [("or ders", "' ' at byte 2"), ("é", "'é' at byte 0"), ("a\0", "'\\0' at byte 1")] {

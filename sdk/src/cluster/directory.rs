@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn requested_node_is_the_only_candidate() {
+    fn target_node_has_no_fallback_address() {
         let (directory, _) = directory();
         assert_eq!(directory.candidates(&Target::Node(NodeId::new(2)), 1), ["n:2"]);
         assert!(directory.candidates(&Target::Node(NodeId::new(9)), 1).is_empty());

@@ -21,7 +21,7 @@ async fn state(cursor: &Cursor) -> (u64, HoldState) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn refused_trim_names_the_holding_cursors_and_a_forced_one_the_ended_holds() {
+async fn trim_past_holds_returns_the_holds_that_the_error_of_trim_lists() {
     let (cluster, cursor) = start().await;
     let client = cluster.client();
     cursor.hold(Offset::new(2), MINUTE).await.expect("held");

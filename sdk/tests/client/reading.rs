@@ -353,7 +353,7 @@ fn unavailable() -> impl Iterator<Item = OnRead> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unknown_log_is_an_error_with_its_name() {
+async fn first_read_fails_if_the_log_does_not_exist() {
     let cluster = ScriptedCluster::start(2).await;
     cluster.drop_log().await;
     let error = reader(&cluster.client(), ReaderConfig::default()).next().await.expect_err("it is gone");

@@ -239,7 +239,7 @@ async fn nobody() -> String {
 }
 
 #[tokio::test(start_paused = true)]
-async fn deleted_log_is_unknown_and_its_name_is_free() {
+async fn delete_log_returns_the_log_and_fails_the_second_time() {
     let cluster = ScriptedCluster::start(3).await;
     let client = cluster.client();
     let before = client.describe_log(&log()).await.expect("there").log;

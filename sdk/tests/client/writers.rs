@@ -97,7 +97,7 @@ async fn conditional_append_is_stored_at_the_expected_end_only() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn append_resolved_as_not_stored_is_refused_when_it_arrives() {
+async fn straggler_cannot_land_after_the_client_has_resolved_it() {
     let cluster = ScriptedCluster::start(1).await;
     let client = cluster.client();
     let append = unanswered(&cluster, &client, OnAppend::Hold).await;

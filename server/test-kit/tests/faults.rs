@@ -59,7 +59,7 @@ async fn leader_that_is_cut_off_is_replaced_and_returns() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn full_disks_refuse_appends_until_they_are_freed() {
+async fn fill_disk_stops_appends_and_free_disk_resumes_them() {
     let (cluster, client) = with_record(LogConfig::default()).await;
     for node in cluster.nodes() {
         node.fill_disk().await;

@@ -192,6 +192,9 @@ async fn append_and_its_cursor_commits_are_stored_together_and_once_or_not_at_al
     let mismatch = Reason::Mismatch(v1::CursorMismatch { position: Some(20), of: 99 });
     assert_eq!(kind(&error), refused("in", mismatch));
     assert_eq!((node.end().await, node.position("other").await), (2, None));
+    let gap = node.append_as(carrying(stamped(7), vec![to("other", 1)])).await.expect_err("leaves a gap");
+    assert!(matches!(kind(&gap), Kind::OutOfSequence(_)), "{gap:?}");
+    assert_eq!(node.position("other").await, None, "a batch that is refused for its sequence commits nothing");
     node.append_as(carrying(stamped(2), vec![to("other", 3)])).await.expect("the sequence is free, and 3 its end");
     assert_eq!(node.position("other").await, Some(3));
 

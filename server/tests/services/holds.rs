@@ -85,14 +85,29 @@ async fn trim_passes_only_holds_that_exceed_the_limit_of_bytes() {
 
 #[tokio::test]
 async fn late_release_does_not_end_a_newer_hold() {
-    let (_, node) = start(None).await;
+    // The node of the other tests would delay the renewal by a minute.
+    let node = Node::with_log().await;
+    node.append(LOG, batch(&["a", "b"])).await.expect("is appended");
     hold(&node, "a", 1).await;
     let first = hold_of(&node, "a").await.number;
     assert_eq!([release(&node, "a", first).await, release(&node, "a", first).await], [true, false]);
     assert_eq!(hold_of(&node, "a").await.state(), State::Released);
     hold(&node, "a", 1).await;
-    assert!(!release(&node, "a", first).await);
+    let second = hold_of(&node, "a").await.number;
+    hold(&node, "a", 1).await;
+    assert_eq!([release(&node, "a", first).await, release(&node, "a", second).await], [false, false]);
     trim(&node, 2, false).await.expect_err("it is held");
+    let third = hold_of(&node, "a").await.number;
+    assert!(release(&node, "a", third).await);
+
+    // A new cursor of the same name does not repeat the numbers.
+    let delete = v1::DeleteCursorRequest { log: LOG.to_owned(), cursor: "a".to_owned(), log_id: 0 };
+    within(node.cursors().delete_cursor(delete)).await.expect("is deleted");
+    hold(&node, "a", 1).await;
+    for number in [first, second, third] {
+        assert!(!release(&node, "a", number).await, "hold {number}");
+    }
+    assert!(release(&node, "a", 0).await, "0 means any hold");
 }
 
 #[tokio::test]

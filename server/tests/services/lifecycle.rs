@@ -13,7 +13,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 
 use crate::batches::batch;
-use crate::node::{LOG, Node, config, environment, environment_with_clock, kind, outside, within};
+use crate::node::{LOG, Node, config, environment_with_clock, kind, outside, within};
 
 #[tokio::test]
 async fn health_is_reported_for_the_node_and_each_service() {
@@ -97,16 +97,6 @@ async fn acknowledged_records_are_readable_after_a_restart() {
         }
     });
     assert_eq!(again.await.end, 2);
-}
-
-#[tokio::test]
-async fn data_directory_of_another_node_is_refused() {
-    let node = Node::start().await;
-    within(node.server.shutdown()).await;
-    let disk = Arc::new(node.disk.restore(7));
-    let error = Server::start(config(2), outside(&environment(), disk)).await.err().expect("is refused");
-    let message = error.to_string();
-    assert!(message.contains("node 1") && message.contains("node 2"), "{message}");
 }
 
 #[tokio::test]

@@ -56,7 +56,7 @@ async fn state(node: &Node) -> (u64, u64, v1::LogConfig) {
 }
 
 #[tokio::test]
-async fn request_with_the_id_of_a_deleted_log_never_reaches_a_new_log_of_the_same_name() {
+async fn changes_with_a_stale_log_id_are_refused_and_spare_the_new_log() {
     let node = Node::with_log().await;
     fill(&node).await;
     let (first, _) = summary(&node).await;

@@ -34,20 +34,6 @@ async fn unknown_log_is_refused_with_its_name() {
 }
 
 #[tokio::test]
-async fn invalid_names_are_refused_with_a_reason() {
-    let node = Node::start().await;
-    let long = "x".repeat(256);
-    for (name, reason) in [("or ders", "' ' at byte 2"), (&long, "at most 255"), ("", "empty"), ("größe", "'ö'")] {
-        let status = node.create(name, v1::LogConfig::default()).await.expect_err("no name");
-        let Kind::InvalidArgument(refused) = kind(&status) else { panic!("{status:?}") };
-        assert_eq!(refused.field, "name");
-        assert!(refused.reason.contains(reason), "{refused:?} for {name:?}");
-    }
-    let logs = within(node.cluster().list_logs(v1::ListLogsRequest::default())).await.expect("a list").into_inner();
-    assert_eq!(logs.logs, []);
-}
-
-#[tokio::test]
 async fn existing_log_is_not_created_again_with_another_configuration() {
     let node = Node::start().await;
     let config = v1::LogConfig { replicas: Some(1), max_batch_bytes: Some(4096), ..v1::LogConfig::default() };
@@ -60,27 +46,6 @@ async fn existing_log_is_not_created_again_with_another_configuration() {
     let status = node.create(LOG, other).await.expect_err("has another configuration");
     let exists = v1::LogExists { name: LOG.to_owned(), config: Some(config) };
     assert_eq!(kind(&status), Kind::LogExists(Box::new(exists)));
-}
-
-#[tokio::test]
-async fn log_cannot_have_more_replicas_than_nodes() {
-    let node = Node::start().await;
-    let config = v1::LogConfig { replicas: Some(3), ..v1::LogConfig::default() };
-    let status = node.create(LOG, config).await.expect_err("one node is too few");
-    assert_eq!(kind(&status), Kind::TooFewNodes(v1::TooFewNodes { replicas: 3, nodes: 1 }));
-    let status = node.offsets_of(LOG, v1::Consistency::Local).await.expect_err("was not created");
-    assert!(matches!(kind(&status), Kind::UnknownLog(_)));
-}
-
-#[tokio::test]
-async fn log_configuration_out_of_range_is_refused() {
-    let node = Node::start().await;
-    let create = |bytes| node.create(LOG, v1::LogConfig { max_batch_bytes: Some(bytes), ..v1::LogConfig::default() });
-    for outside in [1023, (64 << 20) + 1] {
-        let status = create(outside).await.expect_err("is out of range");
-        let Kind::InvalidArgument(refused) = kind(&status) else { panic!("{status:?}") };
-        assert_eq!(refused.field, "max_batch_bytes");
-    }
 }
 
 #[tokio::test]
@@ -141,7 +106,7 @@ async fn malformed_batch_is_refused_with_the_reason() {
 }
 
 #[tokio::test]
-async fn offsets_outside_of_the_log_are_refused_with_its_range() {
+async fn following_read_above_the_end_is_refused_instead_of_waiting() {
     let node = Node::with_log().await;
     node.append(LOG, batch(&["a", "b"])).await.expect("is appended");
     let request = v1::ReadRequest {

@@ -173,6 +173,7 @@ async fn repeated_acquisition_gets_the_same_answer_and_fences_nobody() {
     assert_eq!((writer.epoch, writer.holder.as_str()), (2, "db-2"));
     assert_eq!((writer.start, writer.end), (0, 2));
     assert!(writer.acquired_at > 0, "{writer:?}");
+    node.append_as(request(one(), Some(2), None)).await.expect("the late repetition fenced nobody");
 }
 
 #[tokio::test]
@@ -272,6 +273,8 @@ async fn stored_append_is_resolved_to_its_offsets_and_its_producer_continues() {
         assert_eq!(node.resolve(id, 0).await, Resolved::Appended(Appended { start: 1, end: 4 }));
     }
     node.append(LOG, stamped(one(), id, 3)).await.expect("nothing has ended");
+    assert_eq!(node.resolve(id, 3).await, Resolved::Appended(Appended { start: 4, end: 5 }));
+    assert_eq!(node.resolve(id, 0).await, Resolved::Appended(Appended { start: 1, end: 4 }));
 }
 
 #[tokio::test]
@@ -290,7 +293,12 @@ async fn append_that_was_resolved_as_not_stored_is_refused() {
     let fenced = Kind::ProducerFenced(v1::ProducerFenced { producer_id: silent, current_epoch: 1 });
     assert_eq!(node.refuses(request(stamped(one(), silent, 0), None, None)).await, fenced);
     assert_eq!(node.resolve(id, 0).await, Resolved::Appended(Appended { start: 0, end: 1 }), "it had landed");
+    assert_eq!(node.resolve(id, 2).await, Resolved::NotAppended(NotAppended {}), "a later one of that epoch");
     assert_eq!(node.end().await, 1);
+
+    let next_epoch = Producer { id: ProducerId::new(id), epoch: ProducerEpoch::new(1), sequence: Sequence::new(0) };
+    node.append(LOG, with_producer(one(), Some(next_epoch))).await.expect("the next epoch begins at 0");
+    assert_eq!(node.resolve(id, 1).await, Resolved::NotAppended(NotAppended {}), "the answer stays");
 }
 
 #[tokio::test]

@@ -25,7 +25,7 @@ fn with_each_engine(test: impl Fn(OpenKv)) {
 }
 
 #[test]
-fn store_passes_the_conformance_tests() {
+fn each_engine_keeps_the_contract_of_a_store() {
     with_each_engine(|open| conformance::run_all(|| fresh(open)));
 }
 

@@ -110,7 +110,7 @@ fn kilobytes(count: usize) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn producers_and_readers_of_a_deleted_log_never_reach_a_new_log_of_the_same_name() {
+async fn log_delete_needs_a_confirmation_and_ends_clients_without_a_timeout() {
     let cluster = Cluster::start(3).await;
     let name = cluster.create("orders").await;
     let producer = cluster.client().producer(&name, ProducerConfig::default()).expect("a sound configuration");
@@ -178,7 +178,7 @@ async fn space_of_a_deleted_log_is_freed_on_every_node_even_one_that_was_down() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn logs_are_listed_by_pattern() {
+async fn log_list_accepts_wildcards_and_rejects_brackets() {
     let cluster = Cluster::start(1).await;
     for name in ["orders", "orders/eu", "orders/us", "payments/eu"] {
         cluster.quipu(["log", "create", name]).succeeds().await;

@@ -261,7 +261,7 @@ async fn rots_on_the_leader_and_a_follower(nodes: u16) {
 /// Without its header a frame cannot be repaired: no other node has a copy of the header.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: a slow variant"]
-async fn leader_with_a_damaged_frame_header_is_replaced_by_a_new_replica() {
+async fn leader_under_load_is_replaced_after_damage_to_a_frame_header() {
     let story = Story::over_sealed_segments(3).await;
     let leader = story.cluster.leader_of("orders").await;
     story.has_sealed(leader).await;

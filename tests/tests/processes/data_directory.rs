@@ -29,7 +29,7 @@ async fn data_directory_of_another_nodes_number_is_refused() {
     let stolen = cluster.node(1).data_directory();
     let before = contents(stolen);
     let stolen = stolen.to_str().expect("a path in UTF-8");
-    serve(cluster.node(2), &["--data-dir", stolen]).await.exits_with(1).mentions("node 1");
+    serve(cluster.node(2), &["--data-dir", stolen]).await.exits_with(1).mentions("to node 1, not to node 2");
     assert_eq!(contents(Path::new(stolen)), before, "nothing in it has changed");
 }
 

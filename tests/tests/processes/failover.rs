@@ -37,9 +37,12 @@ async fn acknowledged_records_survive_the_kill_of_every_node() {
     let cluster = Cluster::start(3).await;
     let appender = cluster.keeps_appending_to("orders").await;
     appender.has_acknowledged(2_000).await;
+    let cluster_id = async || cluster.client().status().await.expect("a status").cluster;
+    let before = cluster_id().await;
 
     cluster.kill_all();
     cluster.start_all().await;
+    assert_eq!(cluster_id().await, before, "the nodes have founded another cluster");
 
     appender.acknowledges_more(500).await;
     let ledger = appender.stop().await;

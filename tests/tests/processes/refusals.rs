@@ -89,11 +89,8 @@ async fn largest_allowed_batch_is_accepted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unknown_log_is_refused_with_its_name() {
+async fn commands_name_the_log_that_does_not_exist() {
     let cluster = Cluster::start(3).await;
-    let error = append(&cluster, "nowhere", batch(&["one"])).await.expect_err("no such log");
-    assert!(matches!(&error.kind, Some(Kind::UnknownLog(log)) if log.name == "nowhere"), "{error:?}");
-
     cluster.quipu(["append", "nowhere"]).input("one\n").is_refused().await.complains_of("nowhere");
     cluster.quipu(["read", "nowhere", "--from", "start"]).is_refused().await.complains_of("nowhere");
     cluster.quipu(["tail", "nowhere"]).is_refused().await.complains_of("nowhere");
@@ -105,12 +102,15 @@ async fn unknown_log_is_refused_with_its_name() {
 async fn invalid_name_is_refused_with_the_reason() {
     let cluster = Cluster::start(3).await;
     let long = "x".repeat(256);
-    for (name, reason) in [("or ders", "' '"), ("örders", "'ö'"), (long.as_str(), "255"), ("", "empty")] {
+    for (name, reason) in [("or ders", "' ' at byte 2"), ("örders", "'ö'"), (&long, "at most 255"), ("", "empty")] {
         let _ = cluster.quipu(["log", "create", name]).run().await.exits_with(1).complains_of(reason);
         // The server checks it too.
         let error = create(&cluster, name, LogConfig::default()).await.expect_err(reason);
         match error.kind {
-            Some(Kind::InvalidArgument(invalid)) => assert_eq!(invalid.field, "name", "{name:?}"),
+            Some(Kind::InvalidArgument(invalid)) => {
+                assert_eq!(invalid.field, "name", "{name:?}");
+                assert!(invalid.reason.contains(reason), "{invalid:?} for {name:?}");
+            }
             other => panic!("{name:?}: {other:?}"),
         }
     }

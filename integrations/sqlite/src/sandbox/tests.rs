@@ -114,7 +114,7 @@ fn damaged_page_fails_a_group_also_if_its_closure_ignores_the_error() {
 }
 
 #[test]
-fn endless_statement_ends_with_its_time_or_its_caller_and_is_rolled_back() {
+fn interrupted_transaction_is_rolled_back_even_if_it_ignores_the_error() {
     let mut primary = Primary::new();
     primary.run("INSERT INTO t VALUES (1)").unwrap();
     let ignores_the_error = |writer: &mut Sandbox, caller: Option<Caller>| {

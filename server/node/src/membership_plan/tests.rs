@@ -156,7 +156,7 @@ fn replacement_gets_its_vote_in_the_change_that_removes_the_old_replica() {
 }
 
 #[test]
-fn replicas_are_replaced_one_after_the_other() {
+fn step_swaps_only_one_voter_for_a_learner() {
     let group = Group::new(&[1, 2, 3, 4, 5], &[1, 2, 3, 14, 15]).learner(14, Some(LAST)).learner(15, Some(LAST));
     assert_eq!(group.step(), Some(MembershipChange::SetVoters { voters: set(&[1, 2, 3, 5, 14]) }));
 }

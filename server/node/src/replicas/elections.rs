@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn logs_without_a_majority_take_turns() {
+    fn admission_to_elections_rotates_among_waiting_logs() {
         let mut elections = Elections::new(&GroupOptions::DEFAULT);
         assert_eq!(admitted(&mut elections, 0, 0..64, 0), Vec::from_iter(0..32));
         assert_eq!(admitted(&mut elections, 9, 0..64, 0), Vec::from_iter(0..32));

@@ -133,28 +133,6 @@ async fn producer_ids_are_unique_whichever_node_issues_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_records_survive_a_kill_of_all_nodes() {
-    let mut cluster = Cluster::founded(3).await;
-    cluster.create(1, "orders", v1::LogConfig::default()).await;
-    let before = cluster.node(1).reports().cluster_status().await.cluster_id;
-    for number in 0..10 {
-        cluster.append("orders", &format!("before {number}")).await;
-    }
-    for id in cluster.ids() {
-        cluster.kill(id);
-    }
-    cluster.start_all().await;
-    cluster.all_ready().await;
-    assert_eq!(cluster.node(2).reports().cluster_status().await.cluster_id, before);
-    let range = cluster.append("orders", "after").await;
-    let mut expected: Vec<String> = (0..10).map(|number| format!("before {number}")).collect();
-    expected.push("after".to_owned());
-    for (node, replica) in cluster.replicas("orders").await {
-        assert_eq!(cluster.read_all(&replica, range.end()).await, expected, "on node {node}");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_is_handed_over_before_a_shutdown() {
     let mut cluster = Cluster::founded(3).await;
     cluster.create(1, "orders", v1::LogConfig::default()).await;

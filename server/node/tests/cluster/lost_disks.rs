@@ -76,7 +76,7 @@ async fn lose_disk_and_rejoin(cluster: &mut Cluster, lost: u64, other: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn follower_that_lost_its_disk_comes_back_under_new_ids() {
+async fn wiped_follower_alone_gets_new_ids_in_the_log_and_the_catalog() {
     let mut cluster = Cluster::founded(3).await;
     cluster.create(1, "orders", v1::LogConfig::default()).await;
     for number in 0..50 {
@@ -88,7 +88,7 @@ async fn follower_that_lost_its_disk_comes_back_under_new_ids() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leader_that_lost_its_disk_comes_back_under_new_ids() {
+async fn wiped_leader_alone_gets_new_ids_in_the_log_and_the_catalog() {
     let mut cluster = Cluster::founded(3).await;
     cluster.create(1, "orders", v1::LogConfig::default()).await;
     for number in 0..50 {

@@ -200,7 +200,7 @@ async fn waiting_reader_wakes_a_replica_that_is_behind_before_its_turn() {
 }
 
 #[tokio::test]
-async fn logs_without_a_majority_do_not_take_turns_in_the_queue() {
+async fn due_trims_without_a_majority_leave_the_queue_of_wake_ups_empty() {
     const LOGS: usize = 4 * Cluster::BACKGROUND_WAKE_UPS;
     let mut cluster = sleeping(Cluster::new(3), LOGS).await;
     let change = LogAlteration { retention_ms: Some(Some(8_000)), ..LogAlteration::default() };

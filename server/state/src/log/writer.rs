@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn lease_outlasts_a_plain_acquisition_until_its_own_release() {
+    fn lease_survives_a_snapshot_and_no_late_repetition_revives_it() {
         let mut writer = Writer::default();
         assert_eq!(campaign(&mut writer, 1, 0).unwrap().fenced_session, None);
         assert_eq!(writer.acquire(request(2), Offset::ZERO, NOW).unwrap().fenced_session, Some(SESSION));
@@ -280,35 +280,6 @@ mod tests {
         let fenced = BatchOutcome::Fenced { current: WriterEpoch::new(2), holder: "holder 2".to_owned() };
         assert_eq!(writer.refuses(epoch(1), false), Some(fenced));
         assert_eq!(writer.refuses(epoch(2), false), None);
-    }
-
-    #[test]
-    fn repeated_acquisition_gets_its_first_answer_and_fences_nobody() {
-        let mut writer = Writer::default();
-        assert_eq!(acquire(&mut writer, 1, 10), (1, 10));
-        assert_eq!(acquire(&mut writer, 1, 99), (1, 10));
-        assert_eq!(writer.refuses(epoch(1), false), None);
-        // A late repetition does not replace the newer writer.
-        assert_eq!(acquire(&mut writer, 2, 20), (2, 20));
-        assert_eq!(acquire(&mut writer, 1, 99), (1, 10));
-        assert_eq!(writer.refuses(epoch(2), false), None);
-    }
-
-    #[test]
-    fn epoch_that_was_never_acquired_is_refused_with_the_newest_one() {
-        let mut writer = Writer::default();
-        acquire(&mut writer, 1, 0);
-        let ahead = BatchOutcome::EpochAhead { current: WriterEpoch::new(1) };
-        assert_eq!(writer.refuses(epoch(2), false), Some(ahead));
-    }
-
-    #[test]
-    fn exclusive_log_refuses_appends_without_an_epoch() {
-        let mut writer = Writer::default();
-        assert_eq!(writer.refuses(None, true), Some(BatchOutcome::WriterRequired));
-        acquire(&mut writer, 1, 0);
-        assert_eq!(writer.refuses(None, true), Some(BatchOutcome::WriterRequired));
-        assert_eq!(writer.refuses(None, false), None);
     }
 
     #[test]

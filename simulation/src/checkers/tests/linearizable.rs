@@ -123,7 +123,7 @@ fn conditional(epoch: Option<u64>, expected_end: u64, values: &[u64]) -> Call {
 }
 
 #[test]
-fn conditional_append_is_stored_at_its_expected_end_only() {
+fn history_with_a_conditional_append_at_another_end_has_no_order() {
     let mut story = Story::default();
     story.does(conditional(None, 0, &[1]), at(0, 1)).does(conditional(None, 0, &[2]), Outcome::Mismatch { end: 1 });
     story.holds(&[1]).is_well();

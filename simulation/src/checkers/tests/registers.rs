@@ -156,7 +156,7 @@ fn one_of_two_conditional_commits_is_accepted() {
 }
 
 #[test]
-fn claim_must_fence_lower_generations() {
+fn history_in_which_a_claim_does_not_fence_has_no_order() {
     has_an_order(vec![
         (commit(5, 0), COMMITTED),
         (claim(2), is(5, 2)),

@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn changing_membership_needs_a_majority_of_both_sets() {
+    fn witnesses_of_a_joint_membership_are_two_majorities() {
         let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId::new).collect();
         let witnesses = Witnesses::Majorities(vec![nodes(&[1, 2, 3]), nodes(&[1, 3, 4])]);
         assert!(witnesses.are_among(&nodes(&[1, 3])));

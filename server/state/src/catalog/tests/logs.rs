@@ -97,7 +97,7 @@ fn deleted_log_frees_its_name_and_never_its_ids() {
 }
 
 #[test]
-fn deletion_of_an_unknown_log_is_refused() {
+fn deletion_with_a_wrong_id_or_name_changes_nothing() {
     let mut story = Story::founded(3);
     story.created("orders", 3);
     let before = story.catalog.clone();
@@ -193,7 +193,7 @@ fn ten_thousand_logs_are_created_listed_described_and_deleted() {
 }
 
 #[test]
-fn damaged_replica_is_replaced_once_under_a_new_id_on_its_node() {
+fn replace_replica_changes_one_wanted_replica_and_ignores_repetitions() {
     let mut story = Story::founded(3);
     let before = story.created("orders", 3);
     let other = story.created("invoices", 3);

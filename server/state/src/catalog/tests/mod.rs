@@ -260,7 +260,7 @@ fn repeated_registration_changes_nothing() {
 }
 
 #[test]
-fn replaced_disk_never_comes_back() {
+fn registration_of_a_former_incarnation_changes_nothing() {
     let mut story = Story::founded(3);
     joined(story.register(2, 21, 1, 9, "n2:1"));
     let before = story.catalog.clone();
@@ -269,7 +269,7 @@ fn replaced_disk_never_comes_back() {
 }
 
 #[test]
-fn old_copy_of_a_disk_is_refused() {
+fn registration_from_an_old_copy_of_a_disk_is_refused() {
     let mut story = Story::founded(3);
     joined(story.register(2, 20, 6, 4, "n2:1"));
     assert_eq!(refused(story.register(2, 20, 5, 3, "n2:1")), refusal::Reason::OlderDisk);
@@ -288,7 +288,7 @@ fn moved_node_is_found_at_its_new_address() {
 }
 
 #[test]
-fn log_is_created_once() {
+fn repeated_creation_succeeds_unless_it_names_other_replicas() {
     let mut story = Story::founded(3);
     let log = story.created("a", 3);
     for replicas in [3, 0] {

@@ -66,16 +66,6 @@ fn checkpoint_exists_from_its_commit_on_and_repeated_commands_change_nothing() {
 }
 
 #[test]
-fn abort_deletes_no_checkpoint_and_deletion_ends_no_upload() {
-    let mut story = Story::new();
-    let id = story.begin(4, 0).unwrap();
-    assert_eq!(story.act(Action::Delete(id)), Err(CheckpointRefusal::NotCommitted));
-    story.commit(id, false).unwrap();
-    assert_eq!(story.act(Action::Abort(id)), Err(CheckpointRefusal::AlreadyCommitted));
-    assert_eq!(story.kept(), [(id, 4)]);
-}
-
-#[test]
 fn log_keeps_the_checkpoints_with_the_highest_offsets() {
     let mut story = Story::new();
     for offset in [5, 3, 8, 5] {

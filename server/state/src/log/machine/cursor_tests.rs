@@ -1,8 +1,7 @@
 //! Cursors together with the rest of a log: appends that carry commits, snapshots and stamps.
 
-use quipu_protocol::{CursorRefusal, LogId};
+use quipu_protocol::CursorRefusal;
 use quipu_raft::types::{self, BatchOutcome, CursorAnswer};
-use stored::commit_cursor::Expected;
 use stored::cursor_command::Action;
 
 use super::tests::{NOW, batch, id, producer, run};
@@ -48,22 +47,6 @@ fn position(machine: &LogMachine, cursor: &str) -> Option<u64> {
 
 fn appended(start: u64, count: u64) -> BatchOutcome {
     BatchOutcome::Appended(types::range(Offset::new(start), count))
-}
-
-#[test]
-fn append_and_its_cursor_commits_are_applied_together_or_not_at_all() {
-    let mut machine = LogMachine::new();
-    let input = stored::CommitCursor { of: 9, expected: Some(Expected::NoPosition(stored::Blank {})), ..commit(70) };
-    assert_eq!(append(&mut machine, 1, batch(2, None), carrying(&[("in", input.clone())])), appended(0, 2));
-    assert_eq!(position(&machine, "in"), Some(70));
-    let both = carrying(&[("other", commit(1)), ("in", input)]);
-    let refusal = CursorRefusal::Mismatch { position: Some(Offset::new(70)), of: Some(LogId::new(9)) };
-    let refused = BatchOutcome::CursorRefused { cursor: "in".to_owned(), refusal };
-    assert_eq!(append(&mut machine, 2, batch(1, None), both), refused);
-    assert_eq!((position(&machine, "other"), machine.range().end()), (None, Offset::new(2)));
-    // A batch that is refused for its sequence commits nothing.
-    let outcome = append(&mut machine, 3, batch(1, producer(7)), carrying(&[("other", commit(1))]));
-    assert_eq!((outcome, position(&machine, "other")), (BatchOutcome::UnknownProducer, None));
 }
 
 #[test]

@@ -69,11 +69,6 @@ impl Story {
         }
     }
 
-    fn release(&mut self, cursor: &str, number: u64) -> bool {
-        self.run(Command::ReleaseHold(stored::ReleaseHold { cursor: cursor.to_owned(), number }))
-            == LogReply::Released(true)
-    }
-
     pub(super) fn pass(&mut self, ms: i64) {
         self.now += ms;
         self.run(Command::Append(stored::AppendBatches { cursor_expiry_ms: 5_000, ..Default::default() }));
@@ -124,18 +119,6 @@ fn cursor_that_holds_records_is_neither_deleted_nor_expired() {
     story.pass(5_001);
     assert_eq!(story.send(of("a", Action::Delete(stored::DeleteCursor {}))), Some(CursorRefusal::Holds));
     assert_eq!((story.state("a"), story.log.cursors().get("plain")), (Some(HoldState::Active), None));
-}
-
-#[test]
-fn late_release_does_not_end_a_newer_hold() {
-    let mut story = Story::new();
-    story.send(hold("a", 2, 1_000));
-    story.send(hold("a", 2, 1_000));
-    assert_eq!([story.release("a", 1), story.release("a", 2), story.release("a", 2)], [false, true, false]);
-    assert_eq!(story.state("a"), Some(HoldState::Released));
-    assert_eq!(story.send(of("a", Action::Delete(stored::DeleteCursor {}))), None);
-    story.send(hold("a", 2, 1_000));
-    assert_eq!([story.release("a", 1), story.release("a", 2), story.release("a", 0)], [false, false, true]);
 }
 
 #[test]

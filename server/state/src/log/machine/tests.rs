@@ -121,7 +121,7 @@ fn entry_without_an_accepted_batch_leaves_no_row() {
 }
 
 #[test]
-fn malformed_batch_is_refused_and_changes_nothing() {
+fn apply_gives_no_offset_to_bytes_that_are_no_batch() {
     let mut machine = LogMachine::new();
     let outcomes = apply(&mut machine, 1, NOW, vec![Bytes::from_static(b"not a batch")]);
     assert_eq!(outcomes, [BatchOutcome::Malformed]);

@@ -83,7 +83,7 @@ fn unknown_producer_starts_at_sequence_0() {
 }
 
 #[test]
-fn retry_of_a_forgotten_producer_is_not_stored_twice() {
+fn strict_producer_is_unknown_after_its_expiry() {
     let mut producers = Producers::default();
     accept(&mut producers, at(id(1), 0, 0), 1, 0, NOW);
     let late = Timestamp::new(NOW.get() + PRODUCER_EXPIRY_MS + 1);
@@ -334,31 +334,6 @@ fn resolved(base: u64, count: u64) -> Resolution {
 }
 
 #[test]
-fn stored_append_is_resolved_to_its_offsets_and_its_producer_continues() {
-    let mut producers = Producers::default();
-    accept(&mut producers, at(id(1), 0, 0), 3, 10, NOW);
-    accept(&mut producers, at(id(1), 0, 3), 2, 20, NOW);
-    assert_eq!(producers.resolve(at(id(1), 0, 0), NOW, ""), resolved(10, 3));
-    assert_eq!(producers.resolve(at(id(1), 0, 3), NOW, ""), resolved(20, 2));
-    accept(&mut producers, at(id(1), 0, 5), 1, 30, NOW);
-}
-
-#[test]
-fn append_resolved_as_not_stored_is_never_stored() {
-    let mut producers = Producers::default();
-    accept(&mut producers, at(id(1), 0, 0), 3, 10, NOW);
-    assert_eq!(producers.resolve(at(id(1), 0, 3), NOW, ""), Resolution::NotAppended);
-    let fenced = BatchOutcome::ProducerFenced { current: ProducerEpoch::new(1) };
-    assert_eq!(producers.append(at(id(1), 0, 3), 1, Offset::new(20), NOW, Strict, ""), fenced);
-    assert_eq!(producers.resolve(at(id(1), 0, 3), NOW, ""), Resolution::NotAppended);
-    assert_eq!(producers.resolve(at(id(1), 0, 4), NOW, ""), Resolution::NotAppended);
-    // Earlier appends still get their offsets, and the next epoch begins at 0.
-    assert_eq!(producers.resolve(at(id(1), 0, 0), NOW, ""), resolved(10, 3));
-    accept(&mut producers, at(id(1), 1, 0), 1, 20, NOW);
-    assert_eq!(producers.resolve(at(id(1), 0, 3), NOW, ""), Resolution::NotAppended);
-}
-
-#[test]
 fn first_append_of_a_producer_can_be_resolved_before_it_arrives() {
     let mut producers = Producers::default();
     assert_eq!(producers.resolve(at(id(1), 0, 0), NOW, ""), Resolution::NotAppended);
@@ -377,7 +352,7 @@ fn append_of_a_future_producer_epoch_can_be_resolved() {
 }
 
 #[test]
-fn old_append_is_resolved_as_forgotten() {
+fn resolve_forgets_appends_by_count_by_epoch_and_by_expiry() {
     let mut producers = Producers::default();
     for n in 0..=REMEMBERED_APPENDS {
         let sequence = i32::try_from(n).unwrap();
@@ -462,7 +437,7 @@ fn unissued() -> ProducerId {
 }
 
 #[test]
-fn producer_id_not_issued_by_the_catalog_is_refused_and_not_remembered() {
+fn ids_from_the_first_unissued_one_on_leave_no_producer_behind() {
     let mut producers = Producers::default();
     producers.begin_entry(ProducerId::default(), Some(unissued()));
     for made_up in [unissued(), ProducerId::new(i64::MAX)] {
