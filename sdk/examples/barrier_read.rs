@@ -32,7 +32,7 @@ pub(crate) async fn newest(
 ) -> Result<Option<String>> {
     // Any replica may answer. The reader waits for one that is behind the barrier, and skips one
     // whose data may be too old.
-    let config = ReaderConfig { consistency: Consistency::Local, after, max_age, ..ReaderConfig::default() };
+    let config = ReaderConfig::default().consistency(Consistency::Local).after(after).max_age(max_age);
     let mut reader = client.reader(prices, config)?;
     let mut newest = None;
     while let Some(record) = reader.next().await? {

@@ -36,7 +36,7 @@ pub(crate) async fn run(client: &Client, input: &LogName, output: &LogName) -> R
     let input = LogRef::new(input, saved.and_then(|cursor| cursor.of).unwrap_or(id));
     let first = position.unwrap_or(described.range.start());
     let hold = client.cursor(input, &name).hold_and_renew(first, LONGEST_PAUSE).await?;
-    let mut reader = client.reader(input, ReaderConfig { from: ReadFrom::Offset(first), ..ReaderConfig::default() })?;
+    let mut reader = client.reader(input, ReaderConfig::default().from(ReadFrom::Offset(first)))?;
     while let Some(record) = reader.next().await? {
         let result = String::from_utf8(record.value.unwrap_or_default().to_vec())?.to_uppercase();
         let next = Some(record.offset.next());

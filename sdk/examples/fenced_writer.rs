@@ -42,14 +42,14 @@ impl Primary {
     pub(crate) async fn take_over(client: &Client, name: &str) -> Result<Self> {
         let log: LogName = "wal".parse()?;
         // Only the holder of the writer epoch can append.
-        let config = LogConfig { writers: Writers::Exclusive, ..LogConfig::default() };
+        let config = LogConfig::default().writers(Writers::Exclusive);
         client.create_log(&log, config).await?;
 
         // This fences all older primaries, including their appends in flight. All that they have
         // appended is below `end`.
         let writer = client.acquire_writer(&log, name).await?;
         let state = replay(client, &log, writer.end).await?;
-        let config = ProducerConfig { writer_epoch: Some(writer.epoch), ..ProducerConfig::default() };
+        let config = ProducerConfig::default().writer_epoch(writer.epoch);
         // With the log's id, the producer never writes to a later log of the same name, in which
         // the epoch could belong to another primary.
         let producer = client.producer(LogRef::new(&log, writer.log), config)?;

@@ -17,7 +17,7 @@ pub(crate) async fn run(
     let log: LogName = "jobs".parse()?;
     client.create_log(&log, LogConfig::default()).await?;
 
-    let config = ReaderConfig { follow: true, ..ReaderConfig::default() };
+    let config = ReaderConfig::default().follow(true);
     let mut reader = match saved {
         // Fails if the log was deleted, even if another one has its name now.
         Some(position) => client.reader_at(&log, position, config)?,

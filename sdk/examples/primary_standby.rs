@@ -25,11 +25,11 @@ async fn main() -> Result<(), BoxError> {
 
 pub(crate) async fn run(name: &str, session_timeout: Duration) -> Result<(), BoxError> {
     let nodes = std::env::var("QUIPU_BOOTSTRAP").unwrap_or("127.0.0.1:7001".to_owned());
-    let config = ClientConfig { session_timeout, ..ClientConfig::new(nodes.split(',')) };
+    let config = ClientConfig::new(nodes.split(',')).session_timeout(session_timeout);
     let client = Client::new(config, system::environment())?;
     let log: LogName = "store".parse()?;
     // Only the primary can append, so that its state includes every acknowledged write.
-    let exclusive = LogConfig { writers: Writers::Exclusive, ..LogConfig::default() };
+    let exclusive = LogConfig::default().writers(Writers::Exclusive);
     let replica = client.replica(&log, Store::default()).name(name).create_log(exclusive).start().await?;
 
     let (sender, requests) = mpsc::channel(1);

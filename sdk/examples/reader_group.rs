@@ -14,7 +14,7 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 pub(crate) async fn join(client: &Client, worker: &str) -> Result<GroupReader> {
     let group: ReaderGroupName = "billing".parse()?;
     let orders: LogPattern = "orders/*".parse()?;
-    let config = GroupConfig { client: worker.to_owned(), ..GroupConfig::default() };
+    let config = GroupConfig::default().client(worker.to_owned());
     Ok(client.reader_group(&group, &orders).config(config).join().await?)
 }
 

@@ -3,25 +3,27 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_protocol::access::{Action, KeyId, ParseError, Permission, Quotas, ScramCredentials, Secret};
+use quipu_protocol::access::{Action, KeyId, ParseError, Permission, ScramCredentials, Secret};
 use quipu_protocol::v1::access_client::AccessClient;
 use quipu_protocol::{LogName, NodeId, Timestamp, UserName, v1};
 use tonic::{Response, Status};
 
 use crate::cluster::{Cluster, MAX_MESSAGE_BYTES, NodeResponse, Target};
-use crate::{AccessError, Client, RequestError};
+use crate::{AccessError, Client, Quotas, RequestError};
 
 /// Administration of access to a cluster with TLS; see [`Client::access`].
 ///
 /// A change takes effect at most once, regardless of retries. It reaches all nodes and open
 /// connections within 5 s. Methods that return a `bool` return false if nothing had to change.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Access {{ .. }}")]
 pub struct Access {
     cluster: Arc<Cluster>,
 }
 
 /// A user.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct UserDescription {
     /// Its name.
     pub name: UserName,
@@ -39,8 +41,24 @@ pub struct UserDescription {
     pub logs: u64,
 }
 
+impl UserDescription {
+    /// Creates the description of a user without a secret and without permissions. Tests of programs need this.
+    pub fn new(name: UserName, created_at: Timestamp) -> Self {
+        Self {
+            name,
+            created_at,
+            secret_set_at: None,
+            old_secret_ends_at: None,
+            permissions: Vec::new(),
+            quotas: Quotas::default(),
+            logs: 0,
+        }
+    }
+}
+
 /// A join token, without its secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct JoinTokenDescription {
     /// Its id: 16 hexadecimal digits.
     pub id: String,
@@ -58,6 +76,17 @@ pub struct JoinTokenDescription {
 
 impl Client {
     /// Returns the administration of users and permissions.
+    ///
+    /// ```no_run
+    /// # use quipu_sdk::{Action, Client, Permission, Quota, Quotas, UserName};
+    /// # async fn example(client: &Client, user: &UserName) -> Result<(), quipu_sdk::BoxError> {
+    /// let access = client.access();
+    /// let secret = access.generate_secret();
+    /// access.create_user(user, Some(&secret), Quotas::default().with(Quota::Logs, 10)).await?;
+    /// access.grant(user, &[Permission { action: Action::Append, pattern: "orders/*".parse()? }]).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn access(&self) -> Access {
         Access { cluster: Arc::clone(self.cluster()) }
     }
@@ -84,7 +113,7 @@ impl Access {
             request_id: self.cluster.request_id(),
             user: user.to_string(),
             credentials: secret.map(|secret| self.credentials(secret)),
-            quotas: Some(quotas),
+            quotas: Some(quotas.0),
         };
         self.change(request, |mut client, request| async move { client.create_user(request).await }).await.map(drop)
     }
@@ -130,7 +159,7 @@ impl Access {
         let request = v1::SetQuotasRequest {
             request_id: self.cluster.request_id(),
             user: user.to_string(),
-            quotas: Some(quotas),
+            quotas: Some(quotas.0),
         };
         self.change(request, |mut client, request| async move { client.set_quotas(request).await }).await
     }
@@ -185,7 +214,7 @@ impl Access {
             v1::CheckPermissionRequest { user: user.to_string(), action: action.to_string(), log: log.to_string() };
         let NodeResponse { address, value } =
             self.call(request, |mut client, request| async move { client.check_permission(request).await }).await?;
-        value.allowed_by.as_ref().map(Permission::try_from).transpose().map_err(|error| malformed(&address, &error))
+        value.allowed_by.as_ref().map(v1::Permission::parse).transpose().map_err(|error| malformed(&address, &error))
     }
 
     /// Makes the nodes refuse all certificates with `key`, and close their connections. Cannot be undone.
@@ -256,7 +285,7 @@ impl Access {
     }
 
     fn permissions(&self, user: &UserName, permissions: &[Permission]) -> v1::ChangePermissionsRequest {
-        let permissions = permissions.iter().map(Into::into).collect();
+        let permissions = permissions.iter().map(v1::Permission::of).collect();
         v1::ChangePermissionsRequest { request_id: self.cluster.request_id(), user: user.to_string(), permissions }
     }
 
@@ -264,14 +293,14 @@ impl Access {
         let NodeResponse { address, value } =
             self.call(request, |mut client, request| async move { client.list_users(request).await }).await?;
         let user = |user: &v1::User| {
-            let permissions = user.permissions.iter().map(Permission::try_from).collect::<Result<_, _>>();
+            let permissions = user.permissions.iter().map(v1::Permission::parse).collect::<Result<_, _>>();
             Ok(UserDescription {
                 name: user.name.parse().map_err(|error| malformed(&address, &error))?,
                 created_at: Timestamp::new(user.created_at),
                 secret_set_at: user.secret_set_at.map(Timestamp::new),
                 old_secret_ends_at: user.old_secret_ends_at.map(Timestamp::new),
                 permissions: permissions.map_err(|error| malformed(&address, &error))?,
-                quotas: user.quotas.unwrap_or_default(),
+                quotas: Quotas(user.quotas.unwrap_or_default()),
                 logs: user.logs,
             })
         };

@@ -1,4 +1,7 @@
 //! The calls on which the crate `quipu-backup` is built. `backups.proto` describes them.
+//!
+//! They take and return the protocol's messages, which a backup stores as they are. So they are not part of this
+//! crate's interface: the module is hidden, and any version may change it.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -7,11 +10,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use quipu_protocol::batch::BatchHeader;
 use quipu_protocol::v1::backups_client::BackupsClient;
-use quipu_protocol::{ClusterId, LogPattern, Offset, OffsetRange, v1};
+use quipu_protocol::{LogPattern, Offset, OffsetRange, v1};
 
 use crate::cluster::{CallError, Channel, Cluster, MAX_MESSAGE_BYTES, Target};
 use crate::reader::read_error;
-use crate::{Barrier, Client, Consistency, LogRef, ReadError, ReadFrom, Reader, ReaderConfig, RequestError};
+use crate::wire::FromMessage;
+use crate::{Barrier, Client, Consistency, LogConfig, LogRef, ReadError, ReadFrom, Reader, ReaderConfig, RequestError};
 
 /// Longest wait for one import, which may include a write to the nodes' object store.
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -19,25 +23,32 @@ const IMPORT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Longest wait for a cut, which a node may have to repeat.
 const CUT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// See [`Client::backup_calls`].
+/// The calls of backups and restores. Each may be repeated.
+#[derive(derive_more::Debug)]
+#[debug("BackupCalls {{ .. }}")]
 pub struct BackupCalls {
     cluster: Arc<Cluster>,
 }
 
 /// Reads the batches of a log as they are stored, in the background and preferably from followers.
+#[derive(derive_more::Debug)]
+#[debug("BatchReader {{ .. }}")]
 pub struct BatchReader(Reader);
 
-impl Client {
-    /// Returns the calls of backups and restores. Each may be repeated.
-    pub fn backup_calls(&self) -> BackupCalls {
-        BackupCalls { cluster: Arc::clone(self.cluster()) }
-    }
+/// Converts a configuration to the message that a backup stores.
+pub const fn config_to_message(config: LogConfig) -> v1::LogConfig {
+    config.on_wire()
+}
+
+/// Converts the message that a backup stores to a configuration.
+pub fn config_from_message(message: v1::LogConfig) -> LogConfig {
+    LogConfig::of(message)
 }
 
 impl BackupCalls {
-    /// Returns the id of the cluster.
-    pub async fn cluster_id(&self) -> Result<ClusterId, RequestError> {
-        self.cluster.bind().await.map_err(CallError::into_request_error)
+    /// Returns the calls to the cluster of `client`.
+    pub fn new(client: &Client) -> Self {
+        Self { cluster: Arc::clone(client.cluster()) }
     }
 
     /// Calls `CheckReadable`. `None` stands for the whole cluster.

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use quipu_protocol::environment::Environment;
 use quipu_protocol::v1::cluster_client::ClusterClient;
 use quipu_protocol::v1::operator_client::OperatorClient;
-use quipu_protocol::{CursorName, LogId, LogName, LogPattern, NodeId, OffsetRange, ReaderGroupName, Timestamp, v1};
+use quipu_protocol::{
+    ClusterId, CursorName, LogId, LogName, LogPattern, NodeId, OffsetRange, ReaderGroupName, Timestamp, v1,
+};
 
 use crate::cluster::{CallError, Cluster, Silence, Target};
 use crate::reader::read_error;
@@ -35,6 +37,9 @@ impl std::fmt::Debug for Client {
 
 impl Client {
     /// Creates a client of the cluster that `config` names. Connects on first use.
+    ///
+    /// # Errors
+    /// Fails if an address is invalid, a value of `config` is out of its bounds, or it has a login without TLS.
     pub fn new(config: ClientConfig, environment: Environment) -> Result<Self, ConfigError> {
         Ok(Self { cluster: Cluster::new(config, environment)? })
     }
@@ -43,10 +48,27 @@ impl Client {
         &self.cluster
     }
 
+    /// Returns the id of the cluster.
+    pub async fn cluster_id(&self) -> Result<ClusterId, RequestError> {
+        self.cluster.bind().await.map_err(CallError::into_request_error)
+    }
+
     /// Creates a log. Succeeds again for a log that exists with an equal
     /// configuration.
+    ///
+    /// ```no_run
+    /// # use quipu_sdk::{Client, LogConfig};
+    /// # async fn example(client: &Client) -> Result<(), quipu_sdk::BoxError> {
+    /// let a_week = 7 * 24 * 3_600_000;
+    /// client.create_log(&"orders".parse()?, LogConfig::default().replicas(3).retention_ms(a_week)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`CreateLogError::Exists`] if the log exists with another configuration.
     pub async fn create_log(&self, log: &LogName, config: LogConfig) -> Result<CreatedLog, CreateLogError> {
-        let request = || v1::CreateLogRequest { name: log.to_string(), config: Some(config) };
+        let request = || v1::CreateLogRequest { name: log.to_string(), config: Some(config.on_wire()) };
         let call = |channel| async { ClusterClient::new(channel).create_log(request()).await };
         let answer = self.cluster.call(Target::Any, call).await.map_err(|error| CreateLogError::of(log, error))?;
         Ok(decode(answer)?)
@@ -66,7 +88,7 @@ impl Client {
             Some(id) => id,
             None => self.found(log).await?.ok_or_else(unknown)?.id,
         };
-        let request = || v1::AlterLogRequest { name: name.to_string(), change: Some(change), id: id.get() };
+        let request = || v1::AlterLogRequest { name: name.to_string(), change: Some(change.on_wire()), id: id.get() };
         let call = |channel| async { ClusterClient::new(channel).alter_log(request()).await };
         let answer = self.cluster.call(Target::Any, call).await.map_err(|error| AlterLogError::of(name, error))?;
         Ok(decode(answer)?)
@@ -212,6 +234,16 @@ impl Client {
 
     /// Returns a cursor of a log: a named position that the log stores. Unless the log is named
     /// [by its id](LogRef::new), the first use binds it to the log that has the name then.
+    ///
+    /// ```no_run
+    /// # use quipu_sdk::{Client, LogName, Offset};
+    /// # async fn example(client: &Client, log: &LogName) -> Result<(), quipu_sdk::BoxError> {
+    /// let cursor = client.cursor(log, &"billing".parse()?);
+    /// cursor.commit(Offset::new(42)).await?;
+    /// println!("{:?}", cursor.get().await?);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn cursor<'a>(&self, log: impl Into<LogRef<'a>>, name: &CursorName) -> Cursor {
         Cursor::new(Arc::clone(&self.cluster), log.into(), name.clone())
     }
@@ -231,6 +263,20 @@ impl Client {
     /// has the name then.
     ///
     /// Starts a task, and therefore needs the environment's runtime.
+    ///
+    /// ```no_run
+    /// # use quipu_sdk::{Client, Compression, LogName, ProducerConfig};
+    /// # async fn example(client: &Client, log: &LogName) -> Result<(), quipu_sdk::BoxError> {
+    /// let producer = client.producer(log, ProducerConfig::default().compression(Compression::Lz4))?;
+    /// let delivery = producer.send(producer.record("paid")).await?;
+    /// println!("stored at {}", delivery.await?);
+    /// producer.close().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails if a value of `config` is out of its bounds.
     pub fn producer<'a>(&self, log: impl Into<LogRef<'a>>, config: ProducerConfig) -> Result<Producer, ConfigError> {
         config.validate()?;
         Ok(Producer::start(Arc::clone(&self.cluster), log.into(), config))
@@ -238,6 +284,20 @@ impl Client {
 
     /// Creates a reader of a log. If the log does not exist, the first call of [`Reader::next`]
     /// fails.
+    ///
+    /// ```no_run
+    /// # use quipu_sdk::{Client, LogName, ReadFrom, ReaderConfig};
+    /// # async fn example(client: &Client, log: &LogName) -> Result<(), quipu_sdk::BoxError> {
+    /// let mut reader = client.reader(log, ReaderConfig::default().from(ReadFrom::End).follow(true))?;
+    /// while let Some(record) = reader.next().await? {
+    ///     println!("{} {:?}", record.offset, record.value);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails if a value of `config` is out of its bounds, or if its barrier belongs to another log.
     pub fn reader<'a>(&self, log: impl Into<LogRef<'a>>, config: ReaderConfig) -> Result<Reader, ConfigError> {
         let log: LogRef<'_> = log.into();
         config.validate()?;
@@ -259,6 +319,19 @@ impl Client {
 
     /// Returns a reader group to join. Its members share the logs whose names match `pattern`,
     /// including logs that are created later.
+    ///
+    /// ```no_run
+    /// # use quipu_sdk::{Client};
+    /// # async fn example(client: &Client) -> Result<(), quipu_sdk::BoxError> {
+    /// let mut member = client.reader_group(&"billing".parse()?, &"orders/*".parse()?).join().await?;
+    /// let delivered = member.next().await?;
+    /// println!("{} records of {}", delivered.records.len(), delivered.log);
+    /// let committed = member.commit().await?;
+    /// println!("another member reads {:?} again", committed.lost);
+    /// member.leave().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn reader_group(&self, group: &ReaderGroupName, pattern: &LogPattern) -> ReaderGroup {
         ReaderGroup::new(Arc::clone(&self.cluster), group.clone(), pattern.clone())
     }

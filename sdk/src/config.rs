@@ -10,10 +10,12 @@ use quipu_protocol::trace::TraceContext;
 use quipu_protocol::transport::AddressError;
 use quipu_protocol::{MAX_SESSION_MS, MIN_SESSION_MS, NodeId, Offset, Timestamp, WriterEpoch, v1};
 
+use crate::options::setters;
 use crate::{Barrier, Login};
 
 /// Addresses, timeouts and retries of a [`Client`](crate::Client).
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct ClientConfig {
     /// Addresses (`host:port`) of some of the cluster's nodes. One that answers is enough: it names
     /// the others.
@@ -41,6 +43,17 @@ pub struct ClientConfig {
     /// identifies the user, if there is one.
     pub login: Option<Login>,
 }
+
+setters!(ClientConfig {
+    bootstrap: Vec<String>,
+    request_timeout: Duration,
+    retry_timeout: Duration,
+    retry_backoff: Duration,
+    retry_backoff_max: Duration,
+    keep_alive: Duration,
+    session_timeout: Duration,
+    login: impl Into<Option<Login>>,
+});
 
 impl ClientConfig {
     /// Returns the defaults, with these bootstrap addresses.
@@ -72,6 +85,7 @@ impl ClientConfig {
 
 /// Batches, limits and retries of a [`Producer`](crate::Producer).
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct ProducerConfig {
     /// Time for which [`send`](crate::Producer::send) holds back a record, so that others can join
     /// its batch. Default: 0. Even then, records that are sent while others are in flight share a
@@ -119,6 +133,20 @@ pub struct ProducerConfig {
     pub trace: Option<TraceContext>,
 }
 
+setters!(ProducerConfig {
+    linger: Duration,
+    batch_bytes: usize,
+    batch_records: u32,
+    in_flight: usize,
+    buffer_bytes: usize,
+    compression: Compression,
+    delivery_timeout: Duration,
+    idempotent: bool,
+    gapless: bool,
+    writer_epoch: impl Into<Option<WriterEpoch>>,
+    trace: impl Into<Option<TraceContext>>,
+});
+
 impl ProducerConfig {
     /// Maximum of `in_flight`, which is the number of batches that a log remembers of one producer.
     pub const MAX_IN_FLIGHT: usize = 64;
@@ -161,6 +189,7 @@ impl Default for ProducerConfig {
 
 /// Position, limits and consistency of a [`Reader`](crate::Reader).
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct ReaderConfig {
     /// First record to read. Default: the log's start.
     pub from: ReadFrom,
@@ -193,6 +222,19 @@ pub struct ReaderConfig {
     /// use. Default: unlimited.
     pub max_age: Option<Duration>,
 }
+
+setters!(ReaderConfig {
+    from: ReadFrom,
+    max_records: impl Into<Option<u64>>,
+    follow: bool,
+    consistency: Consistency,
+    node: impl Into<Option<NodeId>>,
+    max_bytes: u32,
+    on_trimmed: OnTrimmed,
+    after: impl Into<Option<Barrier>>,
+    after_wait: Duration,
+    max_age: impl Into<Option<Duration>>,
+});
 
 impl ReaderConfig {
     /// Maximum of `after_wait`.
@@ -280,6 +322,7 @@ pub enum ReadFrom {
 
 /// Error in a configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum ConfigError {
     /// There is no address to start from.
     #[error("bootstrap is empty: name the address of at least one node, such as 127.0.0.1:7001")]

@@ -2,14 +2,16 @@
 
 use quipu_protocol::v1::consumer_groups_client::ConsumerGroupsClient;
 use quipu_protocol::v1::error::Kind;
-use quipu_protocol::v1::{ConsumedPartition, ConsumerDescription, ConsumerGroupSummary, PartitionOffset};
 use quipu_protocol::{ConsumerGroupId, v1};
 
 use crate::cluster::{CallError, Channel, MAX_MESSAGE_BYTES, NodeResponse, Target};
+use crate::options::setters;
+use crate::wire::FromMessage;
 use crate::{Client, GroupError, RequestError};
 
 /// A consumer group with its members and offsets. Its texts may contain control characters.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ConsumerGroupDescription {
     /// The group.
     pub group: ConsumerGroupSummary,
@@ -19,6 +21,107 @@ pub struct ConsumerGroupDescription {
     pub members: Vec<ConsumerDescription>,
     /// Partitions with an offset or a member, by topic and number, as far as the user may see them.
     pub partitions: Vec<ConsumedPartition>,
+}
+
+/// A consumer group, without its members and offsets.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ConsumerGroupSummary {
+    /// Its id: 1 to 1,024 bytes of any characters.
+    pub group: String,
+    /// Its state.
+    pub state: ConsumerGroupState,
+    /// Kind of its members, such as `consumer` or `connect`; empty if the group has only ever stored offsets.
+    pub protocol_type: String,
+    /// Its generation.
+    pub generation: i32,
+    /// Number of its members.
+    pub members: u64,
+    /// Number of partitions with a committed offset.
+    pub partitions: u64,
+    /// Records after the committed offsets, in the partitions that are available.
+    pub lag: u64,
+    /// User against whose quotas it counts; empty if there is none.
+    pub owner: String,
+    /// True with `group.protocol=consumer` (KIP-848).
+    pub is_server_assigned: bool,
+    /// Producers whose open transactions have offsets of the group. Its consumers cannot start meanwhile.
+    pub pending_producers: Vec<i64>,
+}
+
+/// State of a consumer group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ConsumerGroupState {
+    /// It has no members.
+    #[default]
+    Empty,
+    /// It waits for its members to join again.
+    PreparingRebalance,
+    /// It waits for the assignments of its leading member.
+    CompletingRebalance,
+    /// Each member has its assignment.
+    Stable,
+}
+
+/// A member of a consumer group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ConsumerDescription {
+    /// Its member id.
+    pub member: String,
+    /// Its instance id, if it is a static member.
+    pub instance: Option<String>,
+    /// Its client id.
+    pub client: String,
+    /// Host from which it connects.
+    pub host: String,
+}
+
+/// Progress of a consumer group in one partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ConsumedPartition {
+    /// Name of the topic.
+    pub topic: String,
+    /// Number of the partition.
+    pub partition: u32,
+    /// Offset of the next record to consume; `None` before the first commit.
+    pub offset: Option<u64>,
+    /// End of the log; `None` if no replica is available.
+    pub end: Option<u64>,
+    /// Number of existing records from `offset` on; `None` if `offset` or `end` is.
+    pub lag: Option<u64>,
+    /// Member to which it is assigned; empty for none.
+    pub member: String,
+}
+
+/// An offset for [`Client::seek_consumer_group`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PartitionOffset {
+    /// Name of the topic.
+    pub topic: String,
+    /// Number of the partition.
+    pub partition: u32,
+    /// Offset of the next record to consume.
+    pub offset: u64,
+    /// Text that consumers get with the offset, of at most 4,096 bytes. Default: empty.
+    pub metadata: String,
+}
+
+setters!(PartitionOffset { metadata: impl Into<String> });
+
+impl PartitionOffset {
+    /// Creates an offset without metadata.
+    pub fn new(topic: impl Into<String>, partition: u32, offset: u64) -> Self {
+        Self { topic: topic.into(), partition, offset, metadata: String::new() }
+    }
+
+    fn on_wire(&self) -> v1::PartitionOffset {
+        let Self { topic, partition, offset, metadata } = self.clone();
+        v1::PartitionOffset { topic, partition, offset, metadata }
+    }
 }
 
 impl Client {
@@ -38,7 +141,7 @@ impl Client {
                 coordinator += 1;
                 after = String::new();
             }
-            groups.extend(page.groups);
+            groups.extend(page.groups.into_iter().map(ConsumerGroupSummary::of));
             if coordinator >= page.coordinators {
                 groups.sort_by(|one, other| one.group.cmp(&other.group));
                 return Ok(groups);
@@ -55,7 +158,12 @@ impl Client {
         let call = |channel| async { service(channel).describe_consumer_group(request()).await };
         let found = if_known(self.cluster().call(Target::Any, call).await)?;
         Ok(found.and_then(|v1::DescribeConsumerGroupResponse { group, protocol, members, partitions }| {
-            Some(ConsumerGroupDescription { group: group?, protocol, members, partitions })
+            Some(ConsumerGroupDescription {
+                group: FromMessage::of(group?),
+                protocol,
+                members: FromMessage::of(members),
+                partitions: FromMessage::of(partitions),
+            })
         }))
     }
 
@@ -66,7 +174,8 @@ impl Client {
         group: &ConsumerGroupId,
         offsets: &[PartitionOffset],
     ) -> Result<(), GroupError> {
-        let request = || v1::SeekConsumerGroupRequest { group: group.to_string(), offsets: offsets.to_vec() };
+        let offsets: Vec<_> = offsets.iter().map(PartitionOffset::on_wire).collect();
+        let request = || v1::SeekConsumerGroupRequest { group: group.to_string(), offsets: offsets.clone() };
         let call = |channel| async { service(channel).seek_consumer_group(request()).await };
         self.cluster().call(Target::Any, call).await.map_err(CallError::into_request_error)?;
         Ok(())

@@ -6,6 +6,7 @@ use quipu_protocol::{Offset, Timestamp, UserName};
 
 /// An active hold: a cursor keeps the records of its log from an offset on.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Hold {
     /// Name of the cursor.
     pub cursor: String,
@@ -19,6 +20,7 @@ pub struct Hold {
 
 /// A hold, and the size of the records that it keeps.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct HoldUsage {
     /// The hold.
     pub hold: Hold,
@@ -39,6 +41,7 @@ pub struct CursorHold {
 
 /// State of a hold. In all states but `Active`, its records may be trimmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum HoldState {
     /// The log keeps its records from the cursor's position on.
     Active,

@@ -1,16 +1,17 @@
 //! Facts for consoles and checks. `inspection.proto` describes the calls.
 
 use quipu_protocol::v1::inspection_client::InspectionClient;
-use quipu_protocol::v1::{BackupReport, InspectNodeResponse, LogContent, LogSelection};
-use quipu_protocol::{LogPattern, NodeId, v1};
+use quipu_protocol::{CheckpointId, LogPattern, NodeId, v1};
 
 use crate::cluster::{CallError, Channel, MAX_MESSAGE_BYTES, Target};
+use crate::options::setters;
 use crate::requests::decode;
-use crate::wire::{MalformedResponse, TryFromMessage};
+use crate::wire::{FromMessage, MalformedResponse, TryFromMessage};
 use crate::{Client, LogSummary, RequestError};
 
 /// Selects a page of logs.
 #[derive(Clone, Debug, Default)]
+#[non_exhaustive]
 pub struct LogQuery {
     /// Their names. Default: all.
     pub pattern: Option<LogPattern>,
@@ -24,8 +25,17 @@ pub struct LogQuery {
     pub cursor_prefix: String,
 }
 
+setters!(LogQuery {
+    pattern: impl Into<Option<LogPattern>>,
+    selection: LogSelection,
+    skip: u64,
+    limit: u32,
+    cursor_prefix: impl Into<String>,
+});
+
 /// A page of logs.
 #[derive(Clone, Debug, Default)]
+#[non_exhaustive]
 pub struct InspectedLogs {
     /// Each log, and its content if a replica has answered.
     pub logs: Vec<(LogSummary, Option<LogContent>)>,
@@ -35,36 +45,191 @@ pub struct InspectedLogs {
     pub topics: Vec<String>,
 }
 
+/// The logs that a [`LogQuery`] returns, and their order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum LogSelection {
+    /// All logs, by name.
+    #[default]
+    ByName,
+    /// All logs, those that take the most space on a node first.
+    BySize,
+    /// Logs that are awake, by name.
+    Awake,
+    /// Logs with cursors, by name. A sleeping one is left out while its last leader is down.
+    WithCursors,
+    /// Logs that should have fewer than three replicas, by name.
+    FewReplicas,
+    /// The first partition of each topic, by name.
+    Topics,
+}
+
+impl LogSelection {
+    const fn on_wire(self) -> v1::LogSelection {
+        match self {
+            Self::ByName => v1::LogSelection::ByName,
+            Self::BySize => v1::LogSelection::BySize,
+            Self::Awake => v1::LogSelection::Awake,
+            Self::WithCursors => v1::LogSelection::WithCursors,
+            Self::FewReplicas => v1::LogSelection::FewReplicas,
+            Self::Topics => v1::LogSelection::Topics,
+        }
+    }
+}
+
+/// State of a log on the most advanced replica that has answered.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LogContent {
+    /// Id of the log.
+    pub id: u64,
+    /// Node of the replica.
+    pub node: NodeId,
+    /// Last Raft index that the replica has applied.
+    pub applied_index: u64,
+    /// False if the replica sleeps.
+    pub is_awake: bool,
+    /// First offset that can be read.
+    pub start: u64,
+    /// Offset of the next append.
+    pub end: u64,
+    /// Stored size of the readable batches, as in [`LogDescription`](crate::LogDescription).
+    pub bytes: u64,
+    /// Age of the oldest record in log time, ms; 0 if there is none, or if it is archived.
+    pub age_ms: u64,
+    /// Its cursors: holds first, then by name. The logs of a page share a limit of 8000. Includes only holds, unless
+    /// the caller may read or append.
+    pub cursors: Vec<InspectedCursor>,
+    /// The newest checkpoints, within the same limit.
+    pub checkpoints: Vec<InspectedCheckpoint>,
+    /// Holder of the writer epoch; empty for none.
+    pub writer: String,
+    /// The writer epoch.
+    pub writer_epoch: u64,
+}
+
+/// A cursor with a position in its own log. Times are in ms since 1970.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct InspectedCursor {
+    /// Its name.
+    pub name: String,
+    /// Offset of the next record to read.
+    pub position: u64,
+    /// Time of its last commit.
+    pub committed_at: i64,
+    /// End of its hold; 0 without an active one.
+    pub held_until: i64,
+    /// Bytes that its hold keeps; 0 without an active one.
+    pub held_bytes: u64,
+}
+
+/// A checkpoint of a log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct InspectedCheckpoint {
+    /// Its id within the log.
+    pub id: CheckpointId,
+    /// The state includes the records before this offset.
+    pub offset: u64,
+    /// Size of the state in bytes.
+    pub bytes: u64,
+    /// Time of its commit, in ms since 1970.
+    pub created_at: i64,
+}
+
+/// The settings and the recent work of a node, and the cluster's backups.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct InspectedNode {
+    /// The settings that differ from their defaults, as `key=value`.
+    pub settings: Vec<String>,
+    /// Its work in the last hour, or since its start. The oldest sample is first.
+    pub activity: Vec<ActivitySample>,
+    /// The last 20 reports that the cluster has received, oldest first: the newest one of each store and pattern.
+    pub backups: Vec<BackupReport>,
+}
+
+/// Work of a node in 10 seconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ActivitySample {
+    /// End of these seconds, in ms since 1970. It is a multiple of 10,000.
+    pub at: i64,
+    /// Records of acknowledged appends.
+    pub records: u64,
+    /// Bytes of the batches of acknowledged appends.
+    pub bytes: u64,
+    /// 99th percentile of their time in the node, in microseconds. It is up to a quarter too high.
+    pub p99_micros: u64,
+    /// Commits of the journal.
+    pub fsyncs: u64,
+    /// Estimate of the time for which a commit was running, in milliseconds.
+    pub fsync_ms: u64,
+}
+
+/// A complete backup. Its encoding has at most 2048 bytes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BackupReport {
+    /// Its id.
+    pub id: String,
+    /// Location of its object store.
+    pub store: String,
+    /// Pattern of its logs; empty for the whole cluster.
+    pub pattern: String,
+    /// Time of its creation, in ms since 1970.
+    pub created_at: i64,
+    /// Number of its logs.
+    pub logs: u64,
+    /// Its size in bytes.
+    pub bytes: u64,
+}
+
+setters!(BackupReport {
+    id: impl Into<String>,
+    store: impl Into<String>,
+    pattern: impl Into<String>,
+    created_at: i64,
+    logs: u64,
+    bytes: u64,
+});
+
 impl Client {
     /// Returns a page of logs. Needs no majority and wakes no log, so the answer may be slightly old.
     pub async fn inspect_logs(&self, query: LogQuery) -> Result<InspectedLogs, RequestError> {
         let LogQuery { pattern, selection, skip, limit, cursor_prefix } = query;
         let pattern = pattern.map(|pattern| pattern.to_string()).unwrap_or_default();
-        let request = v1::InspectLogsRequest { pattern, selection: selection.into(), skip, limit, cursor_prefix };
+        let request =
+            v1::InspectLogsRequest { pattern, selection: selection.on_wire().into(), skip, limit, cursor_prefix };
         let call = |channel| async { client(channel).inspect_logs(request.clone()).await };
         decode(self.cluster().call(Target::Any, call).await.map_err(CallError::into_request_error)?)
     }
 
     /// Returns the settings and the last hour of a node, and the cluster's backups. Needs `monitor` on `*`.
-    pub async fn inspect_node(&self, node: NodeId) -> Result<InspectNodeResponse, RequestError> {
+    pub async fn inspect_node(&self, node: NodeId) -> Result<InspectedNode, RequestError> {
         let call = |channel| async { client(channel).inspect_node(v1::InspectNodeRequest {}).await };
-        Ok(self.cluster().call(Target::Node(node), call).await.map_err(CallError::into_request_error)?.value)
+        let answer = self.cluster().call(Target::Node(node), call).await.map_err(CallError::into_request_error)?;
+        Ok(InspectedNode::of(answer.value))
     }
 
-    /// Tells the cluster that a backup is complete. Needs `administer` on `*`. May be repeated.
+    /// Reports to the cluster that a backup is complete. Needs `administer` on `*`. May be repeated.
     pub async fn report_backup(&self, report: BackupReport) -> Result<(), RequestError> {
-        let call = |channel| async { client(channel).report_backup(report.clone()).await };
+        let BackupReport { id, store, pattern, created_at, logs, bytes } = report;
+        let request = v1::BackupReport { id, store, pattern, created_at, logs, bytes };
+        let call = |channel| async { client(channel).report_backup(request.clone()).await };
         self.cluster().call(Target::Any, call).await.map(drop).map_err(CallError::into_request_error)
     }
 }
 
 impl TryFromMessage<v1::InspectLogsResponse> for InspectedLogs {
     fn of(page: v1::InspectLogsResponse) -> Result<Self, MalformedResponse> {
-        let logs = page
-            .logs
-            .into_iter()
-            .map(|inspected| Ok((TryFromMessage::of(inspected.log.unwrap_or_default())?, inspected.content)));
-        Ok(Self { logs: logs.collect::<Result<_, MalformedResponse>>()?, total: page.total, topics: page.topics })
+        let mut logs = Vec::new();
+        for inspected in page.logs {
+            let summary: LogSummary = TryFromMessage::of(inspected.log.unwrap_or_default())?;
+            logs.push((summary, inspected.content.map(LogContent::of)));
+        }
+        Ok(Self { logs, total: page.total, topics: page.topics })
     }
 }
 

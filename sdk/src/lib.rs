@@ -39,14 +39,21 @@
 //!   [`AppendError::OutcomeUnknown`]. [`Producer::append_settled`] resolves such outcomes.
 //! - A reader returns contiguous offsets, or an error. Only key compaction and [transactions](Transaction) leave gaps.
 //!
+//! Types of options, such as [`LogConfig`] and [`ProducerConfig`], may get further fields. Start from their defaults,
+//! and chain the methods that are named after the fields: `LogConfig::default().replicas(3)`. Descriptions and errors
+//! may grow too, so that a pattern needs `..` or `_`.
+//!
 //! All time, randomness, tasks and connections come from the [`Environment`].
 //! [`system::environment`] provides those of the operating system. To provide others, implement the
 //! traits of the module [`environment`].
 #![forbid(unsafe_code)]
+#![warn(missing_debug_implementations)]
 
 mod access;
 mod append_id;
-mod backups;
+mod archives;
+#[doc(hidden)]
+pub mod backups;
 mod checkpoints;
 mod client;
 mod cluster;
@@ -59,16 +66,21 @@ mod groups;
 mod holds;
 mod inspection;
 mod listing;
+mod log_config;
 mod log_ref;
 mod login;
 mod logs;
+mod moves;
 mod nodes;
+mod options;
 mod partitioner;
 mod placement;
 mod producer;
+mod quotas;
 mod reader;
 mod replica;
 mod requests;
+mod responses;
 mod resync;
 mod staleness;
 pub mod system;
@@ -82,12 +94,15 @@ mod writers;
 
 pub use access::{Access, JoinTokenDescription, UserDescription};
 pub use append_id::AppendId;
-pub use backups::{BackupCalls, BatchReader};
+pub use archives::{ArchiveStatus, ArchiveSummary, KeyCompaction, LostObject, LostRecords};
 pub use checkpoints::{CheckpointDownload, CheckpointUpload, Checkpoints, UploadedCheckpoint};
 pub use client::Client;
 pub use cluster::Silence;
 pub use config::{ClientConfig, ConfigError, Consistency, OnTrimmed, ProducerConfig, ReadFrom, ReaderConfig};
-pub use consumer_groups::ConsumerGroupDescription;
+pub use consumer_groups::{
+    ConsumedPartition, ConsumerDescription, ConsumerGroupDescription, ConsumerGroupState, ConsumerGroupSummary,
+    PartitionOffset,
+};
 pub use cursors::{Cursor, CursorCommit, CursorDescription, RenewingHold};
 pub use election::{WriterLease, WriterState, WriterWatch};
 pub use errors::{
@@ -101,32 +116,28 @@ pub use groups::{
     Positions, ReaderGroup,
 };
 pub use holds::{CursorHold, Hold, HoldState, HoldUsage};
-pub use inspection::{InspectedLogs, LogQuery};
+pub use inspection::{
+    ActivitySample, BackupReport, InspectedCheckpoint, InspectedCursor, InspectedLogs, InspectedNode, LogContent,
+    LogQuery, LogSelection,
+};
 pub use listing::Logs;
+pub use log_config::{LOG_SETTINGS, LogAlteration, LogConfig, LogSetting};
 pub use log_ref::LogRef;
 pub use login::Login;
 pub use logs::{
     AlteredLog, CreatedLog, LogDescription, LogSummary, OffsetAt, ReplicaDescription, ReplicaRole, ReplicaState,
 };
-pub use nodes::{ClusterStatus, LogFilterChange, NodeSecurity, NodeState, NodeStatus};
+pub use moves::{
+    Move, NodeBalance, NodeLoad, NodePhase, NodePlacement, PlacementPolicy, RebalanceGoal, RebalancePlan, RebalanceStep,
+};
+pub use nodes::{
+    ClusterStatus, Detour, DiskAccount, GroupProblem, GroupProblems, JournalCounters, LogFilterChange, LowSpace,
+    NodeSecurity, NodeState, NodeStatus, ServiceCounters,
+};
 pub use partitioner::partition_for_key;
 pub use placement::{Placement, PlacementDescription};
 pub use producer::{Append, Delivery, Producer, TopicProducer};
-pub use quipu_protocol::v1::rebalance_step::Goal as RebalanceGoal;
-pub use quipu_protocol::v1::{
-    ActivitySample, ArchiveStatus, ArchiveSummary, BackupReport, ConsumedPartition, ConsumerDescription,
-    ConsumerGroupState, ConsumerGroupSummary, Detour, DiskAccount, GroupProblem, GroupProblems, InspectNodeResponse,
-    InspectedCursor, JournalCounters, KeyCompaction, LogContent, LogSelection, LostObject, LostRecords, LowSpace, Move,
-    NodeBalance, NodeLoad, NodePhase, NodePlacement, PartitionOffset, PlacementPolicy, RebalancePlan, RebalanceStep,
-    ServiceCounters, TransactionDescription, TransactionState,
-};
-pub use quipu_protocol::{
-    ByteCount, Checkpoint, CheckpointId, CleanupPolicy, ClusterId, ConsumerGroupId, CursorName, CursorRefusal, Digest,
-    DiskHold, DiskUsage, Generation, KEPT_CHECKPOINTS, LOG_SETTINGS, LogAlteration, LogConfig, LogId, LogName,
-    LogPattern, LogSetting, LogUnit, MemberId, NameError, NodeId, Offset, OffsetRange, Position, ProducerEpoch,
-    ProducerId, ReaderGroupName, Resolution, RetentionDelay, Sequence, SessionName, TimeSpan, Timestamp, TopicName,
-    TransactionalId, UserName, WriterEpoch, Writers,
-};
+pub use quotas::Quotas;
 pub use reader::{ReadRecord, Reader};
 pub use replica::{
     BoxError, CheckpointPolicy, ComparisonPolicy, Image, Leadership, Progress, Replica, ReplicaBuilder, StateMachine,
@@ -140,13 +151,24 @@ pub use staleness::{Barrier, LocalOffsets, Staleness};
 pub use tiers::{CheckedTier, TierCheck, Tiers};
 pub use topics::{ChangedTopic, PartitionDescription, TopicAlteration, TopicConfig, TopicDescription, TopicSummary};
 pub use transaction_ref::{TransactionOutcome, TransactionRef};
-pub use transactions::{Transaction, TransactionalProducer};
+pub use transactions::{
+    Transaction, TransactionDescription, TransactionHolder, TransactionState, TransactionalProducer,
+};
 pub use trims::Trimmed;
 pub use writers::{AcquireWriter, AcquiredWriter, WriterDescription};
 
+#[doc(no_inline)]
 pub use bytes::Bytes;
-pub use quipu_protocol::access::{Action, KeyId, Limit, Permission, Quota, Quotas, Secret, Subject};
-pub use quipu_protocol::batch::{Codecs, Compression, Header, Record};
+pub use quipu_protocol::access::{Action, Certificate, KeyId, Limit, ParseError, Permission, Quota, Secret, Subject};
+pub use quipu_protocol::batch::{BatchError, Codecs, Compression, Header, Record, RecordFault, UnknownCompression};
 pub use quipu_protocol::chunk_list::ChunkSize;
 pub use quipu_protocol::environment::{self, Environment, StateProblem, StateStatus};
 pub use quipu_protocol::trace::{TraceContext, TraceContextError};
+pub use quipu_protocol::transport::AddressError;
+pub use quipu_protocol::{
+    BadSetting, ByteCount, Checkpoint, CheckpointId, CleanupPolicy, ClusterId, ConsumerGroupId, CursorName,
+    CursorRefusal, Digest, DigestError, DiskHold, DiskUsage, Generation, KEPT_CHECKPOINTS, LogId, LogName, LogPattern,
+    LogUnit, MemberId, NameError, NodeId, Offset, OffsetRange, ParseSettingError, Position, ProducerEpoch, ProducerId,
+    ReaderGroupName, ReplicaId, ReservedName, Resolution, RetentionDelay, Sequence, SessionName, Term, TimeSpan,
+    Timestamp, TopicName, TransactionalId, UserName, WriterEpoch, Writers,
+};

@@ -9,7 +9,7 @@ use quipu_protocol::{LogPattern, v1};
 
 use crate::cluster::{CallError, Cluster, MAX_MESSAGE_BYTES, Target};
 use crate::requests::decode;
-use crate::wire::LogPage;
+use crate::wire::{MalformedResponse, TryFromMessage};
 use crate::{LogSummary, RequestError};
 
 /// Number of logs per request.
@@ -17,6 +17,8 @@ const PAGE: u32 = 1_000;
 
 /// Logs sorted by name, requested in pages. Holds at most one page. Logs that are created or
 /// deleted during the listing may or may not be included.
+#[derive(derive_more::Debug)]
+#[debug("Logs {{ pattern: {pattern:?}, .. }}")]
 pub struct Logs {
     cluster: Arc<Cluster>,
     pattern: Option<LogPattern>,
@@ -67,5 +69,14 @@ impl Logs {
         self.more = more && goes_on;
         self.page = page.into();
         Ok(())
+    }
+}
+
+/// One page of a listing.
+struct LogPage(Vec<LogSummary>);
+
+impl TryFromMessage<v1::ListLogsResponse> for LogPage {
+    fn of(answer: v1::ListLogsResponse) -> Result<Self, MalformedResponse> {
+        answer.logs.into_iter().map(TryFromMessage::of).collect::<Result<_, _>>().map(Self)
     }
 }

@@ -1,11 +1,12 @@
 //! Descriptions of logs.
 
-use quipu_protocol::{
-    LogConfig, LogId, LogName, NodeId, Offset, OffsetRange, ReplicaId, RetentionDelay, Term, Timestamp,
-};
+use quipu_protocol::{LogId, LogName, NodeId, Offset, OffsetRange, ReplicaId, RetentionDelay, Term, Timestamp};
+
+use crate::LogConfig;
 
 /// Result of changing a log's configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct AlteredLog {
     /// The log with its new configuration.
     pub log: LogSummary,
@@ -15,6 +16,7 @@ pub struct AlteredLog {
 
 /// A log's name, id and configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct LogSummary {
     /// Its name.
     pub name: LogName,
@@ -27,6 +29,11 @@ pub struct LogSummary {
 }
 
 impl LogSummary {
+    /// Creates the summary of a log whose number of replicas is fixed. Tests of programs need this.
+    pub const fn new(name: LogName, id: LogId, config: LogConfig) -> Self {
+        Self { name, id, config, replicas_will_grow: false }
+    }
+
     /// Returns the configuration with which an equal log is created. It leaves a number of replicas open that will grow.
     pub fn definition(&self) -> LogConfig {
         let replicas = if self.replicas_will_grow { None } else { self.config.replicas };
@@ -45,6 +52,7 @@ pub struct OffsetAt {
 
 /// Result of creating a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct CreatedLog {
     /// The log.
     pub log: LogSummary,
@@ -55,6 +63,7 @@ pub struct CreatedLog {
 
 /// Description of a log and its replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct LogDescription {
     /// The log.
     pub log: LogSummary,
@@ -91,7 +100,8 @@ pub struct LogDescription {
 }
 
 /// Description of a replica.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ReplicaDescription {
     /// Its node.
     pub node: NodeId,
@@ -130,7 +140,8 @@ pub enum ReplicaRole {
 }
 
 /// State of a replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum ReplicaState {
     /// Works normally.
     Running,
@@ -147,6 +158,7 @@ pub enum ReplicaState {
     /// Does not vote, and never will: a majority of the log's replicas is lost.
     Lost,
     /// A state that this version of the client does not know.
+    #[default]
     Unknown,
 }
 
@@ -158,6 +170,26 @@ impl ReplicaState {
 }
 
 impl LogDescription {
+    /// Creates the description of an empty log without replicas. Tests of programs need this.
+    pub fn new(log: LogSummary) -> Self {
+        Self {
+            log,
+            range: OffsetRange::default(),
+            leader: None,
+            term: Term::default(),
+            bytes: 0,
+            entries: 0,
+            age_retention_held: false,
+            retention_delay: None,
+            cursors: 0,
+            cursor_bytes: 0,
+            cursor_entry_bytes: 0,
+            archive: None,
+            holds: Vec::new(),
+            replicas: Vec::new(),
+        }
+    }
+
     /// Returns true if the log has no leader only because it is idle: a majority of its replicas is
     /// healthy and votes, and one of them or more sleep.
     pub fn is_asleep(&self) -> bool {

@@ -1,13 +1,16 @@
 //! Descriptions of nodes.
 
+use std::fmt;
 use std::time::Duration;
 
 use quipu_protocol::access::KeyId;
-use quipu_protocol::v1::{DiskAccount, GroupProblems, JournalCounters, LowSpace, Move, ServiceCounters};
-use quipu_protocol::{ClusterId, DiskUsage, NodeId, Timestamp};
+use quipu_protocol::{ByteCount, ClusterId, DiskUsage, NodeId, Timestamp};
+
+use crate::{ArchiveStatus, Move};
 
 /// Status of the cluster, as one node reports it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ClusterStatus {
     /// Its id.
     pub cluster: ClusterId,
@@ -31,7 +34,8 @@ pub struct ClusterStatus {
 }
 
 /// Status of a node.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct NodeStatus {
     /// Its id.
     pub id: NodeId,
@@ -70,17 +74,18 @@ pub struct NodeStatus {
     /// The logs that use the most space on its disk, largest first: at most 3.
     pub largest_logs: Vec<DiskUsage>,
     /// Key compaction and uploads of the logs that it leads.
-    pub archive: crate::ArchiveStatus,
+    pub archive: ArchiveStatus,
     /// Use of its file system; `None` if it is down.
     pub disk: Option<DiskAccount>,
     /// State of its TLS; `None` if it uses none, or is down.
     pub security: Option<NodeSecurity>,
     /// The peers that it reaches only through a third node, because the link to them is cut.
-    pub detours: Vec<crate::Detour>,
+    pub detours: Vec<Detour>,
 }
 
 /// State of a node's TLS.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct NodeSecurity {
     /// End of its certificate.
     pub certificate_expires_at: Timestamp,
@@ -95,7 +100,8 @@ pub struct NodeSecurity {
 }
 
 /// State of a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum NodeState {
     /// Answers its peers, and has no absent replica.
     Up,
@@ -106,11 +112,138 @@ pub enum NodeState {
     /// A replica on it has failed, or its disk hangs or is full.
     Degraded,
     /// A state that this version of the client does not know.
+    #[default]
     Unknown,
+}
+
+/// Logs and internal groups that have a problem.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupProblems {
+    /// Their number.
+    pub count: u64,
+    /// At most 100 of them, internal groups first. Includes only logs that the caller may monitor.
+    pub first: Vec<GroupProblem>,
+}
+
+/// A log or an internal group, and its problem.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupProblem {
+    /// Name of a log, or of an internal group in parentheses: `(catalog)`, `(coordinator 1)`.
+    pub name: String,
+    /// The problem, as a text for operators.
+    pub reason: String,
+    /// Id of the log or of the internal group.
+    pub group: u64,
+    /// True for an absent replica that only has to catch up, and counts for a majority.
+    pub votes: bool,
+}
+
+/// Route of a node to a peer that it cannot reach directly.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Detour {
+    /// The peer.
+    pub peer: NodeId,
+    /// Node that relays the connections.
+    pub relay: NodeId,
+}
+
+/// Counters of a node's journal since the node's process started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct JournalCounters {
+    /// Number of commits.
+    pub commits: u64,
+    /// Number of fsyncs.
+    pub fsyncs: u64,
+    /// Bytes of the payloads in commits.
+    pub payload_bytes: u64,
+    /// All bytes that commits wrote.
+    pub written_bytes: u64,
+    /// Bytes written to prepare segments before their use.
+    pub prepared_bytes: u64,
+    /// Bytes that the metadata store has written, in flushes and compactions.
+    pub metadata_bytes: u64,
+}
+
+/// Counters of a node's services since the node's process started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ServiceCounters {
+    /// Acknowledged appends, duplicates included.
+    pub appends: u64,
+    /// Records of the acknowledged appends.
+    pub appended_records: u64,
+    /// Bytes of the batches of the acknowledged appends.
+    pub appended_bytes: u64,
+    /// Appends that were not acknowledged, for any reason.
+    pub append_errors: u64,
+    /// Read streams that were started.
+    pub reads: u64,
+    /// Batches that were sent on read streams.
+    pub read_batches: u64,
+    /// Bytes that were sent on read streams.
+    pub read_bytes: u64,
+}
+
+/// A file system with too little free space.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LowSpace {
+    /// Its free bytes.
+    pub free_bytes: u64,
+    /// Free bytes below which appends are rejected.
+    pub needed_bytes: u64,
+}
+
+/// Use of a node's file system, in bytes. The fields up to `free` add up to its size.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DiskAccount {
+    /// Batches that logs retain.
+    pub records: u64,
+    /// Chunks of checkpoints and uploads.
+    pub checkpoints: u64,
+    /// The rest of the written journal: trimmed and deleted records, padding, and entries without records.
+    pub reclaimable: u64,
+    /// Files that are allocated ahead of their use.
+    pub reserved: u64,
+    /// The metadata store.
+    pub metadata: u64,
+    /// Files of other programs, and space that the file system keeps for itself.
+    pub other_files: u64,
+    /// Free space; `None` if the file system reports no size.
+    pub free: Option<u64>,
+    /// Free bytes below which the node stores no chunks.
+    pub needed_for_uploads: u64,
+}
+
+impl fmt::Display for DiskAccount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { records, checkpoints, reclaimable, reserved, metadata, other_files, free, .. } = *self;
+        let shares = [
+            (records, "records"),
+            (checkpoints, "checkpoints and archives"),
+            (reclaimable, "trimmed records and padding"),
+            (reserved, "reserved files"),
+            (metadata, "metadata"),
+            (other_files, "other programs' files"),
+        ];
+        for (bytes, name) in shares.into_iter().filter(|(bytes, _)| *bytes > 0) {
+            write!(f, "{} of {name}, ", ByteCount(bytes))?;
+        }
+        match free {
+            Some(free) => write!(f, "{} free", ByteCount(free)),
+            None => write!(f, "on a file system that reports no size"),
+        }
+    }
 }
 
 /// Change of a node's log filter.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct LogFilterChange {
     /// Filter before the call.
     pub before: String,

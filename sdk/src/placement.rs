@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use quipu_protocol::v1::placement_client::PlacementClient;
-use quipu_protocol::v1::{self, GroupProblems, Move, NodePhase, NodePlacement, PlacementPolicy, RebalancePlan};
-use quipu_protocol::{LogId, LogName, NodeId};
+use quipu_protocol::{LogId, LogName, NodeId, v1};
 
 use crate::cluster::{Cluster, Target};
-use crate::{Client, LogRef, PlacementError};
+use crate::wire::FromMessage;
+use crate::{Client, GroupProblems, LogRef, Move, NodePlacement, PlacementError, PlacementPolicy, RebalancePlan};
 
 /// Number of transfers of a leadership after which a node counts as unable to win an election.
 const MAX_TRANSFERS: usize = 4;
@@ -17,13 +17,15 @@ const MAX_TRANSFERS: usize = 4;
 /// A change returns once the cluster has accepted it. The cluster then carries it out, whichever nodes fail
 /// meanwhile: [`describe`](Self::describe) shows how far it is. Each change returns false if there was nothing
 /// to change, and may be repeated.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Placement {{ .. }}")]
 pub struct Placement {
     cluster: Arc<Cluster>,
 }
 
 /// The nodes of a cluster, and its moves.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct PlacementDescription {
     /// The nodes, sorted by id.
     pub nodes: Vec<NodePlacement>,
@@ -41,6 +43,18 @@ pub struct PlacementDescription {
 
 impl Client {
     /// Returns the operations on nodes, and on the places of replicas.
+    ///
+    /// ```no_run
+    /// # use quipu_sdk::{Client, NodeId};
+    /// # async fn example(client: &Client) -> Result<(), quipu_sdk::BoxError> {
+    /// let placement = client.placement();
+    /// placement.drain(NodeId::new(3)).await?;
+    /// for moving in placement.describe(None).await?.moves {
+    ///     println!("{}: {} of {} bytes", moving.name, moving.copied_bytes, moving.bytes);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn placement(&self) -> Placement {
         Placement { cluster: Arc::clone(self.cluster()) }
     }
@@ -54,35 +68,40 @@ impl Placement {
         let call = |channel| async { PlacementClient::new(channel).describe_placement(request()).await };
         let answer = self.cluster.call(Target::Any, call).await.map_err(PlacementError::of_query)?;
         let v1::DescribePlacementResponse { nodes, moves, blocked, log_id, nodes_of_log, policy } = answer.value;
-        let policy = policy.unwrap_or_default();
-        let nodes_of_log = nodes_of_log.into_iter().map(NodeId::new).collect();
-        let log_id = log.map(|_| LogId::new(log_id));
-        Ok(PlacementDescription { nodes, moves, blocked: blocked.unwrap_or_default(), log_id, nodes_of_log, policy })
+        Ok(PlacementDescription {
+            nodes: FromMessage::of(nodes),
+            moves: FromMessage::of(moves),
+            blocked: GroupProblems::of(blocked.unwrap_or_default()),
+            log_id: log.map(|_| LogId::new(log_id)),
+            nodes_of_log: FromMessage::of(nodes_of_log),
+            policy: PlacementPolicy::of(policy.unwrap_or_default()),
+        })
     }
 
     /// Moves all replicas of `node`, and its vote in the catalog, to other nodes. It stays a member.
     pub async fn drain(&self, node: NodeId) -> Result<bool, PlacementError> {
-        self.change_node(node, NodePhase::Draining, None).await
+        self.change_node(node, v1::NodePhase::Draining, None).await
     }
 
     /// Drains `node`, and then removes it from the cluster. It may be down. Its replicas go to its
     /// `successor` where that is possible.
     pub async fn remove(&self, node: NodeId, successor: Option<NodeId>) -> Result<bool, PlacementError> {
-        self.change_node(node, NodePhase::Removing, successor).await
+        self.change_node(node, v1::NodePhase::Removing, successor).await
     }
 
     /// Ends the drain or the removal of `node`, so that it gets replicas again. Moves that have begun are
     /// finished.
     pub async fn resume(&self, node: NodeId) -> Result<bool, PlacementError> {
-        self.change_node(node, NodePhase::Active, None).await
+        self.change_node(node, v1::NodePhase::Active, None).await
     }
 
-    /// Returns the groups that would have no majority if `nodes` were stopped now. None means yes.
+    /// Returns the groups that would have no majority if `nodes` were stopped now. They may be stopped if the
+    /// count is 0.
     pub async fn may_stop(&self, nodes: &[NodeId]) -> Result<GroupProblems, PlacementError> {
         let request = || v1::MayStopRequest { nodes: nodes.iter().map(|node| node.get()).collect() };
         let call = |channel| async { PlacementClient::new(channel).may_stop(request()).await };
         let answer = self.cluster.call(Target::Any, call).await.map_err(PlacementError::of_query)?;
-        Ok(answer.value.without_majority.unwrap_or_default())
+        Ok(GroupProblems::of(answer.value.without_majority.unwrap_or_default()))
     }
 
     /// Moves the replica of `log` on `from` to the node `to`. The old one is removed after the new one votes.
@@ -122,14 +141,17 @@ impl Placement {
 
     /// Changes the fields of the policy that are set in `change`.
     pub async fn change_policy(&self, change: PlacementPolicy) -> Result<bool, PlacementError> {
-        let call = |channel| async move { PlacementClient::new(channel).change_policy(change).await };
+        let PlacementPolicy { restore_after_ms, balance_after_ms, copy_rate, busy_copy_rate } = change;
+        let request = v1::PlacementPolicy { restore_after_ms, balance_after_ms, copy_rate, busy_copy_rate };
+        let call = |channel| async move { PlacementClient::new(channel).change_policy(request).await };
         Ok(self.cluster.call(Target::Any, call).await.map_err(PlacementError::of)?.value.changed)
     }
 
     /// Returns the steps that would balance the cluster. Changes nothing.
     pub async fn plan_rebalance(&self) -> Result<RebalancePlan, PlacementError> {
         let call = |channel| async { PlacementClient::new(channel).plan_rebalance(v1::RebalanceRequest {}).await };
-        Ok(self.cluster.call(Target::Any, call).await.map_err(PlacementError::of_query)?.value)
+        let answer = self.cluster.call(Target::Any, call).await.map_err(PlacementError::of_query)?;
+        Ok(RebalancePlan::of(answer.value))
     }
 
     /// Begins to balance now, whatever the policy says. A node that starts or fails interrupts that.
@@ -141,7 +163,7 @@ impl Placement {
     async fn change_node(
         &self,
         node: NodeId,
-        phase: NodePhase,
+        phase: v1::NodePhase,
         successor: Option<NodeId>,
     ) -> Result<bool, PlacementError> {
         let request = v1::ChangeNodeRequest {

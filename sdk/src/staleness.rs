@@ -20,6 +20,7 @@ pub struct Barrier {
 
 /// Upper bound for the age of a replica's data, as far as the replica can tell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Staleness {
     /// Highest end that the log's leader has reported to the replica, or the replica's own end if
     /// that is higher.
@@ -32,6 +33,7 @@ pub struct Staleness {
 
 /// Offsets of one replica's own copy of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct LocalOffsets {
     /// The offsets that the replica has applied. They are committed, but the newest may be missing.
     pub range: OffsetRange,

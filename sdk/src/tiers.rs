@@ -10,12 +10,15 @@ use quipu_protocol::{Offset, OffsetRange};
 
 use crate::cluster::{CallError, Channel, Cluster, MAX_MESSAGE_BYTES, Target};
 use crate::reader::read_error;
-use crate::{Client, LogRef, ReadError, RequestError};
+use crate::wire::FromMessage;
+use crate::{Client, LogRef, LostObject, ReadError, RequestError};
 
 /// Longest wait for one call, in which a node uses its object store.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// See [`Client::tiers`].
+/// Checks and mends the records that logs keep in the object store. [`Client::tiers`] returns it.
+#[derive(derive_more::Debug)]
+#[debug("Tiers {{ .. }}")]
 pub struct Tiers {
     cluster: Arc<Cluster>,
 }
@@ -33,6 +36,7 @@ pub enum TierCheck {
 
 /// Result of [`Tiers::check`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct CheckedTier {
     /// Number of the log's objects.
     pub objects: u64,
@@ -41,11 +45,20 @@ pub struct CheckedTier {
     /// Number of objects that got another key.
     pub rekeyed: u64,
     /// The missing and the damaged objects, in the order of their offsets.
-    pub lost: Vec<v1::LostObject>,
+    pub lost: Vec<LostObject>,
 }
 
 impl Client {
     /// Returns the calls that check and mend the records in the object store. Each may be repeated.
+    ///
+    /// ```no_run
+    /// # use quipu_sdk::{Client, LogName, TierCheck};
+    /// # async fn example(client: &Client, log: &LogName) -> Result<(), quipu_sdk::BoxError> {
+    /// let checked = client.tiers().check(log.into(), TierCheck::Presence, &|_bytes| {}).await?;
+    /// println!("lost offsets: {:?}", checked.lost_ranges());
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn tiers(&self) -> Tiers {
         Tiers { cluster: Arc::clone(self.cluster()) }
     }
@@ -67,7 +80,7 @@ impl Tiers {
             checked.objects = checked.objects.saturating_add(page.objects);
             checked.bytes = checked.bytes.saturating_add(page.bytes);
             checked.rekeyed = checked.rekeyed.saturating_add(page.rekeyed);
-            checked.lost.extend(page.lost);
+            checked.lost.extend(page.lost.into_iter().map(LostObject::of));
             next = page.next;
         }
         Ok(checked)

@@ -4,15 +4,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quipu_protocol::v1::topics_client::TopicsClient;
-use quipu_protocol::{LogAlteration, LogConfig, LogId, LogName, NodeId, Offset, OffsetRange, TopicName, v1};
+use quipu_protocol::{LogId, LogName, NodeId, Offset, OffsetRange, TopicName, v1};
 
 use crate::cluster::{CallError, Channel, MAX_MESSAGE_BYTES, NodeResponse, Target};
+use crate::options::setters;
 use crate::requests::decode;
 use crate::wire::{self, MalformedResponse, TryFromMessage};
-use crate::{Client, ConfigError, LogRef, ProducerConfig, RequestError, TopicError, TopicProducer};
+use crate::{
+    Client, ConfigError, LogAlteration, LogConfig, LogRef, ProducerConfig, RequestError, TopicError, TopicProducer,
+};
 
 /// Configuration of a new topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct TopicConfig {
     /// Number of partitions, from 1 to 10,000.
     pub partitions: u32,
@@ -22,8 +26,14 @@ pub struct TopicConfig {
     pub properties: BTreeMap<String, String>,
 }
 
+setters!(TopicConfig {
+    config: LogConfig,
+    properties: BTreeMap<String, String>,
+});
+
 /// Change of a topic. The default changes nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct TopicAlteration {
     /// New number of partitions, at least the present one.
     pub partitions: Option<u32>,
@@ -33,8 +43,15 @@ pub struct TopicAlteration {
     pub properties: BTreeMap<String, Option<String>>,
 }
 
+setters!(TopicAlteration {
+    partitions: impl Into<Option<u32>>,
+    change: LogAlteration,
+    properties: BTreeMap<String, Option<String>>,
+});
+
 /// A topic's name, id and configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct TopicSummary {
     /// Its name.
     pub name: TopicName,
@@ -52,6 +69,7 @@ pub struct TopicSummary {
 
 /// Result of creating or changing a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ChangedTopic {
     /// The topic after the call.
     pub topic: TopicSummary,
@@ -61,6 +79,7 @@ pub struct ChangedTopic {
 
 /// Description of a topic and its partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct TopicDescription {
     /// The topic.
     pub topic: TopicSummary,
@@ -70,6 +89,7 @@ pub struct TopicDescription {
 
 /// Description of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct PartitionDescription {
     /// Name of its log.
     pub log: LogName,
@@ -106,7 +126,7 @@ impl Client {
         let request = v1::CreateTopicRequest {
             name: topic.to_string(),
             partitions: config.partitions,
-            config: Some(config.config),
+            config: Some(config.config.on_wire()),
             properties: config.properties.into_iter().map(property).collect(),
             ..Default::default()
         };
@@ -119,7 +139,7 @@ impl Client {
         let request = v1::AlterTopicRequest {
             name: topic.to_string(),
             partitions: change.partitions.unwrap_or_default(),
-            change: Some(change.change),
+            change: Some(change.change.on_wire()),
             properties: change.properties.into_iter().map(|(name, value)| v1::TopicProperty { name, value }).collect(),
             ..Default::default()
         };
@@ -143,6 +163,18 @@ impl Client {
     }
 
     /// Creates a producer for all partitions of a topic, as [`describe_topic`](Self::describe_topic) returns it.
+    ///
+    /// ```no_run
+    /// # use quipu_sdk::{Client, ProducerConfig, Record, TopicConfig, TopicName};
+    /// # async fn example(client: &Client, orders: &TopicName) -> Result<(), quipu_sdk::BoxError> {
+    /// client.create_topic(orders, TopicConfig::new(12)).await?;
+    /// let producer = client.topic_producer(&client.describe_topic(orders).await?, ProducerConfig::default())?;
+    /// let record = Record { key: Some("customer-7".into()), ..producer.record("paid") };
+    /// let (partition, delivery) = producer.send(record).await?;
+    /// println!("stored at {} of partition {partition}", delivery.await?);
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn topic_producer(
         &self,
         topic: &TopicDescription,
@@ -200,7 +232,7 @@ impl TryFromMessage<Option<v1::TopicSummary>> for TopicSummary {
             name: topic.name.parse()?,
             id: LogId::new(topic.id),
             partitions: topic.partitions,
-            config: topic.config.unwrap_or_default(),
+            config: wire::FromMessage::of(topic.config.unwrap_or_default()),
             properties: topic
                 .properties
                 .into_iter()

@@ -10,6 +10,7 @@ use crate::{Client, Hold, LogError, LogRef, TrimError};
 
 /// Result of a trim.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Trimmed {
     /// Offsets that can be read after it.
     pub range: OffsetRange,

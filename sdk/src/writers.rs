@@ -20,8 +20,9 @@ use crate::wire::{MalformedResponse, TryFromMessage};
 use crate::{AppendId, Client, LogError, LogRef, WriterError};
 
 /// A request for a log's writer epoch, which is sent when it is awaited; see [`Client::acquire_writer`].
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
 #[must_use = "nothing is acquired until this is awaited"]
+#[debug("AcquireWriter {{ log: {log:?}, holder: {holder:?}, .. }}")]
 pub struct AcquireWriter {
     cluster: Arc<Cluster>,
     log: LogName,
@@ -35,6 +36,7 @@ pub struct AcquireWriter {
 
 /// Result of acquiring a log's writer epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct AcquiredWriter {
     /// The epoch, for [`ProducerConfig::writer_epoch`](crate::ProducerConfig::writer_epoch).
     pub epoch: WriterEpoch,
@@ -46,6 +48,7 @@ pub struct AcquiredWriter {
 
 /// Present writer of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct WriterDescription {
     /// Its epoch; 0 if none was ever acquired.
     pub epoch: WriterEpoch,

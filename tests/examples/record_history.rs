@@ -104,16 +104,10 @@ impl Round<'_> {
     }
 
     async fn work(&self, number: u64, role: Role) {
-        let config = ClientConfig {
-            request_timeout: Duration::from_secs(1),
-            ..ClientConfig::new(self.cluster.bootstrap().split(','))
-        };
+        let config = ClientConfig::new(self.cluster.bootstrap().split(',')).request_timeout(Duration::from_secs(1));
         let client = Client::new(config, self.environment.clone()).expect("a good configuration");
         // One client gives up early, which leaves outcomes unknown.
-        let config = ProducerConfig {
-            delivery_timeout: Duration::from_secs(if number == 1 { 1 } else { 30 }),
-            ..ProducerConfig::default()
-        };
+        let config = ProducerConfig::default().delivery_timeout(Duration::from_secs(if number == 1 { 1 } else { 30 }));
         let (producer, mut end) = (client.producer(&self.log, config).expect("a good configuration"), 0_u64);
         for value in (0_u64..).map(|count| format!("{number}.{count}")).take_while(|_| !self.is_over.load(SeqCst)) {
             if role != Role::Appends {
@@ -151,7 +145,7 @@ impl Round<'_> {
     /// Reads up to the end, and returns that. A read that fails has no effect, and is left out.
     async fn read(&self, number: u64, client: &Client, from: u64) -> Result<u64, ReadError> {
         let (began, mut values) = (self.now(), Vec::new());
-        let config = ReaderConfig { from: ReadFrom::Offset(Offset::new(from)), ..ReaderConfig::default() };
+        let config = ReaderConfig::default().from(ReadFrom::Offset(Offset::new(from)));
         let mut reader = client.reader(&self.log, config).expect("a good configuration");
         while let Some(record) = reader.next().await? {
             values.push(String::from_utf8_lossy(&record.value.unwrap_or_default()).into_owned());

@@ -37,9 +37,8 @@ pub struct Ledger {
 impl Appender {
     /// Appends to a log until it is stopped, one record in each append.
     pub fn start(client: &Client, log: &LogName) -> Self {
-        let producer = client
-            .producer(log, ProducerConfig { batch_records: 1, in_flight: IN_FLIGHT, ..ProducerConfig::default() })
-            .expect("a producer");
+        let producer =
+            client.producer(log, ProducerConfig::default().batch_records(1).in_flight(IN_FLIGHT)).expect("a producer");
         let (stop, stopped) = watch::channel(false);
         let (progress, acknowledged) = watch::channel(0);
         let (finished, ledger) = oneshot::channel();

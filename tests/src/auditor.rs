@@ -73,7 +73,7 @@ impl Auditor {
 /// # Panics
 /// If a record differs from the appended one.
 pub async fn reads_own_copy(client: &Client, log: &LogName, node: NodeId) -> Result<(), ReadError> {
-    let config = ReaderConfig { node: Some(node), ..ReaderConfig::default() };
+    let config = ReaderConfig::default().node(node);
     let mut reader = client.reader(log, config).expect("a reader");
     let mut check = Check::default();
     while let Some(record) = reader.next().await? {
@@ -150,7 +150,10 @@ mod tests {
         let mut check = Check::default();
         for (offset, value) in records {
             let (offset, value) = (Offset::new(*offset), Some(value.clone()));
-            let record = ReadRecord { offset, timestamp: Timestamp::new(0), key: None, value, headers: Vec::new() };
+            let record = ReadRecord::new(
+                offset,
+                quipu_sdk::Record { timestamp: Timestamp::new(0), key: None, value, headers: Vec::new() },
+            );
             check.record(&log(), &record)?;
         }
         Ok(())

@@ -85,13 +85,7 @@ async fn read(cluster: &Cluster, log: &LogName, node: Option<NodeId>, end: Offse
     if end == Offset::ZERO {
         return Vec::new();
     }
-    let config = ReaderConfig {
-        from: ReadFrom::Start,
-        max_records: Some(end.get()),
-        follow: true,
-        node,
-        ..ReaderConfig::default()
-    };
+    let config = ReaderConfig::default().from(ReadFrom::Start).max_records(end.get()).follow(true).node(node);
     let whose = node.map_or_else(|| "the leader".to_owned(), |node| format!("node {node}"));
     let mut reader = cluster.client().reader(log, config).expect("a reader");
     let mut records = Vec::new();
@@ -144,12 +138,16 @@ mod tests {
 
     fn copy(values: &[&'static str]) -> Vec<ReadRecord> {
         let at = |position: usize| Offset::new(position as u64);
-        let record = |(position, &value): (usize, &&'static str)| ReadRecord {
-            offset: at(position),
-            timestamp: Timestamp::new(0),
-            key: None,
-            value: Some(Bytes::from_static(value.as_bytes())),
-            headers: Vec::new(),
+        let record = |(position, &value): (usize, &&'static str)| {
+            ReadRecord::new(
+                at(position),
+                quipu_sdk::Record {
+                    timestamp: Timestamp::new(0),
+                    key: None,
+                    value: Some(Bytes::from_static(value.as_bytes())),
+                    headers: Vec::new(),
+                },
+            )
         };
         values.iter().enumerate().map(record).collect()
     }

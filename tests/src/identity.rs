@@ -54,7 +54,7 @@ impl Identity {
     /// Returns a new client of `cluster`.
     pub fn client(&self, cluster: &Cluster) -> Client {
         let login = self.login.as_ref().map(|(login, _)| login.clone());
-        let config = ClientConfig { login, ..ClientConfig::new(cluster.nodes().iter().map(Node::address)) };
+        let config = ClientConfig::new(cluster.nodes().iter().map(Node::address)).login(login);
         Client::new(config, self.environment.clone()).expect("a client")
     }
 

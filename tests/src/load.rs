@@ -58,8 +58,8 @@ impl Stall {
 impl Load {
     /// Appends to the empty `log` through `writer`, and follows it through `reader`.
     pub fn start(log: &LogName, writer: &Client, reader: &Client) -> Self {
-        let producer = writer.producer(log, ProducerConfig { batch_records: 1, ..ProducerConfig::default() });
-        let reader = reader.reader(log, ReaderConfig { follow: true, ..ReaderConfig::default() });
+        let producer = writer.producer(log, ProducerConfig::default().batch_records(1));
+        let reader = reader.reader(log, ReaderConfig::default().follow(true));
         let progress = watch::Sender::new(Progress::default());
         let pace = Pace::resting_for(REST);
         let tasks = [

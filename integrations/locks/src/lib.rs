@@ -65,7 +65,7 @@ impl Service {
     pub async fn start(client: &Client, environment: &Environment) -> Result<Self, ReplicaError> {
         let (sender, state) = watch::channel(State::default());
         let log = "locks".parse::<LogName>().expect("a valid name");
-        let config = LogConfig { trim_to_checkpoint: true, ..LogConfig::default() };
+        let config = LogConfig::default().trim_to_checkpoint(true);
         let replica = client.replica(&log, Machine(sender)).create_log(config).start().await?;
         replica.caught_up().await?;
         let expiring = expire(replica.clone(), state.clone(), Arc::clone(&environment.clock));

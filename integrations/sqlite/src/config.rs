@@ -86,7 +86,7 @@ impl Config {
         directory: impl Into<PathBuf>,
     ) -> Self {
         Self {
-            client: ClientConfig { session_timeout: Duration::from_millis(500), ..ClientConfig::new(bootstrap) },
+            client: ClientConfig::new(bootstrap).session_timeout(Duration::from_millis(500)),
             log,
             creates_log: false,
             directory: directory.into(),

@@ -40,15 +40,11 @@ pub(crate) async fn start(
         .name(name)
         .checkpoints(config.checkpoints)
         // Each page is checked against the log, so that no checkpoint has to wait for a silent witness.
-        .comparisons(ComparisonPolicy { absence_timeout: Duration::ZERO, ..ComparisonPolicy::default() })
+        .comparisons(ComparisonPolicy::default().absence_timeout(Duration::ZERO))
         .stall_timeout(config.time_limit.saturating_add(GRACE))
-        .producer(ProducerConfig { compression: config.compression, ..ProducerConfig::default() });
+        .producer(ProducerConfig::default().compression(config.compression));
     if config.creates_log {
-        builder = builder.create_log(LogConfig {
-            writers: Writers::Exclusive,
-            trim_to_checkpoint: true,
-            ..LogConfig::default()
-        });
+        builder = builder.create_log(LogConfig::default().writers(Writers::Exclusive).trim_to_checkpoint(true));
     }
     if file.damage().borrow().is_some() {
         tracing::warn!(path = %file.path().display(), "the database does not match its label, as after a crash, and is rebuilt");

@@ -87,8 +87,7 @@ impl Cache {
     ) -> Result<String> {
         let end = save(producer).await?;
         let report = self.prints(&format!("at offset {end} ")).await?;
-        let mut reader =
-            client.reader(log, ReaderConfig { max_records: Some(end.get()), ..ReaderConfig::default() })?;
+        let mut reader = client.reader(log, ReaderConfig::default().max_records(end.get()))?;
         let mut index = Index::default();
         while let Some(record) = reader.next().await? {
             index.apply(&record);

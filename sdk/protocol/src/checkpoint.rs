@@ -11,28 +11,27 @@ pub struct Checkpoint {
     pub offset: Offset,
     /// Size of the state in bytes.
     pub bytes: u64,
-    /// Hash of its [root chunk](crate::chunk_list), which covers all bytes of the state.
+    /// Hash of its root chunk, which covers all bytes of the state.
     pub root: Digest,
     /// Time of its commit, on the clock of the log's leader.
     pub created_at: Timestamp,
 }
 
-impl From<Checkpoint> for v1::Checkpoint {
-    fn from(Checkpoint { id, offset, bytes, root, created_at }: Checkpoint) -> Self {
+impl v1::Checkpoint {
+    /// Creates the message for `checkpoint`.
+    pub fn of(checkpoint: Checkpoint) -> Self {
+        let Checkpoint { id, offset, bytes, root, created_at } = checkpoint;
         Self { id: id.get(), offset: offset.get(), bytes, root: root.to_bytes(), created_at: created_at.get() }
     }
-}
 
-impl TryFrom<v1::Checkpoint> for Checkpoint {
-    type Error = DigestError;
-
-    fn try_from(message: v1::Checkpoint) -> Result<Self, DigestError> {
-        Ok(Self {
-            id: CheckpointId::new(message.id),
-            offset: Offset::new(message.offset),
-            bytes: message.bytes,
-            root: message.root[..].try_into()?,
-            created_at: Timestamp::new(message.created_at),
+    /// Converts the message. Fails if its root is not a hash.
+    pub fn parse(self) -> Result<Checkpoint, DigestError> {
+        Ok(Checkpoint {
+            id: CheckpointId::new(self.id),
+            offset: Offset::new(self.offset),
+            bytes: self.bytes,
+            root: self.root[..].try_into()?,
+            created_at: Timestamp::new(self.created_at),
         })
     }
 }

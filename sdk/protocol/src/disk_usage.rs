@@ -66,21 +66,21 @@ impl fmt::Display for RetentionDelay {
     }
 }
 
-impl From<v1::DiskUsage> for DiskUsage {
-    fn from(usage: v1::DiskUsage) -> Self {
-        let v1::DiskUsage { log, bytes, checkpoint_bytes, hold_cursor, hold_until, uncounted_ms, trimmed_at } = usage;
-        let hold = DiskHold { cursor: hold_cursor, until: Timestamp::new(hold_until) };
-        let hold = Some(hold).filter(|hold| !hold.cursor.is_empty());
-        Self { log, bytes, checkpoint_bytes, hold, delay: RetentionDelay::of_fields(uncounted_ms, trimmed_at) }
-    }
-}
-
-impl From<DiskUsage> for v1::DiskUsage {
-    fn from(usage: DiskUsage) -> Self {
+impl v1::DiskUsage {
+    /// Creates the message for `usage`.
+    pub fn of(usage: DiskUsage) -> Self {
         let DiskUsage { log, bytes, checkpoint_bytes, hold, delay } = usage;
         let (hold_cursor, hold_until) = hold.map(|hold| (hold.cursor, hold.until.get())).unwrap_or_default();
         let (uncounted_ms, trimmed_at) = RetentionDelay::fields(delay);
         Self { log, bytes, checkpoint_bytes, hold_cursor, hold_until, uncounted_ms, trimmed_at }
+    }
+
+    /// Converts the message.
+    pub fn into_usage(self) -> DiskUsage {
+        let Self { log, bytes, checkpoint_bytes, hold_cursor, hold_until, uncounted_ms, trimmed_at } = self;
+        let hold = DiskHold { cursor: hold_cursor, until: Timestamp::new(hold_until) };
+        let hold = Some(hold).filter(|hold| !hold.cursor.is_empty());
+        DiskUsage { log, bytes, checkpoint_bytes, hold, delay: RetentionDelay::of_fields(uncounted_ms, trimmed_at) }
     }
 }
 
@@ -100,28 +100,8 @@ impl fmt::Display for DiskUsage {
     }
 }
 
-impl fmt::Display for v1::DiskAccount {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { records, checkpoints, reclaimable, reserved, metadata, other_files, free, .. } = *self;
-        let shares = [
-            (records, "records"),
-            (checkpoints, "checkpoints and archives"),
-            (reclaimable, "trimmed records and padding"),
-            (reserved, "reserved files"),
-            (metadata, "metadata"),
-            (other_files, "other programs' files"),
-        ];
-        for (bytes, name) in shares.into_iter().filter(|(bytes, _)| *bytes > 0) {
-            write!(f, "{} of {name}, ", ByteCount(bytes))?;
-        }
-        match free {
-            Some(free) => write!(f, "{} free", ByteCount(free)),
-            None => write!(f, "on a file system that reports no size"),
-        }
-    }
-}
-
 /// A number of bytes, shown in the largest unit of which it has at least two.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ByteCount(
     /// The number.
     pub u64,
@@ -138,6 +118,7 @@ impl fmt::Display for ByteCount {
 }
 
 /// A duration, shown in the largest unit of which it has at least two.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimeSpan(
     /// The duration.
     pub Duration,

@@ -4,6 +4,7 @@
 //! and the [`environment`], which provides clock, random numbers, tasks and network. Does no I/O of
 //! its own: programs pass in a real or a simulated environment.
 #![forbid(unsafe_code)]
+#![warn(missing_debug_implementations)]
 
 pub mod access;
 pub mod batch;
@@ -39,11 +40,12 @@ pub use identifiers::{
 };
 pub use log_config::{
     BadSetting, CURSOR_EXPIRY_MS, CleanupPolicy, KEPT_CHECKPOINTS, LOG_SETTINGS, LogAlteration, LogConfig, LogSetting,
-    LogUnit, MAX_KEPT_CHECKPOINTS, Writers,
+    LogUnit, MAX_KEPT_CHECKPOINTS, ParseSettingError, Writers,
 };
 pub use log_pattern::LogPattern;
 pub use names::{
-    ConsumerGroupId, CursorName, LogName, NameError, ReaderGroupName, SessionName, TopicName, TransactionalId, UserName,
+    ConsumerGroupId, CursorName, LogName, NameError, ReaderGroupName, ReservedName, SessionName, TopicName,
+    TransactionalId, UserName,
 };
 pub use node_address::NodeAddress;
 pub use offset::{Offset, OffsetRange, Position};
@@ -53,7 +55,14 @@ pub use sessions::{MAX_SESSION_MS, MIN_SESSION_MS, REMEMBERED_ACQUISITIONS, Writ
 /// Messages and services of the public API: package `quipu.v1`. The crate quipu-codegen generates them
 /// from `proto/quipu`.
 pub mod v1 {
-    #![allow(missing_docs, unreachable_pub, unused_qualifications, clippy::all, clippy::pedantic)]
+    #![allow(
+        missing_docs,
+        missing_debug_implementations,
+        unreachable_pub,
+        unused_qualifications,
+        clippy::all,
+        clippy::pedantic
+    )]
 
     include!("generated/quipu.v1.rs");
 

@@ -116,20 +116,20 @@ impl TransactionalId {
     }
 }
 
+/// The name belongs to one of Kafka's internal topics.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0} is reserved: Quipu describes groups and transactions only by their own requests")]
+pub struct ReservedName(String);
+
 impl TopicName {
     /// Maximum number of partitions of a topic.
     pub const MAX_PARTITIONS: u32 = 10_000;
 
     /// Refuses the names of the topics in which Kafka keeps offsets and transactions, for a new log or topic. An empty
     /// one would show a lag monitor that no group lags.
-    ///
-    /// # Errors
-    /// The reason, in a sentence.
-    pub fn check_not_reserved(name: &str) -> Result<(), String> {
+    pub fn check_not_reserved(name: &str) -> Result<(), ReservedName> {
         if matches!(name, "__consumer_offsets" | "__transaction_state") {
-            return Err(format!(
-                "{name} is reserved: Quipu describes groups and transactions only by their own requests"
-            ));
+            return Err(ReservedName(name.to_owned()));
         }
         Ok(())
     }

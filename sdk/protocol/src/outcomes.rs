@@ -19,6 +19,7 @@ pub enum Resolution {
 
 /// Reason why a cursor rejected a change. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum CursorRefusal {
     /// The cursor was claimed under a higher generation, so that it belongs to another client.
     #[error("it was claimed under generation {generation}, which is higher")]
@@ -66,41 +67,45 @@ pub enum CursorRefusal {
     Holds,
 }
 
-impl CursorRefusal {
-    /// Converts a node's error. `None` if it has no reason that this client knows.
-    pub fn of(refused: &v1::CursorRefused) -> Option<Self> {
-        Some(match refused.reason? {
-            Reason::Fenced(v1::CursorFenced { generation }) => Self::Fenced { generation },
-            Reason::Mismatch(v1::CursorMismatch { position, of }) => Self::Mismatch {
+impl v1::CursorRefused {
+    /// Returns the reason; `None` if this version does not know it.
+    pub fn refusal(&self) -> Option<CursorRefusal> {
+        Some(match self.reason? {
+            Reason::Fenced(v1::CursorFenced { generation }) => CursorRefusal::Fenced { generation },
+            Reason::Mismatch(v1::CursorMismatch { position, of }) => CursorRefusal::Mismatch {
                 position: position.map(Offset::new),
                 of: Some(of).filter(|of| *of != 0).map(LogId::new),
             },
-            Reason::BeyondEnd(v1::CursorBeyondEnd { end }) => Self::BeyondEnd { end: Offset::new(end) },
-            Reason::TooMany(v1::TooManyCursors { limit }) => Self::TooMany { limit },
-            Reason::HoldBeforeStart(log) => Self::HoldBeforeStart { start: Offset::new(log.start) },
-            Reason::HoldOfOtherLog(_) => Self::HoldOfOtherLog,
-            Reason::TooManyHolds(v1::TooManyHolds { limit }) => Self::TooManyHolds { limit },
-            Reason::Holds(_) => Self::Holds,
+            Reason::BeyondEnd(v1::CursorBeyondEnd { end }) => CursorRefusal::BeyondEnd { end: Offset::new(end) },
+            Reason::TooMany(v1::TooManyCursors { limit }) => CursorRefusal::TooMany { limit },
+            Reason::HoldBeforeStart(log) => CursorRefusal::HoldBeforeStart { start: Offset::new(log.start) },
+            Reason::HoldOfOtherLog(_) => CursorRefusal::HoldOfOtherLog,
+            Reason::TooManyHolds(v1::TooManyHolds { limit }) => CursorRefusal::TooManyHolds { limit },
+            Reason::Holds(_) => CursorRefusal::Holds,
         })
     }
+}
 
-    /// Returns the error that a node sends.
-    pub fn to_error(self, cursor: &str) -> v1::Error {
-        let reason = match self {
-            Self::Fenced { generation } => Reason::Fenced(v1::CursorFenced { generation }),
-            Self::Mismatch { position, of } => {
+impl v1::Error {
+    /// Returns the error with which a node refuses a command for `cursor`.
+    pub fn of_cursor(cursor: &str, refusal: CursorRefusal) -> Self {
+        let reason = match refusal {
+            CursorRefusal::Fenced { generation } => Reason::Fenced(v1::CursorFenced { generation }),
+            CursorRefusal::Mismatch { position, of } => {
                 let position = position.map(Offset::get);
                 let of = of.map_or(0, LogId::get);
                 Reason::Mismatch(v1::CursorMismatch { position, of })
             }
-            Self::BeyondEnd { end } => Reason::BeyondEnd(v1::CursorBeyondEnd { end: end.get() }),
-            Self::TooMany { limit } => Reason::TooMany(v1::TooManyCursors { limit }),
-            Self::HoldBeforeStart { start } => Reason::HoldBeforeStart(v1::HoldBeforeStart { start: start.get() }),
-            Self::HoldOfOtherLog => Reason::HoldOfOtherLog(v1::HoldOfOtherLog {}),
-            Self::TooManyHolds { limit } => Reason::TooManyHolds(v1::TooManyHolds { limit }),
-            Self::Holds => Reason::Holds(v1::CursorHolds {}),
+            CursorRefusal::BeyondEnd { end } => Reason::BeyondEnd(v1::CursorBeyondEnd { end: end.get() }),
+            CursorRefusal::TooMany { limit } => Reason::TooMany(v1::TooManyCursors { limit }),
+            CursorRefusal::HoldBeforeStart { start } => {
+                Reason::HoldBeforeStart(v1::HoldBeforeStart { start: start.get() })
+            }
+            CursorRefusal::HoldOfOtherLog => Reason::HoldOfOtherLog(v1::HoldOfOtherLog {}),
+            CursorRefusal::TooManyHolds { limit } => Reason::TooManyHolds(v1::TooManyHolds { limit }),
+            CursorRefusal::Holds => Reason::Holds(v1::CursorHolds {}),
         };
-        v1::Error::cursor_refused(cursor, reason)
+        Self::cursor_refused(cursor, reason)
     }
 }
 

@@ -19,8 +19,8 @@ use crate::outcomes::SHARE;
 use crate::v1::cursor_refused::Reason;
 use crate::v1::error::Kind;
 use crate::{
-    ByteCount, CheckpointId, ClusterId, DiskUsage, LogConfig, NodeId, Offset, OffsetRange, ProducerEpoch, ProducerId,
-    Sequence, WriterEpoch, v1,
+    ByteCount, CheckpointId, ClusterId, LogConfig, NodeId, Offset, OffsetRange, ProducerEpoch, ProducerId, Sequence,
+    WriterEpoch, v1,
 };
 
 /// Properties of a kind of refusal.
@@ -163,7 +163,7 @@ refusals! {
              file of the journal){}",
             ByteCount(free),
             ByteCount(bound),
-            largest_logs.into_iter().map(|usage| format!("; {}", DiskUsage::from(usage))).collect::<String>()
+            largest_logs.into_iter().map(|usage| format!("; {}", usage.into_usage())).collect::<String>()
         );
 
     /// `offset` is outside of `range`, which the log has.

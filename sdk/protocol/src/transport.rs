@@ -180,6 +180,8 @@ pub fn incoming(listener: Box<dyn Listener>) -> impl Stream<Item = io::Result<In
 }
 
 /// A connection for tonic's server.
+#[derive(derive_more::Debug)]
+#[debug("Incoming {{ .. }}")]
 pub struct Incoming {
     connection: Box<dyn Connection>,
     from: SocketAddr,

@@ -21,6 +21,8 @@ use crate::{CheckpointError, RequestError};
 /// Checks the hash of every chunk. Requests one chunk at a time, as a background read, from followers
 /// if it can. Fails with [`CheckpointError::Gone`] if the checkpoint is deleted meanwhile. After a
 /// [retryable](CheckpointError::is_retryable) error it continues where it was.
+#[derive(derive_more::Debug)]
+#[debug("CheckpointDownload {{ checkpoint: {checkpoint:?}, .. }}")]
 pub struct CheckpointDownload {
     checkpoints: Checkpoints,
     checkpoint: Checkpoint,

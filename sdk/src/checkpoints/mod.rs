@@ -41,7 +41,8 @@ pub use upload::{CheckpointUpload, UploadedCheckpoint};
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Checkpoints {{ log: {log:?}, .. }}")]
 pub struct Checkpoints {
     cluster: Arc<Cluster>,
     log: LogName,
@@ -188,7 +189,7 @@ impl Checkpoints {
         let v1::ListCheckpointsResponse { checkpoints, log_id, start, end, tombstones_from } = value;
         let is_inside = |checkpoint: &Checkpoint| (start..=end).contains(&checkpoint.offset.get());
         let checkpoints: Option<_> =
-            checkpoints.into_iter().map(|checkpoint| checkpoint.try_into().ok().filter(is_inside)).collect();
+            checkpoints.into_iter().map(|checkpoint| checkpoint.parse().ok().filter(is_inside)).collect();
         let Some(checkpoints) = checkpoints.filter(|_| start <= end) else {
             let violation = format!("a checkpoint has no hash, or is outside of the offsets {start} to {end}");
             return Err(CallError::GivenUp(RequestError::Protocol { address, violation }));

@@ -21,6 +21,8 @@ const SLOWEST_COPY: u64 = 1_000;
 ///
 /// Sends only chunks that the log does not have. Continues after failures of nodes. If it is dropped,
 /// the log keeps its chunks for 10 minutes: another upload of the same state does not send them again.
+#[derive(derive_more::Debug)]
+#[debug("CheckpointUpload {{ id: {id:?}, bytes: {bytes:?}, .. }}")]
 pub struct CheckpointUpload {
     checkpoints: Checkpoints,
     id: CheckpointId,
@@ -37,6 +39,7 @@ pub struct CheckpointUpload {
 
 /// Result of an upload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct UploadedCheckpoint {
     /// The checkpoint. A majority of the log's replicas has fsynced all of it.
     pub checkpoint: Checkpoint,
@@ -188,7 +191,7 @@ impl CheckpointUpload {
             if let Some(checkpoint) = answer.value.checkpoint {
                 let malformed =
                     |error| RequestError::Protocol { address: answer.address, violation: format!("{error}") };
-                return Ok(checkpoint.try_into().map_err(malformed)?);
+                return Ok(checkpoint.parse().map_err(malformed)?);
             }
             attempts += 1;
             let waited = cluster.now().saturating_sub(began);

@@ -59,6 +59,8 @@ impl Cursor {
 
 /// A hold that a task renews and moves; see [`Cursor::hold_and_renew`]. If it is dropped, the hold
 /// stays where it was last committed, until it expires.
+#[derive(derive_more::Debug)]
+#[debug("RenewingHold {{ cursor: {cursor:?}, .. }}")]
 pub struct RenewingHold {
     cursor: Cursor,
     position: watch::Sender<Offset>,

@@ -21,7 +21,8 @@ pub use holding::RenewingHold;
 ///
 /// The first use binds it to the log that has the name then. It never reads or changes a later log
 /// of the same name. Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Cursor {{ log: {log:?}, name: {name:?}, .. }}")]
 pub struct Cursor {
     cluster: Arc<Cluster>,
     log: LogName,
@@ -44,6 +45,7 @@ pub struct CursorCommit {
 
 /// State of a cursor.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct CursorDescription {
     /// Its name.
     pub name: CursorName,

@@ -18,6 +18,8 @@ use crate::{AcquireWriter, AcquiredWriter, Client, LogRef, Lost, WriterError};
 
 /// The leadership of a log: its writer epoch, for as long as the client's session lasts. See
 /// [`Client::campaign`]. Dropping it resigns in the background.
+#[derive(derive_more::Debug)]
+#[debug("WriterLease {{ writer: {writer:?}, .. }}")]
 pub struct WriterLease {
     writer: AcquiredWriter,
     state: Resigning,

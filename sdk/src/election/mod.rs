@@ -35,6 +35,17 @@ impl Client {
     /// A candidate never deposes a leader whose session is alive, unless that may no longer append. It does fence a writer that has called
     /// [`acquire_writer`](Self::acquire_writer) itself. Retries have no time limit. Dropping the future
     /// ends the campaign. The log stays awake while it has a candidate or a leader.
+    ///
+    /// ```no_run
+    /// # use quipu_sdk::{Client, LogName, ProducerConfig};
+    /// # async fn example(client: &Client, log: &LogName) -> Result<(), quipu_sdk::BoxError> {
+    /// let lease = client.campaign(log, "db-1").await?;
+    /// let producer = client.producer(log, ProducerConfig::default().writer_epoch(lease.writer().epoch))?;
+    /// producer.append(vec![producer.record("written by the leader")]).await?;
+    /// lease.resign().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn campaign(&self, log: impl Into<LogRef<'_>>, name: &str) -> Result<WriterLease, WriterError> {
         let mut watch = self.watch_writer(log);
         loop {

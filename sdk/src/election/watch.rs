@@ -32,6 +32,8 @@ pub struct WriterState {
 }
 
 /// Changes of a log's writer; see [`Client::watch_writer`](crate::Client::watch_writer).
+#[derive(derive_more::Debug)]
+#[debug("WriterWatch {{ log: {log:?}, .. }}")]
 pub struct WriterWatch {
     cluster: Arc<Cluster>,
     log: LogName,

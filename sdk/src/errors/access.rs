@@ -6,6 +6,7 @@ use super::{CallError, RequestError};
 
 /// Error of a method of [`Access`](crate::Access).
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum AccessError {
     /// There is no user of that name.
     #[error("there is no user {user:?}")]

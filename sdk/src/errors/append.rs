@@ -10,6 +10,7 @@ use crate::AppendId;
 
 /// Error of a producer that did not accept records. Nothing was sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum SendError {
     /// The batch has no records.
     #[error("there is nothing to append: a batch has at least one record")]
@@ -48,6 +49,7 @@ pub enum SendError {
 
 /// Error of an append that was not acknowledged.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum AppendError {
     /// The producer did not accept the records.
     #[error(transparent)]

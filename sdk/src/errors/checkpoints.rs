@@ -116,6 +116,7 @@ impl From<io::Error> for CheckpointError {
 
 /// Error of a resync session.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ResyncError {
     /// Key compaction has removed tombstones that the state may need, and no checkpoint replaces them.
     #[error(

@@ -22,6 +22,6 @@ operation_error! {
 impl CursorError {
     fn refused(_: &LogName, kind: &Kind) -> Option<Self> {
         let Kind::CursorRefused(refused) = kind else { return None };
-        Some(Self::Refused { cursor: refused.cursor.parse().ok()?, refusal: CursorRefusal::of(refused)? })
+        Some(Self::Refused { cursor: refused.cursor.parse().ok()?, refusal: refused.refusal()? })
     }
 }

@@ -10,6 +10,7 @@ use crate::ConfigError;
 
 /// Error of an operation on a reader group, or of a change of a consumer group.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum GroupError {
     /// There is no such group.
     #[error("there is no reader group {group}: joining creates it")]
@@ -116,6 +117,7 @@ impl GroupError {
 
 /// Error of claiming or committing a position.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum PositionError {
     /// The position was claimed under a higher generation: another member has the log.
     #[error("it was claimed under a higher generation")]

@@ -41,9 +41,10 @@ operation_error! {
 impl CreateLogError {
     fn refused(log: &LogName, kind: &Kind) -> Option<Self> {
         match kind {
-            Kind::LogExists(exists) => {
-                Some(Self::Exists { log: log.clone(), config: exists.config.unwrap_or_default().into() })
-            }
+            Kind::LogExists(exists) => Some(Self::Exists {
+                log: log.clone(),
+                config: Box::new(LogConfig::of(exists.config.unwrap_or_default())),
+            }),
             Kind::TooFewNodes(v1::TooFewNodes { replicas, nodes }) => {
                 Some(Self::TooFewNodes { replicas: *replicas, nodes: *nodes })
             }
@@ -157,6 +158,7 @@ impl WriterError {
 
 /// Error of a request that only reads about a log.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum LogError {
     /// There is no log of that name.
     #[error("there is no log {log}")]

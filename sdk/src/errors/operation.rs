@@ -38,6 +38,7 @@ macro_rules! operation_error {
     ($(#[$about:meta])* $name:ident $(, $unknown_log:ident)? { $($own:tt)* }) => {
         $(#[$about])*
         #[derive(Clone, Debug, thiserror::Error)]
+        #[non_exhaustive]
         pub enum $name {
             $($own)*
             /// The request failed.

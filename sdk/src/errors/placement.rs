@@ -7,6 +7,7 @@ use super::{CallError, RequestError};
 
 /// Error of an operation of [`Placement`](crate::Placement).
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum PlacementError {
     /// The cluster cannot do that, or has no such node or log.
     #[error("{reason}")]

@@ -9,6 +9,7 @@ use super::RequestError;
 
 /// Error of reading a log.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ReadError {
     /// There is no log of that name, or the log was deleted and another one has its name now.
     #[error("there is no log {log}")]
@@ -135,6 +136,7 @@ impl ReadError {
 
 /// Difference between a state and a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum Divergence {
     /// The state belongs to another cluster, from which this one was not recovered.
     #[error("it belongs to cluster {saved}, and this is cluster {present}")]

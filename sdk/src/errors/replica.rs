@@ -12,6 +12,7 @@ use crate::{AppendId, ConfigError};
 /// Replicas of one log have had different states at the same offset.
 #[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 #[display("the state of {} differs from that of other replicas since one of the offsets {offsets}", minority.join(", "))]
+#[non_exhaustive]
 pub struct StateDivergence {
     /// Names of the replicas that did not have the most common state. If no state was the most common one, all of them.
     pub minority: Vec<String>,
@@ -22,6 +23,7 @@ pub struct StateDivergence {
 
 /// Error of a [`Replica`](crate::Replica). Once it has stopped, its calls return the reason.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ReplicaError {
     /// The configuration is invalid.
     #[error(transparent)]
@@ -141,6 +143,7 @@ impl ReplicaError {
 
 /// Error of a proposal.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ProposeError {
     /// [`decode`](crate::StateMachine::decode) rejects the command. It was not appended, since it would
     /// stop every replica.
@@ -204,6 +207,7 @@ impl From<AppendError> for ProposeError {
 
 /// Reason why a leadership has ended.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum Lost {
     /// Another writer has acquired the log's writer epoch.
     #[error("{holder:?} has acquired writer epoch {current}")]

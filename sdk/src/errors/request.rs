@@ -10,6 +10,7 @@ use quipu_protocol::{ClusterId, v1};
 
 /// Error of a request without a usable answer.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum RequestError {
     /// No node has executed the request in time.
     #[error("no node could execute the request within {waited:.1?} ({attempts} attempts)")]
@@ -98,6 +99,7 @@ impl From<ClusterMismatch> for RequestError {
 
 /// Reason why a node with TLS has denied access.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum Denial {
     /// The client uses no TLS, or has no valid certificate or secret.
     #[error("{message}")]
@@ -136,6 +138,7 @@ impl Denial {
 /// An address does not belong to the client's cluster. Nothing was read from the other
 /// cluster or changed there.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum ClusterMismatch {
     /// The address belonged to a node of the client's cluster, or was named by one. A node
     /// of another cluster answers there now.
@@ -183,6 +186,7 @@ fn named(clusters: &[(String, ClusterId)]) -> String {
 
 /// Failure of one attempt of a request.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum FailedAttempt {
     /// The connection could not be opened, or broke.
     #[error("{address} could not be reached")]

@@ -8,6 +8,7 @@ use crate::TransactionRef;
 
 /// Error of a transaction. Only after [`OutcomeUnknown`](Self::OutcomeUnknown) can it be committed.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum TransactionError {
     /// The transaction is aborted. The next one shows if the producer is also fenced.
     #[error("the transaction was aborted, after a failed append, at its timeout or by another client: begin it again")]

@@ -15,6 +15,7 @@ const PAGE: u32 = 1_000;
 
 /// A reader group and its members.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct GroupDescription {
     /// Its name.
     pub name: ReaderGroupName,
@@ -32,6 +33,7 @@ pub struct GroupDescription {
 
 /// A member of a reader group.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct GroupMember {
     /// Its id, never reused.
     pub member: MemberId,
@@ -49,6 +51,7 @@ pub struct GroupMember {
 
 /// A log that is assigned to a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct LogAssignment {
     /// The log.
     pub log: LogName,
@@ -62,6 +65,7 @@ pub struct LogAssignment {
 
 /// A reader group in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct GroupSummary {
     /// Its name.
     pub name: ReaderGroupName,

@@ -38,6 +38,7 @@ use futures_util::future::{Either, join_all, select};
 use quipu_protocol::{LogId, LogName, LogPattern, MemberId, Offset, ReaderGroupName};
 
 use crate::cluster::Cluster;
+use crate::options::setters;
 use crate::{ConfigError, GroupError, OnTrimmed, PositionError, ReadRecord};
 use assigned_log::AssignedLog;
 use log_reader::RecordBatch;
@@ -67,6 +68,7 @@ fn retry_after(error: &PositionError) -> Duration {
 
 /// Configuration of a member of a reader group.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct GroupConfig {
     /// Name of the member in descriptions of the group, 1 to 256 bytes. Default: `reader`.
     pub client: String,
@@ -79,6 +81,13 @@ pub struct GroupConfig {
     /// Otherwise, [`GroupRecords::skipped`] counts the skipped records.
     pub on_trimmed: OnTrimmed,
 }
+
+setters!(GroupConfig {
+    client: impl Into<String>,
+    session: Duration,
+    wait_for_logs: bool,
+    on_trimmed: OnTrimmed,
+});
 
 impl Default for GroupConfig {
     fn default() -> Self {
@@ -99,7 +108,9 @@ impl GroupConfig {
 }
 
 /// A reader group to join.
+#[derive(derive_more::Debug)]
 #[must_use = "it joins with `join`"]
+#[debug("ReaderGroup {{ name: {name:?}, pattern: {pattern:?}, .. }}")]
 pub struct ReaderGroup {
     cluster: Arc<Cluster>,
     name: ReaderGroupName,
@@ -147,6 +158,8 @@ impl ReaderGroup {
 ///
 /// If it is dropped without [`leave`](Self::leave), its logs are reassigned only after the session
 /// timeout.
+#[derive(derive_more::Debug)]
+#[debug("GroupReader {{ config: {config:?}, .. }}")]
 pub struct GroupReader {
     cluster: Arc<Cluster>,
     session: MembershipTask,
@@ -161,6 +174,7 @@ pub struct GroupReader {
 
 /// Records of one log.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct GroupRecords {
     /// The log.
     pub log: LogName,
@@ -179,6 +193,7 @@ pub struct GroupRecords {
 /// Result of a commit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[must_use = "what was lost is delivered to another member again"]
+#[non_exhaustive]
 pub struct Committed {
     /// Logs that have been reassigned although not all delivered records were committed. Their new
     /// member gets those records again.

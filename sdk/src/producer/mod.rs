@@ -37,7 +37,8 @@ pub use topic::TopicProducer;
 ///
 /// After the last clone is dropped, accepted records are still sent while the runtime exists.
 /// [`close`](Self::close) waits for them.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Producer {{ .. }}")]
 pub struct Producer {
     handle: Arc<Handle>,
 }
@@ -269,13 +270,17 @@ fn buffer_bytes_of(record: &Record) -> usize {
 }
 
 /// Outcome of a `send`: the record's offset. Dropping it does not cancel the append.
+#[derive(derive_more::Debug)]
 #[must_use = "the record is acknowledged only when this says so"]
+#[debug("Delivery {{ .. }}")]
 pub struct Delivery {
     outcome: oneshot::Receiver<Result<Offset, AppendError>>,
 }
 
 /// Outcome of an `enqueue`: the batch's offsets. Dropping it does not cancel the append.
+#[derive(derive_more::Debug)]
 #[must_use = "the batch is acknowledged only when this says so"]
+#[debug("Append {{ .. }}")]
 pub struct Append {
     outcome: oneshot::Receiver<Result<OffsetRange, AppendError>>,
 }

@@ -23,7 +23,8 @@ const STICKY_BYTES: u64 = 16 << 10;
 ///
 /// Records of one partition are appended in the order of the calls. All partitions share `buffer_bytes`. If one of
 /// them stops, because it is fenced or `gapless`, the others accept no more records either.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("TopicProducer {{ .. }}")]
 pub struct TopicProducer(Arc<Partitions>);
 
 struct Partitions {

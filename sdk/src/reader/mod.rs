@@ -42,6 +42,8 @@ pub(crate) use record_decoder::Step;
 
 /// Reads one log, record by record. It gets only committed records of transactions, and none after the first one
 /// of an open transaction.
+#[derive(derive_more::Debug)]
+#[debug("Reader {{ log_id: {log_id:?}, follow: {follow:?}, .. }}")]
 pub struct Reader {
     cluster: Arc<Cluster>,
     /// Known to the opener too, which is away while it opens a stream.
@@ -80,6 +82,7 @@ type Opening = BoxFuture<'static, (StreamOpener, Result<OpenStream, ReadError>)>
 
 /// A record with its offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ReadRecord {
     /// Its offset.
     pub offset: Offset,
@@ -454,7 +457,9 @@ impl Reader {
 }
 
 impl ReadRecord {
-    fn new(offset: Offset, record: Record) -> Self {
+    /// Creates the record that a reader returns for `record` at `offset`. Tests of a
+    /// [`StateMachine`](crate::StateMachine) need this.
+    pub fn new(offset: Offset, record: Record) -> Self {
         let Record { timestamp, key, value, headers } = record;
         Self { offset, timestamp, key, value, headers }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quipu_protocol::environment::HasStateStatus;
-use quipu_protocol::{ClusterId, LogConfig, LogId, LogName, Offset};
+use quipu_protocol::{ClusterId, LogId, LogName, Offset};
 use tokio::sync::{Notify, Semaphore, SetOnce, mpsc, watch};
 
 use super::applier::Applier;
@@ -25,7 +25,7 @@ use super::{
 use crate::checkpoints::Listed;
 use crate::config::within;
 use crate::{
-    Client, ConfigError, CreateLogError, LogRef, ProducerConfig, ProposeError, ReplicaError, ResyncConfig,
+    Client, ConfigError, CreateLogError, LogConfig, LogRef, ProducerConfig, ProposeError, ReplicaError, ResyncConfig,
     ResyncPosition, ResyncSession,
 };
 
@@ -52,7 +52,9 @@ enum Beginning {
 }
 
 /// A replica to start; see [`Client::replica`].
+#[derive(derive_more::Debug)]
 #[must_use = "a replica runs only once it is started"]
+#[debug("ReplicaBuilder {{ log: {log:?}, name: {name:?}, .. }}")]
 pub struct ReplicaBuilder<M> {
     client: Client,
     log: LogName,
@@ -70,6 +72,16 @@ pub struct ReplicaBuilder<M> {
 impl Client {
     /// Returns a replica of `machine` to configure and [start](ReplicaBuilder::start). `machine` has to be
     /// empty, unless it has a [`position`](StateMachine::position).
+    ///
+    /// ```no_run
+    /// # use quipu_sdk::{Client, LogConfig, LogName, StateMachine};
+    /// # async fn example(client: &Client, log: &LogName, machine: impl StateMachine) -> Result<(), quipu_sdk::BoxError> {
+    /// let replica = client.replica(log, machine).name("cache-1").create_log(LogConfig::default()).start().await?;
+    /// let _output = replica.propose("set colour blue").await?;
+    /// replica.close().await;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn replica<'a, M: StateMachine>(&self, log: impl Into<LogRef<'a>>, machine: M) -> ReplicaBuilder<M> {
         let log: LogRef<'_> = log.into();
         ReplicaBuilder {

@@ -19,6 +19,7 @@ use super::blocking::{self, PipeWriter};
 use super::confirmation::try_restore;
 use super::hashes::{self, Hash};
 use super::{BoxError, Image, Shared, StateMachine};
+use crate::options::setters;
 use crate::{CheckpointError, CheckpointUpload, ReplicaError};
 
 /// Shortest delay before a checkpoint that was not written is tried again.
@@ -29,6 +30,7 @@ const MAX_RETRY_STRETCH: u32 = 32;
 /// Conditions under which a replica writes a checkpoint by itself. A due checkpoint is skipped if the log
 /// has got another one since the last was due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct CheckpointPolicy {
     /// Number of records after which a checkpoint is due. Default: 100,000, at least 1.
     pub records: u64,
@@ -37,6 +39,8 @@ pub struct CheckpointPolicy {
     /// Shortest time between two checkpoints of this replica. Default: 30 s.
     pub pause: Duration,
 }
+
+setters!(CheckpointPolicy { records: u64, bytes: u64, pause: Duration });
 
 impl Default for CheckpointPolicy {
     fn default() -> Self {

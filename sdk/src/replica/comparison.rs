@@ -26,6 +26,7 @@ use super::hashes::{self, Hash, Hashes, Verdict};
 use super::reports::{StateReport, StateReportKind, name_of_voter};
 use super::voters::Standing;
 use super::{Image, Shared, StateMachine, blocking};
+use crate::options::setters;
 use crate::{CursorError, Denial, Lost, ReadRecord, ReplicaError, RequestError, StateDivergence};
 
 /// An interval is doubled until it is this many times as long as the hashing of the state.
@@ -45,6 +46,7 @@ const RENEWAL_MS: i64 = 3_600_000;
 
 /// Conditions under which the replicas of a log compare their states. All of them need the same policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ComparisonPolicy {
     /// States are compared at each multiple of this offset. Default: 100,000, at least 1.
     pub records: u64,
@@ -55,6 +57,8 @@ pub struct ComparisonPolicy {
     /// witness meanwhile. Default: 2 minutes. A replica that was closed, or has started again under its name, is not awaited.
     pub absence_timeout: Duration,
 }
+
+setters!(ComparisonPolicy { records: u64, interval: Duration, absence_timeout: Duration });
 
 impl Default for ComparisonPolicy {
     fn default() -> Self {

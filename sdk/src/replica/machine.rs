@@ -85,6 +85,8 @@ pub trait StateMachine: Sized + Send + 'static {
 }
 
 /// A state as of one moment, and the function that writes it.
+#[derive(derive_more::Debug)]
+#[debug("Image {{ .. }}")]
 pub struct Image(Box<Writing>);
 
 type Writing = dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send;
@@ -119,7 +121,7 @@ impl From<Vec<u8>> for Image {
 }
 
 /// A state machine during a read. Dereferences to it.
-#[derive(derive_more::Deref)]
+#[derive(derive_more::Deref, Debug)]
 pub struct View<M> {
     #[deref]
     pub(super) machine: M,

@@ -24,6 +24,7 @@ const VOTER_SEPARATOR: char = '#';
 
 /// One report of one replica; see [`Client::state_reports`].
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct StateReport {
     /// Name of the replica.
     pub replica: String,
@@ -42,6 +43,7 @@ pub struct StateReport {
 
 /// Subject of a [`StateReport`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
 pub enum StateReportKind {
     /// The replica takes part in comparisons. It may have crashed since.
     Hashes,

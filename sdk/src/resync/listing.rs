@@ -13,6 +13,7 @@ use crate::{Client, NodeState, RequestError};
 
 /// A resync session, as the node that it last read from sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct SessionDescription {
     /// Name of its client.
     pub name: String,

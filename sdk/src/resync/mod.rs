@@ -21,6 +21,7 @@ use std::time::Duration;
 use quipu_protocol::{CheckpointId, LogName, Offset, OffsetRange, SessionName, point, v1};
 
 use crate::checkpoints::Transfer;
+use crate::options::setters;
 use crate::{
     Barrier, CheckpointDownload, Client, Consistency, LogRef, ReadError, ReadFrom, ReadRecord, Reader, ReaderConfig,
     ResyncError,
@@ -34,12 +35,15 @@ pub use position::ResyncPosition;
 
 /// Configuration of a resync session.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct ResyncConfig {
     /// Name of the client, which operators see in `quipu resync list` and in metrics.
     pub name: SessionName,
     /// Follows the log after the planned end, instead of ending there. Default: true.
     pub follow: bool,
 }
+
+setters!(ResyncConfig { follow: bool });
 
 impl ResyncConfig {
     /// The defaults, for a client with this name.
@@ -49,6 +53,7 @@ impl ResyncConfig {
 }
 
 /// The next step of a state.
+#[derive(Debug)]
 pub enum ResyncEvent {
     /// Replace the state by this checkpoint. If the download is dropped before its end, the next event
     /// is a checkpoint again: after [`ChunkMissing`](crate::CheckpointError::ChunkMissing) an older one,
@@ -63,6 +68,7 @@ pub enum ResyncEvent {
 
 /// Phase of a resync session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum ResyncPhase {
     /// It reads a checkpoint.
     Checkpoint,
@@ -74,6 +80,7 @@ pub enum ResyncPhase {
 
 /// Progress of a session in its present plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ResyncProgress {
     /// Its phase.
     pub phase: ResyncPhase,
@@ -88,6 +95,8 @@ pub struct ResyncProgress {
 }
 
 /// A resync session; see [`Client::resync`].
+#[derive(derive_more::Debug)]
+#[debug("ResyncSession {{ log: {log:?}, config: {config:?}, .. }}")]
 pub struct ResyncSession {
     client: Client,
     log: LogName,

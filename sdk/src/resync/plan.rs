@@ -14,6 +14,7 @@ use crate::{Client, Divergence, LogRef, ReadError, ReadFrom, Reader, ReaderConfi
 
 /// The way from a state to the end of its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ResyncPlan {
     /// Id of the cluster.
     pub cluster: ClusterId,

@@ -2,12 +2,14 @@
 
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::v1::transactions_client::TransactionsClient;
-use quipu_protocol::v1::{self, TransactionDescription};
-use quipu_protocol::{Offset, OffsetRange, TransactionalId};
+use quipu_protocol::{Offset, OffsetRange, TransactionalId, v1};
 
 use crate::cluster::{CallError, Channel, MAX_MESSAGE_BYTES, Target};
 use crate::requests::offsets;
-use crate::{Client, Consistency, LogError, LogRef, RequestError, TransactionOutcome, TransactionRef};
+use crate::wire::FromMessage;
+use crate::{
+    Client, Consistency, LogError, LogRef, RequestError, TransactionDescription, TransactionOutcome, TransactionRef,
+};
 
 impl Client {
     /// Returns the outcome of a transaction, and aborts it if it has none yet. The answer is known until the next
@@ -39,7 +41,7 @@ impl Client {
                 coordinator += 1;
                 after = String::new();
             }
-            listed.extend(page.transactions);
+            listed.extend(page.transactions.into_iter().map(TransactionDescription::of));
             if coordinator >= page.coordinators {
                 listed.sort_by(|one, other| {
                     (other.age_ms, &one.transactional_id).cmp(&(one.age_ms, &other.transactional_id))
@@ -56,7 +58,8 @@ impl Client {
     ) -> Result<Option<TransactionDescription>, RequestError> {
         let request = || v1::DescribeTransactionRequest { transactional_id: id.to_string() };
         let call = |channel| async { service(channel).describe_transaction(request()).await };
-        unless_refused(self.cluster().call(Target::Transaction(id.clone()), call).await.map(|answer| answer.value))
+        let answer = unless_refused(self.cluster().call(Target::Transaction(id.clone()), call).await)?;
+        Ok(answer.map(|answer| TransactionDescription::of(answer.value)))
     }
 
     /// Aborts the transaction of any client, by the `number` in its description, unless it is decided. Describes the id
@@ -68,12 +71,8 @@ impl Client {
     ) -> Result<TransactionDescription, RequestError> {
         let request = || v1::AbortTransactionRequest { transactional_id: id.to_string(), number };
         let call = |channel| async { service(channel).abort_transaction(request()).await };
-        Ok(self
-            .cluster()
-            .call(Target::Transaction(id.clone()), call)
-            .await
-            .map_err(CallError::into_request_error)?
-            .value)
+        let answer = self.cluster().call(Target::Transaction(id.clone()), call).await;
+        Ok(TransactionDescription::of(answer.map_err(CallError::into_request_error)?.value))
     }
 
     /// Returns the offsets that wait for open transactions, on any replica: from the last stable offset to the end.

@@ -5,6 +5,7 @@
 //! Invariant: A commit is sent only if all appends of the transaction were acknowledged.
 
 mod calls;
+mod description;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,9 +18,13 @@ use quipu_protocol::{LogName, Offset, OffsetRange, ProducerEpoch, ProducerId, Se
 
 use crate::cluster::{CallError, NodeResponse, Target};
 use crate::{Client, LogRef, RequestError, TransactionError, TransactionRef};
+
 use calls::{is_refused, service, unless_refused};
+pub use description::{TransactionDescription, TransactionHolder, TransactionState};
 
 /// The holder of a transactional id. It runs one [`Transaction`] at a time.
+#[derive(derive_more::Debug)]
+#[debug("TransactionalProducer {{ id: {id:?}, .. }}")]
 pub struct TransactionalProducer {
     client: Client,
     id: TransactionalId,
@@ -34,7 +39,9 @@ pub struct TransactionalProducer {
 /// It is atomic, but not isolated: transactions interleave in a log, and a reader may get one log's part before
 /// another's. An open transaction holds up all readers of its logs. One that is dropped stays open until its
 /// producer's next [`begin`](TransactionalProducer::begin), or until its timeout.
+#[derive(derive_more::Debug)]
 #[must_use = "commit or abort it: it holds up the readers of its logs"]
+#[debug("Transaction {{ reference: {reference:?}, .. }}")]
 pub struct Transaction<'a> {
     producer: &'a mut TransactionalProducer,
     reference: TransactionRef,

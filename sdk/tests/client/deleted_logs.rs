@@ -95,7 +95,7 @@ async fn writer_never_reaches_a_new_log_with_an_equal_epoch() {
     let acquired = client.acquire_writer(&log, "db-1").await.expect("acquired");
     cluster.replace_log().await;
     assert_eq!(cluster.acquire_writer("db-2").await, acquired.epoch.get());
-    let under = |epoch| ProducerConfig { writer_epoch: Some(epoch), ..ProducerConfig::default() };
+    let under = |epoch| ProducerConfig::default().writer_epoch(epoch);
     let late = client.producer(LogRef::new(&log, acquired.log), under(acquired.epoch)).expect("a good configuration");
     late.append(vec![late.record("late")]).await.expect_err("its log is gone");
     assert_eq!(cluster.values().await, [""; 0]);
@@ -123,7 +123,7 @@ async fn resolution_is_for_the_log_that_the_append_was_sent_to() {
 async fn retried_alteration_never_reaches_a_new_log_of_the_same_name() {
     let cluster = ScriptedCluster::start(3).await;
     let (client, log) = (cluster.client(), log());
-    let change = LogAlteration { retention_ms: Some(Some(9)), ..LogAlteration::default() };
+    let change = LogAlteration::default().retention_ms(9);
     let error = meets_another_log(&cluster, client.alter_log(&log, change)).await.expect_err("its log is gone");
     assert!(matches!(&error, AlterLogError::UnknownLog { log: gone, maybe_done: true } if *gone == log), "{error}");
     assert!(!error.has_no_side_effects() && !error.is_retryable());
@@ -185,6 +185,6 @@ async fn call_with_the_id_of_a_deleted_log_reads_nothing_of_its_successor() {
     assert!(matches!(cursor.get().await, Err(CursorError::UnknownLog { .. })));
 
     let after = Some(client.barrier(&log).await.expect("it exists"));
-    let mixed = client.reader(old, ReaderConfig { after, ..ReaderConfig::default() });
+    let mixed = client.reader(old, ReaderConfig::default().after(after));
     assert!(matches!(mixed, Err(ConfigError::BarrierOfOtherLog { .. })));
 }

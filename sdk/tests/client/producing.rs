@@ -107,7 +107,7 @@ async fn gapless_producer_appends_nothing_after_a_refused_batch() {
     let cluster = ScriptedCluster::start(1).await;
     let too_large = v1::Error::too_large("max_batch_bytes", 10, 20);
     cluster.on_append([OnAppend::Land, OnAppend::Refuse(too_large)]);
-    let producer = producer(&cluster.client(), ProducerConfig { gapless: true, ..ProducerConfig::default() });
+    let producer = producer(&cluster.client(), ProducerConfig::default().gapless(true));
     let mut appends = Vec::new();
     for value in ["a", "b", "c", "d"] {
         appends.push(producer.enqueue(vec![producer.record(value)]).await);
@@ -135,11 +135,8 @@ async fn gapless_producer_appends_nothing_after_a_refused_batch() {
 async fn expired_append_has_an_unknown_outcome_and_is_never_stored_after_later_ones() {
     let cluster = ScriptedCluster::start(1).await;
     cluster.on_append(vec![OnAppend::Hold; 20]);
-    let client = Client::new(
-        ClientConfig { request_timeout: Duration::from_millis(40), ..cluster.client_config() },
-        cluster.environment(),
-    );
-    let config = ProducerConfig { delivery_timeout: Duration::from_millis(200), ..ProducerConfig::default() };
+    let client = Client::new(cluster.client_config().request_timeout(Duration::from_millis(40)), cluster.environment());
+    let config = ProducerConfig::default().delivery_timeout(Duration::from_millis(200));
     let producer = producer(&client.expect("a good configuration"), config);
     let unknown = append(&producer, "lost").await.expect_err("no answer");
     assert!(matches!(unknown, AppendError::OutcomeUnknown { .. }), "{unknown}");
@@ -154,9 +151,9 @@ async fn expired_append_has_an_unknown_outcome_and_is_never_stored_after_later_o
 
 #[tokio::test]
 async fn append_that_was_never_sent_has_a_known_outcome() {
-    let config = ClientConfig { request_timeout: Duration::from_millis(50), ..ClientConfig::new([nobody().await]) };
+    let config = ClientConfig::new([nobody().await]).request_timeout(Duration::from_millis(50));
     let client = Client::new(config, system::environment()).expect("a good configuration");
-    let config = ProducerConfig { delivery_timeout: Duration::from_millis(100), ..ProducerConfig::default() };
+    let config = ProducerConfig::default().delivery_timeout(Duration::from_millis(100));
     let error = append(&producer(&client, config), "a").await.expect_err("nobody is there");
     assert!(matches!(error, AppendError::Unavailable { .. }), "{error}");
     assert!(error.has_no_side_effects() && error.is_retryable());
@@ -172,7 +169,7 @@ async fn nobody() -> String {
 async fn send_waits_while_the_buffer_is_full() {
     let cluster = ScriptedCluster::start(1).await;
     cluster.on_append([OnAppend::LandAndAnswerLate, OnAppend::Land]);
-    let config = ProducerConfig { buffer_bytes: 2_000, ..ProducerConfig::default() };
+    let config = ProducerConfig::default().buffer_bytes(2_000);
     let producer = producer(&cluster.client(), config);
     let kilobyte = || vec![producer.record(vec![0; 1_000])];
     let first = producer.enqueue(kilobyte()).await.expect("room");
@@ -193,7 +190,7 @@ async fn send_waits_while_the_buffer_is_full() {
 #[tokio::test(start_paused = true)]
 async fn answered_batch_frees_its_buffer_space() {
     let cluster = ScriptedCluster::start(1).await;
-    let config = ProducerConfig { buffer_bytes: 2_000, ..ProducerConfig::default() };
+    let config = ProducerConfig::default().buffer_bytes(2_000);
     let producer = producer(&cluster.client(), config);
     for offset in 0..20 {
         // Each takes more than half of the buffer, so that they are sent one by one.
@@ -206,7 +203,7 @@ async fn answered_batch_frees_its_buffer_space() {
 #[tokio::test(start_paused = true)]
 async fn number_of_unanswered_batches_is_limited() {
     let cluster = ScriptedCluster::start(1).await;
-    let producer = producer(&cluster.client(), ProducerConfig { in_flight: 4, ..ProducerConfig::default() });
+    let producer = producer(&cluster.client(), ProducerConfig::default().in_flight(4));
     append(&producer, "the node leads").await.expect("acknowledged");
     for _ in 0..10 {
         cluster.on_append([const { OnAppend::LandAndAnswerLate }; 3]);
@@ -225,7 +222,7 @@ async fn number_of_unanswered_batches_is_limited() {
 #[tokio::test(start_paused = true)]
 async fn records_are_batched_while_a_request_is_in_flight() {
     let cluster = ScriptedCluster::start(1).await;
-    let config = ProducerConfig { in_flight: 1, batch_records: 50, ..ProducerConfig::default() };
+    let config = ProducerConfig::default().in_flight(1).batch_records(50);
     let producer = producer(&cluster.client(), config);
     let mut deliveries = Vec::new();
     for value in 0..100 {
@@ -245,7 +242,7 @@ async fn records_are_batched_while_a_request_is_in_flight() {
 #[tokio::test(start_paused = true)]
 async fn records_share_a_batch_until_the_linger_time_or_a_flush() {
     let cluster = ScriptedCluster::start(1).await;
-    let config = ProducerConfig { linger: Duration::from_secs(60), ..ProducerConfig::default() };
+    let config = ProducerConfig::default().linger(Duration::from_secs(60));
     let producer = producer(&cluster.client(), config);
     let first = producer.send(producer.record("a")).await.expect("room");
     let second = producer.send(producer.record("b")).await.expect("room");
@@ -259,7 +256,7 @@ async fn records_share_a_batch_until_the_linger_time_or_a_flush() {
 async fn batch_grows_behind_an_unanswered_one_only_on_a_crowded_stream_and_not_for_long() {
     for (unanswered, pause_ms, sent_behind) in [(500, 0, 1), (512, 0, 0), (512, 250, 1)] {
         let cluster = ScriptedCluster::start(1).await;
-        let config = ClientConfig { request_timeout: Duration::from_secs(3600), ..cluster.client_config() };
+        let config = cluster.client_config().request_timeout(Duration::from_secs(3600));
         let client = Client::new(config, cluster.environment()).expect("a good configuration");
         let crowd: Vec<_> = (0..unanswered).map(|_| producer(&client, ProducerConfig::default())).collect();
         append(&crowd[0], "allows several in flight").await.expect("acknowledged");
@@ -287,7 +284,7 @@ async fn flush_reports_the_first_failure_since_the_last_flush() {
     let cluster = ScriptedCluster::start(1).await;
     let refuse = |actual| OnAppend::Refuse(v1::Error::too_large("max_batch_bytes", 10, actual));
     cluster.on_append([OnAppend::Land, refuse(20), refuse(30), OnAppend::Land]);
-    let producer = producer(&cluster.client(), ProducerConfig { in_flight: 1, ..ProducerConfig::default() });
+    let producer = producer(&cluster.client(), ProducerConfig::default().in_flight(1));
     for value in ["a", "b", "c", "d"] {
         drop(enqueue(&producer, value).await);
     }
@@ -306,7 +303,7 @@ async fn flush_reports_the_first_failure_since_the_last_flush() {
 #[tokio::test(start_paused = true)]
 async fn batch_is_sent_after_the_linger_time() {
     let cluster = ScriptedCluster::start(1).await;
-    let config = ProducerConfig { linger: Duration::from_millis(5), ..ProducerConfig::default() };
+    let config = ProducerConfig::default().linger(Duration::from_millis(5));
     let producer = producer(&cluster.client(), config);
     append(&producer, "opens the stream").await.expect("acknowledged");
     let delivery = producer.send(producer.record("a")).await.expect("room");
@@ -316,7 +313,7 @@ async fn batch_is_sent_after_the_linger_time() {
 #[tokio::test(start_paused = true)]
 async fn append_keeps_its_order_after_records_sent_before() {
     let cluster = ScriptedCluster::start(1).await;
-    let config = ProducerConfig { linger: Duration::from_secs(60), ..ProducerConfig::default() };
+    let config = ProducerConfig::default().linger(Duration::from_secs(60));
     let producer = producer(&cluster.client(), config);
     let sent = producer.send(producer.record("a")).await.expect("room");
     let appended = producer.append(vec![producer.record("b"), producer.record("c")]).await;
@@ -375,7 +372,7 @@ async fn producer_switches_away_from_a_stalled_leader() {
 async fn without_idempotence_a_lost_answer_is_an_unknown_outcome_and_nothing_is_resent() {
     let cluster = ScriptedCluster::start(1).await;
     cluster.on_append([OnAppend::Refuse(v1::Error::overloaded("append_queue_bytes", 1)), OnAppend::LandAndBreak]);
-    let producer = producer(&cluster.client(), ProducerConfig { idempotent: false, ..ProducerConfig::default() });
+    let producer = producer(&cluster.client(), ProducerConfig::default().idempotent(false));
     // The first attempt is declined and retried. The answer to the second one is lost.
     let error = append(&producer, "a").await.expect_err("the answer is lost");
     assert!(matches!(error, AppendError::OutcomeUnknown { .. }), "{error}");
@@ -421,17 +418,16 @@ async fn configuration_beyond_a_limit_is_refused() {
         other => panic!("{field}: {other:?}"),
     };
     let config = ProducerConfig::default;
-    refused(ProducerConfig { in_flight: 65, ..config() }, "in_flight");
-    refused(ProducerConfig { in_flight: 0, ..config() }, "in_flight");
-    refused(ProducerConfig { batch_bytes: 100, ..config() }, "batch_bytes");
-    refused(ProducerConfig { batch_records: 0, ..config() }, "batch_records");
-    refused(ProducerConfig { buffer_bytes: 1, ..config() }, "buffer_bytes");
-    refused(ProducerConfig { delivery_timeout: Duration::ZERO, ..config() }, "delivery_timeout");
-    let lingers = ProducerConfig { linger: Duration::from_secs(120), ..config() };
+    refused(config().in_flight(65), "in_flight");
+    refused(config().in_flight(0), "in_flight");
+    refused(config().batch_bytes(100), "batch_bytes");
+    refused(config().batch_records(0), "batch_records");
+    refused(config().buffer_bytes(1), "buffer_bytes");
+    refused(config().delivery_timeout(Duration::ZERO), "delivery_timeout");
+    let lingers = config().linger(Duration::from_secs(120));
     let error = cluster.client().producer(&log(), lingers).err();
     assert!(matches!(error, Some(ConfigError::LingerTooLong { .. })), "{error:?}");
-    let error =
-        cluster.client().producer(&log(), ProducerConfig { gapless: true, idempotent: false, ..config() }).err();
+    let error = cluster.client().producer(&log(), config().gapless(true).idempotent(false)).err();
     assert_eq!(error, Some(ConfigError::GaplessWithoutIdempotence));
 }
 
@@ -439,7 +435,7 @@ async fn configuration_beyond_a_limit_is_refused() {
 async fn producer_of_a_deleted_log_never_reaches_a_new_log_of_the_same_name() {
     for idempotent in [true, false] {
         let cluster = ScriptedCluster::start(3).await;
-        let config = ProducerConfig { idempotent, ..ProducerConfig::default() };
+        let config = ProducerConfig::default().idempotent(idempotent);
         let producer = cluster.client().producer(&log(), config).expect("a good configuration");
         producer.append(vec![producer.record("old")]).await.expect("lands");
         cluster.replace_log().await;
@@ -472,7 +468,7 @@ async fn producer_stays_with_the_log_that_existed_when_it_got_its_id() {
 async fn producer_finds_the_successor_of_a_silent_leader_before_its_timeout() {
     let cluster = ScriptedCluster::start(3).await;
     // Longer than the time after which an append fails.
-    let config = ClientConfig { request_timeout: Duration::from_secs(3600), ..cluster.client_config() };
+    let config = cluster.client_config().request_timeout(Duration::from_secs(3600));
     let client = Client::new(config, cluster.environment()).expect("a good configuration");
     let producer = producer(&client, ProducerConfig::default());
     append(&producer, "a").await.expect("the leader is found");

@@ -8,8 +8,8 @@ use futures_util::{FutureExt, TryStreamExt};
 use quipu_fakes::Gateway;
 use quipu_protocol::v1;
 use quipu_sdk::{
-    Client, ClientConfig, Consistency, Environment, NodeId, Offset, OffsetAt, OnTrimmed, ReadError, ReadFrom, Reader,
-    ReaderConfig, RequestError, Timestamp,
+    Client, Consistency, Environment, NodeId, Offset, OffsetAt, OnTrimmed, ReadError, ReadFrom, Reader, ReaderConfig,
+    RequestError, Timestamp,
 };
 
 #[tokio::test(start_paused = true)]
@@ -18,12 +18,7 @@ async fn error_of_a_requested_replica_that_is_behind_or_too_old_has_both_values(
     let client = cluster.client();
     let barrier = client.barrier(&log()).await.expect("a barrier");
     assert_eq!(barrier.end, Offset::new(10));
-    let config = ReaderConfig {
-        node: Some(NodeId::new(2)),
-        after: Some(barrier),
-        max_age: Some(Duration::from_millis(500)),
-        ..ReaderConfig::default()
-    };
+    let config = ReaderConfig::default().node(NodeId::new(2)).after(barrier).max_age(Duration::from_millis(500));
     let mut chosen = reader(&client, config);
     cluster.on_read([OnRead::Refuse(v1::Error::not_yet_applied(NodeId::new(2), Offset::new(10), Offset::new(7)))]);
     let error = chosen.next().await.expect_err("it is behind");
@@ -48,7 +43,7 @@ async fn reader_leaves_a_replica_that_is_behind_a_barrier_or_too_old() {
     let after = Some(client.barrier(&log()).await.expect("a barrier"));
     cluster.on_read([OnRead::Refuse(v1::Error::not_yet_applied(NodeId::new(2), Offset::new(10), Offset::new(7)))]);
     cluster.on_read([OnRead::Refuse(v1::Error::too_stale(v1::TooStale::default()))]);
-    let config = ReaderConfig { consistency: Consistency::Local, after, ..ReaderConfig::default() };
+    let config = ReaderConfig::default().consistency(Consistency::Local).after(after);
     assert_eq!(read_all(reader(&client, config)).await.expect("readable"), ALL);
 }
 
@@ -56,10 +51,10 @@ async fn reader_leaves_a_replica_that_is_behind_a_barrier_or_too_old() {
 async fn invalid_options_of_a_read_are_refused_before_any_request() {
     let cluster = filled(1).await;
     let client = cluster.client();
-    let refused = |config| client.reader(&log(), config).err().expect("it is refused").to_string();
-    let age = ReaderConfig { max_age: Some(Duration::from_secs(1)), ..ReaderConfig::default() };
+    let refused = |config| client.reader(&log(), config).expect_err("it is refused").to_string();
+    let age = ReaderConfig::default().max_age(Duration::from_secs(1));
     assert!(refused(age).starts_with("max_age is for local reads"));
-    let wait = ReaderConfig { after_wait: Duration::from_secs(61), ..ReaderConfig::default() };
+    let wait = ReaderConfig::default().after_wait(Duration::from_secs(61));
     assert_eq!(refused(wait), "after_wait is 61s; it has to be at most 60s");
 }
 
@@ -92,11 +87,8 @@ async fn every_start_and_count_yields_exactly_the_records_between() {
     let client = cluster.client();
     for from in 0..=10_usize {
         for count in 0..=11 {
-            let config = ReaderConfig {
-                from: ReadFrom::Offset(Offset::new(from as u64)),
-                max_records: Some(count as u64),
-                ..ReaderConfig::default()
-            };
+            let config =
+                ReaderConfig::default().from(ReadFrom::Offset(Offset::new(from as u64))).max_records(count as u64);
             let read = read_all(reader(&client, config)).await.expect("readable");
             assert_eq!(read, ALL[from..ALL.len().min(from + count)], "{count} from {from}");
         }
@@ -132,7 +124,7 @@ async fn reader_retries_at_a_node_that_was_overloaded() {
 #[tokio::test(start_paused = true)]
 async fn following_reader_gets_later_appends() {
     let cluster = filled(1).await;
-    let config = ReaderConfig { from: ReadFrom::End, follow: true, ..ReaderConfig::default() };
+    let config = ReaderConfig::default().from(ReadFrom::End).follow(true);
     let mut reader = reader(&cluster.client(), config);
     assert!(reader.next().now_or_never().is_none());
     {
@@ -153,7 +145,7 @@ async fn following_reader_gets_later_appends() {
 #[tokio::test(start_paused = true)]
 async fn end_of_a_bounded_read_does_not_move_after_a_lost_stream() {
     let cluster = filled(1).await;
-    let config = ReaderConfig { from: ReadFrom::End, follow: true, ..ReaderConfig::default() };
+    let config = ReaderConfig::default().from(ReadFrom::End).follow(true);
     let mut reader = reader(&cluster.client(), config);
     cluster.on_read([OnRead::BreakAfter(0)]);
     {
@@ -191,7 +183,7 @@ async fn offset_outside_of_the_log_is_an_error_with_the_range() {
     let cluster = filled(1).await;
     cluster.trim(4).await;
     let read = async |offset| {
-        let config = ReaderConfig { from: ReadFrom::Offset(Offset::new(offset)), ..ReaderConfig::default() };
+        let config = ReaderConfig::default().from(ReadFrom::Offset(Offset::new(offset)));
         reader(&cluster.client(), config).next().await
     };
     let (four, ten) = (Offset::new(4), Offset::new(10));
@@ -229,7 +221,7 @@ async fn damage_in_transit_is_an_error() {
 #[tokio::test(start_paused = true)]
 async fn only_the_requested_node_is_asked() {
     let cluster = filled(3).await;
-    let config = |node| ReaderConfig { node: Some(NodeId::new(node)), ..ReaderConfig::default() };
+    let config = |node| ReaderConfig::default().node(NodeId::new(node));
     assert_eq!(read_all(reader(&cluster.client(), config(3))).await.expect("readable"), ALL);
     for (node, request) in cluster.reads() {
         assert_eq!((node, request.consistency()), (3, v1::Consistency::Local));
@@ -250,7 +242,7 @@ async fn linearizable_read_uses_the_leader_and_a_local_one_any_replica() {
     let client = cluster.client();
     assert_eq!(read_all(reader(&client, ReaderConfig::default())).await.expect("readable"), ALL);
     assert_eq!(cluster.reads().last().map(|(node, _)| *node), Some(2));
-    let config = ReaderConfig { consistency: Consistency::Local, ..ReaderConfig::default() };
+    let config = ReaderConfig::default().consistency(Consistency::Local);
     assert_eq!(read_all(reader(&client, config)).await.expect("readable"), ALL);
 }
 
@@ -267,7 +259,7 @@ async fn reader_waits_for_its_replica_once_it_has_begun() {
 async fn reader_continues_after_an_error_if_it_is_called_again() {
     let cluster = filled(1).await;
     cluster.on_read(std::iter::once(OnRead::BreakAfter(1)).chain(unavailable().take(200)));
-    let config = ClientConfig { retry_timeout: Duration::from_millis(20), ..cluster.client_config() };
+    let config = cluster.client_config().retry_timeout(Duration::from_millis(20));
     let client = Client::new(config, cluster.environment()).expect("a good configuration");
     let mut reader = reader(&client, ReaderConfig::default());
     let mut read = Vec::new();
@@ -291,7 +283,7 @@ async fn reader_continues_after_an_error_if_it_is_called_again() {
 
 /// Returns a client whose operations give up after one round of attempts.
 fn impatient(cluster: &ScriptedCluster) -> Client {
-    let config = ClientConfig { retry_timeout: Duration::ZERO, ..cluster.client_config() };
+    let config = cluster.client_config().retry_timeout(Duration::ZERO);
     Client::new(config, cluster.environment()).expect("a good configuration")
 }
 
@@ -299,7 +291,7 @@ fn impatient(cluster: &ScriptedCluster) -> Client {
 async fn following_reader_retries_without_a_time_limit_and_waits_between_attempts() {
     let cluster = filled(1).await;
     cluster.on_read(unavailable().take(10).chain([OnRead::BreakAfter(1)]).chain(unavailable().take(10)));
-    let mut reader = reader(&impatient(&cluster), ReaderConfig { follow: true, ..ReaderConfig::default() });
+    let mut reader = reader(&impatient(&cluster), ReaderConfig::default().follow(true));
     let clock = cluster.environment().clock;
     let began = clock.monotonic();
     for value in ALL {
@@ -313,7 +305,7 @@ async fn following_reader_finds_its_start_after_an_outage() {
     for (from, first) in [(ReadFrom::End, "k"), (ReadFrom::Time(Timestamp::new(0)), "a")] {
         let cluster = filled(1).await;
         cluster.fail_lookups(10);
-        let mut reader = reader(&impatient(&cluster), ReaderConfig { from, follow: true, ..ReaderConfig::default() });
+        let mut reader = reader(&impatient(&cluster), ReaderConfig::default().from(from).follow(true));
         let more = async {
             cluster.until(|cluster| !cluster.reads().is_empty()).await;
             cluster.fill(&["k"]).await;
@@ -327,7 +319,7 @@ async fn following_reader_finds_its_start_after_an_outage() {
 async fn following_reader_reports_that_its_chosen_node_is_too_old() {
     let cluster = filled(1).await;
     let (node, max_age) = (Some(NodeId::new(1)), Some(Duration::from_millis(50)));
-    let mut reader = reader(&cluster.client(), ReaderConfig { node, max_age, follow: true, ..ReaderConfig::default() });
+    let mut reader = reader(&cluster.client(), ReaderConfig::default().node(node).max_age(max_age).follow(true));
     cluster.on_read([OnRead::Refuse(v1::Error::too_stale(v1::TooStale::default()))]);
     let error = reader.next().await.expect_err("it is too old");
     assert!(matches!(error, ReadError::TooStale { .. }), "{error}");
@@ -337,7 +329,7 @@ async fn following_reader_reports_that_its_chosen_node_is_too_old() {
 #[tokio::test(start_paused = true)]
 async fn reader_knows_the_end_of_the_log_from_its_responses() {
     let cluster = filled(1).await;
-    let mut reader = reader(&cluster.client(), ReaderConfig { follow: true, ..ReaderConfig::default() });
+    let mut reader = reader(&cluster.client(), ReaderConfig::default().follow(true));
     assert_eq!(reader.end(), None);
     for _ in ALL {
         next(&mut reader).await;
@@ -365,9 +357,9 @@ async fn following_reader_detects_a_dead_connection() {
     let cluster = filled(1).await;
     let gateway = Arc::new(Gateway::to(cluster.environment().network));
     let environment = Environment { network: gateway.clone(), ..cluster.environment() };
-    let config = ClientConfig { keep_alive: Duration::from_millis(50), ..cluster.client_config() };
+    let config = cluster.client_config().keep_alive(Duration::from_millis(50));
     let client = Client::new(config, environment).expect("a good configuration");
-    let config = ReaderConfig { follow: true, consistency: Consistency::Local, ..ReaderConfig::default() };
+    let config = ReaderConfig::default().follow(true).consistency(Consistency::Local);
     let mut reader = reader(&client, config);
     for value in ALL {
         assert_eq!(next(&mut reader).await.1, value);
@@ -385,7 +377,7 @@ async fn reader_of_a_deleted_log_never_reaches_a_new_log_of_the_same_name() {
         let cluster = ScriptedCluster::start(3).await;
         cluster.fill(&["a"]).await;
         cluster.fill(&["b"]).await;
-        let config = ReaderConfig { from, follow: true, ..ReaderConfig::default() };
+        let config = ReaderConfig::default().from(from).follow(true);
         let mut reader = cluster.client().reader(&log(), config).expect("a good configuration");
         if from == ReadFrom::End {
             // Its position is known after the first response.
@@ -425,7 +417,7 @@ async fn reader_can_begin_at_the_first_record_of_a_time() {
         let found = cluster.client().offset_at(&log(), Timestamp::new(at), Consistency::Linearizable).await;
         let expected = OffsetAt { offset: Offset::new(offset), timestamp: timestamp.map(Timestamp::new) };
         assert_eq!(found.expect("found"), expected);
-        let config = ReaderConfig { from: ReadFrom::Time(Timestamp::new(at)), ..ReaderConfig::default() };
+        let config = ReaderConfig::default().from(ReadFrom::Time(Timestamp::new(at)));
         // The first stream is lost. The position stays.
         cluster.on_read([OnRead::BreakAfter(0)]);
         let mut reader = cluster.client().reader(&log(), config).expect("a good configuration");
@@ -446,7 +438,7 @@ async fn reader_handles_trimmed_records_as_configured() {
     cluster.trim(3).await;
     let read = async |on_trimmed| {
         let from = ReadFrom::Offset(Offset::new(1));
-        let config = ReaderConfig { from, on_trimmed, max_records: Some(2), ..ReaderConfig::default() };
+        let config = ReaderConfig::default().from(from).on_trimmed(on_trimmed).max_records(2);
         let mut reader = cluster.client().reader(&log(), config).expect("a good configuration");
         let mut values = Vec::new();
         loop {

@@ -16,14 +16,12 @@ async fn log_is_created_once_and_found_again() {
     let cluster = ScriptedCluster::start(3).await;
     let client = cluster.client();
     let name: LogName = "invoices".parse().expect("a name");
-    let config = LogConfig {
-        replicas: Some(3),
-        max_batch_bytes: Some(4096),
-        retention_bytes: Some(1 << 30),
-        codecs: Codecs::from_iter([Compression::None, Compression::Lz4]),
-        max_timestamp_after_ms: Some(60_000),
-        ..LogConfig::default()
-    };
+    let config = LogConfig::default()
+        .replicas(3)
+        .max_batch_bytes(4096)
+        .retention_bytes(1 << 30)
+        .codecs(Codecs::from_iter([Compression::None, Compression::Lz4]))
+        .max_timestamp_after_ms(60_000);
     let first = client.create_log(&name, config).await.expect("created");
     assert_eq!((&first.log.name, first.log.config, first.created), (&name, config, true));
     assert!(!client.create_log(&name, config).await.expect("there").created);
@@ -31,7 +29,7 @@ async fn log_is_created_once_and_found_again() {
     let error = client.create_log(&name, LogConfig::default()).await.expect_err("another configuration");
     assert!(matches!(&error, CreateLogError::Exists { config: found, .. } if **found == config), "{error}");
     let wide = "wide".parse().expect("a name");
-    let error = client.create_log(&wide, LogConfig { replicas: Some(4), ..config }).await.expect_err("three nodes");
+    let error = client.create_log(&wide, config.replicas(4)).await.expect_err("three nodes");
     assert!(matches!(error, CreateLogError::TooFewNodes { replicas: 4, nodes: 3 }), "{error}");
     assert!(error.has_no_side_effects() && !error.is_retryable());
 
@@ -52,17 +50,16 @@ async fn alteration_changes_only_the_given_settings_and_reports_if_they_were_new
     let cluster = ScriptedCluster::start(3).await;
     let client = cluster.client();
     let name: LogName = "invoices".parse().expect("a name");
-    let config =
-        LogConfig { replicas: Some(3), max_batch_bytes: Some(4096), retention_bytes: Some(5), ..LogConfig::default() };
+    let config = LogConfig::default().replicas(3).max_batch_bytes(4096).retention_bytes(5);
     client.create_log(&name, config).await.expect("created");
-    let change = LogAlteration { retention_bytes: Some(None), retention_ms: Some(Some(9)), ..LogAlteration::default() };
+    let change = LogAlteration::default().retention_bytes(None).retention_ms(9);
     let altered = client.alter_log(&name, change).await.expect("altered");
-    let expected = LogConfig { retention_bytes: None, retention_ms: Some(9), ..config };
+    let expected = config.retention_bytes(None).retention_ms(9);
     assert_eq!((altered.log.config, altered.changed), (expected, true));
     assert!(!client.alter_log(&name, change).await.expect("as it is").changed);
     let error = client.alter_log(&"nobody".parse().expect("a name"), change).await.expect_err("no such log");
     assert!(matches!(error, AlterLogError::UnknownLog { .. }), "{error}");
-    let too_small = LogAlteration { max_batch_bytes: Some(Some(1)), ..change };
+    let too_small = change.max_batch_bytes(1);
     let error = client.alter_log(&name, too_small).await.expect_err("too small");
     assert!(matches!(&error, AlterLogError::BadConfig { field, .. } if field == "max_batch_bytes"), "{error}");
     assert!(error.has_no_side_effects() && !error.is_retryable());
@@ -95,7 +92,7 @@ async fn end_of_a_log_is_requested_from_its_leader() {
 async fn client_learns_all_nodes_from_one() {
     let cluster = ScriptedCluster::start(3).await;
     let bootstrap = ["nobody:1".to_owned(), cluster.addresses[1].clone()];
-    let config = ClientConfig { bootstrap: bootstrap.into(), ..cluster.client_config() };
+    let config = cluster.client_config().bootstrap(bootstrap.into());
     let client = Client::new(config, cluster.environment()).expect("a good configuration");
     let status = client.status().await.expect("answered");
     let nodes: Vec<_> = status.nodes.iter().map(|node| (node.id.get(), node.address.clone())).collect();
@@ -106,7 +103,7 @@ async fn client_learns_all_nodes_from_one() {
 #[tokio::test]
 async fn error_without_an_answer_lists_the_addresses_and_excludes_side_effects() {
     let address = nobody().await;
-    let config = ClientConfig { retry_timeout: Duration::from_secs(1), ..ClientConfig::new([address.clone()]) };
+    let config = ClientConfig::new([address.clone()]).retry_timeout(Duration::from_secs(1));
     let client = Client::new(config, system::environment()).expect("a good configuration");
     let error = client.create_log(&log(), LogConfig::default()).await.expect_err("nobody is there");
     assert!(error.is_retryable() && error.has_no_side_effects());
@@ -153,7 +150,7 @@ async fn silence_is_reported_while_a_batch_waits_for_a_cluster() {
     // Nothing listens on port 1.
     let client = Client::new(ClientConfig::new(["127.0.0.1:1"]), system::environment()).expect("a good address");
     // An idempotent producer would make another request first.
-    let config = ProducerConfig { idempotent: false, ..ProducerConfig::default() };
+    let config = ProducerConfig::default().idempotent(false);
     let producer = client.producer(&log(), config).expect("a good configuration");
     let _waiting = producer.enqueue(vec![producer.record("a")]).await.expect("room");
     let clock = system::environment().clock;
@@ -171,7 +168,7 @@ async fn lost_heartbeat_is_repeated_without_a_wait() {
     let client = cluster.client();
     let (group, pattern) = ("billing".parse().expect("a name"), "no-log".parse().expect("a pattern"));
     cluster.fail_heartbeat();
-    let config = GroupConfig { wait_for_logs: true, ..GroupConfig::default() };
+    let config = GroupConfig::default().wait_for_logs(true);
     let _member = client.reader_group(&group, &pattern).config(config).join().await.expect("joined");
     // The first one fails. A wait for the answer to the second one would look like an outage.
     cluster.until(|cluster| cluster.heartbeats().len() > 2).await;

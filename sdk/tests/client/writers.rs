@@ -7,8 +7,7 @@ use futures_util::FutureExt;
 use futures_util::future::join;
 use quipu_protocol::v1;
 use quipu_sdk::{
-    AppendError, AppendId, Client, ClientConfig, Offset, OffsetRange, Producer, ProducerConfig, Resolution,
-    WriterEpoch, WriterError,
+    AppendError, AppendId, Client, Offset, OffsetRange, Producer, ProducerConfig, Resolution, WriterEpoch, WriterError,
 };
 
 fn producer(client: &Client, config: ProducerConfig) -> Producer {
@@ -16,7 +15,7 @@ fn producer(client: &Client, config: ProducerConfig) -> Producer {
 }
 
 fn under(epoch: WriterEpoch) -> ProducerConfig {
-    ProducerConfig { writer_epoch: Some(epoch), ..ProducerConfig::default() }
+    ProducerConfig::default().writer_epoch(epoch)
 }
 
 async fn append(producer: &Producer, value: &str) -> Result<OffsetRange, AppendError> {
@@ -31,7 +30,7 @@ fn range(start: u64, end: u64) -> OffsetRange {
 /// it is appended.
 async fn unanswered(cluster: &ScriptedCluster, client: &Client, script: OnAppend) -> AppendId {
     cluster.on_append(std::iter::once(script).chain(vec![OnAppend::Hold; 1_000]));
-    let config = ProducerConfig { delivery_timeout: Duration::from_millis(800), ..ProducerConfig::default() };
+    let config = ProducerConfig::default().delivery_timeout(Duration::from_millis(800));
     let outcome = append(&producer(client, config), "in doubt").await;
     cluster.on_append_clear();
     match outcome {
@@ -131,9 +130,9 @@ async fn settled(
     cluster.on_append(std::iter::once(script).chain(vec![OnAppend::Hold; 1_000]));
     cluster.on_change(vec![v1::Error::unavailable("an election"); 1_000]);
     // Each call gives up after one attempt.
-    let config = ClientConfig { retry_timeout: Duration::ZERO, ..cluster.client_config() };
+    let config = cluster.client_config().retry_timeout(Duration::ZERO);
     let client = Client::new(config, cluster.environment()).expect("a good configuration");
-    let config = ProducerConfig { delivery_timeout: Duration::from_millis(800), ..ProducerConfig::default() };
+    let config = ProducerConfig::default().delivery_timeout(Duration::from_millis(800));
     let producer = producer(&client, config);
     let recovery = async {
         cluster.until(|cluster| cluster.changes() >= 5).await;

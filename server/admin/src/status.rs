@@ -17,7 +17,7 @@ pub const fn state_name(state: NodeState) -> &'static str {
         NodeState::Down => "down",
         NodeState::Resyncing => "resyncing",
         NodeState::Degraded => "degraded",
-        NodeState::Unknown => "unknown",
+        _ => "unknown",
     }
 }
 
@@ -27,6 +27,7 @@ pub const fn phase_name(phase: ResyncPhase) -> &'static str {
         ResyncPhase::Checkpoint => "checkpoint",
         ResyncPhase::Records => "records",
         ResyncPhase::Live => "live",
+        _ => "unknown",
     }
 }
 
@@ -40,7 +41,7 @@ pub fn cut_links(node: &NodeStatus) -> Option<String> {
 /// Returns a line if the node's disk is too full for appends or for checkpoints.
 pub fn disk_shortage(node: &NodeStatus) -> Option<String> {
     let (what, free, needed) = match (node.low_space, node.disk) {
-        (Some(LowSpace { free_bytes, needed_bytes }), _) => ("appends", free_bytes, needed_bytes),
+        (Some(LowSpace { free_bytes, needed_bytes, .. }), _) => ("appends", free_bytes, needed_bytes),
         (None, Some(DiskAccount { free: Some(free), needed_for_uploads, .. })) if free < needed_for_uploads => {
             ("checkpoints", free, needed_for_uploads)
         }

@@ -164,7 +164,7 @@ mod tests {
         ];
         for record in records {
             let Record { timestamp, key, value, headers } = record.clone();
-            let printed = ReadRecord { offset: Offset::new(7), timestamp, key, value, headers };
+            let printed = ReadRecord::new(Offset::new(7), Record { timestamp, key, value, headers });
             let (mut line, mut of_log) = (Vec::new(), Vec::new());
             Format::Json.write(&mut line, &printed).expect("memory is written");
             Format::Json

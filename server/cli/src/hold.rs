@@ -24,7 +24,7 @@ const fn words(state: HoldState) -> (&'static str, &'static str) {
         HoldState::Expired => ("expired", "its hold has expired: it was not committed in time"),
         HoldState::TooManyBytes => ("too-many-bytes", "its hold has ended: it kept more than max_hold_bytes"),
         HoldState::Trimmed => ("trimmed", "its hold has ended: a trim deleted its records"),
-        HoldState::Unknown => ("unknown", "its hold has ended"),
+        _ => ("unknown", "its hold has ended"),
     }
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn to_json(cursor: &CursorDescription) -> Option<Value> {
     Some(json!({ "state": state_name(cursor), "duration_ms": cursor.hold?.duration.as_millis(), "until_ms": until }))
 }
 
-pub(crate) fn usage_to_json(HoldUsage { hold, bytes }: &HoldUsage) -> Value {
+pub(crate) fn usage_to_json(HoldUsage { hold, bytes, .. }: &HoldUsage) -> Value {
     let json = json!({
         "cursor": hold.cursor,
         "owner": hold.owner.as_ref().map(ToString::to_string),

@@ -10,6 +10,16 @@
 //! Results go to standard output, everything else to standard error.
 #![forbid(unsafe_code)]
 
+/// Returns `$base` with other values in some fields. Only the SDK can write a literal of its descriptions.
+#[cfg(test)]
+macro_rules! changed {
+    ($base:expr, $($field:ident = $value:expr),* $(,)?) => {{
+        let mut changed = $base;
+        $(changed.$field = $value;)*
+        changed
+    }};
+}
+
 mod access;
 mod append;
 mod apply;

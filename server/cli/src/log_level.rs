@@ -64,7 +64,7 @@ pub(crate) async fn run(arguments: &LogLevelArguments, client: &Client) -> Resul
     let mut failure = None;
     for (node, answer) in answers {
         match answer {
-            Ok(LogFilterChange { before, now }) => changed.push(Changed { node: node.get(), before, now }),
+            Ok(LogFilterChange { before, now, .. }) => changed.push(Changed { node: node.get(), before, now }),
             Err(error) => {
                 let message = Failure::from(error).context(format!("node {node}"));
                 if let Some(earlier) = failure.replace(message) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use quipu_admin::failure::Failure;
-use quipu_sdk::{ByteCount, Client, Environment, LogName, Move, PlacementDescription, TimeSpan};
+use quipu_sdk::{ByteCount, Client, Environment, LogName, Move, NodeId, PlacementDescription, TimeSpan};
 use serde_json::{Value, json};
 
 use crate::report;
@@ -20,9 +20,10 @@ const NAMED_BLOCKED: usize = 10;
 pub(crate) fn line(moving: &Move) -> String {
     let Move { name, from, to, .. } = moving;
     let route = match (from, to) {
-        (0, _) => format!("{name} gets a replica on node {to}"),
-        (_, 0) => format!("{name} drops its replica on node {from}"),
-        _ => format!("{name} moves from node {from} to node {to}"),
+        (None, Some(to)) => format!("{name} gets a replica on node {to}"),
+        (Some(from), None) => format!("{name} drops its replica on node {from}"),
+        (Some(from), Some(to)) => format!("{name} moves from node {from} to node {to}"),
+        (None, None) => name.clone(),
     };
     format!("{route}: {}", progress(moving))
 }
@@ -34,7 +35,7 @@ pub(crate) fn progress(moving: &Move) -> String {
     match speed {
         _ if !obstacle.is_empty() => format!("waits, because {obstacle}"),
         _ if moving.is_cancelled => "reverses a cancelled move".to_owned(),
-        _ if *to == 0 || copied_bytes >= bytes => "changes its voters".to_owned(),
+        _ if to.is_none() || copied_bytes >= bytes => "changes its voters".to_owned(),
         None => format!("{} to copy", ByteCount(*bytes)),
         Some(speed) => {
             let left = TimeSpan(Duration::from_millis((bytes - copied_bytes).saturating_mul(1_000) / speed));
@@ -44,11 +45,10 @@ pub(crate) fn progress(moving: &Move) -> String {
 }
 
 pub(crate) fn to_json(moving: &Move) -> Value {
-    let node = |node: u64| (node != 0).then_some(node);
     json!({
         "log": moving.name,
-        "from": node(moving.from),
-        "to": node(moving.to),
+        "from": moving.from.map(NodeId::get),
+        "to": moving.to.map(NodeId::get),
         "cancelled": moving.is_cancelled,
         "bytes": moving.bytes,
         "copied_bytes": moving.copied_bytes,
@@ -117,17 +117,17 @@ mod tests {
 
     #[test]
     fn line_has_the_speed_and_the_remaining_time_or_the_obstacle() {
-        let moving = Move {
-            name: "orders".to_owned(),
-            from: 1,
-            to: 4,
-            bytes: 80_000_000,
-            copied_bytes: 12_000_000,
-            elapsed_ms: 2_000,
-            ..Move::default()
-        };
+        let moving = changed!(
+            Move::default(),
+            name = "orders".to_owned(),
+            from = Some(NodeId::new(1)),
+            to = Some(NodeId::new(4)),
+            bytes = 80_000_000,
+            copied_bytes = 12_000_000,
+            elapsed_ms = 2_000
+        );
         assert_eq!(line(&moving), "orders moves from node 1 to node 4: 12 MB of 80 MB, 6 MB/s, 11 seconds left");
-        let stuck = Move { from: 0, obstacle: "node 4 does not answer".to_owned(), ..moving };
+        let stuck = changed!(moving, from = None, obstacle = "node 4 does not answer".to_owned());
         assert_eq!(line(&stuck), "orders gets a replica on node 4: waits, because node 4 does not answer");
     }
 }

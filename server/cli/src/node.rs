@@ -134,19 +134,19 @@ impl LeaveArguments {
             return Ok(writeln!(std::io::stdout(), "node {id} is being {done}: see quipu node list")?);
         }
         let look = |placement: &PlacementDescription| {
-            let Some(node) = placement.nodes.iter().find(|node| node.id == id.get()) else { return Ok(Progress::Done) };
-            match node.phase() {
+            let Some(node) = placement.nodes.iter().find(|node| node.id == id) else { return Ok(Progress::Done) };
+            match node.phase {
                 NodePhase::Drained if goal == Goal::Drained => Ok(Progress::Done),
                 NodePhase::Active | NodePhase::Drained => Err(Failure::Refused(format!(
                     "node {id} was not {done}: another command has made it {}",
                     phase(node)
                 ))),
                 _ if node.replicas == 0 => Ok(Progress::Waiting(format!("node {id} leaves the voters of the catalog"))),
-                NodePhase::Draining | NodePhase::Removing => {
+                _ => {
                     let largest = placement
                         .moves
                         .iter()
-                        .filter(|moving| moving.from == node.id)
+                        .filter(|moving| moving.from == Some(node.id))
                         .max_by_key(|moving| moving.bytes);
                     let largest = largest
                         .map(|moving| format!("; {}: {}", moving.name, moves::progress(moving)))
@@ -164,7 +164,7 @@ fn list(placement: &PlacementDescription, json: bool) -> Result<(), Failure> {
     if json {
         let node = |node: &NodePlacement| {
             json!({
-                "id": node.id,
+                "id": node.id.get(),
                 "address": node.address,
                 "phase": phase(node),
                 "reachable": node.is_reachable,
@@ -213,11 +213,12 @@ fn list(placement: &PlacementDescription, json: bool) -> Result<(), Failure> {
 }
 
 fn phase(node: &NodePlacement) -> &'static str {
-    match node.phase() {
+    match node.phase {
         NodePhase::Active => "active",
         NodePhase::Draining => "draining",
         NodePhase::Drained => "drained",
         NodePhase::Removing => "removing",
+        _ => "unknown",
     }
 }
 

@@ -42,28 +42,31 @@ pub(crate) struct PolicyArguments {
 
 pub(crate) async fn run(arguments: &PolicyArguments, client: &Client) -> Result<(), Failure> {
     let PolicyArguments { restore_after, balance_after, copy_rate, busy_copy_rate, json } = *arguments;
-    let change =
-        PlacementPolicy { restore_after_ms: restore_after, balance_after_ms: balance_after, copy_rate, busy_copy_rate };
+    let change = PlacementPolicy::default()
+        .restore_after_ms(restore_after)
+        .balance_after_ms(balance_after)
+        .copy_rate(copy_rate)
+        .busy_copy_rate(busy_copy_rate);
     if change != PlacementPolicy::default() {
         client.placement().change_policy(change).await?;
     }
     let policy = client.placement().describe(None).await?.policy;
     if json {
         return Ok(output::print_json(&json!({
-            "restore_after_ms": policy.restore_after_ms(),
-            "balance_after_ms": policy.balance_after_ms(),
-            "copy_rate": policy.copy_rate(),
-            "busy_copy_rate": policy.busy_copy_rate(),
+            "restore_after_ms": policy.restore_after_ms.unwrap_or(0),
+            "balance_after_ms": policy.balance_after_ms.unwrap_or(0),
+            "copy_rate": policy.copy_rate.unwrap_or(0),
+            "busy_copy_rate": policy.busy_copy_rate.unwrap_or(0),
         }))?);
     }
     let delay = |ms| (ms > 0).then(|| humantime::format_duration(Duration::from_millis(ms)).to_string());
     let rate = |bytes| (bytes > 0).then(|| format!("{}/s", ByteCount(bytes)));
     let mut table = Table::new(["rule", "value"]);
     for (rule, value) in [
-        ("restore-after", delay(policy.restore_after_ms())),
-        ("balance-after", delay(policy.balance_after_ms())),
-        ("copy-rate", rate(policy.copy_rate())),
-        ("busy-copy-rate", rate(policy.busy_copy_rate())),
+        ("restore-after", delay(policy.restore_after_ms.unwrap_or(0))),
+        ("balance-after", delay(policy.balance_after_ms.unwrap_or(0))),
+        ("copy-rate", rate(policy.copy_rate.unwrap_or(0))),
+        ("busy-copy-rate", rate(policy.busy_copy_rate.unwrap_or(0))),
     ] {
         table.row([&rule, &value.as_deref().unwrap_or(OFF)]);
     }

@@ -129,20 +129,18 @@ pub(crate) async fn run(arguments: ReadArguments, client: &Client, environment: 
     let node = arguments.replica.map(NodeId::new);
     // Log id 0 stands for the present log of that name.
     let after = arguments.at_least.map(|end| Barrier { log: LogId::new(0), end: Offset::new(end) });
-    let config = ReaderConfig {
-        from: match arguments.since {
+    let config = ReaderConfig::default()
+        .from(match arguments.since {
             Some(since) => ReadFrom::Time(since.timestamp(environment.clock.wall())),
             None => arguments.from.0,
-        },
-        max_records: arguments.max_records.map(NonZeroU64::get),
-        on_trimmed: arguments.on_trimmed.into(),
-        consistency: if node.is_some() || arguments.local { Consistency::Local } else { Consistency::Linearizable },
-        node,
-        after,
-        after_wait: arguments.wait,
-        max_age: arguments.max_age,
-        ..ReaderConfig::default()
-    };
+        })
+        .max_records(arguments.max_records.map(NonZeroU64::get))
+        .on_trimmed(arguments.on_trimmed.into())
+        .consistency(if node.is_some() || arguments.local { Consistency::Local } else { Consistency::Linearizable })
+        .node(node)
+        .after(after)
+        .after_wait(arguments.wait)
+        .max_age(arguments.max_age);
     let mut reader = client.reader(&arguments.name.parse::<LogArgument>()?, config.clone())?;
     let mut printed = Printed::default();
     match reader.next().await {
@@ -170,7 +168,7 @@ pub(crate) async fn run(arguments: ReadArguments, client: &Client, environment: 
                     break;
                 }
                 let max_records = config.max_records.map(|most| most - printed.records);
-                let mut reader = client.reader(partition.log_ref(), ReaderConfig { max_records, ..config.clone() })?;
+                let mut reader = client.reader(partition.log_ref(), config.clone().max_records(max_records))?;
                 let read =
                     async { printed.print(&arguments, reader.next().await?, reader, Some(&partition.log)).await };
                 read.await.map_err(|failure| failure.context(&partition.log))?;

@@ -108,7 +108,7 @@ fn print(plan: &RebalancePlan) -> Result<(), Failure> {
 }
 
 fn summary(plan: &RebalancePlan) -> String {
-    let leaders = plan.steps.iter().filter(|step| step.goal() == RebalanceGoal::Leaders).count();
+    let leaders = plan.steps.iter().filter(|step| step.goal == RebalanceGoal::Leaders).count();
     let replicas = counted((plan.steps.len() - leaders) as u64, "replica", "replicas");
     let bytes = ByteCount(plan.steps.iter().map(|step| step.bytes).fold(0, u64::saturating_add));
     match plan.pending {
@@ -121,11 +121,12 @@ fn summary(plan: &RebalancePlan) -> String {
 }
 
 fn goal(step: &RebalanceStep) -> &'static str {
-    match step.goal() {
+    match step.goal {
         RebalanceGoal::Zones => "zones",
         RebalanceGoal::Replicas => "replicas",
         RebalanceGoal::Bytes => "bytes",
         RebalanceGoal::Leaders => "leaders",
+        _ => "unknown",
     }
 }
 
@@ -134,9 +135,9 @@ fn to_json(plan: &RebalancePlan) -> Value {
     let nodes = plan
         .nodes
         .iter()
-        .map(|node| json!({ "id": node.id, "before": node.before.map(load), "after": node.after.map(load) }));
+        .map(|node| json!({ "id": node.id.get(), "before": node.before.map(load), "after": node.after.map(load) }));
     let steps = plan.steps.iter().map(
-        |step| json!({ "log": step.log, "from": step.from, "to": step.to, "bytes": step.bytes, "goal": goal(step) }),
+        |step| json!({ "log": step.log, "from": step.from.get(), "to": step.to.get(), "bytes": step.bytes, "goal": goal(step) }),
     );
     json!({
         "nodes": Value::from_iter(nodes),

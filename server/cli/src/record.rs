@@ -107,13 +107,15 @@ mod tests {
 
     #[test]
     fn records_are_printed_in_the_documented_formats() {
-        let mut record = ReadRecord {
-            offset: Offset::new(7),
-            timestamp: Timestamp::new(1_790_000_000_000),
-            key: Some("k".into()),
-            value: Some("one".into()),
-            headers: vec![Header { key: "trace".to_owned(), value: None }],
-        };
+        let mut record = ReadRecord::new(
+            Offset::new(7),
+            quipu_sdk::Record {
+                timestamp: Timestamp::new(1_790_000_000_000),
+                key: Some("k".into()),
+                value: Some("one".into()),
+                headers: vec![Header { key: "trace".to_owned(), value: None }],
+            },
+        );
         assert_eq!(printed(Format::Raw, &record), "one\n");
         assert_eq!(
             printed(Format::Json, &record),

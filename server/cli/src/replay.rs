@@ -72,7 +72,7 @@ impl ReplayArguments {
         let logs = logs_of(self.into.as_ref().unwrap_or(&self.name), &target)
             .await
             .map_err(|failure| failure.context("the target"))?;
-        let is_one_cluster = source.backup_calls().cluster_id().await? == target.backup_calls().cluster_id().await?;
+        let is_one_cluster = source.cluster_id().await? == target.cluster_id().await?;
         let mut playback = Playback::open(&self.name, self.pace, source, environment).await?;
         let given = logs.len();
         let needed = playback.partitions.len();
@@ -86,7 +86,7 @@ impl ReplayArguments {
                 "the target is the source: check --to, or name another log with --into".to_owned(),
             ));
         }
-        let config = || ProducerConfig { gapless: true, ..ProducerConfig::default() };
+        let config = || ProducerConfig::default().gapless(true);
         let producers: Vec<_> = logs
             .iter()
             .map(|(name, id)| target.producer(LogRef::new(name, *id), config()))
@@ -208,10 +208,9 @@ impl Playback {
         let mut room = PARTITION_BYTES.min(BUFFER_BYTES / self.partitions.len());
         let Partition { log, next, end, records } = &mut self.partitions[number];
         if records.is_empty() && next < end {
-            let mut reader = self.client.reader(
-                LogRef::new(&log.0, log.1),
-                ReaderConfig { from: ReadFrom::Offset(*next), ..ReaderConfig::default() },
-            )?;
+            let mut reader = self
+                .client
+                .reader(LogRef::new(&log.0, log.1), ReaderConfig::default().from(ReadFrom::Offset(*next)))?;
             while room > 0
                 && let Some(record) = reader.next().await?.filter(|record| record.offset < *end)
             {

@@ -48,7 +48,7 @@ pub(crate) async fn run(arguments: TailArguments, client: &Client) -> Result<(),
 
 async fn print(arguments: TailArguments, client: &Client) -> Result<(), Failure> {
     let on_trimmed = arguments.on_trimmed.into();
-    let config = ReaderConfig { from: arguments.from.0, follow: true, on_trimmed, ..ReaderConfig::default() };
+    let config = ReaderConfig::default().from(arguments.from.0).follow(true).on_trimmed(on_trimmed);
     let reader = client.reader(&arguments.name.parse::<LogArgument>()?, config.clone())?;
     let mut records = Box::pin(records_of(reader, None));
     let error = match records.next().await {

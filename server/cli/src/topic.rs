@@ -142,8 +142,8 @@ impl TopicCommand {
 
 async fn create(arguments: CreateArguments, client: &Client) -> Result<(), Failure> {
     let properties = arguments.properties.into_iter().collect();
-    let config = TopicConfig { partitions: arguments.partitions, config: arguments.config.0, properties };
-    let ChangedTopic { topic, changed } = client.create_topic(&arguments.name.parse()?, config).await?;
+    let config = TopicConfig::new(arguments.partitions).config(arguments.config.0).properties(properties);
+    let ChangedTopic { topic, changed, .. } = client.create_topic(&arguments.name.parse()?, config).await?;
     if arguments.json {
         return print_json(&topic, Some(("created", changed.into())));
     }
@@ -154,11 +154,12 @@ async fn create(arguments: CreateArguments, client: &Client) -> Result<(), Failu
 async fn alter(arguments: AlterArguments, client: &Client) -> Result<(), Failure> {
     let set = arguments.properties.into_iter().map(|(name, value)| (name, Some(value)));
     let properties = arguments.remove_property.into_iter().map(|name| (name, None)).chain(set).collect();
-    let change = TopicAlteration { partitions: arguments.partitions, change: arguments.change.0, properties };
+    let change =
+        TopicAlteration::default().partitions(arguments.partitions).change(arguments.change.0).properties(properties);
     if change == TopicAlteration::default() {
         return Err(Failure::Usage("no setting is given: see quipu topic alter --help".to_owned()));
     }
-    let ChangedTopic { topic, changed } = client.alter_topic(&arguments.name.parse()?, change).await?;
+    let ChangedTopic { topic, changed, .. } = client.alter_topic(&arguments.name.parse()?, change).await?;
     if arguments.json {
         return print_json(&topic, Some(("changed", changed.into())));
     }
@@ -179,7 +180,7 @@ async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure>
 
 async fn describe(arguments: &DescribeArguments, client: &Client) -> Result<(), Failure> {
     let described = client.describe_topic(&arguments.name.parse()?).await?;
-    let TopicDescription { topic, partitions } = &described;
+    let TopicDescription { topic, partitions, .. } = &described;
     if arguments.json {
         return print_json(topic, Some(("logs", partitions.iter().map(partition_to_json).collect())));
     }

@@ -73,7 +73,7 @@ impl TransactionCommand {
                     "{}: transaction {} is {}",
                     escaped(id.as_str()),
                     ended.number,
-                    ended.state()
+                    ended.state
                 )?;
             }
         }
@@ -91,13 +91,12 @@ fn print_list(transactions: &[TransactionDescription], all: bool) -> io::Result<
     }
     let mut table = Table::new(["ID", " NUMBER", "STATE", " AGE", " TIMEOUT", "OWNER"]);
     for transaction in transactions {
-        let age =
-            if transaction.state().is_unfinished() { span(transaction.age_ms).to_string() } else { "-".to_owned() };
+        let age = if transaction.state.is_unfinished() { span(transaction.age_ms).to_string() } else { "-".to_owned() };
         let owner = if transaction.owner.is_empty() { "-" } else { &transaction.owner };
         table.row([
             &escaped(&transaction.transactional_id),
             &transaction.number,
-            &transaction.state(),
+            &transaction.state,
             &age,
             &span(transaction.timeout_ms),
             &owner,
@@ -118,7 +117,7 @@ fn print(held_up: &HeldUp) -> io::Result<()> {
         producer.epoch,
         span(transaction.timeout_ms)
     )?;
-    match transaction.state() {
+    match transaction.state {
         TransactionState::Empty => return writeln!(output, "no transaction yet"),
         state if !state.is_unfinished() => return writeln!(output, "transaction {} is {state}", transaction.number),
         state => writeln!(
@@ -146,7 +145,7 @@ fn to_json(transaction: &TransactionDescription) -> Value {
     json!({
         "id": transaction.transactional_id,
         "number": transaction.number,
-        "state": transaction.state().to_string(),
+        "state": transaction.state.to_string(),
         "age_ms": transaction.age_ms,
         "timeout_ms": transaction.timeout_ms,
         "producer": transaction.producer.map(|producer| producer.id),

@@ -129,7 +129,10 @@ impl Sessions {
         let user = login.as_ref().map(|login| login.user().clone());
         let request_timeout = Duration::from_secs(4);
         let retry_timeout = Duration::from_secs(6);
-        let config = ClientConfig { login, request_timeout, retry_timeout, ..ClientConfig::new([&self.address]) };
+        let config = ClientConfig::new([&self.address])
+            .login(login)
+            .request_timeout(request_timeout)
+            .retry_timeout(retry_timeout);
         Ok(Arc::new(Session {
             id: Digest::of(cookie.as_bytes()),
             ends_at: environment.clock.monotonic() + LIFETIME,
@@ -168,7 +171,7 @@ impl Session {
 
     /// Makes a cheap call, which any permission on a log allows.
     async fn is_valid(&self) -> Result<bool, Failure> {
-        let call = self.client.inspect_logs(LogQuery { pattern: "_login".parse().ok(), ..LogQuery::default() });
+        let call = self.client.inspect_logs(LogQuery::default().pattern("_login".parse().ok()));
         match self.environment.clock.timeout(LOGIN_TIMEOUT, call).await {
             Ok(Err(RequestError::Denied { denial: Denial::Unauthenticated { .. }, .. })) => Ok(false),
             Ok(answer) => Ok(answer.map(|_| true)?),

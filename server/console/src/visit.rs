@@ -61,7 +61,7 @@ impl Visit<'_> {
     pub(crate) async fn find(&self, name: &LogName) -> Result<Option<(LogSummary, Option<LogContent>)>, Failure> {
         let plain = name.as_str().strip_suffix("/0").filter(|topic| !topic.is_empty() && !topic.contains('/'));
         for name in [name.as_str()].into_iter().chain(plain) {
-            let query = LogQuery { pattern: Some(name.parse()?), limit: 1, ..LogQuery::default() };
+            let query = LogQuery::default().pattern(Some(name.parse()?)).limit(1);
             if let Some(found) = self.client.inspect_logs(query).await?.logs.pop() {
                 return Ok(Some(found));
             }

@@ -33,6 +33,7 @@ pub struct Builder {
 
 /// Reason why a node did not start.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum StartError {
     /// The node does not know its address.
     #[error("the node has no address: call peers() for a new cluster, or join() for an existing one")]
@@ -69,6 +70,12 @@ impl From<ConfigError> for StartError {
             ConfigError::Exposed { address, .. } => Self::Exposed { address },
             other => Self::Config(other),
         }
+    }
+}
+
+impl std::fmt::Debug for Builder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Builder").field("id", &self.id).field("directory", &self.directory).finish_non_exhaustive()
     }
 }
 

@@ -16,6 +16,7 @@
 //!
 //! Cargo features, all off by default: `http`, `kafka`, `otlp`, and `rocksdb`, which needs a C++ compiler.
 #![forbid(unsafe_code)]
+#![warn(missing_debug_implementations)]
 
 mod builder;
 mod metrics;

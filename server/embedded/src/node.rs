@@ -43,6 +43,7 @@ struct Running {
 
 /// Reason why a node has not left its cluster.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum LeaveError {
     /// The cluster has refused the removal, or did not answer.
     #[error(transparent)]

@@ -108,8 +108,8 @@ pub(super) async fn check_permission(
     let rules = newest_rules(permit).await?;
     let allows = |permission: &&Permission| permission.allows(action, &log);
     let allowed_by = match rules.user(&user) {
-        _ if user.is_admin() => Some(&Permission::everything()).filter(allows).map(Into::into),
-        Some(user) => user.permissions.iter().find(allows).map(Into::into),
+        _ if user.is_admin() => Some(&Permission::everything()).filter(allows).map(v1::Permission::of),
+        Some(user) => user.permissions.iter().find(allows).map(v1::Permission::of),
         None => return Err(v1::Error::unknown_user(user.as_str())),
     };
     Ok(v1::CheckPermissionResponse { allowed_by })
@@ -211,7 +211,7 @@ fn describe(permit: &Permit, name: &UserName, user: &User) -> v1::User {
         created_at: user.created_at.get(),
         secret_set_at: user.secret.as_ref().map(|(_, at)| at.get()),
         old_secret_ends_at: user.secrets(now).find_map(|(_, end)| end).map(quipu_protocol::Timestamp::get),
-        permissions: user.permissions.iter().map(Into::into).collect(),
+        permissions: user.permissions.iter().map(v1::Permission::of).collect(),
         quotas: Some(user.quotas),
         logs: permit.node().logs_of(name),
         salt: user.secret.as_ref().map(|(secret, _)| secret.salt.clone()).unwrap_or_default(),

@@ -61,7 +61,7 @@ pub(super) async fn commit_checkpoint(
     let log = Log::open_for_restore(permit, request.log_id).await?;
     let answer = permit.node().checkpoints().commit_checkpoint(log.replica()?, upload, content).await;
     let checkpoint = answer.map_err(|error| refused(Some(&log), upload, error))?;
-    Ok(v1::CommitCheckpointResponse { checkpoint: checkpoint.map(Into::into) })
+    Ok(v1::CommitCheckpointResponse { checkpoint: checkpoint.map(v1::Checkpoint::of) })
 }
 
 pub(super) async fn abort_upload(
@@ -86,7 +86,7 @@ pub(super) async fn list_checkpoints(
     let (checkpoints, range) = log.replica()?.checkpoints().await.map_err(|error| log.unanswered(error))?;
     Ok(v1::ListCheckpointsResponse {
         tombstones_from: log.replica()?.compaction().tombstones_from,
-        checkpoints: checkpoints.into_iter().map(Into::into).collect(),
+        checkpoints: checkpoints.into_iter().map(v1::Checkpoint::of).collect(),
         start: range.start().get(),
         end: range.end().get(),
         log_id: log.id().get(),

@@ -53,7 +53,7 @@ pub(super) fn of_append(node: &RaftNode, log: &LogName, producer: Option<Produce
         (AppendError::EpochAhead { current }, _) => v1::Error::epoch_ahead(current),
         (AppendError::WriterRequired, _) => v1::Error::writer_required(),
         (AppendError::OffsetMismatch { end }, _) => v1::Error::offset_mismatch(end),
-        (AppendError::CursorRefused { cursor, refusal }, _) => refusal.to_error(&cursor),
+        (AppendError::CursorRefused { cursor, refusal }, _) => v1::Error::of_cursor(&cursor, refusal),
         (AppendError::ProducerFenced { current }, Some(producer)) => v1::Error::producer_fenced(producer.id, current),
         (AppendError::OutOfSequence { expected }, Some(producer)) => {
             v1::Error::out_of_sequence(producer.id, expected, producer.sequence)
@@ -73,7 +73,7 @@ pub(super) fn of_append(node: &RaftNode, log: &LogName, producer: Option<Produce
 /// Converts the error of a command to a cursor, whose outcome may be unknown.
 pub(super) fn of_cursor(node: &RaftNode, log: &LogName, cursor: &CursorName, error: CursorError) -> v1::Error {
     match error {
-        CursorError::Refused(refusal) => refusal.to_error(cursor.as_str()),
+        CursorError::Refused(refusal) => v1::Error::of_cursor(cursor.as_str(), refusal),
         CursorError::Command(error) => of_command(node, log, error),
     }
 }
@@ -90,7 +90,7 @@ pub(super) fn of_command(node: &RaftNode, log: &LogName, error: CommandError) ->
         CommandError::NoSpace { follower: None, free, bound } => {
             // The caller may not be allowed to see these logs. `quipu status` shows those that it is.
             let largest = if node.uses_tls() { Vec::new() } else { node.reports().largest_logs() };
-            v1::Error::no_space(node.id(), free, bound, largest.into_iter().map(Into::into).collect())
+            v1::Error::no_space(node.id(), free, bound, largest.into_iter().map(v1::DiskUsage::of).collect())
         }
         error @ CommandError::Unavailable => v1::Error::unavailable(error),
         error @ CommandError::OutcomeUnknown => v1::Error::outcome_unknown(error),

@@ -8,7 +8,7 @@
 
 use prost::Message as _;
 use quipu_protocol::access::Action::{self, Alter, Append, Checkpoint, Create, Delete, Monitor, Read};
-use quipu_protocol::access::{KeyId, Permission, Quota, Quotas, join_token_id};
+use quipu_protocol::access::{KeyId, Quota, Quotas, join_token_id};
 use quipu_protocol::{LogAlteration, LogPattern, v1};
 use quipu_state::MAX_PERMISSIONS;
 
@@ -398,7 +398,7 @@ fn administer_patterns(request: &v1::ChangePermissionsRequest) -> Result<Rule, v
     if request.permissions.len() > MAX_PERMISSIONS {
         return Err(v1::Error::too_large("max_permissions", MAX_PERMISSIONS as u64, request.permissions.len() as u64));
     }
-    let permissions: Result<Vec<_>, _> = request.permissions.iter().map(Permission::try_from).collect();
+    let permissions: Result<Vec<_>, _> = request.permissions.iter().map(v1::Permission::parse).collect();
     let permissions = permissions.map_err(|error| v1::Error::invalid_argument("permissions", error))?;
     let described: Vec<String> =
         permissions.iter().map(|permission| format!("{} on {}", permission.action, permission.pattern)).collect();

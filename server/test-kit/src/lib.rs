@@ -18,6 +18,7 @@
 //! All time is tokio's: with `#[tokio::test(start_paused = true)]`, elections and timeouts take none.
 //! Like an assertion, each call panics if it cannot do its work.
 #![forbid(unsafe_code)]
+#![warn(missing_debug_implementations)]
 
 mod node;
 
@@ -59,6 +60,12 @@ pub struct Cluster {
     nodes: Vec<Node>,
     clock: Arc<TestClock>,
     environment: Environment,
+}
+
+impl std::fmt::Debug for Cluster {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Cluster").field("nodes", &self.nodes).finish_non_exhaustive()
+    }
 }
 
 impl Cluster {

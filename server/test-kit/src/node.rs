@@ -37,6 +37,12 @@ struct Machine {
     process: Option<(Arc<Server>, DropGuard)>,
 }
 
+impl std::fmt::Debug for Node {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Node").field("id", &self.id()).finish_non_exhaustive()
+    }
+}
+
 impl Node {
     pub(crate) fn new(
         id: u64,

@@ -74,7 +74,7 @@ async fn fill_disk_stops_appends_and_free_disk_resumes_them() {
 
 #[tokio::test(start_paused = true)]
 async fn advanced_clock_lets_retention_trim() {
-    let (cluster, client) = with_record(LogConfig { retention_ms: Some(86_400_000), ..LogConfig::default() }).await;
+    let (cluster, client) = with_record(LogConfig::default().retention_ms(86_400_000)).await;
     let trimmed = async || {
         while !client.offsets(&log(), Consistency::Linearizable).await.unwrap().is_empty() {
             sleep(MINUTE / 60).await;

@@ -127,7 +127,7 @@ async fn small_records_are_stored_in_order_whatever_the_maximum_batch_size() {
     let config = v1::LogConfig { max_batch_bytes: Some(4 << 10), ..v1::LogConfig::default() };
     node.create("small", config).await.expect("the log is created");
     let client = Client::new(ClientConfig::new(["node:1"]), node.environment.clone()).expect("a good configuration");
-    let config = ProducerConfig { linger: Duration::from_millis(20), ..ProducerConfig::default() };
+    let config = ProducerConfig::default().linger(Duration::from_millis(20));
     let producer = client.producer(&"small".parse().expect("a name"), config).expect("a good configuration");
     let mut deliveries = Vec::new();
     for number in 0..2_000 {

@@ -279,7 +279,7 @@ async fn get_or_nothing(environment: &Environment) -> String {
 #[tokio::test]
 async fn client_that_connects_to_the_http_port_gets_a_helpful_error() {
     let node = Node::start().await;
-    let config = ClientConfig { retry_timeout: Duration::from_millis(100), ..ClientConfig::new(["http:1"]) };
+    let config = ClientConfig::new(["http:1"]).retry_timeout(Duration::from_millis(100));
     let client = Client::new(config, node.environment.clone()).expect("a good configuration");
     let error = within(client.status()).await.expect_err("it serves no gRPC");
     let last = error.source().expect("the last attempt");

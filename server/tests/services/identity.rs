@@ -27,8 +27,7 @@ fn log() -> LogName {
 }
 
 fn client(environment: &Environment, bootstrap: &[&str]) -> Client {
-    let config =
-        ClientConfig { retry_timeout: Duration::from_secs(20), ..ClientConfig::new(bootstrap.iter().copied()) };
+    let config = ClientConfig::new(bootstrap.iter().copied()).retry_timeout(Duration::from_secs(20));
     Client::new(config, environment.clone()).expect("a good configuration")
 }
 
@@ -40,7 +39,7 @@ fn cluster(node: &Node) -> ClusterId {
 /// name, with other records.
 async fn pass_address_on(node: &Node) -> Node {
     within(node.server.shutdown()).await;
-    let other = Node::start_in(node.environment.clone(), config(1)).await.having(LogConfig::default()).await;
+    let other = Node::start_in(node.environment.clone(), config(1)).await.having(v1::LogConfig::default()).await;
     other.append(LOG, batch(&["theirs", "theirs"])).await.expect("is appended");
     other
 }
@@ -51,7 +50,7 @@ async fn client_does_not_follow_an_address_into_another_cluster() {
     let client = client(&node.environment, &["node:1"]);
     let producer = client.producer(&log(), ProducerConfig::default()).expect("a good configuration");
     within(producer.append(vec![producer.record("ours")])).await.expect("is acknowledged");
-    let follow = ReaderConfig { follow: true, ..ReaderConfig::default() };
+    let follow = ReaderConfig::default().follow(true);
     let mut reader = client.reader(&log(), follow).expect("a good configuration");
     assert_eq!(within(reader.next()).await.expect("is read").expect("a record").value, Some("ours".into()));
     let cursor = client.cursor(&log(), &"here".parse().expect("a name"));

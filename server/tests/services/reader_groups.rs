@@ -67,7 +67,7 @@ impl Node {
 
     async fn with_logs(self, count: u32) -> Self {
         for number in 0..count {
-            self.create(&format!("orders/{number}"), LogConfig::default()).await.expect("the log is created");
+            self.create(&format!("orders/{number}"), v1::LogConfig::default()).await.expect("the log is created");
         }
         self
     }
@@ -101,7 +101,7 @@ async fn group_without_logs_is_refused_with_the_next_step() {
     let waiting = v1::JoinReaderGroupRequest { wait_for_logs: true, ..joining(1) };
     let v1::JoinReaderGroupResponse { member, generation, .. } = node.joins(waiting).await.expect("it waits");
     assert!(node.beats(member, 0, Vec::new()).await.expect("it is a member").assignments.is_empty());
-    node.create("orders/eu", LogConfig::default()).await.expect("the log is created");
+    node.create("orders/eu", v1::LogConfig::default()).await.expect("the log is created");
     let answer = node.waits(member, generation).await.expect("it is a member");
     assert_eq!(names(&answer.assignments), ["orders/eu"], "the waiting member gets it at once");
 }
@@ -261,7 +261,7 @@ impl Positions for Kept {
 }
 
 async fn member(client: &Client, positions: &Kept, session: Duration) -> Result<GroupReader, GroupError> {
-    member_with(client, positions, GroupConfig { session, ..GroupConfig::default() }).await
+    member_with(client, positions, GroupConfig::default().session(session)).await
 }
 
 async fn member_with(client: &Client, positions: &Kept, config: GroupConfig) -> Result<GroupReader, GroupError> {
@@ -401,7 +401,7 @@ async fn trimmed_records_are_skipped_and_counted_even_if_none_remains() {
         let node = Node::start().await;
         let (client, positions) = (node.client(), Kept::default());
         let [trimmed, _] = trimmed_past(&client, &positions, 3).await;
-        let config = GroupConfig { on_trimmed, ..GroupConfig::default() };
+        let config = GroupConfig::default().on_trimmed(on_trimmed);
         let mut reader = within(member_with(&client, &positions, config)).await.expect("joined");
         let next = async |reader: &mut GroupReader| loop {
             let records = within(reader.next()).await.expect("it reads");

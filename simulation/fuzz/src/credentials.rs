@@ -44,7 +44,9 @@ fn header(bytes: &[u8]) {
 
 fn certificate(der: Bytes) {
     let (template, tls) = &*TRUSTED;
-    certificates(&CertificateInfo { der: der.clone(), ..template.clone() }.pem());
+    let mut altered = template.clone();
+    altered.der = der.clone();
+    certificates(&altered.pem());
     let subject = Subject::User(UserName::admin());
     let chain = Arc::from([der]);
     let presented = Certificate { subject, key: template.key, expires_at: template.expires_at, chain };

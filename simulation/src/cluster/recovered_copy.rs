@@ -161,7 +161,7 @@ impl RecoveredCopy {
                 client.delete_log(&log.name).await?;
             }
         }
-        let config = LogConfig { replicas: Some(1), ..LogConfig::default() };
+        let config = LogConfig::default().replicas(1);
         restoration.numbers.push(client.create_log(&"restored".parse()?, config).await?.log.id.get());
         self.recorder.mark(now(), "recovered-copy-used");
         server.shutdown().await;
@@ -179,7 +179,7 @@ async fn use_log(
 ) -> Result<(), Box<dyn Error>> {
     let Some(survived) = log.survived else { return Ok(()) };
     if let Some(last) = survived.committed_end.get().checked_sub(1).map(Offset::new) {
-        let config = ReaderConfig { from: ReadFrom::Offset(last), on_trimmed: OnTrimmed::End, ..Default::default() };
+        let config = ReaderConfig::default().from(ReadFrom::Offset(last)).on_trimmed(OnTrimmed::End);
         let record = client.reader(&log.name, config)?.next().await?;
         if let Some(record) = record.filter(|record| record.offset == last) {
             restoration.shared.push((log.name.clone(), record));
@@ -187,14 +187,14 @@ async fn use_log(
     }
     let epoch = client.acquire_writer(&log.name, HOST).await?.epoch;
     restoration.numbers.push(epoch.get());
-    let producer = client.producer(&log.name, ProducerConfig { writer_epoch: Some(epoch), ..Default::default() })?;
+    let producer = client.producer(&log.name, ProducerConfig::default().writer_epoch(epoch))?;
     // A compacted log needs the key.
     let record = Record { key: Some(HOST.into()), ..producer.record(HOST) };
     let next = producer.append_at(survived.end, vec![record]).await?.end();
     let described = client.describe_log(&log.name).await?;
     let first = described.range.start().max(Offset::new(described.archive.map_or(0, |archive| archive.end)));
     if first < next {
-        let config = ReaderConfig { from: ReadFrom::Offset(first), on_trimmed: OnTrimmed::End, ..Default::default() };
+        let config = ReaderConfig::default().from(ReadFrom::Offset(first)).on_trimmed(OnTrimmed::End);
         client.reader(&log.name, config)?.next().await?;
     }
     let lost = Position { cluster: from, log: log.id, next };

@@ -49,8 +49,7 @@ pub(super) async fn are_notified(context: &Context, log: &str) {
 /// has a record that was appended after the hand-over.
 pub(super) async fn leave_a_hung_disk(context: &Context, log: &str, leader: &AtomicU64) {
     let (Context { client, environment, .. }, name) = (context, log.parse::<LogName>().expect("a good name"));
-    let config =
-        ReaderConfig { from: ReadFrom::Offset(end_of(context, &name).await), follow: true, ..ReaderConfig::default() };
+    let config = ReaderConfig::default().from(ReadFrom::Offset(end_of(context, &name).await)).follow(true);
     let mut reader = client.reader(&name, config).expect("a good configuration");
     let _ = environment.clock.timeout(SETTLING_TIME, reader.next()).await;
     // A log that sleeps has no leader.
@@ -78,13 +77,11 @@ async fn follower(context: &Context, log: &LogName) -> Option<(NodeId, Offset, R
     let replicas = context.client.describe_log(log).await.ok()?.replicas;
     let replica = replicas.get(usize::try_from(context.below(replicas.len() as u64)).ok()?)?;
     let end = context.client.offsets(log, Consistency::Linearizable).await.ok()?.end();
-    let config = ReaderConfig {
-        from: ReadFrom::Offset(end),
-        follow: true,
-        consistency: Consistency::Local,
-        node: Some(replica.node),
-        ..ReaderConfig::default()
-    };
+    let config = ReaderConfig::default()
+        .from(ReadFrom::Offset(end))
+        .follow(true)
+        .consistency(Consistency::Local)
+        .node(replica.node);
     let reader = context.client.reader(log, config).expect("a good configuration");
     Some((replica.node, end, reader))
 }

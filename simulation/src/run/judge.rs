@@ -142,15 +142,13 @@ async fn execute(context: &Context, question: JudgeTask) -> JudgeResult {
         JudgeTask::Create(logs) => {
             for log in logs {
                 let name: LogName = log.name.parse().expect("a good name");
-                let config = LogConfig {
-                    replicas: Some(log.replicas),
-                    retention_bytes: log.retention_bytes,
-                    retention_ms: log.retention_ms,
-                    writers: if log.exclusive { Writers::Exclusive } else { Writers::Shared },
-                    trim_to_checkpoint: log.trim_to_checkpoint,
-                    keep_checkpoints: log.trim_to_checkpoint.then_some(1),
-                    ..LogConfig::default()
-                };
+                let config = LogConfig::default()
+                    .replicas(log.replicas)
+                    .retention_bytes(log.retention_bytes)
+                    .retention_ms(log.retention_ms)
+                    .writers(if log.exclusive { Writers::Exclusive } else { Writers::Shared })
+                    .trim_to_checkpoint(log.trim_to_checkpoint)
+                    .keep_checkpoints(log.trim_to_checkpoint.then_some(1));
                 while create::create(context, &name, &log.name, config).await.is_none() {
                     context.environment.clock.sleep(RETRY_DELAY).await;
                 }
@@ -361,7 +359,7 @@ fn with_trimmed(known: &BTreeMap<u64, u64>, start: u64, held: Vec<(u64, u64)>) -
 }
 
 async fn read_copy(context: &Context, log: &LogName, node: NodeId) -> Option<Vec<(u64, u64)>> {
-    let config = ReaderConfig { node: Some(node), ..ReaderConfig::default() };
+    let config = ReaderConfig::default().node(node);
     let mut reader = context.client.reader(log, config).expect("a good configuration");
     let mut copy = Vec::new();
     loop {

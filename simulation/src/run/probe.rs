@@ -12,7 +12,7 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 pub(super) async fn append_until_acknowledged(context: &Context, log: &str) {
     let name: LogName = log.parse().expect("a good name");
-    let config = ProducerConfig { delivery_timeout: Duration::from_secs(5), ..ProducerConfig::default() };
+    let config = ProducerConfig::default().delivery_timeout(Duration::from_secs(5));
     let exclusive = context.shared.logs.iter().any(|plan| plan.name == log && plan.exclusive);
     loop {
         let epoch = if exclusive {
@@ -24,7 +24,7 @@ pub(super) async fn append_until_acknowledged(context: &Context, log: &str) {
         } else {
             None
         };
-        let config = ProducerConfig { writer_epoch: epoch.map(WriterEpoch::new), ..config.clone() };
+        let config = config.clone().writer_epoch(epoch.map(WriterEpoch::new));
         let producer = context.client.producer(&name, config).expect("a good configuration");
         let values = context.shared.counters.values(1);
         let records = values.iter().map(|value| record(*value, 0)).collect();

@@ -27,19 +27,17 @@ pub(super) async fn run(context: Context, job: Job) {
         return;
     };
     let log = context.log(log);
-    let config = ProducerConfig {
-        in_flight,
-        delivery_timeout: Duration::from_millis(delivery_timeout_ms),
-        idempotent,
-        compression: match compression {
+    let config = ProducerConfig::default()
+        .in_flight(in_flight)
+        .delivery_timeout(Duration::from_millis(delivery_timeout_ms))
+        .idempotent(idempotent)
+        .compression(match compression {
             0 => Compression::None,
             1 => Compression::Lz4,
             2 => Compression::Zstd,
             3 => Compression::Gzip,
             _ => Compression::Snappy,
-        },
-        ..ProducerConfig::default()
-    };
+        });
     let producer = context.client.producer(&log, config).expect("a good configuration");
     let number = context.shared.counters.producer();
     let room = std::sync::Arc::new(tokio::sync::Semaphore::new(in_flight));

@@ -73,15 +73,13 @@ async fn barriers(context: &Context, log: &LogName, pause_ms: u64) {
         let from = end.saturating_sub(1 + context.below(BEFORE));
         let max = 1 + context.below(2 * BEFORE);
         let node = (context.below(3) == 0).then(|| some_node(context));
-        let config = ReaderConfig {
-            from: ReadFrom::Offset(Offset::new(from)),
-            max_records: Some(max),
-            consistency: Consistency::Local,
-            node,
-            after: Some(barrier),
-            after_wait: Duration::from_millis(500),
-            ..ReaderConfig::default()
-        };
+        let config = ReaderConfig::default()
+            .from(ReadFrom::Offset(Offset::new(from)))
+            .max_records(max)
+            .consistency(Consistency::Local)
+            .node(node)
+            .after(barrier)
+            .after_wait(Duration::from_millis(500));
         let mut reader = context.client.reader(log, config).expect("a good configuration");
         let operation = context.invoke(log.as_str(), Call::ReadAfter { from, max, barrier: end });
         let mut records = Vec::new();

@@ -62,11 +62,7 @@ pub(super) async fn run(context: Context, log: usize, keep: u32, pause_ms: u64) 
     let log = context.log(log);
     // Only logs with retention may lose records that no client has remembered.
     let trims = context.has_retention(log.as_str());
-    let change = LogAlteration {
-        keep_checkpoints: Some(Some(keep)),
-        trim_to_checkpoint: Some(trims),
-        ..LogAlteration::default()
-    };
+    let change = LogAlteration::default().keep_checkpoints(keep).trim_to_checkpoint(trims);
     // The defaults work too.
     let _ = context.client.alter_log(&log, change).await;
     let checkpoints = context.client.checkpoints(&log).with_chunk_size(ChunkSize::new(256).expect("in range"));

@@ -21,7 +21,7 @@ pub(super) async fn run(context: Context, logs: u64, replicas: u32, pause_ms: u6
             return;
         }
         let name: LogName = context.shared.counters.log().parse().expect("a good name");
-        let config = LogConfig { replicas: Some(replicas), ..LogConfig::default() };
+        let config = LogConfig::default().replicas(replicas);
         create(&context, &name, name.as_str(), config).await;
         append_one(&context, &name).await;
     }
@@ -31,7 +31,7 @@ pub(super) async fn run(context: Context, logs: u64, replicas: u32, pause_ms: u6
 pub(super) async fn visit(context: Context, logs: u64, replicas: u32, pause_ms: u64, lasts_ms: u64) {
     let end = now() + Duration::from_millis(lasts_ms);
     let names: Vec<LogName> = (0..logs).map(|_| context.shared.counters.log().parse().expect("a good name")).collect();
-    let config = LogConfig { replicas: Some(replicas), ..LogConfig::default() };
+    let config = LogConfig::default().replicas(replicas);
     for some in names.chunks(CREATED_AT_ONCE).take_while(|_| now() < end) {
         join_all(some.iter().map(|name| create(&context, name, name.as_str(), config))).await;
     }

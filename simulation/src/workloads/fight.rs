@@ -63,12 +63,8 @@ struct Primary<'a> {
 
 impl<'a> Primary<'a> {
     fn new(context: &'a Context, log: &'a LogName, epoch: u64, end: u64) -> Self {
-        let config = ProducerConfig {
-            writer_epoch: Some(WriterEpoch::new(epoch)),
-            delivery_timeout: DELIVERY_TIMEOUT,
-            ..ProducerConfig::default()
-        };
-        let careless = ProducerConfig { writer_epoch: None, ..config.clone() };
+        let config = ProducerConfig::default().writer_epoch(WriterEpoch::new(epoch)).delivery_timeout(DELIVERY_TIMEOUT);
+        let careless = config.clone().writer_epoch(None);
         let producer = |config| context.client.producer(log, config).expect("a good configuration");
         let (producer, careless) = (producer(config), producer(careless));
         Self { context, log, epoch, end, producer, careless, number: context.shared.counters.producer() }

@@ -50,19 +50,12 @@ pub(crate) async fn execute(context: &Context, task: Task) {
 async fn attempt(context: &Context, task: Task) -> Option<()> {
     let client = &context.client;
     let filling = name(FILLING);
-    let config = ProducerConfig {
-        batch_bytes: BATCH_BYTES,
-        delivery_timeout: Duration::from_secs(5),
-        ..ProducerConfig::default()
-    };
+    let config = ProducerConfig::default().batch_bytes(BATCH_BYTES).delivery_timeout(Duration::from_secs(5));
     let producer = |log| client.producer(&name(log), config.clone()).expect("a good configuration");
     match task {
         Task::Create(replicas) => {
             for log in [BYSTANDER, FILLING] {
-                client
-                    .create_log(&name(log), LogConfig { replicas: Some(replicas), ..LogConfig::default() })
-                    .await
-                    .ok()?;
+                client.create_log(&name(log), LogConfig::default().replicas(replicas)).await.ok()?;
             }
         }
         Task::Fill(log, bytes) => {

@@ -85,11 +85,8 @@ pub(super) async fn run(context: Context, group: usize, pause_ms: u64) {
 async fn join(context: &Context, group: &str, session_ms: u64) -> Option<(GroupReader, u64)> {
     let name = group.parse().expect("a good name");
     let member = context.groups(Groups::member);
-    let config = GroupConfig {
-        client: format!("client-{}", context.number),
-        session: Duration::from_millis(session_ms),
-        ..GroupConfig::default()
-    };
+    let config =
+        GroupConfig::default().client(format!("client-{}", context.number)).session(Duration::from_millis(session_ms));
     let inner = context.client.group_positions(&name);
     let positions = CheckedPositions { context: context.clone(), group: group.to_owned(), member, session_ms, inner };
     let pattern = format!("{SHARED}*").parse().expect("a good pattern");

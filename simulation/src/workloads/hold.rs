@@ -92,7 +92,7 @@ impl Holder<'_> {
     /// Reads at the held `offset` after a pause. Returns the next offset to hold, up to `end`.
     async fn read_from(&self, offset: Offset, end: Offset) -> Offset {
         self.context.pause(self.pause_ms).await;
-        let config = ReaderConfig { from: ReadFrom::Offset(offset), max_records: Some(1), ..ReaderConfig::default() };
+        let config = ReaderConfig::default().from(ReadFrom::Offset(offset)).max_records(1);
         let mut reader = self.context.client.reader(self.log, config).expect("a good configuration");
         if let Err(ReadError::BelowStart { start, .. }) = reader.next().await {
             self.violated(offset, &format!("the log starts at {start}"));

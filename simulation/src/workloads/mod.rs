@@ -266,13 +266,11 @@ impl Context {
 
 /// Shorter timeouts than the defaults, since a run is short.
 fn client_config(addresses: &[String]) -> ClientConfig {
-    ClientConfig {
-        request_timeout: Duration::from_millis(1_500),
-        retry_timeout: Duration::from_secs(6),
-        retry_backoff_max: Duration::from_millis(200),
-        keep_alive: Duration::from_millis(500),
-        ..ClientConfig::new(addresses.iter().cloned())
-    }
+    ClientConfig::new(addresses.iter().cloned())
+        .request_timeout(Duration::from_millis(1_500))
+        .retry_timeout(Duration::from_secs(6))
+        .retry_backoff_max(Duration::from_millis(200))
+        .keep_alive(Duration::from_millis(500))
 }
 
 /// Runs a client's jobs until they have to stop, and completes calls in progress.

@@ -74,7 +74,7 @@ struct Pipeline<'a> {
 
 impl Pipeline<'_> {
     async fn carry(&self, input: &LogName, mut position: Option<Offset>, pause_ms: u64) {
-        let config = ProducerConfig { delivery_timeout: DELIVERY_TIMEOUT, ..ProducerConfig::default() };
+        let config = ProducerConfig::default().delivery_timeout(DELIVERY_TIMEOUT);
         let producer = self.context.client.producer(self.output, config).expect("a good configuration");
         let number = self.context.shared.counters.producer();
         for _ in 0..MAX_APPENDS {
@@ -109,12 +109,10 @@ impl Pipeline<'_> {
 
     /// Offset after the next `count` records of the input, from `position` on.
     async fn read(&self, input: &LogName, position: Option<Offset>, count: u64) -> Option<Offset> {
-        let config = ReaderConfig {
-            from: position.map_or(ReadFrom::Start, ReadFrom::Offset),
-            max_records: Some(count),
-            on_trimmed: OnTrimmed::Start,
-            ..ReaderConfig::default()
-        };
+        let config = ReaderConfig::default()
+            .from(position.map_or(ReadFrom::Start, ReadFrom::Offset))
+            .max_records(count)
+            .on_trimmed(OnTrimmed::Start);
         let mut reader = self.context.client.reader(input, config).expect("a good configuration");
         let mut next = None;
         while let Ok(Some(record)) = reader.next().await {

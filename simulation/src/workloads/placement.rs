@@ -45,18 +45,17 @@ async fn change(context: &Context) -> Option<bool> {
         10 => placement.lead(&log, home).await.ok(),
         11 => {
             let replicas = one(context, plan.replicas..=(plan.replicas + 1).max(3));
-            let change = LogAlteration { replicas: Some(replicas), ..LogAlteration::default() };
+            let change = LogAlteration::default().replicas(replicas);
             Some(context.client.alter_log(&log, change).await.ok()?.changed)
         }
         12 => placement.rebalance().await.ok(),
         _ => {
             let either = |value| one(context, [0, value].into_iter());
-            let policy = PlacementPolicy {
-                restore_after_ms: either(1_000),
-                balance_after_ms: either(1_000),
-                copy_rate: either(500_000),
-                busy_copy_rate: either(100_000),
-            };
+            let policy = PlacementPolicy::default()
+                .restore_after_ms(either(1_000))
+                .balance_after_ms(either(1_000))
+                .copy_rate(either(500_000))
+                .busy_copy_rate(either(100_000));
             placement.change_policy(policy).await.ok()
         }
     }
@@ -64,7 +63,7 @@ async fn change(context: &Context) -> Option<bool> {
 
 /// Removes the limits on copies.
 pub(crate) async fn lift_rates(context: &Context) -> Option<()> {
-    let policy = PlacementPolicy { copy_rate: Some(0), busy_copy_rate: Some(0), ..PlacementPolicy::default() };
+    let policy = PlacementPolicy::default().copy_rate(0).busy_copy_rate(0);
     context.client.placement().change_policy(policy).await.ok().map(drop)
 }
 
@@ -72,16 +71,17 @@ pub(crate) async fn lift_rates(context: &Context) -> Option<()> {
 pub(crate) async fn settle(context: &Context) -> Option<()> {
     let placement = context.client.placement();
     let off = Some(0);
-    let policy = PlacementPolicy { restore_after_ms: off, balance_after_ms: off, copy_rate: off, busy_copy_rate: off };
+    let policy =
+        PlacementPolicy::default().restore_after_ms(off).balance_after_ms(off).copy_rate(off).busy_copy_rate(off);
     let description = placement.describe(None).await.ok()?;
     if description.policy != policy {
         placement.change_policy(policy).await.ok()?;
     }
-    let in_phase = |phase| description.nodes.iter().filter(move |node| node.phase() == phase);
+    let in_phase = |phase| description.nodes.iter().filter(move |node| node.phase == phase);
     // Drains have to end without the help of further nodes.
     if in_phase(NodePhase::Draining).chain(in_phase(NodePhase::Removing)).next().is_none() {
         for node in in_phase(NodePhase::Drained) {
-            placement.resume(NodeId::new(node.id)).await.ok()?;
+            placement.resume(node.id).await.ok()?;
         }
     }
     (in_phase(NodePhase::Active).count() == context.addresses.len()).then_some(())

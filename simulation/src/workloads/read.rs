@@ -20,12 +20,10 @@ pub(super) async fn some(context: Context, log: usize, max_records: u64, local: 
         context.pause(pause_ms).await;
         let from = context.below(known_end + 1);
         let max = 1 + context.below(max_records);
-        let config = ReaderConfig {
-            from: ReadFrom::Offset(Offset::new(from)),
-            max_records: Some(max),
-            consistency: if local { Consistency::Local } else { Consistency::Linearizable },
-            ..ReaderConfig::default()
-        };
+        let config = ReaderConfig::default()
+            .from(ReadFrom::Offset(Offset::new(from)))
+            .max_records(max)
+            .consistency(if local { Consistency::Local } else { Consistency::Linearizable });
         let mut reader = context.client.reader(&log, config).expect("a good configuration");
         let start = if local { 0 } else { context.trimmed(log.as_str(), |trimmed| trimmed.start) };
         let operation = context.invoke(log.as_str(), Call::Read { from, max, local });
@@ -51,11 +49,11 @@ pub(super) async fn some(context: Context, log: usize, max_records: u64, local: 
 /// Follows a log from its start.
 pub(super) async fn tail(context: Context, log: usize, local: bool) {
     let log = context.log(log);
-    let config = ReaderConfig {
-        follow: true,
-        consistency: if local { Consistency::Local } else { Consistency::Linearizable },
-        ..ReaderConfig::default()
-    };
+    let config = ReaderConfig::default().follow(true).consistency(if local {
+        Consistency::Local
+    } else {
+        Consistency::Linearizable
+    });
     let mut reader = context.client.reader(&log, config).expect("a good configuration");
     let mut next = 0;
     while context.is_working() {

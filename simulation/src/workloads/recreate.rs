@@ -111,7 +111,7 @@ struct Log<'a> {
 impl Log<'_> {
     /// Uses the log from its creation to its deletion. Returns `None` if the work ends before.
     async fn live(&self, replicas: u32, pause_ms: u64) -> Option<()> {
-        let config = LogConfig { replicas: Some(replicas), ..LogConfig::default() };
+        let config = LogConfig::default().replicas(replicas);
         let is_now = |id| Current { known_as: self.known_as.clone(), id };
         self.next_step(pause_ms).await?;
         self.context.recreated(|recreated| recreated.current.insert(self.name.to_string(), is_now(None)));
@@ -214,7 +214,7 @@ impl Log<'_> {
             match self.context.client.delete_log(LogRef::new(self.name, id)).await {
                 // A repeated request may have created another log.
                 Ok(_) | Err(DeleteLogError::UnknownLog { .. }) => break,
-                Err(DeleteLogError::Request(_)) => self.context.pause(MAX_RETRY_DELAY_MS).await,
+                Err(_) => self.context.pause(MAX_RETRY_DELAY_MS).await,
             }
         }
         self.context.complete(operation, Outcome::Deleted);
@@ -256,7 +256,7 @@ async fn late_change(context: &Context, name: &LogName, id: LogId, pause_ms: u64
         0 => client.trim_past_holds(meant, Offset::new(u64::MAX)).await.is_err(),
         1 => client.acquire_writer(meant, "somebody who is late").await.is_err(),
         2 => {
-            let change = LogAlteration { retention_bytes: Some(Some(1)), ..LogAlteration::default() };
+            let change = LogAlteration::default().retention_bytes(1);
             client.alter_log(meant, change).await.is_err()
         }
         _ => client.delete_log(meant).await.is_err(),

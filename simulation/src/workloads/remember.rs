@@ -21,11 +21,7 @@ pub(super) async fn run(context: Context, log: usize, pause_ms: u64) {
 /// Reads records that are not remembered yet, as far as they still exist.
 pub(super) async fn remember(context: &Context, log: &str) {
     let from = context.trimmed(log, |trimmed| trimmed.next);
-    let config = ReaderConfig {
-        from: ReadFrom::Offset(Offset::new(from)),
-        max_records: Some(PORTION),
-        ..ReaderConfig::default()
-    };
+    let config = ReaderConfig::default().from(ReadFrom::Offset(Offset::new(from))).max_records(PORTION);
     let name = log.parse().expect("a good name");
     let mut reader = context.client.reader(&name, config).expect("a good configuration");
     loop {

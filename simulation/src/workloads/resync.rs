@@ -51,17 +51,8 @@ pub(super) async fn run(context: Context, log: usize, pause_ms: u64) {
                 context.shared.recorder.mark(now(), "resync-cannot-catch-up");
             }
             Ok(Err(ResyncError::CheckpointDamaged { .. })) if context.shared.loses_copies => {}
-            Ok(Err(
-                error @ (ResyncError::CannotCatchUp { .. }
-                | ResyncError::Diverged(_)
-                | ResyncError::TombstonesRemoved { .. }
-                | ResyncError::RecordsLost { .. }
-                | ResyncError::CheckpointGone
-                | ResyncError::CheckpointDamaged { .. }),
-            )) => {
-                replica.violated(&error.to_string());
-            }
             Err(_) | Ok(Ok(()) | Err(ResyncError::Read(_))) => {}
+            Ok(Err(error)) => replica.violated(&error.to_string()),
         }
     }
 }

@@ -1,10 +1,9 @@
 //! Calls that need a call from one node to another: between a coordinator and logs, or to the catalog's leader.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quipu_sdk::{LogConfig, LogName, TopicConfig, TopicName};
+use quipu_sdk::{LogName, TopicConfig, TopicName};
 
 use super::{Context, record};
 
@@ -18,7 +17,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Creates a topic unless it exists, commits transactions on all its partitions, and waits until readers can get them.
 pub(crate) async fn run(context: &Context) {
     let topic: TopicName = "spanning".parse().expect("a good name");
-    let config = TopicConfig { partitions: PARTITIONS, config: LogConfig::default(), properties: BTreeMap::new() };
+    let config = TopicConfig::new(PARTITIONS);
     retry(context, || async { context.client.create_topic(&topic, config.clone()).await.ok().map(drop) }).await;
     let logs: Vec<LogName> = (0..PARTITIONS).map(|number| topic.partition(number)).collect();
     let logs = &logs;

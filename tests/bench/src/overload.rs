@@ -162,7 +162,7 @@ async fn measure(
 ) -> Result<(Vec<Phase>, u64), Failure> {
     let (length, backlog) = (Duration::from_millis(arguments.phase_ms), arguments.backlog as usize);
     // The backlog is the only limit.
-    let config = ProducerConfig { buffer_bytes: 2 * VALUE_BYTES * backlog, ..ProducerConfig::default() };
+    let config = ProducerConfig::default().buffer_bytes(2 * VALUE_BYTES * backlog);
     let producer = client.topic_producer(topic, config)?;
     let mut writer = Writer {
         environment,

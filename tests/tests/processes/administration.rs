@@ -62,7 +62,7 @@ async fn record_too_far_from_the_leaders_clock_is_refused() {
     let bounds = ["log", "create", "orders", "--max-timestamp-before-ms", "60000", "--max-timestamp-after-ms", "60000"];
     cluster.quipu(bounds).succeeds().await;
     let name: LogName = "orders".parse().expect("a name");
-    let config = ProducerConfig { compression: Compression::Lz4, ..ProducerConfig::default() };
+    let config = ProducerConfig::default().compression(Compression::Lz4);
     let producer = cluster.client().producer(&name, config).expect("a sound configuration");
     let now = quipu_sdk::system::environment().clock.wall().get();
     let at = |apart: i64| Record::new(Timestamp::new(now + apart), "value".into());
@@ -115,7 +115,7 @@ async fn log_delete_needs_a_confirmation_and_ends_clients_without_a_timeout() {
     let name = cluster.create("orders").await;
     let producer = cluster.client().producer(&name, ProducerConfig::default()).expect("a sound configuration");
     producer.append(vec![producer.record("old")]).await.expect("appended");
-    let follow = ReaderConfig { follow: true, ..ReaderConfig::default() };
+    let follow = ReaderConfig::default().follow(true);
     let mut reader = cluster.client().reader(&name, follow).expect("a sound configuration");
     assert_eq!(reader.next().await.expect("a record").expect("one").offset.get(), 0);
 

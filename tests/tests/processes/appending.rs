@@ -15,7 +15,7 @@ const WATCHED_FOR: Duration = Duration::from_millis(500);
 #[tokio::test(flavor = "multi_thread")]
 async fn append_ends_at_the_first_refused_line_and_can_be_continued_from_there() {
     let cluster = Cluster::start(1).await;
-    let config = LogConfig { max_batch_bytes: Some(1 << 10), ..LogConfig::default() };
+    let config = LogConfig::default().max_batch_bytes(1 << 10);
     cluster.create_with("orders", config).await;
     // Many more lines follow the bad one than are in flight at a time.
     let mut lines: Vec<String> = (0..5_000).map(|line| format!("line {line}")).collect();
@@ -46,7 +46,7 @@ async fn invalid_line_ends_an_append_after_all_lines_before_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn refused_timestamp_ends_an_append_at_its_own_line() {
     let cluster = Cluster::start(1).await;
-    let config = LogConfig { max_timestamp_after_ms: Some(60_000), ..LogConfig::default() };
+    let config = LogConfig::default().max_timestamp_after_ms(60_000);
     cluster.create_with("orders", config).await;
     let append = |lines: &[&str]| cluster.quipu(["append", "orders", "--format", "json"]).input(lines.join("\n"));
     // A batch contains several lines.

@@ -215,7 +215,7 @@ async fn new_replica_votes_only_with_all_chunks_and_damaged_ones_are_fetched_aga
 #[tokio::test(flavor = "multi_thread")]
 async fn chunks_are_removed_with_their_checkpoint_upload_or_log_unless_an_upload_reuses_them() {
     let cluster = Cluster::start(3).await;
-    let config = LogConfig { keep_checkpoints: Some(1), trim_to_checkpoint: true, ..LogConfig::default() };
+    let config = LogConfig::default().keep_checkpoints(1).trim_to_checkpoint(true);
     let log = cluster.create_with("orders", config).await;
     cluster.quipu(["append", "orders"]).input("a\n".repeat(10)).succeeds().await;
     let (id, leader) = (cluster.describe("orders").await.log.id, cluster.leader_of("orders").await);

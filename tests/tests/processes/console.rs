@@ -190,8 +190,7 @@ async fn looking_wakes_no_log() {
     cluster.quipu(["append", "orders/0"]).input("one\n").succeeds().await;
     cluster.quipu(["group", "seek", "billing", "--topic", "orders", "--to", "0"]).succeeds().await;
     let sleeps = async || {
-        let awake =
-            cluster.client().inspect_logs(LogQuery { selection: LogSelection::Awake, ..LogQuery::default() }).await;
+        let awake = cluster.client().inspect_logs(LogQuery::default().selection(LogSelection::Awake)).await;
         if awake.expect("an answer").total == 0 {
             Ok(cluster.describe("orders/0").await.term)
         } else {

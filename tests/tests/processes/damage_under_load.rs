@@ -44,7 +44,7 @@ impl Story {
         let shape = Cluster::of(nodes).with_http().setting("journal.tail_cache_bytes", 1 << 20);
         let shape = settings.iter().fold(shape, |shape, (key, value)| shape.setting(key, *value));
         let cluster = shape.start().await;
-        let replicas = LogConfig { replicas: Some(nodes.into()), ..LogConfig::default() };
+        let replicas = LogConfig::default().replicas(Some(nodes.into()));
         let log = cluster.create_with("orders", replicas).await;
         let appender = cluster.keeps_appending_to("orders").await;
         let auditor = cluster.keeps_reading("orders");

@@ -69,7 +69,7 @@ async fn tail_misses_nothing_when_the_leader_is_killed() {
     let cluster = Cluster::start(3).await;
     let appender = cluster.keeps_appending_to("orders").await;
     let name = "orders".parse().expect("a name");
-    let config = ReaderConfig { from: ReadFrom::Start, follow: true, ..ReaderConfig::default() };
+    let config = ReaderConfig::default().from(ReadFrom::Start).follow(true);
     let mut tail = cluster.client().reader(&name, config).expect("a reader");
 
     appender.has_acknowledged(500).await;

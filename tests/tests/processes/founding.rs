@@ -10,7 +10,7 @@ async fn log_with_the_default_number_of_replicas_grows_with_its_cluster() {
     let cluster = Cluster::of(3).founded_by(1).prepare();
     cluster.node(1).start().serves().await;
     cluster.create("default").await;
-    cluster.create_with("chosen", LogConfig { replicas: Some(1), ..LogConfig::default() }).await;
+    cluster.create_with("chosen", LogConfig::default().replicas(1)).await;
     cluster.quipu(["topic", "create", "events", "--partitions", "1"]).succeeds().await;
 
     cluster.node(2).start().serves().await;
@@ -44,7 +44,7 @@ async fn new_nodes_are_ready_only_once_no_default_log_has_a_single_copy() {
 async fn backup_and_export_leave_a_number_of_replicas_open_that_will_grow() {
     let (old, new) = tokio::join!(Cluster::start(1), Cluster::start(3));
     old.create("default").await;
-    old.create_with("chosen", LogConfig { replicas: Some(1), ..LogConfig::default() }).await;
+    old.create_with("chosen", LogConfig::default().replicas(1)).await;
     old.quipu(["topic", "create", "events", "--partitions", "1"]).succeeds().await;
     let export = old.quipu(["export"]).succeeds().await;
     assert_eq!(export.text().matches("replicas = 1").count(), 1, "{export}");

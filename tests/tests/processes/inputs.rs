@@ -12,7 +12,7 @@ use crate::checkpoints::state;
 /// A log that keeps one checkpoint and the records after it: "good" at offset 1, and "b".
 async fn with_good_checkpoint() -> Cluster {
     let cluster = Cluster::start(1).await;
-    let config = LogConfig { keep_checkpoints: Some(1), trim_to_checkpoint: true, ..LogConfig::default() };
+    let config = LogConfig::default().keep_checkpoints(1).trim_to_checkpoint(true);
     cluster.create_with("users", config).await;
     cluster.quipu(["append", "users"]).input("a\nb\n").succeeds().await;
     cluster.quipu(["checkpoint", "put", "users", "--offset", "1"]).input("good").succeeds().await;

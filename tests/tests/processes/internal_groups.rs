@@ -8,7 +8,7 @@ use quipu_tests::{Cluster, Command, History, Node, Secured, eventually, metric, 
 const GROUPS: usize = 8;
 
 fn five_replicas() -> LogConfig {
-    LogConfig { replicas: Some(5), ..LogConfig::default() }
+    LogConfig::default().replicas(5)
 }
 
 /// Lets each reader group read one record of `orders`.
@@ -25,7 +25,7 @@ async fn each_group_reads(quipu: impl Fn([&str; 6]) -> Command, expected: &str) 
 async fn reader_groups_and_leaderships_survive_two_lost_nodes_of_five_and_a_third_is_reported() {
     let cluster = Cluster::of(5).with_http().start().await;
     cluster.create_with("orders", five_replicas()).await;
-    let led = cluster.create_with("led", LogConfig { writers: Writers::Exclusive, ..five_replicas() }).await;
+    let led = cluster.create_with("led", five_replicas().writers(Writers::Exclusive)).await;
     cluster.quipu(["append", "orders"]).input("tea\n").succeeds().await;
     each_group_reads(|arguments| cluster.quipu(arguments), "tea").await;
 

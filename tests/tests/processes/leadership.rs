@@ -27,12 +27,12 @@ const SHORT: Duration = Duration::from_secs(2);
 const A_WHILE: Duration = Duration::from_millis(200);
 
 async fn exclusive_log(cluster: &Cluster, name: &str) -> LogName {
-    cluster.create_with(name, LogConfig { writers: Writers::Exclusive, ..LogConfig::default() }).await
+    cluster.create_with(name, LogConfig::default().writers(Writers::Exclusive)).await
 }
 
 /// Creates a client with a session of its own.
 fn client_with(cluster: &Cluster, session_timeout: Duration) -> Client {
-    let config = ClientConfig { session_timeout, ..ClientConfig::new(cluster.nodes().iter().map(Node::address)) };
+    let config = ClientConfig::new(cluster.nodes().iter().map(Node::address)).session_timeout(session_timeout);
     Client::new(config, system::environment()).expect("a client")
 }
 
@@ -319,7 +319,7 @@ async fn campaign_under_an_invalid_name_fails_and_changes_nothing() {
 #[tokio::test]
 async fn session_timeout_out_of_bounds_is_refused_with_its_name() {
     let refusal = |ms: u64| {
-        let config = ClientConfig { session_timeout: Duration::from_millis(ms), ..ClientConfig::new(["node:1"]) };
+        let config = ClientConfig::new(["node:1"]).session_timeout(Duration::from_millis(ms));
         Client::new(config, system::environment()).err()
     };
     assert!(matches!(refusal(199), Some(ConfigError::TooShort { field: "session_timeout", .. })));

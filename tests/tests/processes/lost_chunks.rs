@@ -48,7 +48,7 @@ async fn resync_continues_with_an_older_checkpoint_or_with_records() {
 #[tokio::test(flavor = "multi_thread")]
 async fn replica_restores_an_older_checkpoint_if_the_newest_is_damaged() {
     let cluster = Cluster::start(1).await;
-    let log = cluster.create_with("orders", LogConfig { trim_to_checkpoint: true, ..LogConfig::default() }).await;
+    let log = cluster.create_with("orders", LogConfig::default().trim_to_checkpoint(true)).await;
     let start = async || within(cluster.client().replica(&log, History::default()).start()).await.expect("starts");
     let first = start().await;
     let mut stored: Vec<Checkpoint> = Vec::new();

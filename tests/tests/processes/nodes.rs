@@ -124,7 +124,7 @@ async fn dead_node_is_removed_and_deletes_nothing_when_it_returns() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_tolerates_a_failure_again_after_two_added_nodes_that_are_off_were_removed() {
     let cluster = Cluster::of(5).founded_by(3).with_http().start().await;
-    let five = LogConfig { replicas: Some(5), ..LogConfig::default() };
+    let five = LogConfig::default().replicas(5);
     cluster.create_with("orders", five).await;
     cluster.quipu(["append", "orders"]).input("tea\n").succeeds().await;
     cluster.quipu(["node", "may-stop", "4", "5", "--wait"]).succeeds().await.prints("nodes 4, 5 may stop\n");
@@ -186,7 +186,7 @@ async fn empty_node_with_an_address_to_join_creates_no_cluster() {
 }
 
 pub(crate) fn one_replica() -> LogConfig {
-    LogConfig { replicas: Some(1), ..LogConfig::default() }
+    LogConfig::default().replicas(1)
 }
 
 /// Waits until the output of `quipu node list` contains `text`, and returns it.

@@ -64,7 +64,7 @@ async fn more_busy_logs_than_may_be_awake_are_all_served() {
 #[ignore = "long: scale"]
 async fn replicas_without_a_majority_do_not_keep_waking_each_other() {
     let cluster = Cluster::of(5).with_http().setting("raft.sleep_after_ms", 500).start().await;
-    let five = LogConfig { replicas: Some(5), ..LogConfig::default() };
+    let five = LogConfig::default().replicas(5);
     let logs: Vec<LogName> = stream::iter(0..20)
         .then(async |number| cluster.create_with(&format!("many/{number}"), five).await)
         .collect()
@@ -92,7 +92,7 @@ async fn replicas_without_a_majority_do_not_keep_waking_each_other() {
 async fn logs_without_a_majority_do_not_block_the_others_of_their_client() {
     // They fill the window of the stream, too.
     let cluster = Cluster::of(3).internal("server.append_stream_appends", 8).start().await;
-    let two = LogConfig { replicas: Some(2), ..LogConfig::default() };
+    let two = LogConfig::default().replicas(2);
     let pairs: Vec<LogName> = stream::iter(0..90)
         .then(async |number| cluster.create_with(&format!("pairs/{number}"), two).await)
         .collect()
@@ -123,7 +123,7 @@ async fn create_logs(cluster: &Cluster, count: usize) -> Vec<LogName> {
 /// Appends a record to each log, `at_once` logs at a time. Fails if none is acknowledged for long.
 async fn append_to_each(client: &Client, logs: &[LogName], at_once: usize) {
     let append = async |log: &LogName| {
-        let config = ProducerConfig { delivery_timeout: 4 * TIMEOUT, ..ProducerConfig::default() };
+        let config = ProducerConfig::default().delivery_timeout(4 * TIMEOUT);
         let producer = client.producer(log, config).expect("a producer");
         let appended = producer.append(vec![producer.record(Bytes::from_static(b"record"))]).await;
         appended.unwrap_or_else(|error| panic!("{log}: {error:?}"));

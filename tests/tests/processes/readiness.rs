@@ -187,7 +187,7 @@ async fn lost_logs_are_named_and_block_neither_readiness_nor_the_next_replacemen
     let cluster = Cluster::of(3).with_http().start().await;
     let ledger = cluster.appends("orders", 10).await;
     for (log, replicas) in [("single", 1), ("pair-1", 2), ("pair-2", 2)] {
-        cluster.create_with(log, LogConfig { replicas: Some(replicas), ..LogConfig::default() }).await;
+        cluster.create_with(log, LogConfig::default().replicas(replicas)).await;
         cluster.quipu(["append", log]).input("tea\n").succeeds().await;
     }
     let replaced = cluster.leader_of("single").await;

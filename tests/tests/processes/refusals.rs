@@ -8,6 +8,7 @@ use quipu_protocol::transport::{ChannelOptions, channel};
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::v1::records_client::RecordsClient;
 use quipu_protocol::v1::{self, bad_batch::Reason};
+use quipu_sdk::backups::config_to_message;
 use quipu_sdk::{Consistency, CreateLogError, LogConfig, LogName, Offset, ReadError, ReaderConfig, system};
 use quipu_tests::Cluster;
 use tonic::transport::Channel;
@@ -56,7 +57,7 @@ async fn malformed_batch_is_refused_with_its_defect_and_changes_nothing() {
 async fn too_large_batch_is_refused_with_the_name_of_the_limit() {
     let cluster = Cluster::start(3).await;
     cluster.create("default").await;
-    cluster.create_with("small", LogConfig { max_batch_bytes: Some(1 << 10), ..LogConfig::default() }).await;
+    cluster.create_with("small", LogConfig::default().max_batch_bytes(1 << 10)).await;
 
     for (log, limit) in [("default", 1 << 20), ("small", 1 << 10)] {
         // With the header, it exceeds the limit.
@@ -81,7 +82,7 @@ async fn too_large_batch_is_refused_with_the_name_of_the_limit() {
 #[tokio::test(flavor = "multi_thread")]
 async fn largest_allowed_batch_is_accepted() {
     let cluster = Cluster::of(3).setting("journal.segment_bytes", 80 << 20).start().await;
-    let config = LogConfig { max_batch_bytes: Some(64 << 20), ..LogConfig::default() };
+    let config = LogConfig::default().max_batch_bytes(64 << 20);
     cluster.create_with("large", config).await;
     let value = "x".repeat((64 << 20) - 200);
     assert_eq!(append(&cluster, "large", batch(&[&value])).await.expect("it fits"), (0, 1));
@@ -127,7 +128,7 @@ async fn existing_log_with_another_configuration_is_left_unchanged() {
 
     cluster.quipu(["log", "create", "orders", "--replicas", "1"]).is_refused().await.complains_of("orders");
     let name: LogName = "orders".parse().expect("a name");
-    let other = LogConfig { max_batch_bytes: Some(2 << 20), ..LogConfig::default() };
+    let other = LogConfig::default().max_batch_bytes(2 << 20);
     match cluster.client().create_log(&name, other).await {
         Err(CreateLogError::Exists { config, .. }) => {
             assert_eq!(*config, before.config, "the error carries the configuration");
@@ -140,8 +141,7 @@ async fn existing_log_with_another_configuration_is_left_unchanged() {
 #[tokio::test(flavor = "multi_thread")]
 async fn log_configuration_out_of_range_is_refused_with_its_field() {
     let cluster = Cluster::start(3).await;
-    let config =
-        |replicas, max_batch_bytes| LogConfig { replicas: Some(replicas), max_batch_bytes, ..LogConfig::default() };
+    let config = |replicas, max_batch_bytes| LogConfig::default().replicas(replicas).max_batch_bytes(max_batch_bytes);
     for outside in [1023, (64 << 20) + 1] {
         match create(&cluster, "orders", config(3, Some(outside))).await.expect_err("it is out of range").kind {
             Some(Kind::InvalidArgument(invalid)) => assert_eq!(invalid.field, "max_batch_bytes"),
@@ -165,7 +165,7 @@ async fn offset_out_of_range_is_refused_with_the_range() {
 
     cluster.quipu(["read", "orders", "--from", "3"]).is_refused().await.complains_of("2");
     let name: LogName = "orders".parse().expect("a name");
-    let config = ReaderConfig { from: quipu_sdk::ReadFrom::Offset(Offset::new(3)), ..ReaderConfig::default() };
+    let config = ReaderConfig::default().from(quipu_sdk::ReadFrom::Offset(Offset::new(3)));
     let mut reader = cluster.client().reader(&name, config).expect("a reader");
     match reader.next().await {
         Err(ReadError::AboveEnd { offset, end }) => assert_eq!((offset.get(), end.get()), (3, 2)),
@@ -304,7 +304,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 async fn create(cluster: &Cluster, name: &str, config: LogConfig) -> Result<(), v1::Error> {
     let any =
         channel(&system::environment(), cluster.node(1).address(), ChannelOptions::default()).expect("an address");
-    let request = v1::CreateLogRequest { name: name.to_owned(), config: Some(config) };
+    let request = v1::CreateLogRequest { name: name.to_owned(), config: Some(config_to_message(config)) };
     match v1::cluster_client::ClusterClient::new(any).create_log(request).await {
         Ok(_) => Ok(()),
         Err(status) => Err(v1::Error::from_status(&status).unwrap_or_else(|| panic!("an untyped error: {status:?}"))),

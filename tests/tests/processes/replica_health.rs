@@ -13,11 +13,11 @@ use crate::replicas::{live, node_with_log, peek, propose, propose_each, read};
 
 /// A log whose replicas can report at once, and which is trimmed by each checkpoint.
 fn trimmed_log() -> LogConfig {
-    LogConfig { cursor_commit_interval_ms: Some(1), trim_to_checkpoint: true, ..LogConfig::default() }
+    LogConfig::default().cursor_commit_interval_ms(1).trim_to_checkpoint(true)
 }
 
 async fn named(cluster: &Cluster, log: &LogName, name: &'static str, history: History) -> Replica<History> {
-    let comparisons = ComparisonPolicy { interval: Duration::from_millis(500), ..ComparisonPolicy::default() };
+    let comparisons = ComparisonPolicy::default().interval(Duration::from_millis(500));
     let replica = cluster.client().replica(log, history).name(name).comparisons(comparisons);
     let replica = within(replica.start()).await.expect("starts");
     within(replica.caught_up()).await.expect("catches up");
@@ -136,7 +136,7 @@ async fn replica_that_has_just_fallen_silent_is_still_awaited_as_a_witness() {
     assert!(refused.contains("crashed are silent"), "{refused}");
     within(alone.close()).await;
 
-    let comparisons = ComparisonPolicy { absence_timeout: Duration::ZERO, ..ComparisonPolicy::default() };
+    let comparisons = ComparisonPolicy::default().absence_timeout(Duration::ZERO);
     let impatient = cluster.client().replica(&log, History::default()).comparisons(comparisons);
     let impatient = within(impatient.start()).await.expect("starts");
     within(impatient.checkpoint()).await.expect("is written");
@@ -145,8 +145,10 @@ async fn replica_that_has_just_fallen_silent_is_still_awaited_as_a_witness() {
 #[tokio::test(flavor = "multi_thread")]
 async fn replica_on_a_quiet_log_keeps_reporting() {
     let (cluster, log) = node_with_log(trimmed_log()).await;
-    let comparisons =
-        ComparisonPolicy { interval: Duration::from_millis(50), absence_timeout: Duration::from_secs(2), records: 100 };
+    let comparisons = ComparisonPolicy::default()
+        .interval(Duration::from_millis(50))
+        .absence_timeout(Duration::from_secs(2))
+        .records(100);
     let replica = cluster.client().replica(&log, History::default()).comparisons(comparisons);
     let _replica = within(replica.start()).await.expect("starts");
     have_reported(&cluster, &log, 1, Offset::ZERO).await;
@@ -189,7 +191,7 @@ async fn replicas_with_one_name_are_compared() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn outvoted_leader_loses_its_leadership() {
-    let (cluster, log) = node_with_log(LogConfig { writers: quipu_sdk::Writers::Exclusive, ..trimmed_log() }).await;
+    let (cluster, log) = node_with_log(trimmed_log().writers(quipu_sdk::Writers::Exclusive)).await;
     let one = named(&cluster, &log, "one", History::default()).await;
     let two = named(&cluster, &log, "two", History::default()).await;
     let faulty = named(&cluster, &log, "faulty", History::diverging(0)).await;
@@ -213,7 +215,7 @@ async fn outvoted_leader_loses_its_leadership() {
 async fn image_or_fingerprint_that_fails_is_reported() {
     for step in [Step::WriteImage, Step::WriteFingerprint] {
         let (cluster, log) = node_with_log(trimmed_log()).await;
-        let policy = CheckpointPolicy { records: 1, ..CheckpointPolicy::default() };
+        let policy = CheckpointPolicy::default().records(1);
         let checkpoints = (step == Step::WriteImage).then_some(policy);
         let replica = cluster.client().replica(&log, History::failing(step, 1)).checkpoints(checkpoints);
         let replica = within(replica.start()).await.expect("starts");
@@ -266,7 +268,7 @@ async fn user_who_may_only_read_has_no_vote_and_resolves_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_restore_falls_back_to_an_older_checkpoint_or_to_the_records() {
     for has_older_checkpoint in [true, false] {
-        let config = LogConfig { trim_to_checkpoint: has_older_checkpoint, ..trimmed_log() };
+        let config = trimmed_log().trim_to_checkpoint(has_older_checkpoint);
         let (cluster, log) = node_with_log(config).await;
         let new_version = named(&cluster, &log, "new", History::default()).await;
         propose(&new_version, "a").await;
@@ -301,7 +303,7 @@ async fn stopped_replica_makes_its_program_unready_and_the_doctor_sees_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_leader_loses_its_leadership() {
-    let (cluster, log) = node_with_log(LogConfig { writers: quipu_sdk::Writers::Exclusive, ..trimmed_log() }).await;
+    let (cluster, log) = node_with_log(trimmed_log().writers(quipu_sdk::Writers::Exclusive)).await;
     let (history, gate) = History::blocking(Step::Apply);
     let stalling = cluster.client().replica(&log, history).stall_timeout(Duration::from_millis(500));
     let stalling = within(stalling.start()).await.expect("starts");
@@ -397,7 +399,7 @@ async fn process_that_returns_under_another_name_loses_its_earlier_vote() {
 #[tokio::test(flavor = "multi_thread")]
 async fn state_on_disk_counts_the_records_of_earlier_runs_for_its_checkpoint() {
     let (cluster, log) = node_with_log(trimmed_log()).await;
-    let policy = CheckpointPolicy { records: 3, ..CheckpointPolicy::default() };
+    let policy = CheckpointPolicy::default().records(3);
     let start = async |history| {
         within(cluster.client().replica(&log, history).checkpoints(policy).start()).await.expect("starts")
     };

@@ -161,7 +161,7 @@ async fn undecodable_command_is_not_appended() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_are_split_to_fit_the_log_and_a_too_large_one_fails_alone() {
-    let (cluster, log) = node_with_log(LogConfig { max_batch_bytes: Some(1 << 10), ..LogConfig::default() }).await;
+    let (cluster, log) = node_with_log(LogConfig::default().max_batch_bytes(1 << 10)).await;
     let replica = live(&cluster, &log, History::default()).await;
     let mut commands: Vec<String> = (0..40).map(|number| format!("{number:0200}")).collect();
     commands.insert(20, "x".repeat(2 << 10));
@@ -254,7 +254,7 @@ async fn new_replica_restores_a_large_checkpoint_after_a_trim_and_reports_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn replica_writes_checkpoints_by_its_policy() {
     let (cluster, log) = node_with_log(LogConfig::default()).await;
-    let policy = CheckpointPolicy { records: 3, bytes: 100, pause: Duration::ZERO };
+    let policy = CheckpointPolicy::default().records(3).bytes(100).pause(Duration::ZERO);
     let replica = cluster.client().replica(&log, History::default()).checkpoints(policy);
     let replica = within(replica.start()).await.expect("starts");
     let has_checkpoints_at = async |expected: &[u64]| {

@@ -28,7 +28,7 @@ fn maps_are_equal_and_complete_after_ten_random_kills_of_them_and_of_nodes() -> 
 #[tokio::main]
 async fn kill_ten_times() -> Result<(), BoxError> {
     let cluster = Cluster::start(3).await;
-    let log = cluster.create_with("settings", LogConfig { trim_to_checkpoint: true, ..LogConfig::default() }).await;
+    let log = cluster.create_with("settings", LogConfig::default().trim_to_checkpoint(true)).await;
     let random = system::environment().random;
     let below = |bound: usize| usize::try_from(random.below(bound as u64)).expect("a number below a usize");
     let mut names = 0..;

@@ -155,7 +155,7 @@ async fn background_reads_of_records_and_chunks_are_limited_after_a_write() {
     }
     // Returns the time from before a write to the end of a session.
     let write_and_resync = async || {
-        let config = ResyncConfig { name: "cache".parse().expect("a name"), follow: false };
+        let config = ResyncConfig::new("cache".parse().expect("a name")).follow(false);
         let (mut session, began) = (client.resync(&log, None, config).await.expect("a plan"), clock.monotonic());
         // The node notes the time of a write after its acknowledgement.
         for value in ["first", "second"] {
@@ -206,7 +206,7 @@ async fn state_that_has_diverged_is_refused_with_the_offset() {
 #[tokio::test(flavor = "multi_thread")]
 async fn session_reads_from_followers_plans_again_after_a_deletion_and_is_listed() {
     let cluster = Cluster::of(3).with_http().start().await;
-    let log = cluster.create_with("orders", LogConfig { keep_checkpoints: Some(1), ..LogConfig::default() }).await;
+    let log = cluster.create_with("orders", LogConfig::default().keep_checkpoints(1)).await;
     cluster.quipu(["append", "orders"]).input("a\n".repeat(10)).succeeds().await;
     let (client, leader) = (cluster.client(), cluster.leader_of("orders").await);
     client.checkpoints(&log).put(Offset::new(3), &state(1, 1 << 20)).await.expect("is committed");

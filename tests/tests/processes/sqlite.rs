@@ -172,7 +172,7 @@ async fn transaction_that_only_reads_returns_no_stale_rows() -> Result<(), BoxEr
 #[tokio::test(flavor = "multi_thread")]
 async fn append_that_the_log_refuses_is_rolled_back_and_the_primary_continues() -> Result<(), BoxError> {
     let cluster = Cluster::start(3).await;
-    let config = LogConfig { writers: Writers::Exclusive, max_batch_bytes: Some(64 << 10), ..LogConfig::default() };
+    let config = LogConfig::default().writers(Writers::Exclusive).max_batch_bytes(64 << 10);
     cluster.create_with(LOG, config).await;
     let database = primary(&cluster, "only").await;
     assert!(matches!(execute(&database, HUGE).await, Err(Error::NotAppended(_))));
@@ -409,7 +409,7 @@ impl Shell {
     async fn serve() -> Result<(), BoxError> {
         let mut config = config(&env::var("QUIPU_BOOTSTRAP")?, env::var(DIRECTORY)?);
         config.client.session_timeout = Duration::from_millis(env::var(SESSION_MS)?.parse()?);
-        config.checkpoints = Some(CheckpointPolicy { records: 5, pause: Duration::ZERO, ..Default::default() });
+        config.checkpoints = Some(CheckpointPolicy::default().records(5).pause(Duration::ZERO));
         let database = Database::open(config, system::environment()).await?;
         let answer = async |line: String| {
             let sql = line.clone();

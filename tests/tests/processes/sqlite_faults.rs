@@ -35,12 +35,7 @@ async fn thousand_flipped_bits_reach_no_answer_no_commit_and_no_checkpoint() -> 
 /// its role. All results are compared with a list of the rows.
 async fn survives_flips(flips: usize) -> Result<(), BoxError> {
     let cluster = Cluster::start(1).await;
-    let log = LogConfig {
-        writers: Writers::Exclusive,
-        trim_to_checkpoint: true,
-        cursor_commit_interval_ms: Some(1),
-        ..LogConfig::default()
-    };
+    let log = LogConfig::default().writers(Writers::Exclusive).trim_to_checkpoint(true).cursor_commit_interval_ms(1);
     cluster.create_with(LOG, log).await;
     let random = system::environment().random;
     let mut victim = primary(&cluster, "victim").await;

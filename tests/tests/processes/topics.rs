@@ -9,7 +9,7 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 async fn one_producer_writes_to_all_partitions_in_order_through_one_small_buffer() {
     let cluster = with_orders(3).await;
     let topic = cluster.client().describe_topic(&"orders".parse().unwrap()).await.unwrap();
-    let config = ProducerConfig { buffer_bytes: 4096, batch_bytes: 1024, ..ProducerConfig::default() };
+    let config = ProducerConfig::default().buffer_bytes(4096).batch_bytes(1024);
     let producer = cluster.client().topic_producer(&topic, config).unwrap();
     let mut deliveries = Vec::new();
     for key in (0..300).map(|key| key.to_string()) {

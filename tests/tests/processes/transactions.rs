@@ -45,7 +45,7 @@ impl StateMachine for Balance {
 }
 
 pub(crate) async fn accounts(cluster: &Cluster) -> [LogName; 2] {
-    let config = LogConfig { transactions: true, ..LogConfig::default() };
+    let config = LogConfig::default().transactions(true);
     [cluster.create_with("ann", config).await, cluster.create_with("bob", config).await]
 }
 
@@ -214,14 +214,10 @@ async fn a_timeout_a_successor_and_a_failed_append_abort() {
     assert!(matches!(first.begin().await.map(drop), Err(TransactionError::Fenced)));
     let mut late = second.begin().await.expect("begins");
     late.append(&logs[1], &[late.record("300")]).await.expect("is appended");
-    let config = ResyncConfig { follow: false, ..ResyncConfig::new("cache".parse().expect("a name")) };
+    let config = ResyncConfig::new("cache".parse().expect("a name")).follow(false);
     // The session waits for longer than this client bears silence.
     let patience = Duration::from_secs(2);
-    let hasty = ClientConfig {
-        request_timeout: patience,
-        retry_timeout: patience,
-        ..ClientConfig::new([cluster.node(1).address()])
-    };
+    let hasty = ClientConfig::new([cluster.node(1).address()]).request_timeout(patience).retry_timeout(patience);
     let hasty = Client::new(hasty, system::environment()).expect("a client");
     let mut session = hasty.resync(&logs[1], None, config).await.expect("a plan");
     assert!(matches!(within(session.next()).await, Ok(Some(ResyncEvent::CaughtUp))));
@@ -240,14 +236,8 @@ async fn no_aborted_record_appears_after_compaction_tiering_a_backup_or_a_recove
         transfer(&mut producer, logs, 666).await.abort().await.expect("is aborted");
     }
     drop(transfer(&mut producer, logs, 777).await);
-    let compacted = LogAlteration {
-        cleanup_policy: Some(CleanupPolicy::Compact),
-        max_compaction_lag_ms: Some(Some(1)),
-        ..LogAlteration::default()
-    };
-    for (log, change) in
-        logs.iter().zip([compacted, LogAlteration { local_retention_ms: Some(Some(1)), ..LogAlteration::default() }])
-    {
+    let compacted = LogAlteration::default().cleanup_policy(CleanupPolicy::Compact).max_compaction_lag_ms(1);
+    for (log, change) in logs.iter().zip([compacted, LogAlteration::default().local_retention_ms(1)]) {
         cluster.client().alter_log(log, change).await.expect("is altered");
         crate::archive::archive(cluster, log.as_str(), |summary| summary.end == 12).await;
     }

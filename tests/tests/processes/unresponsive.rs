@@ -31,7 +31,7 @@ async fn open_streams_leave_a_leader_whose_disk_hangs() {
     let mut outputs = readers.each_mut().map(|reader| BufReader::new(reader.stdout.take().expect("a pipe")).lines());
     let replica = within(cluster.client().replica(&log, History::default()).start()).await.expect("starts");
     // Each chooses a replica at random.
-    let local = ReaderConfig { follow: true, consistency: Consistency::Local, ..ReaderConfig::default() };
+    let local = ReaderConfig::default().follow(true).consistency(Consistency::Local);
     let mut locals: Vec<_> = (0..12).map(|_| cluster.client().reader(&log, local.clone()).expect("a reader")).collect();
     let mut input = append.stdin.take().expect("a pipe");
     let mut reaches_all = async |line: &str| {
@@ -71,7 +71,7 @@ async fn new_clients_wait_for_no_timeout_of_a_silent_leader() {
     // Each client chooses its nodes at random.
     let calls = (0..12).map(async |_| {
         let addresses = cluster.nodes().iter().map(Node::address);
-        let config = ClientConfig { request_timeout: TIMEOUT * 2, keep_alive: TIMEOUT, ..ClientConfig::new(addresses) };
+        let config = ClientConfig::new(addresses).request_timeout(TIMEOUT * 2).keep_alive(TIMEOUT);
         let client = || Client::new(config.clone(), system::environment()).expect("a client");
         append(&client(), &log, "a").await;
         within(client().offsets(&log, Consistency::Linearizable)).await.expect("offsets");
@@ -92,7 +92,7 @@ async fn error_behind_a_load_balancer_names_the_leaders_address() {
         let network = Arc::new(Gateway::to(system::environment().network).redirecting(balancer));
         let environment = Environment { network, ..system::environment() };
         let client = Client::new(ClientConfig::new(["balancer:7000"]), environment).expect("a client");
-        let config = ProducerConfig { delivery_timeout: Duration::from_secs(1), ..ProducerConfig::default() };
+        let config = ProducerConfig::default().delivery_timeout(Duration::from_secs(1));
         let producer = client.producer(&log, config).expect("a producer");
         let expected = format!("balancer:7000 names {} as the leader, which could not be reached", leader.address());
         match producer.append(vec![producer.record("a")]).await {

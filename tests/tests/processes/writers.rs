@@ -158,7 +158,7 @@ async fn watch_prints_each_writer_and_the_end_of_a_leadership() {
 #[tokio::test(flavor = "multi_thread")]
 async fn competing_primaries_lose_nothing_and_never_write_concurrently() {
     let cluster = Cluster::start(3).await;
-    let config = LogConfig { writers: Writers::Exclusive, ..LogConfig::default() };
+    let config = LogConfig::default().writers(Writers::Exclusive);
     let log = cluster.create_with("fought-over", config).await;
     let environment = system::environment();
     let until = environment.clock.monotonic() + duration();
@@ -304,11 +304,7 @@ impl<'a> Primary<'a> {
         let epoch = writer.epoch.get();
         self.results.epochs.push(epoch);
         let Some(mut database) = Database::replay(self.client, self.log, writer.end).await else { return };
-        let config = ProducerConfig {
-            writer_epoch: Some(writer.epoch),
-            delivery_timeout: DELIVERY_TIMEOUT,
-            ..ProducerConfig::default()
-        };
+        let config = ProducerConfig::default().writer_epoch(writer.epoch).delivery_timeout(DELIVERY_TIMEOUT);
         let producer = self.client.producer(self.log, config).expect("a producer");
         while self.environment.clock.monotonic() < until && self.write(&producer, epoch, &mut database).await {}
         self.results.last = Some((epoch, database));

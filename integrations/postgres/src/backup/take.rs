@@ -145,7 +145,7 @@ impl Attempt<'_> {
                 return Err(BackupError::Diverged { server: needed });
             }
             let from = ReadFrom::Offset(end.offset);
-            let config = ReaderConfig { from, follow: true, max_records: Some(1), ..ReaderConfig::default() };
+            let config = ReaderConfig::default().from(from).follow(true).max_records(1);
             let mut reader = self.log.client().reader(self.log.reference(), config).map_err(WalLogError::from)?;
             let next = clock.timeout(RECEIVER_TIMEOUT, reader.next()).await;
             let stalled = BackupError::NoReceiver { needed, end: end.position, waited: RECEIVER_TIMEOUT };

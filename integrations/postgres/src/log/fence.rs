@@ -52,7 +52,7 @@ impl WalLog {
             min_timeline: timeline.next().max(end.min_timeline),
             description_distance: end.description_distance.saturating_add(1),
         };
-        let config = ProducerConfig { writer_epoch: Some(writer.epoch), ..ProducerConfig::default() };
+        let config = ProducerConfig::default().writer_epoch(writer.epoch);
         let producer = self.client().producer(self.reference(), config)?;
         producer.append(vec![Record { key: Some(key.encode()), ..producer.record(Bytes::new()) }]).await?;
         Ok(None)

@@ -71,7 +71,7 @@ impl WalReader {
                         break;
                     }
                     let config =
-                        ReaderConfig { from: ReadFrom::Offset(offset), follow, max_records, ..ReaderConfig::default() };
+                        ReaderConfig::default().from(ReadFrom::Offset(offset)).follow(follow).max_records(max_records);
                     vacant.insert(self.log.client().reader(self.log.reference(), config)?)
                 }
             };

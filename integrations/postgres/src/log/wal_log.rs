@@ -55,7 +55,7 @@ impl WalLog {
             Err(WalLogError::Log(LogError::UnknownLog { .. })) => {}
             opened => return opened,
         }
-        match client.create_log(name, LogConfig { writers: Writers::Exclusive, ..LogConfig::default() }).await {
+        match client.create_log(name, LogConfig::default().writers(Writers::Exclusive)).await {
             Ok(_) | Err(CreateLogError::Exists { .. }) => Self::open(client, name).await,
             Err(error) => Err(WalLogError::Create(Box::new(error))),
         }
@@ -124,7 +124,7 @@ impl WalLog {
 
     /// Returns the position of the first record that is not trimmed; `None` if there is none.
     pub async fn start(&self) -> Result<Option<Position>, WalLogError> {
-        let config = ReaderConfig { max_records: Some(1), max_bytes: 1, ..ReaderConfig::default() };
+        let config = ReaderConfig::default().max_records(1).max_bytes(1);
         let first = self.client.reader(self.reference(), config)?.next().await?;
         first.map(|record| Ok(Stored::decode(record)?.key.start)).transpose()
     }
@@ -192,7 +192,7 @@ impl WalLog {
 
     async fn record(&self, offset: Offset) -> Result<Stored, WalLogError> {
         let from = ReadFrom::Offset(offset);
-        let config = ReaderConfig { from, max_records: Some(1), max_bytes: 1, ..ReaderConfig::default() };
+        let config = ReaderConfig::default().from(from).max_records(1).max_bytes(1);
         let record = self.client.reader(self.reference(), config)?.next().await?;
         Stored::decode(record.ok_or(ReadError::AboveEnd { offset, end: offset })?)
     }

@@ -43,7 +43,7 @@ impl WalWriter {
         description: Description,
         start: Position,
     ) -> Result<Self, WalLogError> {
-        let config = ProducerConfig { gapless: true, writer_epoch: Some(epoch), ..ProducerConfig::default() };
+        let config = ProducerConfig::default().gapless(true).writer_epoch(epoch);
         let producer = log.client().producer(log.reference(), config)?;
         let compressor = Compressor::new(COMPRESSION_LEVEL).ok();
         Ok(Self { producer, description, next: start, description_distance: None, compressor })

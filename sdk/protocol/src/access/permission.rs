@@ -139,19 +139,17 @@ impl Permission {
     }
 }
 
-impl From<&Permission> for v1::Permission {
-    fn from(permission: &Permission) -> Self {
+impl v1::Permission {
+    /// Creates the message for `permission`.
+    pub fn of(permission: &Permission) -> Self {
         Self { action: permission.action.name().to_owned(), pattern: permission.pattern.to_string() }
     }
-}
 
-impl TryFrom<&v1::Permission> for Permission {
-    type Error = ParseError;
-
-    fn try_from(permission: &v1::Permission) -> Result<Self, ParseError> {
-        let action = permission.action.parse()?;
-        let pattern = permission.pattern.parse::<LogPattern>().map_err(|error| ParseError(error.to_string()))?;
-        Ok(Self { action, pattern })
+    /// Converts the message. Fails if its action is unknown or its pattern is invalid.
+    pub fn parse(&self) -> Result<Permission, ParseError> {
+        let action = self.action.parse()?;
+        let pattern = self.pattern.parse::<LogPattern>().map_err(|error| ParseError(error.to_string()))?;
+        Ok(Permission { action, pattern })
     }
 }
 

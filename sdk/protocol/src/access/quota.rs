@@ -25,7 +25,8 @@ impl Limit {
 macro_rules! quotas {
     ($($quota:ident: $field:ident, $flag:literal, $is_bytes:literal, $default:expr, $about:literal;)*) => {
         /// Something that is limited for each user.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[non_exhaustive]
         pub enum Quota {
             $(#[doc = $about] $quota,)*
         }
@@ -34,7 +35,7 @@ macro_rules! quotas {
             /// All quotas.
             pub const ALL: &[Self] = &[$(Self::$quota),*];
 
-            /// Name of its field in [`Quotas`], which refusals name.
+            /// Name by which refusals and files refer to it.
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$quota => stringify!($field),)* }
             }

@@ -18,6 +18,8 @@ const MAX_BYTES: usize = i32::MAX as usize;
 
 /// Encodes records into batches. A builder can be reused for many batches, and keeps its buffers
 /// and its compressor.
+#[derive(derive_more::Debug)]
+#[debug("BatchBuilder {{ .. }}")]
 pub struct BatchBuilder {
     compressor: Compressor,
     /// Space for a header, then the encoded records; empty before the first one.

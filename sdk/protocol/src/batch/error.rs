@@ -2,6 +2,7 @@
 
 /// Reason why a batch is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum BatchError {
     /// The batch has no records.
     #[error("the batch is empty: an append carries at least one record")]
@@ -125,6 +126,7 @@ pub enum BatchError {
 
 /// Reason why a record is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum RecordFault {
     /// The bytes end before the record does.
     #[error("is cut off")]

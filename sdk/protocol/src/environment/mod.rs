@@ -35,7 +35,8 @@ pub use tls::{Handshake, HttpVersion, OwnCertificate, PeerIdentity, Tls};
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// External resources of a node or a client, except for its disk.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Environment {{ .. }}")]
 pub struct Environment {
     /// Time and waiting.
     pub clock: Arc<dyn Clock>,

@@ -10,7 +10,8 @@ use crate::{LogName, Offset};
 ///
 /// An embedded node includes them in its readiness and in its metrics. Other programs ask
 /// [`why_not_ready`](Self::why_not_ready) and [`list`](Self::list) themselves.
-#[derive(Default)]
+#[derive(Default, derive_more::Debug)]
+#[debug("States {{ .. }}")]
 pub struct States {
     running: Mutex<Vec<Weak<dyn HasStateStatus>>>,
     totals: Mutex<StateTotals>,

@@ -62,7 +62,9 @@ impl dyn Spawn {
 }
 
 /// A running task. Dropping it aborts the task at its next await.
+#[derive(derive_more::Debug)]
 #[must_use = "dropping a task ends it"]
+#[debug("Task {{ .. }}")]
 pub struct Task {
     handle: Option<tokio::task::JoinHandle<()>>,
 }

@@ -59,6 +59,8 @@ pub enum HttpVersion {
 }
 
 /// A connection after its handshake.
+#[derive(derive_more::Debug)]
+#[debug("Handshake {{ .. }}")]
 pub struct Handshake {
     /// The connection, which encrypts unless the peer is [`PeerIdentity::Plaintext`].
     pub connection: Box<dyn Connection>,

@@ -15,7 +15,7 @@ use prost::DecodeError;
 use prost::bytes::{Buf, BufMut};
 use prost::encoding::{DecodeContext, WireType, skip_field, uint64};
 
-use crate::batch::Codecs;
+use crate::batch::{Codecs, UnknownCompression};
 use values::Value;
 
 pub use values::{CleanupPolicy, Writers};
@@ -29,9 +29,6 @@ pub const KEPT_CHECKPOINTS: u32 = 2;
 pub const MAX_KEPT_CHECKPOINTS: u32 = 100;
 
 /// Derives everything from the rows.
-///
-/// `number` is that of the field in `LogConfig`, and `in alterations` that in `LogAlteration`. A
-/// setting without the second one cannot be altered. `default` is a number and its text.
 ///
 /// A field of `LogConfig` that is 0 is not set, unless 0 is in the range. In `LogAlteration`, 0 sets
 /// the default if that is 0, and stands for itself otherwise.
@@ -99,152 +96,163 @@ macro_rules! optional {
     };
 }
 
-log_settings! {
-    replicas: Option<u32> {
-        number: 1, in alterations 1;
-        range: 1 => 1_000, Count;
-        default: 0, "3, or the number of nodes until the cluster has three";
-        help: "Number of nodes that keep a copy.";
-    }
-    max_batch_bytes: Option<u32> {
-        number: 2, in alterations 2;
-        range: 1 << 10 => 64 << 20, Bytes;
-        default: 1 << 20, "1 MiB, unless log.max_batch_bytes of the nodes says otherwise";
-        help: "Largest batch that an append may carry, in bytes.";
-    }
-    retention_bytes: Option<u64> {
-        number: 3, in alterations 3;
-        range: 1 => u64::MAX, Bytes;
-        default: 0, "unlimited";
-        help: "Bytes of batches to keep, as stored. Older records are deleted, but never the newest entry.";
-    }
-    retention_ms: Option<u64> {
-        number: 4, in alterations 4;
-        range: 1 => u64::MAX, Milliseconds;
-        default: 0, "unlimited";
-        help: "Time to keep records, in milliseconds. Time without a leader and jumps of clocks do not count.";
-    }
-    codecs: Codecs {
-        number: 5, in alterations 5;
-        range: 1 => Codecs::KNOWN as u64, Codecs;
-        default: 0, "any";
-        help: "Codecs that batches may have: none, gzip, snappy, lz4 and zstd, separated by commas. Clients do not compress batches that would not get smaller: include none.";
-    }
-    max_timestamp_before_ms: Option<u64> {
-        number: 6, in alterations 6;
-        range: 1 => u64::MAX, Milliseconds;
-        default: 0, "unlimited";
-        help: "Maximum time by which a record's timestamp may be behind the leader's clock, in milliseconds.";
-    }
-    max_timestamp_after_ms: Option<u64> {
-        number: 7, in alterations 7;
-        range: 1 => u64::MAX, Milliseconds;
-        default: 0, "unlimited";
-        help: "Maximum time by which a record's timestamp may be ahead of the leader's clock, in milliseconds.";
-    }
-    writers: Writers {
-        number: 8;
-        range: 1 => 1, Writers;
-        default: 0, "shared";
-        help: "Clients that may append: all (shared), or only the holder of the writer epoch (exclusive).";
-    }
-    cursor_expiry_ms: Option<u64> {
-        number: 40, in alterations 40;
-        range: 0 => u64::MAX, Milliseconds;
-        default: CURSOR_EXPIRY_MS, "604800000, which is 7 days";
-        help: "Time to keep a cursor after its last commit, in milliseconds; 0 for ever.";
-    }
-    max_hold_bytes: Option<u64> {
-        number: 50, in alterations 50;
-        range: 1 => u64::MAX, Bytes;
-        default: 0, "unlimited";
-        help: "Bytes of batches that a cursor may hold, beyond retention_bytes. A larger hold ends when retention or a trim reaches it.";
-    }
-    max_hold_ms: Option<u64> {
-        number: 51, in alterations 51;
-        range: 1 => u64::MAX, Milliseconds;
-        default: 0, "unlimited";
-        help: "Longest time for which a hold lasts without a commit of its cursor, in milliseconds.";
-    }
-    cursor_commit_interval_ms: Option<u64> {
-        number: 52, in alterations 52;
-        range: 1 => 4_000, Milliseconds;
-        default: 0, "log.cursor_commit_interval_ms of the leader's node";
-        help: "Longest time for which a cursor commit waits to share an entry with others, in milliseconds.";
-    }
-    keep_checkpoints: Option<u32> {
-        number: 53, in alterations 53;
-        range: 1 => MAX_KEPT_CHECKPOINTS as u64, Count;
-        default: KEPT_CHECKPOINTS as u64, "2";
-        help: "Number of checkpoints to keep. A new checkpoint deletes those with the lowest offsets beyond it.";
-    }
-    trim_to_checkpoint: bool {
-        number: 54, in alterations 54;
-        range: 1 => 1, Switch;
-        default: 0, "off";
-        help: "Each new checkpoint trims the log up to the oldest kept one, as far as holds allow.";
-    }
-    cleanup_policy: CleanupPolicy {
-        number: 55, in alterations 55;
-        range: 1 => 2, CleanupPolicy;
-        default: 0, "delete";
-        help: "Records to remove: those beyond the retention (delete), those whose key has a newer record (compact), or both (compact,delete).";
-    }
-    delete_retention_ms: Option<u64> {
-        number: 56, in alterations 56;
-        range: 0 => u64::MAX, Milliseconds;
-        default: LogConfig::DELETE_RETENTION_MS, "86400000, which is 1 day";
-        help: "Time to keep a tombstone after key compaction has reached it, in milliseconds.";
-    }
-    min_compaction_lag_ms: Option<u64> {
-        number: 57, in alterations 57;
-        range: 0 => u64::MAX, Milliseconds;
-        default: 0, "0";
-        help: "Age below which key compaction leaves records alone, in milliseconds.";
-    }
-    max_compaction_lag_ms: Option<u64> {
-        number: 58, in alterations 58;
-        range: 1 => u64::MAX, Milliseconds;
-        default: 0, "unlimited";
-        help: "Age of a record at which key compaction begins, however few records are new, in milliseconds.";
-    }
-    min_dirty_ratio: Option<u64> {
-        number: 59, in alterations 59;
-        range: 0 => LogConfig::WHOLE_RATIO, Ratio;
-        default: LogConfig::MIN_DIRTY_RATIO, "0.5";
-        help: "Share of the bytes that has to be new for key compaction to begin, from 0 to 1. Programs give it in millionths.";
-    }
-    compaction_wait_ms: Option<u64> {
-        number: 60, in alterations 60;
-        range: 1 => u64::MAX, Milliseconds;
-        default: LogConfig::COMPACTION_WAIT_MS, "604800000, which is 7 days";
-        help: "Longest time for which key compaction waits for 4 MiB of new records, in milliseconds.";
-    }
-    local_retention_bytes: Option<u64> {
-        number: 61, in alterations 61;
-        range: 1 => u64::MAX, Bytes;
-        default: 0, "unlimited";
-        help: "Bytes of batches to keep on the nodes. Older records move to the object store, and stay readable.";
-    }
-    local_retention_ms: Option<u64> {
-        number: 62, in alterations 62;
-        range: 1 => u64::MAX, Milliseconds;
-        default: 0, "unlimited";
-        help: "Time to keep records on the nodes, in milliseconds. Older ones move to the object store, and stay readable.";
-    }
-    restoring: Option<u64> {
-        number: 63, in alterations 63;
-        range: 1 => u64::MAX, Count;
-        default: 0, "none";
-        help: "Id of the restore that is filling the log. Set and removed by `quipu restore`. The log serves no clients meanwhile.";
-    }
-    transactions: bool {
-        number: 64, in alterations 64;
-        range: 1 => 1, Switch;
-        default: 0, "off";
-        help: "Accept transactions, which leave offsets without records. Partitions of topics always do, exclusive logs never.";
-    }
+/// Passes the rows to the macro `$define`. This crate derives its messages from them, and the SDK its own types.
+///
+/// `number` is that of the field in `LogConfig`, and `in alterations` that in `LogAlteration`. A
+/// setting without the second one cannot be altered. `default` is a number and its text.
+#[macro_export]
+macro_rules! with_log_settings {
+    ($define:ident) => {
+        $define! {
+            replicas: Option<u32> {
+                number: 1, in alterations 1;
+                range: 1 => 1_000, Count;
+                default: 0, "3, or the number of nodes until the cluster has three";
+                help: "Number of nodes that keep a copy.";
+            }
+            max_batch_bytes: Option<u32> {
+                number: 2, in alterations 2;
+                range: 1 << 10 => 64 << 20, Bytes;
+                default: 1 << 20, "1 MiB, unless log.max_batch_bytes of the nodes says otherwise";
+                help: "Largest batch that an append may carry, in bytes.";
+            }
+            retention_bytes: Option<u64> {
+                number: 3, in alterations 3;
+                range: 1 => u64::MAX, Bytes;
+                default: 0, "unlimited";
+                help: "Bytes of batches to keep, as stored. Older records are deleted, but never the newest entry.";
+            }
+            retention_ms: Option<u64> {
+                number: 4, in alterations 4;
+                range: 1 => u64::MAX, Milliseconds;
+                default: 0, "unlimited";
+                help: "Time to keep records, in milliseconds. Time without a leader and jumps of clocks do not count.";
+            }
+            codecs: Codecs {
+                number: 5, in alterations 5;
+                range: 1 => Codecs::KNOWN as u64, Codecs;
+                default: 0, "any";
+                help: "Codecs that batches may have: none, gzip, snappy, lz4 and zstd, separated by commas. Clients do not compress batches that would not get smaller: include none.";
+            }
+            max_timestamp_before_ms: Option<u64> {
+                number: 6, in alterations 6;
+                range: 1 => u64::MAX, Milliseconds;
+                default: 0, "unlimited";
+                help: "Maximum time by which a record's timestamp may be behind the leader's clock, in milliseconds.";
+            }
+            max_timestamp_after_ms: Option<u64> {
+                number: 7, in alterations 7;
+                range: 1 => u64::MAX, Milliseconds;
+                default: 0, "unlimited";
+                help: "Maximum time by which a record's timestamp may be ahead of the leader's clock, in milliseconds.";
+            }
+            writers: Writers {
+                number: 8;
+                range: 1 => 1, Writers;
+                default: 0, "shared";
+                help: "Clients that may append: all (shared), or only the holder of the writer epoch (exclusive).";
+            }
+            cursor_expiry_ms: Option<u64> {
+                number: 40, in alterations 40;
+                range: 0 => u64::MAX, Milliseconds;
+                default: CURSOR_EXPIRY_MS, "604800000, which is 7 days";
+                help: "Time to keep a cursor after its last commit, in milliseconds; 0 for ever.";
+            }
+            max_hold_bytes: Option<u64> {
+                number: 50, in alterations 50;
+                range: 1 => u64::MAX, Bytes;
+                default: 0, "unlimited";
+                help: "Bytes of batches that a cursor may hold, beyond retention_bytes. A larger hold ends when retention or a trim reaches it.";
+            }
+            max_hold_ms: Option<u64> {
+                number: 51, in alterations 51;
+                range: 1 => u64::MAX, Milliseconds;
+                default: 0, "unlimited";
+                help: "Longest time for which a hold lasts without a commit of its cursor, in milliseconds.";
+            }
+            cursor_commit_interval_ms: Option<u64> {
+                number: 52, in alterations 52;
+                range: 1 => 4_000, Milliseconds;
+                default: 0, "log.cursor_commit_interval_ms of the leader's node";
+                help: "Longest time for which a cursor commit waits to share an entry with others, in milliseconds.";
+            }
+            keep_checkpoints: Option<u32> {
+                number: 53, in alterations 53;
+                range: 1 => MAX_KEPT_CHECKPOINTS as u64, Count;
+                default: KEPT_CHECKPOINTS as u64, "2";
+                help: "Number of checkpoints to keep. A new checkpoint deletes those with the lowest offsets beyond it.";
+            }
+            trim_to_checkpoint: bool {
+                number: 54, in alterations 54;
+                range: 1 => 1, Switch;
+                default: 0, "off";
+                help: "Each new checkpoint trims the log up to the oldest kept one, as far as holds allow.";
+            }
+            cleanup_policy: CleanupPolicy {
+                number: 55, in alterations 55;
+                range: 1 => 2, CleanupPolicy;
+                default: 0, "delete";
+                help: "Records to remove: those beyond the retention (delete), those whose key has a newer record (compact), or both (compact,delete).";
+            }
+            delete_retention_ms: Option<u64> {
+                number: 56, in alterations 56;
+                range: 0 => u64::MAX, Milliseconds;
+                default: LogConfig::DELETE_RETENTION_MS, "86400000, which is 1 day";
+                help: "Time to keep a tombstone after key compaction has reached it, in milliseconds.";
+            }
+            min_compaction_lag_ms: Option<u64> {
+                number: 57, in alterations 57;
+                range: 0 => u64::MAX, Milliseconds;
+                default: 0, "0";
+                help: "Age below which key compaction leaves records alone, in milliseconds.";
+            }
+            max_compaction_lag_ms: Option<u64> {
+                number: 58, in alterations 58;
+                range: 1 => u64::MAX, Milliseconds;
+                default: 0, "unlimited";
+                help: "Age of a record at which key compaction begins, however few records are new, in milliseconds.";
+            }
+            min_dirty_ratio: Option<u64> {
+                number: 59, in alterations 59;
+                range: 0 => LogConfig::WHOLE_RATIO, Ratio;
+                default: LogConfig::MIN_DIRTY_RATIO, "0.5";
+                help: "Share of the bytes that has to be new for key compaction to begin, from 0 to 1. Programs give it in millionths.";
+            }
+            compaction_wait_ms: Option<u64> {
+                number: 60, in alterations 60;
+                range: 1 => u64::MAX, Milliseconds;
+                default: LogConfig::COMPACTION_WAIT_MS, "604800000, which is 7 days";
+                help: "Longest time for which key compaction waits for 4 MiB of new records, in milliseconds.";
+            }
+            local_retention_bytes: Option<u64> {
+                number: 61, in alterations 61;
+                range: 1 => u64::MAX, Bytes;
+                default: 0, "unlimited";
+                help: "Bytes of batches to keep on the nodes. Older records move to the object store, and stay readable.";
+            }
+            local_retention_ms: Option<u64> {
+                number: 62, in alterations 62;
+                range: 1 => u64::MAX, Milliseconds;
+                default: 0, "unlimited";
+                help: "Time to keep records on the nodes, in milliseconds. Older ones move to the object store, and stay readable.";
+            }
+            restoring: Option<u64> {
+                number: 63, in alterations 63;
+                range: 1 => u64::MAX, Count;
+                default: 0, "none";
+                help: "Id of the restore that is filling the log. Set and removed by `quipu restore`. The log serves no clients meanwhile.";
+            }
+            transactions: bool {
+                number: 64, in alterations 64;
+                range: 1 => 1, Switch;
+                default: 0, "off";
+                help: "Accept transactions, which leave offsets without records. Partitions of topics always do, exclusive logs never.";
+            }
+        }
+    };
 }
+
+with_log_settings!(log_settings);
 
 /// Unit of a setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -268,6 +276,8 @@ pub enum LogUnit {
 }
 
 /// A setting of a log. Its values are numbers here, as on the wire.
+#[derive(derive_more::Debug)]
+#[debug("LogSetting({name})")]
 pub struct LogSetting {
     /// Name of its field.
     pub name: &'static str,
@@ -304,7 +314,25 @@ pub struct BadSetting {
     pub reason: String,
 }
 
-/// `number`, unless it stands for the default.
+/// Reason why a text is not a value of a setting.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ParseSettingError {
+    /// The text has none of the setting's forms.
+    #[error("expected {0}")]
+    Expected(&'static str),
+    /// The text is not a number, or the number is too small.
+    #[error("expected a number from {least}")]
+    Number {
+        /// Smallest number that can be parsed.
+        least: u64,
+    },
+    /// The text names an unknown codec.
+    #[error(transparent)]
+    Codec(#[from] UnknownCompression),
+}
+
+/// Returns `number`, unless it stands for the default.
 fn unless_default(number: u64, default: u64) -> Option<u64> {
     (number != 0 || default != 0).then_some(number)
 }
@@ -376,37 +404,35 @@ impl LogSetting {
     ///
     /// # Errors
     /// The message contains what is expected. The cluster checks the range, but 0 is rejected here.
-    pub fn parse(&self, text: &str) -> Result<u64, String> {
+    pub fn parse(&self, text: &str) -> Result<u64, ParseSettingError> {
         let least = self.least.min(1);
         let number = text.parse::<u64>().ok().filter(|value| *value >= least);
         match self.unit {
-            LogUnit::Codecs => {
-                text.parse::<Codecs>().map(|codecs| codecs.bits().into()).map_err(|error| error.to_string())
-            }
+            LogUnit::Codecs => Ok(text.parse::<Codecs>()?.bits().into()),
             LogUnit::Writers => match text {
                 "shared" => Ok(0),
                 "exclusive" => Ok(1),
-                _ => Err("expected shared or exclusive".to_owned()),
+                _ => Err(ParseSettingError::Expected("shared or exclusive")),
             },
             LogUnit::CleanupPolicy => match text {
                 "delete" => Ok(0),
                 "compact" => Ok(1),
                 "compact,delete" | "delete,compact" => Ok(2),
-                _ => Err("expected delete, compact or compact,delete".to_owned()),
+                _ => Err(ParseSettingError::Expected("delete, compact or compact,delete")),
             },
             #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is from 0 to a million")]
             LogUnit::Ratio => match text.parse::<f64>() {
                 Ok(ratio @ 0.0..=1.0) => Ok((ratio * LogConfig::WHOLE_RATIO as f64).round() as u64),
-                _ => Err("expected a number from 0 to 1".to_owned()),
+                _ => Err(ParseSettingError::Expected("a number from 0 to 1")),
             },
             LogUnit::Switch => match text {
                 "off" => Ok(0),
                 "on" => Ok(1),
-                _ => Err("expected on or off".to_owned()),
+                _ => Err(ParseSettingError::Expected("on or off")),
             },
             _ if self.is_limit() && text == "none" => Ok(0),
-            _ if self.is_limit() => number.ok_or_else(|| "expected a number from 1, or none".to_owned()),
-            _ => number.ok_or_else(|| format!("expected a number from {least}")),
+            _ if self.is_limit() => number.ok_or(ParseSettingError::Expected("a number from 1, or none")),
+            _ => number.ok_or(ParseSettingError::Number { least }),
         }
     }
 

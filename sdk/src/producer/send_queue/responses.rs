@@ -8,7 +8,7 @@ use quipu_protocol::{Offset, OffsetRange, WriterEpoch, v1};
 
 use super::{BatchState, SendQueue};
 use crate::cluster::Refusal;
-use crate::{AppendError, CursorRefusal, SendError};
+use crate::{AppendError, SendError};
 
 impl SendQueue {
     /// Handles an acknowledgement of `request`. Returns an error if it cannot be true.
@@ -126,8 +126,8 @@ impl SendQueue {
             }
             // Requires that no copy is unconfirmed. A cursor may be deleted, and a log's end grows,
             // so that an earlier copy might still be accepted.
-            Some(Kind::CursorRefused(refused)) if !unconfirmed && CursorRefusal::of(refused).is_some() => {
-                if let Some(refusal) = CursorRefusal::of(refused) {
+            Some(Kind::CursorRefused(refused)) if !unconfirmed && refused.refusal().is_some() => {
+                if let Some(refusal) = refused.refusal() {
                     let cursor = refused.cursor.clone();
                     self.settle(position, BatchState::Gap, Err(AppendError::CursorRefused { cursor, refusal }));
                 }

@@ -15,6 +15,8 @@ use super::material::{self, CertificateInfo};
 use super::{AUTHORITIES_FILE, AUTHORITY_KEY_FILE, NODE_NAME, TlsError};
 
 /// A CA with its key.
+#[derive(derive_more::Debug)]
+#[debug("Authority {{ .. }}")]
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     certificate: CertificateInfo,

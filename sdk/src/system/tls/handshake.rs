@@ -34,6 +34,8 @@ const HANDSHAKE_RECORD: u8 = 0x16;
 const SEND_BUFFER_BYTES: usize = 256 << 10;
 
 /// TLS 1.3 with the certificates in a directory. Each outgoing connection reads the files again.
+#[derive(derive_more::Debug)]
+#[debug("SystemTls {{ directory: {directory:?}, .. }}")]
 pub struct SystemTls {
     directory: Option<PathBuf>,
     clock: Arc<dyn Clock>,

@@ -35,6 +35,7 @@ pub struct JoinToken {
 
 /// Reason why a join token was not redeemed.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum JoinError {
     /// The token's CAs are invalid, or no key can be generated.
     #[error(transparent)]

@@ -67,6 +67,7 @@ pub(super) fn read(directory: &Path, file: &str) -> Result<String, TlsError> {
 
 /// The contents of a certificate, which was not verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct CertificateInfo {
     /// Its holder; `None` unless it names exactly one, such as for a CA.
     pub subject: Option<Subject>,

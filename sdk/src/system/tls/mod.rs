@@ -40,6 +40,7 @@ pub const NODE_NAME: &str = "node.quipu.internal";
 
 /// Reason why certificates cannot be used or issued. Never contains a key.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum TlsError {
     /// A file cannot be read.
     #[error("cannot read {}: {source}", path.display())]

@@ -65,13 +65,11 @@ impl ScriptedCluster {
     }
 
     pub(crate) fn client_config(&self) -> ClientConfig {
-        ClientConfig {
-            request_timeout: Duration::from_millis(300),
-            retry_timeout: Duration::from_secs(5),
-            retry_backoff: Duration::from_millis(2),
-            retry_backoff_max: Duration::from_millis(20),
-            ..ClientConfig::new([&self.addresses[0]])
-        }
+        ClientConfig::new([&self.addresses[0]])
+            .request_timeout(Duration::from_millis(300))
+            .retry_timeout(Duration::from_secs(5))
+            .retry_backoff(Duration::from_millis(2))
+            .retry_backoff_max(Duration::from_millis(20))
     }
 
     /// Returns an environment in which the address of a node leads to its proxy.

@@ -157,7 +157,6 @@ fn states(survey: &Survey) -> Vec<Finding> {
 
 fn state_finding(log: &str, kind: StateReportKind, replicas: &[&str]) -> Option<Finding> {
     let (severity, check, what, reason, command) = match kind {
-        StateReportKind::Hashes => return None,
         StateReportKind::Diverged => (
             Problem,
             "diverged-state",
@@ -189,6 +188,7 @@ fn state_finding(log: &str, kind: StateReportKind, replicas: &[&str]) -> Option<
             "The last one has failed, or was not known to be good, so the log keeps growing. See why:",
             "state list",
         ),
+        _ => return None,
     };
     let title = format!("the state of {log} in {} {what}", replicas.join(", "));
     Some(severity.of(check, log, title).advice(reason, command_line(command, &[log], "")))
@@ -219,9 +219,9 @@ fn transaction(survey: &Survey) -> Vec<Finding> {
     let finding = Warning.of(
         "transaction",
         id,
-        format!("a transaction of {id} is {} after {age}, and holds up {}", transaction.state(), held_up.summary()),
+        format!("a transaction of {id} is {} after {age}, and holds up {}", transaction.state, held_up.summary()),
     );
-    vec![if transaction.state().is_ending() {
+    vec![if transaction.state.is_ending() {
         finding.advice(
             "Its outcome is final, but one of its logs does not store it. Find that log:",
             command_line("transaction describe", &[id], ""),

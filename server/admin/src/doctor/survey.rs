@@ -7,9 +7,9 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use quipu_sdk::{
-    Client, ClusterStatus, ConsumerGroupSummary, Environment, GroupSummary, InspectNodeResponse, LogContent, LogId,
-    LogQuery, LogSelection, LogSummary, NodeId, NodePlacement, NodeState, NodeStatus, Timestamp,
-    TransactionDescription, UserDescription,
+    Client, ClusterStatus, ConsumerGroupSummary, Environment, GroupSummary, InspectedNode, LogContent, LogId, LogQuery,
+    LogSelection, LogSummary, NodeId, NodePlacement, NodeState, NodeStatus, Timestamp, TransactionDescription,
+    UserDescription,
 };
 use tokio::io::AsyncReadExt as _;
 
@@ -36,7 +36,7 @@ pub struct Survey {
     /// Their zones and leaders. Empty without a majority.
     pub placement: Vec<NodePlacement>,
     /// Their settings and their last hour.
-    pub nodes: BTreeMap<NodeId, InspectNodeResponse>,
+    pub nodes: BTreeMap<NodeId, InspectedNode>,
     pub(super) outages: BTreeMap<NodeId, Outage>,
     pub(super) logs: BTreeMap<LogId, (LogSummary, LogContent)>,
     /// The topics of those logs.
@@ -132,7 +132,7 @@ impl Survey {
             status.without_majority.first.iter().chain(&status.lost.first).map(|problem| problem.group).collect();
         let has_catalog = !unavailable.contains(&LogId::CATALOG.get());
         let logs = |selection, limit| {
-            parts.get("logs", true, client.inspect_logs(LogQuery { selection, limit, ..LogQuery::default() }))
+            parts.get("logs", true, client.inspect_logs(LogQuery::default().selection(selection).limit(limit)))
         };
         let placement = client.placement();
         let access = client.access();

@@ -1,8 +1,8 @@
 //! Each check finds its cause in a healthy survey with one change. The game day tests those of outages.
 
 use quipu_sdk::{
-    ActivitySample, BackupReport, ClusterId, ClusterStatus, ConsumerGroupSummary, DiskAccount, InspectNodeResponse,
-    InspectedCursor, LogConfig, LogContent, LogId, LogSummary, NodeId, NodeSecurity, NodeState, NodeStatus, Permission,
+    ActivitySample, BackupReport, ClusterId, ClusterStatus, ConsumerGroupSummary, DiskAccount, InspectedCursor,
+    InspectedNode, LogConfig, LogContent, LogId, LogSummary, NodeId, NodeSecurity, NodeState, NodeStatus, Permission,
     Timestamp, UserDescription,
 };
 
@@ -12,56 +12,43 @@ use crate::transaction::{HeldLog, HeldUp};
 const DAY_MS: i64 = 86_400_000;
 const NOW: i64 = 10 * DAY_MS;
 
+/// Returns `$base` with other values in some fields. Only the SDK can write a literal of its descriptions.
+macro_rules! changed {
+    ($base:expr, $($field:ident = $value:expr),* $(,)?) => {{
+        let mut changed = $base;
+        $(changed.$field = $value;)*
+        changed
+    }};
+}
+
 fn none<T: Default>() -> T {
     T::default()
 }
 
 fn healthy() -> Survey {
-    let node = |id| NodeStatus {
-        id: NodeId::new(id),
-        address: format!("n{id}:7001"),
-        state: NodeState::Up,
-        absent_replicas: none(),
-        version: "1".to_owned(),
-        journal: None,
-        cpu: none(),
-        services: None,
-        damaged_replicas: 0,
-        refetched_entries: 0,
-        clock_ahead_ms: Some(3),
-        age_retention_held: false,
-        disk_stalled: None,
-        detours: Vec::new(),
-        low_space: None,
-        largest_logs: none(),
-        archive: none(),
-        disk: Some(DiskAccount { free: Some(1_000_000), ..none() }),
-        security: None,
+    let node = |id| {
+        changed!(
+            NodeStatus::default(),
+            id = NodeId::new(id),
+            address = format!("n{id}:7001"),
+            state = NodeState::Up,
+            version = "1".to_owned(),
+            clock_ahead_ms = Some(3),
+            disk = Some(changed!(DiskAccount::default(), free = Some(1_000_000)))
+        )
     };
-    let status = ClusterStatus {
-        cluster: ClusterId::new(1),
-        recovered: None,
-        nodes: [1, 2, 3].map(node).into(),
-        logs: 1,
-        catalog_leader: None,
-        without_majority: none(),
-        lost: none(),
-        moves: none(),
-        zone_risks: none(),
-    };
-    let facts = InspectNodeResponse {
-        backups: vec![BackupReport { created_at: NOW, store: "/b".to_owned(), ..none() }],
-        ..none()
-    };
-    let config = LogConfig { replicas: Some(3), ..none() };
-    let log = LogSummary { name: "t/0".parse().expect("a name"), id: LogId::new(1), config, replicas_will_grow: false };
+    let status =
+        changed!(ClusterStatus::default(), cluster = ClusterId::new(1), nodes = [1, 2, 3].map(node).into(), logs = 1);
+    let facts = changed!(InspectedNode::default(), backups = vec![BackupReport::default().created_at(NOW).store("/b")]);
+    let config = LogConfig::default().replicas(3);
+    let log = LogSummary::new("t/0".parse().expect("a name"), LogId::new(1), config);
     Survey {
         now: Timestamp::new(NOW),
         nodes: status.nodes.iter().map(|node| (node.id, facts.clone())).collect(),
         status,
         placement: none(),
         outages: none(),
-        logs: [(log.id, (log, LogContent { bytes: 10, age_ms: 86_400_000, ..none() }))].into(),
+        logs: [(log.id, (log, changed!(LogContent::default(), bytes = 10, age_ms = 86_400_000)))].into(),
         topics: ["t".to_owned()].into(),
         reader_groups: none(),
         consumer_groups: none(),
@@ -86,7 +73,7 @@ fn log(survey: &mut Survey) -> &mut (LogSummary, LogContent) {
     survey.logs.values_mut().next().expect("a log")
 }
 
-fn last_node(survey: &mut Survey) -> &mut InspectNodeResponse {
+fn last_node(survey: &mut Survey) -> &mut InspectedNode {
     survey.nodes.values_mut().next_back().expect("a node")
 }
 
@@ -100,17 +87,15 @@ fn risks_of_nodes_are_found() {
         |survey| survey.status.nodes[0].clock_ahead_ms = Some(-9_000),
         "behind $ ssh n1 sudo timedatectl set-ntp true",
     );
-    let sample = |fsyncs, fsync_ms| ActivitySample { fsyncs, fsync_ms, ..none() };
+    let sample = |fsyncs, fsync_ms| changed!(ActivitySample::default(), fsyncs = fsyncs, fsync_ms = fsync_ms);
     check(|survey| last_node(survey).activity.push(sample(1, 200)), "");
     check(|survey| last_node(survey).activity.push(sample(100, 9_000)), "90 ms $ quipu node drain 3");
     let [certificate_expires_at, authority_expires_at] = [11, 99].map(|day| Timestamp::new(day * DAY_MS));
-    let security = NodeSecurity {
-        certificate_expires_at,
-        authority_expires_at,
-        key: None,
-        allows_plaintext: false,
-        plaintext_connections: 0,
-    };
+    let security = changed!(
+        NodeSecurity::default(),
+        certificate_expires_at = certificate_expires_at,
+        authority_expires_at = authority_expires_at
+    );
     check(|survey| survey.status.nodes[1].security = Some(security), "$ renew 2");
 }
 
@@ -136,19 +121,23 @@ fn risks_of_data_are_found() {
     check(|survey| log(survey).0.config.replicas = Some(1), "1 copy $ quipu topic alter t --replicas 3");
     check(|survey| survey.status.zone_risks.count = 2, "one zone: 2 logs $ quipu rebalance");
     check(|survey| log(survey).1.bytes = 100_000, "full on 1970-01-21 $ quipu topic alter t --retention-bytes 600000");
-    let hold = |committed_at| InspectedCursor { name: "a b".to_owned(), held_bytes: 9, committed_at, ..none() };
+    let hold = |committed_at| {
+        changed!(InspectedCursor::default(), name = "a b".to_owned(), held_bytes = 9, committed_at = committed_at)
+    };
     check(|survey| log(survey).1.cursors.push(hold(NOW - 60_000)), "");
     check(|survey| log(survey).1.cursors.push(hold(0)), "$ quipu cursor release t/0 'a b'");
     check(
-        |survey| survey.consumer_groups.push(ConsumerGroupSummary { group: "g".to_owned(), lag: 1, ..none() }),
+        |survey| {
+            survey.consumer_groups.push(changed!(ConsumerGroupSummary::default(), group = "g".to_owned(), lag = 1));
+        },
         "$ quipu group delete g",
     );
-    let transaction = quipu_sdk::TransactionDescription {
-        transactional_id: "a".to_owned(),
-        number: 7,
-        state: quipu_sdk::TransactionState::Open.into(),
-        ..none()
-    };
+    let transaction = changed!(
+        quipu_sdk::TransactionDescription::default(),
+        transactional_id = "a".to_owned(),
+        number = 7,
+        state = quipu_sdk::TransactionState::Open
+    );
     let logs =
         [("t/0".to_owned(), HeldLog { stable_end: 3, waiting: 5, readers: ["group g".to_owned()].into() })].into();
     check(
@@ -156,14 +145,9 @@ fn risks_of_data_are_found() {
         "5 records in 1 log, for group g, group h $ quipu transaction abort a --number 7",
     );
     check(|survey| survey.now = Timestamp::new(12 * DAY_MS), "old $ quipu backup create --store /b");
-    let user = UserDescription {
-        name: "ann".parse().expect("a name"),
-        created_at: none(),
-        secret_set_at: None,
-        old_secret_ends_at: None,
-        permissions: vec![Permission::everything()],
-        quotas: none(),
-        logs: 0,
-    };
+    let user = changed!(
+        UserDescription::new("ann".parse().expect("a name"), none()),
+        permissions = vec![Permission::everything()]
+    );
     check(|survey| survey.users.push(user), "$ quipu access revoke ann administer '*'");
 }

@@ -47,7 +47,7 @@ impl HeldUp {
             let unstable = client.unstable_offsets(&log).await?;
             let mut held =
                 HeldLog { stable_end: unstable.start().get(), waiting: unstable.count(), readers: BTreeSet::new() };
-            let query = LogQuery { pattern: Some((&log).into()), limit: 1, ..LogQuery::default() };
+            let query = LogQuery::default().pattern(Some((&log).into())).limit(1);
             for cursor in client
                 .inspect_logs(query)
                 .await?
@@ -62,7 +62,7 @@ impl HeldUp {
             }
             logs.insert(name.clone(), held);
         }
-        let all = if transaction.state().is_unfinished() { client.consumer_groups().await? } else { Vec::new() };
+        let all = if transaction.state.is_unfinished() { client.consumer_groups().await? } else { Vec::new() };
         let producer = transaction.producer.unwrap_or_default().id;
         let groups = all
             .iter()

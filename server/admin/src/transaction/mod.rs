@@ -18,7 +18,7 @@ pub async fn abort(
 ) -> Result<TransactionDescription, Failure> {
     let number = number.unwrap_or(held_up::find(client, id).await?.number);
     let after = client.abort_transaction(id, number).await?;
-    match after.state() {
+    match after.state {
         _ if after.number != number => Err(Failure::Refused(format!(
             "transaction {number} is not open: the last one of this id is {}",
             after.number

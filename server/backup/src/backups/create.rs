@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quipu_sdk::backups::BackupCalls;
 use quipu_sdk::{Client, LogPattern};
 
 use super::Backups;
@@ -56,7 +57,7 @@ struct Base {
 impl Backups {
     /// Makes a backup. Copies only what the last run for the same cluster and pattern lacks, even if that was killed.
     pub async fn create(&self, client: &Client, options: &CreateOptions) -> Result<Created, BackupError> {
-        let cluster = client.backup_calls().cluster_id().await?;
+        let cluster = client.cluster_id().await?;
         // A wrong pattern or a missing permission leaves no trace in the store.
         match Listing::read(client, options.pattern.as_ref()).await {
             Ok(_) | Err(BackupError::Overtaken(_)) => {}
@@ -169,7 +170,7 @@ impl Run<'_> {
         let Manifest { cluster, pattern: pattern_text, key, .. } = self.header.clone();
         let mut manifest = Manifest { cluster, pattern: pattern_text, key, ..content };
         if pattern.is_none() {
-            manifest.state = self.client.backup_calls().export_cluster().await?.state;
+            manifest.state = BackupCalls::new(self.client).export_cluster().await?.state;
         }
         Ok((manifest, first_logs))
     }

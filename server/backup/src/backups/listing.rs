@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quipu_sdk::backups::{BackupCalls, config_to_message};
 use quipu_sdk::{Client, LogName, LogPattern, LogSummary, TopicSummary};
 
 use crate::error::BackupError;
@@ -22,11 +23,11 @@ impl Listing {
     /// all of it.
     pub(super) async fn read(client: &Client, pattern: Option<&LogPattern>) -> Result<Self, BackupError> {
         // The lists lack what the user may not see. Its permissions may change while they are read.
-        client.backup_calls().check_readable(pattern).await?;
+        BackupCalls::new(client).check_readable(pattern).await?;
         // Before the topics: a partition must not be taken for a plain log.
         let mut logs = client.list_logs().await?;
         let mut topics = client.list_topics().await?;
-        client.backup_calls().check_readable(pattern).await?;
+        BackupCalls::new(client).check_readable(pattern).await?;
 
         topics.retain(|topic| {
             let is_selected = pattern.is_none_or(|pattern| pattern.selects_topic(&topic.name, topic.partitions));
@@ -74,5 +75,5 @@ fn check_topics_are_whole(topics: &[TopicSummary], logs: &[LogSummary]) -> Resul
 
 fn saved(topic: TopicSummary) -> SavedTopic {
     let TopicSummary { name, partitions, config, properties, .. } = topic;
-    SavedTopic { name: name.to_string(), partitions, config, properties }
+    SavedTopic { name: name.to_string(), partitions, config: config_to_message(config), properties }
 }

@@ -16,7 +16,7 @@ pub(super) async fn check(client: &Client, manifest: &Manifest, nodes: &[NodeSta
 
 async fn check_number_of_nodes(client: &Client, manifest: &Manifest) -> Result<(), BackupError> {
     let nodes = client.placement().describe(None).await?.nodes;
-    let active = nodes.iter().filter(|node| node.phase() == NodePhase::Active).count();
+    let active = nodes.iter().filter(|node| node.phase == NodePhase::Active).count();
     for log in &manifest.logs {
         if let Some(replicas) = log.config.replicas.filter(|replicas| *replicas as usize > active) {
             return Err(BackupError::TooFewNodes { log: log.name.clone(), replicas, nodes: active });

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quipu_protocol::batch::{self, BatchHeader, BatchKind, Marker};
 use quipu_protocol::v1;
+use quipu_sdk::backups::{BackupCalls, config_from_message};
 use quipu_sdk::{
     Client, Digest, LogAlteration, LogConfig, LogName, LogRef, LogSummary, NodeStatus, Offset, TopicAlteration,
     TopicConfig,
@@ -60,7 +61,7 @@ impl Backups {
 
     async fn prepare(&self, client: &Client, options: &RestoreOptions) -> Result<Prepared, BackupError> {
         // Each restore needs an administrator.
-        client.backup_calls().check_readable(None).await?;
+        BackupCalls::new(client).check_readable(None).await?;
         let mut selection = self.select(options).await?;
         let number = number_of(&selection, &options.prefix);
         let nodes = client.status().await?.nodes;
@@ -103,7 +104,8 @@ fn adapt(selection: &mut Selection, nodes: &[NodeStatus], number: u64, replicas:
         if config.is_tiered() && !nodes.iter().any(|node| node.archive.has_store) {
             let note = "logs have no local retention any more: the nodes have no archive.store";
             selection.notes.insert(note.to_owned());
-            *config = LogConfig { local_retention_bytes: None, local_retention_ms: None, ..*config };
+            config.local_retention_bytes = None;
+            config.local_retention_ms = None;
         }
     }
 }
@@ -156,14 +158,14 @@ impl<'a> Restore<'a> {
         let Manifest { state, created_at, topics, logs, .. } = self.manifest;
         // Only once: users may have been deleted since an earlier attempt.
         let state = if present.is_empty() { state.clone() } else { Bytes::new() };
-        self.client.backup_calls().import_cluster(v1::ImportClusterRequest { state, created_at: *created_at }).await?;
+        BackupCalls::new(self.client)
+            .import_cluster(v1::ImportClusterRequest { state, created_at: *created_at })
+            .await?;
         for topic in topics {
             if !present.contains(&topic.name) {
-                let config = TopicConfig {
-                    partitions: topic.partitions,
-                    config: topic.config,
-                    properties: topic.properties.clone(),
-                };
+                let config = TopicConfig::new(topic.partitions)
+                    .config(config_from_message(topic.config))
+                    .properties(topic.properties.clone());
                 self.client.create_topic(&topic.name.parse()?, config).await?;
             }
         }
@@ -171,7 +173,7 @@ impl<'a> Restore<'a> {
         let plain: Vec<_> = logs
             .iter()
             .filter(|log| !present.contains(&log.name) && !topics.contains(&owner(&log.name, &topics)))
-            .map(|log| (log.name.clone(), log.config))
+            .map(|log| (log.name.clone(), config_from_message(log.config)))
             .collect();
         let create = |(name, config): (String, LogConfig)| async move {
             Ok(self.client.create_log(&name.parse()?, config).await.map(drop)?)
@@ -206,15 +208,11 @@ impl<'a> Restore<'a> {
                 self.client.seek_consumer_group(&group.parse()?, some).await?;
             }
         }
-        let change = LogAlteration { restoring: Some(None), ..LogAlteration::default() };
+        let change = LogAlteration::default().restoring(None);
         let open = |name: String| async move {
             match logs.get(&name) {
                 Some(log) => drop(self.client.alter_log(LogRef::new(&log.name, log.id), change).await?),
-                None => drop(
-                    self.client
-                        .alter_topic(&name.parse()?, TopicAlteration { change, ..TopicAlteration::default() })
-                        .await?,
-                ),
+                None => drop(self.client.alter_topic(&name.parse()?, TopicAlteration::default().change(change)).await?),
             }
             Ok(())
         };
@@ -227,7 +225,7 @@ impl<'a> Restore<'a> {
         saved: &SavedLog,
         ids: &BTreeMap<u64, v1::RestoredLog>,
     ) -> Result<(), BackupError> {
-        let calls = self.client.backup_calls();
+        let calls = BackupCalls::new(self.client);
         let report = &self.backups.report;
         let v1::ExportLogResponse { mut end, checkpoints, .. } = self.state_of(log).await?;
         let cut = &self.selection.cuts[&saved.id];
@@ -283,7 +281,7 @@ impl<'a> Restore<'a> {
     }
 
     async fn state_of(&self, log: LogRef<'_>) -> Result<v1::ExportLogResponse, BackupError> {
-        Ok(self.client.backup_calls().export_log(log, v1::ExportLogRequest::default()).await?)
+        Ok(BackupCalls::new(self.client).export_log(log, v1::ExportLogRequest::default()).await?)
     }
 
     fn topics(&self) -> BTreeSet<String> {

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quipu_protocol::v1;
+use quipu_sdk::backups::BackupCalls;
 use quipu_sdk::{Client, LogPattern, LogSummary};
 
 use super::copy::{Copier, Cut};
@@ -70,7 +71,7 @@ impl Rounds<'_> {
 
         let request = v1::CutTransactionsRequest { max_pause_ms: self.max_pause_ms };
         let v1::CutTransactionsResponse { time, cut, groups, logs_with_hidden_groups } =
-            self.client.backup_calls().cut_transactions(request).await?;
+            BackupCalls::new(self.client).cut_transactions(request).await?;
         let cut = Cut::new(cut.unwrap_or_default(), &groups);
 
         // Listed again: a transaction in the cut may have written to a new log.

@@ -153,7 +153,7 @@ impl Selection {
                 None => (log.name.parse::<TopicName>().ok()?.to_string(), 0),
             };
             let metadata = offset.metadata.clone();
-            Some(PartitionOffset { topic, partition, offset: offset.offset.min(log.state.end), metadata })
+            Some(PartitionOffset::new(topic, partition, offset.offset.min(log.state.end)).metadata(metadata))
         };
         let groups = self.manifest.groups.iter();
         groups.map(|group| (group.group.as_str(), group.offsets.iter().filter_map(in_partition).collect())).collect()

@@ -126,15 +126,14 @@ pub(crate) async fn run(arguments: AppendArguments, timeout: Option<Duration>, c
         return Err(Failure::Usage(message.to_owned()));
     }
     let defaults = ProducerConfig::default();
-    let config = ProducerConfig {
-        batch_records: arguments.batch_records,
-        compression: arguments.compression,
-        writer_epoch: arguments.epoch.map(WriterEpoch::new),
-        delivery_timeout: timeout.unwrap_or(defaults.delivery_timeout),
-        gapless: true,
-        trace: trace_of_caller(),
-        ..defaults
-    };
+    let delivery_timeout = timeout.unwrap_or(defaults.delivery_timeout);
+    let config = defaults
+        .batch_records(arguments.batch_records)
+        .compression(arguments.compression)
+        .writer_epoch(arguments.epoch.map(WriterEpoch::new))
+        .delivery_timeout(delivery_timeout)
+        .gapless(true)
+        .trace(trace_of_caller());
     let producer = client.producer(&log, config.clone())?;
     let batching = Batching { expect_end: arguments.expect_end.map(Offset::new), max_records: arguments.batch_records };
     let input = input::Input::open(Some(&arguments.file), &arguments.command).await?;

@@ -48,7 +48,7 @@ impl Definitions {
                     config.replicas = of_partition.replicas;
                 }
             }
-            let definition = TopicConfig { partitions: topic.partitions, config, properties: topic.properties };
+            let definition = TopicConfig::new(topic.partitions).config(config).properties(topic.properties);
             found.topics.insert(topic.name, (topic.id, definition));
         }
         if client.status().await?.nodes.iter().all(|node| node.security.is_none()) {
@@ -143,11 +143,9 @@ fn topic(mut table: Table) -> Result<TopicConfig, String> {
         .remove("properties")
         .map_or_else(|| Ok(Table::new()), Value::try_into)
         .map_err(|error| format!("properties: {error}"))?;
-    Ok(TopicConfig {
-        config: config(&table)?,
-        partitions: partitions.ok_or_else(|| format!("expected partitions from 1 to {most}"))?,
-        properties: properties.into_iter().map(|(key, value)| (key, text(&value))).collect(),
-    })
+    Ok(TopicConfig::new(partitions.ok_or_else(|| format!("expected partitions from 1 to {most}"))?)
+        .config(config(&table)?)
+        .properties(properties.into_iter().map(|(key, value)| (key, text(&value))).collect()))
 }
 
 fn user(mut table: Table) -> Result<(Quotas, Vec<Permission>), String> {
@@ -158,7 +156,7 @@ fn user(mut table: Table) -> Result<(Quotas, Vec<Permission>), String> {
     let permission = |text: &String| {
         let (action, pattern) = text.split_once(' ').unwrap_or((text, ""));
         let parts = quipu_protocol::v1::Permission { action: action.to_owned(), pattern: pattern.trim().to_owned() };
-        Permission::try_from(&parts).map_err(|error| format!("permission {text:?}: {error}"))
+        parts.parse().map_err(|error| format!("permission {text:?}: {error}"))
     };
     let mut quotas = Quotas::default();
     for (key, value) in &table {

@@ -47,7 +47,7 @@ pub(super) fn changes(present: &Definitions, wanted: &Definitions) -> Result<Vec
                 return Err(format!("log {name}: the name belongs to the topic {topic}"));
             }
             None => {
-                TopicName::check_not_reserved(name.as_str())?;
+                TopicName::check_not_reserved(name.as_str()).map_err(|error| error.to_string())?;
                 steps.push(Operation::CreateLog(name.clone(), *config).step(&format!("+ log {name}: {config}")));
             }
             Some((id, before)) => {
@@ -62,7 +62,7 @@ pub(super) fn changes(present: &Definitions, wanted: &Definitions) -> Result<Vec
                 return Err(format!("topic {name}: the name belongs to a log"));
             }
             None => {
-                TopicName::check_not_reserved(name.as_str())?;
+                TopicName::check_not_reserved(name.as_str()).map_err(|error| error.to_string())?;
                 let line = format!("+ topic {name}: partitions {}, {}", topic.partitions, topic.config);
                 steps.push(Operation::CreateTopic(name.clone(), topic.clone()).step(&line));
             }
@@ -98,7 +98,10 @@ fn topic_change(name: &TopicName, before: &TopicConfig, after: &TopicConfig) -> 
         .chain(after.properties.keys())
         .filter(|key| before.properties.get(*key) != after.properties.get(*key));
     let properties = keys.map(|key| (key.clone(), after.properties.get(key).cloned())).collect();
-    let change = TopicAlteration { partitions: (new > old).then_some(new), change: difference.change, properties };
+    let change = TopicAlteration::default()
+        .partitions((new > old).then_some(new))
+        .change(difference.change)
+        .properties(properties);
     if new > old {
         difference.parts.push(format!("partitions {old} -> {new} (keys move)"));
     }

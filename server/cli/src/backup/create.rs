@@ -149,8 +149,13 @@ fn reported_name(store: &str) -> String {
 async fn report(backup: &Backup, store: &str, client: &Client) {
     let Backup { id, created_at, pattern, logs, bytes, .. } = backup.clone();
     let store = reported_name(store);
-    let report =
-        BackupReport { id, store, pattern: pattern.unwrap_or_default(), created_at: created_at.get(), logs, bytes };
+    let report = BackupReport::default()
+        .id(id)
+        .store(store)
+        .pattern(pattern.unwrap_or_default())
+        .created_at(created_at.get())
+        .logs(logs)
+        .bytes(bytes);
     if let Some(error) = client.report_backup(report).await.err().filter(|error| !crate::is_denied(error)) {
         crate::report(&format!("the backup is complete, but quipu doctor may not know of it: {error}"));
     }

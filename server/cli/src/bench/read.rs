@@ -110,13 +110,11 @@ async fn read(
     counts: &mut Counts,
 ) -> Result<(), Failure> {
     let node = arguments.replica.map(NodeId::new);
-    let config = ReaderConfig {
-        from: arguments.from.0,
-        max_records: arguments.max.map(NonZeroU64::get),
-        consistency: if node.is_some() { Consistency::Local } else { Consistency::Linearizable },
-        node,
-        ..ReaderConfig::default()
-    };
+    let config = ReaderConfig::default()
+        .from(arguments.from.0)
+        .max_records(arguments.max.map(NonZeroU64::get))
+        .consistency(if node.is_some() { Consistency::Local } else { Consistency::Linearizable })
+        .node(node);
     let mut reader = client.reader(log, config)?;
     while let Some(record) = reader.next().await? {
         counts.add(&record);
@@ -131,7 +129,7 @@ async fn resync(
     counts: &mut Counts,
     elapsed: impl Fn() -> Duration,
 ) -> Result<Option<(Duration, Duration)>, Failure> {
-    let mut session = client.resync(log, None, ResyncConfig { name: "bench".parse()?, follow: false }).await?;
+    let mut session = client.resync(log, None, ResyncConfig::new("bench".parse()?).follow(false)).await?;
     let mut estimate = None;
     let mut observe = |session: &mut ResyncSession| {
         let progress = estimate.is_none().then(|| session.progress());

@@ -199,7 +199,7 @@ pub(super) async fn redeem(
         JoinError::Unavailable { .. } => {
             Failure::OutcomeUnknown(format!("{error}. Try again; if the token is refused then, create a new one"))
         }
-        JoinError::Refused { .. } | JoinError::Tls(_) => Failure::Refused(error.to_string()),
+        _ => Failure::Refused(error.to_string()),
     })?;
     let installed = install(&directory, &authorities, &issued);
     print_issued(&installed.map_err(|failure| failure.context("the token is used up"))?, out)

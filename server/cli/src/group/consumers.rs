@@ -8,7 +8,7 @@ use quipu_sdk::{ConsumerGroupDescription, ConsumerGroupState, ConsumerGroupSumma
 use serde_json::{Value, json};
 
 pub(super) fn print(described: &ConsumerGroupDescription) -> io::Result<()> {
-    let ConsumerGroupDescription { group, protocol, members, partitions } = described;
+    let ConsumerGroupDescription { group, protocol, members, partitions, .. } = described;
     let mut output = output::for_people();
     let id = escaped(&group.group);
     let count = counted(group.members, "member", "members");
@@ -27,7 +27,8 @@ pub(super) fn print(described: &ConsumerGroupDescription) -> io::Result<()> {
         writeln!(output, "group.protocol={kind}, type {}, assignor {}\n", text(&group.protocol_type), text(protocol))?;
         let mut table = Table::new(["MEMBER", "INSTANCE", "CLIENT", "HOST"]);
         for member in members {
-            table.row([&text(&member.member), &text(member.instance()), &text(&member.client), &text(&member.host)]);
+            let instance = member.instance.as_deref().unwrap_or_default();
+            table.row([&text(&member.member), &text(instance), &text(&member.client), &text(&member.host)]);
         }
         table.write(&mut output, "")?;
     }
@@ -80,11 +81,12 @@ pub(super) fn summary_to_json(group: &ConsumerGroupSummary) -> Value {
 }
 
 fn state(group: &ConsumerGroupSummary) -> &'static str {
-    match group.state() {
+    match group.state {
         ConsumerGroupState::Empty => "empty",
         ConsumerGroupState::PreparingRebalance => "preparing-rebalance",
         ConsumerGroupState::CompletingRebalance => "completing-rebalance",
         ConsumerGroupState::Stable => "stable",
+        _ => "unknown",
     }
 }
 

@@ -125,12 +125,11 @@ async fn run_member(
 ) -> Result<(), Failure> {
     let group = arguments.group.parse()?;
     let pattern: LogPattern = arguments.pattern.parse()?;
-    let config = GroupConfig {
-        client: arguments.client,
-        session: Duration::from_millis(arguments.session_ms),
-        wait_for_logs: arguments.wait_for_logs,
-        on_trimmed: arguments.on_trimmed.into(),
-    };
+    let config = GroupConfig::default()
+        .client(arguments.client)
+        .session(Duration::from_millis(arguments.session_ms))
+        .wait_for_logs(arguments.wait_for_logs)
+        .on_trimmed(arguments.on_trimmed.into());
     let reader = tokio::select! {
         biased;
         joined = client.reader_group(&group, &pattern).config(config).join() => joined?,
@@ -175,7 +174,7 @@ async fn leave(mut reader: GroupReader, environment: &Environment, stop: &Cancel
         };
         uncommitted = reader.uncommitted();
         match flushed {
-            Some(Ok(Committed { lost })) => report_lost(&lost),
+            Some(Ok(Committed { lost, .. })) => report_lost(&lost),
             Some(Err(failed)) => error = Some(failed),
             None => {}
         }

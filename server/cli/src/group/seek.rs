@@ -64,7 +64,7 @@ pub(super) async fn run(arguments: SeekArguments, client: &Client, environment: 
     let chosen = (0..).zip(&described.partitions).filter(|(number, _)| only.is_none_or(|only| only == *number));
     let offsets = stream::iter(chosen).map(|(partition, log)| async move {
         let offset = offset_in(log, target, client).await?.get();
-        Ok::<_, Failure>(PartitionOffset { topic: topic.to_string(), partition, offset, metadata: String::new() })
+        Ok::<_, Failure>(PartitionOffset::new(topic.to_string(), partition, offset))
     });
     let offsets: Vec<PartitionOffset> = offsets.buffered(CONCURRENT_LOGS).try_collect().await?;
     let present = client.describe_consumer_group(group).await?;

@@ -79,7 +79,7 @@ pub(super) async fn run(arguments: DescribeArguments, client: &Client) -> Result
         let entries = counted(described.cursor_entry_bytes, "byte", "bytes");
         writeln!(output, "  cursors  {cursors}, {state} B of state; {entries} written by commits so far")?;
     }
-    for HoldUsage { hold: Hold { cursor, owner, offset, until }, bytes } in &described.holds {
+    for HoldUsage { hold: Hold { cursor, owner, offset, until, .. }, bytes, .. } in &described.holds {
         let bytes = counted(*bytes, "byte", "bytes");
         let until = until_text(*until);
         let owner = owner.as_ref().map(|owner| format!(" of user {owner}")).unwrap_or_default();
@@ -140,7 +140,7 @@ const fn state_name(state: ReplicaState) -> &'static str {
         ReplicaState::Starting => "starting",
         ReplicaState::Lost => "lost",
         ReplicaState::Damaged => "damaged",
-        ReplicaState::Unknown => "unknown",
+        _ => "unknown",
     }
 }
 

@@ -55,7 +55,7 @@ pub(super) async fn run(arguments: EndArguments, client: &Client) -> Result<(), 
 }
 
 fn print_local(arguments: &EndArguments, log: &LogArgument, local: LocalOffsets) -> Result<(), Failure> {
-    let LocalOffsets { range, staleness } = local;
+    let LocalOffsets { range, staleness, .. } = local;
     let end = range.end().get();
     let leader_end = staleness.leader_end.get();
     let age_ms = staleness.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));

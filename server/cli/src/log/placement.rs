@@ -76,7 +76,9 @@ pub(super) async fn move_log(
             "nothing to move: {name} has a replica on node {to} already, and none on node {from}"
         )?);
     }
-    if route.is_none() && moving.is_some_and(|moving| !moving.is_cancelled && (moving.from == 0 || moving.to == 0)) {
+    if route.is_none()
+        && moving.is_some_and(|moving| !moving.is_cancelled && (moving.from.is_none() || moving.to.is_none()))
+    {
         crate::report(&format!(
             "another move will follow, unless `quipu log alter {name} --replicas` sets the former number"
         ));
@@ -84,7 +86,6 @@ pub(super) async fn move_log(
     if arguments.no_wait {
         return Ok(writeln!(std::io::stdout(), "{name} is being moved: see quipu node list")?);
     }
-    let route_on_wire = route.map(|(from, to)| (from.get(), to.get()));
     let mut nodes = Vec::new();
     let look = |placement: &PlacementDescription| {
         if placement.log_id != Some(id) {
@@ -92,10 +93,14 @@ pub(super) async fn move_log(
         }
         nodes.clone_from(&placement.nodes_of_log);
         let moving = placement.moves.iter().find(|moving| moving.group == id.get());
-        Ok(match moving.filter(|moving| moving.is_cancelled || Some((moving.from, moving.to)) == route_on_wire) {
-            Some(moving) => Progress::Waiting(moves::line(moving)),
-            None => Progress::Done,
-        })
+        Ok(
+            match moving
+                .filter(|moving| moving.is_cancelled || (route.is_some() && moving.from.zip(moving.to) == route))
+            {
+                Some(moving) => Progress::Waiting(moves::line(moving)),
+                None => Progress::Done,
+            },
+        )
     };
     moves::wait(client, environment, Some(name), look).await?;
     let has_failed = route.is_some_and(|(from, to)| nodes.contains(&from) || !nodes.contains(&to));

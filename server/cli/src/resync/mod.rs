@@ -85,7 +85,7 @@ pub(crate) async fn run(arguments: ResyncArguments, client: &Client, environment
         }
     };
     let name = arguments.name.unwrap_or_else(|| path.display().to_string()).parse()?;
-    let config = ResyncConfig { name, follow: arguments.follow };
+    let config = ResyncConfig::new(name).follow(arguments.follow);
     let mut directory = Directory::open(path)?;
     let session = client.resync(&log, directory.saved(), config).await;
     let session = session.map_err(|error| failure(error, &directory))?;
@@ -253,6 +253,6 @@ fn failure(error: ResyncError, directory: &Directory) -> Failure {
         ResyncError::CannotCatchUp { .. } => {
             Failure::Refused(format!("{error}. Store the state of another node with quipu checkpoint put"))
         }
-        ResyncError::CheckpointDamaged { .. } | ResyncError::Read(_) => error.into(),
+        _ => error.into(),
     }
 }

@@ -23,7 +23,7 @@ fn to_json(status: &ClusterStatus) -> Value {
 
 /// A node that is down has no `disk` and no `security`.
 fn node_to_json(node: &NodeStatus) -> Value {
-    let detours = node.detours.iter().map(|detour| json!({ "peer": detour.peer, "relay": detour.relay }));
+    let detours = node.detours.iter().map(|detour| json!({ "peer": detour.peer.get(), "relay": detour.relay.get() }));
     let json = json!({
         "id": node.id.get(),
         "address": node.address,

@@ -8,25 +8,14 @@ use super::*;
 
 fn node(id: u64) -> NodeStatus {
     let hold = DiskHold { cursor: "nightly-report".to_owned(), until: Timestamp::new(1_800_178_200_000) };
-    NodeStatus {
-        id: NodeId::new(id),
-        address: format!("127.0.0.1:{}", 7000 + id),
-        state: NodeState::Up,
-        absent_replicas: GroupProblems::default(),
-        version: "0.1.0".to_owned(),
-        journal: None,
-        cpu: Duration::ZERO,
-        services: None,
-        damaged_replicas: 0,
-        refetched_entries: 0,
-        clock_ahead_ms: Some(-3),
-        age_retention_held: false,
-        disk_stalled: None,
-        detours: Vec::new(),
-        low_space: None,
-        disk: None,
-        archive: Default::default(),
-        largest_logs: vec![
+    changed!(
+        NodeStatus::default(),
+        id = NodeId::new(id),
+        address = format!("127.0.0.1:{}", 7000 + id),
+        state = NodeState::Up,
+        version = "0.1.0".to_owned(),
+        clock_ahead_ms = Some(-3),
+        largest_logs = vec![
             DiskUsage {
                 log: "events".to_owned(),
                 bytes: 251_000_000,
@@ -35,23 +24,17 @@ fn node(id: u64) -> NodeStatus {
                 delay: None,
             },
             DiskUsage { log: "orders".to_owned(), bytes: 200_000_000, checkpoint_bytes: 0, hold: None, delay: None },
-        ],
-        security: None,
-    }
+        ]
+    )
 }
 
 fn status_of(nodes: impl IntoIterator<Item = NodeStatus>) -> ClusterStatus {
-    ClusterStatus {
-        cluster: Default::default(),
-        recovered: None,
-        nodes: nodes.into_iter().collect(),
-        logs: 2,
-        catalog_leader: Some(NodeId::new(1)),
-        without_majority: GroupProblems::default(),
-        lost: GroupProblems::default(),
-        moves: Vec::new(),
-        zone_risks: GroupProblems::default(),
-    }
+    changed!(
+        ClusterStatus::default(),
+        nodes = nodes.into_iter().collect(),
+        logs = 2,
+        catalog_leader = Some(NodeId::new(1))
+    )
 }
 
 fn problems_of(nodes: impl IntoIterator<Item = NodeStatus>) -> Vec<String> {
@@ -60,15 +43,15 @@ fn problems_of(nodes: impl IntoIterator<Item = NodeStatus>) -> Vec<String> {
 
 #[test]
 fn absent_replicas_are_named_by_reason_and_only_they_fail_the_check() {
-    let problem = |(name, reason): &(&str, &str)| GroupProblem {
-        name: (*name).into(),
-        reason: (*reason).into(),
-        ..GroupProblem::default()
+    let problem = |(name, reason): &(&str, &str)| {
+        changed!(GroupProblem::default(), name = (*name).into(), reason = (*reason).into())
     };
-    let of = |count, first: &[(&str, &str)]| GroupProblems { count, first: first.iter().map(problem).collect() };
+    let of = |count, first: &[(&str, &str)]| {
+        changed!(GroupProblems::default(), count = count, first = first.iter().map(problem).collect())
+    };
     let absent_replicas = of(5, &[("(catalog)", "new"), ("large", "failed"), ("orders", "new")]);
-    let degraded = NodeStatus { state: NodeState::Degraded, absent_replicas, ..node(2) };
-    let status = ClusterStatus { lost: of(1, &[("single", "gone")]), ..status_of([node(1), degraded]) };
+    let degraded = changed!(node(2), state = NodeState::Degraded, absent_replicas = absent_replicas);
+    let status = changed!(status_of([node(1), degraded]), lost = of(1, &[("single", "gone")]));
     assert_eq!(
         groups::problems(&status),
         [
@@ -82,21 +65,22 @@ fn absent_replicas_are_named_by_reason_and_only_they_fail_the_check() {
         ]
     );
     assert_eq!(groups::obstacle(&status).as_deref(), Some("node 2 is degraded"));
-    assert_eq!(groups::obstacle(&ClusterStatus { nodes: vec![node(1), node(2)], ..status }), None);
+    assert_eq!(groups::obstacle(&changed!(status, nodes = vec![node(1), node(2)])), None);
 }
 
 const DAY_MS: i64 = 86_400_000;
 
 /// Node 1 with a certificate that ends on day 100 of 1970, and a CA that ends on day 365.
 fn secured(plaintext_connections: Option<u64>) -> NodeStatus {
-    let security = NodeSecurity {
-        certificate_expires_at: Timestamp::new(100 * DAY_MS),
-        authority_expires_at: Timestamp::new(365 * DAY_MS),
-        key: Some(KeyId::of(b"key")),
-        allows_plaintext: plaintext_connections.is_some(),
-        plaintext_connections: plaintext_connections.unwrap_or_default(),
-    };
-    NodeStatus { security: Some(security), ..node(1) }
+    let security = changed!(
+        NodeSecurity::default(),
+        certificate_expires_at = Timestamp::new(100 * DAY_MS),
+        authority_expires_at = Timestamp::new(365 * DAY_MS),
+        key = Some(KeyId::of(b"key")),
+        allows_plaintext = plaintext_connections.is_some(),
+        plaintext_connections = plaintext_connections.unwrap_or_default()
+    );
+    changed!(node(1), security = Some(security))
 }
 
 #[test]
@@ -145,9 +129,9 @@ fn warnings_name_near_ends_and_plaintext() {
 fn full_disk_is_explained_by_the_logs_and_holds_that_fill_it() {
     let hold = "251 MB of events are kept for nightly-report until 17 January 2027, 09:30 UTC";
     assert_eq!(problems_of([node(1), node(2)]), [hold], "before the disk is full, and once");
-    let low_space = Some(LowSpace { free_bytes: 12_000_000, needed_bytes: 536_870_912 });
+    let low_space = Some(changed!(LowSpace::default(), free_bytes = 12_000_000, needed_bytes = 536_870_912));
     assert_eq!(
-        problems_of([node(1), NodeStatus { low_space, ..node(2) }]),
+        problems_of([node(1), changed!(node(2), low_space = low_space)]),
         [
             "node 2 is too full for appends: its disk has 12 MB free and needs 536 MB (storage.low_space_bytes)",
             &format!("  {hold}"),
@@ -158,8 +142,9 @@ fn full_disk_is_explained_by_the_logs_and_holds_that_fill_it() {
 
 #[test]
 fn clock_that_delays_retention_is_explained() {
-    let held =
-        |clock_ahead_ms| NodeStatus { clock_ahead_ms, age_retention_held: true, largest_logs: Vec::new(), ..node(1) };
+    let held = |clock_ahead_ms| {
+        changed!(node(1), clock_ahead_ms = clock_ahead_ms, age_retention_held = true, largest_logs = Vec::new())
+    };
     assert_eq!((clock(&node(1)), clock(&held(Some(15_000)))), ("-3 ms".to_owned(), "+15000 ms".to_owned()));
     assert_eq!(clock(&held(None)), "unknown");
     assert_eq!(
@@ -180,7 +165,7 @@ fn log_that_keeps_old_records_after_a_clock_jump_is_named() {
         RetentionDelay { uncounted: Duration::from_secs(29 * 86_400), until: Timestamp::new(1_800_178_200_000) };
     let usage = DiskUsage { log: "orders".to_owned(), bytes: 7, checkpoint_bytes: 0, hold: None, delay: Some(delay) };
     assert_eq!(
-        problems_of([NodeStatus { largest_logs: vec![usage], ..node(1) }]),
+        problems_of([changed!(node(1), largest_logs = vec![usage])]),
         [format!("orders: {delay}")],
         "whatever it takes on the disk"
     );

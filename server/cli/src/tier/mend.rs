@@ -77,7 +77,9 @@ impl RefillArguments {
             let lost = backups.refill(client, LogRef::new(&log.name, log.id), tier.lost).await?;
             let refilled = counted((count - lost.len()) as u64, "object", "objects");
             writeln!(output::for_people(), "{}: refilled {refilled} of {count}", log.name)?;
-            let ranges = CheckedTier { lost, ..CheckedTier::default() }.lost_ranges();
+            let mut remaining = CheckedTier::default();
+            remaining.lost = lost;
+            let ranges = remaining.lost_ranges();
             still_lost.extend(ranges.into_iter().map(|range| format!("{} {range}", log.name)));
         }
         if !still_lost.is_empty() {

@@ -178,98 +178,72 @@ pub(super) mod tests {
 
     /// A node that has done `appends` appends of 100 bytes, two reads each.
     pub(in super::super) fn node(id: u64, appends: u64) -> NodeStatus {
-        let services = ServiceCounters {
-            appends,
-            appended_records: appends,
-            appended_bytes: 100 * appends,
-            append_errors: 0,
-            reads: 2 * appends,
-            read_batches: 2 * appends,
-            read_bytes: 200 * appends,
-        };
-        let journal =
-            JournalCounters { fsyncs: appends / 2, written_bytes: 4096 * appends, ..JournalCounters::default() };
-        NodeStatus {
-            id: NodeId::new(id),
-            address: format!("127.0.0.1:{}", 7000 + id),
-            state: NodeState::Up,
-            absent_replicas: Default::default(),
-            version: "0.1.0".to_owned(),
-            journal: Some(journal),
-            cpu: Duration::from_millis(appends),
-            services: Some(services),
-            damaged_replicas: 0,
-            refetched_entries: 0,
-            clock_ahead_ms: Some(0),
-            age_retention_held: false,
-            disk_stalled: None,
-            detours: Vec::new(),
-            low_space: None,
-            archive: Default::default(),
-            largest_logs: Vec::new(),
-            disk: None,
-            security: None,
-        }
+        let services = changed!(
+            ServiceCounters::default(),
+            appends = appends,
+            appended_records = appends,
+            appended_bytes = 100 * appends,
+            reads = 2 * appends,
+            read_batches = 2 * appends,
+            read_bytes = 200 * appends
+        );
+        let journal = changed!(JournalCounters::default(), fsyncs = appends / 2, written_bytes = 4096 * appends);
+        changed!(
+            NodeStatus::default(),
+            id = NodeId::new(id),
+            address = format!("127.0.0.1:{}", 7000 + id),
+            state = NodeState::Up,
+            version = "0.1.0".to_owned(),
+            journal = Some(journal),
+            cpu = Duration::from_millis(appends),
+            services = Some(services),
+            clock_ahead_ms = Some(0)
+        )
     }
 
     pub(in super::super) fn down(id: u64) -> NodeStatus {
         let version = String::new();
         let cpu = Duration::ZERO;
-        NodeStatus { state: NodeState::Down, version, journal: None, cpu, services: None, ..node(id, 0) }
+        changed!(node(id, 0), state = NodeState::Down, version = version, journal = None, cpu = cpu, services = None)
     }
 
     /// A log that ends at `end`, led by node 1. Each replica lags by the given number of entries,
     /// with one record each.
     pub(in super::super) fn log(name: &str, id: u64, end: u64, lags: &[u64]) -> LogDescription {
-        let replica = |(position, lag): (usize, &u64)| ReplicaDescription {
-            node: NodeId::new(position as u64 + 1),
-            address: format!("127.0.0.1:{}", 7001 + position),
-            replica: ReplicaId::new(1000 * id + position as u64),
-            role: Some(if position == 0 { ReplicaRole::Leader } else { ReplicaRole::Follower }),
-            state: ReplicaState::Running,
-            durable_index: end + 3 - lag,
-            applied_index: end + 3 - lag,
-            lag: *lag,
-            end: Offset::new(end - lag),
-            damaged_since: None,
-            refetched_entries: 0,
+        let replica = |(position, lag): (usize, &u64)| {
+            changed!(
+                ReplicaDescription::default(),
+                node = NodeId::new(position as u64 + 1),
+                address = format!("127.0.0.1:{}", 7001 + position),
+                replica = ReplicaId::new(1000 * id + position as u64),
+                role = Some(if position == 0 { ReplicaRole::Leader } else { ReplicaRole::Follower }),
+                state = ReplicaState::Running,
+                durable_index = end + 3 - lag,
+                applied_index = end + 3 - lag,
+                lag = *lag,
+                end = Offset::new(end - lag)
+            )
         };
-        LogDescription {
-            log: LogSummary {
-                name: name.parse().expect("a name"),
-                id: LogId::new(id),
-                config: LogConfig::default(),
-                replicas_will_grow: false,
-            },
-            range: OffsetRange::new(Offset::new(0), Offset::new(end)),
-            leader: Some(NodeId::new(1)),
-            term: Term::new(4),
-            bytes: 100 * end,
-            entries: end,
-            age_retention_held: false,
-            retention_delay: None,
-            cursors: 0,
-            cursor_bytes: 0,
-            cursor_entry_bytes: 0,
-            archive: None,
-            holds: Vec::new(),
-            replicas: lags.iter().enumerate().map(replica).collect(),
-        }
+        changed!(
+            LogDescription::new(LogSummary::new(name.parse().expect("a name"), LogId::new(id), LogConfig::default())),
+            range = OffsetRange::new(Offset::new(0), Offset::new(end)),
+            leader = Some(NodeId::new(1)),
+            term = Term::new(4),
+            bytes = 100 * end,
+            entries = end,
+            replicas = lags.iter().enumerate().map(replica).collect()
+        )
     }
 
     pub(in super::super) fn sample(seconds: u64, nodes: Vec<NodeStatus>, logs: Vec<LogDescription>) -> Sample {
         let at = Duration::from_secs(seconds);
-        let status = ClusterStatus {
-            recovered: None,
-            cluster: ClusterId::new(0xabc),
-            nodes,
-            logs: logs.len() as u64,
-            catalog_leader: Some(NodeId::new(2)),
-            without_majority: Default::default(),
-            lost: Default::default(),
-            moves: Vec::new(),
-            zone_risks: Default::default(),
-        };
+        let status = changed!(
+            ClusterStatus::default(),
+            cluster = ClusterId::new(0xabc),
+            nodes = nodes,
+            logs = logs.len() as u64,
+            catalog_leader = Some(NodeId::new(2))
+        );
         Sample { at, logs_at: at, status, matching: logs.len(), logs }
     }
 

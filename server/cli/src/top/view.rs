@@ -211,7 +211,7 @@ impl View<'_> {
             (NodeState::Up, _) => Cell::new("up", self.palette.ok()),
             (NodeState::Resyncing, _) => Cell::new("resyncing", self.palette.warning()),
             (NodeState::Degraded, _) => Cell::new("degraded", self.palette.error()),
-            (NodeState::Unknown, _) => Cell::new("unknown", self.palette.warning()),
+            _ => Cell::new("unknown", self.palette.warning()),
         };
         let rate = |rate: fn(&NodeRates) -> String| figures.rates.as_ref().map_or_else(|| "-".to_owned(), rate);
         let errors = figures.rates.is_some_and(|rates| rates.append_errors > 0.0);
@@ -314,7 +314,7 @@ impl View<'_> {
             ReplicaState::Lost => ("lost", self.palette.error()),
             ReplicaState::Damaged => ("damaged", self.palette.error()),
             ReplicaState::Starting => ("starting", self.palette.warning()),
-            ReplicaState::Unknown => ("unknown", self.palette.warning()),
+            _ => ("unknown", self.palette.warning()),
         };
         // The numbers of a replica that did not respond are unknown.
         let known = |number: u64| if replica.role.is_some() { number.to_string() } else { "-".to_owned() };

@@ -225,6 +225,8 @@ fn to_json(user: &UserDescription) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use quipu_sdk::Quota;
+
     use quipu_sdk::Permission;
     use serde_json::json;
 
@@ -232,15 +234,13 @@ mod tests {
 
     #[test]
     fn user_is_shown_as_a_row_and_as_json() {
-        let user = UserDescription {
-            name: "ann".parse().expect("a name"),
-            created_at: Timestamp::new(0),
-            secret_set_at: Some(Timestamp::new(60_000)),
-            old_secret_ends_at: None,
-            permissions: vec![Permission::everything()],
-            quotas: Quotas { logs: Some(9), connections: Some(Quotas::UNLIMITED), ..Quotas::default() },
-            logs: 1_200,
-        };
+        let user = changed!(
+            UserDescription::new("ann".parse().expect("a name"), Timestamp::new(0)),
+            secret_set_at = Some(Timestamp::new(60_000)),
+            permissions = vec![Permission::everything()],
+            quotas = Quotas::default().with(Quota::Logs, 9).with(Quota::Connections, Quotas::UNLIMITED),
+            logs = 1_200
+        );
         let expected = json!({
             "name": "ann",
             "created_at_ms": 0,

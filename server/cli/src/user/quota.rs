@@ -121,8 +121,8 @@ mod tests {
 
     #[test]
     fn quotas_without_a_flag_stay() {
-        let before = Quotas { read_bytes_per_second: Some(2), connections: Some(3), ..Quotas::default() };
+        let before = Quotas::default().with(Quota::ReadRate, 2).with(Quota::Connections, 3);
         let flags = QuotaFlags([(Quota::ReadRate, None), (Quota::Logs, Some(9))].into());
-        assert_eq!(flags.applied_to(before), Quotas { read_bytes_per_second: None, logs: Some(9), ..before });
+        assert_eq!(flags.applied_to(before), before.with(Quota::ReadRate, None).with(Quota::Logs, 9));
     }
 }

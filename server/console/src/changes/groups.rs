@@ -146,7 +146,7 @@ async fn commit(client: &Client, name: &GroupName, seeks: &[Seek]) -> Result<(),
 impl Seek {
     fn in_partition(&self) -> PartitionOffset {
         let (topic, partition) = self.log.name.as_partition().unwrap_or((self.log.name.as_str(), 0));
-        PartitionOffset { topic: topic.to_owned(), partition, offset: self.after, metadata: String::new() }
+        PartitionOffset::new(topic, partition, self.after)
     }
 
     fn command(&self, group: &GroupName) -> String {

@@ -138,7 +138,7 @@ pub(super) async fn append<'a>(visit: &'a Visit<'a>) -> Described<'a> {
         let loss = config.is_compacted().then(|| "Compaction will remove the earlier values of this key.".to_owned());
         let preview = html! { .card { (bytes::block(Some(value.as_bytes()), value.len(), false)) } };
         let plan = Plan::new(command, loss, async move {
-            let config = ProducerConfig { delivery_timeout: Duration::from_secs(6), ..ProducerConfig::default() };
+            let config = ProducerConfig::default().delivery_timeout(Duration::from_secs(6));
             let producer = visit.client.producer(LogRef::new(&name, id), config)?;
             let range = producer.append(vec![Record { key: key.map(Bytes::from), ..producer.record(value) }]).await?;
             done("/record", &[("log", name.as_str()), ("offset", &range.start().to_string())])
@@ -161,9 +161,7 @@ pub(super) async fn create_topic<'a>(Visit { client, fields, .. }: &'a Visit<'a>
             command_line("topic create", &[name.as_str()], &settings.flags(Some(partitions))),
             None,
             async move {
-                client
-                    .create_topic(&name, TopicConfig { config: settings.config(), ..TopicConfig::new(partitions) })
-                    .await?;
+                client.create_topic(&name, TopicConfig::new(partitions).config(settings.config())).await?;
                 done("/topic", &[("topic", name.as_str())])
             },
         ))
@@ -188,7 +186,7 @@ pub(super) async fn alter_topic<'a>(visit @ Visit { client, fields, .. }: &'a Vi
         }
         let plan =
             Plan::new(command_line("topic alter", &[name.as_str()], &settings.flags(partitions)), loss, async move {
-                client.alter_topic(&name, TopicAlteration { partitions, change, ..TopicAlteration::default() }).await?;
+                client.alter_topic(&name, TopicAlteration::default().partitions(partitions).change(change)).await?;
                 done("/topic", &[("topic", name.as_str())])
             });
         Ok(plan.pinning("id", topic.id).showing(preview))

@@ -123,7 +123,7 @@ fn charts(survey: &Survey) -> Markup {
 }
 
 fn node(node: &NodeStatus, survey: &Survey) -> Markup {
-    let place = survey.placement.iter().find(|placement| placement.id == node.id.get());
+    let place = survey.placement.iter().find(|placement| placement.id == node.id);
     let is_down = node.state == NodeState::Down;
     html! { tr {
         td { strong { (node.id) } }
@@ -149,11 +149,11 @@ fn work(Survey { status, placement, .. }: &Survey, sessions: &[SessionDescriptio
     let rows = html! {
         @for moving in &status.moves { tr {
             td { "move" }
-            td { (moving.name) @if moving.from > 0 { " from node " (moving.from) } @if moving.to > 0 { " to node " (moving.to) } }
+            td { (moving.name) @if let Some(from) = moving.from { " from node " (from) } @if let Some(to) = moving.to { " to node " (to) } }
             td.wrap { (progress(moving.copied_bytes, moving.bytes)) " " (moving.obstacle) }
         } }
         @for node in &status.nodes {
-            @let all = placement.iter().find(|place| place.id == node.id.get()).map_or(0, |place| place.replicas);
+            @let all = placement.iter().find(|place| place.id == node.id).map_or(0, |place| place.replicas);
             @for (kind, left) in [("repair", node.damaged_replicas), ("catch-up", node.absent_replicas.count)] {
                 @if left > 0 { tr {
                     td { (kind) } td { "node " (node.id) }

@@ -88,13 +88,11 @@ impl GroupName {
         }
         let group = client.describe_reader_group(&self.name.parse()?).await?;
         let cursor = self.cursor();
-        let query = LogQuery {
-            pattern: Some(group.pattern.parse()?),
-            skip,
-            limit,
-            cursor_prefix: cursor.clone(),
-            ..LogQuery::default()
-        };
+        let query = LogQuery::default()
+            .pattern(Some(group.pattern.parse()?))
+            .skip(skip)
+            .limit(limit)
+            .cursor_prefix(cursor.clone());
         let page = client.inspect_logs(query).await?;
         let readers: BTreeMap<_, _> = group
             .members

@@ -113,7 +113,12 @@ async fn list(
 }
 
 fn query(pattern: Option<LogPattern>, selection: LogSelection, skip: u64, limit: u32) -> LogQuery {
-    LogQuery { pattern, selection, skip, limit, cursor_prefix: CURSOR_PREFIX.to_owned() }
+    LogQuery::default()
+        .pattern(pattern)
+        .selection(selection)
+        .skip(skip)
+        .limit(limit)
+        .cursor_prefix(CURSOR_PREFIX.to_owned())
 }
 
 fn searched(visit: &Visit<'_>, suffix: &str) -> Result<Option<LogPattern>, Failure> {

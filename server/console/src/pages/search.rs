@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use memchr::memmem::Finder;
 use quipu_admin::failure::Failure;
-use quipu_sdk::{
-    Consistency, LogContent, LogRef, LogSummary, NodeId, Offset, OnTrimmed, ReadFrom, ReadRecord, ReaderConfig,
-};
+use quipu_sdk::{Consistency, LogContent, LogRef, LogSummary, Offset, OnTrimmed, ReadFrom, ReadRecord, ReaderConfig};
 
 use crate::json;
 use crate::visit::{Fields, Visit};
@@ -73,14 +71,12 @@ impl<'a> Filter<'a> {
         if range.is_empty() {
             return Ok(range.start);
         }
-        let config = ReaderConfig {
-            from: ReadFrom::Offset(Offset::new(range.start)),
-            max_records: Some(range.end - range.start),
-            consistency: Consistency::Local,
-            node: Some(NodeId::new(content.node)),
-            on_trimmed: OnTrimmed::Start,
-            ..ReaderConfig::default()
-        };
+        let config = ReaderConfig::default()
+            .from(ReadFrom::Offset(Offset::new(range.start)))
+            .max_records(range.end - range.start)
+            .consistency(Consistency::Local)
+            .node(content.node)
+            .on_trimmed(OnTrimmed::Start);
         let mut reader = visit.client.reader(LogRef::new(&log.name, log.id), config)?;
         let mut next = range.start;
         let deadline = visit.elapsed() + STEP;

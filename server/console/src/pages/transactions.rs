@@ -21,8 +21,8 @@ pub(super) async fn transactions(visit: &Visit<'_>) -> Answer {
     let rows = html! { @for transaction in all.iter().skip(skip).take(ROWS) { tr {
         @let id = ("id", transaction.transactional_id.as_str());
         td.wrap { a href=(url("/transactions", &[id])) { (id.1) } }
-        td { (transaction.state()) } td { (span(transaction.age_ms)) } td { (span(transaction.timeout_ms)) } td { (transaction.owner) }
-        td { @if transaction.state() == TransactionState::Open {
+        td { (transaction.state) } td { (span(transaction.age_ms)) } td { (span(transaction.timeout_ms)) } td { (transaction.owner) }
+        td { @if transaction.state == TransactionState::Open {
             a href=(url("/change/abort", &[id, ("number", &transaction.number.to_string())])) { "Abort" }
         } }
     } } };

@@ -188,7 +188,7 @@ fn content(log: &LogView, prefix: &str, most: usize) -> v1::LogContent {
             .iter()
             .rev()
             .take(most)
-            .map(|checkpoint| (*checkpoint).into())
+            .map(|checkpoint| v1::Checkpoint::of(*checkpoint))
             .collect(),
         writer: writer.holder,
         writer_epoch: writer.epoch.get(),

@@ -73,7 +73,7 @@ impl Reports {
             status.security = (process.security)();
             status.detours = self.context.peers().detours();
             status.damaged_replicas = self.damaged_logs();
-            status.largest_logs = self.largest_logs().into_iter().map(Into::into).collect();
+            status.largest_logs = self.largest_logs().into_iter().map(v1::DiskUsage::of).collect();
             report.resyncing = is_joining;
             report.lost = Some(lost);
             report.leaders_to_return = self.leaders_to_return().len() as u64;

@@ -30,7 +30,7 @@ pub(super) async fn compare(
     input: &Input,
     bar: &ProgressBar,
 ) -> Result<(), Failure> {
-    let config = ReaderConfig { node: Some(node), consistency: Consistency::Local, ..ReaderConfig::default() };
+    let config = ReaderConfig::default().node(node).consistency(Consistency::Local);
     let mut reader = client.reader(log, config)?;
     let mut lines = input.read().await?;
     let mut number = 0;
@@ -80,12 +80,16 @@ mod tests {
 
     #[test]
     fn copy_must_have_the_same_bytes_at_the_same_offsets() {
-        let record = |offset, value: &'static str| ReadRecord {
-            offset: Offset::new(offset),
-            timestamp: Timestamp::new(0),
-            key: None,
-            value: Some(value.into()),
-            headers: Vec::new(),
+        let record = |offset, value: &'static str| {
+            ReadRecord::new(
+                Offset::new(offset),
+                quipu_sdk::Record {
+                    timestamp: Timestamp::new(0),
+                    key: None,
+                    value: Some(value.into()),
+                    headers: Vec::new(),
+                },
+            )
         };
         assert_eq!(difference(7, b"one", &record(7, "one")), None);
         assert_eq!(difference(7, b"one", &record(8, "one")), Some(Difference::Misplaced { line: 7, offset: 8 }));

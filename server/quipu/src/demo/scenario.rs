@@ -109,8 +109,7 @@ impl Scenario {
         }
         self.report.success(format_args!("all nodes serve after {}", self.since(started)));
 
-        let config =
-            LogConfig { replicas: Some(NODES.into()), max_batch_bytes: Some(MAX_BATCH_BYTES), ..LogConfig::default() };
+        let config = LogConfig::default().replicas(Some(NODES.into())).max_batch_bytes(MAX_BATCH_BYTES);
         self.client.create_log(&self.log, config).await?;
         let (leader, term) = self.watcher().leader_other_than(None).await?;
         let text = format!("log {LOG:?} is created with a replica on each node; node {leader} leads it in term {term}");

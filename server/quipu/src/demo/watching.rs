@@ -5,9 +5,7 @@ use std::time::Duration;
 use indicatif::ProgressBar;
 use quipu_admin::failure::Failure;
 use quipu_protocol::ReplicaId;
-use quipu_sdk::{
-    Client, Environment, LogDescription, LogName, NodeId, NodePhase, NodePlacement, ReplicaDescription, ReplicaRole,
-};
+use quipu_sdk::{Client, Environment, LogDescription, LogName, NodeId, NodePhase, ReplicaDescription, ReplicaRole};
 
 /// Pause between two requests.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -66,7 +64,7 @@ impl Watcher<'_> {
         let reached = async {
             loop {
                 let nodes = self.client.placement().describe(None).await?.nodes;
-                if nodes.iter().find(|placement| placement.id == node.get()).map(NodePlacement::phase) == phase {
+                if nodes.iter().find(|placement| placement.id == node).map(|placement| placement.phase) == phase {
                     return Ok(());
                 }
                 clock.sleep(PAUSE).await;

@@ -110,14 +110,10 @@ impl Fault {
 
 async fn create(name: &str, retention_bytes: Option<u64>, client: &Client) -> Result<(LogName, Producer), Failure> {
     let log = name.parse()?;
-    client.create_log(&log, LogConfig { retention_bytes, ..LogConfig::default() }).await?;
+    client.create_log(&log, LogConfig::default().retention_bytes(retention_bytes)).await?;
     let producer = client.producer(
         &log,
-        ProducerConfig {
-            compression: Compression::None,
-            delivery_timeout: Duration::from_secs(10),
-            ..ProducerConfig::default()
-        },
+        ProducerConfig::default().compression(Compression::None).delivery_timeout(Duration::from_secs(10)),
     )?;
     Ok((log, producer))
 }
@@ -142,14 +138,12 @@ async fn store_on(node: NodeId, value: &'static [u8], client: &Client) -> Result
     }
     let after = Some(client.barrier(&log).await?);
     let after_wait = ReaderConfig::MAX_AFTER_WAIT;
-    let config = ReaderConfig {
-        consistency: Consistency::Local,
-        node: Some(node),
-        after,
-        after_wait,
-        max_records: Some(1),
-        ..ReaderConfig::default()
-    };
+    let config = ReaderConfig::default()
+        .consistency(Consistency::Local)
+        .node(node)
+        .after(after)
+        .after_wait(after_wait)
+        .max_records(1);
     Ok(client.reader(&log, config)?.next().await.map(drop)?)
 }
 

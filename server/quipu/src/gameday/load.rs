@@ -30,9 +30,7 @@ pub(super) struct Ledger {
 impl Ledger {
     pub(super) async fn open(client: Client, environment: Environment) -> Result<Self, Failure> {
         let log = "orders".parse()?;
-        client
-            .create_log(&log, LogConfig { retention_bytes: Some(2 * MAX_BYTES as u64), ..LogConfig::default() })
-            .await?;
+        client.create_log(&log, LogConfig::default().retention_bytes(2 * MAX_BYTES as u64)).await?;
         Ok(Self { client, environment, log, acknowledged: Vec::new(), failed: 0, longest_wait: Duration::ZERO })
     }
 
@@ -59,11 +57,10 @@ impl Ledger {
             }
         };
         let noting = async {
-            while let Some((began, delivery, Record { timestamp, key, value, headers })) = unanswered.recv().await {
+            while let Some((began, delivery, record)) = unanswered.recv().await {
                 match async { delivery.ok()?.await.ok() }.await {
                     Some(offset) => {
-                        self.acknowledged
-                            .push((offset, ReadRecord { offset, timestamp, key, value, headers }.digest()));
+                        self.acknowledged.push((offset, ReadRecord::new(offset, record).digest()));
                     }
                     None => self.failed += 1,
                 }
@@ -75,8 +72,7 @@ impl Ledger {
 
     /// Compares the log with the acknowledged records, and returns the summary.
     pub(super) async fn check(&mut self) -> Result<String, Failure> {
-        let mut reader =
-            self.client.reader(&self.log, ReaderConfig { from: ReadFrom::Start, ..ReaderConfig::default() })?;
+        let mut reader = self.client.reader(&self.log, ReaderConfig::default().from(ReadFrom::Start))?;
         self.acknowledged.sort_unstable();
         let all = self.acknowledged.len() as u64;
         let mut intact = 0;

@@ -14,7 +14,9 @@ use std::collections::BTreeSet;
 
 use quipu_formats::stored;
 use quipu_formats::stored::checkpoint_command::Action;
-use quipu_protocol::{Checkpoint, CheckpointId, Digest, MAX_KEPT_CHECKPOINTS, Offset, OffsetRange, Timestamp, point};
+use quipu_protocol::{
+    Checkpoint, CheckpointId, Digest, MAX_KEPT_CHECKPOINTS, Offset, OffsetRange, Timestamp, point, v1,
+};
 use quipu_raft::machine::{GroupTime, MachineError};
 use quipu_raft::types::{CheckpointAnswer, CheckpointRefusal, Hold};
 
@@ -236,7 +238,7 @@ impl LogCheckpoints {
             until: upload.until.get(),
         };
         Some(stored::Checkpoints {
-            kept: self.kept.iter().copied().map(Into::into).collect(),
+            kept: self.kept.iter().copied().map(v1::Checkpoint::of).collect(),
             uploads: self.uploads.iter().map(encode).collect(),
         })
     }
@@ -264,7 +266,7 @@ impl LogCheckpoints {
         {
             return Err(refuse("they are not sorted".to_owned()));
         }
-        let kept: Result<_, _> = kept.into_iter().map(Checkpoint::try_from).collect();
+        let kept: Result<_, _> = kept.into_iter().map(v1::Checkpoint::parse).collect();
         let upload = |upload: stored::Upload| Upload {
             id: CheckpointId::new(upload.id),
             offset: Offset::new(upload.offset),

@@ -34,7 +34,7 @@ impl LogView {
     /// The checkpoints and the offsets of this replica, as of one moment.
     pub fn list_checkpoints(&self) -> v1::ListCheckpointsResponse {
         self.state.view(|log| v1::ListCheckpointsResponse {
-            checkpoints: log.checkpoints().kept().iter().copied().map(Into::into).collect(),
+            checkpoints: log.checkpoints().kept().iter().copied().map(v1::Checkpoint::of).collect(),
             log_id: self.key().group.get(),
             start: log.range().start().get(),
             end: log.range().end().get(),

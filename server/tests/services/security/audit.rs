@@ -5,8 +5,8 @@ use std::time::UNIX_EPOCH;
 use futures_util::future::join_all;
 use quipu_protocol::access::Action;
 use quipu_protocol::v1::cursors_client::CursorsClient;
-use quipu_protocol::{LogAlteration, LogName, v1};
-use quipu_sdk::ReaderConfig;
+use quipu_protocol::{LogName, v1};
+use quipu_sdk::{LogAlteration, ReaderConfig};
 use serde_json::{Value, json};
 
 use super::cluster::Cluster;
@@ -188,14 +188,10 @@ async fn administrator_changes_only_the_retention_of_the_audit_log_and_not_below
     cluster.user("ann", &[]).await;
     record(&cluster, "quipu.v1.Access/CreateUser", "ok").await;
     let (audit, unchanged) = (LogName::audit(), LogAlteration::default());
-    for change in [
-        LogAlteration { retention_ms: Some(Some(86_399_999)), ..unchanged },
-        LogAlteration { retention_bytes: Some(Some(1)), ..unchanged },
-        LogAlteration { max_batch_bytes: Some(Some(1_024)), ..unchanged },
-    ] {
+    for change in [unchanged.retention_ms(86_399_999), unchanged.retention_bytes(1), unchanged.max_batch_bytes(1_024)] {
         within(cluster.client.alter_log(&audit, change)).await.expect_err("would lose records");
     }
-    let a_day = LogAlteration { retention_ms: Some(Some(86_400_000)), ..unchanged };
+    let a_day = unchanged.retention_ms(86_400_000);
     assert!(within(cluster.client.alter_log(&audit, a_day)).await.expect("is changed").changed);
 }
 

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_fakes::TestClock;
-use quipu_protocol::access::{Action, Quotas, Secret, Subject};
+use quipu_protocol::access::{Action, Secret, Subject};
 use quipu_protocol::environment::Environment;
 use quipu_protocol::v1::cluster_client::ClusterClient;
 use quipu_protocol::{LogName, NodeId, UserName, v1};
 use quipu_sdk::system::tls::{
     AUTHORITIES_FILE, AUTHORITY_KEY_FILE, Authority, CERTIFICATE_FILE, KEY_FILE, Pem, Validity,
 };
-use quipu_sdk::{Access, Client, Consistency, LogConfig};
+use quipu_sdk::{Access, Client, Consistency, LogConfig, Quotas};
 use quipu_server::config::Draft;
 use quipu_server::{Server, StartError};
 use quipu_storage::MemoryDisk;

@@ -3,11 +3,12 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use futures_util::{StreamExt as _, stream};
-use quipu_protocol::access::{Action, Quota, Quotas};
+use quipu_protocol::access::{Action, Quota};
 use quipu_protocol::environment::PeerIdentity;
 use quipu_protocol::v1;
 use quipu_protocol::v1::append_response::Outcome;
 use quipu_protocol::v1::error::Kind;
+use quipu_sdk::Quotas;
 use quipu_server::{Login, Sender, Services};
 
 use super::audit::record;

@@ -76,7 +76,7 @@ impl Identity {
     }
 
     pub(super) fn client_with(&self, login: Option<Login>) -> Client {
-        let config = ClientConfig { login, ..ClientConfig::new(["node:1"]) };
+        let config = ClientConfig::new(["node:1"]).login(login);
         Client::new(config, self.environment.clone()).expect("a good configuration")
     }
 

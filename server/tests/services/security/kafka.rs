@@ -5,7 +5,8 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quipu_kafka::*;
-use quipu_protocol::access::{Action, Quota, Quotas, Secret, sha256};
+use quipu_protocol::access::{Action, Quota, Secret, sha256};
+use quipu_sdk::Quotas;
 use ring::{hmac, pbkdf2};
 
 use super::audit::record;

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use quipu_protocol::access::Action::{self, Administer, Alter, Append, Checkpoint, Create, Delete, Monitor, Read};
-use quipu_protocol::access::Quotas;
 use quipu_protocol::v1::cluster_client::ClusterClient;
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::v1::reader_groups_client::ReaderGroupsClient;
@@ -12,7 +11,7 @@ use quipu_protocol::v1::records_client::RecordsClient;
 use quipu_protocol::v1::resync_client::ResyncClient;
 use quipu_protocol::v1::writer_sessions_client::WriterSessionsClient;
 use quipu_protocol::{UserName, v1};
-use quipu_sdk::{AccessError, AppendError, Denial, LogName, ProducerConfig, RequestError};
+use quipu_sdk::{AccessError, AppendError, Denial, LogName, ProducerConfig, Quotas, RequestError};
 
 use super::cluster::Cluster;
 use super::descriptors::{GROUP, Outcome, calls};

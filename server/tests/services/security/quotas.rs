@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use quipu_protocol::access::{Action, Quotas};
+use quipu_protocol::access::Action;
 use quipu_protocol::v1::access_client::AccessClient;
 use quipu_protocol::v1::cluster_client::ClusterClient;
 use quipu_protocol::v1::cursors_client::CursorsClient;
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::v1::records_client::RecordsClient;
 use quipu_protocol::{LogName, v1};
-use quipu_sdk::{Compression, Offset, ProducerConfig};
+use quipu_sdk::{Compression, Offset, ProducerConfig, Quota, Quotas};
 
 use super::cluster::Cluster;
 use super::identity::{Identity, Link};
@@ -31,7 +31,7 @@ async fn limited(quotas: Quotas) -> (Cluster, Identity) {
 }
 
 fn appending() -> Quotas {
-    Quotas { append_bytes_per_second: Some(RATE), ..Quotas::default() }
+    Quotas::default().with(Quota::AppendRate, RATE)
 }
 
 /// Checks that `refusal` names `quota` and its `limit`, and returns the wait that it requests.
@@ -89,7 +89,7 @@ async fn append_quota_blocks_neither_other_streams_nor_other_users() {
 #[tokio::test]
 async fn producer_waits_as_long_as_a_refusal_requests_and_then_succeeds() {
     let (cluster, ann) = limited(appending()).await;
-    let config = ProducerConfig { compression: Compression::None, ..ProducerConfig::default() };
+    let config = ProducerConfig::default().compression(Compression::None);
     let producer = ann.client().producer(&parsed::<LogName>(LOG), config).expect("a good configuration");
     // The second one would wait for 1.8 s.
     for bytes in [28_000, 1] {
@@ -103,7 +103,7 @@ async fn producer_waits_as_long_as_a_refusal_requests_and_then_succeeds() {
 
 #[tokio::test]
 async fn read_quota_ends_a_stream_with_the_time_to_wait() {
-    let (cluster, ann) = limited(Quotas { read_bytes_per_second: Some(RATE), ..Quotas::default() }).await;
+    let (cluster, ann) = limited(Quotas::default().with(Quota::ReadRate, RATE)).await;
     let link = ann.link();
     for _ in 0..2 {
         let appended = answer(RecordsClient::new(link.clone()).append_one(append_of(LOG, batch_of(400_000)))).await;
@@ -122,7 +122,7 @@ async fn read_quota_ends_a_stream_with_the_time_to_wait() {
 
 #[tokio::test]
 async fn cursors_count_against_both_rates() {
-    let rates = Quotas { read_bytes_per_second: Some(100), append_bytes_per_second: Some(100), ..Quotas::default() };
+    let rates = Quotas::default().with(Quota::ReadRate, 100).with(Quota::AppendRate, 100);
     let (_cluster, ann) = limited(rates).await;
     let (mut cursors, log) = (CursorsClient::new(ann.link()), || LOG.to_owned());
     let commit = v1::CursorCommit { cursor: "c".to_owned(), metadata: vec![1; 1_000].into(), ..Default::default() };
@@ -136,7 +136,7 @@ async fn cursors_count_against_both_rates() {
 
 #[tokio::test]
 async fn stored_bytes_count_the_logs_of_others_that_a_user_writes_to_until_they_are_trimmed() {
-    let (cluster, ann) = limited(Quotas { stored_bytes: Some(150_000), ..Quotas::default() }).await;
+    let (cluster, ann) = limited(Quotas::default().with(Quota::StoredBytes, 150_000)).await;
     let append = async || answer(RecordsClient::new(ann.link()).append_one(append_of(LOG, batch_of(100_000)))).await;
     append().await.expect("is within the quota");
     append().await.expect("crosses it");
@@ -150,7 +150,7 @@ async fn stored_bytes_count_the_logs_of_others_that_a_user_writes_to_until_they_
 async fn grant_of_another_tenant_does_not_use_up_the_stored_bytes_of_a_user() {
     let cluster = Cluster::start().await;
     let ann = cluster.user("ann", &[(Action::Append, LOG)]).await;
-    let quotas = Quotas { stored_bytes: Some(150_000), ..Quotas::default() };
+    let quotas = Quotas::default().with(Quota::StoredBytes, 150_000);
     within(cluster.access().set_quotas(&parsed("ann"), quotas)).await.expect("is set");
     let lead = cluster.user("lead", &[(Action::Administer, "junk")]).await;
     let append = async |who: &Identity, log| {
@@ -169,8 +169,9 @@ async fn grant_of_another_tenant_does_not_use_up_the_stored_bytes_of_a_user() {
 
 #[tokio::test]
 async fn used_up_audit_quota_refuses_grants_and_only_slows_revocations() {
-    let (_cluster, ann) = limited(Quotas { audit_bytes_per_day: Some(1), ..Quotas::default() }).await;
-    let (mut access, permissions) = (AccessClient::new(ann.link()), vec![(&permission(Action::Read, LOG)).into()]);
+    let (_cluster, ann) = limited(Quotas::default().with(Quota::AuditBytes, 1)).await;
+    let (mut access, permissions) =
+        (AccessClient::new(ann.link()), vec![v1::Permission::of(&permission(Action::Read, LOG))]);
     let request = |id| v1::ChangePermissionsRequest {
         request_id: vec![id; 16].into(),
         user: "ann".to_owned(),
@@ -187,7 +188,7 @@ async fn log_in(link: &Link) -> Result<(), Kind> {
 
 #[tokio::test]
 async fn connection_quota_refuses_a_further_one_until_another_is_closed() {
-    let (_cluster, ann) = limited(Quotas { connections: Some(2), ..Quotas::default() }).await;
+    let (_cluster, ann) = limited(Quotas::default().with(Quota::Connections, 2)).await;
     let (first, second) = (ann.link(), ann.link());
     assert_eq!((log_in(&first).await, log_in(&second).await), (Ok(()), Ok(())));
     assert!(!retry_after(log_in(&ann.link()).await.err(), "connections", 2).is_zero());
@@ -198,7 +199,7 @@ async fn connection_quota_refuses_a_further_one_until_another_is_closed() {
 
 #[tokio::test]
 async fn log_quota_counts_the_existing_logs_that_a_user_has_created() {
-    let (cluster, ann) = limited(Quotas { logs: Some(1), ..Quotas::default() }).await;
+    let (cluster, ann) = limited(Quotas::default().with(Quota::Logs, 1)).await;
     let link = ann.link();
     let create = async |name: &str| {
         let request = v1::CreateLogRequest { name: name.to_owned(), config: None };

@@ -166,8 +166,7 @@ async fn set_secret_carries_a_producer_and_a_follower_through_a_rotation() {
     let client = ann.client_with(Some(login.clone()));
     let left_behind = Streams::open(&ann).await;
     let producer = client.producer(&log, ProducerConfig::default()).expect("a good configuration");
-    let mut follower =
-        client.reader(&log, ReaderConfig { follow: true, ..ReaderConfig::default() }).expect("a good configuration");
+    let mut follower = client.reader(&log, ReaderConfig::default().follow(true)).expect("a good configuration");
     within(follower.next()).await.expect("is read").expect("the record of the streams");
     let mut append_and_read = async |value: &'static str| {
         within(producer.append(vec![producer.record(value)])).await.expect("is acknowledged");

@@ -221,7 +221,7 @@ async fn user_with_default_quotas_takes_all_it_can_and_another_one_still_succeed
     // Each of these calls changes nothing, and has a large record.
     let large = [permission(Action::Read, &format!("greedy/{}", "x".repeat(190)))];
     let revoke = async || {
-        let permissions = vec![(&large[0]).into(); 256];
+        let permissions = vec![v1::Permission::of(&large[0]); 256];
         let request_id = Bytes::copy_from_slice(&u128::from(greedy.next()).to_be_bytes());
         let request = v1::ChangePermissionsRequest { request_id, user: "greedy".to_owned(), permissions };
         match answer(v1::access_client::AccessClient::new(greedy.link.clone()).revoke(request)).await {

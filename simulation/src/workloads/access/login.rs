@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures_util::future::join3;
 use quipu_protocol::environment::Task;
 use quipu_sdk::{
-    Action, AppendError, Client, ClientConfig, Consistency, Denial, LogError, LogName, Login, NodeId, ProducerConfig,
-    ReadError, ReadFrom, ReaderConfig, RequestError, Timestamp,
+    Action, AppendError, Client, Consistency, Denial, LogError, LogName, Login, NodeId, ProducerConfig, ReadError,
+    ReadFrom, ReaderConfig, RequestError, Timestamp,
 };
 
 use crate::checkers::access::{Answer, Fact, Use};
@@ -53,7 +53,7 @@ impl Running {
         };
         let identity = context.host.identity.clone().zip(holder).map(|(own, holder)| Identity { holder, ..own });
         let environment = Host { identity, ..context.host.clone() }.environment();
-        let config = ClientConfig { login: secret, ..client_config(&context.addresses) };
+        let config = client_config(&context.addresses).login(secret);
         let session = Arc::new(LoggedIn {
             context: context.clone(),
             client: Client::new(config, environment).expect("a good configuration"),
@@ -98,7 +98,7 @@ impl LoggedIn {
     /// Appends through one producer, whose stream stays open.
     async fn append(&self) {
         let context = &self.context;
-        let config = ProducerConfig { delivery_timeout: Duration::from_secs(3), ..ProducerConfig::default() };
+        let config = ProducerConfig::default().delivery_timeout(Duration::from_secs(3));
         let producer = self.client.producer(&self.log, config).expect("a good configuration");
         let number = context.shared.counters.producer();
         // A denial may be the answer to any attempt to open a stream since the last success.
@@ -129,7 +129,7 @@ impl LoggedIn {
     /// Follows the log on one node, until an error.
     async fn follow(&self) {
         while self.is_active() {
-            let config = ReaderConfig { from: ReadFrom::End, follow: true, ..self.on_any_node() };
+            let config = self.on_any_node().from(ReadFrom::End).follow(true);
             let mut reader = self.client.reader(&self.log, config).expect("a good configuration");
             let began = self.context.tick_began();
             let earliest = self.earliest_request();
@@ -186,7 +186,7 @@ impl LoggedIn {
                 .map(drop)
                 .map_err(|error| if let LogError::Request(cause) = error { Some(cause) } else { None });
         }
-        let config = ReaderConfig { max_records: Some(1), ..self.on_any_node() };
+        let config = self.on_any_node().max_records(1);
         let mut reader = self.client.reader(&self.log, config).expect("a good configuration");
         let found = reader.next().await;
         found.map(drop).map_err(|error| if let ReadError::Request(cause) = error { Some(cause) } else { None })
@@ -194,7 +194,7 @@ impl LoggedIn {
 
     fn on_any_node(&self) -> ReaderConfig {
         let node = NodeId::new(1 + self.context.below(self.context.addresses.len() as u64));
-        ReaderConfig { consistency: Consistency::Local, node: Some(node), ..ReaderConfig::default() }
+        ReaderConfig::default().consistency(Consistency::Local).node(node)
     }
 
     /// Earliest time of a request whose denial a call can return that begins now.

@@ -15,7 +15,8 @@ use std::time::Duration;
 
 use futures_util::future::join3;
 use quipu_sdk::{
-    Access, AccessError, Action, KeyId, LogName, LogPattern, Login, Permission, Quotas, Secret, Subject, UserName,
+    Access, AccessError, Action, KeyId, LogName, LogPattern, Login, Permission, Quota, Quotas, Secret, Subject,
+    UserName,
 };
 
 use super::Context;
@@ -262,7 +263,7 @@ impl User<'_> {
             1 => Some(5_000),
             _ => Some(500),
         };
-        let quotas = Quotas { append_bytes_per_second: rate(), read_bytes_per_second: rate(), ..Quotas::default() };
+        let quotas = Quotas::default().with(Quota::AppendRate, rate()).with(Quota::ReadRate, rate());
         self.context
             .administer("SetQuotas", self.name.to_string(), &[], self.access.set_quotas(&self.name, quotas))
             .await

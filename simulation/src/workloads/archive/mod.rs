@@ -114,14 +114,12 @@ const fn is_tombstone(offset: u64) -> bool {
 }
 
 pub(super) fn config_of(is_tiered: bool) -> LogConfig {
-    LogConfig {
-        cleanup_policy: if is_tiered { CleanupPolicy::Delete } else { CleanupPolicy::Compact },
-        local_retention_bytes: is_tiered.then_some(1_000),
-        local_retention_ms: is_tiered.then_some(1_000),
-        delete_retention_ms: Some(DELETE_RETENTION_MS),
-        max_compaction_lag_ms: Some(1_000),
-        ..LogConfig::default()
-    }
+    LogConfig::default()
+        .cleanup_policy(if is_tiered { CleanupPolicy::Delete } else { CleanupPolicy::Compact })
+        .local_retention_bytes(is_tiered.then_some(1_000))
+        .local_retention_ms(is_tiered.then_some(1_000))
+        .delete_retention_ms(DELETE_RETENTION_MS)
+        .max_compaction_lag_ms(1_000)
 }
 
 impl Workload<'_> {
@@ -145,7 +143,7 @@ impl Workload<'_> {
 
     async fn append(&self) {
         let compression = if self.context.below(2) == 0 { Compression::None } else { Compression::Lz4 };
-        let config = ProducerConfig { compression, ..ProducerConfig::default() };
+        let config = ProducerConfig::default().compression(compression);
         let new = || self.context.client.producer(&self.log, config.clone()).expect("a good one");
         let mut producer = new();
         loop {
@@ -167,12 +165,10 @@ impl Workload<'_> {
 
     /// Moves an archive with gaps to the store, or compacts one that is there.
     async fn switch_to(&self, config: LogConfig) {
-        let change = LogAlteration {
-            cleanup_policy: Some(config.cleanup_policy),
-            local_retention_bytes: Some(config.local_retention_bytes),
-            local_retention_ms: Some(config.local_retention_ms),
-            ..LogAlteration::default()
-        };
+        let change = LogAlteration::default()
+            .cleanup_policy(config.cleanup_policy)
+            .local_retention_bytes(config.local_retention_bytes)
+            .local_retention_ms(config.local_retention_ms);
         self.context.pause(6_000).await;
         while self.context.client.alter_log(&self.log, change).await.is_err() {
             self.context.pause(100).await;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_protocol::v1::ExportLogRequest;
+use quipu_sdk::backups::BackupCalls;
 use quipu_sdk::{
     Consistency, LogName, NodeId, Offset, ReadError, ReadFrom, ReadRecord, ReaderConfig, Record, ResyncConfig,
     ResyncError, ResyncEvent, Timestamp,
@@ -27,12 +28,8 @@ impl Workload<'_> {
                 _ => ReadFrom::Time(Timestamp::new(at.cast_signed())),
             };
             let node = Some(self.context.below(4)).filter(|node| *node > 0).map(NodeId::new);
-            let config = ReaderConfig {
-                from,
-                node,
-                max_records: (self.context.below(2) == 0).then_some(5),
-                ..ReaderConfig::default()
-            };
+            let config =
+                ReaderConfig::default().from(from).node(node).max_records((self.context.below(2) == 0).then_some(5));
             let _ = self
                 .context
                 .environment
@@ -56,7 +53,7 @@ impl Workload<'_> {
         let mut state = State::new();
         let began = now();
         while let Some(read) = reader.next().await.map_err(|error| self.check_error(&error)).ok()? {
-            let ReadRecord { offset, timestamp, key, value, headers } = read;
+            let ReadRecord { offset, timestamp, key, value, headers, .. } = read;
             let record = Record { timestamp, key, value, headers };
             if record != self.record(offset.get()) || (offset.get() < next && !is_timed) {
                 self.violated("archived-records-stay-the-same", format!("{log}: {record:?} at {offset}, after {next}"));
@@ -131,7 +128,7 @@ impl Workload<'_> {
         let mut position = None;
         loop {
             self.context.pause(if self.context.below(4) == 0 { 5_000 } else { 600 }).await;
-            let config = ResyncConfig { follow: false, ..ResyncConfig::new("store".parse().expect("a good name")) };
+            let config = ResyncConfig::new("store".parse().expect("a good name")).follow(false);
             let caught_up = async {
                 let mut session = self.context.client.resync(&self.log, position, config).await?;
                 while let Some(ResyncEvent::Record(record)) = session.next().await? {
@@ -164,13 +161,10 @@ impl Workload<'_> {
             self.context.pause(pause_ms).await;
             let cursor = client.cursor(&self.log, &format!("hold-{number}").parse().expect("a good name"));
             let at = Offset::new(self.end().saturating_sub(self.context.below(40)));
-            let config = ReaderConfig {
-                from: ReadFrom::Offset(at),
-                consistency: Consistency::Linearizable,
-                ..ReaderConfig::default()
-            };
+            let config = ReaderConfig::default().from(ReadFrom::Offset(at)).consistency(Consistency::Linearizable);
             if cursor.hold(at, Duration::from_secs(3_600)).await.is_ok()
-                && let Ok(log) = client.backup_calls().export_log((&self.log).into(), ExportLogRequest::default()).await
+                && let Ok(log) =
+                    BackupCalls::new(client).export_log((&self.log).into(), ExportLogRequest::default()).await
             {
                 self.context.pause(hold_ms).await;
                 self.scan(&self.log, config, log.compaction.unwrap_or_default().gaps_end.max(at.get())).await;

@@ -18,9 +18,8 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::{join, join_all};
 use quipu_sdk::{
-    CheckpointError, CheckpointPolicy, Client, ClientConfig, ComparisonPolicy, Environment, Leadership, LogError,
-    LogName, Lost, Offset, ProducerConfig, ProposeError, ReadError, Replica, ReplicaError, RequestError, ResyncError,
-    WriterError,
+    CheckpointError, CheckpointPolicy, Client, ComparisonPolicy, Environment, Leadership, LogError, LogName, Lost,
+    Offset, ProducerConfig, ProposeError, ReadError, Replica, ReplicaError, RequestError, ResyncError, WriterError,
 };
 
 use super::{Context, Stage, checkpoints, client_config};
@@ -50,7 +49,7 @@ impl Context {
     pub(super) fn for_replica(self, plan: ReplicaPlan) -> Self {
         let clock = Arc::new(DriftingClock::new(Arc::clone(&self.environment.clock), plan.clock_permille));
         let environment = Environment { clock, ..self.environment.clone() };
-        let config = ClientConfig { session_timeout: plan.session_timeout(), ..client_config(&self.addresses) };
+        let config = client_config(&self.addresses).session_timeout(plan.session_timeout());
         let client = Client::new(config, environment.clone()).expect("a good configuration");
         Self { client, environment, ..self }
     }
@@ -110,14 +109,13 @@ enum Proposer<'a> {
 impl Program<'_> {
     async fn start(&self) -> Result<Replica<Machine>, ReplicaError> {
         let ReplicaPlan { on_disk, checkpoint_records: records, .. } = self.plan;
-        let policy = CheckpointPolicy { records, pause: Duration::from_millis(500), ..CheckpointPolicy::default() };
-        let producer = ProducerConfig { delivery_timeout: self.plan.session_timeout(), ..ProducerConfig::default() };
+        let policy = CheckpointPolicy::default().records(records).pause(Duration::from_millis(500));
+        let producer = ProducerConfig::default().delivery_timeout(self.plan.session_timeout());
         let builder = self.context.client.replica(&self.log, Machine::open(self.context, on_disk));
-        let comparisons = ComparisonPolicy {
-            records: 2 * records,
-            interval: Duration::from_millis(400),
-            absence_timeout: Duration::from_secs(3),
-        };
+        let comparisons = ComparisonPolicy::default()
+            .records(2 * records)
+            .interval(Duration::from_millis(400))
+            .absence_timeout(Duration::from_secs(3));
         builder.name(self.name.as_str()).checkpoints(policy).comparisons(comparisons).producer(producer).start().await
     }
 

@@ -52,7 +52,7 @@ pub(crate) async fn run(arguments: CandidateArguments, environment: &Environment
 async fn campaign(arguments: CandidateArguments, environment: &Environment) -> Result<(), Failure> {
     let CandidateArguments { log, name, session_ms, addresses } = arguments;
     let log: LogName = log.parse()?;
-    let config = ClientConfig { session_timeout: Duration::from_millis(session_ms), ..ClientConfig::new(addresses) };
+    let config = ClientConfig::new(addresses).session_timeout(Duration::from_millis(session_ms));
     let client = Client::new(config, environment.clone())?;
     let replica = client.replica(&log, Counter(0)).start().await?;
     replica.caught_up().await?;

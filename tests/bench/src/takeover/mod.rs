@@ -210,7 +210,7 @@ impl<'a> Bench<'a> {
     ) -> Result<Self, Failure> {
         let client = Client::new(ClientConfig::new(cluster.addresses()), environment.clone())?;
         let log: LogName = "bench".parse()?;
-        client.create_log(&log, LogConfig { writers: Writers::Exclusive, ..LogConfig::default() }).await?;
+        client.create_log(&log, LogConfig::default().writers(Writers::Exclusive)).await?;
         let mut candidates = Candidates::new(log.clone(), arguments.session_ms, cluster.addresses());
         for _ in 0..arguments.candidates {
             candidates.start()?;

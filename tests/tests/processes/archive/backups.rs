@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
+use quipu_sdk::backups::BackupCalls;
 use quipu_sdk::{LogConfig, LogName, Offset, PartitionOffset, ReaderConfig, TopicConfig};
 use quipu_tests::postgres::{Commits, Installation, Site};
 use quipu_tests::{Cluster, Command, LossyDisk, eventually, not_tested, within};
@@ -25,8 +26,7 @@ async fn new_cluster_has_records_positions_and_checkpoints_and_higher_numbers() 
     let (cursor, group) = ("billing".parse().expect("a name"), "web".parse().expect("a name"));
     client.cursor(&orders, &cursor).commit(Offset::new(900)).await.expect("is committed");
     client.checkpoints(&orders).put(Offset::new(800), b"state").await.expect("is stored");
-    let beyond_the_end =
-        PartitionOffset { topic: "clicks".into(), partition: 1, offset: 1_200, metadata: "stream time".into() };
+    let beyond_the_end = PartitionOffset::new("clicks", 1, 1_200).metadata("stream time");
     client.seek_consumer_group(&group, &[beyond_the_end]).await.expect("is committed");
     quipu(&old, store, ["backup", "create"]).succeeds().await;
     let later = client.acquire_writer(&orders, "after the backup").await.expect("is acquired").epoch;
@@ -59,7 +59,7 @@ async fn new_cluster_has_records_positions_and_checkpoints_and_higher_numbers() 
         client.describe_consumer_group(&group).await.expect("answers").expect("exists").partitions[0].offset,
         Some(1_000)
     );
-    let cut = client.backup_calls().cut_transactions(Default::default()).await.expect("is made");
+    let cut = BackupCalls::new(client).cut_transactions(Default::default()).await.expect("is made");
     assert_eq!(cut.groups[0].offsets[0].metadata, "stream time");
     assert!(client.describe_writer(&orders).await.expect("answers").epoch > later);
     new.quipu(["checkpoint", "get", "orders"]).succeeds().await.prints("state");
@@ -176,7 +176,7 @@ async fn backup_and_restore_survive_ten_kills_and_a_second_backup_is_small() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_says_that_its_restore_is_incomplete() {
     let cluster = Cluster::start(1).await;
-    cluster.create_with("orders", LogConfig { restoring: Some(7), ..LogConfig::default() }).await;
+    cluster.create_with("orders", LogConfig::default().restoring(7)).await;
     cluster.quipu(["log", "describe", "orders"]).succeeds().await.shows("its restore is incomplete");
 }
 

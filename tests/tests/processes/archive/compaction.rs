@@ -12,7 +12,7 @@ use quipu_tests::{Cluster, within};
 use super::{append, archive, compacted_to, files, fill, offsets, read, record};
 
 pub(super) fn eager() -> LogConfig {
-    LogConfig { cleanup_policy: CleanupPolicy::Compact, max_compaction_lag_ms: Some(100), ..LogConfig::default() }
+    LogConfig::default().cleanup_policy(CleanupPolicy::Compact).max_compaction_lag_ms(100)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -25,12 +25,12 @@ async fn all_replicas_keep_the_newest_record_of_each_key_even_after_a_lost_disk(
     cluster.node(3).kill().erase_data().start().serves().await;
     cluster.is_whole("prices", 3, &gone).await;
 
-    let some = |from| ReaderConfig { from, max_records: Some(3), ..ReaderConfig::default() };
+    let some = |from| ReaderConfig::default().from(from).max_records(3);
     assert_eq!(offsets(&cluster, "prices", some(ReadFrom::Offset(Offset::new(7)))).await, [4_900, 4_901, 4_902]);
     assert_eq!(offsets(&cluster, "prices", some(ReadFrom::Time(Timestamp::new(4_950)))).await, [4_950, 4_951, 4_952]);
     cluster.quipu(["append", "prices"]).input("a\n").is_refused().await.mentions("no key");
     for node in cluster.nodes() {
-        let own = ReaderConfig { node: Some(node.id()), ..ReaderConfig::default() };
+        let own = ReaderConfig::default().node(node.id());
         assert_eq!(offsets(&cluster, "prices", own).await, Vec::from_iter(4_900..5_000));
         node.kill();
     }
@@ -68,7 +68,7 @@ async fn compaction_stops_at_a_hold_and_wakes_a_sleeping_log_after_the_minimum_l
 async fn state_that_has_missed_an_expired_tombstone_is_refused() {
     let cluster = Cluster::start(1).await;
     let (client, log) = (cluster.client(), cluster.create_with("prices", eager()).await);
-    let config = || ResyncConfig { follow: false, ..ResyncConfig::new("cache".parse().expect("a name")) };
+    let config = || ResyncConfig::new("cache".parse().expect("a name")).follow(false);
     fill(&cluster, &log, 0..3).await;
     let mut session = client.resync(&log, None, config()).await.expect("begins");
     while within(session.next()).await.expect("is read").is_some() {}
@@ -80,10 +80,7 @@ async fn state_that_has_missed_an_expired_tombstone_is_refused() {
     assert_eq!(left().await, [0, 3, 4]);
     assert!(client.resync(&log, session.position(), config()).await.is_ok());
 
-    client
-        .alter_log(&log, LogAlteration { delete_retention_ms: Some(Some(0)), ..LogAlteration::default() })
-        .await
-        .expect("is altered");
+    client.alter_log(&log, LogAlteration::default().delete_retention_ms(0)).await.expect("is altered");
     archive(&cluster, "prices", |summary| summary.compaction.is_some_and(|compaction| compaction.tombstones_from == 4))
         .await;
     assert_eq!(left().await, [0, 4], "the last record stays");
@@ -103,7 +100,7 @@ async fn lost_chunk_is_an_error_and_no_gap() {
     let largest =
         chunks.iter().max_by_key(|chunk| chunk.metadata().map_or(0, |metadata| metadata.len())).expect("a chunk");
     std::fs::write(largest, "damaged").expect("is written");
-    let own = ReaderConfig { node: Some(cluster.node(1).id()), ..ReaderConfig::default() };
+    let own = ReaderConfig::default().node(cluster.node(1).id());
     let read = within(cluster.client().reader(&log, own).expect("a reader").next()).await;
     assert!(matches!(&read, Err(ReadError::Damaged { message, .. }) if message.contains("are lost")), "{read:?}");
 }

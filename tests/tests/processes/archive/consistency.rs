@@ -45,7 +45,7 @@ async fn sum_is_exact_in_each_of(backups: usize) {
     let store = &cluster.directory().join("store");
     let mut logs = Vec::new();
     for number in 0..10 {
-        let config = LogConfig { transactions: true, ..LogConfig::default() };
+        let config = LogConfig::default().transactions(true);
         logs.push(cluster.create_with(&format!("account-{number}"), config).await);
     }
 

@@ -75,7 +75,7 @@ async fn resync(
     position: Option<ResyncPosition>,
 ) -> Result<(Vec<u64>, Option<ResyncPosition>), ResyncError> {
     let log: LogName = log.parse().expect("a name");
-    let config = ResyncConfig { follow: false, ..ResyncConfig::new("cache".parse().expect("a name")) };
+    let config = ResyncConfig::new("cache".parse().expect("a name")).follow(false);
     let mut session = within(cluster.client().resync(&log, position, config)).await?;
     let mut offsets = Vec::new();
     while let Some(event) = within(session.next()).await? {

@@ -1,6 +1,7 @@
 //! Backups and restores in a cluster with users.
 
-use quipu_protocol::access::{Action, Permission, Quotas};
+use quipu_protocol::access::{Action, Permission};
+use quipu_sdk::Quotas;
 use quipu_tests::{Command, Secured, within};
 
 /// Allows the pauses that the quick build needs on a busy machine.

@@ -16,7 +16,7 @@ pub(super) fn with_store(nodes: u16, store: &str) -> ClusterShape {
 }
 
 pub(super) fn tiered() -> LogConfig {
-    LogConfig { local_retention_bytes: Some(200_000), ..LogConfig::default() }
+    LogConfig::default().local_retention_bytes(200_000)
 }
 
 async fn has_at_most(directory: &Path, count: usize) {
@@ -73,11 +73,7 @@ async fn retention_and_trims_reach_the_store_and_spare_another_cluster_there() {
     };
     let ((cluster, log), (other, _)) = tokio::join!(start(), start());
     let own = store.path().join(format!("logs/{}", cluster.client().status().await.expect("a status").cluster));
-    cluster
-        .client()
-        .alter_log(&log, LogAlteration { retention_bytes: Some(Some(2_000_000)), ..LogAlteration::default() })
-        .await
-        .expect("is altered");
+    cluster.client().alter_log(&log, LogAlteration::default().retention_bytes(2_000_000)).await.expect("is altered");
     has_at_most(&own, 12).await;
     assert!(cluster.describe("events").await.bytes >= 2_000_000);
     cluster.client().trim(&log, Offset::new(8_000)).await.expect("is trimmed");

@@ -20,7 +20,7 @@ async fn users_permissions_and_revoked_keys_survive_a_kill_of_all_nodes() {
     cluster.succeeds(cluster.quipu(["user", "delete", "intern"])).await;
     let users = cluster.client().access().users().await.expect("the users");
     assert_eq!(users.iter().map(|user| user.name.as_str()).collect::<Vec<_>>(), ["billing", "shop"]);
-    assert_eq!(users[0].quotas.logs, Some(7));
+    assert_eq!(users[0].quotas.get(quipu_sdk::Quota::Logs), Some(7));
 
     cluster.kill_all();
     cluster.start_all().await;
@@ -45,7 +45,7 @@ async fn revoked_permission_ends_idle_readers_on_every_node() {
     let client = cluster.login("billing", &secret).client(&cluster);
     let mut readers = Vec::new();
     for node in cluster.nodes() {
-        let config = ReaderConfig { follow: true, node: Some(node.id()), ..ReaderConfig::default() };
+        let config = ReaderConfig::default().follow(true).node(node.id());
         let mut reader = client.reader(&orders, config).expect("a reader");
         within(reader.next()).await.expect("the user may read").expect("a record");
         readers.push((node.id(), reader));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quipu_protocol::v1;
-use quipu_sdk::{Checkpoint, CheckpointError, Digest, LogSummary};
+use quipu_sdk::{CheckpointError, Digest, LogSummary};
 
 use super::{Copier, reference};
 use crate::backups::Progress;
@@ -41,7 +41,7 @@ impl Copier<'_> {
         checkpoint: v1::Checkpoint,
         chunks: &mut Chunks,
     ) -> Result<Option<Vec<Part>>, BackupError> {
-        let checkpoint = Checkpoint::try_from(checkpoint).map_err(|error| BackupError::Invalid(error.to_string()))?;
+        let checkpoint = checkpoint.parse().map_err(|error| BackupError::Invalid(error.to_string()))?;
         let mut download = self.client.checkpoints(reference(log)).download(checkpoint);
         // Without a root, it only keeps the new chunks for a later run.
         self.change(log, |saved| saved.checkpoints.push(SavedCheckpoint::default()));

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quipu_protocol::v1;
+use quipu_sdk::backups::BackupCalls;
 use quipu_sdk::{Client, LogRef, LogSummary, ReadError};
 
 use super::Backups;
@@ -80,7 +81,7 @@ impl<'a> Copier<'a> {
         log: &LogSummary,
         request: v1::ExportLogRequest,
     ) -> Result<Option<v1::ExportLogResponse>, BackupError> {
-        match self.client.backup_calls().export_log(reference(log), request).await {
+        match BackupCalls::new(self.client).export_log(reference(log), request).await {
             // A node that lags behind may not know a new log.
             Err(ReadError::UnknownLog { .. }) if self.is_deleted(log).await? => {
                 self.logs.lock().remove(&log.id.get());

@@ -3,6 +3,7 @@
 use prost::Message as _;
 use quipu_protocol::batch::{BatchHeader, BatchKind, Marker};
 use quipu_protocol::v1::AppendTimes;
+use quipu_sdk::backups::BackupCalls;
 use quipu_sdk::{LogSummary, ReadError};
 
 use super::{Copier, reference};
@@ -61,7 +62,7 @@ impl Copier<'_> {
         let mut spans = Vec::new();
         let mut next = start;
         while next < end {
-            let page = match self.client.backup_calls().export_times(reference(log), next..end).await {
+            let page = match BackupCalls::new(self.client).export_times(reference(log), next..end).await {
                 Err(ReadError::UnknownLog { .. }) => {
                     return Err(BackupError::Overtaken(format!("{} was deleted", log.name)));
                 }

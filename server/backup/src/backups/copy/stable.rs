@@ -9,6 +9,7 @@
 
 use quipu_protocol::batch::{self, BatchHeader, LogChecksum};
 use quipu_protocol::v1;
+use quipu_sdk::backups::{BackupCalls, config_to_message};
 use quipu_sdk::{LogSummary, Offset, OffsetRange, ReadError};
 
 use super::parts::OpenPart;
@@ -28,7 +29,7 @@ impl Copier<'_> {
         let Some(state) = self.state_of(log, request).await? else { return Ok(None) };
         Ok(Some(self.change(log, |saved| {
             saved.name = log.name.to_string();
-            saved.config = log.definition();
+            saved.config = config_to_message(log.definition());
             saved.state = state;
             saved.tail.clear();
             self.drop_useless_parts(saved);
@@ -59,7 +60,8 @@ impl Copier<'_> {
         let (bytes, has_earlier) = self.change(log, |saved| (lacking_bytes(saved), !saved.parts.is_empty()));
         let mut history = self.change(log, |saved| saved.history);
         let offsets = OffsetRange::new(Offset::new(next), Offset::new(end));
-        let mut reader = self.client.backup_calls().batches(reference(log), offsets, bytes, has_earlier, !self.is_fast);
+        let mut reader =
+            BackupCalls::new(self.client).batches(reference(log), offsets, bytes, has_earlier, !self.is_fast);
         let mut open = OpenPart::new(next);
         let has_ends_to_confirm = self.change(log, |saved| !saved.unconfirmed_ends.is_empty());
         while open.end < end {
@@ -102,7 +104,7 @@ impl Copier<'_> {
         let end = last_end.unwrap_or(0).min(self.change(log, |saved| saved.state.end));
         while history.offset < end {
             let request = v1::ExportRecordsRequest { from: history.offset, end, ..Default::default() };
-            let page = match self.client.backup_calls().export_records(reference(log), request).await {
+            let page = match BackupCalls::new(self.client).export_records(reference(log), request).await {
                 Err(ReadError::BelowStart { .. } | ReadError::UnknownLog { .. }) => return Ok(false),
                 page => page?,
             };

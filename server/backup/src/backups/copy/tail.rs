@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quipu_protocol::batch;
 use quipu_protocol::v1::{self, TransactionCut};
+use quipu_sdk::backups::{BackupCalls, config_to_message};
 use quipu_sdk::{LogSummary, ReadError};
 
 use super::parts::OpenPart;
@@ -99,7 +100,7 @@ impl Copier<'_> {
             if state.end < copied.end {
                 return Err(BackupError::Overtaken(format!("{} has gone back to offset {}", log.name, state.end)));
             }
-            saved.config = log.definition();
+            saved.config = config_to_message(log.definition());
             if state.start <= copied.end {
                 saved.state = v1::ExportLogResponse { start: copied.start, ..state.clone() };
                 return Ok(());
@@ -133,7 +134,7 @@ impl Copier<'_> {
             let from = open.end;
             let request =
                 v1::ExportRecordsRequest { from, end, cut: Some(cut.transactions.clone()), ..Default::default() };
-            let page = match self.client.backup_calls().export_records(reference(log), request).await {
+            let page = match BackupCalls::new(self.client).export_records(reference(log), request).await {
                 Err(ReadError::BelowStart { .. } | ReadError::UnknownLog { .. }) => break,
                 page => page?,
             };

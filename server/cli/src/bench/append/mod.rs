@@ -105,14 +105,13 @@ pub(crate) async fn run(
     let nodes: BTreeSet<NodeId> = described.replicas.iter().map(|replica| replica.node).collect();
     let conditions = Conditions::prepare(&arguments, &log, client).await?;
     let defaults = ProducerConfig::default();
-    let config = ProducerConfig {
-        in_flight: arguments.in_flight as usize,
-        idempotent: !arguments.no_idempotence,
-        writer_epoch: conditions.epoch,
-        compression: arguments.compression,
-        delivery_timeout: timeout.unwrap_or(defaults.delivery_timeout),
-        ..defaults
-    };
+    let delivery_timeout = timeout.unwrap_or(defaults.delivery_timeout);
+    let config = defaults
+        .in_flight(arguments.in_flight as usize)
+        .idempotent(!arguments.no_idempotence)
+        .writer_epoch(conditions.epoch)
+        .compression(arguments.compression)
+        .delivery_timeout(delivery_timeout);
     let producers = (0..arguments.producers).map(|_| client.producer(&log, config.clone()));
     let producers = producers.collect::<Result<Vec<_>, _>>()?;
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quipu_formats::stored::access_rules::Applied;
 use quipu_formats::stored::change_access::{Change, Create, CreateToken, Permissions, RedeemToken, Rotate};
 use quipu_protocol::access::{KeyId, Permission, ScramCredentials, join_token_id};
-use quipu_protocol::{ApiError, NodeId, Timestamp, UserName};
+use quipu_protocol::{ApiError, NodeId, Timestamp, UserName, v1};
 
 use super::{AccessRules, Actor, JoinToken, User};
 use crate::REQUEST_ID_BYTES;
@@ -213,7 +213,7 @@ fn name(user: &str) -> Result<UserName, ApiError> {
 }
 
 fn parse(permissions: &Permissions) -> Result<BTreeSet<Permission>, ApiError> {
-    let parsed = permissions.permissions.iter().map(Permission::try_from).collect::<Result<_, _>>();
+    let parsed = permissions.permissions.iter().map(v1::Permission::parse).collect::<Result<_, _>>();
     parsed.map_err(|error| ApiError::invalid_argument("permissions", error))
 }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quipu_formats::stored::access_rules as stored;
 use quipu_protocol::access::{Action, KeyId, Limit, Permission, Quota, Quotas, ScramCredentials, join_token_id};
-use quipu_protocol::{LogName, LogPattern, NodeId, Timestamp, UserName};
+use quipu_protocol::{LogName, LogPattern, NodeId, Timestamp, UserName, v1};
 
 pub use apply::MAX_PERMISSIONS;
 
@@ -231,12 +231,15 @@ impl User {
             secret_set_at: set_at.unwrap_or_default().get(),
             old_secret,
             old_secret_ends_at: ends_at.unwrap_or_default().get(),
-            permissions: self.permissions.iter().map(Into::into).collect(),
+            permissions: self.permissions.iter().map(v1::Permission::of).collect(),
             quotas: Some(self.quotas),
             delegated: self
                 .delegated
                 .iter()
-                .map(|(permission, by)| stored::Delegated { permission: Some(permission.into()), by: by.to_string() })
+                .map(|(permission, by)| stored::Delegated {
+                    permission: Some(v1::Permission::of(permission)),
+                    by: by.to_string(),
+                })
                 .collect(),
         }
     }
@@ -245,9 +248,9 @@ impl User {
         let quotas = user.quotas.unwrap_or_default();
         let secrets = user.secret.iter().chain(&user.old_secret).try_for_each(ScramCredentials::check);
         secrets.and(quotas.check()).map_err(|error| error.message)?;
-        let permissions = user.permissions.iter().map(Permission::try_from).collect::<Result<_, _>>();
+        let permissions = user.permissions.iter().map(v1::Permission::parse).collect::<Result<_, _>>();
         let delegated =
-            |grant: &stored::Delegated| Some((grant.permission.as_ref()?.try_into().ok()?, grant.by.parse().ok()?));
+            |grant: &stored::Delegated| Some((grant.permission.as_ref()?.parse().ok()?, grant.by.parse().ok()?));
         Ok(Self {
             delegated: user.delegated.iter().map(delegated).collect::<Option<_>>().ok_or("a grant is invalid")?,
             created_at: Timestamp::new(user.created_at),

@@ -2,8 +2,8 @@
 
 use quipu_formats::stored::Blank;
 use quipu_formats::stored::change_access::{Change, Create, CreateToken, Permissions, RedeemToken, Rotate};
-use quipu_protocol::ApiError;
 use quipu_protocol::access::Action;
+use quipu_protocol::{ApiError, v1};
 
 use super::apply::MAX_DELEGATED_BY_ONE;
 use super::*;
@@ -55,7 +55,7 @@ fn ann(rules: &AccessRules) -> &User {
 fn reading(logs: usize) -> Permissions {
     let permission =
         |log| Permission { action: Action::Read, pattern: format!("log-{log}").parse().expect("a pattern") };
-    Permissions { permissions: (0..logs).map(|log| (&permission(log)).into()).collect() }
+    Permissions { permissions: (0..logs).map(|log| v1::Permission::of(&permission(log))).collect() }
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn join_token_is_redeemed_for_one_key_before_its_end() {
 
 #[test]
 fn join_token_ends_with_the_rights_and_the_credentials_of_its_creator() {
-    let everything = || Permissions { permissions: vec![(&Permission::everything()).into()] };
+    let everything = || Permissions { permissions: vec![v1::Permission::of(&Permission::everything())] };
     let (hash, key) = (Bytes::from(vec![7; 32]), KeyId::of(b"of ann"));
     let create = || Change::CreateToken(CreateToken { hash: hash.clone(), node: 4, hosts: Vec::new(), valid_ms: 10 });
     let rotate = |keep_old_ms| Change::RotateSecret(Rotate { credentials: credentials(2), keep_old_ms });

@@ -20,7 +20,7 @@ impl Story {
             quipu_protocol::LOG_SETTINGS.iter().find(|setting| setting.name == "cleanup_policy").unwrap(),
             Default::default(),
         );
-        setting.alter(&mut change, setting.parse(policy)?);
+        setting.alter(&mut change, setting.parse(policy).expect("a policy"));
         let request = AlterTopic { name: "t".into(), partitions, change: Some(change), ..Default::default() };
         self.change_topic(self.id("t/0").get(), Change::Alter(request))
     }

@@ -65,7 +65,7 @@ impl LogMachine {
             restored_at: self.history.restored_at.get(),
             bytes,
             compaction: self.archive().compaction,
-            checkpoints: self.checkpoints.kept().iter().copied().map(Into::into).collect(),
+            checkpoints: self.checkpoints.kept().iter().copied().map(v1::Checkpoint::of).collect(),
             cursors: state.cursors.iter().map(describe).collect(),
             state: state.encode_to_vec().into(),
             restored_by: self.restored_by,

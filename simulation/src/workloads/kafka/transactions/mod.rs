@@ -44,11 +44,7 @@ pub(in crate::workloads) async fn run(context: &Context, is_tiered: Option<bool>
         offset_turn: tokio::sync::Mutex::default(),
     };
     let (sdk, topic): (_, &TopicName) = (&context.client, &TOPIC.parse().expect("a good name"));
-    let config = TopicConfig {
-        partitions: 2,
-        config: is_tiered.map(archive::config_of).unwrap_or_default(),
-        properties: BTreeMap::new(),
-    };
+    let config = TopicConfig::new(2).config(is_tiered.map(archive::config_of).unwrap_or_default());
     let created = workload.client.retry(|| async { sdk.create_topic(topic, config.clone()).await.ok() }).await;
     let work = join4(
         // Now and then, both have the same id.

@@ -22,7 +22,7 @@ impl Workload<'_> {
         let partition = self.client.position(PARTITIONS);
         let context = self.client.context;
         let end = context.client.offsets(&log_of(partition), Consistency::Local).await.ok()?.end();
-        let config = ReaderConfig { follow: true, consistency: Consistency::Local, ..ReaderConfig::default() };
+        let config = ReaderConfig::default().follow(true).consistency(Consistency::Local);
         let read = self.read(partition, context.below(end.get() + 1), config);
         context.environment.clock.timeout(Duration::from_millis(150), read).await.ok().map(drop)
     }
@@ -33,7 +33,7 @@ impl Workload<'_> {
         mut from: u64,
         config: ReaderConfig,
     ) -> Option<BTreeMap<Place, usize>> {
-        let config = ReaderConfig { from: ReadFrom::Offset(Offset::new(from)), ..config };
+        let config = config.from(ReadFrom::Offset(Offset::new(from)));
         let mut reader = self.client.context.client.reader(&log_of(partition), config).expect("a good one");
         let mut read = BTreeMap::new();
         let check = |error: &ReadError| {

@@ -1,0 +1,37 @@
+//! The quotas of a user.
+
+use quipu_protocol::access::{Limit, Quota};
+use quipu_protocol::v1;
+
+/// Limits of a user, each at least 1. A quota that is not set has its [default](Quota::default_limit), which is
+/// unlimited for a user with `administer` on `*`.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Hash, derive_more::Debug)]
+#[debug("{_0:?}")]
+pub struct Quotas(pub(crate) v1::Quotas);
+
+impl Quotas {
+    /// The value of a quota without a limit.
+    pub const UNLIMITED: u64 = v1::Quotas::UNLIMITED;
+
+    /// Returns these quotas with another value of `quota`; with its default for `None`.
+    #[must_use]
+    pub fn with(mut self, quota: Quota, value: impl Into<Option<u64>>) -> Self {
+        self.set(quota, value.into());
+        self
+    }
+
+    /// Returns the value that is set for `quota`, which may be [`UNLIMITED`](Self::UNLIMITED).
+    pub const fn get(&self, quota: Quota) -> Option<u64> {
+        self.0.get(quota)
+    }
+
+    /// Sets `quota`; to its default with `None`.
+    pub const fn set(&mut self, quota: Quota, value: Option<u64>) {
+        self.0.set(quota, value);
+    }
+
+    /// Returns the limit that applies. A user with `administer` on `*` has no default limits: it could remove them.
+    pub const fn limit(&self, quota: Quota, is_administrator: bool) -> Limit {
+        self.0.limit(quota, is_administrator)
+    }
+}

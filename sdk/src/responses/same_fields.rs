@@ -1,0 +1,97 @@
+//! Conversion of the messages whose public types have the same fields.
+
+use quipu_protocol::v1;
+
+use crate::wire::FromMessage;
+use crate::{
+    ActivitySample, ArchiveStatus, ArchiveSummary, BackupReport, ConsumedPartition, ConsumerDescription,
+    ConsumerGroupState, ConsumerGroupSummary, Detour, DiskAccount, GroupProblem, GroupProblems, InspectedCheckpoint,
+    InspectedCursor, InspectedNode, JournalCounters, KeyCompaction, LogContent, LostObject, LostRecords, LowSpace,
+    Move, NodeBalance, NodeLoad, NodePhase, NodePlacement, PlacementPolicy, RebalanceGoal, RebalancePlan,
+    RebalanceStep, ServiceCounters, TransactionDescription, TransactionHolder, TransactionState,
+};
+
+/// Implements [`FromMessage`] for structs, field by field. A field with `()` is an enum, which a message holds as a
+/// number: its method of that name returns the default for an unknown number.
+macro_rules! structs {
+    ($($public:ident from $message:ident { $($field:ident),* } $(and $variant:ident())?;)*) => {$(
+        impl FromMessage<v1::$message> for $public {
+            fn of(message: v1::$message) -> Self {
+                Self {
+                    $($variant: FromMessage::of(message.$variant()),)?
+                    $($field: FromMessage::of(message.$field),)*
+                }
+            }
+        }
+    )*};
+}
+
+/// Implements [`FromMessage`] for enums, variant by variant.
+macro_rules! enums {
+    ($($public:ident from $message:ty { $($variant:ident),* };)*) => {$(
+        impl FromMessage<$message> for $public {
+            fn of(message: $message) -> Self {
+                match message {
+                    $(<$message>::$variant => Self::$variant,)*
+                }
+            }
+        }
+    )*};
+}
+
+structs! {
+    ActivitySample from ActivitySample { at, records, bytes, p99_micros, fsyncs, fsync_ms };
+    ArchiveStatus from ArchiveStatus {
+        has_store, upload_lag_bytes, compaction_lag_bytes, failing_logs, failing_log, failure, keys, store_problem,
+        lost_offsets, lost
+    };
+    ArchiveSummary from ArchiveSummary { end, local_bytes, stored_bytes, compaction };
+    BackupReport from BackupReport { id, store, pattern, created_at, logs, bytes };
+    ConsumedPartition from ConsumedPartition { topic, partition, offset, end, lag, member };
+    ConsumerDescription from ConsumerDescription { member, instance, client, host };
+    ConsumerGroupSummary from ConsumerGroupSummary {
+        group, protocol_type, generation, members, partitions, lag, owner, is_server_assigned, pending_producers
+    } and state();
+    Detour from Detour { peer, relay };
+    DiskAccount from DiskAccount {
+        records, checkpoints, reclaimable, reserved, metadata, other_files, free, needed_for_uploads
+    };
+    GroupProblem from GroupProblem { name, reason, group, votes };
+    GroupProblems from GroupProblems { count, first };
+    InspectedCheckpoint from Checkpoint { id, offset, bytes, created_at };
+    InspectedCursor from InspectedCursor { name, position, committed_at, held_until, held_bytes };
+    InspectedNode from InspectNodeResponse { settings, activity, backups };
+    JournalCounters from JournalCounters {
+        commits, fsyncs, payload_bytes, written_bytes, prepared_bytes, metadata_bytes
+    };
+    KeyCompaction from KeyCompaction { gaps_end, compacted_end, tombstones_from };
+    LogContent from LogContent {
+        id, node, applied_index, is_awake, start, end, bytes, age_ms, cursors, checkpoints, writer, writer_epoch
+    };
+    LostObject from LostObject { start, kept_from, end, is_damaged };
+    LostRecords from LostRecords { log, start, end };
+    LowSpace from LowSpace { free_bytes, needed_bytes };
+    Move from Move { name, group, revision, from, to, is_cancelled, bytes, copied_bytes, elapsed_ms, obstacle };
+    NodeBalance from NodeBalance { id, before, after };
+    NodeLoad from NodeLoad { replicas, leaders, bytes };
+    NodePlacement from NodePlacement {
+        id, address, is_reachable, replicas, is_catalog_voter, zone, leaders, is_dead, bytes
+    } and phase();
+    PlacementPolicy from PlacementPolicy { restore_after_ms, balance_after_ms, copy_rate, busy_copy_rate };
+    RebalancePlan from RebalancePlan { steps, nodes, is_running, obstacle, pending };
+    RebalanceStep from RebalanceStep { log, from, to, bytes } and goal();
+    ServiceCounters from ServiceCounters {
+        appends, appended_records, appended_bytes, append_errors, reads, read_batches, read_bytes
+    };
+    TransactionDescription from TransactionDescription {
+        transactional_id, producer, number, age_ms, timeout_ms, owner, logs
+    } and state();
+    TransactionHolder from TransactionalProducer { id, epoch };
+}
+
+enums! {
+    ConsumerGroupState from v1::ConsumerGroupState { Empty, PreparingRebalance, CompletingRebalance, Stable };
+    NodePhase from v1::NodePhase { Active, Draining, Drained, Removing };
+    RebalanceGoal from v1::rebalance_step::Goal { Zones, Replicas, Bytes, Leaders };
+    TransactionState from v1::TransactionState { Empty, Open, Committing, Aborting, Committed, Aborted };
+}
