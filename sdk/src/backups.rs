@@ -13,7 +13,7 @@ use quipu_protocol::v1::backups_client::BackupsClient;
 use quipu_protocol::{LogPattern, Offset, OffsetRange, v1};
 
 use crate::cluster::{CallError, Channel, Cluster, MAX_MESSAGE_BYTES, Target};
-use crate::reader::read_error;
+use crate::reader::{CallerState, read_error};
 use crate::wire::FromMessage;
 use crate::{Barrier, Client, Consistency, LogConfig, LogRef, ReadError, ReadFrom, Reader, ReaderConfig, RequestError};
 
@@ -171,7 +171,8 @@ impl BackupCalls {
             total_bytes: bytes,
             yields,
         };
-        BatchReader(Reader::new(Arc::clone(&self.cluster), log, config).in_session(report).for_state(!has_earlier))
+        let state = if has_earlier { CallerState::HasRecords } else { CallerState::Empty };
+        BatchReader(Reader::new(Arc::clone(&self.cluster), log, config).in_session(report).for_state(state))
     }
 }
 
@@ -181,7 +182,7 @@ impl BatchReader {
         self.0.next_batch().await
     }
 
-    /// See [`Reader::gaps_end`].
+    /// Returns the offset before which key compaction may have removed records, like [`Reader::gaps_end`].
     pub fn gaps_end(&self) -> Offset {
         self.0.gaps_end()
     }

@@ -136,7 +136,8 @@ impl Client {
     /// Describes a log and each of its replicas.
     pub async fn describe_log(&self, log: impl Into<LogRef<'_>>) -> Result<LogDescription, LogError> {
         let log: LogRef<'_> = log.into();
-        let (log, log_id) = (log.name(), log.id_on_wire());
+        let log_id = log.id_on_wire();
+        let log = log.name();
         let request = || v1::DescribeLogRequest { name: log.to_string(), id: log_id };
         let call = |channel| async { ClusterClient::new(channel).describe_log(request()).await };
         let answer = self.cluster.call(Target::Any, call).await.map_err(|error| LogError::of(log, error))?;
@@ -171,7 +172,8 @@ impl Client {
     /// Returns the offsets of a log that can be read.
     pub async fn offsets(&self, log: impl Into<LogRef<'_>>, consistency: Consistency) -> Result<OffsetRange, LogError> {
         let log: LogRef<'_> = log.into();
-        let (log, log_id) = (log.name(), log.id_on_wire());
+        let log_id = log.id_on_wire();
+        let log = log.name();
         let target = match consistency {
             Consistency::Linearizable => Target::Leader(log.clone()),
             Consistency::Local => Target::Any,
@@ -189,7 +191,8 @@ impl Client {
         consistency: Consistency,
     ) -> Result<OffsetAt, LogError> {
         let log: LogRef<'_> = log.into();
-        let (log, log_id) = (log.name(), log.id_on_wire());
+        let log_id = log.id_on_wire();
+        let log = log.name();
         let target = match consistency {
             Consistency::Linearizable => Target::Leader(log.clone()),
             Consistency::Local => Target::Any,
@@ -203,7 +206,8 @@ impl Client {
     /// replica can wait for the barrier.
     pub async fn barrier(&self, log: impl Into<LogRef<'_>>) -> Result<Barrier, LogError> {
         let log: LogRef<'_> = log.into();
-        let (log, log_id) = (log.name(), log.id_on_wire());
+        let log_id = log.id_on_wire();
+        let log = log.name();
         let settled = offsets(&self.cluster, Target::Leader(log.clone()), log, log_id, Consistency::Linearizable).await;
         let Offsets { log_id, range, .. } = settled.map_err(|error| LogError::of(log, error))?;
         Ok(Barrier { log: LogId::new(log_id), end: range.end() })
@@ -217,7 +221,8 @@ impl Client {
         node: Option<NodeId>,
     ) -> Result<LocalOffsets, ReadError> {
         let log: LogRef<'_> = log.into();
-        let (log, log_id) = (log.name(), log.id_on_wire());
+        let log_id = log.id_on_wire();
+        let log = log.name();
         if let Some(node) = node.filter(|node| self.cluster.address_of(*node).is_none()) {
             status(&self.cluster).await.map_err(|error| read_error(log, error, None))?;
             if self.cluster.address_of(node).is_none() {

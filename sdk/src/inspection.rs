@@ -13,9 +13,9 @@ use crate::{Client, LogSummary, RequestError};
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct LogQuery {
-    /// Their names. Default: all.
+    /// Pattern of the names of the logs. Default: all.
     pub pattern: Option<LogPattern>,
-    /// Their state and their order.
+    /// State of the logs, and their order.
     pub selection: LogSelection,
     /// Number of logs before the page.
     pub skip: u64,

@@ -120,7 +120,7 @@ pub enum NodeState {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupProblems {
-    /// Their number.
+    /// Number of the groups.
     pub count: u64,
     /// At most 100 of them, internal groups first. Includes only logs that the caller may monitor.
     pub first: Vec<GroupProblem>,

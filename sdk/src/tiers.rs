@@ -96,7 +96,8 @@ impl Tiers {
 
     /// Gives up the lost records at `offsets` for good. Readers skip them from then on, without an error.
     pub async fn accept_loss(&self, log: LogRef<'_>, offsets: OffsetRange) -> Result<(), ReadError> {
-        let (start, end) = (offsets.start().get(), offsets.end().get());
+        let start = offsets.start().get();
+        let end = offsets.end().get();
         let request = v1::AcceptLossRequest { log: log.name().to_string(), log_id: log.id_on_wire(), start, end };
         let call = |channel| async { client(channel).accept_loss(request.clone()).await };
         let answer = self.cluster.call_within(CALL_TIMEOUT, Target::Leader(log.name().clone()), call).await;
@@ -121,7 +122,8 @@ impl Tiers {
 
     async fn check_from(&self, log: LogRef<'_>, from: u64, check: TierCheck) -> Result<CheckTierResponse, ReadError> {
         let call = |channel| async move {
-            let (log, log_id) = (log.name().to_string(), log.id_on_wire());
+            let log_id = log.id_on_wire();
+            let log = log.name().to_string();
             if check == TierCheck::Rekey {
                 return client(channel).rekey_tier(v1::RekeyTierRequest { log, log_id, from }).await;
             }
@@ -138,7 +140,8 @@ impl CheckedTier {
     pub fn lost_ranges(&self) -> Vec<OffsetRange> {
         let mut ranges = Vec::new();
         for run in self.lost.chunk_by(|earlier, later| earlier.end == later.start) {
-            let (start, end) = (run[0].kept_from, run[run.len() - 1].end);
+            let start = run[0].kept_from;
+            let end = run[run.len() - 1].end;
             ranges.push(OffsetRange::new(Offset::new(start), Offset::new(end.max(start))));
         }
         ranges

@@ -157,16 +157,24 @@ impl AcquireWriter {
         let v1::AcquireWriterResponse { epoch, end, fenced_session, .. } =
             answer.map_err(|error| self.error(error))?.value;
         if let Some(session) = fenced_session {
-            let request = v1::ReportFenceRequest { session: Some(session) };
-            let call = |channel| async move { WriterSessionsClient::new(channel).report_fence(request).await };
-            match cluster.call(Target::Shard(session.shard), call).await {
-                // The lease was acquired with a session of somebody else, who holds nothing here.
-                Err(CallError::Refused { refusal, .. })
-                    if matches!(refusal.error.kind, Some(Kind::InvalidArgument(_))) => {}
-                reported => drop(reported.map_err(|error| error.with_maybe_done(true).into_request_error())?),
-            }
+            self.report_fence(session).await?;
         }
         Ok(AcquiredWriter { epoch: WriterEpoch::new(epoch), end: Offset::new(end), log: id })
+    }
+
+    /// Reports to the coordinator of `session` that its lease was fenced, so that its holder stops answering.
+    async fn report_fence(&self, session: v1::WriterSessionId) -> Result<(), WriterError> {
+        let request = v1::ReportFenceRequest { session: Some(session) };
+        let call = |channel| async move { WriterSessionsClient::new(channel).report_fence(request).await };
+        match self.cluster.call(Target::Shard(session.shard), call).await {
+            Ok(_) => Ok(()),
+            // The lease was acquired with a session of somebody else, who holds nothing here.
+            Err(CallError::Refused { refusal, .. }) if matches!(refusal.error.kind, Some(Kind::InvalidArgument(_))) => {
+                Ok(())
+            }
+            // The epoch is acquired already.
+            Err(error) => Err(error.with_maybe_done(true).into_request_error().into()),
+        }
     }
 
     fn error(&self, mut error: CallError) -> WriterError {

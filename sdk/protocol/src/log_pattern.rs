@@ -59,29 +59,30 @@ impl LogPattern {
     pub(crate) fn matches_text(&self, text: &str) -> bool {
         let pattern = self.0.as_bytes();
         let name = text.as_bytes();
-        let (mut p, mut n) = (0, 0);
-        // Position to continue from if the text after the last star does not match: the star then
-        // covers one character more.
-        let mut star: Option<(usize, usize)> = None;
-        while n < name.len() {
-            match pattern.get(p) {
+        let mut in_pattern = 0;
+        let mut in_name = 0;
+        // These are the positions after the last star, and after the text that it covers. If the rest does not match,
+        // the star covers one character more.
+        let mut last_star: Option<(usize, usize)> = None;
+        while in_name < name.len() {
+            match pattern.get(in_pattern) {
                 Some(b'*') => {
-                    star = Some((p + 1, n));
-                    p += 1;
+                    in_pattern += 1;
+                    last_star = Some((in_pattern, in_name));
                 }
-                Some(&wanted) if (wanted == b'?' && name[n] != b'*') || wanted == name[n] => {
-                    p += 1;
-                    n += 1;
+                Some(&wanted) if (wanted == b'?' && name[in_name] != b'*') || wanted == name[in_name] => {
+                    in_pattern += 1;
+                    in_name += 1;
                 }
                 _ => {
-                    let Some((after, taken)) = star else { return false };
-                    star = Some((after, taken + 1));
-                    p = after;
-                    n = taken + 1;
+                    let Some((after_star, after_covered)) = last_star else { return false };
+                    in_pattern = after_star;
+                    in_name = after_covered + 1;
+                    last_star = Some((in_pattern, in_name));
                 }
             }
         }
-        pattern[p..].iter().all(|rest| *rest == b'*')
+        pattern[in_pattern..].iter().all(|rest| *rest == b'*')
     }
 }
 

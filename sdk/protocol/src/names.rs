@@ -110,7 +110,7 @@ name! {
 }
 
 impl TransactionalId {
-    /// See [`ReaderGroupName::stable_hash`].
+    /// Returns a hash that never changes: FNV-1a with 64 bits.
     pub fn stable_hash(&self) -> u64 {
         stable_hash(&self.0)
     }
@@ -157,7 +157,7 @@ impl Borrow<str> for TopicName {
 }
 
 impl ConsumerGroupId {
-    /// See [`ReaderGroupName::stable_hash`]. Equal names of both kinds have equal hashes.
+    /// Returns a hash that never changes. It equals the [hash](ReaderGroupName::stable_hash) of a reader group of that name.
     pub fn stable_hash(&self) -> u64 {
         stable_hash(&self.0)
     }

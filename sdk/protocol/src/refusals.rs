@@ -41,7 +41,7 @@ pub struct Refusal {
 pub enum Retry {
     /// None: the request is refused again.
     Never,
-    /// The same node, later.
+    /// The node that has refused, after a wait.
     Later,
     /// The leader of the log.
     Leader,

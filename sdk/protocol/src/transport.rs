@@ -35,7 +35,7 @@ pub const MAX_WINDOW_BYTES: u32 = (1 << 31) - 1;
 /// of many records takes several frames, each with a buffer and a copy.
 pub const MAX_FRAME_BYTES: u32 = 64 * 1024;
 
-/// The same for responses: an answer of a read fits into one frame.
+/// Maximum size of an HTTP/2 frame of a response, bytes. An answer of a read fits into one frame.
 const MAX_RESPONSE_FRAME_BYTES: u32 = 1 << 20;
 
 /// Options of a channel.

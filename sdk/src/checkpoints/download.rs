@@ -265,10 +265,14 @@ impl CheckpointDownload {
         }
         let answer = answer?;
         self.transfer.received.fetch_add(answer.value.data.len() as u64, Ordering::Relaxed);
-        Some(answer.value.data).filter(|data| Digest::of(data) == hash).and_then(accept).ok_or_else(|| {
-            let violation = format!("the data of chunk {hash} do not match its hash or its list");
-            RequestError::Protocol { address: answer.address, violation }.into()
-        })
+        let data = answer.value.data;
+        if Digest::of(&data) == hash
+            && let Some(accepted) = accept(data)
+        {
+            return Ok(accepted);
+        }
+        let violation = format!("the data of chunk {hash} do not match its hash or its list");
+        Err(RequestError::Protocol { address: answer.address, violation }.into())
     }
 
     fn count_remaining(&self) {
@@ -282,7 +286,9 @@ async fn read_if_equal(mut input: impl AsyncRead + Unpin, chunk: ChunkRef) -> io
     // A list that was decoded names chunks of at most 1 MiB.
     let mut data = vec![0; usize::try_from(chunk.bytes).unwrap_or_default()];
     match input.read_exact(&mut data).await {
+        Ok(_) if Digest::of(&data) == chunk.hash => Ok(Some(data.into())),
+        Ok(_) => Ok(None),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
-        read => read.map(|_| (Digest::of(&data) == chunk.hash).then(|| data.into())),
+        Err(error) => Err(error),
     }
 }

@@ -162,20 +162,15 @@ impl Checkpoints {
         let log_id = self.log_id().await?;
         let request = || v1::DeleteCheckpointRequest { log: self.log.to_string(), log_id, id: id.get() };
         let call = |channel| async { CheckpointsClient::new(channel).delete_checkpoint(request()).await };
-        Ok(self
-            .cluster
-            .call(self.leader(), call)
-            .await
-            .map_err(|error| CheckpointError::of(&self.log, error))?
-            .value
-            .deleted)
+        let answer = self.cluster.call(self.leader(), call).await;
+        Ok(answer.map_err(|error| CheckpointError::of(&self.log, error))?.value.deleted)
     }
 
     pub(crate) async fn listed(&self) -> Result<Listed, CallError> {
         self.listed_by(self.leader()).await
     }
 
-    /// Needs no majority, and may be outdated.
+    /// Lists the checkpoints without a majority. The answer may be outdated.
     pub(crate) async fn listed_by_any_node(&self) -> Result<Listed, CallError> {
         self.listed_by(Target::Follower(self.log.clone())).await
     }
@@ -194,7 +189,7 @@ impl Checkpoints {
             let violation = format!("a checkpoint has no hash, or is outside of the offsets {start} to {end}");
             return Err(CallError::GivenUp(RequestError::Protocol { address, violation }));
         };
-        // Keeps the first id.
+        // The first id stays, so that no call reaches a later log of the same name.
         let _ = self.log_id.compare_exchange(0, log_id, Ordering::Relaxed, Ordering::Relaxed);
         let range = OffsetRange::new(Offset::new(start), Offset::new(end));
         Ok(Listed { log: LogId::new(log_id), checkpoints, range, tombstones_from: Offset::new(tombstones_from) })

@@ -79,7 +79,7 @@ impl CheckpointUpload {
     /// Appends everything that `input` has to the state.
     ///
     /// # Errors
-    /// See [`write`](Self::write).
+    /// After an error, or if the future is dropped, the upload cannot be finished.
     pub async fn write_from(&mut self, mut input: impl AsyncRead + Unpin) -> Result<(), CheckpointError> {
         let mut buffer = vec![0; MAX_CHUNK_BYTES];
         loop {
@@ -148,13 +148,20 @@ impl CheckpointUpload {
     async fn send_batch(&mut self) -> Result<(), CheckpointError> {
         let batch = std::mem::take(&mut self.batch);
         let missing = self.put(batch.iter().map(|(hash, _)| (*hash, Bytes::new()))).await?;
-        let chunks =
-            || (0..).zip(&batch).filter(|(position, _)| missing.contains(position)).map(|(_, chunk)| chunk.clone());
-        self.put(chunks()).await?;
-        self.sent_bytes += chunks().map(|(_, chunk)| chunk.len() as u64).sum::<u64>();
+        let mut chunks = Vec::new();
+        let mut bytes = 0;
+        for (position, (hash, chunk)) in (0..).zip(batch) {
+            if missing.contains(&position) {
+                bytes += chunk.len() as u64;
+                chunks.push((hash, chunk));
+            }
+        }
+        self.put(chunks.into_iter()).await?;
+        self.sent_bytes += bytes;
         Ok(())
     }
 
+    /// Sends `chunks`, and returns the positions of those that the log lacks. A chunk without data is an offer.
     async fn put(&self, chunks: impl Iterator<Item = (Digest, Bytes)>) -> Result<Vec<u32>, CheckpointError> {
         let chunks: Vec<v1::Chunk> = chunks.map(|(hash, data)| v1::Chunk { hash: hash.to_bytes(), data }).collect();
         if chunks.is_empty() {
@@ -169,6 +176,8 @@ impl CheckpointUpload {
         Ok(answer.map_err(|error| CheckpointError::of_harmless(log, error))?.value.missing)
     }
 
+    /// Commits the upload. Repeats the call while the leader answers without a checkpoint, for a time that grows with
+    /// the size.
     async fn commit(&self, root: Digest) -> Result<Checkpoint, CheckpointError> {
         let Checkpoints { cluster, log, .. } = &self.checkpoints;
         let log_id = self.checkpoints.log_id().await?;

@@ -38,7 +38,7 @@ const LATENCY_COUNTS_FOR: Duration = Duration::from_secs(1);
 type Answers = mpsc::UnboundedSender<AppendResponse>;
 type Requests = BoxStream<'static, (AppendRequest, Answers)>;
 
-/// See the module.
+/// An Append stream to one node, which several producers share.
 pub(crate) struct AppendStream {
     joining: mpsc::UnboundedSender<Requests>,
     state: Arc<State>,

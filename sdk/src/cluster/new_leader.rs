@@ -53,6 +53,8 @@ impl Cluster {
         }
     }
 
+    /// Completes if the node at `address` does not answer a ping, and another one leads the log of `target`. For other
+    /// targets, it is enough that another node answers.
     async fn successor(&self, target: &Target, address: &str) -> ErrorClass {
         let mut others = self.directory.lock().candidates(&Target::Any, 0);
         others.retain(|other| other != address);
@@ -104,7 +106,10 @@ impl Cluster {
         is_needed: impl Fn() -> bool,
     ) -> Option<String> {
         let _permit = self.searches.acquire().await;
-        let others = is_needed().then(|| self.directory.lock().other_nodes(silent))?;
+        if !is_needed() {
+            return None;
+        }
+        let others = self.directory.lock().other_nodes(silent);
         self.environment.clock.timeout(limit, self.probe_all(log, others)).await.ok()
     }
 

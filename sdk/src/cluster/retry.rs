@@ -72,6 +72,11 @@ impl RetryLoop {
     }
 
     /// Returns the next node to try. Waits first if all have been tried.
+    ///
+    /// 1. If the round has a node that was not tried, it returns that one.
+    /// 2. Otherwise the round is over. It fails if the nodes agree that the log is unknown, if another cluster has
+    ///    replaced the client's, or if the time is up.
+    /// 3. It begins the next round, after a backoff.
     pub(crate) async fn next_address(&mut self) -> Result<String, CallError> {
         let started = *self.started.get_or_insert(self.cluster.now());
         loop {
@@ -87,7 +92,10 @@ impl RetryLoop {
                     return Ok(address);
                 }
             }
-            if let (true, Some(refusal)) = (self.round.agrees_on_unknown_log(), self.unknown_log.take()) {
+            let unknown_log = self.unknown_log.take();
+            if let Some(refusal) = unknown_log
+                && self.round.agrees_on_unknown_log()
+            {
                 return Err(self.refused(refusal));
             }
             let now = self.cluster.now();
@@ -109,9 +117,9 @@ impl RetryLoop {
             }
             self.round.restart();
             self.is_first_round = false;
-            self.resume_at = Some(
-                now + std::mem::take(&mut self.retry_after) + self.backoff.next(&*self.cluster.environment.random),
-            );
+            let requested_wait = std::mem::take(&mut self.retry_after);
+            let backoff = self.backoff.next(&*self.cluster.environment.random);
+            self.resume_at = Some(now + requested_wait + backoff);
         }
     }
 
@@ -207,13 +215,14 @@ impl RetryLoop {
     /// their handshakes began. Returns true then, once for each address.
     fn reconnect_with_renewed_key(&mut self, address: &str, failure: &Failure) -> bool {
         let ErrorClass::Permanent(refusal) = &failure.class else { return false };
-        let reconnects = matches!(refusal.error.kind, Some(Kind::Unauthenticated(_)))
-            && self.cluster.has_renewed_key()
-            && self.reconnected.insert(address.to_owned());
-        if reconnects {
+        if !matches!(refusal.error.kind, Some(Kind::Unauthenticated(_))) || !self.cluster.has_renewed_key() {
+            return false;
+        }
+        let is_first_time = self.reconnected.insert(address.to_owned());
+        if is_first_time {
             self.cluster.channels.discard_all(address);
         }
-        reconnects
+        is_first_time
     }
 
     /// Returns the failure to report. An unreachable leader is the cause of all others.

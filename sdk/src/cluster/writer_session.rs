@@ -120,8 +120,15 @@ struct Attempt {
     sent_at: Duration,
     /// True if a node of another cluster has answered. A new connection may reach the right one.
     is_foreign: bool,
-    /// The answer, or the nodes that may lead instead.
-    outcome: Result<v1::WriterSessionState, Vec<String>>,
+    outcome: Outcome,
+}
+
+enum Outcome {
+    Answered(v1::WriterSessionState),
+    /// The node has not answered, or does not lead. These nodes may lead instead.
+    Failed {
+        others: Vec<String>,
+    },
 }
 
 /// Connection to a node, and the time of its unanswered heartbeat.
@@ -147,7 +154,12 @@ impl Heartbeats {
         }
     }
 
-    /// Sends heartbeats until the session is lost.
+    /// Sends heartbeats until the session is lost. Each round has two steps:
+    ///
+    /// 1. It sends a heartbeat to the known leader. After a round without an acknowledgement, it searches: it sends to
+    ///    many nodes at once, first to those that others have named.
+    /// 2. It handles answers until the pause ends, including answers to earlier rounds. A failure ends the round at
+    ///    once, unless the round is a search or was acknowledged.
     async fn send(&self) -> Lost {
         let cluster = &self.cluster;
         let target = Target::Shard(self.id.shard);
@@ -162,13 +174,13 @@ impl Heartbeats {
                 return Lost::Unconfirmed { waited };
             }
             let is_search = failed_rounds > 0;
-            let (nodes, pause) =
-                if is_search { (MAX_NODES, MAX_SEARCH_PAUSE.min(self.timeout / 8)) } else { (1, self.timeout / 4) };
+            let nodes = if is_search { MAX_NODES } else { 1 };
+            let pause = if is_search { MAX_SEARCH_PAUSE.min(self.timeout / 8) } else { self.timeout / 4 };
             let candidates = cluster.directory.lock().candidates(&target, cluster.environment.random.next());
             for address in named.iter().cloned().chain(candidates).take(nodes) {
-                attempts.extend(
-                    self.next_channel(&mut connections, &address).map(|channel| self.attempt(address, channel)),
-                );
+                if let Some(channel) = self.next_channel(&mut connections, &address) {
+                    attempts.push(self.attempt(address, channel));
+                }
             }
             failed_rounds = failed_rounds.saturating_add(1);
             let mut pause = cluster.environment.clock.sleep(pause.min(cluster.config.request_timeout));
@@ -184,8 +196,8 @@ impl Heartbeats {
                     connection.waits_since.take_if(|since| *since <= sent_at);
                 }
                 match outcome {
-                    Ok(answer) if !answer.alive => return Lost::SessionExpired,
-                    Ok(answer) => {
+                    Outcome::Answered(answer) if !answer.alive => return Lost::SessionExpired,
+                    Outcome::Answered(answer) => {
                         self.on_acknowledged(sent_at, answer.fences);
                         acknowledged_at = cluster.now();
                         failed_rounds = 0;
@@ -193,8 +205,8 @@ impl Heartbeats {
                         cluster.directory.lock().set_leader(&target, &address);
                         connections.retain(|other, _| *other == address);
                     }
-                    Err(_) if failed_rounds == 0 => {}
-                    Err(others) => {
+                    Outcome::Failed { .. } if failed_rounds == 0 => {}
+                    Outcome::Failed { others } => {
                         // The client may not know these nodes yet.
                         named.retain(|known| !others.contains(known));
                         named.splice(..0, others);
@@ -228,17 +240,19 @@ impl Heartbeats {
         let mut is_foreign = false;
         // A later answer would be of no use.
         let outcome = match self.cluster.environment.clock.timeout(self.timeout, heartbeat).await {
-            Ok(Ok(answer)) => Ok(answer.into_inner()),
+            Ok(Ok(answer)) => Outcome::Answered(answer.into_inner()),
             Ok(Err(status)) => {
                 let failure = error_class::of_status(&address, &status);
                 tracing::debug!(session = %self.id, error = %failure.attempt, "a heartbeat has failed");
                 is_foreign = matches!(failure.class, ErrorClass::OtherCluster(_));
                 match failure.class {
-                    ErrorClass::NotLeader { leader, others } => Err(leader.into_iter().chain(others).collect()),
-                    _ => Err(Vec::new()),
+                    ErrorClass::NotLeader { leader, others } => {
+                        Outcome::Failed { others: leader.into_iter().chain(others).collect() }
+                    }
+                    _ => Outcome::Failed { others: Vec::new() },
                 }
             }
-            Err(_) => Err(Vec::new()),
+            Err(_) => Outcome::Failed { others: Vec::new() },
         };
         Attempt { address, sent_at, is_foreign, outcome }
     }

@@ -72,7 +72,13 @@ impl RenewingHold {
     /// Reports that the records before `position` are not needed any more. Returns at once; the hold
     /// follows within about two seconds. It never moves backward.
     pub fn advance(&self, position: Offset) {
-        self.position.send_if_modified(|held| std::mem::replace(held, position.max(*held)) < position);
+        self.position.send_if_modified(|held| {
+            let moves_forward = position > *held;
+            if moves_forward {
+                *held = position;
+            }
+            moves_forward
+        });
     }
 
     /// State of the hold after the last renewal that was answered. An ended hold does not begin again.
@@ -82,11 +88,9 @@ impl RenewingHold {
 
     /// Waits until a renewal finds that the hold has ended, and returns the reason.
     pub async fn ended(&self) -> HoldState {
-        self.state
-            .clone()
-            .wait_for(|state| *state != HoldState::Active)
-            .await
-            .map_or(HoldState::Unknown, |state| *state)
+        let mut states = self.state.clone();
+        let ended = states.wait_for(|state| *state != HoldState::Active).await;
+        ended.map_or(HoldState::Unknown, |state| *state)
     }
 
     /// Commits the last position, and stops renewing. The hold lasts for its duration from now on.
@@ -123,10 +127,8 @@ async fn renew(
         // The first change ends the long pause, and the short one then collects further changes.
         let mut pause = longest_pause;
         loop {
-            match clock
-                .timeout(began.saturating_add(pause).saturating_sub(clock.monotonic()), positions.changed())
-                .await
-            {
+            let left = began.saturating_add(pause).saturating_sub(clock.monotonic());
+            match clock.timeout(left, positions.changed()).await {
                 Ok(Ok(())) => pause = longest_pause.min(COMMIT_INTERVAL),
                 Ok(Err(_)) => return,
                 Err(_) => break,

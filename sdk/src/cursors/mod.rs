@@ -223,7 +223,8 @@ pub(crate) async fn list(
 ) -> Result<Vec<CursorDescription>, CursorError> {
     let mut all: Vec<CursorDescription> = Vec::new();
     // The first page determines the log of the others.
-    let (log, mut log_id) = (log.name(), log.id_on_wire());
+    let mut log_id = log.id_on_wire();
+    let log = log.name();
     loop {
         let after = all.last().map(|last| last.name.to_string()).unwrap_or_default();
         let request = || v1::ListCursorsRequest {

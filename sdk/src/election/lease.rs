@@ -12,7 +12,7 @@ use quipu_protocol::v1::records_client::RecordsClient;
 use quipu_protocol::{LogId, LogName, WriterEpoch, point, v1};
 use tokio::sync::{SetOnce, oneshot, watch};
 
-use super::WriterWatch;
+use super::watch::{KnownWriter, WriterWatch};
 use crate::cluster::{CallError, Cluster, SessionState, Target, WriterSession};
 use crate::{AcquireWriter, AcquiredWriter, Client, LogRef, Lost, WriterError};
 
@@ -167,11 +167,16 @@ struct Holder {
 }
 
 impl Holder {
+    /// Acquires the lease, reports that, holds it until it is lost, and then releases it. It releases after a failed
+    /// acquisition too, since the log may have granted that, unless it has answered with another epoch.
     async fn run(self, request: AcquireWriter, report: oneshot::Sender<Result<AcquiredWriter, WriterError>>) {
         let acquired = self.retry(|| request.clone().into_future()).await;
         let _ = report.send(acquired.clone());
         match acquired {
-            Ok(writer) => self.state.end(self.hold(writer.epoch).await),
+            Ok(writer) => {
+                let lost = self.hold(writer.epoch).await;
+                self.state.end(lost);
+            }
             Err(WriterError::EpochMismatch { .. }) => return,
             Err(error) => self.state.end(Lost::Failed(error)),
         }
@@ -204,13 +209,16 @@ impl Holder {
             biased;
             lost = self.state.lost() => return lost,
             lost = self.state.session_end() => return lost,
-            writer = watch.describe_unless((epoch.get(), true), |_| true) => writer,
+            writer = watch.describe_unless(KnownWriter { epoch: epoch.get(), has_lease: true }, |_| true) => writer,
             writer = self.verify_after_fences(&watch, epoch) => writer,
         };
-        replaced.map_or_else(Lost::Failed, |writer| {
-            point!("leader-fenced");
-            Lost::Fenced { current: WriterEpoch::new(writer.epoch), holder: writer.holder }
-        })
+        match replaced {
+            Ok(writer) => {
+                point!("leader-fenced");
+                Lost::Fenced { current: WriterEpoch::new(writer.epoch), holder: writer.holder }
+            }
+            Err(error) => Lost::Failed(error),
+        }
     }
 
     /// Checks the epoch after each report that one of the session's epochs was fenced. Returns the

@@ -14,9 +14,6 @@
 //! At most one lease of a log may answer at a time. A lease is replaced only after its holder has
 //! released it, its session has ended, or a fence was reported to the session one timeout ago. In each
 //! case the holder has stopped answering before.
-//!
-//! Invariant: At most one lease of a log may answer at a time. A lease is replaced only after its holder has released
-//! it, or its session has ended.
 
 mod lease;
 mod watch;

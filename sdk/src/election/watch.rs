@@ -41,13 +41,42 @@ pub struct WriterWatch {
     log_id: u64,
     /// The last description.
     writer: Option<v1::DescribeWriterResponse>,
-    /// The last session that was asked for, and its timeout if it was alive.
-    session: Option<(v1::WriterSessionId, Option<Duration>)>,
-    /// Epoch of a revoked lease that this candidate has fenced, and the time from which it cannot answer.
-    fenced: Option<(u64, Duration)>,
-    /// Epoch of a handover to another candidate, and the time until which this one waits for it.
-    handover: Option<(u64, Duration)>,
+    /// The last session that was asked for.
+    session: Option<KnownSession>,
+    /// The revoked lease that this candidate has fenced. Its holder cannot answer after the wait.
+    fenced: Option<EpochWait>,
+    /// The handover to another candidate, for which this one waits.
+    handover: Option<EpochWait>,
     reported: Option<WriterState>,
+}
+
+/// A coordinator's answer about a session.
+#[derive(Clone, Copy)]
+struct KnownSession {
+    id: v1::WriterSessionId,
+    /// Its timeout; `None` if it has ended.
+    timeout: Option<Duration>,
+}
+
+/// A wait that concerns one writer epoch.
+#[derive(Clone, Copy)]
+struct EpochWait {
+    epoch: u64,
+    /// End of the wait, on the monotonic clock.
+    until: Duration,
+}
+
+/// The facts about a writer whose change ends a long poll.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct KnownWriter {
+    pub(super) epoch: u64,
+    pub(super) has_lease: bool,
+}
+
+impl KnownWriter {
+    const fn of(writer: &v1::DescribeWriterResponse) -> Self {
+        Self { epoch: writer.epoch, has_lease: writer.lease.is_some() }
+    }
 }
 
 /// Reason why a candidate may act.
@@ -85,7 +114,8 @@ impl WriterWatch {
                     is_held && writer.lease.is_some_and(|lease| lease.epoch == writer.epoch && !lease.is_revoked);
                 let state =
                     WriterState { epoch: WriterEpoch::new(writer.epoch), holder: writer.holder.clone(), is_leader };
-                if self.reported.replace(state.clone()).as_ref() != Some(&state) {
+                if self.reported.as_ref() != Some(&state) {
+                    self.reported = Some(state.clone());
                     return Ok(state);
                 }
             }
@@ -94,12 +124,15 @@ impl WriterWatch {
     }
 
     /// Waits until the candidate `name` may act. Returns the log, and its epoch then.
+    ///
+    /// The log is free if no live session has its lease, or if the holder was fenced a session timeout ago. A free log
+    /// that is handed over to another candidate is left to that one for a while.
     pub(super) async fn vacancy(&mut self, name: &str) -> Result<(LogRef<'_>, WriterEpoch, Vacancy), WriterError> {
         self.writer = None;
         loop {
             let lease = self.writer.as_ref().and_then(|writer| writer.lease);
-            let fenced = self.fenced.filter(|(epoch, _)| lease.is_some_and(|lease| lease.epoch == *epoch));
-            let left = fenced.map(|(_, silent_from)| silent_from.saturating_sub(self.cluster.now()));
+            let fenced = self.fenced.filter(|fenced| lease.is_some_and(|lease| lease.epoch == fenced.epoch));
+            let left = fenced.map(|fenced| fenced.until.saturating_sub(self.cluster.now()));
             let vacancy = match (self.is_held(), left) {
                 (Some(false), _) | (_, Some(Duration::ZERO)) => Some(Vacancy::Free),
                 (Some(true), None) if lease.is_some_and(|lease| lease.is_revoked) => Some(Vacancy::Revoked),
@@ -111,10 +144,10 @@ impl WriterWatch {
             }
             match reserved.or(left) {
                 Some(left) => {
-                    Arc::clone(&self.cluster.environment.clock)
-                        .timeout(left, self.advance())
-                        .await
-                        .unwrap_or(Ok(()))?;
+                    let clock = Arc::clone(&self.cluster.environment.clock);
+                    if let Ok(advanced) = clock.timeout(left, self.advance()).await {
+                        advanced?;
+                    }
                 }
                 None => self.advance().await?,
             }
@@ -124,39 +157,45 @@ impl WriterWatch {
     /// Time for which the present vacancy is still left to another candidate than `name`.
     fn reserved_for_another(&mut self, name: &str) -> Option<Duration> {
         let writer = self.writer.as_ref()?;
-        writer.holder.strip_prefix(HANDOVER).filter(|successor| *successor != name)?;
+        let successor = writer.holder.strip_prefix(HANDOVER)?;
+        if successor == name {
+            return None;
+        }
         let now = self.cluster.now();
-        let known = self.handover.filter(|(epoch, _)| *epoch == writer.epoch);
-        let (_, until) = *self.handover.insert(known.unwrap_or((writer.epoch, now + HANDOVER_TIMEOUT)));
-        until.checked_sub(now).filter(|left| !left.is_zero())
+        let known = self.handover.filter(|handover| handover.epoch == writer.epoch);
+        let handover = known.unwrap_or(EpochWait { epoch: writer.epoch, until: now + HANDOVER_TIMEOUT });
+        self.handover = Some(handover);
+        handover.until.checked_sub(now).filter(|left| !left.is_zero())
     }
 
     /// Records that the holder of a [revoked](Vacancy::Revoked) lease was fenced. Each heartbeat that is
-    /// sent from now on tells it so, and the earlier ones are valid for less than the session's timeout.
+    /// sent from now on reports the fence, and the earlier ones are valid for less than the session's timeout.
     pub(super) fn on_fence_reported(&mut self) {
         let lease = self.writer.as_ref().and_then(|writer| writer.lease);
-        let timeout = self.session.and_then(|session| session.1);
-        self.fenced = lease.zip(timeout).map(|(lease, timeout)| (lease.epoch, self.cluster.now() + timeout));
+        let timeout = self.session.and_then(|session| session.timeout);
+        self.fenced = lease
+            .zip(timeout)
+            .map(|(lease, timeout)| EpochWait { epoch: lease.epoch, until: self.cluster.now() + timeout });
     }
 
     /// True if the log has a lease whose session is alive; `None` while that is not known.
     fn is_held(&self) -> Option<bool> {
         let Some(session) = self.writer.as_ref()?.lease.and_then(|lease| lease.session) else { return Some(false) };
-        self.session.filter(|(asked, _)| *asked == session).map(|(_, timeout)| timeout.is_some())
+        self.session.filter(|known| known.id == session).map(|known| known.timeout.is_some())
     }
 
     /// Waits for news about the writer, or about the session of the lease.
     async fn advance(&mut self) -> Result<(), WriterError> {
         let writer = async {
             let Some(known) = &self.writer else { return self.describe().await };
-            self.describe_unless((known.epoch, known.lease.is_some()), |writer| writer.lease == known.lease).await
+            self.describe_unless(KnownWriter::of(known), |writer| writer.lease == known.lease).await
         };
         let session = async {
             match (self.writer.as_ref().and_then(|writer| writer.lease?.session), self.is_held()) {
-                (Some(session), None) => Ok((session, self.timeout_of(session, 0).await?)),
+                (Some(session), None) => Ok(KnownSession { id: session, timeout: self.timeout_of(session, 0).await? }),
                 (Some(session), Some(true)) => {
                     while self.timeout_of(session, POLL_MS).await?.is_some() {}
-                    Ok::<_, WriterError>((session, None))
+                    Ok::<_, WriterError>(KnownSession { id: session, timeout: None })
                 }
                 _ => pending().await,
             }
@@ -175,28 +214,28 @@ impl WriterWatch {
 
     /// Describes the writer at once.
     pub(super) async fn describe(&self) -> Result<v1::DescribeWriterResponse, WriterError> {
-        self.poll((0, false), 0).await
+        self.poll(KnownWriter::default(), 0).await
     }
 
     /// Describes the writer, as soon as its epoch or the existence of its lease differs from `known`. It
     /// may take a poll longer to notice that it is otherwise not the `same`.
     pub(super) async fn describe_unless(
         &self,
-        known: (u64, bool),
+        known: KnownWriter,
         same: impl Fn(&v1::DescribeWriterResponse) -> bool,
     ) -> Result<v1::DescribeWriterResponse, WriterError> {
         loop {
             let writer = self.poll(known, POLL_MS).await?;
-            if known != (writer.epoch, writer.lease.is_some()) || !same(&writer) {
+            if known != KnownWriter::of(&writer) || !same(&writer) {
                 return Ok(writer);
             }
         }
     }
 
-    async fn poll(&self, known: (u64, bool), wait_ms: u32) -> Result<v1::DescribeWriterResponse, WriterError> {
+    async fn poll(&self, known: KnownWriter, wait_ms: u32) -> Result<v1::DescribeWriterResponse, WriterError> {
         let log = &self.log;
         let log_id = self.log_id;
-        let (known_epoch, known_has_lease) = known;
+        let KnownWriter { epoch: known_epoch, has_lease: known_has_lease } = known;
         let request =
             || v1::DescribeWriterRequest { log: log.to_string(), log_id, wait_ms, known_epoch, known_has_lease };
         let call = |channel| async { RecordsClient::new(channel).describe_writer(request()).await };

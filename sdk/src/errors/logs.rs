@@ -106,7 +106,7 @@ operation_error! {
         /// The trim would delete records that cursors hold.
         #[error("trim would delete held records: {}", named(.holds, *.more))]
         RecordsHeld {
-            /// These holds, sorted by cursor. The node may leave some out.
+            /// The holds in the way, sorted by cursor. The node may leave some out.
             holds: Vec<Hold>,
             /// Number of holds that are left out.
             more: u64,

@@ -63,7 +63,7 @@ pub enum ReplicaError {
     Unconfirmed {
         /// Offset of the state.
         offset: Offset,
-        /// What has prevented it.
+        /// Reason why no replica has agreed.
         reason: String,
     },
     /// A campaign has failed.

@@ -32,7 +32,7 @@ pub(super) struct AssignedLog {
     target: CommitTarget,
     on_trimmed: OnTrimmed,
     is_revoked: bool,
-    state: LogState,
+    state: Phase,
     renewal: Renewal,
     /// Offset after the last delivered record; `None` before the first one.
     delivered: Option<Offset>,
@@ -41,7 +41,7 @@ pub(super) struct AssignedLog {
     commits: Commits,
 }
 
-enum LogState {
+enum Phase {
     /// Claims the position. `None` before the request is made.
     Claiming(Option<Claim>),
     Reading(Box<LogReader>),
@@ -65,7 +65,7 @@ impl AssignedLog {
         let target = CommitTarget { positions, cluster: cluster.id().unwrap_or_default(), log, id, generation };
         let commits = Commits::new(cluster.environment.clone(), target.clone());
         let renewal = Renewal::new(Arc::clone(&cluster.environment.clock));
-        let state = LogState::Claiming(None);
+        let state = Phase::Claiming(None);
         Self { cluster, target, on_trimmed, is_revoked: false, state, renewal, delivered: None, claimed: None, commits }
     }
 
@@ -87,7 +87,7 @@ impl AssignedLog {
         self.is_revoked = is_revoked;
         let is_released = is_revoked && !self.has_uncommitted();
         if is_released {
-            self.state = LogState::Lost;
+            self.state = Phase::Lost;
         }
         is_released
     }
@@ -100,10 +100,10 @@ impl AssignedLog {
     /// Stops reading the log, which another member has now. Returns its name if delivered records
     /// are not committed.
     pub(super) fn lose(&mut self) -> Option<LogName> {
-        let in_vain = self.has_uncommitted();
-        self.state = LogState::Lost;
+        let has_uncommitted = self.has_uncommitted();
+        self.state = Phase::Lost;
         self.delivered = self.commits.committed();
-        in_vain.then(|| self.name().clone())
+        has_uncommitted.then(|| self.name().clone())
     }
 
     /// True if delivered records are not committed.
@@ -151,13 +151,13 @@ impl AssignedLog {
         }
         loop {
             match &mut self.state {
-                LogState::Lost => return Poll::Pending,
+                Phase::Lost => return Poll::Pending,
                 _ if self.is_revoked => return Poll::Pending,
-                LogState::Failed(pause) => {
+                Phase::Failed(pause) => {
                     ready!(pause.as_mut().poll(cx));
-                    self.state = LogState::Claiming(None);
+                    self.state = Phase::Claiming(None);
                 }
-                LogState::Claiming(claiming) => {
+                Phase::Claiming(claiming) => {
                     let claimed = ready!(claiming.get_or_insert_with(|| self.target.claim()).as_mut().poll(cx));
                     match claimed {
                         Ok(position) => {
@@ -166,16 +166,16 @@ impl AssignedLog {
                             self.state = self.reading(position);
                         }
                         // The next heartbeat reports the new assignment.
-                        Err(PositionError::Fenced | PositionError::LogDeleted) => self.state = LogState::Lost,
+                        Err(PositionError::Fenced | PositionError::LogDeleted) => self.state = Phase::Lost,
                         Err(error) => return Poll::Ready(Err(self.pause_after(error))),
                     }
                 }
-                LogState::Reading(reader) => {
+                Phase::Reading(reader) => {
                     match self.renewal.poll(cx, || self.target.claim()) {
                         Poll::Pending => {}
                         Poll::Ready(Ok(())) => continue,
                         Poll::Ready(Err(PositionError::Fenced | PositionError::LogDeleted)) => {
-                            self.state = LogState::Lost;
+                            self.state = Phase::Lost;
                             continue;
                         }
                         Poll::Ready(Err(error)) => return Poll::Ready(Err(self.pause_after(error))),
@@ -185,12 +185,12 @@ impl AssignedLog {
                             self.delivered = Some(batch.next);
                             return Poll::Ready(Ok(Some(batch)));
                         }
-                        Err(ReadError::UnknownLog { .. }) => self.state = LogState::Lost,
+                        Err(ReadError::UnknownLog { .. }) => self.state = Phase::Lost,
                         Err(error) => {
                             // After a retryable error, the reader continues where it was.
                             if !error.is_retryable() {
                                 let pause = self.cluster.environment.clock.sleep(RETRY_AFTER_REFUSAL);
-                                self.state = LogState::Failed(pause);
+                                self.state = Phase::Failed(pause);
                             }
                             return Poll::Ready(Err(GroupError::Read { log: self.name().clone(), error }));
                         }
@@ -213,7 +213,7 @@ impl AssignedLog {
 
     /// Schedules another claim of the position after `error`.
     fn pause_after(&mut self, error: PositionError) -> GroupError {
-        self.state = LogState::Failed(self.cluster.environment.clock.sleep(retry_after(&error)));
+        self.state = Phase::Failed(self.cluster.environment.clock.sleep(retry_after(&error)));
         self.position_error(error)
     }
 
@@ -222,7 +222,7 @@ impl AssignedLog {
     }
 
     /// Starts to read at `max(position, delivered)`, or at the log's start if both are `None`.
-    fn reading(&self, position: Option<Position>) -> LogState {
+    fn reading(&self, position: Option<Position>) -> Phase {
         let config = ReaderConfig {
             from: position.map(|position| position.next).max(self.delivered).map_or(ReadFrom::Start, ReadFrom::Offset),
             follow: true,
@@ -235,7 +235,7 @@ impl AssignedLog {
             None => reader,
         };
         // Records of other logs would hide that this one is unavailable.
-        LogState::Reading(Box::new(LogReader::new(reader.with_time_limit())))
+        Phase::Reading(Box::new(LogReader::new(reader.with_time_limit())))
     }
 }
 

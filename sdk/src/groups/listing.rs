@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_protocol::v1::reader_groups_client::ReaderGroupsClient;
-use quipu_protocol::{Generation, LogId, LogName, MemberId, ReaderGroupName, v1};
+use quipu_protocol::{Generation, LogId, LogName, MemberId, NameError, ReaderGroupName, v1};
 
 use super::failure::group_error_of;
 use crate::cluster::{Cluster, MAX_MESSAGE_BYTES, Target};
@@ -100,7 +100,7 @@ pub(crate) async fn describe(cluster: &Arc<Cluster>, group: &ReaderGroupName) ->
     let address = answer.address;
     let found = answer.value;
     let members: Result<Vec<GroupMember>, RequestError> =
-        found.members.into_iter().map(|listed| member(listed).map_err(|why| malformed(&address, why))).collect();
+        found.members.into_iter().map(|listed| member(listed).map_err(|name| malformed(&address, &name))).collect();
     Ok(GroupDescription {
         name: group.clone(),
         pattern: found.pattern,
@@ -126,7 +126,7 @@ pub(crate) async fn list(cluster: &Arc<Cluster>) -> Result<Vec<GroupSummary>, Gr
         let page = answer.value;
         let last = page.groups.last().map(|last| last.group.clone());
         for group in page.groups {
-            groups.push(summary(group).map_err(|why| malformed(&address, why))?);
+            groups.push(summary(group).map_err(|name| malformed(&address, &name))?);
         }
         // A page without new names would be requested forever.
         match last.filter(|last| page.more && *last > after) {
@@ -143,10 +143,18 @@ pub(crate) async fn list(cluster: &Arc<Cluster>) -> Result<Vec<GroupSummary>, Gr
     }
 }
 
-fn member(member: v1::ReaderMemberDescription) -> Result<GroupMember, String> {
+/// A response has an invalid name of a log or of a group.
+#[derive(Debug, thiserror::Error)]
+#[error("{name:?}: {error}")]
+struct InvalidName {
+    name: String,
+    error: NameError,
+}
+
+fn member(member: v1::ReaderMemberDescription) -> Result<GroupMember, InvalidName> {
     let assignment = |assigned: v1::LogAssignment| {
         Ok(LogAssignment {
-            log: assigned.log.parse().map_err(|error| format!("{:?}: {error}", assigned.log))?,
+            log: assigned.log.parse().map_err(|error| InvalidName { name: assigned.log.clone(), error })?,
             log_id: LogId::new(assigned.log_id),
             generation: Generation::new(assigned.generation),
             returning: assigned.returning,
@@ -158,13 +166,13 @@ fn member(member: v1::ReaderMemberDescription) -> Result<GroupMember, String> {
         session: Duration::from_millis(member.session_ms),
         silent_for: Duration::from_millis(member.since_heartbeat_ms),
         joined: Generation::new(member.joined),
-        assignments: member.assignments.into_iter().map(assignment).collect::<Result<_, String>>()?,
+        assignments: member.assignments.into_iter().map(assignment).collect::<Result<_, InvalidName>>()?,
     })
 }
 
-fn summary(group: v1::ReaderGroupSummary) -> Result<GroupSummary, String> {
+fn summary(group: v1::ReaderGroupSummary) -> Result<GroupSummary, InvalidName> {
     Ok(GroupSummary {
-        name: group.group.parse().map_err(|error| format!("{:?}: {error}", group.group))?,
+        name: group.group.parse().map_err(|error| InvalidName { name: group.group.clone(), error })?,
         pattern: group.pattern,
         generation: Generation::new(group.generation),
         members: group.members,
@@ -173,6 +181,6 @@ fn summary(group: v1::ReaderGroupSummary) -> Result<GroupSummary, String> {
     })
 }
 
-fn malformed(address: &str, violation: String) -> RequestError {
-    RequestError::Protocol { address: address.to_owned(), violation }
+fn malformed(address: &str, name: &InvalidName) -> RequestError {
+    RequestError::Protocol { address: address.to_owned(), violation: name.to_string() }
 }

@@ -294,7 +294,11 @@ impl Membership {
     /// Drops all assignments, since the logs may be reassigned by now.
     fn lose_all(&mut self) {
         self.generation = Generation::default();
-        self.updates.send_if_modified(|state| !std::mem::take(&mut state.assignments).is_empty());
+        self.updates.send_if_modified(|state| {
+            let had_logs = !state.assignments.is_empty();
+            state.assignments.clear();
+            had_logs
+        });
     }
 
     fn end(&self, error: GroupError) {

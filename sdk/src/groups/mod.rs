@@ -233,7 +233,8 @@ impl GroupReader {
                 if let Either::Left((arrived, _)) = select(arrived, changed).await { Some(arrived) } else { None }
             };
             match arrived {
-                Some(Polled::Records(records)) => return records,
+                Some(Polled::Records(records)) => return Ok(records),
+                Some(Polled::Failed(error)) => return Err(error),
                 Some(Polled::Settled(log)) => self.review(log),
                 None => self.follow()?,
             }
@@ -326,10 +327,15 @@ impl GroupReader {
 
     /// Waits until the requested commits are made, or have failed once.
     async fn settle(&mut self) -> Result<(), GroupError> {
-        let unsettled = self.assigned_logs.iter_mut().filter(|(_, assigned)| !assigned.is_settled());
-        // Their commits will wake this future, and not the logs.
-        let unsettled = unsettled.inspect(|(log, _)| self.ready.push(**log));
-        join_all(unsettled.map(|(_, assigned)| assigned.settle())).await.into_iter().collect()
+        let mut commits = Vec::new();
+        for (log, assigned) in &mut self.assigned_logs {
+            if !assigned.is_settled() {
+                // The commits will wake this future instead of their logs, so that `next` has to poll these again.
+                self.ready.push(*log);
+                commits.push(assigned.settle());
+            }
+        }
+        join_all(commits).await.into_iter().collect()
     }
 
     /// Returns the records as a stream, for callers that commit their positions elsewhere.
@@ -346,13 +352,15 @@ impl GroupReader {
         self.assigned_logs.retain(|id, assigned| {
             let stays = is_mine(id, assigned);
             if !stays || assigned.is_fenced() {
-                self.lost.extend(assigned.lose());
+                lose(assigned, &mut self.lost);
             }
             stays
         });
         for (id, assignment) in assignments {
-            let assigned = self.assigned_logs.entry(id).or_insert_with(|| {
+            if !self.assigned_logs.contains_key(&id) {
                 self.ready.push(id);
+            }
+            let assigned = self.assigned_logs.entry(id).or_insert_with(|| {
                 let cluster = Arc::clone(&self.cluster);
                 let positions = Arc::clone(&self.positions);
                 AssignedLog::new(cluster, positions, id, &assignment, self.config.on_trimmed)
@@ -371,7 +379,7 @@ impl GroupReader {
     fn review(&mut self, log: LogId) {
         let Some(assigned) = self.assigned_logs.get_mut(&log) else { return };
         if assigned.is_fenced() {
-            self.lost.extend(assigned.lose());
+            lose(assigned, &mut self.lost);
         }
         if assigned.release_if_revoked(assigned.is_revoked()) {
             self.session.release(log, assigned.generation());
@@ -379,9 +387,17 @@ impl GroupReader {
     }
 }
 
+/// Stops reading `assigned`. Adds it to the `lost` logs if delivered records were not committed.
+fn lose(assigned: &mut AssignedLog, lost: &mut Vec<LogName>) {
+    if let Some(name) = assigned.lose() {
+        lost.push(name);
+    }
+}
+
 /// Result of a poll of the logs.
 enum Polled {
-    Records(Result<GroupRecords, GroupError>),
+    Records(GroupRecords),
+    Failed(GroupError),
     /// A commit of this log has ended. The log may be ready for release, or lost.
     Settled(LogId),
 }
@@ -399,16 +415,13 @@ fn poll_logs(
             continue;
         };
         ready.push(log);
-        let records = |RecordBatch { records, skipped, next }| GroupRecords {
-            log: assigned.name().clone(),
-            log_id: log,
-            records,
-            skipped,
-            next,
-        };
-        return Poll::Ready(
-            batch.transpose().map_or(Polled::Settled(log), |batch| Polled::Records(batch.map(records))),
-        );
+        return Poll::Ready(match batch {
+            Ok(Some(RecordBatch { records, skipped, next })) => {
+                Polled::Records(GroupRecords { log: assigned.name().clone(), log_id: log, records, skipped, next })
+            }
+            Ok(None) => Polled::Settled(log),
+            Err(error) => Polled::Failed(error),
+        });
     }
     Poll::Pending
 }

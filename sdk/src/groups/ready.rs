@@ -14,7 +14,7 @@ pub(super) struct ReadyLogs(Arc<Mutex<Queue>>);
 #[derive(Default)]
 struct Queue {
     order: VecDeque<LogId>,
-    /// The same logs.
+    /// The logs in `order`, as a set.
     members: BTreeSet<LogId>,
     /// Task that polls the member.
     task: Option<Waker>,

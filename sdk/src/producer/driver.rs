@@ -30,7 +30,8 @@ use crate::{AppendError, FailedAttempt, ProducerConfig, RequestError, SendError}
 /// Time without a response after which the other nodes are asked for a new leader. With the
 /// default timeouts, no election ends earlier.
 const SEARCH_AFTER: Duration = Duration::from_secs(1);
-/// The same for a stream that is being opened, if its batches have waited that long already.
+/// Shortest wait before that search for a stream that is being opened. The time for which its batches have waited counts
+/// towards `SEARCH_AFTER`.
 const MIN_SEARCH_AFTER: Duration = Duration::from_millis(100);
 
 pub(super) struct Driver {
@@ -200,6 +201,8 @@ impl Driver {
         }
     }
 
+    /// Passes each answer to the queue, until the stream ends. An answer is one of three kinds: the batch is appended, it
+    /// is refused for good, or it is declined and may succeed later or at another node.
     async fn answers(&self, mut member: StreamMember, address: &str, retry: &mut RetryLoop) -> StreamEnd {
         let mut confirmed = false;
         let mut declined = false;
@@ -212,8 +215,8 @@ impl Driver {
             let now = self.cluster.now();
             match answer.outcome {
                 Some(Outcome::Appended(appended)) => {
-                    if let Err(violation) = self.on_appended(answer.request, &appended, now) {
-                        return StreamEnd::Failed(error_class::violated(address, violation));
+                    if let Err(failure) = self.on_appended(address, answer.request, &appended, now) {
+                        return StreamEnd::Failed(failure);
                     }
                     if !confirmed && !declined {
                         retry.succeeded(address);
@@ -262,9 +265,11 @@ impl Driver {
         }
     }
 
-    fn on_appended(&self, request: u64, appended: &v1::Appended, now: Duration) -> Result<(), String> {
+    /// Passes an acknowledgement from `address` to the queue. Fails if it violates the protocol.
+    fn on_appended(&self, address: &str, request: u64, appended: &v1::Appended, now: Duration) -> Result<(), Failure> {
         if appended.start > appended.end {
-            return Err(format!("an append was acknowledged as {}..{}", appended.start, appended.end));
+            let violation = format!("an append was acknowledged as {}..{}", appended.start, appended.end);
+            return Err(error_class::violated(address, violation));
         }
         let range = OffsetRange::new(Offset::new(appended.start), Offset::new(appended.end));
         let (landed, awaits_answer) = self.shared.change(|queue| {
@@ -272,7 +277,7 @@ impl Driver {
             (queue.on_appended(request, range, now), queue.awaits_answer())
         });
         self.cluster.silence.on_response(awaits_answer.then_some(now));
-        landed.map_err(|answer| answer.to_string())
+        landed.map_err(|answer| error_class::violated(address, answer.to_string()))
     }
 
     /// Completes if the log's leader answers at another address, while a stream to `address` is being
@@ -306,9 +311,10 @@ impl Driver {
         let clock = &self.cluster.environment.clock;
         let time_left = || {
             let silence = self.shared.change(|queue| queue.silent_for(clock.monotonic()));
-            silence
-                .checked_sub(SEARCH_AFTER)
-                .map_or(SEARCH_AFTER.saturating_sub(silence), |overdue| load.grace(overdue))
+            match silence.checked_sub(SEARCH_AFTER) {
+                Some(overdue) => load.grace(overdue),
+                None => SEARCH_AFTER.saturating_sub(silence),
+            }
         };
         loop {
             let left = time_left();
@@ -316,7 +322,7 @@ impl Driver {
                 clock.sleep(left).await;
                 continue;
             }
-            // Limited, so that the search ends soon after responses arrive again.
+            // The search is limited, so that it ends soon after responses arrive again.
             if let Some(leader) =
                 self.cluster.find_new_leader(&self.log, address, SEARCH_AFTER, || time_left().is_zero()).await
                 && time_left().is_zero()

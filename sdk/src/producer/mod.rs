@@ -78,7 +78,7 @@ impl Producer {
         &self.handle.log
     }
 
-    /// Returns the last failed attempt since the last acknowledgement, if there is one. It tells why
+    /// Returns the last failed attempt since the last acknowledgement, if there is one. It shows why
     /// appends wait, long before their `delivery_timeout`.
     pub fn last_failure(&self) -> Option<FailedAttempt> {
         self.handle.shared.change(|queue| queue.last_failure().cloned())
@@ -97,7 +97,8 @@ impl Producer {
         let (waiter, outcome) = oneshot::channel();
         let now = self.handle.cluster.now();
         let taken = self.handle.shared.push(|queue| queue.push_record(&record, buffer_bytes, waiter, now));
-        self.release_unless_accepted(buffer_bytes, taken).map(|()| Delivery { outcome })
+        self.release_unless_accepted(buffer_bytes, taken)?;
+        Ok(Delivery { outcome })
     }
 
     /// Appends `records` as one batch: they get consecutive offsets, or none of them is appended.
@@ -172,7 +173,8 @@ impl Producer {
                 Ok(())
             })
         });
-        self.release_unless_accepted(buffer_bytes, taken).map(|()| Append { outcome })
+        self.release_unless_accepted(buffer_bytes, taken)?;
+        Ok(Append { outcome })
     }
 
     /// Waits until all records that were accepted before are acknowledged or have failed. Sends
@@ -194,7 +196,10 @@ impl Producer {
             // An error means that the driver has ended and has failed all batches.
             let _ = answered.await;
         }
-        shared.change(|queue| queue.take_failure(&bound)).map_or(Ok(()), Err)
+        match shared.change(|queue| queue.take_failure(&bound)) {
+            Some(failure) => Err(failure),
+            None => Ok(()),
+        }
     }
 
     /// Accepts no more records, from any clone. Waits until all accepted ones are acknowledged or
@@ -244,11 +249,11 @@ impl Producer {
     fn encode(&self, records: &[Record]) -> Result<Bytes, SendError> {
         let spare = self.handle.encoder.lock().take();
         let mut encoder = spare.unwrap_or_else(|| BatchBuilder::new(self.handle.config.compression));
-        let batch = records
-            .iter()
-            .try_for_each(|record| encoder.push(record))
-            .and_then(|()| encoder.finish(None))
-            .map_err(|reason| SendError::Unencodable { reason })?;
+        let unencodable = |reason| SendError::Unencodable { reason };
+        for record in records {
+            encoder.push(record).map_err(unencodable)?;
+        }
+        let batch = encoder.finish(None).map_err(unencodable)?;
         *self.handle.encoder.lock() = Some(encoder);
         Ok(batch)
     }

@@ -63,7 +63,10 @@ impl Shared {
     /// Same as [`change`](Self::change), unless the producer is closed.
     pub(super) fn push<T>(&self, push: impl FnOnce(&mut SendQueue) -> Result<T, SendError>) -> Result<T, SendError> {
         let mut state = self.state.lock();
-        let result = state.closed.clone().map_or_else(|| push(&mut state.queue), Err);
+        let result = match state.closed.clone() {
+            Some(reason) => Err(reason),
+            None => push(&mut state.queue),
+        };
         self.release(state);
         result
     }
@@ -75,7 +78,7 @@ impl Shared {
         self.buffer.close();
     }
 
-    /// The same for a producer without callers. Other partitions of its topic may still use the buffer.
+    /// Closes a producer without callers. The buffer stays open, since other partitions of its topic may still use it.
     pub(super) fn end(&self, reason: SendError) {
         let mut state = self.state.lock();
         state.closed.get_or_insert(reason);

@@ -32,7 +32,7 @@ struct Partitions {
     config: ProducerConfig,
     buffer: Arc<Semaphore>,
     logs: Vec<(LogName, LogId)>,
-    /// Of the partitions that were used.
+    /// The producers of the partitions that were used.
     producers: Mutex<BTreeMap<u32, Producer>>,
     /// Size of all values without a key, counted from a random multiple of [`STICKY_BYTES`].
     keyless_bytes: AtomicU64,

@@ -46,14 +46,14 @@ pub(crate) use record_decoder::Step;
 #[debug("Reader {{ log_id: {log_id:?}, follow: {follow:?}, .. }}")]
 pub struct Reader {
     cluster: Arc<Cluster>,
-    /// Known to the opener too, which is away while it opens a stream.
+    /// A copy of the opener's log id, since the future that opens a stream owns the opener.
     log_id: Option<LogId>,
     /// Saved position at which it begins, until that is checked.
     unchecked: Option<(LogName, Position)>,
     check: Option<BoxFuture<'static, Result<Validity, ReadError>>>,
     follow: bool,
     max_records: Option<u64>,
-    /// Decodes what arrives; `None` until the first position is known.
+    /// Decodes the responses; `None` until the first position is known.
     decoder: Option<RecordDecoder>,
     /// `None` while it opens a stream.
     opener: Option<StreamOpener>,
@@ -74,6 +74,20 @@ pub struct Reader {
     done: bool,
     /// Set if it must miss no tombstone: none before this offset deletes a record that its caller has.
     safe_before: Option<Offset>,
+}
+
+/// The state that a reader's caller has before the first record that it reads.
+#[derive(Clone, Copy)]
+pub(crate) enum CallerState {
+    Empty,
+    HasRecords,
+}
+
+impl CallerState {
+    /// Returns the kind of a state that includes the records before `next`.
+    pub(crate) fn at(next: Offset) -> Self {
+        if next == Offset::ZERO { Self::Empty } else { Self::HasRecords }
+    }
 }
 
 type Decode<T> = fn(&mut RecordDecoder) -> Result<Option<T>, DecodeError>;
@@ -142,8 +156,12 @@ impl Reader {
     /// Makes this reader fail with [`ReadError::BelowStart`] if key compaction has removed a tombstone that its
     /// caller's state may need. Among gaps, it ignores `max_records`. It also fails with [`ReadError::Lost`] at records
     /// that were given up, unless it reads whole batches.
-    pub(crate) fn for_state(self, is_empty: bool) -> Self {
-        Self { safe_before: Some(Offset::new(if is_empty { u64::MAX } else { 0 })), ..self }
+    pub(crate) fn for_state(self, state: CallerState) -> Self {
+        let safe_before = match state {
+            CallerState::Empty => Offset::new(u64::MAX),
+            CallerState::HasRecords => Offset::ZERO,
+        };
+        Self { safe_before: Some(safe_before), ..self }
     }
 
     /// Returns the offset before which key compaction may have removed records that this reader has come to; 0 if
@@ -200,20 +218,18 @@ impl Reader {
             if let Some(record) = self.arrived(decode)? {
                 return Ok(Some(record));
             }
-            let went = if self.decoder.as_ref().is_some_and(RecordDecoder::is_full) {
+            if self.decoder.as_ref().is_some_and(RecordDecoder::is_full) {
                 self.stream = None;
                 self.done = true;
-                Ok(())
-            } else if self.stream.is_some() {
-                self.receive().await
-            } else {
-                self.open().await
-            };
-            match went {
+                return Ok(None);
+            }
+            let outcome = if self.stream.is_some() { self.receive().await } else { self.open().await };
+            match outcome {
+                Ok(()) => {}
                 Err(ReadError::BelowStart { offset, start }) if self.on_trimmed != OnTrimmed::Fail => {
                     self.continue_after(offset, start);
                 }
-                went => went?,
+                Err(error) => return Err(error),
             }
         }
     }
@@ -328,12 +344,11 @@ impl Reader {
             Err(error) => error,
         };
         let offset = decoder.position();
-        let expected = decoder.position();
         let address = self.stream.take().map(|open| open.address).unwrap_or_default();
         decoder.begin_stream();
         Err(match error {
             DecodeError::Corrupt(source) => ReadError::Corrupt { address, offset, source },
-            DecodeError::NotContiguous { found } => ReadError::NotContiguous { address, expected, found },
+            DecodeError::NotContiguous { found } => ReadError::NotContiguous { address, expected: offset, found },
             DecodeError::Lost { offsets } => ReadError::Lost { offsets },
         })
     }
@@ -347,7 +362,7 @@ impl Reader {
             self.opening = Some(Box::pin(opener.open(position, remaining)));
         }
         let Some(opening) = &mut self.opening else {
-            unreachable!("an opener that is not at home is opening a stream");
+            unreachable!("the reader has either its opener or the future that owns it");
         };
         let (opener, opened) = opening.await;
         self.log_id = opener.log_id();

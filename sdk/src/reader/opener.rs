@@ -32,8 +32,10 @@ pub(super) struct StreamOpener {
     /// True once records were read, or a replica has reported the position. If a node does not have
     /// the next record then, it lags behind, and the requested offset is valid.
     resumed: bool,
-    /// Report of its resync session when the reader was created, and bytes received since.
-    session: Option<(v1::SessionReport, u64)>,
+    /// Report of its resync session when the reader was created.
+    session: Option<v1::SessionReport>,
+    /// Bytes that the reader has received since.
+    received: u64,
 }
 
 /// An open stream.
@@ -68,12 +70,13 @@ impl StreamOpener {
             least: Offset::ZERO,
             resumed: false,
             session: None,
+            received: 0,
         }
     }
 
-    /// See [`Reader::in_session`](super::Reader::in_session).
+    /// Adds `report` to all reads. Unless the reader follows its log, they go to followers.
     pub(super) fn join_session(&mut self, report: v1::SessionReport) {
-        self.session = Some((report, 0));
+        self.session = Some(report);
         if !self.config.follow {
             let target = Target::Follower(self.log.clone());
             let limit = self.cluster.config.retry_timeout;
@@ -81,16 +84,14 @@ impl StreamOpener {
         }
     }
 
-    /// See [`Reader::with_time_limit`](super::Reader::with_time_limit).
+    /// Makes `retry_timeout` end the attempts, even if the reader follows its log.
     pub(super) fn limit_time(&mut self) {
         self.has_time_limit = true;
     }
 
     /// Sets the number of bytes that the reader has received, for the reports of its session.
     pub(super) fn set_received(&mut self, bytes: u64) {
-        if let Some((_, received)) = &mut self.session {
-            *received = bytes;
-        }
+        self.received = bytes;
     }
 
     /// Opens a stream of at most `remaining` records at `position`, or at the configured position
@@ -159,10 +160,10 @@ impl StreamOpener {
             wait_ms: if self.config.after.is_some() { milliseconds(self.config.after_wait) } else { 0 },
             max_age_ms: self.config.max_age.map(|age| milliseconds(age).into()),
             background: self.session.is_some() && !self.config.follow,
-            session: self.session.clone().map(|(first, received)| v1::SessionReport {
-                done_bytes: first.done_bytes.saturating_add(received),
-                ..first
-            }),
+            session: self
+                .session
+                .clone()
+                .map(|first| v1::SessionReport { done_bytes: first.done_bytes.saturating_add(self.received), ..first }),
         };
         let mut client = RecordsClient::new(connection.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let waits = Duration::from_millis(request.wait_ms.into());
@@ -291,7 +292,8 @@ pub(crate) fn read_error(log: &LogName, error: CallError, position: Option<Offse
         Some(Kind::UnknownLog(_)) => ReadError::UnknownLog { log: log.clone() },
         Some(Kind::OutOfRange(range)) => {
             let offset = position.unwrap_or_default();
-            let (start, end) = (Offset::new(range.start), Offset::new(range.end));
+            let start = Offset::new(range.start);
+            let end = Offset::new(range.end);
             if offset < start { ReadError::BelowStart { offset, start } } else { ReadError::AboveEnd { offset, end } }
         }
         Some(Kind::Damaged(damaged)) => ReadError::Damaged { node: NodeId::new(damaged.node), message: error.message },

@@ -180,10 +180,11 @@ impl RecordDecoder {
     fn begin(&mut self, batch: &Bytes) -> Result<BatchHeader, DecodeError> {
         let header = BatchHeader::parse_intact(batch).map_err(DecodeError::Corrupt)?;
         let base = header.base_offset;
-        let next = base <= self.position.max(self.gaps_end)
-            && self.position < header.end()
-            && (!self.begun || base >= self.position);
-        if !next {
+        let skips_records = base > self.position.max(self.gaps_end);
+        let has_nothing_new = header.end() <= self.position;
+        // Only the first batch of a stream may begin before the position.
+        let overlaps = self.begun && base < self.position;
+        if skips_records || has_nothing_new || overlaps {
             return Err(DecodeError::NotContiguous { found: base });
         }
         self.begun = true;

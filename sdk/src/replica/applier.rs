@@ -40,13 +40,24 @@ pub(super) struct Applier<M: StateMachine> {
     comparisons: Option<ComparisonPoints>,
     /// True while it follows the log. Old records would pass the intervals of comparisons much faster than time does.
     pub(super) is_live: bool,
-    /// Number and size of the records since a checkpoint was restored or due.
-    pub(super) since_checkpoint: (u64, u64),
+    /// The records that were applied since a checkpoint was restored or due.
+    pub(super) since_checkpoint: Volume,
     /// A state before this offset lacks records that key compaction has removed.
     gaps_end: Offset,
 }
 
-/// Tells what a download does once the cluster has not answered for the client's `retry_timeout`.
+/// Number and size of some records.
+#[derive(Clone, Copy)]
+pub(super) struct Volume {
+    pub(super) records: u64,
+    pub(super) bytes: u64,
+}
+
+impl Volume {
+    pub(super) const ZERO: Self = Self { records: 0, bytes: 0 };
+}
+
+/// The reaction of a download once the cluster has not answered for the client's `retry_timeout`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outage {
     IsAwaited,
@@ -77,7 +88,7 @@ impl<M: StateMachine> Applier<M> {
             position,
             comparisons,
             is_live: false,
-            since_checkpoint: (0, 0),
+            since_checkpoint: Volume::ZERO,
             gaps_end: Offset::ZERO,
         }
     }
@@ -91,17 +102,21 @@ impl<M: StateMachine> Applier<M> {
         self.gaps_end = self.gaps_end.max(end);
     }
 
-    /// Applies `records`, which are the next ones.
+    /// Applies `records`, which are the next ones. For each series of them:
+    ///
+    /// 1. Finds the next point of a comparison, at which the series has to end.
+    /// 2. Applies and commits the series, under the lock of the state.
+    /// 3. Publishes the new offset, and passes the outputs to the proposers that wait for them.
     pub(super) async fn apply(&mut self, mut records: VecDeque<ReadRecord>) -> Result<(), ReplicaError> {
         while let Some(first) = records.front().map(|record| record.offset) {
             let is_in_gaps = first < self.gaps_end;
             let point = if is_in_gaps { None } else { self.next_point(first, &records) };
-            let series;
-            (series, records) = self.apply_series(records, point).await?;
+            let (series, remaining) = self.apply_series(records, point).await?;
+            records = remaining;
 
             self.position = series.position.or(self.position);
-            self.since_checkpoint.0 += series.outputs.len() as u64;
-            self.since_checkpoint.1 += series.bytes;
+            self.since_checkpoint.records += series.outputs.len() as u64;
+            self.since_checkpoint.bytes += series.bytes;
             let next = self.next();
             if let (Some(points), Some((_, timestamp, _))) = (&mut self.comparisons, series.outputs.last()) {
                 points.on_applied(*timestamp, point == Some(next));
@@ -120,7 +135,7 @@ impl<M: StateMachine> Applier<M> {
         Ok(())
     }
 
-    /// The next offset at which the state is compared.
+    /// Returns the next offset at which the state is compared.
     fn next_point(&self, first: Offset, records: &VecDeque<ReadRecord>) -> Option<Offset> {
         let points = self.comparisons.as_ref()?;
         let interval = self.is_live.then(|| self.shared.hashes.lock().interval);
@@ -166,7 +181,10 @@ impl<M: StateMachine> Applier<M> {
 
     /// Moves the state over the markers and aborted records before `next`, if there are any.
     pub(super) async fn skip_to(&mut self, next: Option<Offset>) -> Result<(), ReplicaError> {
-        let Some(next) = next.filter(|next| *next > self.next() && *next >= self.gaps_end) else { return Ok(()) };
+        let Some(next) = next else { return Ok(()) };
+        if next <= self.next() || next < self.gaps_end {
+            return Ok(());
+        }
         let position = self.position_at(next);
         let _changing = Changing::begin(&self.shared);
         let mut view = self.lock().await?;
@@ -243,7 +261,7 @@ impl<M: StateMachine> Applier<M> {
         Ok(())
     }
 
-    /// Forgets the hashes of a state that is about to be replaced. They say nothing about the new one.
+    /// Discards the hashes of a state that is about to be replaced. They say nothing about the new one.
     fn begin_generation(&self) {
         let mut hashes = self.shared.hashes.lock();
         self.shared.generation.fetch_add(1, Ordering::SeqCst);
@@ -254,7 +272,7 @@ impl<M: StateMachine> Applier<M> {
 
     fn on_replaced(&mut self, position: ResyncPosition) {
         self.position = Some(position);
-        self.since_checkpoint = (0, 0);
+        self.since_checkpoint = Volume::ZERO;
         self.gaps_end = Offset::ZERO;
         self.shared.waiters.lock().skip_to(position.next);
         self.shared.on_applied(position.next);
@@ -294,7 +312,10 @@ impl<M: StateMachine> Applier<M> {
     /// it may apply several series without yielding.
     async fn lock(&self) -> Result<Locked<View<M>>, ReplicaError> {
         let view = self.shared.view.write(&*self.shared.environment().clock).await;
-        self.shared.stopped.get().cloned().map_or(Ok(view), Err)
+        match self.shared.stopped.get() {
+            Some(reason) => Err(reason.clone()),
+            None => Ok(view),
+        }
     }
 
     async fn panicked(&self) -> ReplicaError {
@@ -350,7 +371,8 @@ impl<M: StateMachine> View<M> {
                 }
             };
             self.is_valid = false;
-            series.outputs.push((record.offset, record.timestamp, self.machine.apply(command)));
+            let output = self.machine.apply(command);
+            series.outputs.push((record.offset, record.timestamp, output));
             series.bytes += size(&record) as u64;
             self.next = record.offset.next();
             last = Some(record);

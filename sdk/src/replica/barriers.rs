@@ -20,15 +20,20 @@ pub(super) struct SharedCalls<T> {
 
 impl<T: Clone> SharedCalls<T> {
     pub(super) fn new() -> Self {
-        let [begun, wanted] = [0; 2].map(AtomicU64::new);
-        Self { begun, wanted, on_wanted: Notify::new(), last: watch::Sender::new(None) }
+        Self {
+            begun: AtomicU64::new(0),
+            wanted: AtomicU64::new(0),
+            on_wanted: Notify::new(),
+            last: watch::Sender::new(None),
+        }
     }
 
     /// Returns the result of a call that begins after this future is first polled.
     pub(super) async fn join(&self) -> T {
         let mut last = self.last.subscribe();
         let first = self.begun.load(Ordering::SeqCst) + 1;
-        if self.wanted.fetch_max(first, Ordering::SeqCst) < first {
+        let wanted_before = self.wanted.fetch_max(first, Ordering::SeqCst);
+        if wanted_before < first {
             self.on_wanted.notify_one();
         }
         loop {

@@ -6,13 +6,13 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quipu_protocol::environment::HasStateStatus;
+use quipu_protocol::environment::{HasStateStatus, Task};
 use quipu_protocol::{ClusterId, LogId, LogName, Offset};
 use tokio::sync::{Notify, Semaphore, SetOnce, mpsc, watch};
 
 use super::applier::Applier;
 use super::barriers::SharedCalls;
-use super::comparison::ComparisonPoints;
+use super::comparison::{ComparisonPoints, Fingerprint};
 use super::follower::Follower;
 use super::hashes::Hashes;
 use super::proposer::Proposer;
@@ -198,26 +198,7 @@ impl<M: StateMachine> ReplicaBuilder<M> {
         let stopping = Arc::clone(&shared);
         let end = async move { ProposeError::Stopped(stopping.stopped.wait().await.clone()) };
         let proposer = Proposer::start(&shared, None, end)?;
-        let spawn = |name, task| shared.environment().tasks.spawn(name, task);
-        let mut tasks = vec![
-            spawn("replica-follower", Box::pin(follower.run(session, began))),
-            spawn("replica-barriers", Box::pin(Arc::clone(&shared).request_barriers())),
-            spawn("replica-progress", Box::pin(progress::run(Arc::clone(&shared)))),
-            spawn("replica-stalls", Box::pin(health::watch_for_stalls(Arc::clone(&shared)))),
-            spawn("replica-currency", Box::pin(health::check_currency(Arc::clone(&shared)))),
-            spawn("replica-problems", Box::pin(health::report_problems(Arc::clone(&shared)))),
-        ];
-        if let Some(policy) = comparisons {
-            tasks.push(spawn(
-                "replica-comparison",
-                Box::pin(comparison::run(Arc::clone(&shared), policy, fingerprints)),
-            ));
-            states.count(|totals| totals.with_comparisons += 1);
-        }
-        if let Some(policy) = checkpoints {
-            tasks.push(spawn("replica-checkpoints", Box::pin(checkpointing::run(Arc::clone(&shared), policy))));
-            states.count(|totals| totals.with_checkpoints += 1);
-        }
+        let tasks = spawn_tasks(follower, session, began, comparisons, fingerprints);
         let with_status: Arc<dyn HasStateStatus> = shared.clone();
         states.add(Arc::downgrade(&with_status));
         Ok(Replica { inner: Arc::new(Inner { shared, proposer, tasks: Mutex::new(tasks) }) })
@@ -287,6 +268,37 @@ impl<M: StateMachine> ReplicaBuilder<M> {
     }
 }
 
+/// Starts the tasks of a replica. The `follower` continues `session`, which was begun at the time `began`.
+fn spawn_tasks<M: StateMachine>(
+    follower: Follower<M>,
+    session: Option<ResyncSession>,
+    began: Duration,
+    comparisons: Option<ComparisonPolicy>,
+    fingerprints: mpsc::Receiver<Fingerprint>,
+) -> Vec<Task> {
+    let shared = Arc::clone(&follower.shared);
+    let checkpoints = follower.checkpoints;
+    let states = &shared.environment().states;
+    let spawn = |name, task| shared.environment().tasks.spawn(name, task);
+    let mut tasks = vec![
+        spawn("replica-follower", Box::pin(follower.run(session, began))),
+        spawn("replica-barriers", Box::pin(Arc::clone(&shared).request_barriers())),
+        spawn("replica-progress", Box::pin(progress::run(Arc::clone(&shared)))),
+        spawn("replica-stalls", Box::pin(health::watch_for_stalls(Arc::clone(&shared)))),
+        spawn("replica-currency", Box::pin(health::check_currency(Arc::clone(&shared)))),
+        spawn("replica-problems", Box::pin(health::report_problems(Arc::clone(&shared)))),
+    ];
+    if let Some(policy) = comparisons {
+        tasks.push(spawn("replica-comparison", Box::pin(comparison::run(Arc::clone(&shared), policy, fingerprints))));
+        states.count(|totals| totals.with_comparisons += 1);
+    }
+    if let Some(policy) = checkpoints {
+        tasks.push(spawn("replica-checkpoints", Box::pin(checkpointing::run(Arc::clone(&shared), policy))));
+        states.count(|totals| totals.with_checkpoints += 1);
+    }
+    tasks
+}
+
 /// Begins a resync session. If that takes long, looks for local data meanwhile.
 async fn begin(
     client: &Client,
@@ -322,7 +334,7 @@ async fn begin(
     let beginning = tokio::select! {
         biased;
         beginning = &mut with_majority => match beginning {
-            // The client gives up earlier than that.
+            // The client's retry_timeout has ended before MAJORITY_TIMEOUT.
             Err(error) if error.is_retryable() && gives_up_early => locally().await.ok_or(error)?,
             beginning => return beginning,
         },

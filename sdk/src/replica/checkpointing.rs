@@ -51,7 +51,7 @@ impl Default for CheckpointPolicy {
 /// The state at one offset, with all that its checkpoint needs.
 struct Candidate<M> {
     offset: Offset,
-    /// See [`Shared::generation`].
+    /// Value of [`Shared::generation`] when the image was taken.
     generation: u64,
     image: Image,
     /// `None` if the replica takes part in no comparison.
@@ -118,6 +118,9 @@ impl<M: StateMachine> Shared<M> {
         outcome.await.unwrap_or(Err(ReplicaError::Closed))
     }
 
+    /// 1. Takes an image of the state, and checks that no divergence is open.
+    /// 2. Begins the log's only upload, unless the log has a checkpoint that is recent enough.
+    /// 3. Uploads, confirms and commits the image. After a failure, it aborts the upload.
     async fn upload(&self, needed_from: Option<Offset>) -> Result<Option<Checkpoint>, ReplicaError> {
         let _turn = self.unless_stopped(self.upload.acquire()).await?;
         let candidate = self.candidate().await?;
@@ -132,18 +135,19 @@ impl<M: StateMachine> Shared<M> {
             return Ok(None);
         };
         let id = upload.id();
-        let error = match self.unless_stopped(self.confirm_and_commit(candidate, upload)).await {
+        match self.unless_stopped(self.confirm_and_commit(candidate, upload)).await {
             Ok(Ok(checkpoint)) => {
                 self.environment().states.count(|totals| totals.checkpoints += 1);
                 self.has_seen_divergence.store(false, Ordering::Relaxed);
                 self.on_checkpoint_at(offset);
-                return Ok(Some(checkpoint));
+                Ok(Some(checkpoint))
             }
-            Ok(Err(error)) | Err(error) => error,
-        };
-        // If this fails too, the upload expires.
-        let _ = checkpoints.abort_upload(id).await;
-        Err(error)
+            Ok(Err(error)) | Err(error) => {
+                // If this fails too, the upload expires.
+                let _ = checkpoints.abort_upload(id).await;
+                Err(error)
+            }
+        }
     }
 
     /// Records that no checkpoint at or before `offset` is needed any more.

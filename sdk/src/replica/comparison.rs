@@ -35,7 +35,7 @@ const INTERVAL_PER_HASHING: u32 = 50;
 const MAX_STRETCH: u32 = 16;
 /// Number of intervals between two looks at the reports, on a quiet log.
 const QUIET_INTERVALS: u32 = 8;
-/// The same after a failure, and during a divergence.
+/// Number of intervals between two looks after a failure, and during a divergence.
 const URGENT_INTERVALS: u32 = 2;
 /// Number of intervals within which each running replica has noticed a divergence or its end, and has reported again.
 pub(super) const NOTICE_INTERVALS: u32 = QUIET_INTERVALS + 2 * URGENT_INTERVALS;
@@ -69,7 +69,7 @@ impl Default for ComparisonPolicy {
 /// A state that waits to be hashed.
 pub(super) struct Fingerprint {
     pub(super) offset: Offset,
-    /// See [`Shared::generation`].
+    /// Value of [`Shared::generation`] when the image was taken.
     pub(super) generation: u64,
     pub(super) image: Image,
 }
@@ -107,7 +107,7 @@ impl ComparisonPoints {
         multiple
     }
 
-    /// Notes the `last` record of a series, and whether that `is_at_point`.
+    /// Stores the timestamp of the `last` record of a series. `is_at_point` is true if the series ends at a point.
     pub(super) const fn on_applied(&mut self, last: Timestamp, is_at_point: bool) {
         self.previous = Some(last);
         if is_at_point {
@@ -116,7 +116,11 @@ impl ComparisonPoints {
     }
 }
 
-/// Hashes each fingerprint, and compares it.
+/// Hashes each fingerprint, and compares it. Each turn of its loop has three steps:
+///
+/// 1. If the log lacks this replica's newest hashes, it reports them, and compares them with those of the others.
+/// 2. It waits for a fingerprint, or for a pause. The pause is short while a report or a divergence is open.
+/// 3. It hashes the fingerprint. Without one, it looks at the reports again, and checks that its own one is still there.
 pub(super) async fn run<M: StateMachine>(
     shared: Arc<Shared<M>>,
     policy: ComparisonPolicy,
@@ -142,10 +146,12 @@ pub(super) async fn run<M: StateMachine>(
         let has_open_question = !is_reported || shared.divergence.borrow().is_some();
         // The others report the same offset at about the same time, and perhaps just after this replica's look.
         let has_just_reported = shared.now().saturating_sub(last_attempt) < interval;
-        let pause = match (has_open_question, has_just_reported) {
-            (true, _) => interval * URGENT_INTERVALS,
-            (false, true) => interval,
-            (false, false) => interval * QUIET_INTERVALS,
+        let pause = if has_open_question {
+            interval * URGENT_INTERVALS
+        } else if has_just_reported {
+            interval
+        } else {
+            interval * QUIET_INTERVALS
         };
         let fingerprint = tokio::select! {
             biased;
@@ -244,7 +250,7 @@ impl<M: StateMachine> Shared<M> {
         self.client.write_state_report(self.log(), StateReportKind::Diverged, &self.voter, offset, content).await
     }
 
-    /// Returns false if that has failed.
+    /// Reports this replica's hashes, and compares them with the others. Returns false if either has failed.
     async fn report_and_compare(&self) -> bool {
         let has_hashes = self.hashes.lock().last_offset().is_some();
         let reported = unless_denied(self.report_hashes().await);
@@ -288,15 +294,13 @@ impl<M: StateMachine> Shared<M> {
         let Some(own) = self.own_hashes_in(reports) else { return Ok(()) };
         let notice = self.hashes.lock().interval * NOTICE_INTERVALS;
         let notice_ms = i64::try_from(notice.as_millis()).unwrap_or(i64::MAX);
-        let old = |kind| {
-            let is_old =
-                move |report: &StateReport| own.reported_at.get().saturating_sub(report.reported_at.get()) > notice_ms;
-            reports.iter().filter(move |report| report.kind == kind && is_old(report))
-        };
-        if old(StateReportKind::Diverged).next().is_none() {
+        let is_old = |report: &StateReport| own.reported_at.get().saturating_sub(report.reported_at.get()) > notice_ms;
+        let is_noticed_by_all = reports.iter().any(|report| report.kind == StateReportKind::Diverged && is_old(report));
+        if !is_noticed_by_all {
             return Ok(());
         }
-        let dead: Vec<&StateReport> = old(StateReportKind::Hashes).collect();
+        let dead: Vec<&StateReport> =
+            reports.iter().filter(|report| report.kind == StateReportKind::Hashes && is_old(report)).collect();
         for report in dead {
             self.client.delete_state_report(self.log(), report.kind, &report.author).await?;
         }
@@ -305,6 +309,10 @@ impl<M: StateMachine> Shared<M> {
 
     /// Compares this replica's hashes with the reported ones, and brings [`divergence`](Self::divergence) up to date.
     /// Returns the reports.
+    ///
+    /// 1. Reads all reports, and lets the hashes vote.
+    /// 2. Updates this replica's standing and its view of the divergence.
+    /// 3. Reports the verdict, deletes the votes of crashed replicas, and renews old reports of a divergence.
     pub(super) async fn compare(&self) -> Result<Vec<StateReport>, CursorError> {
         self.report_change_without_record().await?;
         let reports = self.client.state_reports(self.log()).await?;
@@ -331,7 +339,8 @@ impl<M: StateMachine> Shared<M> {
         Ok(reports)
     }
 
-    /// Brings the [`Standing`] of this replica up to date, and returns it. `is_reported` tells whether a divergence is.
+    /// Brings the [`Standing`] of this replica up to date, and returns it. `is_reported` is true if the log has
+    /// the report of a divergence.
     fn update_standing(&self, verdict: Option<&Verdict>, reports: &[StateReport], is_reported: bool) -> Standing {
         let hashes = reports.iter().filter(|report| report.kind == StateReportKind::Hashes);
         let concurrent =
@@ -389,7 +398,7 @@ fn unless_denied(outcome: Result<(), CursorError>) -> Result<(), CursorError> {
     }
 }
 
-/// The reported hashes, by their voters.
+/// Returns the reported hashes, by their voters.
 pub(super) fn hashes_in(reports: &[StateReport]) -> BTreeMap<String, Hashes> {
     let of_hashes = reports.iter().filter(|report| report.kind == StateReportKind::Hashes);
     of_hashes.map(|report| (report.author.clone(), Hashes::decode(&report.content))).collect()

@@ -83,7 +83,8 @@ impl<M: StateMachine> Shared<M> {
         }
     }
 
-    /// The second step, for the state of this `generation` at `offset`.
+    /// Waits until another replica agrees with the state of this `generation` at `offset`, or until none is left. This is
+    /// the second step of a confirmation.
     pub(super) async fn await_agreement(&self, offset: Offset, generation: u64) -> Result<(), ReplicaError> {
         if offset == Offset::ZERO {
             // No record was applied, and the others do not hash such a state.
@@ -170,7 +171,7 @@ impl<M: StateMachine> Shared<M> {
         Err(ReplicaError::Unconfirmed { offset, reason })
     }
 
-    /// The hashes of the other replicas, except for those that have reported a stop since.
+    /// Returns the hashes of the other replicas, except for those that have reported a stop since.
     fn running_others(&self, reports: &[StateReport]) -> BTreeMap<String, Hashes> {
         let mut others = hashes_in(reports);
         others.remove(&self.voter);

@@ -19,10 +19,10 @@ use futures_util::FutureExt as _;
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::{Offset, point};
 
-use super::applier::{Applier, Outage, size};
+use super::applier::{Applier, Outage, Volume, size};
 use super::{CheckpointPolicy, Shared, StateMachine};
 use crate::checkpoints::Listed;
-use crate::reader::Step;
+use crate::reader::{CallerState, Step};
 use crate::{
     CheckpointError, Consistency, ReadError, ReadFrom, ReadRecord, Reader, ReaderConfig, ReplicaError, ResyncError,
     ResyncEvent, ResyncPosition, ResyncSession,
@@ -76,6 +76,10 @@ impl<M: StateMachine> Follower<M> {
         self.shared.stop(error);
     }
 
+    /// Repeats two steps until one fails:
+    ///
+    /// 1. A resync session brings the state to the log's end, from a checkpoint if necessary.
+    /// 2. The replica follows the log, until the next record is trimmed or lost, or the state is in doubt.
     async fn keep_up(
         &mut self,
         mut first: Option<ResyncSession>,
@@ -111,12 +115,12 @@ impl<M: StateMachine> Follower<M> {
         let shared = &self.shared;
         let Ok(session) = shared.client.resync(shared.log(), None, shared.resync.clone()).await else { return };
         let plan = session.plan();
-        self.applier.since_checkpoint = (plan.records.count(), plan.record_bytes);
+        self.applier.since_checkpoint = Volume { records: plan.records.count(), bytes: plan.record_bytes };
         shared.checkpointed.store(plan.records.start().get(), Ordering::Relaxed);
     }
 
     async fn next_session(&mut self) -> Result<ResyncSession, ReplicaError> {
-        // Also before a rebuild: a state of another history must not be replaced.
+        // The position is checked even before a rebuild, since a state of another history must not be replaced.
         let mut session = self.resync(self.applier.position).await?;
         self.applier.cluster = session.plan().cluster;
         if self.shared.must_rebuild.swap(false, Ordering::SeqCst) {
@@ -163,7 +167,7 @@ impl<M: StateMachine> Follower<M> {
         let next = self.applier.next();
         let config =
             ReaderConfig { from: ReadFrom::Offset(next), consistency: Consistency::Local, ..ReaderConfig::default() };
-        let mut reader = shared.client.reader(shared.log(), config)?.for_state(next == Offset::ZERO);
+        let mut reader = shared.client.reader(shared.log(), config)?.for_state(CallerState::at(next));
         let mut is_at_end = false;
         while !is_at_end {
             let mut records = Records::default();
@@ -207,6 +211,8 @@ impl<M: StateMachine> Follower<M> {
         tracing::warn!(log = %self.shared.log, error, "a replica tries an older checkpoint, or the records");
     }
 
+    /// Applies the events of `session` until the state has caught up. Records that have arrived together are applied
+    /// together, before the event that follows them.
     async fn catch_up(&mut self, mut session: ResyncSession) -> Result<(), ReplicaError> {
         let mut retries = 0;
         loop {
@@ -268,7 +274,8 @@ impl<M: StateMachine> Follower<M> {
                 }
                 continue;
             }
-            if is_sole_writer && source.reader.take().is_some() {
+            if is_sole_writer && source.reader.is_some() {
+                source.reader = None;
                 point!("replica-sole-writer");
                 source.check = None;
             }
@@ -277,6 +284,11 @@ impl<M: StateMachine> Follower<M> {
     }
 
     /// Waits for records of the reader and applies them, or waits for another reason to continue.
+    ///
+    /// 1. Opens a reader if records are missing that cannot be this replica's own.
+    /// 2. Waits for the reader, for an acknowledgement, or for the end of a pause. If the state has not moved during the
+    ///    pause, it opens a new reader.
+    /// 3. Applies all that the reader has at once.
     async fn receive(&mut self, source: &mut Source) -> Result<(), ReplicaError> {
         let next = self.applier.next();
         let is_behind = self.shared.known_end() > next;
@@ -289,21 +301,26 @@ impl<M: StateMachine> Follower<M> {
         }
         if source.check.is_none() && (is_behind || source.reader.is_none()) {
             let pause = if source.reader.is_some() { source.patience } else { OWN_PAUSE };
-            source.check = Some((self.shared.environment().clock.sleep(pause), next));
+            source.check = Some(ProgressCheck { pause: self.shared.environment().clock.sleep(pause), next });
         }
+
         let Source { reader, check, .. } = source;
         let mut read = tokio::select! {
             biased;
-            read = async { if let Some(reader) = reader { reader.step().await } else { pending().await } } => Some(read),
+            read = step_of(reader) => Some(read),
             () = self.shared.news.notified() => return Ok(()),
-            () = async { if let Some((pause, _)) = check { pause.await } else { pending().await } } => {
-                if check.take().is_some_and(|(_, before)| before == next) {
-                    source.patience = source.patience.saturating_mul(if reader.is_some() { 2 } else { 1 });
+            () = end_of_pause(check) => {
+                let has_not_moved = check.take().is_some_and(|check| check.next == next);
+                if has_not_moved {
+                    if reader.is_some() {
+                        source.patience = source.patience.saturating_mul(2);
+                    }
                     self.open(source)?;
                 }
                 return Ok(());
             }
         };
+
         let mut records = Records::default();
         while let Some(Ok(Some(step))) = read {
             // Own commands may be applied already.
@@ -312,14 +329,20 @@ impl<M: StateMachine> Follower<M> {
             {
                 records.push(record);
             }
-            read = reader.as_mut().filter(|_| !records.is_full()).and_then(|reader| reader.step().now_or_never());
+            read = match reader {
+                Some(reader) if !records.is_full() => reader.step().now_or_never(),
+                _ => None,
+            };
         }
         self.shared.raise_known_end(reader.as_ref().and_then(Reader::end).unwrap_or_default());
         source.patience = FIRST_PATIENCE;
         self.applier.allow_gaps(reader.as_ref().map(Reader::gaps_end).unwrap_or_default());
         self.applier.apply(records.records).await?;
         self.applier.skip_to(reader.as_ref().and_then(Reader::next_offset)).await?;
-        read.transpose().map(drop).map_err(|error| ResyncError::from(error).into())
+        match read {
+            Some(Err(error)) => Err(ResyncError::from(error).into()),
+            _ => Ok(()),
+        }
     }
 
     fn open(&self, source: &mut Source) -> Result<(), ReplicaError> {
@@ -332,13 +355,13 @@ impl<M: StateMachine> Follower<M> {
     fn reader(&self) -> Result<Reader, ReplicaError> {
         let config =
             ReaderConfig { from: ReadFrom::Offset(self.applier.next()), follow: true, ..ReaderConfig::default() };
-        Ok(self.shared.client.reader(self.shared.log(), config)?.for_state(self.applier.next() == Offset::ZERO))
+        Ok(self.shared.client.reader(self.shared.log(), config)?.for_state(CallerState::at(self.applier.next())))
     }
 
     fn request_checkpoint(&mut self) {
-        let (records, bytes) = self.applier.since_checkpoint;
+        let Volume { records, bytes } = self.applier.since_checkpoint;
         if self.checkpoints.is_some_and(|policy| records >= policy.records || bytes >= policy.bytes) {
-            self.applier.since_checkpoint = (0, 0);
+            self.applier.since_checkpoint = Volume::ZERO;
             self.shared.checkpoint_due.notify_one();
         }
     }
@@ -348,7 +371,29 @@ impl<M: StateMachine> Follower<M> {
 struct Source {
     /// `None` while this replica is the only writer.
     reader: Option<Reader>,
-    /// A new reader is opened if the state is still at this offset after this pause.
-    check: Option<(BoxFuture<'static, ()>, Offset)>,
+    check: Option<ProgressCheck>,
+    /// Pause of the next check, if there is a reader.
     patience: Duration,
+}
+
+/// A new reader is opened if the state is still at the offset `next` after the `pause`.
+struct ProgressCheck {
+    pause: BoxFuture<'static, ()>,
+    next: Offset,
+}
+
+/// Waits for the next step of `reader`; for ever if there is none.
+async fn step_of(reader: &mut Option<Reader>) -> Result<Option<Step>, ReadError> {
+    match reader {
+        Some(reader) => reader.step().await,
+        None => pending().await,
+    }
+}
+
+/// Waits for the end of the pause of `check`; for ever if there is none.
+async fn end_of_pause(check: &mut Option<ProgressCheck>) {
+    match check {
+        Some(check) => check.pause.as_mut().await,
+        None => pending().await,
+    }
 }

@@ -55,6 +55,9 @@ pub(super) fn hash(fingerprint: Image) -> io::Result<Hash> {
 }
 
 /// Votes at the newest offset at which the replica `name` differs from another one. Returns `None` if there is none.
+///
+/// The replicas that have a hash at that offset form camps, one for each hash. The largest camp is the majority, unless
+/// another one is as large.
 pub(super) fn vote(name: &str, all: &BTreeMap<String, Hashes>) -> Option<Verdict> {
     let own = all.get(name)?;
     let differences = all.values().filter_map(|other| Some((own.last_common(other)?, own.difference(other)?)));

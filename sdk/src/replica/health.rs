@@ -34,7 +34,7 @@ pub(super) struct Problems {
     unconfirmed: Option<String>,
     /// Reason for which the last fingerprint was not hashed.
     unhashed: Option<String>,
-    /// See [`Replica::set_obstacle`](super::Replica::set_obstacle).
+    /// Reason that the program has given to [`Replica::set_obstacle`](super::Replica::set_obstacle).
     obstacle: Option<String>,
     /// Monotonic time since which the replica tries to confirm that its state is current.
     confirming_since: Option<Duration>,
@@ -103,7 +103,9 @@ pub(super) async fn report_problems<M: StateMachine>(shared: Arc<Shared<M>>) {
             }
         };
         match pause {
-            Some(pause) => _ = clock.timeout(pause, shared.problem_changed.notified()).await,
+            Some(pause) => {
+                let _ = clock.timeout(pause, shared.problem_changed.notified()).await;
+            }
             None => shared.problem_changed.notified().await,
         }
     }
@@ -111,7 +113,10 @@ pub(super) async fn report_problems<M: StateMachine>(shared: Arc<Shared<M>>) {
 
 impl<M: StateMachine> HasStateStatus for Shared<M> {
     fn status(&self) -> Option<StateStatus> {
-        (!self.is_closing.load(Ordering::SeqCst)).then(|| self.own_status())
+        if self.is_closing.load(Ordering::SeqCst) {
+            return None;
+        }
+        Some(self.own_status())
     }
 }
 
@@ -252,13 +257,19 @@ impl<M: StateMachine> Shared<M> {
             let content = sentence.as_bytes()[..sentence.len().min(MAX_SENTENCE_BYTES)].to_vec();
             self.client.write_state_report(self.log(), *kind, &self.name, next, content).await?;
         }
+        self.delete_outdated_reports(problem.map(|(kind, _)| *kind)).await
+    }
+
+    /// Deletes this replica's problems other than the `present` one, old problems of others, and the oldest reports of
+    /// each kind beyond [`KEPT_REPORTS`].
+    async fn delete_outdated_reports(&self, present: Option<StateReportKind>) -> Result<(), CursorError> {
         let mut reports = self.client.state_reports(self.log()).await?;
         reports.sort_by_key(|report| (report.kind, std::cmp::Reverse(report.reported_at)));
 
         let now = self.environment().clock.wall().get();
         let is_over = |report: &StateReport| {
             if report.replica == self.name {
-                problem.is_none_or(|(kind, _)| *kind != report.kind)
+                present != Some(report.kind)
             } else {
                 now.saturating_sub(report.reported_at.get()) > MAX_PROBLEM_AGE_MS
             }

@@ -48,6 +48,9 @@ impl<M: StateMachine> Replica<M> {
     /// [`session_timeout`](crate::ClientConfig::session_timeout). Retries have no time limit. Dropping the
     /// future ends the campaign. A replica that has [stalled](crate::ReplicaBuilder::stall_timeout) does not compete.
     pub async fn campaign(&self, name: &str) -> Result<Leadership<M>, ReplicaError> {
+        // 1. The replica catches up, and waits while it is unfit to lead.
+        // 2. It wins the lease. If it has become unfit meanwhile, it drops the lease and begins again.
+        // 3. It applies the records up to the log's end at the acquisition, which are all those of earlier leaders.
         let shared = &self.inner.shared;
         self.caught_up().await?;
         while !shared.is_closing.load(Ordering::SeqCst) {

@@ -105,8 +105,7 @@ struct Shared<M: StateMachine> {
     waiters: Mutex<Waiters<M::Output>>,
     /// [`MAX_BATCHES`] permits.
     batches: Arc<Semaphore>,
-    /// Time of the request for a barrier, and its end.
-    barriers: SharedCalls<Result<(Duration, Offset), LogError>>,
+    barriers: SharedCalls<Result<TimedBarrier, LogError>>,
     progress: watch::Sender<Progress>,
     /// Notified for each new receiver of the progress.
     watched: Notify,
@@ -126,7 +125,7 @@ struct Shared<M: StateMachine> {
     /// Offset at which the present generation has had two different hashes.
     changed_at: Mutex<Option<Offset>>,
     voters: Mutex<Voters>,
-    /// See [`ComparisonPolicy::absence_timeout`].
+    /// Time after its last report for which a silent replica still counts as running.
     absence_timeout: Duration,
     /// The divergence that nobody has resolved, as of the last comparison.
     divergence: watch::Sender<Option<StateDivergence>>,
@@ -149,6 +148,13 @@ struct Shared<M: StateMachine> {
     leases: Mutex<Vec<Weak<LeaseState>>>,
     is_closing: AtomicBool,
     stopped: SetOnce<ReplicaError>,
+}
+
+/// The end of a barrier, and the monotonic time at which it was requested.
+#[derive(Clone, Copy)]
+struct TimedBarrier {
+    requested_at: Duration,
+    end: Offset,
 }
 
 impl<M: StateMachine> Replica<M> {
@@ -296,6 +302,7 @@ impl<M: StateMachine> Replica<M> {
         shared.stop(ReplicaError::Closed);
         let tasks = std::mem::take(&mut *self.inner.tasks.lock());
         join_all(tasks.into_iter().map(Task::abort)).await;
+        // The lock is free once a running method of the state machine has returned.
         drop(shared.view.read().await);
         let _ = clock.timeout(limit, shared.upload.acquire()).await;
         // If this fails, the next checkpoint of another replica waits a little longer.
@@ -367,12 +374,12 @@ impl<M: StateMachine> Shared<M> {
             let applied = *self.applied.borrow();
             let end = self.client.barrier(self.log()).await?.end;
             self.check_end(applied, end);
-            Ok((requested_at, end))
+            Ok(TimedBarrier { requested_at, end })
         };
         self.barriers.serve(request).await;
     }
 
-    /// Takes the `end` of the log from the answer to a request that was sent with the state at `applied`. A log that ends
+    /// Checks the `end` of the log in the answer to a request that was sent with the state at `applied`. A log that ends
     /// before that has gone back, as after a rollback of all its disks. A resync session then decides.
     fn check_end(&self, applied: Offset, end: Offset) {
         if end < applied {
@@ -385,7 +392,7 @@ impl<M: StateMachine> Shared<M> {
     /// Waits until the state includes everything that was acknowledged before the call.
     async fn barrier(&self) -> Result<(), ReplicaError> {
         let applied = *self.applied.borrow();
-        let (requested_at, end) = self.unless_stopped(self.barriers.join()).await??;
+        let TimedBarrier { requested_at, end } = self.unless_stopped(self.barriers.join()).await??;
         if end < applied {
             self.caught_up().await?;
         }

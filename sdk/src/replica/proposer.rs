@@ -90,6 +90,8 @@ struct Appender<M: StateMachine> {
 }
 
 impl<M: StateMachine> Appender<M> {
+    /// Sends batches until `end` completes. Then it fails the proposals that were not sent, and waits one
+    /// `request_timeout` for the outcomes of the others. Those that remain have an unknown outcome.
     async fn run(mut self, end: impl Future<Output = ProposeError>, refusal: Arc<SetOnce<ProposeError>>) {
         let mut end = pin!(end);
         let mut outcomes = Outcomes::new();
@@ -135,15 +137,24 @@ impl<M: StateMachine> Appender<M> {
         }
     }
 
+    /// Returns the number of waiting proposals that form the next batch. A conditional or a large one is sent alone.
+    fn size_of_next_batch(&self) -> usize {
+        let mut count = 0;
+        let mut bytes = 0;
+        for proposal in self.waiting.iter().take(self.shared.producer.batch_records as usize) {
+            bytes += size(proposal);
+            if proposal.expected_end.is_some() || bytes > self.batch_bytes {
+                break;
+            }
+            count += 1;
+        }
+        count.max(1)
+    }
+
     /// Sends the first waiting proposals as a batch. Returns its final outcome.
     async fn send(&mut self, permit: OwnedSemaphorePermit) -> BoxFuture<'static, Result<OffsetRange, AppendError>> {
-        let mut bytes = 0;
-        let fits = |proposal: &&Proposal<M::Output>| {
-            bytes += size(proposal);
-            proposal.expected_end.is_none() && bytes <= self.batch_bytes
-        };
-        let count = self.waiting.iter().take(self.shared.producer.batch_records as usize).take_while(fits).count();
-        let proposals: Vec<_> = self.waiting.drain(..count.max(1)).collect();
+        let count = self.size_of_next_batch();
+        let proposals: Vec<_> = self.waiting.drain(..count).collect();
         let timestamp = self.shared.environment().clock.wall();
         let record = |Content { key, value }| Record { timestamp, key, value, headers: Vec::new() };
         let records = proposals.iter().map(|proposal| record(proposal.command.clone())).collect();

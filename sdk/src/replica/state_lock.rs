@@ -14,7 +14,7 @@ use tokio::sync::{Mutex, Notify, OwnedMutexGuard};
 /// Longest pause for readers that have found the state locked.
 const READERS_TURN: Duration = Duration::from_millis(2);
 
-/// See the module.
+/// A mutex for which only the writer waits in a queue.
 pub(super) struct StateLock<T> {
     state: Arc<Mutex<T>>,
     released: Arc<Notify>,

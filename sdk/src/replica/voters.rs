@@ -1,4 +1,4 @@
-//! Tells voters that run at the same time from the successive starts of one process. Does no I/O.
+//! Distinguishes voters that run at the same time from the successive starts of one process. Does no I/O.
 //!
 //! A process that crashes again and again leaves a vote each time. But none of its earlier starts reports after the newest
 //! voter has appeared. So only the voters that do are known to be different processes.
@@ -9,7 +9,7 @@ use quipu_protocol::Timestamp;
 
 use super::hashes::Verdict;
 
-/// What a divergence means for one replica. A decision lasts until the divergence is resolved, also if voters leave.
+/// The consequence of a divergence for one replica. A decision lasts until the divergence is resolved, also if voters leave.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Standing {
     /// There is no divergence, or no majority is certain.
@@ -35,17 +35,19 @@ impl Standing {
 
 /// The time of each voter's report when this replica first saw it. All times are those of the log's leader.
 #[derive(Default)]
-pub(super) struct Voters(BTreeMap<String, Timestamp>);
+pub(super) struct Voters {
+    first_seen: BTreeMap<String, Timestamp>,
+}
 
 impl Voters {
-    /// Takes each voter with the time of its present report. Returns those that are known to have run at the same time.
+    /// Records each voter with the time of its present report. Returns those that are known to have run at the same time.
     pub(super) fn concurrent<'a>(&mut self, reports: impl Iterator<Item = (&'a str, Timestamp)>) -> BTreeSet<String> {
         let present: BTreeMap<&str, Timestamp> = reports.collect();
-        self.0.retain(|voter, _| present.contains_key(voter.as_str()));
+        self.first_seen.retain(|voter, _| present.contains_key(voter.as_str()));
         for (voter, reported_at) in &present {
-            self.0.entry((*voter).to_owned()).or_insert(*reported_at);
+            self.first_seen.entry((*voter).to_owned()).or_insert(*reported_at);
         }
-        let newest = self.0.values().max();
+        let newest = self.first_seen.values().max();
         let since_newest = present.iter().filter(|(_, reported_at)| Some(*reported_at) >= newest);
         since_newest.map(|(voter, _)| (*voter).to_owned()).collect()
     }

@@ -58,7 +58,7 @@ struct Acknowledged<O> {
     _permit: Option<OwnedSemaphorePermit>,
 }
 
-/// See the module.
+/// This replica's proposals that wait for their outputs.
 pub(super) struct Waiters<O> {
     /// Offset of the next output.
     next: Offset,
@@ -68,16 +68,24 @@ pub(super) struct Waiters<O> {
     kept: BTreeMap<Offset, (Timestamp, O)>,
     /// Sorted by offset. Invariant: `offset >= next`.
     acknowledged: VecDeque<Acknowledged<O>>,
-    /// End of the last acknowledged batch, and the number of batches that adjoin up to there.
-    adjoining: (Offset, u32),
+    /// End of the last acknowledged batch.
+    last_end: Offset,
+    /// Number of batches in a row that have begun at the end of the one before.
+    adjoining_batches: u32,
     is_stopped: bool,
 }
 
 impl<O> Waiters<O> {
     pub(super) fn new(next: Offset) -> Self {
-        let unsettled = BTreeMap::new();
-        let kept = BTreeMap::new();
-        Self { next, unsettled, kept, acknowledged: VecDeque::new(), adjoining: (Offset::ZERO, 0), is_stopped: false }
+        Self {
+            next,
+            unsettled: BTreeMap::new(),
+            kept: BTreeMap::new(),
+            acknowledged: VecDeque::new(),
+            last_end: Offset::ZERO,
+            adjoining_batches: 0,
+            is_stopped: false,
+        }
     }
 
     /// Registers a batch, before it is sent.
@@ -85,11 +93,14 @@ impl<O> Waiters<O> {
         *self.unsettled.entry(timestamp).or_default() += 1;
     }
 
-    /// Handles the acknowledgement of a batch.
+    /// Handles the acknowledgement of a batch. A command that is applied already gets its kept output. The others wait
+    /// in the order of their offsets.
     pub(super) fn on_appended(&mut self, Batch { timestamp, proposals, permit }: Batch<O>, range: OffsetRange) {
+        let adjoins = self.last_end == range.start();
+        self.adjoining_batches = if adjoins { self.adjoining_batches.saturating_add(1) } else { 0 };
+        self.last_end = range.end();
+
         let mut permit = Some(permit);
-        let count = self.adjoining.1.saturating_add(1);
-        self.adjoining = (range.end(), if self.adjoining.0 == range.start() { count } else { 0 });
         let place = self.acknowledged.partition_point(|own| own.offset < range.start());
         let later: Vec<_> = self.acknowledged.drain(place..).collect();
         for (position, proposal) in (0..).zip(proposals) {
@@ -148,22 +159,25 @@ impl<O> Waiters<O> {
     }
 
     fn pop_before(&mut self, end: Offset) -> Option<Acknowledged<O>> {
-        self.acknowledged.front().filter(|own| own.offset < end)?;
-        self.acknowledged.pop_front()
+        let first = self.acknowledged.front()?;
+        if first.offset < end { self.acknowledged.pop_front() } else { None }
     }
 
     /// The next records of the log, as far as this replica has appended them.
     pub(super) fn own_records(&self) -> VecDeque<ReadRecord> {
-        let adjoining =
-            (0..).zip(&self.acknowledged).take_while(|(position, own)| own.offset == self.next.advance(*position));
         let mut records = VecDeque::with_capacity(self.acknowledged.len());
-        records.extend(adjoining.map(|(_, own)| record(own.offset, own.timestamp, own.proposal.command.clone())));
+        for (position, own) in (0..).zip(&self.acknowledged) {
+            if own.offset != self.next.advance(position) {
+                break;
+            }
+            records.push_back(record(own.offset, own.timestamp, own.proposal.command.clone()));
+        }
         records
     }
 
     /// True if all recent records of the log are this replica's.
     pub(super) const fn is_sole_writer(&self) -> bool {
-        self.adjoining.1 >= SOLE_WRITER_BATCHES
+        self.adjoining_batches >= SOLE_WRITER_BATCHES
     }
 
     /// True if the next record may be in a batch of this replica that is not acknowledged yet.
@@ -173,7 +187,7 @@ impl<O> Waiters<O> {
 
     /// Stops counting this replica as the only writer.
     pub(super) const fn expect_other_writers(&mut self) {
-        self.adjoining.1 = 0;
+        self.adjoining_batches = 0;
     }
 }
 

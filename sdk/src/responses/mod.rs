@@ -39,7 +39,8 @@ impl TryFromMessage<v1::CreateLogResponse> for CreatedLog {
 
 impl TryFromMessage<v1::DescribeLogResponse> for LogDescription {
     fn of(answer: v1::DescribeLogResponse) -> Result<Self, MalformedResponse> {
-        let (start, end) = (answer.start, answer.end);
+        let start = answer.start;
+        let end = answer.end;
         if start > end {
             return Err(MalformedResponse::Range { start, end });
         }

@@ -22,6 +22,7 @@ use quipu_protocol::{CheckpointId, LogName, Offset, OffsetRange, SessionName, po
 
 use crate::checkpoints::Transfer;
 use crate::options::setters;
+use crate::reader::CallerState;
 use crate::{
     Barrier, CheckpointDownload, Client, Consistency, LogRef, ReadError, ReadFrom, ReadRecord, Reader, ReaderConfig,
     ResyncError,
@@ -86,7 +87,7 @@ pub struct ResyncProgress {
     pub phase: ResyncPhase,
     /// Bytes that were received.
     pub done_bytes: u64,
-    /// These, and the bytes that remain. Reused parts of a checkpoint do not count.
+    /// Bytes that were received, and bytes that remain. Reused parts of a checkpoint do not count.
     pub total_bytes: u64,
     /// Average speed of the last 5 to 10 s; `None` in the first 50 ms.
     pub bytes_per_second: Option<u64>,
@@ -198,7 +199,7 @@ impl ResyncSession {
     pub fn position(&self) -> Option<ResyncPosition> {
         let last = self.after_last_event();
         match &self.step {
-            // It has passed markers of transactions, which may be trimmed next.
+            // The reader may have passed markers of transactions, which may be trimmed next.
             Step::Records(reader) | Step::Live(reader) => {
                 let next = reader.next_offset().filter(|next| *next > last.map_or(Offset::ZERO, |last| last.next));
                 next.map(|next| ResyncPosition { next, ..self.first() }).or(last)
@@ -224,7 +225,7 @@ impl ResyncSession {
         }
     }
 
-    /// See [`Reader::gaps_end`]. A state before this offset may lack keys.
+    /// Returns the highest [`Reader::gaps_end`] of its readers. A state before this offset may lack keys.
     pub const fn gaps_end(&self) -> Offset {
         self.gaps_end
     }
@@ -299,8 +300,8 @@ impl ResyncSession {
             Step::Plan | Step::Begin => (ResyncPhase::Records, 0, plan.bytes()),
             Step::Checkpoint(transfer) => {
                 self.began = began(transfer);
-                let [received, remaining] =
-                    [&transfer.received, &transfer.remaining].map(|counter| counter.load(Ordering::Relaxed));
+                let received = transfer.received.load(Ordering::Relaxed);
+                let remaining = transfer.remaining.load(Ordering::Relaxed);
                 (ResyncPhase::Checkpoint, received, remaining.saturating_add(plan.record_bytes))
             }
             Step::Records(reader) => {
@@ -310,7 +311,10 @@ impl ResyncSession {
             Step::Live(_) | Step::Done => (ResyncPhase::Live, received.saturating_add(plan.record_bytes), 0),
         };
         let now = self.client.cluster().now();
-        let bytes_per_second = self.began.and_then(|began| self.speed.sample(began, now, done_bytes));
+        let bytes_per_second = match self.began {
+            Some(began) => self.speed.sample(began, now, done_bytes),
+            None => None,
+        };
         let remaining_time =
             plan::time_for(left, bytes_per_second.filter(|speed| *speed > 0).unwrap_or(plan.bytes_per_second));
         ResyncProgress {
@@ -336,7 +340,7 @@ impl ResyncSession {
     async fn plan_again(&mut self) -> Result<(), ResyncError> {
         point!("resync-planned-again");
         let origin = self.position().map_or(self.origin, Origin::At);
-        // They may have been refilled by the next plan.
+        // The lost records count for one plan only, since they may be refilled before the next one.
         let lost = self.lost.take();
         let planned = plan::make(&self.client, self.log(), origin, &self.damaged, lost).await;
         if matches!(planned, Err(ResyncError::CheckpointDamaged { .. })) {
@@ -374,21 +378,21 @@ impl ResyncSession {
 
     fn begin_following(&mut self, next: Offset) {
         let config = ReaderConfig { follow: true, ..ReaderConfig::default() };
-        let reader = self.config.follow.then(|| self.reader(next, config, self.plan.record_bytes));
-        self.step = reader.map_or(Step::Done, Step::Live);
+        self.step =
+            if self.config.follow { Step::Live(self.reader(next, config, self.plan.record_bytes)) } else { Step::Done };
     }
 
     fn reader(&self, from: Offset, config: ReaderConfig, record_bytes: u64) -> Reader {
         let config = ReaderConfig { from: ReadFrom::Offset(from), ..config };
         Reader::new(Arc::clone(self.client.cluster()), self.log(), config)
             .in_session(self.report(record_bytes))
-            .for_state(from == Offset::ZERO)
+            .for_state(CallerState::at(from))
     }
 
     /// The report for nodes, after so many bytes of the plan's records.
     fn report(&self, record_bytes: u64) -> v1::SessionReport {
-        let [done_bytes, total_bytes] =
-            [record_bytes, self.plan.record_bytes].map(|bytes| bytes.saturating_add(self.checkpoint_bytes));
+        let done_bytes = record_bytes.saturating_add(self.checkpoint_bytes);
+        let total_bytes = self.plan.record_bytes.saturating_add(self.checkpoint_bytes);
         v1::SessionReport { id: self.id, name: self.config.name.to_string(), done_bytes, total_bytes, yields: false }
     }
 

@@ -8,8 +8,8 @@ use quipu_protocol::{Checkpoint, CheckpointId, ClusterId, LogId, LogName, Offset
 use super::ResyncPosition;
 use crate::checkpoints::Listed;
 use crate::cluster::Target;
-use crate::reader::read_error;
 use crate::reader::saved_position::{self, Validity};
+use crate::reader::{CallerState, read_error};
 use crate::{Client, Divergence, LogRef, ReadError, ReadFrom, Reader, ReaderConfig, ResyncError};
 
 /// The way from a state to the end of its log.
@@ -69,7 +69,8 @@ pub(super) async fn make(
         let mut listed = listed.map_err(|error| read_error(log.name(), error.with_maybe_done(false), None))?;
         let skipped = listed.checkpoints.extract_if(.., |checkpoint| damaged.contains(&checkpoint.id)).last();
         // A trim may overtake the plan. Each repetition needs another one.
-        let has_moved = start.replace(listed.range.start()) < Some(listed.range.start());
+        let has_moved = start < Some(listed.range.start());
+        start = Some(listed.range.start());
         match (Planner { client, name: log.name(), listed, lost }).plan(origin).await {
             Err(ResyncError::Read(ReadError::BelowStart { .. })) if has_moved => {}
             Err(
@@ -93,30 +94,19 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
+    /// 1. Chooses between the state's own position and the newest checkpoint.
+    /// 2. Checks that the log has all records from there on.
+    /// 3. Asks for the size of these records.
     async fn plan(&self, origin: Origin) -> Result<ResyncPlan, ResyncError> {
-        let start = self.listed.range.start();
-        let newest = self.listed.checkpoints.last().copied();
-        let has_state = matches!(origin, Origin::At(position) if position.next > Offset::ZERO);
-        let start = if has_state { start.max(self.listed.tombstones_from) } else { start };
-        let start = self.lost.map_or(start, |lost| start.max(lost.end()));
-        let (checkpoint, next) = match (origin, newest) {
-            (Origin::At(position), _) => {
-                self.compare(position).await?;
-                let ahead = newest.filter(|checkpoint| checkpoint.offset > position.next);
-                match ahead {
-                    Some(checkpoint) if position.next < start => (ahead, checkpoint.offset),
-                    Some(checkpoint)
-                        if checkpoint.bytes < self.count(position.next, checkpoint.offset).await?.bytes =>
-                    {
-                        (ahead, checkpoint.offset)
-                    }
-                    _ => (None, position.next),
-                }
-            }
-            (_, Some(checkpoint)) => (newest, checkpoint.offset),
-            (Origin::Empty, None) => (None, Offset::ZERO),
-            (Origin::Unknown, None) => return Err(ResyncError::CheckpointGone),
+        let start = self.first_usable_offset(origin);
+        let checkpoint = self.choose_checkpoint(origin, start).await?;
+        let next = match (checkpoint, origin) {
+            (Some(checkpoint), _) => checkpoint.offset,
+            (None, Origin::At(position)) => position.next,
+            (None, Origin::Empty) => Offset::ZERO,
+            (None, Origin::Unknown) => return Err(ResyncError::CheckpointGone),
         };
+
         if let Some(offsets) = self.lost.filter(|lost| next < lost.end()) {
             return Err(ResyncError::RecordsLost { offsets });
         }
@@ -130,6 +120,33 @@ impl Planner<'_> {
         let v1::CountBytesResponse { bytes, bytes_per_second } = self.count(next, records.end()).await?;
         let cluster = self.client.cluster().bind().await.map_err(|error| read_error(self.name, error, None))?;
         Ok(ResyncPlan { cluster, log: self.listed.log, checkpoint, records, record_bytes: bytes, bytes_per_second })
+    }
+
+    /// Returns the lowest offset from which the state can continue with records.
+    fn first_usable_offset(&self, origin: Origin) -> Offset {
+        let mut start = self.listed.range.start();
+        // A state that has keys must not miss the tombstones that key compaction has removed.
+        if matches!(origin, Origin::At(position) if position.next > Offset::ZERO) {
+            start = start.max(self.listed.tombstones_from);
+        }
+        if let Some(lost) = self.lost {
+            start = start.max(lost.end());
+        }
+        start
+    }
+
+    /// Returns the newest checkpoint, unless the state is better off with the records from its own position. Records
+    /// before `start` are of no use.
+    async fn choose_checkpoint(&self, origin: Origin, start: Offset) -> Result<Option<Checkpoint>, ResyncError> {
+        let newest = self.listed.checkpoints.last().copied();
+        let Origin::At(position) = origin else { return Ok(newest) };
+        self.compare(position).await?;
+        let Some(ahead) = newest.filter(|checkpoint| checkpoint.offset > position.next) else { return Ok(None) };
+        if position.next < start {
+            return Ok(Some(ahead));
+        }
+        let replaced_records = self.count(position.next, ahead.offset).await?;
+        Ok((ahead.bytes < replaced_records.bytes).then_some(ahead))
     }
 
     /// Checks that the state at `position` is made of this log, as far as the log can tell.
@@ -152,8 +169,8 @@ impl Planner<'_> {
         let Some(expected) = last_record else { return Ok(()) };
         let offset = Offset::new(next.get() - 1);
         let config = ReaderConfig { from: ReadFrom::Offset(offset), max_records: Some(1), ..ReaderConfig::default() };
-        let mut reader =
-            Reader::new(self.client.cluster().clone(), LogRef::new(self.name, *log), config).for_state(true);
+        let mut reader = Reader::new(self.client.cluster().clone(), LogRef::new(self.name, *log), config)
+            .for_state(CallerState::Empty);
         // Key compaction may have removed the record, or the object store may have lost it.
         let is_gone = match reader.next().await {
             Ok(Some(record)) if record.digest() == expected => return Ok(()),
@@ -166,7 +183,8 @@ impl Planner<'_> {
     }
 
     async fn count(&self, from: Offset, to: Offset) -> Result<v1::CountBytesResponse, ReadError> {
-        let (log, log_id) = (self.name, self.listed.log.get());
+        let log = self.name;
+        let log_id = self.listed.log.get();
         let request = || v1::CountBytesRequest { log: log.to_string(), log_id, from: from.get(), to: to.get() };
         let call = |channel| async { ResyncClient::new(channel).count_bytes(request()).await };
         let answer = self.client.cluster().call(Target::Leader(log.clone()), call).await;

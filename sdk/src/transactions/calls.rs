@@ -19,7 +19,7 @@ impl Client {
         id: &TransactionalId,
         transaction: TransactionRef,
     ) -> Result<TransactionOutcome, RequestError> {
-        Ok(match unless_refused(end(self, id, transaction, false).await)? {
+        Ok(match unless_refused(end(self, id, transaction, Decision::Abort).await)? {
             Some(ended) if ended.is_committed => TransactionOutcome::Committed,
             Some(_) => TransactionOutcome::Aborted,
             None => TransactionOutcome::Forgotten,
@@ -78,26 +78,29 @@ impl Client {
     /// Returns the offsets that wait for open transactions, on any replica: from the last stable offset to the end.
     pub async fn unstable_offsets(&self, log: impl Into<LogRef<'_>>) -> Result<OffsetRange, LogError> {
         let log: LogRef<'_> = log.into();
-        let found = offsets(
-            self.cluster(),
-            Target::Leader(log.name().clone()),
-            log.name(),
-            log.id_on_wire(),
-            Consistency::Local,
-        )
-        .await;
+        let leader = Target::Leader(log.name().clone());
+        let found = offsets(self.cluster(), leader, log.name(), log.id_on_wire(), Consistency::Local).await;
         let found = found.map_err(|error| LogError::of(log.name(), error))?;
         Ok(OffsetRange::new(Offset::min(found.stable_end, found.range.end()), found.range.end()))
     }
 }
 
+/// The outcome that a producer requests for its transaction.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Decision {
+    Commit,
+    Abort,
+}
+
+/// Requests the end of `transaction`. The response has the real outcome, which may have been decided earlier.
 pub(super) async fn end(
     client: &Client,
     id: &TransactionalId,
     transaction: TransactionRef,
-    commit: bool,
+    decision: Decision,
 ) -> Result<v1::EndTransactionResponse, CallError> {
     let producer = Some(v1::TransactionalProducer { id: transaction.producer, epoch: transaction.epoch.into() });
+    let commit = decision == Decision::Commit;
     let request = || v1::EndTransactionRequest { transactional_id: id.to_string(), producer, commit };
     let call = |channel| async { service(channel).end_transaction(request()).await };
     Ok(client.cluster().call(Target::Transaction(id.clone()), call).await?.value)
@@ -109,9 +112,11 @@ pub(super) fn service(channel: Channel) -> TransactionsClient {
 
 /// Returns true if the coordinator does not know the id or the producer.
 pub(super) const fn is_refused(error: &CallError) -> bool {
-    matches!(error, CallError::Refused { refusal, .. } if matches!(refusal.error.kind, Some(Kind::TransactionRefused(_) | Kind::ProducerFenced(_))))
+    let CallError::Refused { refusal, .. } = error else { return false };
+    matches!(refusal.error.kind, Some(Kind::TransactionRefused(_) | Kind::ProducerFenced(_)))
 }
 
+/// Returns the answer; `None` if the call [is refused](is_refused).
 pub(super) fn unless_refused<T>(answer: Result<T, CallError>) -> Result<Option<T>, RequestError> {
     match answer {
         Err(error) if is_refused(&error) => Ok(None),

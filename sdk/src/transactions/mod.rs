@@ -1,5 +1,9 @@
 //! Atomic appends to several logs.
 //!
+//! 1. A producer takes over its transactional id at the coordinator, and gets a producer id and an epoch.
+//! 2. It sends each batch to the leader of its log, with that epoch and the log's next sequence.
+//! 3. It asks the coordinator to commit or to abort. The response has the outcome, and the epoch of the next transaction.
+//!
 //! Each transaction has its own producer epoch, so that no late request of one can affect the next.
 //!
 //! Invariant: A commit is sent only if all appends of the transaction were acknowledged.
@@ -19,7 +23,7 @@ use quipu_protocol::{LogName, Offset, OffsetRange, ProducerEpoch, ProducerId, Se
 use crate::cluster::{CallError, NodeResponse, Target};
 use crate::{Client, LogRef, RequestError, TransactionError, TransactionRef};
 
-use calls::{is_refused, service, unless_refused};
+use calls::{Decision, is_refused, service, unless_refused};
 pub use description::{TransactionDescription, TransactionHolder, TransactionState};
 
 /// The holder of a transactional id. It runs one [`Transaction`] at a time.
@@ -45,10 +49,17 @@ pub struct TransactionalProducer {
 pub struct Transaction<'a> {
     producer: &'a mut TransactionalProducer,
     reference: TransactionRef,
-    /// Id and next sequence of each log.
-    logs: BTreeMap<LogName, (u64, Sequence)>,
+    /// The logs that have acknowledged an append of this transaction.
+    logs: BTreeMap<LogName, NextAppend>,
     /// True during an append, and after one that has failed or was cancelled.
     is_incomplete: bool,
+}
+
+/// The log id and the sequence with which a transaction sends its next batch to one log.
+#[derive(Clone, Copy)]
+struct NextAppend {
+    log_id: u64,
+    sequence: Sequence,
 }
 
 impl Client {
@@ -97,9 +108,10 @@ impl TransactionalProducer {
         Ok(Transaction { producer: self, reference, logs: BTreeMap::new(), is_incomplete: false })
     }
 
+    /// Aborts the last transaction, unless it has ended.
     async fn settle(&mut self) -> Result<(), RequestError> {
         if let Some(transaction) = self.current.filter(|_| self.is_unsettled) {
-            let ended = unless_refused(calls::end(&self.client, &self.id, transaction, false).await)?;
+            let ended = unless_refused(calls::end(&self.client, &self.id, transaction, Decision::Abort).await)?;
             self.on_ended(ended.unwrap_or_default());
         }
         Ok(())
@@ -112,7 +124,7 @@ impl TransactionalProducer {
 }
 
 impl Transaction<'_> {
-    /// Its name, for [`Client::resolve_transaction`].
+    /// Returns the reference to this transaction, for [`Client::resolve_transaction`].
     pub const fn reference(&self) -> TransactionRef {
         self.reference
     }
@@ -134,15 +146,18 @@ impl Transaction<'_> {
         }
         let log: LogRef<'_> = log.into();
         let name = log.name();
+        let first_append = NextAppend { log_id: log.id_on_wire(), sequence: Sequence::new(0) };
+        let NextAppend { log_id, sequence } = self.logs.get(name).copied().unwrap_or(first_append);
+
         let mut builder = BatchBuilder::new(Compression::None);
-        let (log_id, sequence) = self.logs.get(name).copied().unwrap_or((log.id_on_wire(), Sequence::new(0)));
-        records.iter().try_for_each(|record| builder.push(record))?;
+        for record in records {
+            builder.push(record)?;
+        }
         let count = builder.count();
         let TransactionRef { producer, epoch } = self.reference;
-        let batch = batch::in_transaction(
-            builder.finish(None)?,
-            Producer { id: ProducerId::new(producer), epoch: ProducerEpoch::new(epoch), sequence },
-        );
+        let producer = Producer { id: ProducerId::new(producer), epoch: ProducerEpoch::new(epoch), sequence };
+        let batch = batch::in_transaction(builder.finish(None)?, producer);
+
         let request = v1::AppendInTransactionRequest {
             transactional_id: self.producer.id.to_string(),
             log: name.to_string(),
@@ -154,7 +169,8 @@ impl Transaction<'_> {
         let NodeResponse { address, value } = answer.map_err(|error| append_error(name, error))?;
         match value.outcome {
             Some(Outcome::Appended(appended)) if appended.end.checked_sub(appended.start) == Some(count.into()) => {
-                self.logs.insert(name.clone(), (appended.log_id, sequence.advance(count)));
+                let next = NextAppend { log_id: appended.log_id, sequence: sequence.advance(count) };
+                self.logs.insert(name.clone(), next);
                 self.is_incomplete = false;
                 Ok(OffsetRange::new(Offset::new(appended.start), Offset::new(appended.end)))
             }
@@ -171,10 +187,14 @@ impl Transaction<'_> {
             producer.settle().await?;
             return Err(TransactionError::Aborted);
         }
-        let ended = match calls::end(&producer.client, &producer.id, transaction, true).await {
+        let ended = match calls::end(&producer.client, &producer.id, transaction, Decision::Commit).await {
             Ok(ended) => ended,
+            // No earlier attempt can have committed, so that the refusal is the outcome.
             Err(error @ CallError::Refused { maybe_done: false, .. }) => {
-                unless_refused(Err(error))?.unwrap_or_default()
+                if !is_refused(&error) {
+                    return Err(error.into_request_error().into());
+                }
+                v1::EndTransactionResponse::default()
             }
             Err(error) => {
                 return Err(TransactionError::OutcomeUnknown { transaction, source: error.into_request_error() });

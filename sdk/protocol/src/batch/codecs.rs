@@ -24,7 +24,7 @@ impl Codecs {
         Self(bits)
     }
 
-    /// See [`from_bits`](Self::from_bits).
+    /// Returns the bits that [`from_bits`](Self::from_bits) accepts.
     pub const fn bits(self) -> u32 {
         self.0
     }

@@ -16,7 +16,7 @@ pub const WRITER_EPOCH_HEADER: &str = "quipu.writer-epoch";
 pub struct KafkaBatch {
     /// The bytes to store.
     pub bytes: Bytes,
-    /// Their header and their oldest timestamp.
+    /// Header and oldest timestamp of the batch.
     pub inspected: Inspected,
     /// End that the log must have before the append.
     pub expected_end: Option<Offset>,
@@ -59,8 +59,11 @@ impl KafkaBatch {
 /// Sets `condition` to `value - less`, unless an earlier record has set it to another number.
 fn require(condition: &mut Option<u64>, key: &'static str, value: Option<&[u8]>, less: u32) -> Result<(), RecordFault> {
     let number = value.and_then(|value| str::from_utf8(value).ok()?.parse::<u64>().ok());
-    match number.ok_or(RecordFault::BadCondition(key))?.checked_sub(less.into()) {
-        Some(number) if *condition.get_or_insert(number) == number => Ok(()),
-        _ => Err(RecordFault::Contradiction(key)),
+    let number = number.ok_or(RecordFault::BadCondition(key))?;
+    let required = number.checked_sub(less.into()).ok_or(RecordFault::Contradiction(key))?;
+    if condition.is_some_and(|earlier| earlier != required) {
+        return Err(RecordFault::Contradiction(key));
     }
+    *condition = Some(required);
+    Ok(())
 }

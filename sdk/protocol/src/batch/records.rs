@@ -109,7 +109,8 @@ pub(super) fn scan(
 ) -> Result<Inspected, BatchError> {
     let mut at = Place::default();
     let mut lacks_key = false;
-    let (mut oldest, mut newest) = (Timestamp::new(i64::MAX), Timestamp::new(i64::MIN));
+    let mut oldest = Timestamp::new(i64::MAX);
+    let mut newest = Timestamp::new(i64::MIN);
     for position in 0..batch.count {
         let raw = RawRecord::read(batch, body, &mut at, position)?;
         let timestamp = raw.timestamp(batch);

@@ -96,7 +96,7 @@ fn for_each_record(
 #[derive(Default)]
 struct Survivors {
     records: Vec<Survivor>,
-    /// Their bytes, one after the other.
+    /// The bytes of the records, one after the other.
     encoded: Vec<u8>,
 }
 
@@ -187,7 +187,9 @@ fn put_with_offset_delta(body: &mut BytesMut, record: &[u8], delta: u64) -> Resu
 /// Splits batches that follow each other. Checks their headers, and ends after the first error.
 pub fn split(mut batches: Bytes) -> impl Iterator<Item = Result<(BatchHeader, Bytes), BatchError>> {
     std::iter::from_fn(move || {
-        batches.first()?;
+        if batches.is_empty() {
+            return None;
+        }
         let length = batches.get(LENGTH_FIELD).and_then(|field| field.try_into().ok()).map_or(0, u32::from_be_bytes);
         let batch = batches.split_to(batches.len().min(LENGTH_FIELD.end.saturating_add(length as usize)));
         let parsed = BatchHeader::parse_sparse(&batch).map(|header| (header, batch));

@@ -20,14 +20,14 @@ pub enum Writers {
 /// Records that a log removes by itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, derive_more::Display)]
 pub enum CleanupPolicy {
-    /// Those beyond its retention.
+    /// It removes the records beyond its retention.
     #[default]
     #[display("delete")]
     Delete,
-    /// Those whose key has a newer record. Its retention has no effect.
+    /// It removes the records whose key has a newer record. Its retention has no effect.
     #[display("compact")]
     Compact,
-    /// Both.
+    /// It removes the records of both kinds.
     #[display("compact,delete")]
     CompactAndDelete,
     /// A value of a later version.

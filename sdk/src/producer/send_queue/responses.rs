@@ -46,6 +46,14 @@ impl SendQueue {
 
     /// Handles a refusal of `request` that a retry cannot change. Returns an error if the producer
     /// is fenced: then all batches have failed, and no more may be accepted.
+    ///
+    /// The first case that applies decides:
+    ///
+    /// 1. If the outcome of earlier batches may change the answer, the batch is sent again after them.
+    /// 2. If an earlier copy of it may have been appended, its outcome is unknown.
+    /// 3. If some of its records may be accepted without the others, it is split.
+    /// 4. Otherwise it fails with the error of the refusal. Some refusals prove that no copy can be appended, and make it
+    ///    fail even if one is unconfirmed.
     pub(in crate::producer) fn on_refused(
         &mut self,
         request: u64,

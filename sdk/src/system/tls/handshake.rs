@@ -63,7 +63,7 @@ impl SystemTls {
     /// Uses the certificates in `directory`.
     ///
     /// # Errors
-    /// Also if the own certificate has expired, or no trusted CA has signed it.
+    /// Fails if a file cannot be read or is invalid, if the own certificate has expired, or if no trusted CA has signed it.
     pub fn open(directory: &Path, clock: Arc<dyn Clock>) -> Result<Self, TlsError> {
         Ok(Self { directory: Some(directory.to_owned()), ..Self::from_pem(Pem::read(directory)?, clock)? })
     }
@@ -71,7 +71,7 @@ impl SystemTls {
     /// Uses certificates that never change.
     ///
     /// # Errors
-    /// See [`open`](Self::open).
+    /// Fails if a certificate is invalid, if the own one has expired, or if no trusted CA has signed it.
     pub fn from_pem(pem: Pem, clock: Arc<dyn Clock>) -> Result<Self, TlsError> {
         let state = State { loaded: Arc::new(Loaded::new(pem, &clock)?), is_failing: false, trust_version: 0 };
         Ok(Self { directory: None, clock, state: Mutex::new(state) })
