@@ -5,7 +5,7 @@
 //! an election, or fail an assertion.
 
 use openraft::raft::AppendEntriesRequest;
-use quipu_protocol::Term;
+use quipu_protocol::{LogId, Term};
 use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
 use tokio::sync::watch;
 
@@ -16,6 +16,20 @@ use crate::types::{self, RaftLogId, TypeConfig, Vote};
 /// Largest difference between the terms of two replicas. Terms increase one by one, so no
 /// replica is further behind.
 pub(crate) const MAX_TERM_STEP: u64 = 1 << 32;
+
+/// Reason why no other replica of the group can have sent a request.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages explain the variants and their fields")]
+pub enum ImplausibleRequest {
+    #[error("the request names its receiver, replica {sender}, as its sender")]
+    FromItself { sender: u64 },
+    #[error("term {term} is more than {MAX_TERM_STEP} above this replica's term {own}")]
+    TermTooHigh { term: u64, own: u64 },
+    #[error("in group {group}, the sender's log has {sent} where this replica has applied {own}")]
+    OtherEntry { group: LogId, sent: EntryId, own: EntryId },
+    #[error("the snapshot ends with {last}, and this replica has applied {applied}")]
+    OtherSnapshot { last: EntryId, applied: EntryId },
+}
 
 /// State of a replica against which requests are checked.
 #[derive(Clone)]
@@ -39,11 +53,11 @@ impl Admission {
     }
 
     /// Checks the vote that comes with a request.
-    pub(crate) fn check_vote(&self, vote: &Vote) -> Result<(), String> {
+    pub(crate) fn check_vote(&self, vote: &Vote) -> Result<(), ImplausibleRequest> {
         let term = vote.leader_id.term;
         let sender = vote.leader_id.voted_for;
         if sender == self.key.replica.get() {
-            return Err(format!("the request names its receiver, replica {sender}, as its sender"));
+            return Err(ImplausibleRequest::FromItself { sender });
         }
         // Any replica may have reached such a term.
         if term <= MAX_TERM_STEP {
@@ -53,12 +67,12 @@ impl Admission {
         let own = vote.map_or(0, |vote| Term::get(vote.term));
         match term.saturating_sub(own) {
             0..=MAX_TERM_STEP => Ok(()),
-            _ => Err(format!("term {term} is more than {MAX_TERM_STEP} above this replica's term {own}")),
+            _ => Err(ImplausibleRequest::TermTooHigh { term, own }),
         }
     }
 
     /// Checks an append. Entries that are applied here are in the log of every later leader.
-    pub(crate) fn check_append(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), String> {
+    pub(crate) fn check_append(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), ImplausibleRequest> {
         self.check_vote(&request.vote)?;
         // A deposed leader may have other entries. openraft rejects it, and reports the newer term.
         let applied = self.applied.borrow().filter(|applied| applied.term.get() <= request.vote.leader_id.term);
@@ -68,25 +82,24 @@ impl Admission {
             let own = if sent.index == applied.index {
                 Some(applied)
             } else {
-                // Purged, or unreadable at the moment.
+                // An entry that is purged, or unreadable at the moment, is not compared.
                 self.journal.entry_id(self.key, sent.index).ok().flatten()
             };
-            if let Some(own) = own.filter(|own| *own != sent) {
-                let group = self.key.group;
-                return Err(format!(
-                    "in group {group}, the sender's log has {sent} where this replica has applied {own}"
-                ));
+            if let Some(own) = own
+                && own != sent
+            {
+                return Err(ImplausibleRequest::OtherEntry { group: self.key.group, sent, own });
             }
         }
         Ok(())
     }
 
     /// Checks a snapshot that ends with `last`.
-    pub(crate) fn check_snapshot(&self, vote: &Vote, last: Option<&RaftLogId>) -> Result<(), String> {
+    pub(crate) fn check_snapshot(&self, vote: &Vote, last: Option<&RaftLogId>) -> Result<(), ImplausibleRequest> {
         self.check_vote(vote)?;
         match (last.map(types::entry_id), *self.applied.borrow()) {
             (Some(last), Some(applied)) if last.index <= applied.index && last.term > applied.term => {
-                Err(format!("the snapshot ends with {last}, and this replica has applied {applied}"))
+                Err(ImplausibleRequest::OtherSnapshot { last, applied })
             }
             _ => Ok(()),
         }

@@ -65,6 +65,11 @@ impl<M: Machine> Group<M> {
         }
     }
 
+    /// Passes a read barrier.
+    ///
+    /// 1. openraft sends heartbeats, and names the entry that has to be applied.
+    /// 2. A majority answers requests that were sent after this call began. openraft's own count does not prove that.
+    /// 3. The named entry is applied.
     async fn confirm_and_apply(&self) -> Result<(), BarrierError> {
         let raft = &self.inner.raft;
         let clock = &self.inner.environment.clock;
@@ -72,7 +77,6 @@ impl<M: Machine> Group<M> {
         let mark = self.inner.acks.mark();
         // The reader may wait on a follower.
         self.inner.spare.release();
-        // Sends heartbeats and returns the entry that has to be applied.
         let linearizer =
             self.scope(raft.get_read_linearizer(ReadPolicy::ReadIndex)).await.map_err(|error| match error {
                 RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)) => {
@@ -93,8 +97,7 @@ impl<M: Machine> Group<M> {
         let mut answers = self.inner.acks.changes();
         let mut metrics = self.inner.raft.metrics();
         loop {
-            // Marked as seen before the check, so that a change during the check wakes this
-            // task.
+            // The answers are marked as seen before the check, so that a change during the check wakes this task.
             answers.mark_unchanged();
             let check = self.check_majority(&metrics.borrow_and_update(), term, mark);
             match check {

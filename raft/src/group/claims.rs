@@ -69,8 +69,12 @@ impl PendingClaim {
 }
 
 impl<M: Machine> Group<M> {
-    /// Passes a claim for each follower to `send`, as a leader. Returns false if it cannot make any yet. `now` is
-    /// a present or past moment.
+    /// Passes a claim for each follower to `send`, as a leader. Returns false if it cannot make any yet. `now` is a
+    /// present or past moment.
+    ///
+    /// 1. It finds the last moment at which a majority followed, and checks its lease against that.
+    /// 2. It reads the end of the log, which the claims report.
+    /// 3. It repeats the claims of the last beat, or makes new ones if openraft's metrics have changed.
     pub(crate) fn make_claims(&self, now: Duration, mut send: impl FnMut(PendingClaim)) -> bool {
         let mut last = self.inner.seen.claims.lock();
         let version = self.inner.metrics.version();
@@ -79,13 +83,14 @@ impl<M: Machine> Group<M> {
         }
         let accepted = self.accepted_by_all(&last);
         let confirmed = accepted.or_else(|| self.quorum_as_of(now));
-        // Nobody is late while nobody has been asked.
-        let silence = self.check_quorum(now, accepted.map(|_| now).or(confirmed));
+        // Once all claims are accepted, no answer is overdue, however long ago they were made.
+        let followed_at = if accepted.is_some() { Some(now) } else { confirmed };
+        let silence = self.check_quorum(now, followed_at);
         if self.is_stopped() || silence == Some(Silence::ToAll) || self.is_transferring() {
             return true;
         }
         let Some(majority_as_of) = confirmed else { return false };
-        // Read after the majority, so that it covers everything that was acknowledged until then.
+        // The end is read after the majority, so that it covers everything that was acknowledged until then.
         let end = self.view(M::reach);
         self.inner.seen.reach.store(end, Ordering::Relaxed);
         let request = self.inner.acks.on_send_at(now);
@@ -107,7 +112,8 @@ impl<M: Machine> Group<M> {
 
     /// Time of the `last` claims, if every member has followed since. No majority has to be counted then.
     fn accepted_by_all(&self, last: &LastClaims) -> Option<Duration> {
-        let term = Term::new(last.to.first()?.1.term);
+        let (_, first) = last.to.first()?;
+        let term = Term::new(first.term);
         let are_accepted =
             last.to.iter().all(|(_, claim)| self.inner.acks.has_answered_since(last.made_at, term, claim.to));
         (are_accepted && self.holds_own_vote(term)).then_some(last.made_at)
@@ -152,10 +158,13 @@ impl<M: Machine> Group<M> {
         }
         let vote = Vote::new_committed(claim.term, claim.from);
         let matched = claim.matched.map(|id| EntryId { term: Term::new(id.term), index: Index::new(id.index) });
-        if let Some(commit) = matched.filter(|id| id.index.get() > self.inner.seen.commit.load(Ordering::Relaxed))
-            && !self.learn_commit(vote, commit)
+        if let Some(commit) = matched
+            && commit.index.get() > self.inner.seen.commit.load(Ordering::Relaxed)
         {
-            return false;
+            let has_entry = self.learn_commit(vote, commit);
+            if !has_entry {
+                return false;
+            }
         }
         self.inner.missed_beats.reset();
         self.inner.lease.grant(vote, now);
@@ -164,7 +173,7 @@ impl<M: Machine> Group<M> {
             self.inner.seen.reach.store(self.view(M::reach), Ordering::Relaxed);
         }
         let reach = self.inner.seen.reach.load(Ordering::Relaxed);
-        self.inner.staleness.lock().on_claim(now, (claim.end, majority_as_of), reach);
+        self.inner.staleness.lock().on_claim(now, claim.end, majority_as_of, reach);
         self.inner.heartbeats.notify_waiters();
         replica_point!("heartbeat-answered", self.key(), None::<EntryId>);
         true
@@ -173,10 +182,12 @@ impl<M: Machine> Group<M> {
     /// Returns true if the leader's log has grown since the last call. The progress of a copy does not count.
     pub fn has_grown(&self) -> bool {
         let end = self.inner.staleness.lock().furthest().max(self.inner.seen.reach.load(Ordering::Relaxed));
-        (1..end).contains(&self.inner.seen.end.swap(end, Ordering::Relaxed))
+        let before = self.inner.seen.end.swap(end, Ordering::Relaxed);
+        // The end is 0 until a leader has reported one.
+        before != 0 && before < end
     }
 
-    /// Tells openraft of a commit. Returns false if this replica lacks that entry.
+    /// Reports a commit to openraft. Returns false if this replica lacks that entry.
     fn learn_commit(&self, vote: Vote, commit: EntryId) -> bool {
         let known =
             [self.inner.shared.last_applied(), self.inner.journal.replica(self.key()).and_then(|held| held.committed)];

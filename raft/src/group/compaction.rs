@@ -31,9 +31,16 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Applied entry up to which there is nothing to do; `None` while the task works.
 pub(super) type IdleAt = Arc<Mutex<Option<EntryId>>>;
 
-/// Compacts the log whenever that frees enough bytes, until the replica stops.
+/// Compacts the log whenever that frees at least `step` bytes, until the replica stops.
+///
+/// Each round has these steps:
+///
+/// 1. Rows that the key-value store has lost are restored.
+/// 2. If more entries may have become purgeable, and enough of them are, a snapshot is written and their purge begins.
+/// 3. The task waits for a reason to look again. A leader meanwhile purges the entry that it has kept back.
 pub(super) async fn run<M: Machine>(
-    (raft, purges): (Raft, Arc<PendingPurge>),
+    raft: Raft,
+    purges: Arc<PendingPurge>,
     shared: Arc<Shared<M>>,
     environment: Environment,
     step: u64,
@@ -97,13 +104,17 @@ pub(super) async fn purge(raft: Raft, compaction_point: EntryId) {
     let _ = raft.trigger().purge_log(index).await;
 }
 
-/// Like [`purge`], but a leader keeps the last entry back. Returns its index.
+/// Registers the snapshot, and purges the entries up to it. A leader keeps the last entry back, and returns its index.
 async fn begin_purge(raft: Raft, compaction_point: EntryId) -> Option<u64> {
     let index = compaction_point.index.get();
     register_snapshot(&raft, index).await;
     let leads = raft.metrics().borrow_watched().state == ServerState::Leader;
-    let _ = raft.trigger().purge_log(index.saturating_sub(leads.into())).await;
-    leads.then_some(index)
+    if leads {
+        let _ = raft.trigger().purge_log(index.saturating_sub(1)).await;
+        return Some(index);
+    }
+    let _ = raft.trigger().purge_log(index).await;
+    None
 }
 
 /// Purges the entry that was kept back, once the earlier ones are purged or the replica has stepped down.
@@ -121,15 +132,20 @@ async fn finish_purge(raft: Raft, kept_back: Option<u64>) {
     let _ = raft.trigger().purge_log(index).await;
 }
 
+/// Makes openraft ask for the snapshot, and waits until it knows one through `index`, or the replica has stopped.
 async fn register_snapshot(raft: &Raft, index: u64) {
     let mut metrics = raft.metrics();
-    // Calls fail only if the replica has stopped.
-    let mut asked = false;
-    while metrics.borrow_watched().snapshot.is_none_or(|snapshot| snapshot.index < index) {
-        if !std::mem::replace(&mut asked, true) && raft.trigger().snapshot().await.is_err() {
-            return;
-        }
-        if metrics.changed().await.is_err() || metrics.borrow_watched().running_state.is_err() {
+    let is_known = |metrics: &RaftMetrics<TypeConfig>| metrics.snapshot.is_some_and(|snapshot| snapshot.index >= index);
+    if is_known(&metrics.borrow_watched()) {
+        return;
+    }
+    // These calls fail only if the replica has stopped.
+    if raft.trigger().snapshot().await.is_err() {
+        return;
+    }
+    while metrics.changed().await.is_ok() {
+        let metrics = metrics.borrow_watched();
+        if metrics.running_state.is_err() || is_known(&metrics) {
             return;
         }
     }

@@ -19,7 +19,7 @@ use crate::types::TypeConfig;
 /// Longest time for which requests are held in one term.
 const MAX_WAIT: Duration = Duration::from_millis(250);
 
-/// See the module.
+/// The time for which a replica still holds requests that find no leader.
 #[derive(Default)]
 pub(super) struct LeaderWait {
     /// Term whose leader's process has ended.
@@ -31,8 +31,14 @@ pub(super) struct LeaderWait {
 impl LeaderWait {
     /// Time for which a request may wait that finds no leader in `term`.
     fn time_left(&mut self, term: u64, now: Duration) -> Duration {
-        self.deadline.take_if(|(held_in, _)| *held_in < term);
-        self.deadline.get_or_insert((term, now + MAX_WAIT)).1.saturating_sub(now)
+        let until = match self.deadline {
+            Some((held_in, until)) if held_in >= term => until,
+            _ => {
+                self.deadline = Some((term, now + MAX_WAIT));
+                now + MAX_WAIT
+            }
+        };
+        until.saturating_sub(now)
     }
 }
 
@@ -57,7 +63,11 @@ impl<M: Machine> Group<M> {
     /// Waits until this replica accepts commands, knows another leader, or has stopped.
     pub async fn leader_known(&self) {
         let mut metrics = self.inner.raft.metrics();
-        while !self.knows_leader(&metrics.borrow_and_update()) && metrics.changed().await.is_ok() {}
+        while !self.knows_leader(&metrics.borrow_and_update()) {
+            if metrics.changed().await.is_err() {
+                return;
+            }
+        }
     }
 
     /// Returns a watch of this replica's role and leader. It does not keep the replica running.
@@ -88,7 +98,8 @@ pub(super) fn wake_for_roles_only(raft: &Raft) {
         let memberships =
             [&metrics.membership_config, &metrics.committed_membership_config].map(|members| *members.log_id());
         let roles = (metrics.vote, metrics.state, metrics.current_leader, memberships);
-        last.replace(roles) != Some(roles)
+        let before = last.replace(roles);
+        before != Some(roles)
     });
 }
 

@@ -12,7 +12,7 @@
 //! | a majority answers its heartbeats, but its entries do not arrive | it is silent to all, until they do |
 //!
 //! The silence lets its remaining followers vote. Otherwise a partition that cuts only some links could leave the
-//! group without a leader forever. The others may hear it too, while their answers are lost or late.
+//! group without a leader forever. The others may receive its heartbeats too, while their answers are lost or late.
 //!
 //! The silence ends as soon as enough of the others answer to make a majority with those that it had reached. A leader
 //! that asks nobody cannot learn that, so that a delay which its followers tolerate must not start a silence.
@@ -33,7 +33,7 @@ use crate::log_store::vote_of;
 use crate::machine::{Machine, Raft};
 use crate::types::{self, TypeConfig, Vote};
 
-/// See the module.
+/// The lease that a follower has granted, and the wait of a leader for its majority.
 #[derive(Default)]
 pub(super) struct Lease {
     /// Leader and time of the last accepted claim.
@@ -61,8 +61,10 @@ struct Unanswered {
 impl Unanswered {
     /// Returns the wait so far. Most of a pause of this node does not count: it has asked nobody meanwhile.
     fn on_beat(&mut self, now: Duration, followed: Followed, lease: Duration) -> Duration {
-        let passed = now.saturating_sub(std::mem::replace(&mut self.last_beat, now)).min(lease / 4);
-        let is_news = self.known.replace(followed) != Some(followed);
+        let passed = now.saturating_sub(self.last_beat).min(lease / 4);
+        let is_news = self.known != Some(followed);
+        self.last_beat = now;
+        self.known = Some(followed);
         self.waited = if is_news { Duration::ZERO } else { self.waited + passed };
         self.waited
     }
@@ -85,7 +87,8 @@ pub(super) async fn end_at_start(raft: &Raft, replica: u64) {
     }
 }
 
-/// Each phase lasts for the lease of the followers, and for their longest election timeout.
+/// Returns the silence of a leader that has `waited` for its majority. After a first phase without one, the two kinds
+/// take turns. Each phase lasts for the lease of the followers, and for their longest election timeout.
 fn silence(waited: Duration, lease: Duration, majority_as_of: Option<Duration>) -> Option<Silence> {
     match waited.as_nanos() / (2 * lease).as_nanos() {
         0 => None,
@@ -109,7 +112,7 @@ impl<M: Machine> Group<M> {
         silence
     }
 
-    /// True if this leader's entries reach no majority although its heartbeats do. Another leader may have more luck.
+    /// True if this leader's entries reach no majority although its heartbeats do. Another leader may reach one.
     fn is_unable_to_replicate(&self) -> bool {
         let acks = &self.inner.acks;
         acks.has_lost_entries() && acks.do_entries_miss_a_majority(quorum(&self.inner.metrics.borrow_watched()))
@@ -125,7 +128,8 @@ impl<M: Machine> Group<M> {
         self.lacks_majority() && self.majority_age().is_some_and(|age| age > time)
     }
 
-    /// Like [`quorum_as_of`](Self::quorum_as_of), whatever this leader has applied.
+    /// Latest moment at which a majority followed this leader. Unlike [`quorum_as_of`](Self::quorum_as_of), it does not
+    /// depend on the applied entries.
     fn followed_at(&self, now: Duration) -> Option<Duration> {
         let metrics = self.inner.metrics.borrow_watched();
         self.inner.acks.majority_as_of(now, quorum(&metrics)).filter(|_| metrics.state == ServerState::Leader)
@@ -133,7 +137,10 @@ impl<M: Machine> Group<M> {
 
     /// Lets this follower vote, because `leader` hands over or has ended.
     pub(crate) fn end_lease(&self, leader: &Vote) {
-        self.inner.lease.granted.lock().take_if(|(granted, _)| granted == leader);
+        let mut granted = self.inner.lease.granted.lock();
+        if granted.is_some_and(|(holder, _)| holder == *leader) {
+            *granted = None;
+        }
     }
 
     /// The refusal of a vote or a pre-vote, if the group has a live leader.
@@ -179,9 +186,13 @@ impl<M: Machine> Group<M> {
             let mut metrics = self.inner.metrics.clone();
             let renewed = async {
                 let _ = self.inner.raft.trigger().heartbeat().await;
-                while expires_soon(&metrics.borrow_and_update()) && metrics.changed().await.is_ok() {}
+                while expires_soon(&metrics.borrow_and_update()) {
+                    if metrics.changed().await.is_err() {
+                        return;
+                    }
+                }
             };
-            // Otherwise openraft refuses the command.
+            // If the lease is not renewed in time, openraft refuses the command.
             let _ = Box::pin(clock.timeout(lease / 4, renewed)).await;
         }
         Ok(())

@@ -70,6 +70,7 @@ use confirmation::{AckNetwork, AckTracker};
 use purges::PendingPurge;
 use slow_votes::SlowVotes;
 
+pub use admission::ImplausibleRequest;
 pub(crate) use admission::MAX_TERM_STEP;
 pub use bootstrap::bootstrap;
 pub use bootstrap::restart_alone;
@@ -80,6 +81,7 @@ pub use options::{GroupOptions, OptionsError};
 pub use pacing::Standing;
 pub use peer_space::PeerSpace;
 pub(crate) use readers::Readers;
+pub use space_gate::NoSpace;
 pub(crate) use spare::SpareFollower;
 pub use staleness::Staleness;
 pub use status::{GroupStatus, Membership, Role};
@@ -113,7 +115,7 @@ struct Inner<M: Machine> {
     beats_until_election: u64,
     timers: Mutex<pacing::Timers>,
     slow_votes: Arc<SlowVotes>,
-    /// Kept, because each heartbeat reads them.
+    /// This receiver is kept, because each heartbeat reads the metrics.
     metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     admission: admission::Admission,
     space_gate: Arc<space_gate::SpaceGate>,
@@ -183,10 +185,10 @@ impl<M: Machine> Group<M> {
         leader_wait::wake_for_roles_only(&raft);
         let (sender, stopped) = watch::channel(None);
         let supervisor = environment.tasks.spawn("group-supervisor", Box::pin(supervise(raft.clone(), key, sender)));
-        let replica = (raft.clone(), purges);
         let step = options.floor_step_bytes;
         let idle_at = compaction::IdleAt::default();
-        let compaction = compaction::run(replica, Arc::clone(&shared), environment.clone(), step, Arc::clone(&idle_at));
+        let compaction =
+            compaction::run(raft.clone(), purges, Arc::clone(&shared), environment.clone(), step, Arc::clone(&idle_at));
         let compaction = environment.tasks.spawn("group-compaction", Box::pin(compaction));
         let environment = environment.clone();
         let staleness = Mutex::new(staleness::StalenessTracker::new(environment.random.next()));
@@ -267,28 +269,31 @@ impl<M: Machine> Group<M> {
         self.submit(command, None).await?.await
     }
 
-    /// Like [`propose`](Self::propose), for a command whose outcome is a `T`.
+    /// Proposes a command whose outcome is a `T`, and waits for that outcome.
     pub async fn outcome_of<T: Outcome<M::Reply>>(&self, command: Command) -> Result<T, ProposeError> {
         self.propose(command).await.map(T::of)
     }
 
-    /// Submits a command, in order with other calls, and returns a future of its result. An
-    /// error here means that nothing was proposed. `waited` is the time that its appends have spent in their queue, if it has any.
+    /// Submits a command, in order with other calls, and returns a future of its result. An error here means that
+    /// nothing was proposed.
+    ///
+    /// `waited` is the time that the command's appends have spent in their queue, if it has any.
     pub async fn submit(
         &self,
         command: Command,
         waited: Option<Duration>,
     ) -> Result<impl Future<Output = Result<M::Reply, ProposeError>> + Send + use<M>, ProposeError> {
         self.renew_lease().await?;
-        let patience = self
-            .pace_followers(command.length() as u64, waited)
-            .map(|patience| (self.inner.environment.clock.sleep(patience), Arc::clone(&self.inner.spare)));
+        let patience = self.pace_followers(command.length() as u64, waited);
+        let commit_is_late =
+            patience.map(|patience| (self.inner.environment.clock.sleep(patience), Arc::clone(&self.inner.spare)));
         let (responder, answer) = ProgressResponder::complete_only();
         let sent = self.inner.raft.client_write_ff(command, Some(responder)).await;
         sent.map_err(|fatal| ProposeError::Stopped(stop_reason(&fatal)))?;
         Ok(async move {
             let hurry = async {
-                if let Some((late, spare)) = patience {
+                // A late commit may need the follower that pauses.
+                if let Some((late, spare)) = commit_is_late {
                     late.await;
                     spare.release();
                 }
@@ -301,31 +306,32 @@ impl<M: Machine> Group<M> {
             };
             match answer {
                 Ok(Ok(written)) => {
-                    Ok(*written.data.and_then(|reply| reply.downcast().ok()).expect("the group's machine has answered"))
+                    let reply = written.data.and_then(|reply| reply.downcast::<M::Reply>().ok());
+                    Ok(*reply.expect("the group's machine has answered"))
                 }
                 // openraft returns this error only before it appends.
                 Ok(Err(ClientWriteError::ForwardToLeader(forward))) => {
                     Err(ProposeError::NotLeader { leader: status::forwarded(&forward) })
                 }
-                // Appended here and overwritten by another leader's log, or the replica stopped
-                // before it could answer.
+                // The entry was appended here, and another leader's log has overwritten it. Or the replica has
+                // stopped before it could answer.
                 Ok(Err(_)) | Err(_) => Err(ProposeError::OutcomeUnknown),
             }
         })
     }
 
-    /// See [`SpareFollower::on_entry`].
+    /// Reports the next entry to the [`SpareFollower`]. Returns the time after which its commit is late, if a follower
+    /// may pause meanwhile.
     fn pace_followers(&self, bytes: u64, waited: Option<Duration>) -> Option<Duration> {
-        let (Some(waited), Some(followers), false) = (waited, self.settled_followers(), self.is_transferring()) else {
-            self.inner.spare.release();
-            return None;
-        };
-        self.inner.spare.on_entry(spare::NextEntry {
-            now: self.inner.environment.clock.monotonic(),
-            waited,
-            bytes,
-            followers,
-        })
+        if let Some(waited) = waited
+            && let Some(followers) = self.settled_followers()
+            && !self.is_transferring()
+        {
+            let now = self.inner.environment.clock.monotonic();
+            return self.inner.spare.on_entry(spare::NextEntry { now, waited, bytes, followers });
+        }
+        self.inner.spare.release();
+        None
     }
 
     /// Reads the applied state. Keep `look` short: it blocks the application of entries.
@@ -373,12 +379,17 @@ impl<M: Machine> Group<M> {
         let asked = clock.monotonic();
         let _reader = readers.wait();
         let is_done = |as_of| !readers.are_new() || as_of >= Some(asked.min(clock.monotonic().saturating_sub(max_age)));
-        while readers.are_new()
-            && let Some(left) =
-                self.last_heartbeat().map(|at| (at + self.inner.quorum_timeout).saturating_sub(clock.monotonic()))
-            && !left.is_zero()
-            && clock.timeout(left, self.wait_until_age(is_done)).await.is_err()
-        {}
+        while readers.are_new() {
+            let Some(last_heartbeat) = self.last_heartbeat() else { return };
+            let left = (last_heartbeat + self.inner.quorum_timeout).saturating_sub(clock.monotonic());
+            if left.is_zero() {
+                return;
+            }
+            // After a timeout, the wait continues if a further heartbeat has arrived meanwhile.
+            if clock.timeout(left, self.wait_until_age(is_done)).await.is_ok() {
+                return;
+            }
+        }
     }
 
     async fn wait_until_age(&self, is_done: impl Fn(Option<Duration>) -> bool) {
@@ -420,7 +431,7 @@ impl<M: Machine> Group<M> {
         // acknowledged while that majority followed.
         let majority = self.majority_age()?;
         let end = self.view(M::reach);
-        // Rounded up, so that the age is never understated.
+        // The age is rounded up, so that it is never understated.
         let majority_ms = u64::try_from(majority.as_millis()).ok()?.checked_add(1)?;
         Some(Heartbeat { echo, majority_ms, end })
     }
@@ -458,8 +469,8 @@ impl<M: Machine> Group<M> {
         self.inner.shared.save_state()
     }
 
-    /// Like [`save_state`](Self::save_state), but postpones a large state until the entries since the
-    /// last save are as large.
+    /// Calls [`save_state`](Self::save_state), but postpones a large state until the entries since the last save are
+    /// as large.
     pub fn save_state_if_worthwhile(&self) -> Result<(), KvError> {
         if self.inner.shared.is_worth_saving() { self.save_state() } else { Ok(()) }
     }
@@ -472,8 +483,10 @@ impl<M: Machine> Group<M> {
     /// Compacts the log up to the last applied entry, however few bytes that frees. Does
     /// nothing if the machine has to keep applied entries.
     pub async fn purge_applied(&self) {
-        let applied = *self.inner.shared.applied().borrow();
-        let Some(applied) = applied.filter(|_| M::COMPACTION_POINT == CompactionPoint::Applied) else { return };
+        if M::COMPACTION_POINT != CompactionPoint::Applied {
+            return;
+        }
+        let Some(applied) = self.inner.shared.last_applied() else { return };
         // After a start, openraft takes the state in memory for a snapshot, and would ask for none.
         match self.inner.shared.compact_to(applied).await {
             Ok(_) => self.scope(compaction::purge(self.inner.raft.clone(), applied)).await,

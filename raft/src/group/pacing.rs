@@ -63,16 +63,25 @@ pub(super) struct Timers {
 
 /// The last lookup of a leader's node. With many logs, each beat would miss the processor's cache for it.
 #[derive(Default)]
-pub(super) struct LeaderNode(Option<(u64, Arc<StoredMembership>, Option<NodeId>)>);
+pub(super) struct LeaderNode(Option<Lookup>);
+
+struct Lookup {
+    leader: u64,
+    members: Arc<StoredMembership>,
+    node: Option<NodeId>,
+}
 
 impl LeaderNode {
     fn of(&mut self, leader: u64, members: &Arc<StoredMembership>) -> Option<NodeId> {
-        self.0.take_if(|(known, among, _)| *known != leader || !Arc::ptr_eq(among, members));
-        self.0
-            .get_or_insert_with(|| {
-                (leader, Arc::clone(members), members.membership().get_node(&leader).map(|member| member.node))
-            })
-            .2
+        if let Some(last) = &self.0
+            && last.leader == leader
+            && Arc::ptr_eq(&last.members, members)
+        {
+            return last.node;
+        }
+        let node = members.membership().get_node(&leader).map(|member| member.node);
+        self.0 = Some(Lookup { leader, members: Arc::clone(members), node });
+        node
     }
 }
 
@@ -146,13 +155,11 @@ impl<M: Machine> Group<M> {
     pub fn count_beat(&self) -> Standing {
         let missed = self.inner.missed_beats.on_beat();
         self.inner.readers.on_beat();
-        let (leads, leader) = {
-            let metrics = self.inner.server_metrics.borrow_watched();
-            (
-                metrics.state == ServerState::Leader,
-                metrics.current_leader.and_then(|id| self.inner.leader_node.lock().of(id, &metrics.membership_config)),
-            )
-        };
+        let metrics = self.inner.server_metrics.borrow_watched();
+        let leads = metrics.state == ServerState::Leader;
+        let leader =
+            metrics.current_leader.and_then(|id| self.inner.leader_node.lock().of(id, &metrics.membership_config));
+        drop(metrics);
         // The leader of a replica that has just started may have stopped long ago.
         let followed = leader.filter(|_| !leads && self.last_heartbeat().is_some());
         if !leads && (leader.is_none() || missed + TIMER_LEAD_BEATS >= self.inner.beats_until_election) {
@@ -201,7 +208,7 @@ impl<M: Machine> Group<M> {
     /// Completes when the status may have changed since this call.
     pub(crate) fn status_changes(&self) -> impl Future<Output = ()> + use<M> {
         let mut metrics = self.inner.metrics.clone();
-        // Marks the present value as seen.
+        // This poll marks the present value as seen.
         let _ = unconstrained(metrics.changed()).now_or_never();
         async move {
             if metrics.changed().await.is_err() {

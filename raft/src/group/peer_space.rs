@@ -47,7 +47,11 @@ impl PeerSpace {
 
     /// The shortage in the last report of `node`, however old that is.
     pub fn low_space(&self, node: NodeId) -> Option<LowSpace> {
-        self.is_any_low().then(|| self.0.last.lock().get(&node)?.1).flatten()
+        if !self.is_any_low() {
+            return None;
+        }
+        let (_, low) = *self.0.last.lock().get(&node)?;
+        low
     }
 
     /// True if `node` has lately reported enough space.
@@ -70,13 +74,23 @@ impl PeerSpace {
         leader: ReplicaId,
         keeps_up: impl Fn(ReplicaId) -> bool,
     ) -> Option<(NodeId, LowSpace)> {
-        membership.voters.iter().find_map(|voters| {
-            let followers = voters.iter().filter(|voter| **voter != leader);
-            let mut nodes = followers.filter_map(|voter| Some((*voter, *membership.replicas.get(voter)?)));
-            let able = nodes.clone().filter(|(voter, node)| self.has_space(*node) && keeps_up(*voter));
-            let able = able.count() + usize::from(voters.contains(&leader));
-            nodes.find_map(|(_, node)| Some((node, self.low_space(node)?))).filter(|_| able <= voters.len() / 2)
-        })
+        for voters in &membership.voters {
+            let mut able = usize::from(voters.contains(&leader));
+            let mut first_low = None;
+            for &voter in voters.iter().filter(|voter| **voter != leader) {
+                let Some(&node) = membership.replicas.get(&voter) else { continue };
+                if self.has_space(node) && keeps_up(voter) {
+                    able += 1;
+                }
+                if first_low.is_none() {
+                    first_low = self.low_space(node).map(|low| (node, low));
+                }
+            }
+            if first_low.is_some() && able <= voters.len() / 2 {
+                return first_low;
+            }
+        }
+        None
     }
 }
 
@@ -91,11 +105,19 @@ impl<M: Machine> Group<M> {
             space.needed_follower(&membership, self.key().replica, keeps_up).filter(|_| role == Role::Leader)
         };
         let caught_up = async {
-            while let Some(changes) = Some(self.status_changes()).filter(|_| needed().is_some()) {
+            loop {
+                // The watch begins before the check, so that it misses no change.
+                let changes = self.status_changes();
+                if needed().is_none() {
+                    return;
+                }
                 quipu_protocol::point!("append-waits-for-voters-with-space");
                 changes.await;
             }
         };
-        space.0.clock.timeout(CATCH_UP_TIMEOUT, caught_up).await.err().and_then(|_| needed())
+        match space.0.clock.timeout(CATCH_UP_TIMEOUT, caught_up).await {
+            Ok(()) => None,
+            Err(_) => needed(),
+        }
     }
 }

@@ -31,12 +31,12 @@ impl<M: Machine> Group<M> {
         self.inner.staleness.lock().last_heartbeat()
     }
 
-    /// Like [`shutdown`](Self::shutdown), but also waits for the tasks that write to the journal
-    /// or to the key-value store. Returns false if the state was not saved.
+    /// Stops the replica like [`shutdown`](Self::shutdown), and waits for the tasks that write to the journal or to
+    /// the key-value store. Returns false if the state was not saved.
     pub async fn unload(&self) -> bool {
         drop(self.inner.compaction.lock().take());
         let is_saved = self.stop_and_save().await;
-        // Fails as the channel closes.
+        // This wait fails once openraft's worker has ended and closed the channel.
         let _ = self.inner.worker.clone().changed().await;
         self.purge_after_stop().await;
         is_saved

@@ -30,7 +30,7 @@ use crate::types::{self, RaftLogId, TypeConfig};
 /// Upper bound of the bytes that the journal adds to an entry.
 const ENTRY_OVERHEAD: u64 = 128;
 
-/// See the module. It does not keep its replica running.
+/// Checks the appends that a follower receives against the space on its disk. It does not keep its replica running.
 pub(crate) struct SpaceGate {
     key: ReplicaKey,
     journal: Journal,
@@ -39,6 +39,11 @@ pub(crate) struct SpaceGate {
     patience: Duration,
     refusals: Mutex<Refusals>,
 }
+
+/// A follower has refused an append for lack of space.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("the follower's disk has no space for further records")]
+pub struct NoSpace;
 
 #[derive(Default)]
 struct Refusals {
@@ -52,7 +57,7 @@ struct Refusals {
 
 impl Refusals {
     /// Records that uncommitted entries lack room. Returns true if the group needs them here.
-    fn is_needed(&mut self, committed: Option<u64>, now: Duration, patience: Duration) -> bool {
+    fn on_uncommitted(&mut self, committed: Option<u64>, now: Duration, patience: Duration) -> bool {
         match self.waiting {
             Some((before, since)) if before == committed => {
                 if now >= since + patience {
@@ -89,7 +94,7 @@ impl SpaceGate {
     }
 
     /// Checks a request. The replica must have processed all earlier ones.
-    pub(crate) fn check<M: Machine>(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), String> {
+    pub(crate) fn check<M: Machine>(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), NoSpace> {
         let purged = self.journal.replica(self.key).and_then(|held| held.purged);
         let is_held = |id: &RaftLogId| {
             let id = types::entry_id(id);
@@ -97,7 +102,7 @@ impl SpaceGate {
                 || self.journal.entry_id(self.key, id.index).is_ok_and(|own| own == Some(id))
         };
         let lacks = |id: &RaftLogId| !is_held(id) && self.journal.entry_id(self.key, types::entry_id(id).index).is_ok();
-        // Such a request writes nothing, and the leader needs its answer.
+        // A request whose previous entry is missing here writes nothing, and the leader needs its answer.
         if request.prev_log_id.as_ref().is_some_and(lacks) {
             return Ok(());
         }
@@ -115,16 +120,17 @@ impl SpaceGate {
         let committed = request.leader_commit.map(|id| id.index);
         let last = request.entries.last().map(|entry| entry.log_id.index);
         let mut refusals = self.refusals.lock();
-        let has_room = self.journal.has_room(&lengths, Urgency::CanWait)
-            || (last > committed
-                && refusals.is_needed(committed, self.clock.monotonic(), self.patience)
-                && self.journal.has_room(&lengths, Urgency::BlocksTrims));
+        let mut has_room = self.journal.has_room(&lengths, Urgency::CanWait);
+        if !has_room && last > committed {
+            let is_needed = refusals.on_uncommitted(committed, self.clock.monotonic(), self.patience);
+            has_room = is_needed && self.journal.has_room(&lengths, Urgency::BlocksTrims);
+        }
         refusals.is_behind = !has_room;
         if has_room {
             return Ok(());
         }
         point!("records-refused-by-a-follower");
-        Err("the follower's disk has no space for further records".to_owned())
+        Err(NoSpace)
     }
 }
 
@@ -136,7 +142,7 @@ mod tests {
     fn group_needs_a_full_follower_only_if_it_commits_nothing_without_it() {
         let mut refusals = Refusals::default();
         let mut is_needed =
-            |committed, ms| refusals.is_needed(Some(committed), Duration::from_millis(ms), Duration::from_secs(1));
+            |committed, ms| refusals.on_uncommitted(Some(committed), Duration::from_millis(ms), Duration::from_secs(1));
         assert_eq!([is_needed(5, 0), is_needed(6, 900), is_needed(6, 1_800)], [false; 3], "others commit");
         assert_eq!([is_needed(6, 1_900), is_needed(7, 2_000)], [true; 2], "the entries in flight follow at once");
         assert!(!is_needed(8, 2_900));

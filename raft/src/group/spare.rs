@@ -35,7 +35,8 @@ const LONG_LAG: Duration = Duration::from_secs(1);
 /// their turns are rarest, and a node with a backlog would keep it.
 const LAG_PER_GAP: u32 = 4;
 const MAX_LAG: Duration = Duration::from_secs(4);
-/// Only for entries below this size. Larger ones of many logs would leave the tail cache, and all be due after an overload.
+/// The limit grows only for entries below this size.
+/// Larger ones of many logs would leave the tail cache, and all be due after an overload.
 const TINY_BYTES: u64 = 8 << 10;
 /// A commit is late after so many times the usual delay, within these bounds.
 const PATIENCE_PER_DELAY: u32 = 4;
@@ -43,7 +44,7 @@ const MIN_PATIENCE: Duration = Duration::from_millis(3);
 const MAX_PATIENCE: Duration = Duration::from_millis(200);
 /// A larger append is worth its cost.
 const SMALL_BYTES: u64 = 256 << 10;
-/// With one more small entry, they fit into one append.
+/// Size of the withheld entries that ends a pause. With one more small entry, they still fit into one append.
 const MAX_WITHHELD_BYTES: u64 = 768 << 10;
 
 /// Shared by a leader's proposals and its streams of appends.
@@ -114,7 +115,8 @@ impl Pace {
 
     /// Returns true if the pause has to end with this entry.
     fn on_entry(&mut self, entry: NextEntry) -> bool {
-        let gap = self.last_entry.replace(entry).map_or(MAX_LAG, |last| entry.now.saturating_sub(last.now));
+        let gap = self.last_entry.map_or(MAX_LAG, |last| entry.now.saturating_sub(last.now));
+        self.last_entry = Some(entry);
         self.lag = entry.lag(gap);
         self.is_busy = gap < self.lag.min(self.delay + entry.window()) && entry.bytes < SMALL_BYTES;
         let Some(pause) = &mut self.pause else { return false };
@@ -142,7 +144,8 @@ impl SpareFollower {
     /// Records an entry. Returns the time after which its commit is late, if a follower may pause meanwhile.
     pub(super) fn on_entry(&self, entry: NextEntry) -> Option<Duration> {
         let mut pace = self.pace.lock();
-        if pace.on_entry(entry) {
+        let ends_pause = pace.on_entry(entry);
+        if ends_pause {
             self.resume(&mut pace);
         }
         pace.is_busy.then(|| (pace.delay * PATIENCE_PER_DELAY).clamp(MIN_PATIENCE, MAX_PATIENCE))
@@ -160,7 +163,8 @@ impl SpareFollower {
     pub(crate) fn on_acknowledged(&self, follower: ReplicaId, index: u64, is_unread: bool) {
         let mut pace = self.pace.lock();
         pace.report_flushes();
-        if pace.on_acknowledged(follower, index) && is_unread && pace.is_busy && pace.pause.is_none() {
+        let is_slowest = pace.on_acknowledged(follower, index);
+        if is_slowest && is_unread && pace.is_busy && pace.pause.is_none() {
             point!("spare-follower-paused");
             pace.pause = pace.last_entry.map(|last| Pause { follower, until: last.now + pace.lag, withheld_bytes: 0 });
         }
@@ -192,10 +196,12 @@ impl SpareFollower {
         loop {
             let resumed = self.resumed.notified();
             let Some(pause) = self.pace.lock().pause.filter(|pause| pause.follower == follower) else { return };
-            match pause.until.saturating_sub(clock.monotonic()) {
-                Duration::ZERO => return self.resume(&mut self.pace.lock()),
-                left => drop(clock.timeout(left, resumed).await),
+            let left = pause.until.saturating_sub(clock.monotonic());
+            if left.is_zero() {
+                self.resume(&mut self.pace.lock());
+                return;
             }
+            let _ = clock.timeout(left, resumed).await;
         }
     }
 }

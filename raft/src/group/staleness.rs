@@ -92,7 +92,7 @@ impl StalenessTracker {
     }
 
     /// Processes a claim that has arrived at `now`: everything that was acknowledged until `as_of` is below `end`.
-    pub(super) fn on_claim(&mut self, now: Duration, (end, as_of): (u64, Option<Duration>), reach: u64) {
+    pub(super) fn on_claim(&mut self, now: Duration, end: u64, as_of: Option<Duration>, reach: u64) {
         self.last_heartbeat = self.last_heartbeat.max(Some(now));
         self.on_report(end, as_of, reach);
     }
@@ -118,6 +118,7 @@ impl StalenessTracker {
         Staleness { reach: self.furthest.max(reach), as_of: self.as_of }
     }
 
+    /// Advances `as_of` by the pending log ends that are applied now, and removes these.
     fn settle(&mut self, reach: u64) {
         let as_of = &mut self.as_of;
         self.pending.retain(|(end, moment)| {

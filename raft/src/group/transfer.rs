@@ -22,24 +22,27 @@ pub(super) struct Transfer {
 impl<M: Machine> Group<M> {
     /// Begins to transfer the leadership to `to`. It cannot be taken back.
     pub(crate) async fn begin_transfer(&self, to: ReplicaId) -> Result<(), StopReason> {
-        let term = self.inner.server_metrics.borrow_watched().vote.leader_id.term;
+        let term = self.term_of_vote();
         *self.inner.transfer.lock() = Some(Transfer { term, to, beats: 0 });
         self.inner.spare.release();
         self.scope(self.inner.raft.trigger().transfer_leader(to.get())).await.map_err(|fatal| stop_reason(&fatal))
     }
 
     pub(super) fn is_transferring(&self) -> bool {
-        self.inner
-            .transfer
-            .lock()
-            .as_ref()
-            .is_some_and(|transfer| transfer.term == self.inner.server_metrics.borrow_watched().vote.leader_id.term)
+        let transfer = self.inner.transfer.lock();
+        transfer.as_ref().is_some_and(|transfer| transfer.term == self.term_of_vote())
+    }
+
+    fn term_of_vote(&self) -> u64 {
+        self.inner.server_metrics.borrow_watched().vote.leader_id.term
     }
 
     /// Counts a beat of a leader, and repeats its transfer once in each election timeout.
     pub(super) fn continue_transfer(&self) {
         let mut transfer = self.inner.transfer.lock();
-        transfer.take_if(|transfer| transfer.term != self.inner.server_metrics.borrow_watched().vote.leader_id.term);
+        if transfer.as_ref().is_some_and(|transfer| transfer.term != self.term_of_vote()) {
+            *transfer = None;
+        }
         let Some(Transfer { to, beats, .. }) = transfer.as_mut() else { return };
         *beats += 1;
         if beats.is_multiple_of(self.inner.beats_until_election) {

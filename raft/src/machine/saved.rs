@@ -90,7 +90,10 @@ impl SavedState {
         let membership = match set_at {
             // openraft's default membership has no voters, which no entry may contain.
             None => StoredMembership::default(),
-            Some(set_at) => RaftStoredMembership::new(Some(set_at), entry::membership_of(&membership).map_err(refuse)?),
+            Some(set_at) => {
+                let membership = entry::membership_of(&membership).map_err(|error| refuse(error.to_string()))?;
+                RaftStoredMembership::new(Some(set_at), membership)
+            }
         };
         Ok(Self { applied, membership, snapshot: state.snapshot })
     }

@@ -62,7 +62,7 @@ pub const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest first pause before a stream is opened again. The pause is drawn from half of this to
 /// all of it. It doubles with each failure, up to [`MAX_BACKOFF`].
 pub(crate) const FIRST_BACKOFF: Duration = Duration::from_millis(50);
-/// See [`FIRST_BACKOFF`].
+/// Longest pause before a stream is opened again.
 pub(crate) const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Longest time for which a message to an unknown group waits for the catalog to catch up. Then

@@ -24,17 +24,24 @@ pub struct CopyPace(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// Bytes per second, with what they have paid for: always, and while busy.
-    limits: [(Option<u64>, RateLimiter); 2],
+    /// The limit that always applies, and the one that applies only while a node is busy.
+    limits: [Limit; 2],
     busy_until: Duration,
+}
+
+#[derive(Default)]
+struct Limit {
+    /// Bytes per second; `None` for no limit.
+    rate: Option<u64>,
+    limiter: RateLimiter,
 }
 
 impl CopyPace {
     /// Sets the rates in bytes per second; `None` for no limit.
     pub fn set_rates(&self, always: Option<u64>, while_busy: Option<u64>) {
         for (limit, rate) in self.0.lock().limits.iter_mut().zip([always, while_busy]) {
-            if limit.0 != rate {
-                *limit = (rate, RateLimiter::default());
+            if limit.rate != rate {
+                *limit = Limit { rate, limiter: RateLimiter::default() };
             }
         }
     }
@@ -50,24 +57,26 @@ impl CopyPace {
 
     /// Waits until `bytes` may be copied. `is_peer_busy` returns `None` once they need not wait any more.
     pub async fn admit(&self, clock: &dyn Clock, bytes: u64, is_peer_busy: impl Fn() -> Option<bool>) {
-        while let Some(wait) = is_peer_busy().and_then(|is_busy| self.charge(clock.monotonic(), bytes, is_busy).err()) {
+        while let Some(is_busy) = is_peer_busy() {
+            let Err(wait) = self.charge(clock.monotonic(), bytes, is_busy) else { return };
             point!("copy-delayed");
             clock.sleep(wait.min(RECHECK_INTERVAL)).await;
         }
     }
 
-    /// An error is the time until the next attempt.
+    /// Charges `bytes` to the limits that apply. If one of them is used up, it fails with the time until the next
+    /// attempt.
     fn charge(&self, now: Duration, bytes: u64, is_peer_busy: bool) -> Result<(), Duration> {
         let mut state = self.0.lock();
         let in_force = if is_peer_busy || now < state.busy_until { 2 } else { 1 };
         let limits = &mut state.limits[..in_force];
-        let wait = limits.iter().map(|(_, paid)| paid.wait(now, MAX_CREDIT)).max().unwrap_or_default();
+        let wait = limits.iter().map(|limit| limit.limiter.wait(now, MAX_CREDIT)).max().unwrap_or_default();
         if !wait.is_zero() {
             return Err(wait);
         }
-        for (rate, paid) in limits {
-            if let Some(rate) = *rate {
-                paid.charge(now, bytes, rate);
+        for limit in limits {
+            if let Some(rate) = limit.rate {
+                limit.limiter.charge(now, bytes, rate);
             }
         }
         Ok(())

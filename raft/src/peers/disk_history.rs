@@ -97,7 +97,7 @@ pub struct DiskReports {
     last_message: Arc<AtomicU64>,
     newest_boot: Arc<AtomicU64>,
     reported: Arc<Notify>,
-    /// See [`ReportedJournal::recalled`].
+    /// Commit of the peer that this node's own journal had saved when this node started; 0 for none.
     recalled: u64,
     /// [`Start::boot`] of the peer that was admitted.
     boot: u64,

@@ -32,6 +32,7 @@ mod inbound;
 mod liveness;
 mod outbound;
 mod routes;
+mod stream_end;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
@@ -66,6 +67,7 @@ use routes::Routes;
 pub use disk_history::{DiskReports, check_starts, refusal};
 pub(crate) use framing::pieces::{Arrived, Incoming};
 pub use framing::{StreamKind, bundles, convert};
+pub use inbound::error::EndpointError;
 pub use inbound::registry::{LocalReplica, Registry, SleepControl};
 pub use inbound::{requests, stream};
 pub use outbound::network::GroupNetwork;
@@ -318,9 +320,11 @@ impl Peers {
     pub(crate) fn refuse_own_disk(&self, by: NodeId, refusal: &Refusal) {
         if matches!(refusal.reason(), Reason::OlderDisk | Reason::Removed) {
             self.disk_refused.send_if_modified(|refused| {
-                let first = refused.is_none();
-                refused.get_or_insert_with(|| (by, refusal.clone()));
-                first
+                if refused.is_some() {
+                    return false;
+                }
+                *refused = Some((by, refusal.clone()));
+                true
             });
         }
     }

@@ -34,14 +34,18 @@ pub(crate) fn to_stored(entry: Entry) -> quipu_storage::journal::Entry {
 pub(crate) fn from_stored(entry: quipu_storage::journal::Entry) -> io::Result<Entry> {
     use stored::entry::Payload;
     let refuse = |reason: String| {
-        let (term, index) = (entry.id.term, entry.id.index);
+        let term = entry.id.term;
+        let index = entry.id.index;
         io::Error::new(io::ErrorKind::InvalidData, format!("entry {index} of term {term}: {reason}"))
     };
     let decoded = stored::Entry::decode(entry.payload.clone()).map_err(|error| refuse(error.to_string()))?;
     let payload = match decoded.payload {
         Some(Payload::Blank(_)) => EntryPayload::Blank,
         Some(Payload::Command(bytes)) => EntryPayload::Normal(Command::of_stored(entry.payload, bytes)),
-        Some(Payload::Membership(membership)) => EntryPayload::Membership(membership_of(&membership).map_err(refuse)?),
+        Some(Payload::Membership(membership)) => {
+            let membership = membership_of(&membership).map_err(|error| refuse(error.to_string()))?;
+            EntryPayload::Membership(membership)
+        }
         None => return Err(refuse("its kind is unknown to this version: upgrade this node".to_owned())),
     };
     Ok(Entry { log_id: types::log_id(entry.id), payload })
@@ -67,13 +71,13 @@ pub(crate) fn stored_membership(membership: &Membership) -> stored::Membership {
     }
 }
 
-/// Converts a stored membership. An error is the reason why it is invalid.
-pub(crate) fn membership_of(membership: &stored::Membership) -> Result<Membership, String> {
+/// Converts a stored membership. Fails if openraft considers it invalid.
+pub(crate) fn membership_of(membership: &stored::Membership) -> Result<Membership, impl std::error::Error + use<>> {
     let configs: Vec<BTreeSet<u64>> =
         membership.configs.iter().map(|voters| voters.replicas.iter().copied().collect()).collect();
     let nodes: BTreeMap<u64, Member> =
         membership.members.iter().map(|member| (member.replica, Member { node: NodeId::new(member.node) })).collect();
-    Membership::new(configs, nodes).map_err(|error| error.to_string())
+    Membership::new(configs, nodes)
 }
 
 #[cfg(test)]

@@ -276,8 +276,16 @@ pub enum LogReply {
     EpochMismatch(EpochMismatch),
     /// Final outcome of an append.
     Resolved(Resolution),
-    /// The state of a backup was imported, or was refused for this reason.
-    Imported(Result<(), String>),
+    /// The state of a backup was imported, or was refused.
+    Imported(Result<(), ImportRefusal>),
+}
+
+/// The state of a backup was not imported, because it cannot be read.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{reason}")]
+pub struct ImportRefusal {
+    /// The part that cannot be read, and its defect.
+    pub reason: String,
 }
 
 outcomes! { LogReply:
@@ -289,7 +297,7 @@ outcomes! { LogReply:
     Result<(), RewriteRefusal> { RewriteCommitted(outcome) => outcome }
     Result<Acquired, EpochMismatch> { Acquired(acquired) => Ok(acquired), EpochMismatch(mismatch) => Err(mismatch) }
     Resolution { Resolved(resolution) => resolution }
-    Result<(), String> { Imported(outcome) => outcome }
+    Result<(), ImportRefusal> { Imported(outcome) => outcome }
 }
 
 outcomes! { CheckpointAnswer:

@@ -35,7 +35,7 @@ pub(crate) use append_answer::AppendAnswer;
 pub use crate::command::Command;
 pub use log_outcomes::{
     Acquired, BatchOutcome, CheckpointAnswer, CheckpointRefusal, CommandOutcome, Cursor, CursorAnswer, CursorHold,
-    EpochMismatch, Hold, HoldState, LogReply, RewriteId, RewriteRefusal, Trimmed,
+    EpochMismatch, Hold, HoldState, ImportRefusal, LogReply, RewriteId, RewriteRefusal, Trimmed,
 };
 
 openraft::declare_raft_types!(

@@ -157,9 +157,10 @@ impl AckTracker {
         self.on_send_at(self.clock.monotonic())
     }
 
-    /// The same with a present or past moment.
+    /// Numbers a request, which counts as sent at the present or past moment `sent`.
     pub(super) fn on_send_at(&self, sent: Duration) -> Request {
         let mut number = 0;
+        // A new number is no news for the receivers, so they are not woken.
         self.state.send_if_modified(|answers| {
             number = answers.next;
             answers.next += 1;
@@ -176,7 +177,10 @@ impl AckTracker {
             ms = u64::try_from(self.clock.monotonic().saturating_sub(request.sent).as_millis()).ok()
         );
         // A notice is costly even without receivers. A new one reads the state before it waits.
-        self.state.send_if_modified(|answers| answers.record(term, replica, request) && !self.state.is_closed());
+        self.state.send_if_modified(|answers| {
+            let is_news = answers.record(term, replica, request);
+            is_news && !self.state.is_closed()
+        });
     }
 
     /// Records that `replica` has accepted an append with entries.
@@ -198,7 +202,7 @@ impl AckTracker {
         self.deliveries.lock().has_timeouts()
     }
 
-    /// True if that has happened so often that the leader's entries reach no majority.
+    /// True if entries have timed out so often that the leader's entries reach no majority.
     pub(super) fn do_entries_miss_a_majority(&self, quorum: Quorum<'_>) -> bool {
         self.deliveries.lock().miss_a_majority(quorum)
     }
@@ -226,7 +230,10 @@ impl AckTracker {
     /// leader of `term`.
     pub(super) fn follower_ages(&self, now: Duration, term: Term) -> BTreeMap<ReplicaId, Duration> {
         let answers = self.state.borrow();
-        let latest = answers.latest.iter().filter(|_| answers.term == term);
+        if answers.term != term {
+            return BTreeMap::new();
+        }
+        let latest = answers.latest.iter();
         latest.map(|(replica, request)| (ReplicaId::new(*replica), now.saturating_sub(request.sent))).collect()
     }
 
@@ -264,15 +271,22 @@ impl Acks {
     /// Highest value that a majority reaches in each set of voters.
     fn value_of_majority<T: Copy + Ord>(&self, quorum: Quorum<'_>, own: T, value: impl Fn(&Request) -> T) -> Option<T> {
         let Quorum { leader, term, voters } = quorum;
-        let of = |replica: &u64| match self.latest_of(*replica) {
-            _ if *replica == leader => Some(own),
-            latest => latest.filter(|_| term == self.term).map(&value),
+        let of = |replica: &u64| {
+            if *replica == leader {
+                Some(own)
+            } else if term == self.term {
+                self.latest_of(*replica).map(&value)
+            } else {
+                None
+            }
         };
         let of_set = |set: &BTreeSet<u64>| {
             let mut values: Vec<Option<T>> = set.iter().map(of).collect();
             values.sort_unstable();
-            // The value that n / 2 + 1 of n reach, in ascending order. `None` sorts first.
-            values.len().checked_sub(values.len() / 2 + 1).and_then(|at| values[at])
+            // The values ascend, and `None` sorts first. So the last `majority` of them reach the one at this position.
+            let majority = values.len() / 2 + 1;
+            let position = values.len().checked_sub(majority)?;
+            values[position]
         };
         voters.iter().map(of_set).min().flatten()
     }

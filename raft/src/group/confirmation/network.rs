@@ -83,16 +83,16 @@ impl<T: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for AckClient<T
         Box::pin(async move {
             // openraft passes one heartbeat at a time.
             let mut input = input;
-            let heartbeat = input
-                .next()
-                .await
-                .filter(|heartbeat| !self.acks.is_silent_to(Term::new(heartbeat.vote.leader_id.term), self.replica));
-            match heartbeat {
-                Some(heartbeat) if self.acks.take_answer(Term::new(heartbeat.vote.leader_id.term), self.replica) => {
-                    Ok(stream::iter([Ok(Ok(heartbeat.prev_log_id))]).boxed())
+            let mut heartbeat = input.next().await;
+            if let Some(request) = &heartbeat {
+                let term = Term::new(request.vote.leader_id.term);
+                if self.acks.is_silent_to(term, self.replica) {
+                    heartbeat = None;
+                } else if self.acks.take_answer(term, self.replica) {
+                    return Ok(stream::iter([Ok(Ok(request.prev_log_id))]).boxed());
                 }
-                heartbeat => self.send(stream::iter(heartbeat), option).await,
             }
+            self.send(stream::iter(heartbeat), option).await
         })
     }
 }
@@ -108,6 +108,8 @@ struct InFlight {
 type Answers<'s> = BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
 impl<T: NetStreamAppend<TypeConfig>> AckClient<T> {
+    /// Sends appends, and reports each one and its answer to the tracker.
+    ///
     /// openraft requires that each request is answered, in order. So an answer belongs to the
     /// oldest request in flight.
     fn send<'s, S>(
@@ -153,7 +155,9 @@ impl<T: NetStreamAppend<TypeConfig>> AckClient<T> {
             // Answers to commit notices would only wake openraft.
             let mut last = None;
             let is_news = move |answer: &Result<AppendResult<TypeConfig>, _>| {
-                ready(!matches!(answer, Ok(Ok(matched)) if last.replace(*matched) == Some(*matched)))
+                let Ok(Ok(matched)) = answer else { return ready(true) };
+                let before = last.replace(*matched);
+                ready(before != Some(*matched))
             };
             Ok(answers.filter(is_news).boxed())
         })

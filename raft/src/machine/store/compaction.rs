@@ -94,11 +94,13 @@ impl<M: Machine> Shared<M> {
     /// its sender does not lead any more.
     pub(crate) fn on_report(&self, retained: Retained) {
         let mut reported = self.reported.lock();
-        if reported.as_ref().is_none_or(|before| before.applied < retained.applied) {
-            let start = retained.start;
-            if reported.replace(retained).is_none_or(|before| before.start < start) {
-                self.reported_trim.notify_one();
-            }
+        if reported.as_ref().is_some_and(|before| before.applied >= retained.applied) {
+            return;
+        }
+        let has_new_start = reported.as_ref().is_none_or(|before| before.start < retained.start);
+        *reported = Some(retained);
+        if has_new_start {
+            self.reported_trim.notify_one();
         }
     }
 
@@ -220,7 +222,7 @@ impl<M: Machine> Shared<M> {
     /// Rewrites the rows up to the last saved state that Kv has lost. Until then, reads of old
     /// offsets fail.
     pub(crate) async fn restore_rows(&self) -> io::Result<()> {
-        // Read before the rest of the data is examined.
+        // The number of losses is read before the rest of the data is examined.
         let losses = self.kv.losses();
         let (saved, known) = {
             let saving = self.saving.lock();
@@ -260,7 +262,7 @@ impl<M: Machine> Shared<M> {
             self.kv.write(batch).map_err(io::Error::other)
         };
         let state = self.replay_from(from, to, Some(&keep)).await?;
-        // Written after its rows, so that no crash leaves it without them.
+        // The state is written after its rows, so that no crash leaves it without them.
         let mut batch = begin();
         state.write(self.key, Vec::new(), &mut batch);
         self.kv.write(batch).map_err(io::Error::other)?;
@@ -280,7 +282,7 @@ impl<M: Machine> Shared<M> {
         Self::replay_into(machine, &self.journal, self.key, from, to, keep).await
     }
 
-    /// Like [`replay_from`](Self::replay_from), for any replica. `machine` has applied nothing.
+    /// Does the work of [`replay_from`](Self::replay_from) for any replica. `machine` has applied nothing.
     pub(super) async fn replay_into(
         mut machine: M,
         journal: &Journal,
@@ -337,7 +339,8 @@ impl<M: Machine> Shared<M> {
         }
         let mut batch = Batch::new();
         for rows in rows {
-            let (start, end) = (row_key(self.key, rows.start), row_key(self.key, rows.end));
+            let start = row_key(self.key, rows.start);
+            let end = row_key(self.key, rows.end);
             batch.delete_range(Space::Offsets, start.to_vec(), end.to_vec());
         }
         if let Err(error) = self.kv.write(batch) {

@@ -66,7 +66,7 @@ pub struct Shared<M> {
     reported: Mutex<Option<quipu_formats::peer::Retained>>,
     /// Notified when such a report has a new start.
     reported_trim: Notify,
-    /// See [`Self::on_archived`].
+    /// Offset before which this node has the records outside of the journal.
     archived_end: AtomicU64,
 }
 
@@ -114,7 +114,7 @@ impl<M: Machine> Shared<M> {
         let journal = log.journal().clone();
         let in_journal = compaction::load(&journal, key).await.map_err(|error| LoadError::Snapshot(Arc::new(error)))?;
         let compaction_point = in_journal.as_ref().map(|saved| saved.applied);
-        // Read before the stored state is examined.
+        // The number of losses is read before the stored state is examined.
         let losses = kv.losses();
         // Kv may have lost its state. Then the snapshot in the journal is newer.
         let saved = SavedState::load(&*kv, key)??
@@ -198,7 +198,7 @@ impl<M: Machine> Shared<M> {
     /// by a later call.
     pub(crate) fn save_state(&self) -> Result<(), KvError> {
         let mut saving = self.saving.lock();
-        // Twice: first a state that has waited, then the current one.
+        // The first round writes a state that has waited, and the second one the current state.
         for _ in 0..2 {
             if saving.pending.is_none() {
                 saving.pending = self.take(&saving);

@@ -25,7 +25,7 @@ impl<M: Machine> Shared<M> {
     /// `machine` has applied nothing.
     ///
     /// # Errors
-    /// Also if the saved state is far behind. A running replica saves a newer one.
+    /// It also fails if the saved state is far behind. A running replica saves a newer one.
     pub async fn committed_state(
         machine: M,
         journal: &Journal,

@@ -20,6 +20,7 @@ pub(in crate::peers) struct HeartbeatReceiver {
 }
 
 impl HeartbeatReceiver {
+    /// Updates the claims of the peer, passes each one to its follower, and reports those that were refused.
     pub(in crate::peers) fn answer(
         &mut self,
         peers: &Peers,
@@ -31,20 +32,24 @@ impl HeartbeatReceiver {
         let now = peers.environment().clock.monotonic();
         let mut is_read = false;
         let mut newly_read = Vec::new();
-        let mut is_accepted = |claim: &Claim| {
+        let mut refused = Vec::new();
+        for claim in self.claims.values() {
             let as_of = majority_as_of.and_then(|as_of| as_of.checked_sub(Duration::from_millis(claim.further_ms)));
             let local = peers.registry().get(LogId::new(claim.group));
-            if let Some(readers) =
-                local.as_ref().map(|local| local.endpoint.readers()).filter(|readers| readers.include_clients())
+            if let Some(local) = &local
+                && local.endpoint.readers().include_clients()
             {
                 is_read = true;
-                if readers.are_new() {
+                if local.endpoint.readers().are_new() {
                     newly_read.push(claim.group);
                 }
             }
-            local.is_some_and(|local| local.replica.get() == claim.to && local.endpoint.accept_claim(claim, as_of, now))
-        };
-        let refused = self.claims.values().filter(|claim| !is_accepted(claim)).map(|claim| claim.to).collect();
+            let is_accepted = local
+                .is_some_and(|local| local.replica.get() == claim.to && local.endpoint.accept_claim(claim, as_of, now));
+            if !is_accepted {
+                refused.push(claim.to);
+            }
+        }
         let stamp = peers.environment().random.next().max(1);
         self.answered = Some((stamp, now));
         let low_space = catalog.endpoint.low_space().map(convert::send_low_space);

@@ -60,7 +60,7 @@ impl HeartbeatSender {
         let mut is_covered = true;
         let has_claims = leader.make_claims(now, |pending| {
             let receiver = self.receivers.entry(pending.node).or_default();
-            // A follower without space learns from those what it may delete.
+            // A follower without space needs openraft's heartbeats, which report the data that it may delete.
             is_covered &= find(&receiver.sent, pending.claim.to).is_some()
                 && !receiver.refused.contains(&pending.claim.to)
                 && self.peers.space().low_space(pending.node).is_none();
@@ -79,10 +79,7 @@ impl HeartbeatSender {
             let kind = Some(request::Kind::NodeHeartbeat(receiver.next_heartbeat(claims, now)));
             let body = Buffers::encode(Request { kind, ..Request::default() });
             let call = self.peers.link(node, StreamKind::Control).call(FLOW, body, StreamKind::Control);
-            let answer = call.map(move |body| match body.ok().and_then(|body| Reply::decode(body).ok()?.kind) {
-                Some(reply::Kind::NodeHeartbeat(answer)) => (node, Some(answer)),
-                _ => (node, None),
-            });
+            let answer = call.map(move |body| (node, body.ok().and_then(decode_answer)));
             self.in_flight.push(answer.boxed());
             receiver.is_in_flight = true;
             receiver.can_wait = false;
@@ -111,9 +108,10 @@ impl HeartbeatSender {
                     sent.on_accepted();
                 }
             }
-            for leader in answer.newly_read.into_iter().filter_map(|group| self.peers.registry().get(LogId::new(group)))
-            {
-                leader.endpoint.spare_follower().release();
+            for group in answer.newly_read {
+                if let Some(leader) = self.peers.registry().get(LogId::new(group)) {
+                    leader.endpoint.spare_follower().release();
+                }
             }
         }
         std::future::pending::<()>().await;
@@ -121,6 +119,8 @@ impl HeartbeatSender {
 }
 
 impl Receiver {
+    /// Builds the heartbeat with the differences between `claims` and those of the last answered one.
+    ///
     /// Each of `claims` comes with the last moment at which a majority followed its leader.
     fn next_heartbeat(&mut self, claims: Vec<(Claim, Duration)>, now: Duration) -> NodeHeartbeat {
         // The last heartbeat has confirmed nearly all leaders.
@@ -135,6 +135,13 @@ impl Receiver {
         self.cost = claims.len() + COST_OF_CHANGE * changed.len();
         self.sent = claims;
         NodeHeartbeat { echo, majority_ms: millis_up(now.saturating_sub(usual)), changed, withdrawn }
+    }
+}
+
+fn decode_answer(body: Buffers) -> Option<NodeHeartbeatReply> {
+    match Reply::decode(body).ok()?.kind? {
+        reply::Kind::NodeHeartbeat(answer) => Some(answer),
+        _ => None,
     }
 }
 

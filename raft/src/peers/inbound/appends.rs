@@ -7,6 +7,7 @@ use futures_util::{FutureExt as _, StreamExt, TryStreamExt as _};
 use openraft::raft::AppendEntriesRequest;
 use quipu_storage::journal::Journal;
 
+use super::error::EndpointError;
 use crate::group::Group;
 use crate::machine::{Machine, Raft};
 use crate::peers::bounds::{MAX_APPEND_BYTES_IN_FLIGHT, payload_bytes};
@@ -14,7 +15,7 @@ use crate::runtime::{InFlight, scope};
 use crate::types::{AppendAnswer, TypeConfig};
 
 type Requests = BoxStream<'static, AppendEntriesRequest<TypeConfig>>;
-type Answer = Result<AppendAnswer, String>;
+type Answer = Result<AppendAnswer, EndpointError>;
 type Answers = BoxStream<'static, Answer>;
 
 /// Handles `requests` in order. Ends when the space becomes low, or is no longer low. The sender
@@ -52,7 +53,7 @@ fn pipelined<M: Machine>(group: &Group<M>, requests: Requests) -> Answers {
     answers.boxed()
 }
 
-/// Unlike openraft's `stream_append`, it needs no task.
+/// The overlapping appends of one stream. Unlike openraft's `stream_append`, it needs no task.
 struct Pipeline {
     raft: Raft,
     journal: Journal,
@@ -107,7 +108,7 @@ impl Pipeline {
 }
 
 pub(super) async fn append(raft: &Raft, request: AppendEntriesRequest<TypeConfig>) -> Answer {
-    raft.append_entries(request).await.map(AppendAnswer::from).map_err(|error| error.to_string())
+    raft.append_entries(request).await.map(AppendAnswer::from).map_err(EndpointError::raft)
 }
 
 /// Appends do not overlap, so that each one finds the space that the others have left.
@@ -123,7 +124,7 @@ fn one_at_a_time<M: Machine>(group: &Group<M>, requests: Requests) -> Answers {
             let request = requests.next().await?;
             let answer = match gate.check::<M>(&request) {
                 Ok(()) => append(&raft, request).await,
-                Err(why) => Err(why),
+                Err(no_space) => Err(no_space.into()),
             };
             let goes_on = answer.as_ref().is_ok_and(AppendAnswer::is_success) && gate.journal().low_space().is_some();
             Some((answer, goes_on.then_some(requests)))

@@ -23,7 +23,8 @@ use quipu_storage::journal::{EntryId, LowSpace, ReplicaKey};
 use tokio::sync::watch;
 
 use super::appends;
-use crate::group::{ElectionState, Group, GroupStatus, MembershipChange, Readers, SpareFollower};
+use super::error::EndpointError;
+use crate::group::{ElectionState, Group, GroupStatus, ImplausibleRequest, MembershipChange, Readers, SpareFollower};
 use crate::machine::Machine;
 use crate::peers::bounds::UNKNOWN_GROUP_WAIT;
 use crate::peers::framing::convert::RaftSnapshot;
@@ -38,7 +39,7 @@ pub trait Endpoint: Send + Sync {
     fn append_all(
         &self,
         requests: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
-    ) -> BoxStream<'static, Result<AppendAnswer, String>>;
+    ) -> BoxStream<'static, Result<AppendAnswer, EndpointError>>;
     fn vote(&self, request: VoteRequest<TypeConfig>) -> ReplyFuture<VoteResponse<TypeConfig>>;
     fn pre_vote(&self, request: VoteRequest<TypeConfig>) -> ReplyFuture<VoteResponse<TypeConfig>>;
     fn install(&self, vote: Vote, snapshot: RaftSnapshot) -> ReplyFuture<SnapshotResponse<TypeConfig>>;
@@ -53,9 +54,9 @@ pub trait Endpoint: Send + Sync {
     fn heartbeat(&self, echo: u64) -> Option<Heartbeat>;
     /// Processes the progress that the leader reports, and its commit index.
     fn on_heartbeat(&self, heartbeat: Heartbeat, commit: u64);
-    /// See [`Group::accept_claim`].
+    /// Returns true if this replica follows the leader of `claim`, by the rules of [`Group::accept_claim`].
     fn accept_claim(&self, claim: &Claim, majority_as_of: Option<Duration>, now: Duration) -> bool;
-    /// Those who wait for the replica's commits.
+    /// Readers that wait for the replica's commits.
     fn readers(&self) -> &Readers;
     /// Pace of its followers, as a leader.
     fn spare_follower(&self) -> Arc<SpareFollower>;
@@ -91,7 +92,7 @@ pub trait Endpoint: Send + Sync {
     fn hand_over(&self, to: ReplicaId) -> ReplyFuture<()>;
     /// Allows or forbids the replica to start elections.
     fn stand_for_elections(&self, stands: bool);
-    /// See [`Group::on_vote_pending`].
+    /// Records that a voter is still saving its vote in `term`. Returns false if that vote is no longer needed.
     fn on_vote_pending(&self, term: Term) -> bool;
     /// Vote and last entry, after all requests that the replica has received.
     fn election_state(&self) -> ReplyFuture<ElectionState>;
@@ -100,12 +101,12 @@ pub trait Endpoint: Send + Sync {
 }
 
 /// Future of a replica's answer, or of the reason for which it cannot answer any more.
-pub(crate) type ReplyFuture<T> = BoxFuture<'static, Result<T, String>>;
+pub(crate) type ReplyFuture<T> = BoxFuture<'static, Result<T, EndpointError>>;
 
 /// Answer to a request that no other replica can have sent.
-fn refused_as_malformed<T: Send + 'static>(why: String) -> ReplyFuture<T> {
-    tracing::error!(why, "a peer's request is refused");
-    Box::pin(std::future::ready(Err(why)))
+fn refused_as_malformed<T: Send + 'static>(why: ImplausibleRequest) -> ReplyFuture<T> {
+    tracing::error!(why = why.to_string(), "a peer's request is refused");
+    Box::pin(std::future::ready(Err(why.into())))
 }
 
 impl<M: Machine> Endpoint for Group<M> {
@@ -127,13 +128,13 @@ impl<M: Machine> Endpoint for Group<M> {
     fn append_all(
         &self,
         requests: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
-    ) -> BoxStream<'static, Result<AppendAnswer, String>> {
+    ) -> BoxStream<'static, Result<AppendAnswer, EndpointError>> {
         let admission = self.admission().clone();
         // The stream ends here, and the sender begins another stream.
         let requests = requests.take_while(move |request| {
             let admitted = admission.check_append(request);
             if let Err(why) = &admitted {
-                tracing::error!(why, "a peer's append is refused");
+                tracing::error!(why = why.to_string(), "a peer's append is refused");
             }
             std::future::ready(admitted.is_ok())
         });
@@ -148,7 +149,7 @@ impl<M: Machine> Endpoint for Group<M> {
             return Box::pin(std::future::ready(Ok(refusal)));
         }
         let raft = self.raft().clone();
-        Box::pin(self.scope(async move { raft.vote(request).await.map_err(|error| error.to_string()) }))
+        Box::pin(self.scope(async move { raft.vote(request).await.map_err(EndpointError::raft) }))
     }
 
     fn pre_vote(&self, request: VoteRequest<TypeConfig>) -> ReplyFuture<VoteResponse<TypeConfig>> {
@@ -160,7 +161,7 @@ impl<M: Machine> Endpoint for Group<M> {
         }
         self.on_pre_vote(request.last_log_id.as_ref());
         let raft = self.raft().clone();
-        Box::pin(self.scope(async move { raft.pre_vote(request).await.map_err(|error| error.to_string()) }))
+        Box::pin(self.scope(async move { raft.pre_vote(request).await.map_err(EndpointError::raft) }))
     }
 
     fn install(&self, vote: Vote, snapshot: RaftSnapshot) -> ReplyFuture<SnapshotResponse<TypeConfig>> {
@@ -172,7 +173,7 @@ impl<M: Machine> Endpoint for Group<M> {
         }
         let raft = self.raft().clone();
         let installed = async move { raft.install_full_snapshot(vote, snapshot).await };
-        Box::pin(self.scope(async move { installed.await.map_err(|error| error.to_string()) }))
+        Box::pin(self.scope(async move { installed.await.map_err(EndpointError::raft) }))
     }
 
     fn transfer(&self, request: TransferLeaderRequest<TypeConfig>) -> ReplyFuture<Option<String>> {
@@ -181,7 +182,7 @@ impl<M: Machine> Endpoint for Group<M> {
         Box::pin(self.scope(async move {
             match raft.handle_transfer_leader(request).await {
                 Ok(accepted) => Ok(accepted.err().map(|why| why.to_string())),
-                Err(fatal) => Err(fatal.to_string()),
+                Err(fatal) => Err(EndpointError::raft(fatal)),
             }
         }))
     }
@@ -243,7 +244,7 @@ impl<M: Machine> Endpoint for Group<M> {
     }
 
     fn bytes_for_learner(&self, to: ReplicaId) -> Option<u64> {
-        self.leads_learner(to).then(|| self.view(Machine::appended_bytes))?
+        if self.leads_learner(to) { self.view(Machine::appended_bytes) } else { None }
     }
 
     fn status_changes(&self) -> BoxFuture<'static, ()> {
@@ -256,7 +257,7 @@ impl<M: Machine> Endpoint for Group<M> {
 
     fn confirm_leadership(&self) -> ReplyFuture<()> {
         let group = self.clone();
-        Box::pin(async move { group.barrier().await.map_err(|error| error.to_string()) })
+        Box::pin(async move { Ok(group.barrier().await?) })
     }
 
     fn change_membership(&self, change: MembershipChange, term: Term) -> ReplyFuture<()> {
@@ -265,7 +266,7 @@ impl<M: Machine> Endpoint for Group<M> {
         Box::pin(self.scope(async move {
             // A new leader refuses changes until a majority has acknowledged it.
             group.wait_for_leader().await;
-            group.renew_lease().await.map_err(|error| error.to_string())?;
+            group.renew_lease().await?;
             group.spare().release();
             drop(group);
             let ids = |set: BTreeSet<ReplicaId>| set.into_iter().map(ReplicaId::get).collect::<BTreeSet<u64>>();
@@ -287,7 +288,7 @@ impl<M: Machine> Endpoint for Group<M> {
                     raft.change_membership(ChangeMembers::RemoveNodes(ids(learners)), false).await
                 }
             };
-            done.map(drop).map_err(|error| error.to_string())
+            done.map(drop).map_err(EndpointError::raft)
         }))
     }
 
@@ -306,7 +307,7 @@ impl<M: Machine> Endpoint for Group<M> {
                 vote: *state.vote_ref(),
                 last: state.log_ids.last().copied(),
             });
-            state.await.map_err(|fatal| fatal.to_string())
+            state.await.map_err(EndpointError::raft)
         }))
     }
 
@@ -316,7 +317,7 @@ impl<M: Machine> Endpoint for Group<M> {
 
     fn hand_over(&self, to: ReplicaId) -> ReplyFuture<()> {
         let group = self.clone();
-        Box::pin(async move { group.begin_transfer(to).await.map_err(|reason| reason.to_string()) })
+        Box::pin(async move { Ok(group.begin_transfer(to).await?) })
     }
 }
 

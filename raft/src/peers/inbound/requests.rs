@@ -1,5 +1,6 @@
 //! Finds the recipient of a peer's request, and returns its answer.
 
+use std::fmt::Display;
 use std::sync::Arc;
 
 use quipu_formats::peer::{self, Refusal, Request, refusal as refused, reply, request};
@@ -58,11 +59,11 @@ impl Address {
     /// Returns the recipient's answer to a request that belongs to no lane.
     pub(super) async fn answer(&self, peers: &Arc<Peers>, kind: request::Kind) -> Result<reply::Kind, Refusal> {
         let key = ReplicaKey { group: self.group, replica: self.to };
-        let control = || peers.registry().sleep_control().ok_or_else(|| stopped("the node has ended".to_owned()));
+        let control = || peers.registry().sleep_control().ok_or_else(|| stopped("the node has ended"));
         let id = |entry: peer::EntryId| EntryId { term: Term::new(entry.term), index: Index::new(entry.index) };
         if let request::Kind::CheckCandidate(candidate) = kind {
             let agrees = control()?.accepts_candidate(key, candidate.last.map(id));
-            return agrees.map(reply::Kind::Agrees).ok_or_else(|| stopped("the replica cannot lead".to_owned()));
+            return agrees.map(reply::Kind::Agrees).ok_or_else(|| stopped("the replica cannot lead"));
         }
         let found = self.find(peers).await;
         if let (request::Kind::Vote(vote) | request::Kind::PreVote(vote), Ok(_)) = (&kind, &found) {
@@ -73,7 +74,7 @@ impl Address {
         match kind {
             request::Kind::Sleep(sleep) => {
                 let agrees = control()?.on_sleep(key, sleep);
-                agrees.map(reply::Kind::Agrees).ok_or_else(|| stopped("the replica does not take part".to_owned()))
+                agrees.map(reply::Kind::Agrees).ok_or_else(|| stopped("the replica does not take part"))
             }
             request::Kind::Wake(_) => Ok(reply::Kind::Agrees(control()?.on_wake(key).await)),
             request::Kind::Vote(vote) => {
@@ -120,7 +121,9 @@ async fn try_answer(endpoint: &dyn Endpoint, kind: request::Kind) -> Result<repl
             if let Some(heartbeat) = heartbeat {
                 endpoint.on_heartbeat(heartbeat, commit);
             }
-            if let Some(retained) = retained.filter(|_| answer.is_success()) {
+            if let Some(retained) = retained
+                && answer.is_success()
+            {
                 endpoint.on_retained(retained);
             }
             let low_space = endpoint.low_space().map(convert::send_low_space);
@@ -148,7 +151,7 @@ async fn try_answer(endpoint: &dyn Endpoint, kind: request::Kind) -> Result<repl
             let refused = endpoint.transfer(transfer).await.map_err(stopped)?.unwrap_or_default();
             reply::Kind::TransferLeader(peer::TransferLeaderReply { refused })
         }
-        // These are for a node.
+        // These requests are for a node, and not for one of its replicas.
         request::Kind::Sleep(_)
         | request::Kind::Wake(_)
         | request::Kind::CheckCandidate(_)
@@ -170,6 +173,6 @@ pub(super) fn announce(key: ReplicaKey, last: Option<EntryId>, reply: &reply::Ki
     }
 }
 
-pub(super) fn stopped(why: String) -> Refusal {
-    refusal(refused::Reason::Stopped, why)
+pub(super) fn stopped(why: impl Display) -> Refusal {
+    refusal(refused::Reason::Stopped, why.to_string())
 }

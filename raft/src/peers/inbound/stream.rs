@@ -34,6 +34,7 @@ use crate::peers::framing::pieces::{Arrived, Flow, Incoming, Outgoing};
 use crate::peers::framing::readings::Readings;
 use crate::peers::framing::{StreamKind, bundles, convert};
 use crate::peers::heartbeats::HeartbeatReceiver;
+use crate::peers::stream_end::StreamEnd;
 use crate::peers::{DiskReports, Peers, check_format, refusal};
 use crate::types::{self, TypeConfig};
 
@@ -63,8 +64,7 @@ async fn serve_stream(
 ) {
     let admitted = match peers.environment().clock.timeout(OPEN_TIMEOUT, inbound.message()).await {
         Ok(Ok(Some(Frame { kind: Some(frame::Kind::Introduction(from)) }))) => {
-            let checked = check_certificate(certified, &from).and_then(|()| check_format(&from));
-            checked.and_then(|()| peers.admit(&from)).map(|reports| (from.node, reports))
+            admit(&peers, certified, &from).map(|reports| (from.node, reports))
         }
         // The peer did not introduce itself, so it expects no answer.
         Ok(Err(_) | Ok(None)) | Err(_) => return,
@@ -85,7 +85,7 @@ async fn serve_stream(
                 InboundStream::new(Arc::clone(&peers), NodeId::new(node), stream_kind, &served, connection);
             let why = tokio::select! {
                 biased;
-                () = served.replaced() => "the peer has opened another".to_owned(),
+                () = served.replaced() => StreamEnd::Replaced,
                 why = served_stream.run() => why,
             };
             tracing::debug!(node, %why, "stream of peer ended");
@@ -94,6 +94,13 @@ async fn serve_stream(
         }
         Err(refusal) => tracing::warn!(reason = %refusal.message, "peer refused"),
     }
+}
+
+/// Checks the certificate, the formats, the cluster and the disk of a peer.
+fn admit(peers: &Peers, certified: Option<NodeId>, from: &peer::Introduction) -> Result<DiskReports, Refusal> {
+    check_certificate(certified, from)?;
+    check_format(from)?;
+    peers.admit(from)
 }
 
 /// Checks that a peer introduces itself as the node in its certificate.
@@ -202,7 +209,7 @@ impl InboundStream {
     }
 
     /// Serves until the stream ends, and returns the reason.
-    async fn run(mut self) -> String {
+    async fn run(mut self) -> StreamEnd {
         loop {
             if let Err(why) = self.step().await {
                 return why;
@@ -211,12 +218,12 @@ impl InboundStream {
         }
     }
 
-    async fn step(&mut self) -> Result<(), String> {
+    async fn step(&mut self) -> Result<(), StreamEnd> {
         let sending = !self.outgoing.is_empty() || !self.receipts.is_empty();
         tokio::select! {
             biased;
             permit = self.outbound.clone().reserve_owned(), if sending => {
-                let permit = permit.map_err(|_| "the peer is gone".to_owned())?;
+                let permit = permit.map_err(|_| StreamEnd::PeerIsGone)?;
                 crate::runtime::gather().await;
                 self.take_answers();
                 permit.send(bundles::collect(|| self.next_piece()));
@@ -225,8 +232,8 @@ impl InboundStream {
             Some(event) = self.lane_events.next() => self.lane_event(event),
             Some(key) = self.replicas_gone.recv() => self.forget_replica(key),
             frame = self.inbound.message(), if self.has_room() => {
-                let frame = frame.map_err(|status| status.message().to_owned())?;
-                self.receive(frame.ok_or("the peer ended the stream")?)?;
+                let frame = frame?.ok_or(StreamEnd::EndedByPeer)?;
+                self.receive(frame)?;
             }
         }
         Ok(())
@@ -273,28 +280,30 @@ impl InboundStream {
         self.handled.has_room() && self.outgoing.len() < MAX_HANDLED && self.receipts.len() < MAX_HANDLED
     }
 
-    fn receive(&mut self, frame: Frame) -> Result<(), String> {
+    fn receive(&mut self, frame: Frame) -> Result<(), StreamEnd> {
         let piece = match frame.kind {
             Some(frame::Kind::Piece(piece)) => piece,
             Some(frame::Kind::Refusal(refusal)) => {
                 self.peers.refuse_own_disk(self.node, &refusal);
-                return Err(refusal.message);
+                return Err(StreamEnd::Refused(refusal.message));
             }
-            _ => return Err("the peer sent a message that is not a request".to_owned()),
+            _ => return Err(StreamEnd::UnexpectedMessage { expected: "request" }),
         };
         let now = self.peers.environment().clock.monotonic();
         if let Err(lost) = self.reports.receive(piece.journal_commit, now) {
             self.peers.disk_lost_commits(self.node, lost);
-            return Err(lost.to_string());
+            return Err(lost.into());
         }
-        self.reports.check_start().map_err(|error| error.to_string())?;
+        self.reports.check_start()?;
         if piece.body.len() > PIECE_BYTES {
-            return Err(format!("a piece of {} bytes exceeds the limit of {PIECE_BYTES} bytes", piece.body.len()));
+            return Err(StreamEnd::PieceTooLarge { bytes: piece.body.len() });
         }
-        if let Some(seen) = piece.clock.as_ref().and_then(|clock| self.readings.take(clock, now)) {
+        if let Some(clock) = &piece.clock
+            && let Some(seen) = self.readings.take(clock, now)
+        {
             self.peers.record_clocks(self.node, seen);
         }
-        match self.incoming.take(piece).map_err(|error| error.to_string())? {
+        match self.incoming.take(piece)? {
             Arrived::Part { request, needs_receipt } => {
                 if needs_receipt {
                     self.receipts.push(request);
@@ -304,7 +313,7 @@ impl InboundStream {
             Arrived::Whole { request, body } => self.handle(request, body),
         }
         if self.lanes.len() >= MAX_LANES {
-            return Err(format!("the stream has {MAX_LANES} append lanes, which is the limit"));
+            return Err(StreamEnd::TooManyLanes);
         }
         Ok(())
     }
@@ -351,9 +360,10 @@ impl InboundStream {
     /// Passes an append to the replica. Appends of one stream keep the order of their arrival,
     /// and do not wait for each other's answers.
     fn enter_lane(&mut self, id: u64, to: Address, pipeline: u64, append: AppendEntriesRequest<TypeConfig>) {
-        let current = self.current_lanes.get(&to.key()).copied();
-        let current = current.filter(|number| self.lanes.get(number).is_some_and(|lane| lane.pipeline == pipeline));
-        let number = current.unwrap_or_else(|| self.open_lane(to, pipeline));
+        let number = match self.current_lanes.get(&to.key()) {
+            Some(&current) if self.lanes.get(&current).is_some_and(|lane| lane.pipeline == pipeline) => current,
+            _ => self.open_lane(to, pipeline),
+        };
         let Some(lane) = self.lanes.get_mut(&number) else { return };
         match &lane.entrance {
             Some(entrance) => {
@@ -370,15 +380,18 @@ impl InboundStream {
     fn open_lane(&mut self, to: Address, pipeline: u64) -> u64 {
         self.last_lane += 1;
         let number = self.last_lane;
-        // Unbounded by itself, because its content counts as requests in progress.
+        // The channel needs no bound of its own, because its content counts as requests in progress.
         let (entrance, entered) = mpsc::unbounded_channel();
         let opened = AppendLane { key: to.key(), pipeline, entrance: Some(entrance), unanswered: VecDeque::new() };
         self.lanes.insert(number, opened);
         self.lane_events.push(lane(Arc::clone(&self.peers), number, to, entered).boxed());
         if let Some(before) = self.current_lanes.insert(to.key(), number) {
+            // An open lane still answers the appends that have entered it.
             match self.lanes.get_mut(&before) {
                 Some(lane) if lane.entrance.is_some() => lane.entrance = None,
-                _ => drop(self.lanes.remove(&before)),
+                _ => {
+                    self.lanes.remove(&before);
+                }
             }
         }
         number

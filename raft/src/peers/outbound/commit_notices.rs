@@ -27,10 +27,11 @@ use crate::types::{RaftLogId, TypeConfig};
 /// Longest time for which a notice waits.
 const MAX_DELAY: Duration = Duration::from_millis(1);
 
-/// The same between two steps of a change of the membership.
+/// Longest time for which a notice waits between two steps of a change of the membership.
 const MAX_DELAY_IN_CHANGE: Duration = Duration::from_millis(50);
 
-/// Limits of what an unread follower receives without a newer commit index. It has to apply them before it can lead.
+/// Limits of the entries that an unread follower receives without a newer commit index. It has to apply them before it
+/// can lead.
 const MAX_UNTOLD_ENTRIES: usize = 64;
 const MAX_UNTOLD_BYTES: usize = 256 << 10;
 
@@ -61,7 +62,7 @@ pub(super) struct CommitNotices {
     told: Told,
 }
 
-/// The last commit index that entries have carried, and what was sent since.
+/// The last commit index that entries have carried, and the number and size of the entries since.
 #[derive(Default)]
 struct Told {
     commit: Option<RaftLogId>,
@@ -82,7 +83,8 @@ impl Told {
 }
 
 impl CommitNotices {
-    /// Returns what has to be sent for the next `append` of the stream, in order.
+    /// Processes the next `append` of the stream. Returns the appends to send, in order: a waiting notice that it does
+    /// not replace, and `append` itself unless that is a notice that waits.
     pub(super) fn on_append(&mut self, append: Append, now: Duration) -> [Option<Combined>; 2] {
         let covers = |waiting: &mut Combined| {
             waiting.append.prev_log_id == append.prev_log_id && waiting.append.vote == append.vote
@@ -93,10 +95,12 @@ impl CommitNotices {
         if let Some(last) = next.append.entries.last() {
             self.is_in_change = matches!(&last.payload, EntryPayload::Membership(members)
                 if members.get_joint_config().len() > 1 || members.non_write_voter_ids().next().is_some());
-            let follows_command =
-                std::mem::replace(&mut self.is_after_command, matches!(last.payload, EntryPayload::Normal(_)));
+            let follows_command = self.is_after_command;
+            self.is_after_command = matches!(last.payload, EntryPayload::Normal(_));
             self.told.on_entries(&mut next.append, follows_command && self.awaits_heartbeat());
-            self.is_busy = self.first_at.take().map_or(self.is_busy, |at| now <= at + MAX_DELAY);
+            if let Some(notice_at) = self.first_at.take() {
+                self.is_busy = now <= notice_at + MAX_DELAY;
+            }
             return [uncovered, Some(next)];
         }
         self.first_at.get_or_insert(now);
@@ -109,8 +113,11 @@ impl CommitNotices {
 
     /// Time at which the waiting notice has to be sent, if there is one.
     pub(super) fn deadline(&self) -> Option<Duration> {
+        if self.waiting.is_none() || self.awaits_heartbeat() {
+            return None;
+        }
         let delay = if self.is_in_change { MAX_DELAY_IN_CHANGE } else { MAX_DELAY };
-        self.waiting.as_ref().and(self.first_at).filter(|_| !self.awaits_heartbeat()).map(|at| at + delay)
+        Some(self.first_at? + delay)
     }
 
     const fn awaits_heartbeat(&self) -> bool {

@@ -50,7 +50,9 @@ impl Peers {
         let from = reply.from;
         let from = from.ok_or_else(|| UnaryError::Unreachable(format!("{address} did not introduce itself")))?;
         check_format(&from).map_err(|refusal| self.refused(address, refusal))?;
-        if let Some(refusal) = reply.refusal.filter(|_| Some(ClusterId::new(from.cluster_id)) == self.cluster()) {
+        if let Some(refusal) = reply.refusal
+            && self.cluster() == Some(ClusterId::new(from.cluster_id))
+        {
             self.refuse_own_disk(NodeId::new(from.node), &refusal);
         }
         if self.cluster().is_some_and(|own| own.get() != from.cluster_id) {
@@ -108,7 +110,8 @@ impl Peers {
     ) -> Result<Vec<Entry>, UnaryError> {
         let (address, client) = self.client_of(node)?;
         let mut client = client.max_decoding_message_size(MAX_MESSAGE_BYTES);
-        let (first, end) = (range.start.get(), range.end.get());
+        let first = range.start.get();
+        let end = range.end.get();
         let request = FetchRequest { from: Some(self.me()), to: node.get(), group: group.get(), first, end };
         match self.within(&address, deadline, client.fetch(request)).await?.outcome {
             Some(fetch_reply::Outcome::Fetched(fetched)) => Ok(fetched.entries.into_iter().map(entry_of).collect()),
@@ -170,7 +173,7 @@ impl Peers {
         Ok(reply.replicas)
     }
 
-    /// One step of a transaction.
+    /// Asks `node` to execute one step of a transaction.
     pub async fn transact(
         &self,
         node: NodeId,
@@ -222,11 +225,13 @@ impl Peers {
         let request =
             SecureChunksRequest { from: Some(self.me()), to: node.get(), group, replica, chunks: Some(chunks) };
         let reply = self.within(&address, deadline, client.secure_chunks(request)).await?;
-        let secured = reply.low_space.map_or(Ok(reply.is_complete), Err);
         if let Some(refusal) = reply.refusal {
             return Err(self.refused(&address, refusal));
         }
-        Ok(secured)
+        match reply.low_space {
+            Some(low_space) => Ok(Err(low_space)),
+            None => Ok(Ok(reply.is_complete)),
+        }
     }
 
     /// Succeeds if `node` finds `claim` true.

@@ -115,22 +115,32 @@ impl Vetoes {
 
     /// Stops waiting for `node` until its next message.
     pub(super) fn on_absent(&mut self, node: NodeId) {
-        if self.silences.get_mut(&node).is_some_and(|silence| !std::mem::replace(&mut silence.is_absent, true)) {
+        if let Some(silence) = self.silences.get_mut(&node)
+            && !silence.is_absent
+        {
+            silence.is_absent = true;
             tracing::warn!(peer = node.get(), "peer is absent; restarted replicas vote without its veto");
         }
     }
 
     /// Records that `voter` has no entry after `last`.
     pub(super) fn on_accepted(&mut self, key: ReplicaKey, voter: ReplicaId, last: Option<EntryId>) {
-        self.unconfirmed.entry(key).and_modify(|replica| _ = replica.accepted.insert(voter, last));
+        if let Some(replica) = self.unconfirmed.get_mut(&key) {
+            replica.accepted.insert(voter, last);
+        }
     }
 
     /// Records a veto. Returns true if it was the last one that counts.
     pub(super) fn on_veto(&mut self, key: ReplicaKey, now: Duration) -> bool {
         let Some(replica) = self.unconfirmed.get_mut(&key) else { return false };
-        let pause = now.saturating_sub(replica.vetoed_at.replace(now).unwrap_or(now));
+        let pause = now.saturating_sub(replica.vetoed_at.unwrap_or(now));
+        replica.vetoed_at = Some(now);
         replica.delay += pause.min(self.deadline * MAX_PAUSE);
-        replica.delay >= self.deadline * MAX_DELAY && self.unconfirmed.remove(&key).is_some()
+        let has_expired = replica.delay >= self.deadline * MAX_DELAY;
+        if has_expired {
+            self.unconfirmed.remove(&key);
+        }
+        has_expired
     }
 }
 

@@ -302,7 +302,7 @@ async fn search_until_direct(peers: Weak<Peers>, node: NodeId) {
     }
 }
 
-/// See [`Peers::routed_environment`].
+/// A network whose connections to peers follow their routes.
 struct RoutedNetwork(Weak<Peers>);
 
 impl Network for RoutedNetwork {

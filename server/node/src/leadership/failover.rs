@@ -111,7 +111,7 @@ impl Leadership {
         let has_same_leader = own.vote.leader_id.term == status.term.get();
         if has_same_leader && is_successor(*replica, voters, &states) {
             point!("early-election");
-            let outcome = endpoint.succeed(own, *replica).await;
+            let outcome = endpoint.succeed(own, *replica).await.map_err(|error| error.to_string());
             tracing::debug!(group = group.get(), ?outcome, "early election");
         }
     }

@@ -151,7 +151,7 @@ impl Leadership {
     pub(crate) async fn transfer(&self, group: LogId, local: &LocalReplica, to: ReplicaId) -> bool {
         let handed = async {
             if let Err(why) = local.endpoint.hand_over(to).await {
-                tracing::warn!(group = group.get(), why, "leadership stays");
+                tracing::warn!(group = group.get(), why = why.to_string(), "leadership stays");
                 return false;
             }
             while local.endpoint.status().role == Role::Leader {

@@ -379,7 +379,10 @@ impl LogReplica {
     ///
     /// # Errors
     /// The call may be repeated, whatever the outcome of the first attempt.
-    pub async fn import(&self, import: stored::ImportLog) -> Result<Result<(), String>, ProposeError> {
+    pub async fn import(
+        &self,
+        import: stored::ImportLog,
+    ) -> Result<Result<(), quipu_raft::types::ImportRefusal>, ProposeError> {
         self.inner.group.outcome_of(self.inner.commands.now(LogCommand::Import(import))).await
     }
 

@@ -17,6 +17,7 @@ use crate::peers::framing::buffers::Buffers;
 use crate::peers::framing::bundles;
 use crate::peers::framing::pieces::{Arrived, Incoming, Outgoing};
 use crate::peers::framing::readings::Readings;
+use crate::peers::stream_end::StreamEnd;
 
 /// The stream while it is open.
 pub(super) struct Stream<'a> {
@@ -37,6 +38,14 @@ pub(super) struct Stream<'a> {
     check_at: Duration,
     answered: bool,
     readings: Readings,
+}
+
+/// The end of a stream, or of the attempt to open one.
+pub(super) struct Ended {
+    /// The reason, as the failed calls report it.
+    pub(super) why: String,
+    /// True if any call was answered.
+    pub(super) has_answered: bool,
 }
 
 struct Pending {
@@ -69,22 +78,21 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// Serves calls until the stream breaks. Returns the reason, and true if any call was
-    /// answered.
-    pub(super) async fn serve(mut self, first: Call) -> (String, bool) {
+    /// Serves calls until the stream breaks. The calls without an answer fail then.
+    pub(super) async fn serve(mut self, first: Call) -> Ended {
         self.take(first);
         let why = loop {
             if let Err(why) = self.step().await {
-                break why;
+                break why.to_string();
             }
         };
         for pending in std::mem::take(&mut self.pending).into_values() {
             let _ = pending.reply.send(Err(CallError::Unreachable(why.clone())));
         }
-        (why, self.answered)
+        Ended { why, has_answered: self.answered }
     }
 
-    async fn step(&mut self) -> Result<(), String> {
+    async fn step(&mut self) -> Result<(), StreamEnd> {
         let clock = Arc::clone(&self.link.clock);
         let check_at = self.check_at;
         // Most steps end before they need the timer.
@@ -94,7 +102,7 @@ impl<'a> Stream<'a> {
             biased;
             frame = self.inbound.next() => self.receive(frame),
             room = self.outbound.clone().reserve_owned(), if sending => {
-                let room = room.map_err(|_| "the stream was closed".to_owned())?;
+                let room = room.map_err(|_| StreamEnd::Closed)?;
                 crate::runtime::gather().await;
                 while self.pending.len() < MAX_CALLS && let Ok(call) = self.link.calls.try_recv() {
                     self.take(call);
@@ -107,7 +115,7 @@ impl<'a> Stream<'a> {
                     self.take(call);
                     Ok(())
                 }
-                None => Err("the link ended".to_owned()),
+                None => Err(StreamEnd::LinkEnded),
             },
             () = check, if !self.pending.is_empty() => self.check(),
         }
@@ -152,11 +160,11 @@ impl<'a> Stream<'a> {
         self.pending.insert(request, Pending { reply: call.reply, state: call.state, _reservation: call._reservation });
     }
 
-    fn receive(&mut self, frame: Option<Result<Frame, tonic::Status>>) -> Result<(), String> {
+    fn receive(&mut self, frame: Option<Result<Frame, tonic::Status>>) -> Result<(), StreamEnd> {
         let frame = match frame {
             Some(Ok(frame)) => frame,
-            Some(Err(status)) => return Err(status.message().to_owned()),
-            None => return Err("the peer ended the stream".to_owned()),
+            Some(Err(status)) => return Err(status.into()),
+            None => return Err(StreamEnd::EndedByPeer),
         };
         let now = self.link.clock.monotonic();
         self.asked = None;
@@ -164,27 +172,29 @@ impl<'a> Stream<'a> {
         self.link.last_received.set(now);
         let piece = match frame.kind {
             Some(frame::Kind::Piece(piece)) => piece,
-            Some(frame::Kind::Refusal(refusal)) => return Err(refusal.message),
-            _ => return Err("the peer sent a message that is not a reply".to_owned()),
+            Some(frame::Kind::Refusal(refusal)) => return Err(StreamEnd::Refused(refusal.message)),
+            _ => return Err(StreamEnd::UnexpectedMessage { expected: "reply" }),
         };
         if let Err(lost) = self.reports.receive(piece.journal_commit, now) {
             if let Some(peers) = self.link.peers.upgrade() {
                 peers.disk_lost_commits(self.link.node, lost);
             }
-            return Err(lost.to_string());
+            return Err(lost.into());
         }
-        self.reports.check_start().map_err(|error| error.to_string())?;
-        if let Some(seen) = piece.clock.as_ref().and_then(|clock| self.readings.take(clock, now)) {
+        self.reports.check_start()?;
+        if let Some(clock) = &piece.clock
+            && let Some(seen) = self.readings.take(clock, now)
+        {
             self.link.record_clocks(seen);
         }
         if let Some(pending) = self.pending.get(&piece.request) {
             pending.state.progress.set(now);
         }
         if piece.body.is_empty() && !piece.last {
-            // A receipt for a piece of a request.
+            // This is only the receipt for a piece of a request.
             return Ok(());
         }
-        if let Arrived::Whole { request, body } = self.incoming.take(piece).map_err(|error| error.to_string())? {
+        if let Arrived::Whole { request, body } = self.incoming.take(piece)? {
             self.answered = true;
             if let Some(pending) = self.pending.remove(&request) {
                 let _ = pending.reply.send(Ok(body));
@@ -201,12 +211,12 @@ impl<'a> Stream<'a> {
 
     /// Drops calls for which no caller waits. Fails if the peer has been silent for the
     /// deadline of a call: the connection may be dead, and would lose all further calls.
-    fn check(&mut self) -> Result<(), String> {
+    fn check(&mut self) -> Result<(), StreamEnd> {
         let now = self.link.clock.monotonic();
         self.check_after(now);
         let silent = self.asked.map_or(Duration::ZERO, |asked| now.saturating_sub(asked));
         if silent >= self.link.deadline {
-            return Err(format!("node {} has been silent for {silent:?}", self.link.node));
+            return Err(StreamEnd::Silent { node: self.link.node, silent });
         }
         self.pending.retain(|_, pending| !pending.reply.is_closed());
         // Their share of the queue has been released, so they must not stay.

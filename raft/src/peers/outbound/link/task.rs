@@ -4,35 +4,60 @@ use futures_util::future::{self, Either};
 use quipu_formats::peer::peers_client::PeersClient;
 use quipu_formats::peer::{Frame, frame};
 use quipu_protocol::NodeId;
-use quipu_protocol::transport::{self, ChannelOptions};
+use quipu_protocol::transport::{self, AddressError, ChannelOptions};
 use tonic::Streaming;
 
-use super::stream::Stream;
+use super::stream::{Ended, Stream};
 use super::{CallError, LinkTask, StreamKind};
-use crate::peers::DiskReports;
 use crate::peers::bounds::{FIRST_BACKOFF, MAX_BACKOFF, OPEN_TIMEOUT};
 use crate::peers::framing::bundles;
 use crate::peers::framing::readings::ReportedClocks;
+use crate::peers::{DiskReports, Peers};
 
 /// Number of consecutive failures after which the operator is informed. A peer that restarts is
 /// back by then. One whose address does not resolve is not.
 const REPORTED_FAILURE: u32 = 6;
 
+/// Reason why a stream was not opened.
+#[derive(Debug, thiserror::Error)]
+enum OpenError {
+    #[error("this node is shutting down")]
+    ShuttingDown,
+    #[error("node {0}'s address is not known")]
+    UnknownAddress(NodeId),
+    #[error(transparent)]
+    Address(#[from] AddressError),
+    #[error("{address}: {cause}")]
+    Unreachable { address: String, cause: String },
+    #[error("{address} did not answer within {OPEN_TIMEOUT:?}")]
+    Timeout { address: String },
+    #[error("{address} did not introduce itself")]
+    NoIntroduction { address: String },
+    #[error("{address} is node {found}, not node {expected}")]
+    OtherNode { address: String, found: u64, expected: NodeId },
+    #[error("{address} refuses: {message}")]
+    RefusedByPeer { address: String, message: String },
+    /// This node has refused the peer with this message.
+    #[error("{0}")]
+    NotAdmitted(String),
+}
+
 impl LinkTask {
     pub(super) async fn run(mut self) {
         let mut failures: u32 = 0;
         while let Some(first) = self.calls.recv().await {
-            let (why, served) = match self.open().await {
+            let Ended { why, has_answered } = match self.open().await {
                 Ok((outbound, inbound, reports)) => {
                     let stream = Stream::new(&mut self, outbound, inbound, reports);
                     stream.serve(first).await
                 }
-                Err(why) => {
+                Err(error) => {
+                    let why = error.to_string();
                     let _ = first.reply.send(Err(CallError::Unreachable(why.clone())));
-                    (why, false)
+                    Ended { why, has_answered: false }
                 }
             };
-            failures = if served { 0 } else { failures + 1 };
+            failures = if has_answered { 0 } else { failures + 1 };
             tracing::debug!(node = self.node.get(), stream_kind = ?self.stream_kind, %why, failures, "link to peer down");
             if failures == REPORTED_FAILURE && self.stream_kind == StreamKind::Control {
                 tracing::warn!(peer = self.node.get(), reason = %why, "peer cannot be reached");
@@ -44,48 +69,63 @@ impl LinkTask {
     }
 
     /// Opens the stream and exchanges introductions.
-    async fn open(&self) -> Result<(bundles::Sender, Streaming<Frame>, DiskReports), String> {
-        let peers = self.peers.upgrade().ok_or("this node is shutting down")?;
-        let address = peers.address(self.node).ok_or_else(|| format!("node {}'s address is not known", self.node))?;
-        let channel = transport::channel(&peers.routed_environment(), &address, ChannelOptions::to_node(self.node))
-            .map_err(|error| error.to_string())?;
+    async fn open(&self) -> Result<(bundles::Sender, Streaming<Frame>, DiskReports), OpenError> {
+        let peers = self.peers.upgrade().ok_or(OpenError::ShuttingDown)?;
+        let address = peers.address(self.node).ok_or(OpenError::UnknownAddress(self.node))?;
+        let channel = transport::channel(&peers.routed_environment(), &address, ChannelOptions::to_node(self.node))?;
         let mut client = PeersClient::new(channel);
         let (outbound, frames) = bundles::channel();
         let introduction = bundles::single(frame::Kind::Introduction(peers.me()));
-        outbound.try_send(introduction).map_err(|error| error.to_string())?;
+        outbound.try_send(introduction).expect("a new channel has room");
+
+        let unreachable = |status: tonic::Status| OpenError::Unreachable {
+            address: address.clone(),
+            cause: transport::cause_of(&status),
+        };
         let opening = async {
             let reply = match self.stream_kind {
                 StreamKind::Control => client.control(frames).await,
                 StreamKind::Data => client.data(frames).await,
             };
-            let mut inbound =
-                reply.map_err(|status| format!("{address}: {}", transport::cause_of(&status)))?.into_inner();
-            let first =
-                inbound.message().await.map_err(|status| format!("{address}: {}", transport::cause_of(&status)))?;
-            match first.and_then(|frame| frame.kind) {
-                Some(frame::Kind::Introduction(from)) if NodeId::new(from.node) == self.node => {
-                    let reports = peers.admit(&from).map_err(|refusal| {
-                        let message = refusal.message.clone();
-                        // The peer may have no other way to learn of the refusal.
-                        let _ = outbound.try_send(bundles::single(frame::Kind::Refusal(refusal)));
-                        message
-                    })?;
-                    Ok((inbound, reports))
-                }
-                Some(frame::Kind::Introduction(from)) => {
-                    Err(format!("{address} is node {}, not node {}", from.node, self.node))
-                }
-                Some(frame::Kind::Refusal(refusal)) => {
-                    peers.refuse_own_disk(self.node, &refusal);
-                    Err(format!("{address} refuses: {}", refusal.message))
-                }
-                _ => Err(format!("{address} did not introduce itself")),
-            }
+            let mut inbound = reply.map_err(unreachable)?.into_inner();
+            let first = inbound.message().await.map_err(unreachable)?;
+            let reports = self.admit(&peers, address.clone(), first, &outbound)?;
+            Ok::<_, OpenError>((inbound, reports))
         };
-        let opened: Result<Result<_, String>, _> =
-            self.clock.timeout(OPEN_TIMEOUT, peers.doubting(&address, opening)).await;
-        let (inbound, reports) = opened.map_err(|_| format!("{address} did not answer within {OPEN_TIMEOUT:?}"))??;
+        let opened = self.clock.timeout(OPEN_TIMEOUT, peers.doubting(&address, opening)).await;
+        let Ok(opened) = opened else { return Err(OpenError::Timeout { address }) };
+        let (inbound, reports) = opened?;
         Ok((outbound, inbound, reports))
+    }
+
+    /// Checks the `first` message from `address`, which has to be the introduction of the link's peer.
+    fn admit(
+        &self,
+        peers: &Peers,
+        address: String,
+        first: Option<Frame>,
+        outbound: &bundles::Sender,
+    ) -> Result<DiskReports, OpenError> {
+        let from = match first.and_then(|frame| frame.kind) {
+            Some(frame::Kind::Introduction(from)) => from,
+            Some(frame::Kind::Refusal(refusal)) => {
+                peers.refuse_own_disk(self.node, &refusal);
+                return Err(OpenError::RefusedByPeer { address, message: refusal.message });
+            }
+            _ => return Err(OpenError::NoIntroduction { address }),
+        };
+        if NodeId::new(from.node) != self.node {
+            return Err(OpenError::OtherNode { address, found: from.node, expected: self.node });
+        }
+        match peers.admit(&from) {
+            Ok(reports) => Ok(reports),
+            Err(refusal) => {
+                let message = refusal.message.clone();
+                // The peer may have no other way to learn of the refusal.
+                let _ = outbound.try_send(bundles::single(frame::Kind::Refusal(refusal)));
+                Err(OpenError::NotAdmitted(message))
+            }
+        }
     }
 
     pub(super) fn record_clocks(&self, seen: ReportedClocks) {

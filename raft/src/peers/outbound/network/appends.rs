@@ -12,7 +12,7 @@ use crate::peers::bounds::{MAX_APPEND_BYTES_IN_FLIGHT, MAX_APPENDS_IN_FLIGHT, pa
 use crate::peers::outbound::commit_notices::{Combined, CommitNotices};
 use crate::peers::outbound::matched::{AppendReply, Contradiction};
 use crate::runtime::InFlight;
-use crate::types::TypeConfig;
+use crate::types::{AppendAnswer, RaftLogId, TypeConfig};
 
 /// Appends to one replica: several in flight, answered in order.
 pub(super) struct Appends<'s, S> {
@@ -30,10 +30,10 @@ pub(super) struct Appends<'s, S> {
 
 /// An append and its answer.
 struct Sent {
-    previous: Option<crate::types::RaftLogId>,
-    last: Option<crate::types::RaftLogId>,
+    previous: Option<RaftLogId>,
+    last: Option<RaftLogId>,
     bytes: usize,
-    /// See [`Combined::replaces`].
+    /// Number of commit notices that were not sent, and that this answer stands for too.
     replaces: usize,
     answer: Result<AppendReply, RpcError>,
 }
@@ -46,21 +46,9 @@ where
         let pipeline = link.peers.next_pipeline.fetch_add(1, Ordering::Relaxed);
         let notices = CommitNotices::default();
         let under_way = InFlight::new();
-        Self {
-            link,
-            pipeline,
-            input: Some(input),
-            spare: link
-                .peers
-                .registry()
-                .get(link.group)
-                .map(|local| local.endpoint.spare_follower())
-                .unwrap_or_default(),
-            notices,
-            under_way,
-            bytes: 0,
-            answered: None,
-        }
+        let leader = link.peers.registry().get(link.group);
+        let spare = leader.map(|local| local.endpoint.spare_follower()).unwrap_or_default();
+        Self { link, pipeline, input: Some(input), spare, notices, under_way, bytes: 0, answered: None }
     }
 
     /// Returns the next answer. A failure is the last one.
@@ -122,6 +110,8 @@ where
         self.under_way.push(answer.map(move |answer| Sent { previous, last, bytes, replaces, answer }).boxed());
     }
 
+    /// Returns the next answer for openraft, and the state unless the stream ends with it. Each notice that `sent` has
+    /// replaced gets an answer of its own first.
     fn answer(mut self: Box<Self>, sent: Sent) -> (Result<AppendResult<TypeConfig>, RpcError>, Option<Box<Self>>) {
         // A failure ends the stream, so that it needs only one answer.
         if sent.replaces > 0 && sent.answer.as_ref().is_ok_and(|answered| answered.response.is_success()) {
@@ -130,29 +120,32 @@ where
             self.answered = Some(Sent { replaces: sent.replaces - 1, ..sent });
             return (Ok(Ok(previous)), Some(self));
         }
-        let check = |answered| self.link.matched.lock().check(sent.previous, sent.last, answered);
-        let answer = sent.answer.and_then(|answered| {
-            check(answered).map_err(|error| {
-                if let Contradiction::Reverted { boot } = error {
-                    self.link.peers.disk_reverted(self.link.node, boot);
-                }
-                unreachable(&error)
-            })
-        });
-        match answer {
-            Ok(response) => {
-                // Appends after a failure were refused as well.
-                let goes_on = response.is_success();
-                if let Some(last) = sent.last.filter(|_| goes_on) {
-                    self.spare.on_acknowledged(self.link.to, last.index, self.link.is_unread.load(Ordering::Relaxed));
-                }
-                (
-                    response.into_result(sent.previous, sent.last).map_err(|error| unreachable(&error)),
-                    goes_on.then_some(self),
-                )
-            }
-            Err(error) => (Err(error), None),
+        let response = match sent.answer.and_then(|reply| self.check(sent.previous, sent.last, reply)) {
+            Ok(response) => response,
+            Err(error) => return (Err(error), None),
+        };
+
+        // Appends after a failure were refused as well.
+        let goes_on = response.is_success();
+        if goes_on && let Some(last) = sent.last {
+            self.spare.on_acknowledged(self.link.to, last.index, self.link.is_unread.load(Ordering::Relaxed));
         }
+        let answer = response.into_result(sent.previous, sent.last).map_err(|error| unreachable(&error));
+        (answer, goes_on.then_some(self))
+    }
+
+    /// Checks a reply against the earlier ones. Refuses the peer's disk if that has lost acknowledged entries.
+    fn check(
+        &self,
+        previous: Option<RaftLogId>,
+        last: Option<RaftLogId>,
+        reply: AppendReply,
+    ) -> Result<AppendAnswer, RpcError> {
+        let checked = self.link.matched.lock().check(previous, last, reply);
+        if let Err(Contradiction::Reverted { boot }) = checked {
+            self.link.peers.disk_reverted(self.link.node, boot);
+        }
+        checked.map_err(|error| unreachable(&error))
     }
 }
 

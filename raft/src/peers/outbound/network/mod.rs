@@ -67,7 +67,7 @@ impl GroupNetwork {
         request: request::Kind,
     ) -> impl Future<Output = Option<bool>> + Send + use<> {
         let link = self.to(to.get(), &Member { node }, StreamKind::Control);
-        // In order with heartbeats.
+        // This flow keeps the request in order with heartbeats.
         link.send(StreamKind::Control, FlowKind::Append, request).map(|reply| match reply {
             Ok(reply::Kind::Agrees(agrees)) => Some(agrees),
             Ok(_) | Err(_) => None,
@@ -117,9 +117,9 @@ pub struct ReplicaLink {
     matched: Mutex<Matched>,
     /// Stamp of the last answer to a heartbeat; 0 before the first one.
     echo: Arc<AtomicU64>,
-    /// See [`peer::Appended::is_busy`].
+    /// True if the last answer has reported that the follower's node is busy with appends of clients.
     is_peer_busy: Arc<AtomicBool>,
-    /// See [`peer::Appended::is_unread`].
+    /// True if the last answer has reported that nobody reads the follower.
     is_unread: Arc<AtomicBool>,
     /// Size of the log up to which its growth was credited to the copy for a learner.
     credited_bytes: Mutex<Option<u64>>,
@@ -151,8 +151,12 @@ impl ReplicaLink {
         };
         // Replica ids are unique in the cluster, so the id and the kind identify the flow.
         let flow = Flow(self.to.get() << 2 | flow as u64);
-        let reply = (!self.is_replaced)
-            .then(|| self.peers.link(self.node, stream_kind).call(flow, Buffers::encode(request), stream_kind));
+        let reply = if self.is_replaced {
+            None
+        } else {
+            let link = self.peers.link(self.node, stream_kind);
+            Some(link.call(flow, Buffers::encode(request), stream_kind))
+        };
         let node = self.node;
         async move {
             let reply = reply.ok_or_else(|| CallError::Unreachable("the replica was replaced".to_owned()))?;
@@ -208,18 +212,28 @@ impl ReplicaLink {
     async fn paced(&self, request: AppendEntriesRequest<TypeConfig>) -> AppendEntriesRequest<TypeConfig> {
         let appended = || self.peers.registry().get(self.group)?.endpoint.bytes_for_learner(self.to);
         let is_committed = request.entries.first().is_some_and(|first| Some(first.log_id) <= request.leader_commit);
-        let Some(log_bytes) = is_committed.then(appended).flatten() else { return request };
+        if !is_committed {
+            return request;
+        }
+        let Some(log_bytes) = appended() else { return request };
         let bytes = request.entries.iter().map(payload_bytes).sum::<usize>() as u64;
-        let credit = {
-            let mut credited = self.credited_bytes.lock();
-            let credited = credited.get_or_insert(log_bytes);
-            let credit = log_bytes.saturating_sub(*credited).min(bytes);
-            *credited += credit;
-            credit
+        let charged_bytes = bytes - self.take_credit(log_bytes, bytes);
+        let is_peer_busy = || {
+            // The wait ends once the follower is no longer a learner of this leader.
+            let must_wait = appended().is_some() && charged_bytes > 0;
+            must_wait.then(|| self.is_peer_busy.load(Ordering::Relaxed))
         };
-        let is_peer_busy = || appended().filter(|_| bytes > credit).map(|_| self.is_peer_busy.load(Ordering::Relaxed));
-        self.peers.copy_pace().admit(&*self.peers.environment().clock, bytes - credit, is_peer_busy).await;
+        self.peers.copy_pace().admit(&*self.peers.environment().clock, charged_bytes, is_peer_busy).await;
         request
+    }
+
+    /// Returns the part of `bytes` that is not charged, because the log has grown to `log_bytes` during its copy.
+    fn take_credit(&self, log_bytes: u64, bytes: u64) -> u64 {
+        let mut credited = self.credited_bytes.lock();
+        let credited = credited.get_or_insert(log_bytes);
+        let credit = log_bytes.saturating_sub(*credited).min(bytes);
+        *credited += credit;
+        credit
     }
 
     /// Progress of this leader, which a heartbeat reports in addition to openraft's content.

@@ -416,7 +416,10 @@ impl Machine for LogMachine {
             Some(Command::Checkpoint(command)) => self.run_checkpoint_command(command),
             Some(Command::Archive(command)) => self.run_archive_command(command),
             Some(Command::Import(import)) => {
-                Ok(LogReply::Imported(self.import(&import).map_err(|error| error.to_string())))
+                let imported = self.import(&import);
+                Ok(LogReply::Imported(
+                    imported.map_err(|error| quipu_raft::types::ImportRefusal { reason: error.to_string() }),
+                ))
             }
             Some(Command::Recover(recovery)) => self.recover(&recovery),
             Some(Command::ReleaseHold(release)) => {
