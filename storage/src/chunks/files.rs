@@ -109,8 +109,11 @@ impl Directory<'_> {
         let written = self.disk.write_at(file, 0, &content).and_then(|()| self.disk.sync(file));
         self.disk.close(file);
         let named = written.and_then(|()| self.disk.rename(&unfinished, &self.file(hash)));
-        // If this fails too, the next collection removes the file.
-        named.inspect_err(|_| drop(self.disk.remove(&unfinished)))
+        if named.is_err() {
+            // If this fails too, the next collection removes the file.
+            let _ = self.disk.remove(&unfinished);
+        }
+        named
     }
 
     pub(super) fn remove(self, hash: Digest) -> io::Result<()> {
@@ -119,23 +122,31 @@ impl Directory<'_> {
 
     /// Replaces the mark `old`, or creates the first one if that is 0. Durable after [`sync`](Self::sync).
     pub(super) fn move_mark(self, old: PinId, new: PinId) -> io::Result<()> {
-        let [from, to] = [old, new].map(|id| self.file(format_args!("{MARK}{id}")));
+        let from = self.file(format_args!("{MARK}{old}"));
+        let to = self.file(format_args!("{MARK}{new}"));
         match self.disk.rename(&from, &to) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                self.disk.create(&to, Access::Buffered).map(|file| self.disk.close(file))
+                let file = self.disk.create(&to, Access::Buffered)?;
+                self.disk.close(file);
+                Ok(())
             }
             renamed => renamed,
         }
     }
 
     pub(super) fn remove_unfinished(self, listing: &Listing) -> io::Result<()> {
-        listing.unfinished.iter().try_for_each(|name| self.disk.remove(&self.file(name)))
+        for name in &listing.unfinished {
+            self.disk.remove(&self.file(name))?;
+        }
+        Ok(())
     }
 
     /// Removes up to `most` files, and then the directory. Returns true once it is gone.
     pub(super) fn remove_some(self, most: usize) -> io::Result<bool> {
         let names = unless_missing(self.disk.list(&self.path()))?;
-        names.iter().take(most).try_for_each(|name| self.disk.remove(&self.file(name)))?;
+        for name in names.iter().take(most) {
+            self.disk.remove(&self.file(name))?;
+        }
         if names.len() <= most {
             unless_missing(self.disk.remove_directory(&self.path()))?;
         }
@@ -144,13 +155,19 @@ impl Directory<'_> {
 }
 
 /// The data in the content of a file; `None` if its header is damaged.
-fn data_of(mut content: Bytes) -> Option<Bytes> {
+fn data_of(content: Bytes) -> Option<Bytes> {
     let mut header = content.strip_prefix(PREFIX)?;
     let length = usize::try_from(header.try_get_u64_le().ok()?).ok()?;
-    (length <= MAX_CHUNK_BYTES.min(header.len())).then(|| content.split_off(HEADER_BYTES).split_to(length))
+    if length > MAX_CHUNK_BYTES || length > header.len() {
+        return None;
+    }
+    Some(content.slice(HEADER_BYTES..HEADER_BYTES + length))
 }
 
 /// Treats a missing file or directory as an empty result.
 pub(super) fn unless_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
-    result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(T::default()) } else { Err(error) })
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
+        other => other,
+    }
 }

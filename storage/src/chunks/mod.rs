@@ -136,11 +136,14 @@ impl ChunkStore {
     pub fn read(&mut self, log: LogId, hash: Digest) -> io::Result<Option<Bytes>> {
         match self.directory(log).read(hash)? {
             Found::Intact(data) => return Ok(Some(data)),
-            Found::Damaged if self.damaged.insert((log, hash)) => {
-                point!("chunk-damaged");
-                tracing::warn!(log = log.get(), chunk = %hash, "a chunk of a checkpoint is damaged");
+            Found::Damaged => {
+                let is_new = self.damaged.insert((log, hash));
+                if is_new {
+                    point!("chunk-damaged");
+                    tracing::warn!(log = log.get(), chunk = %hash, "a chunk of a checkpoint is damaged");
+                }
             }
-            Found::Damaged | Found::Missing => {}
+            Found::Missing => {}
         }
         Ok(None)
     }
@@ -219,7 +222,8 @@ impl ChunkStore {
     pub fn begin_collection(&mut self, log: LogId, last: PinId, running: &[PinId], newest: PinId) -> io::Result<bool> {
         let LogChunks { forgotten, pins, .. } = self.raise_mark(log, newest)?;
         let has_ended = |pin: &PinId| *pin <= last && !running.contains(pin);
-        *forgotten = pins.keys().copied().filter(has_ended).fold(newest.max(*forgotten), Ord::max);
+        let last_ended = pins.keys().copied().filter(has_ended).max().unwrap_or_default();
+        *forgotten = last_ended.max(newest).max(*forgotten);
         pins.retain(|pin, _| !has_ended(pin));
         let has_all_pins = |pin: &PinId| pins.get(pin).map_or(*pin > *forgotten, |pinned| pinned.is_complete);
         Ok(last >= *forgotten && running.iter().all(has_all_pins))

@@ -191,7 +191,8 @@ impl Batch {
 
     /// Removes all keys in `start..end`; an empty or reversed range has none.
     pub fn delete_range(&mut self, space: Space, start: impl Into<Bytes>, end: impl Into<Bytes>) {
-        let (start, end) = (start.into(), end.into());
+        let start = start.into();
+        let end = end.into();
         if start < end {
             self.changes.push(Change::DeleteRange { space, start, end });
         }

@@ -173,8 +173,8 @@ impl MemoryDisk {
     /// # Panics
     /// If there is no such file.
     pub fn break_reads(&self, path: &str, offset: u64, length: u64) {
-        let (start, end) = (position(offset), position(offset + length));
-        self.with_file(path, |file| file.break_reads(start..end));
+        let range = position(offset)..position(offset + length);
+        self.with_file(path, |file| file.break_reads(range));
     }
 
     /// Makes the next read of the byte at `offset` of `path` return a wrong value. The
@@ -264,7 +264,9 @@ impl MemoryDisk {
     /// there is none.
     pub fn step(&self, lane: Lane) -> bool {
         let next = self.state.lock().waiting.get_mut(&lane).and_then(VecDeque::pop_front);
-        next.map(|waiting| self.run(waiting)).is_some()
+        let Some(waiting) = next else { return false };
+        self.run(waiting);
+        true
     }
 
     /// Runs all waiting operations, oldest first, and from now on every submitted one at
@@ -283,12 +285,13 @@ impl MemoryDisk {
         }
         state.running = true;
         let _running = Running(self);
-        while let Some(next) = (!state.held).then(|| state.oldest()).flatten() {
+        while !state.held {
+            let Some(next) = state.oldest() else { break };
             drop(state);
             self.run(next);
             state = self.state.lock();
         }
-        // Under the same lock as the check that none waits: later operations start their
+        // The flag is cleared under the same lock as the check that none waits, so that later operations start their
         // own loop.
         state.running = false;
         // `Running` needs the lock if the caller is unwinding.
@@ -466,7 +469,7 @@ impl Disk for MemoryDisk {
         let inode = open.inode;
         let path = open.path.clone();
         state.check_space(inode, position(offset) + buffer.len()).map_err(|error| failed("write", &path, error))?;
-        // Written even if the power is cut: the cut then tears it.
+        // The data is written even if the power is cut: the cut then tears it.
         state.image.file_mut(inode).write(position(offset), buffer);
         match power {
             Power::Stays => Ok(()),
@@ -484,7 +487,11 @@ impl Disk for MemoryDisk {
             return Err(failed("allocate", &path, io::ErrorKind::Unsupported.into()));
         }
         let has_space = state.check_space(inode, position(length));
-        let allocated = state.change(|image| has_space.map(|()| image.file_mut(inode).extend(position(length))));
+        let allocated = state.change(|image| {
+            has_space?;
+            image.file_mut(inode).extend(position(length));
+            Ok(())
+        });
         allocated.map_err(|error| failed("allocate", &path, error))
     }
 

@@ -18,7 +18,7 @@ const STEP_BYTES: u64 = 2 << 20;
 /// Each one takes a file descriptor. Further files are freed at once.
 const MAX_WAITING_FILES: usize = 128;
 
-/// See the module. The thread ends once this is dropped, and no file waits.
+/// The files that wait for the thread. The thread ends once this is dropped, and no file waits.
 pub(super) struct Removals {
     waiting: SyncSender<File>,
 }

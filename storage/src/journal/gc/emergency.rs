@@ -94,9 +94,10 @@ impl Shared {
     /// Continues the round of a quiet journal on the background lane.
     pub(in crate::journal) fn collect_quietly(self: &Arc<Self>) {
         let mut state = self.lock();
-        if state.low_space.is_some() || std::mem::replace(&mut state.emergency_gc_queued, true) {
+        if state.low_space.is_some() || state.emergency_gc_queued {
             return;
         }
+        state.emergency_gc_queued = true;
         drop(state);
         let collect = |shared: &Arc<Self>| {
             shared.lock().emergency_gc_queued = false;

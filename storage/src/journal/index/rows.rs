@@ -136,7 +136,8 @@ pub(super) fn read_replica(row: &[u8]) -> Option<FileReplica> {
     let purged = row.option(id)?;
     let last = row.option(id)?;
     let committed = row.option(id)?;
-    // As when the purge was applied. Otherwise its next copy would move the end of the log.
+    // The purged entry counts as a last one, as it did when the purge was applied. Otherwise the next copy of the
+    // purge would move the end of the log.
     let last = purged.into_iter().chain(last).max_by_key(|id| id.index);
     let damage = row.option(|row| {
         Some(Damage {

@@ -70,7 +70,8 @@ impl SealedReplica {
     fn add(&self, kv: &dyn Kv, live_bytes: &mut LiveBytes, rows: &mut Batch, heads: &mut Batch) -> Result<(), KvError> {
         let key = self.key;
         if self.state.retired {
-            let (first, end) = (keys::frame(key, 0), keys::frame(key, u64::MAX));
+            let first = keys::frame(key, 0);
+            let end = keys::frame(key, u64::MAX);
             remove(kv, live_bytes, rows, first, end)?;
             heads.delete(Space::Index, keys::replica(key));
             return Ok(());

@@ -10,7 +10,7 @@ use crate::journal::format::{DIRECTORY_ITEM, FRAME_HEADER};
 /// Size of a hard state frame with its item in the commit's directory, in bytes.
 const HARD_STATE_FRAME_BYTES: u64 = (FRAME_HEADER + DIRECTORY_ITEM) as u64;
 
-/// See the module. Has no item for a segment without such bytes.
+/// Bytes of hard state and snapshots, by segment. A segment without such bytes has no item.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::journal) struct StateBytes(BTreeMap<u64, u64>);
 

@@ -67,7 +67,7 @@ pub struct WaitingReads {
 /// Submits one read to the disk.
 type Start = Box<dyn FnOnce(&Arc<Shared>) + Send>;
 
-/// See the module.
+/// The reads of a journal that wait for the disk, or are submitted to it.
 #[derive(Default)]
 pub(in crate::journal) struct ReadQueue(Mutex<Reads>);
 

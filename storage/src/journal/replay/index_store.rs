@@ -104,7 +104,10 @@ impl Shared {
             return;
         }
         let mut state = self.lock();
-        let submits = !state.is_closing() && !std::mem::replace(&mut state.reopening_store, true);
+        let submits = !state.is_closing() && !state.reopening_store;
+        if submits {
+            state.reopening_store = true;
+        }
         drop(state);
         if submits {
             let recover = |shared: &Arc<Self>| {

@@ -242,7 +242,10 @@ impl Shared {
         let mut state = self.lock();
         let is_due = !state.unindexed.is_empty() && !state.is_closing();
         // At most one attempt waits in the lane, however long the lane hangs.
-        let submits = is_due && !std::mem::replace(&mut state.retrying_index, true);
+        let submits = is_due && !state.retrying_index;
+        if submits {
+            state.retrying_index = true;
+        }
         drop(state);
         if submits {
             let retry = |shared: &Arc<Self>| {

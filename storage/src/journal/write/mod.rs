@@ -45,9 +45,10 @@ impl Shared {
     /// Executes commands until there are none, unless another thread does.
     pub(super) fn drive(self: &Arc<Self>) {
         let mut state = self.lock();
-        if std::mem::replace(&mut state.driving, true) {
+        if state.driving {
             return;
         }
+        state.driving = true;
         loop {
             if let Some(command) = state.commands.pop_front() {
                 state = self.execute(command, state);

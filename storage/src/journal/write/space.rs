@@ -121,7 +121,10 @@ impl Shared {
         state.has_purged_while_low &= low.is_some();
         // A round that was too large before may be possible now.
         state.may_free |= before.is_some_and(|before| known > before.free);
-        let makes_room = low.is_some() && !std::mem::replace(&mut state.emergency_gc_queued, true);
+        let makes_room = low.is_some() && !state.emergency_gc_queued;
+        if makes_room {
+            state.emergency_gc_queued = true;
+        }
         drop(state);
         if makes_room {
             self.submit_task(Self::run_emergency_gc, |shared, _| shared.lock().emergency_gc_queued = false);

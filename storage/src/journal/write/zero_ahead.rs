@@ -27,7 +27,7 @@ const MIN_SMALL_COMMITS: u64 = 16;
 /// Maximum number of zeros behind one commit, in bytes. More save no time, and delay it.
 const MAX_ZERO_BYTES: u64 = 128 << 10;
 
-/// See the module.
+/// The state from which the number of zeros behind each commit is decided.
 #[derive(Debug, Default)]
 pub(in crate::journal) struct ZeroAhead {
     /// Number of commits since the last large one.

@@ -62,7 +62,7 @@ impl<E: Engine> FileKv<E> {
         Ok(Self { path: path.to_owned(), engine, counters, failed: AtomicBool::new(false), losses: AtomicU64::new(0) })
     }
 
-    /// Like [`open`](Self::open), with the signature of [`OpenKv`].
+    /// Calls [`open`](Self::open), and has the signature of [`OpenKv`].
     ///
     /// # Errors
     /// If no new store can be created.
@@ -74,11 +74,13 @@ impl<E: Engine> FileKv<E> {
     fn with_engine<T>(&self, act: impl FnOnce(&E) -> Result<T, KvError>) -> Result<T, KvError> {
         let engine = self.engine.read();
         match &*engine {
-            Status::Open(engine) => act(engine).inspect_err(|error| {
-                if matches!(error, KvError::Engine { .. }) {
+            Status::Open(engine) => {
+                let outcome = act(engine);
+                if matches!(outcome, Err(KvError::Engine { .. })) {
                     self.failed.store(true, Ordering::Relaxed);
                 }
-            }),
+                outcome
+            }
             Status::Down(error) => Err(error.clone()),
             Status::Closed => Err(KvError::Closed),
         }
@@ -102,19 +104,21 @@ impl<E: Engine> FileKv<E> {
 /// Opens the store at `path`, or a new one in its place. If neither can be opened, as on
 /// a full disk, the files stay: they may be intact.
 fn open_or_put_aside<T>(path: &Path, open: impl Fn() -> Result<T, KvError>) -> Result<T, KvError> {
-    open().or_else(|error| {
-        let aside = put_aside(path).map_err(|_| error.clone())?;
-        let opened = open();
-        if opened.is_ok() {
-            let aside = aside.display();
-            tracing::warn!(%error, %aside, "the metadata cannot be opened: rebuilding it from the journal");
-        } else {
-            // If this fails, the next start begins with an empty store.
-            let _ = fs::remove_dir_all(path);
-            let _ = fs::rename(&aside, path);
-        }
-        opened
-    })
+    let error = match open() {
+        Ok(store) => return Ok(store),
+        Err(error) => error,
+    };
+    let Ok(aside) = put_aside(path) else { return Err(error) };
+    let opened = open();
+    if opened.is_ok() {
+        let aside = aside.display();
+        tracing::warn!(%error, %aside, "the metadata cannot be opened: rebuilding it from the journal");
+    } else {
+        // If this fails, the next start begins with an empty store.
+        let _ = fs::remove_dir_all(path);
+        let _ = fs::rename(&aside, path);
+    }
+    opened
 }
 
 /// Moves the files at `path` aside, replacing those that were moved before.

@@ -98,7 +98,7 @@ enum Phase {
     },
 }
 
-/// See the module.
+/// The state machine that groups staged frames into commits.
 #[derive(Debug)]
 pub(in crate::journal) struct Committer {
     phase: Phase,

@@ -66,10 +66,10 @@ pub(in crate::journal) enum Located {
     Indexed,
 }
 
-/// See the module.
+/// All state of a running journal that is behind its lock.
 pub(in crate::journal) struct JournalState {
     pub(in crate::journal) committer: Committer,
-    /// See [`JournalConfig`].
+    /// Usual size of a segment, and size limit of a frame with several entries, in bytes.
     segment_bytes: u64,
     max_frame_bytes: u64,
     pub(in crate::journal) commands: VecDeque<Command>,
@@ -130,7 +130,7 @@ pub(in crate::journal) struct JournalState {
     /// True if an emergency round may be worthwhile: since the last one was considered,
     /// entries were purged, a replica was retired or repaired, or the journal was opened.
     pub(in crate::journal) may_free: bool,
-    /// The same for a round while space is not low.
+    /// True if a round may be worthwhile while space is not low, for the reasons of `may_free`.
     pub(in crate::journal) may_free_quietly: bool,
     /// True if an emergency collection is queued on the background lane.
     pub(in crate::journal) emergency_gc_queued: bool,
@@ -314,10 +314,10 @@ impl JournalState {
         if let Some(purged) = replica.purged.filter(|purged| from <= purged.index) {
             return Err(JournalError::BelowPurged { from, purged: purged.index });
         }
-        let last = replica.tail.last();
-        let (Some(_), Some(before)) = (last, from.get().checked_sub(1).map(Index::new)) else { return Ok(None) };
-        if last.is_some_and(|last| last.index <= before) {
-            return Ok(last);
+        let Some(last) = replica.tail.last() else { return Ok(None) };
+        let Some(before) = from.get().checked_sub(1).map(Index::new) else { return Ok(None) };
+        if last.index <= before {
+            return Ok(Some(last));
         }
         Ok(id_at(self, before)?)
     }
@@ -340,9 +340,11 @@ impl JournalState {
             return;
         }
         let Some(replica) = self.replicas.get_mut(&key) else { return };
-        let known = replica.committed.is_some_and(|known| known.index >= committed.index);
+        if replica.committed.is_some_and(|known| known.index >= committed.index) {
+            return;
+        }
         // Entries that were refused for lack of space do not exist.
-        let Some(last) = replica.tail.last().filter(|last| !known && last.index >= committed.index) else { return };
+        let Some(last) = replica.tail.last().filter(|last| last.index >= committed.index) else { return };
         replica.committed = Some(committed);
         // A hint is not worth the last bytes of a full disk. A replica that wakes up reads the value in memory.
         if replica.hinted.is_none() && self.no_space.is_none() {
@@ -378,8 +380,9 @@ impl JournalState {
         }
         let replica = self.replicas.entry(key).or_default();
         replica.vote = Some(vote);
-        // One frame for each peer, however long nothing else is written.
-        if !std::mem::replace(&mut replica.is_report_staged, true) {
+        // Each peer has at most one staged frame, however long nothing else is written.
+        if !replica.is_report_staged {
+            replica.is_report_staged = true;
             self.stage_unforced(key, Frame::Vote(vote), true);
         }
     }
