@@ -96,6 +96,7 @@ impl Exporter {
         Ok(task.run(ended))
     }
 
+    /// Takes the next batch from the queue. Also returns the number of spans that were dropped since the last one.
     fn take(&self) -> (Vec<Span>, u64) {
         let mut queue = self.queue.lock();
         let count = queue.waiting.len().min(MAX_BATCH);
@@ -142,7 +143,9 @@ impl ExportTask {
                 Ok(Err(status)) => Some(status.message().to_owned()),
                 Err(_) => Some(format!("no answer within {EXPORT_TIMEOUT:?}")),
             };
-            lost += if reason.is_some() { count } else { 0 };
+            if reason.is_some() {
+                lost += count;
+            }
             if lost > 0 && self.may_warn() {
                 let reason = reason.unwrap_or_else(|| format!("more than {MAX_WAITING} waited"));
                 tracing::warn!(collector = self.endpoint, lost, reason, "spans were lost");

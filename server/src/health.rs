@@ -116,11 +116,8 @@ impl Health {
         }
         if !self.is_serving() {
             let foreign_peers = self.node.foreign_peers().borrow().clone();
-            return Some(
-                foreign_peers
-                    .or_else(|| self.node.why_no_cluster())
-                    .unwrap_or_else(|| "the node does not take part in its cluster".to_owned()),
-            );
+            let why = foreign_peers.or_else(|| self.node.why_no_cluster());
+            return Some(why.unwrap_or_else(|| "the node does not take part in its cluster".to_owned()));
         }
         let absent = self.node.readiness().absences().absent;
         let mut why = match absent.count {
@@ -166,7 +163,8 @@ impl Health {
     async fn report_ready(&self, is_ready: impl FnOnce() -> bool) {
         let mut reported = self.reported_ready.lock().await;
         let is_ready = is_ready();
-        if std::mem::replace(&mut *reported, is_ready) != is_ready {
+        if *reported != is_ready {
+            *reported = is_ready;
             let status = if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
             self.reporter.set_service_status(WHOLE_NODE, status).await;
         }

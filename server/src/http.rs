@@ -17,6 +17,7 @@
 //! and one task serves all connections. The size of a request's headers, the duration of a
 //! connection and the number of connections are limited.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -72,6 +73,29 @@ pub(crate) enum Paths {
     OpenMetrics,
 }
 
+/// A path that this module answers itself.
+#[derive(Clone, Copy)]
+enum Endpoint {
+    Metrics,
+    MayStop,
+    Probe(Probe),
+}
+
+/// Answers `/healthz` or `/readyz`.
+type Probe = fn(&HttpState) -> Response<Full<Bytes>>;
+
+impl Endpoint {
+    fn at(path: &str, served: Paths) -> Option<Self> {
+        match (path, served) {
+            ("/metrics", _) => Some(Self::Metrics),
+            ("/may-stop", Paths::All) => Some(Self::MayStop),
+            ("/healthz", Paths::All) => Some(Self::Probe(healthz)),
+            ("/readyz", Paths::All) => Some(Self::Probe(readyz)),
+            _ => None,
+        }
+    }
+}
+
 /// Serves connections until `severed` is cancelled. That ends a shutdown, which operators can watch until then.
 pub(crate) async fn serve(
     listener: Box<dyn Listener>,
@@ -100,7 +124,7 @@ pub(crate) async fn serve(
     }
 }
 
-/// Answers one request, then closes the connection.
+/// Serves one request, then closes the connection.
 async fn answer_one(connection: Incoming, environment: &Environment, state: Arc<HttpState>) {
     let limit = Duration::from_millis(state.shared.settings.http_connection_ms);
     let connection =
@@ -136,31 +160,42 @@ async fn answer(state: &HttpState, client: Option<Arc<Connection>>, request: Req
     {
         return text(StatusCode::FORBIDDEN, "this Host is refused: use localhost or an IP address, or set up TLS\n");
     }
-    let probe = match (path, state.paths) {
-        ("/metrics", _) | ("/may-stop", Paths::All) => None,
-        ("/healthz", Paths::All) => Some(healthz as fn(&HttpState) -> _),
-        ("/readyz", Paths::All) => Some(readyz as _),
-        (_, Paths::All) => {
-            if let Some(pages) = state.pages.get() {
-                return page(state, pages, client, Request::from_parts(request, body)).await;
+    let Some(endpoint) = Endpoint::at(path, state.paths) else {
+        return match (state.paths, state.pages.get()) {
+            (Paths::All, Some(pages)) => page(state, pages, client, Request::from_parts(request, body)).await,
+            (Paths::All, None) => {
+                text(StatusCode::NOT_FOUND, "not found: expected /metrics, /healthz, /readyz or /may-stop\n")
             }
-            return text(StatusCode::NOT_FOUND, "not found: expected /metrics, /healthz, /readyz or /may-stop\n");
-        }
-        (_, Paths::OpenMetrics) => return text(StatusCode::NOT_FOUND, "not found: expected /metrics\n"),
+            (Paths::OpenMetrics, _) => text(StatusCode::NOT_FOUND, "not found: expected /metrics\n"),
+        };
     };
     if !matches!(request.method, Method::GET | Method::HEAD) {
         let mut refused = text(StatusCode::METHOD_NOT_ALLOWED, "method not allowed: expected GET or HEAD\n");
         refused.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
         return refused;
     }
+
     let header = request.headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
-    let Some(probe) = probe else {
-        return match authorize(state, client, header, path).await {
-            Ok(()) if path == "/may-stop" => may_stop(state, request.uri.query()).await,
-            Ok(()) => metrics(state).await,
-            Err(error) => refusal(&error),
-        };
-    };
+    if matches!(endpoint, Endpoint::Metrics | Endpoint::MayStop)
+        && let Err(error) = authorize(state, client.clone(), header, path).await
+    {
+        return refusal(&error);
+    }
+    match endpoint {
+        Endpoint::Metrics => metrics(state).await,
+        Endpoint::MayStop => may_stop(state, request.uri.query()).await,
+        Endpoint::Probe(probe) => answer_probe(state, probe, client, header, path).await,
+    }
+}
+
+/// Answers a probe with its status. Only a caller who may read the metrics gets the reason too.
+async fn answer_probe(
+    state: &HttpState,
+    probe: Probe,
+    client: Option<Arc<Connection>>,
+    header: Option<&[u8]>,
+    path: &str,
+) -> Response<Full<Bytes>> {
     // A probe without credentials is no failed login.
     let has_credentials = client.as_ref().is_none_or(|client| header.is_some() || client.has_identity());
     if has_credentials && authorize(state, client, header, path).await.is_ok() {
@@ -170,7 +205,8 @@ async fn answer(state: &HttpState, client: Option<Arc<Connection>>, request: Req
     text(status, if status.is_success() { "ok\n" } else { "unavailable: log in to see the reason\n" })
 }
 
-/// A web site can point its name at a loopback address, and then read the names of logs (DNS rebinding).
+/// Returns true if `host` is a name that a web site could own. The site could point it at a loopback address, and then
+/// read the names of logs (DNS rebinding).
 fn is_public_name(host: &HeaderValue) -> bool {
     let name = host.to_str().unwrap_or(".").split(':').next().unwrap_or_default();
     name.contains('.') && !name.ends_with(".internal") && name.parse::<std::net::Ipv4Addr>().is_err()
@@ -189,7 +225,7 @@ async fn page(
     let Ok(body) = Limited::new(body, MAX_BODY_BYTES).collect().await else {
         return text(StatusCode::PAYLOAD_TOO_LARGE, format!("expected a body of at most {MAX_BODY_BYTES} bytes\n"));
     };
-    // In a task of its own, so that a page delays no probe.
+    // A page runs in a task of its own, so that it delays no probe.
     let answer = pages(Request::from_parts(request, body.to_bytes()));
     match state.shared.environment.tasks.start("page", answer).await {
         Some(response) => response.map(Full::new),
@@ -205,7 +241,8 @@ async fn authorize(
     path: &str,
 ) -> Result<(), v1::Error> {
     let Some((security, client)) = state.shared.security.clone().zip(client) else { return Ok(()) };
-    Caller::log_in(security, client, header, &format!("GET {path}")).await?.authorize(&Need::Metrics).await
+    let caller = Caller::log_in(security, client, header, &format!("GET {path}")).await?;
+    caller.authorize(&Need::Metrics).await
 }
 
 fn refusal(error: &v1::Error) -> Response<Full<Bytes>> {
@@ -224,14 +261,10 @@ fn refusal(error: &v1::Error) -> Response<Full<Bytes>> {
 
 /// Answers with the groups that would lose their majority, one in each line.
 async fn may_stop(state: &HttpState, query: Option<&str>) -> Response<Full<Bytes>> {
-    let numbers = |list: &str| {
-        list.to_ascii_lowercase()
-            .replace("%2c", ",")
-            .split(',')
-            .map(|number| number.parse().ok().map(NodeId::new))
-            .collect()
+    let nodes = match query {
+        Some(query) => parse_nodes(query),
+        None => Some(BTreeSet::from([state.shared.node_id])),
     };
-    let nodes = query.map_or(Some([state.shared.node_id].into()), |query| numbers(query.strip_prefix("nodes=")?));
     let Some(nodes) = nodes else { return text(StatusCode::BAD_REQUEST, "expected a query such as nodes=1,2\n") };
     match state.shared.node.placement().may_stop(&nodes).await {
         Ok(groups) if groups.count == 0 => text(StatusCode::OK, "yes\n"),
@@ -246,6 +279,12 @@ async fn may_stop(state: &HttpState, query: Option<&str>) -> Response<Full<Bytes
         Err(error @ PlacementError::Refused(_)) => text(StatusCode::BAD_REQUEST, format!("{error}\n")),
         Err(error @ PlacementError::Catalog(_)) => text(StatusCode::SERVICE_UNAVAILABLE, format!("no: {error}\n")),
     }
+}
+
+/// Parses a query such as `nodes=1,2`, whose commas may be percent-encoded.
+fn parse_nodes(query: &str) -> Option<BTreeSet<NodeId>> {
+    let list = query.strip_prefix("nodes=")?.to_ascii_lowercase().replace("%2c", ",");
+    list.split(',').map(|number| number.parse().ok().map(NodeId::new)).collect()
 }
 
 async fn metrics(state: &HttpState) -> Response<Full<Bytes>> {

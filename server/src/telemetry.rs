@@ -56,7 +56,7 @@ impl LogFilter {
     /// If the filter is invalid. Nothing was changed then.
     pub fn change(&self, filter: &str) -> Result<String, TelemetryError> {
         let directives = parse(filter)?;
-        // Locked until the filter is replaced: after two simultaneous changes, the stored text is
+        // The lock is held until the filter is replaced: after two simultaneous changes, the stored text is
         // that of the active filter.
         let mut current = self.inner.current.lock();
         self.inner.active.reload(directives).map_err(|error| refused(filter, error.to_string()))?;

@@ -69,7 +69,8 @@ fn write_response<R: Request>(header: &RequestHeader, response: &R::Response) ->
     writer
 }
 
-/// Like [`encode_response`], with the level of each of the broker's `features`: supported, and final (KIP-584).
+/// Encodes a response to ApiVersions. It reports the level of each of the broker's `features` as supported, and as
+/// final (KIP-584).
 pub fn encode_api_versions(
     header: &RequestHeader,
     response: &crate::api_versions::Response,

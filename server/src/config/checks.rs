@@ -27,35 +27,28 @@ impl Draft {
         if let Some(join) = &self.join {
             check_address(JOIN, join, Port::Known)?;
         }
-        let is_name = |zone: &str| {
-            (1..=63).contains(&zone.len()) && zone.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
-        };
-        if let Some(zone) = self.zone.as_deref().filter(|zone| !is_name(zone)) {
-            let expected = "1 to 63 letters, digits, dots, hyphens and underscores, such as eu-west-1a";
-            return Err(ConfigError::BadValue { key: ZONE.to_owned(), found: format!("{zone:?}"), expected });
+        if let Some(zone) = &self.zone {
+            check_zone(zone)?;
         }
         if let Some(address) = &self.kafka_advertise {
-            check_address(KAFKA_ADVERTISE, address, Port::Known)?;
-            if !is_reachable(host(address)) {
-                let expected = "an address that clients can connect to (0.0.0.0 is for kafka.listen)";
-                return Err(ConfigError::BadValue {
-                    key: KAFKA_ADVERTISE.to_owned(),
-                    found: address.clone(),
-                    expected,
-                });
-            }
+            check_kafka_advertise(address)?;
         }
         Ok(())
     }
 
     /// Required keys that are not set.
     pub fn missing(&self) -> Vec<&'static str> {
-        let node = self.node.is_none().then_some(NODE_ID);
-        let kafka = (self.kafka_advertise.is_some() && self.kafka.is_none()).then_some(KAFKA_LISTEN);
-        node.into_iter()
-            .chain((self.peers.is_empty() && !self.joins_from_listen()).then_some(PEERS))
-            .chain(kafka)
-            .collect()
+        let mut missing = Vec::new();
+        if self.node.is_none() {
+            missing.push(NODE_ID);
+        }
+        if self.peers.is_empty() && !self.joins_from_listen() {
+            missing.push(PEERS);
+        }
+        if self.kafka_advertise.is_some() && self.kafka.is_none() {
+            missing.push(KAFKA_LISTEN);
+        }
+        missing
     }
 
     /// True if the node joins a cluster, and others reach it at the address on which it listens.
@@ -122,7 +115,25 @@ impl ServerConfig {
     }
 }
 
-/// OpenTelemetry writes endpoints as URLs. Without TLS, the scheme is always `http`.
+fn check_zone(zone: &str) -> Result<(), ConfigError> {
+    let is_allowed = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
+    if (1..=63).contains(&zone.len()) && zone.chars().all(is_allowed) {
+        return Ok(());
+    }
+    let expected = "1 to 63 letters, digits, dots, hyphens and underscores, such as eu-west-1a";
+    Err(ConfigError::BadValue { key: ZONE.to_owned(), found: format!("{zone:?}"), expected })
+}
+
+fn check_kafka_advertise(address: &str) -> Result<(), ConfigError> {
+    check_address(KAFKA_ADVERTISE, address, Port::Known)?;
+    if is_reachable(host(address)) {
+        return Ok(());
+    }
+    let expected = "an address that clients can connect to (0.0.0.0 is for kafka.listen)";
+    Err(ConfigError::BadValue { key: KAFKA_ADVERTISE.to_owned(), found: address.to_owned(), expected })
+}
+
+/// Removes the scheme from an endpoint, which OpenTelemetry writes as a URL. Without TLS, the scheme is always `http`.
 fn without_scheme(endpoint: &str) -> &str {
     let rest = endpoint.strip_prefix("http://").unwrap_or(endpoint);
     rest.strip_suffix('/').unwrap_or(rest)
@@ -134,7 +145,11 @@ fn check_listeners(listeners: &[(&str, Option<&str>)]) -> Result<(), ConfigError
     for &(key, address) in listeners {
         let Some(address) = address else { continue };
         check_address(key, address, Port::MayBeZero)?;
-        if let Some(other) = seen.insert(address, key).filter(|_| !address.ends_with(":0")) {
+        // The operating system selects another port for each listener on port 0.
+        if address.ends_with(":0") {
+            continue;
+        }
+        if let Some(other) = seen.insert(address, key) {
             return Err(ConfigError::Contradiction {
                 first: format!("{other} = {address}"),
                 second: format!("{key} = {address}"),
@@ -163,7 +178,7 @@ fn check_settings(settings: &Settings) -> Result<(), ConfigError> {
             expected: "a multiple of 1 MiB (1048576)",
         });
     }
-    contradictions(settings)
+    check_relations(settings)
 }
 
 fn check_peers(node: Option<NodeId>, peers: &BTreeMap<NodeId, String>) -> Result<(), ConfigError> {
@@ -272,7 +287,7 @@ fn check_address(key: &str, address: &str, port: Port) -> Result<(), ConfigError
 }
 
 /// Checks relations between settings that are each in range.
-fn contradictions(settings: &Settings) -> Result<(), ConfigError> {
+fn check_relations(settings: &Settings) -> Result<(), ConfigError> {
     let check = |first: &'static str, second: &'static str, holds: fn(u64, u64) -> bool, relation| {
         let value = |key| Setting::find(key).map_or(0, |setting| setting.get(settings));
         if holds(value(first), value(second)) {

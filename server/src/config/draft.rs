@@ -59,7 +59,8 @@ impl Draft {
         if bytes as u64 > MAX_FILE_BYTES {
             return Err(unreadable(std::io::Error::other(format!("it has more than {MAX_FILE_BYTES} bytes"))));
         }
-        Ok(self.on_layer(Origin::File(path.to_owned())).toml(&text)?.on_layer(Origin::Flag))
+        let draft = self.on_layer(Origin::File(path.to_owned())).toml(&text)?;
+        Ok(draft.on_layer(Origin::Flag))
     }
 
     /// Sets the values in `text`, which is TOML.
@@ -121,7 +122,8 @@ impl Draft {
         self
     }
 
-    fn says(mut self, key: &'static str) -> Self {
+    /// Records that the present layer has set `key`.
+    fn note_origin(mut self, key: &'static str) -> Self {
         self.origins.insert(key, self.layer.clone());
         self
     }
@@ -146,35 +148,35 @@ impl Draft {
     #[must_use]
     pub fn node(mut self, node: u64) -> Self {
         self.node = Some(node);
-        self.says(NODE_ID)
+        self.note_origin(NODE_ID)
     }
 
     /// Sets the address to listen on. Default: the node's own entry of the peers.
     #[must_use]
     pub fn listen(mut self, address: impl Into<String>) -> Self {
         self.listen = Some(address.into());
-        self.says(LISTEN)
+        self.note_origin(LISTEN)
     }
 
     /// Sets the HTTP address (metrics, health). Default: no HTTP.
     #[must_use]
     pub fn http(mut self, address: impl Into<String>) -> Self {
         self.http = Some(address.into());
-        self.says(HTTP)
+        self.note_origin(HTTP)
     }
 
     /// Sets an address that serves `/metrics` in plaintext and without a login. Default: none.
     #[must_use]
     pub fn metrics(mut self, address: impl Into<String>) -> Self {
         self.metrics = Some(address.into());
-        self.says(METRICS)
+        self.note_origin(METRICS)
     }
 
     /// Sets the address to listen on for Kafka's clients. Default: none.
     #[must_use]
     pub fn kafka(mut self, address: impl Into<String>) -> Self {
         self.kafka = Some(address.into());
-        self.says(KAFKA_LISTEN)
+        self.note_origin(KAFKA_LISTEN)
     }
 
     /// Sets the address to which Kafka's clients connect. Default: see
@@ -182,14 +184,14 @@ impl Draft {
     #[must_use]
     pub fn kafka_advertise(mut self, address: impl Into<String>) -> Self {
         self.kafka_advertise = Some(address.into());
-        self.says(KAFKA_ADVERTISE)
+        self.note_origin(KAFKA_ADVERTISE)
     }
 
     /// Sets the directory with the node's certificates, which turns on TLS. Default: none.
     #[must_use]
     pub fn certs_directory(mut self, path: impl Into<PathBuf>) -> Self {
         self.certs_directory = Some(path.into());
-        self.says(CERTS_DIR)
+        self.note_origin(CERTS_DIR)
     }
 
     /// Sets the address of the collector that receives the spans of traced appends, by OTLP over
@@ -197,49 +199,49 @@ impl Draft {
     #[must_use]
     pub fn otlp_endpoint(mut self, endpoint: impl Into<String>) -> Self {
         self.otlp_endpoint = Some(endpoint.into());
-        self.says(OTLP_ENDPOINT)
+        self.note_origin(OTLP_ENDPOINT)
     }
 
     /// Sets the data directory.
     #[must_use]
     pub fn data_directory(mut self, path: impl Into<PathBuf>) -> Self {
         self.data_directory = Some(path.into());
-        self.says(DATA_DIR)
+        self.note_origin(DATA_DIR)
     }
 
     /// Sets the address of a member through which a new node joins its cluster.
     #[must_use]
     pub fn join(mut self, address: impl Into<String>) -> Self {
         self.join = Some(address.into());
-        self.says(JOIN)
+        self.note_origin(JOIN)
     }
 
     /// Sets the zone: nodes that may fail together name the same one.
     #[must_use]
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
         self.zone = Some(zone.into());
-        self.says(ZONE)
+        self.note_origin(ZONE)
     }
 
     /// Sets the object store: a directory or a URL.
     #[must_use]
     pub fn store(mut self, address: impl Into<String>) -> Self {
         self.store = Some(address.into());
-        self.says(STORE)
+        self.note_origin(STORE)
     }
 
     /// Sets the file with the keys of the object store.
     #[must_use]
     pub fn key_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.key_file = Some(path.into());
-        self.says(KEY_FILE)
+        self.note_origin(KEY_FILE)
     }
 
     /// Sets the addresses of all nodes, including this one.
     #[must_use]
     pub fn peers(mut self, peers: BTreeMap<NodeId, String>) -> Self {
         self.peers = peers;
-        self.says(PEERS)
+        self.note_origin(PEERS)
     }
 
     /// Sets the peers from a text such as `1=host:port,2=host:port`.
@@ -266,7 +268,7 @@ impl Draft {
     pub fn set(mut self, key: &str, value: u64) -> Result<Self, ConfigError> {
         let setting = Setting::find(key).or_else(|| Setting::find_internal(key)).ok_or_else(|| unknown(key))?;
         setting.set(&mut self.settings, value);
-        Ok(self.says(setting.key))
+        Ok(self.note_origin(setting.key))
     }
 
     /// Changes one setting, as `key=value`.
@@ -279,7 +281,10 @@ impl Draft {
             KEY_FILE => Ok(self.key_file(value)),
             KAFKA_LISTEN => Ok(self.kafka(value)),
             KAFKA_ADVERTISE => Ok(self.kafka_advertise(value)),
-            _ => self.set(key, number(Setting::find(key).ok_or_else(|| unknown(key))?, value)?),
+            _ => {
+                let setting = Setting::find(key).ok_or_else(|| unknown(key))?;
+                self.set(key, number(setting, value)?)
+            }
         }
     }
 

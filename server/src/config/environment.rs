@@ -58,6 +58,18 @@ fn is_of_kubernetes(name: &str, value: &str) -> bool {
         || name.split_once("_PORT_").is_some_and(|(_, rest)| is_link(rest))
 }
 
+/// Describes a variable that is no setting. `keys` has the variables that are.
+fn ignored(name: String, value: &OsStr, keys: &BTreeMap<String, &str>) -> IgnoredVariable {
+    if is_of_kubernetes(&name, &value.to_string_lossy()) {
+        return IgnoredVariable { name, is_of_kubernetes: true, nearest: None };
+    }
+    // Names are compared without the common prefix, which would make any two of them similar.
+    let known = keys.keys().map(String::as_str).chain(OTHERS).filter_map(|known| known.strip_prefix(PREFIX));
+    let similar = name.strip_prefix(PREFIX).and_then(|own| nearest(own, known));
+    let nearest = similar.map(|similar| format!("{PREFIX}{similar}"));
+    IgnoredVariable { name, is_of_kubernetes: false, nearest }
+}
+
 impl Draft {
     /// Sets the values in `variables`: those of a process, such as `std::env::vars_os()`.
     /// [`ignored_variables`](Self::ignored_variables) then contains those that begin with `QUIPU_`
@@ -68,7 +80,7 @@ impl Draft {
     ) -> Result<Self, ConfigError> {
         let keys = SETTINGS.iter().map(|setting| setting.key).chain(keys::OTHERS);
         let keys: BTreeMap<String, &str> = keys.map(|key| (variable_of(key), key)).collect();
-        // Sorted by name, so that the same one of several errors is always reported.
+        // The variables are sorted by name, so that the same one of several errors is always reported.
         let ours: BTreeMap<String, OsString> = variables
             .into_iter()
             .map(|(name, value)| (name.to_string_lossy().into_owned(), value))
@@ -76,12 +88,7 @@ impl Draft {
             .collect();
         for (variable, value) in ours {
             let Some(key) = keys.get(&variable) else {
-                let is_of_kubernetes = is_of_kubernetes(&variable, &value.to_string_lossy());
-                // The common prefix would make any two of them similar.
-                let known = keys.keys().map(String::as_str).chain(OTHERS).filter_map(|name| name.strip_prefix(PREFIX));
-                let nearest = variable.strip_prefix(PREFIX).and_then(|name| nearest(name, known));
-                let nearest = nearest.filter(|_| !is_of_kubernetes).map(|name| format!("{PREFIX}{name}"));
-                self.ignored_variables.push(IgnoredVariable { name: variable, is_of_kubernetes, nearest });
+                self.ignored_variables.push(ignored(variable, &value, &keys));
                 continue;
             };
             self = self.on_layer(Origin::Environment(variable.clone())).variable(&variable, key, &value)?;

@@ -13,9 +13,8 @@
 //! are refused, with the names of both. Unknown environment variables are ignored
 //! and reported.
 //!
-//! Invariant: Configuration is parsed, and then validated into a type that exists only for valid values. Unknown keys
-//! are rejected, unknown variables reported. Each setting is one row of `settings`, from which its flag, variable,
-//! checks and the example file are derived.
+//! Each setting is one row of `settings`, from which its flag, its variable, its checks and the example file are
+//! derived.
 
 mod checks;
 mod draft;
@@ -93,11 +92,15 @@ impl ServerConfig {
     /// Address to which Kafka's clients connect, `host:port`. Default: the host of [`kafka`](Self::kafka)
     /// with `bound_port`. The host of [`advertised`](Self::advertised) replaces `0.0.0.0` and `[::]`.
     pub fn kafka_advertised(&self, bound_port: u16) -> String {
-        self.kafka_advertise.clone().unwrap_or_else(|| {
-            let listen = self.kafka().filter(|listen| checks::is_reachable(checks::host(listen)));
-            let address = listen.unwrap_or_else(|| self.advertised());
-            format!("{}:{bound_port}", address.rsplit_once(':').map_or(address, |(host, _)| host))
-        })
+        if let Some(address) = &self.kafka_advertise {
+            return address.clone();
+        }
+        let address = match self.kafka() {
+            Some(listen) if checks::is_reachable(checks::host(listen)) => listen,
+            _ => self.advertised(),
+        };
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        format!("{host}:{bound_port}")
     }
 
     /// Directory with the node's certificates; `None` without one.

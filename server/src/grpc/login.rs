@@ -118,6 +118,8 @@ enum Admitted {
     HealthCheck(Arc<Connection>),
 }
 
+/// Identifies the sender of a request, and adds it to the extensions of `head`. Returns the size that the body may
+/// have.
 async fn identify(security: Arc<Security>, head: &mut http::request::Parts) -> Result<Admitted, v1::Error> {
     let client = head.extensions.get_mut::<ConnectionInfo>().and_then(|connection| connection.client.take());
     let client = client.ok_or_else(|| v1::Error::unauthenticated("the connection is unknown"))?;

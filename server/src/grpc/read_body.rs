@@ -41,6 +41,7 @@ pub(super) fn response<T, M: Message>(
     queue: Arc<SendQueue>,
     answers: impl Stream<Item = Result<Buffered<M>, v1::Error>> + Send + 'static,
 ) -> Response<T> {
+    // The state has the unsent `rest` of the present answer. It is `None` after the trailers.
     let frames = stream::unfold(Some((Box::pin(answers), queue, Bytes::new())), |state| async move {
         let (mut answers, queue, mut rest) = state?;
         if rest.is_empty() {
@@ -50,7 +51,8 @@ pub(super) fn response<T, M: Message>(
                 None => return Some((trailers(&Status::ok("")), None)),
             };
         }
-        Some((Frame::data(queue.next_part(&mut rest)), Some((answers, queue, rest))))
+        let frame = Frame::data(queue.next_part(&mut rest));
+        Some((frame, Some((answers, queue, rest))))
     });
     let body = Body::new(StreamBody::new(frames.fuse().map(Ok::<_, Infallible>)));
     let mut response = Response::new(unused);

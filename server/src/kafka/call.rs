@@ -31,11 +31,11 @@ pub(super) struct Call {
     pub(super) directory: Directory,
     pub(super) header: RequestHeader,
     pub(super) from: SocketAddr,
-    /// Higher for each later connection to this process, from 1.
+    /// Number of the connection. The process counts its connections from 1, so a later one has a higher number.
     pub(super) connection: u64,
 }
 
-/// A topic in a request: its id, or its name if that is 0.
+/// A topic as a request names it: by `id`, or by `name` if `id` is 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TopicKey {
     pub(super) name: String,
@@ -59,7 +59,8 @@ impl Call {
         from: SocketAddr,
         connection: u64,
     ) -> Result<Self, v1::Error> {
-        Ok(Self { directory: services.directory(sender.clone()).await?, services, sender, header, from, connection })
+        let directory = services.directory(sender.clone()).await?;
+        Ok(Self { services, sender, directory, header, from, connection })
     }
 
     pub(super) fn settings(&self) -> &Settings {
@@ -81,14 +82,19 @@ impl Call {
         self.services.0.node.cluster().unwrap_or_default()
     }
 
-    /// The id of a topic for Kafka: that of the cluster, and then that of its first log.
+    /// Returns Kafka's id of the topic whose first partition is `log`. Its upper half is the id of the cluster, and its
+    /// lower half is the id of the log.
     pub(super) fn topic_id(&self, log: LogId) -> Uuid {
         Uuid(u128::from(self.cluster().get()) << 64 | u128::from(log.get()))
     }
 
-    /// The reverse of [`topic_id`](Self::topic_id). That of another cluster becomes the id of no log.
+    /// Reverses [`topic_id`](Self::topic_id). For a topic of another cluster, it returns an id that no log has.
     pub(super) fn first_log(&self, topic: Uuid) -> LogId {
-        LogId::new(u64::try_from(topic.0 ^ self.topic_id(LogId::new(0)).0).unwrap_or(u64::MAX))
+        let Uuid(id) = topic;
+        let Uuid(cluster_bits) = self.topic_id(LogId::new(0));
+        // The upper half becomes 0 only if it is the id of this cluster.
+        let log = u64::try_from(id ^ cluster_bits).unwrap_or(u64::MAX);
+        LogId::new(log)
     }
 
     /// Finds a topic that the sender may see.
@@ -96,17 +102,15 @@ impl Call {
         self.topic_for(Action::Monitor, key).await
     }
 
-    /// Like [`topic`](Self::topic). A denial by name asks for the permission `action`.
+    /// Finds a topic. If `key` is a name, the sender needs the permission `action`, which a denial then names.
     async fn topic_for(&self, action: Action, key: &TopicKey) -> Result<Arc<Topic>, Failure> {
         if key.id == 0 {
             return Ok(self.directory.topic(action, &key.name).await?);
         }
 
-        self.directory.topic_with_id(self.first_log(Uuid(key.id))).await.map_err(|error| match Failure::from(error) {
-            Failure { code: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message } => {
-                Failure { code: ErrorCode::UNKNOWN_TOPIC_ID, message }
-            }
-            other => other,
+        let found = self.directory.topic_with_id(self.first_log(Uuid(key.id))).await;
+        found.map_err(|error| {
+            Failure::from(error).replacing(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, ErrorCode::UNKNOWN_TOPIC_ID)
         })
     }
 
@@ -119,37 +123,44 @@ impl Call {
         Ok(self.directory.partition(actions, topic, number.cast_unsigned()).await?)
     }
 
-    /// Opens each partition for one of `actions`, and calls `handle` with it. The calls run concurrently.
+    /// Opens each partition for one of `actions`, and calls `handle` with it. Returns the outcomes in the order of
+    /// `request`.
+    ///
+    /// 1. The partitions are opened one after the other. One that cannot be opened has that failure as its outcome.
+    /// 2. Their handlers run concurrently, in rounds of [`CONCURRENT_PARTITIONS`].
+    /// 3. The outcomes are grouped by topic again.
     pub(super) async fn for_partitions<'a, T, R>(
         &self,
         actions: &'static [Action],
         request: ByPartition<T>,
         handle: impl Fn(Partition, T) -> BoxFuture<'a, Result<R, Failure>>,
     ) -> ByPartition<Result<R, Failure>> {
-        let mut numbers = Vec::new();
-        let mut running = Vec::new();
+        let mut asked = Vec::new();
+        let mut round = Vec::new();
         let mut outcomes = Vec::new();
         for (key, partitions) in request {
             let mut topic = self.topic_for(actions[0], &key).await;
-            numbers.push((key, partitions.iter().map(|(number, _)| *number).collect::<Vec<_>>()));
+            let numbers: Vec<i32> = partitions.iter().map(|(number, _)| *number).collect();
+            asked.push((key, numbers));
             for (number, value) in partitions {
                 let opened = match &topic {
                     Ok(topic) => self.partition(actions, topic, number).await,
                     Err(failure) => Err(failure.clone()),
                 };
-                // Each denial waits for the newest rules, and is audited.
+                // Each denial waits for the newest rules, and is audited. So the first one applies to the whole topic.
                 if let Err(denied @ Failure { code: ErrorCode::TOPIC_AUTHORIZATION_FAILED, .. }) = &opened {
                     topic = Err(denied.clone());
                 }
-                let handled = opened.map(|partition| handle(partition, value));
-                running.push(async { handled?.await });
-                if running.len() == CONCURRENT_PARTITIONS {
-                    outcomes.extend(join_all(std::mem::take(&mut running)).await);
+                let handler = opened.map(|partition| handle(partition, value));
+                round.push(async { handler?.await });
+                if round.len() == CONCURRENT_PARTITIONS {
+                    let full_round = std::mem::take(&mut round);
+                    outcomes.extend(join_all(full_round).await);
                 }
             }
         }
-        let mut outcomes = outcomes.into_iter().chain(join_all(running).await);
-        numbers.into_iter().map(|(key, numbers)| (key, numbers.into_iter().zip(&mut outcomes).collect())).collect()
+        outcomes.extend(join_all(round).await);
+        group_by_topic(asked, outcomes)
     }
 
     /// Opens a transactional id that the sender may see.
@@ -157,17 +168,18 @@ impl Call {
         TransactionHandle::open(&self.directory, id).await.map_err(Failure::of_transaction)
     }
 
-    /// The log of each of these partitions, by topic and numbers.
+    /// Returns the log of each partition in `asked`, which has the numbers of the partitions for each topic.
     pub(super) async fn logs_of(
         &self,
         actions: &'static [Action],
         asked: Vec<(TopicKey, Vec<i32>)>,
     ) -> ByPartition<Result<LogId, Failure>> {
-        let asked = asked
-            .into_iter()
-            .map(|(key, numbers)| (key, numbers.into_iter().map(|number| (number, ())).collect()))
-            .collect();
-        self.for_partitions(actions, asked, |partition, ()| Box::pin(ready(Ok(partition.id())))).await
+        let mut request = Vec::new();
+        for (key, numbers) in asked {
+            let partitions = numbers.into_iter().map(|number| (number, ())).collect();
+            request.push((key, partitions));
+        }
+        self.for_partitions(actions, request, |partition, ()| Box::pin(ready(Ok(partition.id())))).await
     }
 
     /// Opens a consumer group that the sender may see.
@@ -176,15 +188,32 @@ impl Call {
     }
 }
 
-/// Builds the topics of a response.
+/// Pairs each partition in `asked` with its outcome. Both have the same order.
+fn group_by_topic<T>(asked: Vec<(TopicKey, Vec<i32>)>, outcomes: Vec<T>) -> ByPartition<T> {
+    let partitions: usize = asked.iter().map(|(_, numbers)| numbers.len()).sum();
+    assert_eq!(outcomes.len(), partitions, "the number of outcomes differs from the number of partitions");
+
+    let mut outcomes = outcomes.into_iter();
+    let mut topics = Vec::new();
+    for (key, numbers) in asked {
+        let partitions = numbers.into_iter().zip(&mut outcomes).collect();
+        topics.push((key, partitions));
+    }
+    topics
+}
+
+/// Builds the topics of a response. `partition` and `topic` construct the messages of the request's API.
 pub(super) fn respond<T, P, R>(
     outcomes: ByPartition<T>,
     partition: impl Fn(i32, T) -> P,
     topic: impl Fn(TopicKey, Vec<P>) -> R,
 ) -> Vec<R> {
-    let partitions =
-        |outcomes: Vec<(i32, T)>| outcomes.into_iter().map(|(number, outcome)| partition(number, outcome)).collect();
-    outcomes.into_iter().map(|(key, outcomes)| topic(key, partitions(outcomes))).collect()
+    let mut topics = Vec::new();
+    for (key, outcomes) in outcomes {
+        let partitions = outcomes.into_iter().map(|(number, outcome)| partition(number, outcome)).collect();
+        topics.push(topic(key, partitions));
+    }
+    topics
 }
 
 /// Checks the number of topics or groups in a request.
@@ -201,10 +230,13 @@ pub(super) fn int(number: impl TryInto<i32>) -> i32 {
     number.try_into().unwrap_or(i32::MAX)
 }
 
+/// Returns the values of the partitions that have not failed.
 pub(super) fn successes<T: Clone>(outcomes: &ByPartition<Result<T, Failure>>) -> Vec<T> {
-    outcomes.iter().flat_map(|(_, partitions)| partitions).flat_map(|(_, outcome)| outcome).cloned().collect()
+    let partitions = outcomes.iter().flat_map(|(_, partitions)| partitions);
+    partitions.filter_map(|(_, outcome)| outcome.as_ref().ok()).cloned().collect()
 }
 
+/// Converts the field `isolation_level` of a request.
 pub(super) const fn isolation(level: i8) -> Isolation {
     if level == 0 { Isolation::Uncommitted } else { Isolation::Committed }
 }

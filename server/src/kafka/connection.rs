@@ -10,6 +10,7 @@
 //! batches outlive the connection: with `acks=0`, a client may close it after its last write.
 
 use std::net::SocketAddr;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,11 +35,13 @@ use crate::services::read_buffers::{SendQueue, Unsent};
 use crate::services::windows::Window;
 use crate::services::{MAX_BATCH_BYTES, Services, Shared};
 
-/// Size limits of a request, in bytes: before the login, and of all requests but Produce.
+/// Size limit of a request before the login, in bytes.
 const ANONYMOUS_BYTES: usize = 16 << 10;
+
+/// Size limit of every request but Produce, in bytes.
 const MAX_REQUEST_BYTES: usize = 8 << 20;
 
-/// Number of array elements in one request. One byte on the wire can become a hundred in memory.
+/// Maximum number of array elements in one request. One byte on the wire can become a hundred in memory.
 const MAX_ELEMENTS: usize = 100_000;
 
 /// Memory for the outcome of one topic or partition of a Produce request, in bytes.
@@ -58,7 +61,25 @@ struct Response {
     _memory: Option<Unsent>,
 }
 
-type PendingResponse = BoxFuture<'static, Result<Response, Close>>;
+/// A request whose response is not written yet.
+struct Pending {
+    /// Memory that the request occupies in the window, in bytes.
+    bytes: usize,
+    response: BoxFuture<'static, Result<Response, Close>>,
+}
+
+impl Response {
+    fn without_records(pieces: Vec<Bytes>) -> Self {
+        Self { pieces, _memory: None }
+    }
+}
+
+impl Pending {
+    /// Returns a request whose response is complete already.
+    fn answered(bytes: usize, response: Response) -> Self {
+        Self { bytes, response: ready(Ok(response)).boxed() }
+    }
+}
 
 /// State that the reading and the writing side share.
 struct Link {
@@ -74,7 +95,7 @@ struct Link {
 struct Requests<'a> {
     link: &'a Link,
     from: SocketAddr,
-    /// See [`Call::connection`].
+    /// Number of the connection, for [`Call::connection`].
     number: u64,
     frames: FrameReader,
     login: Login,
@@ -106,7 +127,7 @@ pub(super) async fn serve(services: Services, incoming: Incoming, number: u64) -
         unconfirmed: Arc::default(),
         last_key: None,
     };
-    // The window bounds it.
+    // The channel needs no bound of its own: it holds only the requests in the window.
     let (responses, pending) = mpsc::unbounded_channel();
     let (read, written) = join(requests.read(responses), link.write(writing, pending)).await;
     read.and(written)
@@ -124,25 +145,34 @@ impl Link {
     }
 
     async fn wait_for_window(&self, is_ready: impl FnMut(&Window) -> bool) {
-        // The sender is in `self`.
+        // The wait cannot fail, because `self` owns the sender.
         let _ = self.window.subscribe().wait_for(is_ready).await;
     }
 
+    /// Waits until the window has room for another request.
+    async fn wait_for_room(&self) {
+        let settings = &self.shared().settings;
+        self.wait_for_window(|window| window.has_room(settings)).await;
+    }
+
+    /// Writes the responses in the order of their requests. Returns the first reason to close the connection.
+    ///
+    /// After a failure it writes nothing more, but still awaits each response: proposed batches outlive the connection.
     async fn write(
         &self,
         connection: WriteHalf<Accepted>,
-        mut pending: mpsc::UnboundedReceiver<(usize, PendingResponse)>,
+        mut pending: mpsc::UnboundedReceiver<Pending>,
     ) -> Result<(), Close> {
         let mut connection = Some(connection);
         let mut outcome = Ok(());
-        while let Some((bytes, response)) = pending.recv().await {
+        while let Some(Pending { bytes, response }) = pending.recv().await {
             let is_written = match (response.await, &mut connection) {
-                (Ok(response), Some(connection)) => {
-                    let written = frames::write(connection, &response.pieces, || self.send_queue.on_progress());
-                    response.pieces.is_empty() || matches!(self.unless_idle(None, written).await, Some(Ok(())))
-                }
-                (response, _) => {
-                    outcome = outcome.and(response.map(drop));
+                (Ok(response), Some(connection)) => self.write_response(connection, &response.pieces).await,
+                (Ok(_), None) => false,
+                (Err(close), _) => {
+                    if outcome.is_ok() {
+                        outcome = Err(close);
+                    }
                     false
                 }
             };
@@ -154,90 +184,119 @@ impl Link {
         }
         outcome
     }
+
+    /// Returns false if the connection has failed, or the client does not read the response in time.
+    async fn write_response(&self, connection: &mut WriteHalf<Accepted>, pieces: &[Bytes]) -> bool {
+        // A Produce request with `acks=0` has no response.
+        if pieces.is_empty() {
+            return true;
+        }
+        let written = frames::write(connection, pieces, || self.send_queue.on_progress());
+        matches!(self.unless_idle(None, written).await, Some(Ok(())))
+    }
 }
 
 impl Requests<'_> {
-    async fn read(mut self, responses: mpsc::UnboundedSender<(usize, PendingResponse)>) -> Result<(), Close> {
-        let link = self.link;
-        let settings = &self.link.shared().settings;
+    /// Reads and handles requests until the connection ends. Passes their responses to the writing side.
+    async fn read(mut self, responses: mpsc::UnboundedSender<Pending>) -> Result<(), Close> {
         loop {
             self.login.check_not_failed()?;
-            link.wait_for_window(|window| {
-                (window.appends as u64) < settings.append_stream_appends
-                    && (window.bytes as u64) < settings.append_stream_bytes
-            })
-            .await;
-            let next = self.frames.next(|key| {
-                if !self.login.is_complete() {
-                    ANONYMOUS_BYTES
-                } else if key == ApiKey::Produce.code() {
-                    MAX_BATCH_BYTES
-                } else {
-                    MAX_REQUEST_BYTES
-                }
-            });
-            let limit = (self.last_key == Some(ApiKey::AddOffsetsToTxn)).then_some(IDLE_AFTER_OFFSETS);
-            let Some(Some(frame)) = link.ended.run_until_cancelled(link.unless_idle(limit, next)).await else {
-                return Ok(());
-            };
-            let Some(frame) = frame? else { return Ok(()) };
-            let mut bytes = frame.len();
-            let Some(response) = self.handle(frame, &mut bytes).await? else { return Ok(()) };
-            link.window.send_modify(|window| window.add(bytes));
-            // The writing side ends after this one.
-            let _ = responses.send((bytes, response));
+            self.link.wait_for_room().await;
+            let Some(frame) = self.next_frame().await? else { return Ok(()) };
+            let Some(pending) = self.handle(frame).await? else { return Ok(()) };
+            self.link.window.send_modify(|window| window.add(pending.bytes));
+            // The send cannot fail, because the writing side ends after the reading side.
+            let _ = responses.send(pending);
         }
     }
 
-    /// `None` if the connection has ended meanwhile. Adds the memory of a pending response to the request's `bytes`.
-    async fn handle(&mut self, mut body: Bytes, bytes: &mut usize) -> Result<Option<PendingResponse>, Close> {
-        let done = |pieces| Ok(Some(ready(Ok(Response { pieces, _memory: None })).boxed()));
-        if self.login.expects_raw_token() {
-            return done(Box::pin(self.login.answer_raw_token(self.link.shared(), &body)).await?);
+    /// Returns the next request; `None` if the connection has ended, or was idle for too long.
+    async fn next_frame(&mut self) -> Result<Option<Bytes>, Close> {
+        let link = self.link;
+        let login = &self.login;
+        let next = self.frames.next(|key| size_limit(login, key));
+        let idle_limit = (self.last_key == Some(ApiKey::AddOffsetsToTxn)).then_some(IDLE_AFTER_OFFSETS);
+        match link.ended.run_until_cancelled(link.unless_idle(idle_limit, next)).await {
+            Some(Some(frame)) => frame,
+            Some(None) | None => Ok(None),
         }
+    }
+
+    /// Handles one request. Returns `None` if the connection has ended meanwhile.
+    ///
+    /// 1. Every request but Produce waits until the earlier ones are answered.
+    /// 2. ApiVersions and the steps of SASL are answered, since they need no login.
+    /// 3. The sender is identified, and waits for its quota.
+    /// 4. The batches of a Produce request are proposed, and answered later. Any other request is answered now.
+    async fn handle(&mut self, mut body: Bytes) -> Result<Option<Pending>, Close> {
+        let bytes = body.len();
+        let answered = |pieces| Some(Pending::answered(bytes, Response::without_records(pieces)));
+        if self.login.expects_raw_token() {
+            let pieces = Box::pin(self.login.answer_raw_token(self.link.shared(), &body)).await?;
+            return Ok(answered(pieces));
+        }
+
         let header = RequestHeader::decode(&mut body)?;
-        let unknown =
-            || Close(format!("client {:.100} has sent the unsupported request {}", header.client_id, header.key));
-        let key = ApiKey::from_code(header.key).ok_or_else(unknown)?;
+        let Some(key) = ApiKey::from_code(header.key) else {
+            return Err(Close(format!(
+                "client {:.100} has sent the unsupported request {}",
+                header.client_id, header.key
+            )));
+        };
         self.last_key = Some(key);
         tracing::trace!(from = %self.from, ?key, header.version, header.client_id, "Kafka request");
         if key != ApiKey::Produce {
             self.link.wait_for_window(|window| window.appends == 0).await;
         }
-        match key {
-            ApiKey::ApiVersions => return done(metadata::api_versions(&header)),
-            ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => {
-                return done(Box::pin(self.login.answer(self.link.shared(), &header, body)).await?);
-            }
-            _ => {}
+
+        if key == ApiKey::ApiVersions {
+            return Ok(answered(metadata::api_versions(&header)));
         }
-        let call = Call::new(self.link.services.clone(), self.login.sender(key).await?, header, self.from, self.number)
-            .await?;
-        if !self.pay(&call, key, body.len()).await {
+        if matches!(key, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate) {
+            let pieces = Box::pin(self.login.answer(self.link.shared(), &header, body)).await?;
+            return Ok(answered(pieces));
+        }
+
+        let sender = self.login.sender(key).await?;
+        let call = Call::new(self.link.services.clone(), sender, header, self.from, self.number).await?;
+        if self.wait_for_quota(&call, key, body.len()).await.is_break() {
             return Ok(None);
         }
+
         if key == ApiKey::Produce {
-            let request: quipu_kafka::produce::Request = decode_request(&call.header, body, MAX_ELEMENTS)?;
-            *bytes = request
-                .topic_data
-                .iter()
-                .fold(*bytes, |sum, topic| sum + OUTCOME_BYTES * (1 + topic.partition_data.len()))
-                .min(MAX_BATCH_BYTES);
-            let pieces = produce::produce(call, request, &self.unconfirmed).await;
-            return Ok(Some(pieces.map(|pieces| Ok(Response { pieces: pieces?, _memory: None })).boxed()));
+            let pending = self.propose(call, body, bytes).await?;
+            return Ok(Some(pending));
         }
+        let response = self.answer(&call, key, body).await?;
+        Ok(response.map(|response| Pending::answered(bytes, response)))
+    }
+
+    /// Proposes the batches of a Produce request, whose frame has `frame_bytes`.
+    async fn propose(&mut self, call: Call, body: Bytes, frame_bytes: usize) -> Result<Pending, Close> {
+        let request: quipu_kafka::produce::Request = decode_request(&call.header, body, MAX_ELEMENTS)?;
+        let outcomes: usize = request.topic_data.iter().map(|topic| 1 + topic.partition_data.len()).sum();
+        let bytes = (frame_bytes + outcomes * OUTCOME_BYTES).min(MAX_BATCH_BYTES);
+        let pieces = produce::produce(call, request, &self.unconfirmed).await;
+        let response = async move { pieces.await.map(Response::without_records) };
+        Ok(Pending { bytes, response: response.boxed() })
+    }
+
+    /// Runs the handler of a request. Returns `None` if the connection ends during a request that may wait for long.
+    async fn answer(&mut self, call: &Call, key: ApiKey, body: Bytes) -> Result<Option<Response>, Close> {
         let may_wait = matches!(key, ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup);
         let response = tokio::select! {
             biased;
-            response = dispatch(key, &call, body, &mut self.fetches, &self.link.send_queue) => response?,
+            response = dispatch(key, call, body, &mut self.fetches, &self.link.send_queue) => response?,
             _ = self.link.ended.run_until_cancelled(self.frames.closed()), if may_wait => return Ok(None),
         };
-        call.directory.charge(Traffic::Read, response.pieces.iter().map(|piece| piece.len() as u64).sum());
-        Ok(Some(ready(Ok(response)).boxed()))
+        let bytes = response.pieces.iter().map(|piece| piece.len() as u64).sum();
+        call.directory.charge(Traffic::Read, bytes);
+        Ok(Some(response))
     }
 
-    /// Delays a request until the user's earlier ones are paid for. Returns false if the connection ends first.
-    async fn pay(&mut self, call: &Call, key: ApiKey, bytes: usize) -> bool {
+    /// Delays a request until the user's quota covers its earlier ones, and charges its `bytes`. Breaks if the
+    /// connection ends first.
+    async fn wait_for_quota(&mut self, call: &Call, key: ApiKey, bytes: usize) -> ControlFlow<()> {
         let (traffic, bytes) = match key {
             ApiKey::Produce | ApiKey::OffsetCommit | ApiKey::TxnOffsetCommit => (Traffic::Append, bytes as u64),
             ApiKey::Fetch
@@ -248,22 +307,34 @@ impl Requests<'_> {
             | ApiKey::DescribeProducers
             | ApiKey::DescribeTransactions
             | ApiKey::ListTransactions => (Traffic::Read, 0),
-            _ => return true,
+            _ => return ControlFlow::Continue(()),
         };
-        loop {
-            let pause = call.directory.charge(traffic, 0);
-            if pause <= QUOTA_CHECK_INTERVAL {
-                call.directory.charge(traffic, bytes);
-            }
-            if pause.is_zero() {
-                return true;
-            }
+        // A long pause is taken in steps, because the quota may change meanwhile.
+        let mut pause = call.directory.charge(traffic, 0);
+        while pause > QUOTA_CHECK_INTERVAL {
             tokio::select! {
                 biased;
-                () = call.clock().sleep(pause.min(QUOTA_CHECK_INTERVAL)) => if pause <= QUOTA_CHECK_INTERVAL { return true },
-                _ = self.link.ended.run_until_cancelled(self.frames.closed()), if pause > QUOTA_CHECK_INTERVAL => return false,
+                () = call.clock().sleep(QUOTA_CHECK_INTERVAL) => {}
+                _ = self.link.ended.run_until_cancelled(self.frames.closed()) => return ControlFlow::Break(()),
             }
+            pause = call.directory.charge(traffic, 0);
         }
+        call.directory.charge(traffic, bytes);
+        if !pause.is_zero() {
+            call.clock().sleep(pause).await;
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+/// Returns the size limit of a request with the API key `key`, in bytes.
+fn size_limit(login: &Login, key: i16) -> usize {
+    if !login.is_complete() {
+        ANONYMOUS_BYTES
+    } else if key == ApiKey::Produce.code() {
+        MAX_BATCH_BYTES
+    } else {
+        MAX_REQUEST_BYTES
     }
 }
 
@@ -321,6 +392,7 @@ fn dispatch<'a>(
     }
 }
 
+/// Decodes a request, calls its `handler`, and encodes the response.
 fn run<'a, R: Request, F>(
     call: &'a Call,
     body: Bytes,
@@ -334,6 +406,6 @@ where
     let answer = decode_request(header, body, MAX_ELEMENTS).map(|request| handler(call, request));
     Box::pin(async move {
         let response = answer?.await?;
-        Ok(Response { pieces: encode_response::<R>(header, &response), _memory: None })
+        Ok(Response::without_records(encode_response::<R>(header, &response)))
     })
 }

@@ -23,7 +23,7 @@ impl Failure {
         Self { code, message: Some(message.to_string()) }
     }
 
-    /// The error of an outcome; [`ErrorCode::NONE`] after a success.
+    /// Returns the error of an outcome; [`ErrorCode::NONE`] after a success.
     pub(super) fn of<T>(outcome: &Result<T, Self>) -> Self {
         outcome.as_ref().err().cloned().unwrap_or_default()
     }
@@ -51,6 +51,7 @@ impl Failure {
         )
     }
 
+    /// Replaces the code `old` by `code`. Any other code stays.
     pub(super) fn replacing(self, old: ErrorCode, code: ErrorCode) -> Self {
         if self.code == old { Self { code, ..self } } else { self }
     }
@@ -109,11 +110,11 @@ impl Failure {
     }
 }
 
-/// For requests to topics and partitions.
+/// Converts the error of a request to a topic or a partition.
 impl From<v1::Error> for Failure {
     fn from(error: v1::Error) -> Self {
         let code = error.kind.as_ref().map_or(ErrorCode::UNKNOWN_SERVER_ERROR, |kind| match kind {
-            // librdkafka takes NOT_LEADER_OR_FOLLOWER for "not stored".
+            // After NOT_LEADER_OR_FOLLOWER, librdkafka would assume that the batch is not stored.
             Kind::OutcomeUnknown(_) => ErrorCode::REQUEST_TIMED_OUT,
             Kind::NotLeader(_) | Kind::Unavailable(_) | Kind::NoSuchReplica(_) => ErrorCode::NOT_LEADER_OR_FOLLOWER,
             // Only a confirmed range may make a client reset its position.

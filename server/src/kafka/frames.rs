@@ -9,9 +9,9 @@ use super::failure::Close;
 use crate::security::Accepted;
 
 const LENGTH_BYTES: usize = 4;
-/// Least size of a read.
+/// Space that is reserved beyond the missing bytes, so that one read can bring further requests.
 const READ_BYTES: usize = 8 << 10;
-/// Memory that a frame may get before its bytes have arrived. Beyond that, it gets as much as it has.
+/// Memory that a frame may get before its bytes have arrived. Beyond that, its buffer doubles as they arrive.
 const TRUSTED_BYTES: usize = 1 << 20;
 
 /// Reads frames.
@@ -34,25 +34,31 @@ impl FrameReader {
         let length = front.get_u32() as usize;
         let limit = limit(front.get_i16());
         if length > limit {
-            return Err(Close(match self.buffer[..LENGTH_BYTES] {
-                [0x16, 0x03, ..] => "the client uses TLS, and this node has no certificates".to_owned(),
-                [b'P', b'R', b'I', b' '] | [b'G', b'E', b'T', b' '] => {
-                    "the client speaks gRPC or HTTP: use another port".to_owned()
-                }
-                _ => format!("a request has {length} bytes: the limit is {limit}"),
-            }));
+            return Err(self.refuse_oversized(length, limit));
         }
-        let is_complete = self.fill(LENGTH_BYTES + length).await;
-        let frame = if is_complete {
-            Some(self.buffer.split_to(LENGTH_BYTES + length).freeze().slice(LENGTH_BYTES..))
-        } else {
-            None
-        };
+
+        let mut frame = None;
+        if self.fill(LENGTH_BYTES + length).await {
+            let with_length = self.buffer.split_to(LENGTH_BYTES + length).freeze();
+            frame = Some(with_length.slice(LENGTH_BYTES..));
+        }
         if length > TRUSTED_BYTES {
             // An idle connection would keep the frame's memory.
             self.buffer = BytesMut::from(&self.buffer[..]);
         }
         Ok(frame)
+    }
+
+    /// Explains a `length` above the `limit`. The first bytes of other protocols look like a huge length.
+    fn refuse_oversized(&self, length: usize, limit: usize) -> Close {
+        let reason = match self.buffer[..LENGTH_BYTES] {
+            [0x16, 0x03, ..] => "the client uses TLS, and this node has no certificates".to_owned(),
+            [b'P', b'R', b'I', b' '] | [b'G', b'E', b'T', b' '] => {
+                "the client speaks gRPC or HTTP: use another port".to_owned()
+            }
+            _ => format!("a request has {length} bytes: the limit is {limit}"),
+        };
+        Close(reason)
     }
 
     /// Completes if the client closes the connection without a further request.
@@ -64,13 +70,15 @@ impl FrameReader {
 
     /// Reads until the buffer has so many `bytes`. Returns false if the connection ends before.
     async fn fill(&mut self, bytes: usize) -> bool {
-        while let Some(missing @ 1..) = bytes.checked_sub(self.buffer.len()) {
+        while self.buffer.len() < bytes {
+            let missing = bytes - self.buffer.len();
             let free = self.buffer.capacity() - self.buffer.len();
             let wanted = missing.min(self.buffer.len().max(TRUSTED_BYTES));
             if free < wanted.min(TRUSTED_BYTES) {
                 self.buffer.reserve(wanted + READ_BYTES);
             }
-            if !matches!(self.connection.read_buf(&mut self.buffer).await, Ok(1..)) {
+            let read = self.connection.read_buf(&mut self.buffer).await;
+            if matches!(read, Ok(0) | Err(_)) {
                 return false;
             }
         }

@@ -1,4 +1,4 @@
-//! Requests by which a client finds its way: versions, brokers, leaders and coordinators.
+//! Requests that describe the cluster to a client: versions, brokers, leaders and coordinators.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,7 +35,18 @@ const OPERATIONS: [(u8, Action); 8] = [
     (11, Action::Alter),
 ];
 
-/// Does not decode the request, which may have a newer version: the client then steps down.
+/// Value of a field with authorized operations that the client has not asked for.
+const NOT_ASKED: i32 = i32::MIN;
+
+/// Values of the field `key_type` of FindCoordinator.
+const GROUP: i8 = 0;
+const TRANSACTION: i8 = 1;
+
+/// A topic of a Metadata request, or the reason why it cannot be described.
+type Found = Result<Arc<Topic>, (TopicKey, Failure)>;
+
+/// Answers ApiVersions without decoding the request, which may have a newer version. The client then repeats it in a
+/// version that the response lists.
 pub(super) fn api_versions(header: &RequestHeader) -> Vec<Bytes> {
     let version = |key: ApiKey| api_versions::ApiVersion {
         api_key: key.code(),
@@ -50,115 +61,152 @@ pub(super) fn api_versions(header: &RequestHeader) -> Vec<Bytes> {
     encode_api_versions(header, &response, &[("group.version", 1), ("transaction.version", 2)])
 }
 
+/// Answers Metadata.
+///
+/// 1. The topics are found, and created on their first use if that is allowed.
+/// 2. The leaders and replicas of all their partitions are located at once.
+/// 3. Each topic is described.
 pub(super) async fn metadata(call: &Call, request: metadata::Request) -> Result<metadata::Response, Close> {
     call.refresh_briefly().await;
-    let creates_on_first_use = Defaults::of(call).creates_on_first_use;
-    let mut found = Vec::new();
-    match request.topics.filter(|topics| call.header.version > 0 || !topics.is_empty()) {
-        None => found.extend(call.directory.topics().await?.into_iter().map(Ok)),
+    let may_create = Defaults::of(call).creates_on_first_use && request.allow_auto_topic_creation;
+    // Version 0 cannot send null, and asks for all topics with an empty list.
+    let asked = request.topics.filter(|topics| call.header.version > 0 || !topics.is_empty());
+    let found: Vec<Found> = match asked {
+        None => call.directory.topics().await?.into_iter().map(Ok).collect(),
         Some(asked) => {
-            let mut seen = BTreeSet::new();
-            // Only the catalog's leader can confirm that a topic is unknown. The other topics do not wait for a slow one.
-            let deadline = (asked.len() > 1).then(|| call.clock().monotonic() + UNKNOWN_TOPIC_WAIT);
-            for topic in asked {
-                let name = topic.name.filter(|name| !name.is_empty());
-                let key = name.map_or(TopicKey { name: String::new(), id: topic.topic_id.0 }, TopicKey::from);
-                if seen.insert(key.clone()) {
-                    let may_create = creates_on_first_use
-                        && request.allow_auto_topic_creation
-                        && check_not_internal_to_kafka(&key.name).is_ok();
-                    found
-                        .push(find_or_create(call, &key, may_create, deadline).await.map_err(|failure| (key, failure)));
-                }
-            }
+            let keys = asked.into_iter().map(|topic| key_of(topic.name, topic.topic_id)).collect();
+            find_all(call, keys, may_create).await
         }
-    }
+    };
+
     let logs = found.iter().flatten().flat_map(|topic| &topic.partitions).copied().collect();
     let locations = locate(call, &logs).await?;
-    let describe = |found: Result<Arc<Topic>, (TopicKey, Failure)>| match found {
-        Ok(topic) => metadata::ResponseTopic {
-            error_code: ErrorCode::NONE,
-            name: Some(topic.name.to_string()),
-            topic_id: call.topic_id(topic.id()),
-            is_internal: topic.name.as_log().is_audit(),
-            partitions: (0..).zip(&topic.partitions).map(|(number, log)| partition(number, *log, &locations)).collect(),
-            topic_authorized_operations: if request.include_topic_authorized_operations {
-                OPERATIONS.iter().map(|(bit, action)| i32::from(call.directory.may(*action, &topic)) << bit).sum()
-            } else {
-                i32::MIN
-            },
-        },
-        Err((key, failure)) => metadata::ResponseTopic {
-            error_code: failure.or_retry_with(ErrorCode::LEADER_NOT_AVAILABLE).code,
-            name: (key.id == 0).then_some(key.name),
-            topic_id: Uuid(key.id),
-            ..Default::default()
-        },
-    };
+
+    let mut topics = Vec::new();
+    for found in found {
+        let described = match found {
+            Ok(topic) => {
+                let mut described = describe_topic(call, &topic, &locations);
+                if request.include_topic_authorized_operations {
+                    described.topic_authorized_operations = topic_operations(call, &topic);
+                }
+                described
+            }
+            Err((key, failure)) => describe_failure(key, failure),
+        };
+        topics.push(described);
+    }
+    let cluster_authorized_operations =
+        if request.include_cluster_authorized_operations { cluster_operations(call) } else { NOT_ASKED };
     Ok(metadata::Response {
         brokers: locations.brokers.iter().map(broker).collect(),
         cluster_id: Some(call.cluster().to_string()),
         controller_id: controller(&locations),
-        cluster_authorized_operations: if request.include_cluster_authorized_operations {
-            cluster_operations(call)
-        } else {
-            i32::MIN
-        },
-        topics: found.into_iter().map(describe).collect(),
+        cluster_authorized_operations,
+        topics,
         ..Default::default()
     })
 }
 
-async fn find_or_create(
-    call: &Call,
-    key: &TopicKey,
-    may_create: bool,
-    deadline: Option<Duration>,
-) -> Result<Arc<Topic>, Failure> {
-    let found = match deadline {
-        None => call.topic(key).await,
-        Some(deadline) => {
-            let left = deadline.saturating_sub(call.clock().monotonic());
-            // A known topic is found without a wait, and so also after the deadline.
-            let found = call.clock().timeout(left, tokio::task::unconstrained(call.topic(key))).await;
-            found.unwrap_or_else(|_| Err(Failure::new(ErrorCode::LEADER_NOT_AVAILABLE, "the catalog's leader is slow")))
-        }
-    };
-    match found {
-        Err(Failure { code: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, .. }) if may_create => {
-            let created =
-                Box::pin(call.services.create_topic(call.sender.clone(), topics::with_defaults(call, &key.name))).await;
-            // Another client may have created it meanwhile.
-            call.topic(key).await.map_err(|unknown| created.err().map_or(unknown, Failure::from))
-        }
-        found => found,
+/// Identifies a topic of a Metadata request. Its id counts only if it has no name.
+fn key_of(name: Option<String>, Uuid(id): Uuid) -> TopicKey {
+    match name {
+        Some(name) if !name.is_empty() => TopicKey::from(name),
+        _ => TopicKey { name: String::new(), id },
     }
 }
 
-/// A node that has lost its cluster would name only itself, and its clients would forget all others.
-async fn locate(call: &Call, groups: &BTreeSet<LogId>) -> Result<Locations, Close> {
-    let locations = Some(call.directory.locate(groups).await).filter(|locations| locations.has_majority);
-    locations.ok_or_else(|| {
-        Close("this node reaches no majority of the cluster: the client has to ask another one".to_owned())
-    })
+/// Finds each of the topics once, in their order.
+async fn find_all(call: &Call, keys: Vec<TopicKey>, may_create: bool) -> Vec<Found> {
+    // Only the catalog's leader can confirm that a topic is unknown. The other topics do not wait for a slow leader.
+    let deadline = (keys.len() > 1).then(|| call.clock().monotonic() + UNKNOWN_TOPIC_WAIT);
+    let mut seen = BTreeSet::new();
+    let mut all_found = Vec::new();
+    for key in keys {
+        let is_new = seen.insert(key.clone());
+        if !is_new {
+            continue;
+        }
+        let mut found = find(call, &key, deadline).await;
+        let is_unknown = matches!(found, Err(Failure { code: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, .. }));
+        if is_unknown && may_create && check_not_internal_to_kafka(&key.name).is_ok() {
+            found = create_on_first_use(call, &key).await;
+        }
+        all_found.push(found.map_err(|failure| (key, failure)));
+    }
+    all_found
 }
 
-fn partition(partition_index: i32, log: LogId, locations: &Locations) -> metadata::ResponsePartition {
+/// Finds a topic. Gives up at the monotonic time `deadline`.
+async fn find(call: &Call, key: &TopicKey, deadline: Option<Duration>) -> Result<Arc<Topic>, Failure> {
+    let Some(deadline) = deadline else { return call.topic(key).await };
+    let left = deadline.saturating_sub(call.clock().monotonic());
+    // A known topic is found without a wait, and so also after the deadline.
+    match call.clock().timeout(left, tokio::task::unconstrained(call.topic(key))).await {
+        Ok(found) => found,
+        Err(_) => Err(Failure::new(ErrorCode::LEADER_NOT_AVAILABLE, "the catalog's leader is slow")),
+    }
+}
+
+async fn create_on_first_use(call: &Call, key: &TopicKey) -> Result<Arc<Topic>, Failure> {
+    let request = topics::with_defaults(call, &key.name);
+    let created = Box::pin(call.services.create_topic(call.sender.clone(), request)).await;
+    // The topic may exist even after a failure, because another client may have created it meanwhile.
+    let found = call.topic(key).await;
+    match (found, created) {
+        (Err(_), Err(not_created)) => Err(not_created.into()),
+        (found, _) => found,
+    }
+}
+
+/// Locates the leaders of the Raft groups `groups`.
+///
+/// Closes the connection if this node reaches no majority. It would name only itself, and its clients would drop all
+/// other nodes.
+async fn locate(call: &Call, groups: &BTreeSet<LogId>) -> Result<Locations, Close> {
+    let locations = call.directory.locate(groups).await;
+    if !locations.has_majority {
+        return Err(Close(
+            "this node reaches no majority of the cluster: the client has to ask another one".to_owned(),
+        ));
+    }
+    Ok(locations)
+}
+
+fn describe_topic(call: &Call, topic: &Topic, locations: &Locations) -> metadata::ResponseTopic {
+    let numbered = (0..).zip(&topic.partitions);
+    metadata::ResponseTopic {
+        error_code: ErrorCode::NONE,
+        name: Some(topic.name.to_string()),
+        topic_id: call.topic_id(topic.id()),
+        is_internal: topic.name.as_log().is_audit(),
+        partitions: numbered.map(|(number, log)| describe_partition(number, *log, locations)).collect(),
+        topic_authorized_operations: NOT_ASKED,
+    }
+}
+
+fn describe_failure(key: TopicKey, failure: Failure) -> metadata::ResponseTopic {
+    metadata::ResponseTopic {
+        error_code: failure.or_retry_with(ErrorCode::LEADER_NOT_AVAILABLE).code,
+        name: (key.id == 0).then_some(key.name),
+        topic_id: Uuid(key.id),
+        ..Default::default()
+    }
+}
+
+fn describe_partition(partition_index: i32, log: LogId, locations: &Locations) -> metadata::ResponsePartition {
     let location = locations.logs.get(&log).cloned().unwrap_or_default();
-    let leader = location.leader.filter(|node| locations.brokers.contains_key(node));
+    let is_available = |node: &NodeId| locations.brokers.contains_key(node);
     let number = |node: &NodeId| int(node.get());
+    let leader = location.leader.filter(is_available);
+    let offline = location.replicas.iter().filter(|node| !is_available(node));
     metadata::ResponsePartition {
-        error_code: leader.map_or(ErrorCode::LEADER_NOT_AVAILABLE, |_| ErrorCode::NONE),
+        error_code: if leader.is_some() { ErrorCode::NONE } else { ErrorCode::LEADER_NOT_AVAILABLE },
         partition_index,
         leader_id: leader.as_ref().map_or(-1, number),
         replica_nodes: location.replicas.iter().map(number).collect(),
         isr_nodes: location.in_sync.iter().map(number).collect(),
-        offline_replicas: location
-            .replicas
-            .iter()
-            .filter(|node| !locations.brokers.contains_key(node))
-            .map(number)
-            .collect(),
+        offline_replicas: offline.map(number).collect(),
         ..Default::default()
     }
 }
@@ -173,13 +221,22 @@ fn broker((node, broker): (&NodeId, &Broker)) -> metadata::Broker {
     }
 }
 
+/// Returns a bit for each of the [`OPERATIONS`] that the sender may do on `topic`.
+fn topic_operations(call: &Call, topic: &Topic) -> i32 {
+    let allowed = OPERATIONS.iter().filter(|(_, action)| call.directory.may(*action, topic));
+    allowed.map(|(bit, _)| 1 << bit).sum()
+}
+
+/// Returns a bit for each operation that the sender may do on the cluster.
+///
 /// Every user may describe the cluster and its settings (bits 8 and 10). An administrator has all operations.
 fn cluster_operations(call: &Call) -> i32 {
     let bits: &[u8] = if call.directory.is_administrator() { &[5, 7, 8, 9, 10, 11, 12] } else { &[8, 10] };
     bits.iter().map(|bit| 1 << bit).sum()
 }
 
-/// Every node accepts administrative requests. All name the first one that answers.
+/// Chooses the node to which clients send administrative requests. Every node accepts them, so all nodes name the
+/// first one that answers.
 fn controller(locations: &Locations) -> i32 {
     let first = locations.brokers.iter().find(|(_, broker)| !broker.is_late);
     first.map_or(-1, |(node, _)| int(node.get()))
@@ -214,29 +271,32 @@ pub(super) async fn describe_cluster(
         cluster_authorized_operations: if request.include_cluster_authorized_operations {
             cluster_operations(call)
         } else {
-            i32::MIN
+            NOT_ASKED
         },
         ..response
     })
 }
 
-/// The journal counts as one directory.
+/// Answers DescribeLogDirs. The journal counts as one directory.
 pub(super) async fn describe_log_dirs(call: &Call, request: dirs::Request) -> Result<dirs::Response, Close> {
-    let asked: Option<BTreeMap<String, BTreeSet<i32>>> = request
-        .topics
-        .map(|topics| topics.into_iter().map(|topic| (topic.topic, topic.partitions.into_iter().collect())).collect());
+    // A request without a list asks for all partitions.
+    let asks_for_all = request.topics.is_none();
+    let mut asked: BTreeMap<String, BTreeSet<i32>> = BTreeMap::new();
+    for topic in request.topics.unwrap_or_default() {
+        asked.insert(topic.topic, topic.partitions.into_iter().collect());
+    }
+
     let mut topics = Vec::new();
     for (name, sizes) in call.directory.local_sizes().await? {
-        let is_asked = |number| {
-            asked.as_ref().is_none_or(|asked| asked.get(name.as_str()).is_some_and(|numbers| numbers.contains(&number)))
-        };
-        let partition = |(number, bytes): (u32, u64)| dirs::ResponsePartition {
-            partition_index: int(number),
-            partition_size: bytes.cast_signed(),
-            ..Default::default()
-        };
-        let partitions: Vec<_> =
-            sizes.into_iter().map(partition).filter(|partition| is_asked(partition.partition_index)).collect();
+        let asked_numbers = asked.get(name.as_str());
+        let mut partitions = Vec::new();
+        for (number, bytes) in sizes {
+            let partition_index = int(number);
+            if asks_for_all || asked_numbers.is_some_and(|numbers| numbers.contains(&partition_index)) {
+                let partition_size = bytes.cast_signed();
+                partitions.push(dirs::ResponsePartition { partition_index, partition_size, ..Default::default() });
+            }
+        }
         if !partitions.is_empty() {
             topics.push(dirs::ResponseTopic { name: name.to_string(), partitions });
         }
@@ -245,33 +305,55 @@ pub(super) async fn describe_log_dirs(call: &Call, request: dirs::Request) -> Re
     Ok(dirs::Response { results: vec![directory], ..Default::default() })
 }
 
+/// Answers FindCoordinator with the leader of each key's coordinator.
 pub(super) async fn find_coordinator(
     call: &Call,
     request: find_coordinator::Request,
 ) -> Result<find_coordinator::Response, Close> {
+    // Before version 4, a request has one key, and the response has its coordinator at the top level.
+    let keys = if call.header.version < 4 { vec![request.key] } else { request.coordinator_keys };
     let mut found = Vec::new();
-    for key in if call.header.version < 4 { vec![request.key] } else { request.coordinator_keys } {
-        let coordinator = match request.key_type {
-            0 => GroupHandle::coordinator(&call.directory, &key).await.map_err(Failure::of_group),
-            1 => async { call.transaction(&key).await?.coordinator().await.map_err(Failure::of_transaction) }.await,
-            other => Err(Failure::new(ErrorCode::INVALID_REQUEST, format!("unsupported type of coordinator {other}"))),
-        };
+    for key in keys {
+        let coordinator = coordinator_of(call, request.key_type, &key).await;
         found.push((key, coordinator));
     }
-    let groups = found.iter().flat_map(|(_, id)| id).copied().collect();
-    let locations = locate(call, &groups).await?;
-    let describe = |(key, id): (String, Result<LogId, Failure>)| {
-        let leader = |id| locations.brokers.get_key_value(&locations.logs.get(&id)?.leader?).map(broker);
-        let leader = id.and_then(|id| {
-            leader(id).ok_or_else(|| Failure::new(ErrorCode::COORDINATOR_NOT_AVAILABLE, "it has no leader"))
-        });
-        let Failure { code: error_code, message: error_message } = Failure::of(&leader);
-        let (node_id, host, port) =
-            leader.map_or((-1, String::new(), -1), |broker| (broker.node_id, broker.host, broker.port));
-        find_coordinator::Coordinator { key, node_id, host, port, error_code, error_message }
-    };
-    let coordinators: Vec<_> = found.into_iter().map(describe).collect();
+
+    let ids = found.iter().filter_map(|(_, coordinator)| coordinator.as_ref().ok()).copied().collect();
+    let locations = locate(call, &ids).await?;
+
+    let mut coordinators = Vec::new();
+    for (key, coordinator) in found {
+        let leader = coordinator.and_then(|id| leader_of(id, &locations));
+        coordinators.push(describe_coordinator(key, leader));
+    }
     let find_coordinator::Coordinator { node_id, host, port, error_code, error_message, .. } =
         coordinators.first().cloned().unwrap_or_default();
     Ok(find_coordinator::Response { throttle_time_ms: 0, error_code, error_message, node_id, host, port, coordinators })
+}
+
+/// Returns the coordinator that stores the consumer group or the transactional id `key`.
+async fn coordinator_of(call: &Call, key_type: i8, key: &str) -> Result<LogId, Failure> {
+    match key_type {
+        GROUP => GroupHandle::coordinator(&call.directory, key).await.map_err(Failure::of_group),
+        TRANSACTION => {
+            let transaction = call.transaction(key).await?;
+            transaction.coordinator().await.map_err(Failure::of_transaction)
+        }
+        other => Err(Failure::new(ErrorCode::INVALID_REQUEST, format!("unsupported type of coordinator {other}"))),
+    }
+}
+
+fn leader_of(coordinator: LogId, locations: &Locations) -> Result<metadata::Broker, Failure> {
+    let leader = locations.logs.get(&coordinator).and_then(|location| location.leader);
+    match leader.and_then(|node| locations.brokers.get_key_value(&node)) {
+        Some(available) => Ok(broker(available)),
+        None => Err(Failure::new(ErrorCode::COORDINATOR_NOT_AVAILABLE, "it has no leader")),
+    }
+}
+
+fn describe_coordinator(key: String, leader: Result<metadata::Broker, Failure>) -> find_coordinator::Coordinator {
+    let Failure { code: error_code, message: error_message } = Failure::of(&leader);
+    let nobody = metadata::Broker { node_id: -1, host: String::new(), port: -1, rack: None };
+    let metadata::Broker { node_id, host, port, .. } = leader.unwrap_or(nobody);
+    find_coordinator::Coordinator { key, node_id, host, port, error_code, error_message }
 }

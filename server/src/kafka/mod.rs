@@ -49,19 +49,23 @@ pub(crate) async fn serve(listener: Box<dyn Listener>, services: Services, sever
     let warnings = Arc::new(Mutex::new(Warnings::new(Arc::clone(&shared.environment.clock))));
     let mut accepted = 0;
     while let Some(Some(Ok(incoming))) = shared.shutdown.run_until_cancelled(arriving.next()).await {
-        // The client tries another node.
-        if !matches!(tokio::task::unconstrained(shared.node.ready()).now_or_never(), Some(Ok(()))) {
+        // A node that is not ready drops the connection, so that the client tries another node.
+        let readiness = tokio::task::unconstrained(shared.node.ready()).now_or_never();
+        if !matches!(readiness, Some(Ok(()))) {
             continue;
         }
-        let from = incoming.peer_address();
-        let warnings = Arc::clone(&warnings);
         accepted += 1;
-        let served = severed.clone().run_until_cancelled_owned(connection::serve(services.clone(), incoming, accepted));
-        let served = served.map(move |ended| {
+        let number = accepted;
+        let from = incoming.peer_address();
+        let services = services.clone();
+        let severed = severed.clone();
+        let warnings = Arc::clone(&warnings);
+        let task = async move {
+            let ended = severed.run_until_cancelled_owned(connection::serve(services, incoming, number)).await;
             if let Some(Err(failure::Close(reason))) = ended {
                 warnings.lock().warn(|| tracing::warn!(%from, reason, "closing the connection of a Kafka client"));
             }
-        });
-        shared.environment.tasks.spawn("kafka-connection", Box::pin(served)).detach();
+        };
+        shared.environment.tasks.spawn("kafka-connection", Box::pin(task)).detach();
     }
 }

@@ -11,29 +11,33 @@ use super::call::{Call, isolation, respond};
 use super::failure::{Close, Failure};
 use crate::services::Partition;
 
-/// Timestamps with a special meaning.
+/// Values of a request's timestamp that ask for a particular offset instead of a time.
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const NEWEST_RECORD: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 
+/// Timestamp in a response whose offset was not found by a time.
+const NO_TIMESTAMP: Timestamp = Timestamp::new(-1);
+
 pub(super) async fn list_offsets(call: &Call, request: list_offsets::Request) -> Result<list_offsets::Response, Close> {
-    let asked = request.topics.into_iter().map(|topic| {
-        (
-            topic.name.into(),
-            topic.partitions.iter().map(|partition| (partition.partition_index, partition.timestamp)).collect(),
-        )
-    });
-    let outcomes = call
-        .for_partitions(&[Action::Monitor], asked.collect(), |partition, at| {
-            offset_at(partition, at, isolation(request.isolation_level)).boxed()
-        })
-        .await;
+    let isolation = isolation(request.isolation_level);
+    let mut asked = Vec::new();
+    for topic in request.topics {
+        let times = topic.partitions.iter().map(|partition| (partition.partition_index, partition.timestamp));
+        asked.push((topic.name.into(), times.collect()));
+    }
+
+    let find = |partition, at| offset_at(partition, at, isolation).boxed();
+    let outcomes = call.for_partitions(&[Action::Monitor], asked, find).await;
+
     let partition = |partition_index, outcome: Result<Option<(Offset, Timestamp)>, _>| {
         let error_code = Failure::of(&outcome).or_retry_with(ErrorCode::NOT_LEADER_OR_FOLLOWER).code;
-        let (offset, timestamp) =
-            outcome.ok().flatten().map_or((-1, -1), |(offset, at)| (offset.get().cast_signed(), at.get()));
+        let (offset, timestamp) = match outcome {
+            Ok(Some((offset, at))) => (offset.get().cast_signed(), at.get()),
+            Ok(None) | Err(_) => (-1, -1),
+        };
         list_offsets::ResponsePartition { partition_index, error_code, offset, timestamp, ..Default::default() }
     };
     let topics =
@@ -41,6 +45,8 @@ pub(super) async fn list_offsets(call: &Call, request: list_offsets::Request) ->
     Ok(list_offsets::Response { topics, ..Default::default() })
 }
 
+/// Returns the offset that the timestamp `at` of a request asks for, and the time of its record. `None` if there is
+/// none.
 async fn offset_at(
     partition: Partition,
     at: i64,
@@ -48,22 +54,29 @@ async fn offset_at(
 ) -> Result<Option<(Offset, Timestamp)>, Failure> {
     let range = partition.confirmed_range().await?;
     let end = range.end_for(isolation);
-    Ok(match at {
-        LATEST => Some((end, Timestamp::new(-1))),
-        EARLIEST => Some((range.start(), Timestamp::new(-1))),
-        EARLIEST_LOCAL => Some((partition.tiered_end().await?.max(range.start()), Timestamp::new(-1))),
+    let is_visible = |(offset, _): &(Offset, Timestamp)| *offset < end;
+    let found = match at {
+        LATEST => Some((end, NO_TIMESTAMP)),
+        EARLIEST => Some((range.start(), NO_TIMESTAMP)),
+        EARLIEST_LOCAL => {
+            let tiered_end = partition.tiered_end().await?;
+            Some((tiered_end.max(range.start()), NO_TIMESTAMP))
+        }
         LATEST_TIERED => {
-            let tiered = range.start().get()..partition.tiered_end().await?.get();
-            tiered.max().map(|last| (Offset::new(last), Timestamp::new(-1)))
+            let tiered_end = partition.tiered_end().await?;
+            if tiered_end > range.start() { Some((Offset::new(tiered_end.get() - 1), NO_TIMESTAMP)) } else { None }
         }
         _ if range.count() == 0 => None,
-        NEWEST_RECORD => newest_record(&partition).await?.filter(|(offset, _)| *offset < end),
-        0.. => partition.seek(Timestamp::new(at)).await?.filter(|(offset, _)| *offset < end),
+        NEWEST_RECORD => newest_record(&partition).await?.filter(is_visible),
+        0.. => partition.seek(Timestamp::new(at)).await?.filter(is_visible),
         _ => None,
-    })
+    };
+    Ok(found)
 }
 
-/// Bisects the times. A search above the newest one reads nothing.
+/// Finds the record with the newest timestamp, by a binary search over the times.
+///
+/// A record with the time `low` is known, and none is newer than `high`. A step above the newest time reads nothing.
 async fn newest_record(partition: &Partition) -> Result<Option<(Offset, Timestamp)>, v1::Error> {
     let mut newest = None;
     let mut low = -1;
@@ -71,9 +84,9 @@ async fn newest_record(partition: &Partition) -> Result<Option<(Offset, Timestam
     while low < high {
         let middle = i64::midpoint(low + 1, high);
         match partition.seek(Timestamp::new(middle)).await? {
-            Some(record) => {
-                newest = Some(record);
-                low = record.1.get();
+            Some((offset, at)) => {
+                newest = Some((offset, at));
+                low = at.get();
             }
             None => high = middle - 1,
         }
@@ -81,18 +94,24 @@ async fn newest_record(partition: &Partition) -> Result<Option<(Offset, Timestam
     Ok(newest)
 }
 
-/// No epoch has ended before the log's end, since clients read only committed records.
+/// Answers OffsetForLeaderEpoch with the log's end for every epoch. Clients read only committed records, so that none
+/// of them has to go back after a change of the leader.
 pub(super) async fn offset_for_leader_epoch(call: &Call, request: epoch::Request) -> Result<epoch::Response, Close> {
-    let asked = request.topics.into_iter().map(|topic| {
-        (
-            topic.topic.into(),
-            topic.partitions.iter().map(|partition| (partition.partition, partition.leader_epoch)).collect(),
-        )
-    });
-    let end = |partition: Partition, epoch| {
-        partition.confirmed_range().map(move |range| Ok((epoch, range?.end().get().cast_signed()))).boxed()
+    let mut asked = Vec::new();
+    for topic in request.topics {
+        let epochs = topic.partitions.iter().map(|partition| (partition.partition, partition.leader_epoch));
+        asked.push((topic.topic.into(), epochs.collect()));
+    }
+
+    let end_of_epoch = |partition: Partition, epoch: i32| {
+        let range = partition.confirmed_range();
+        async move {
+            let end = range.await?.end();
+            Ok((epoch, end.get().cast_signed()))
+        }
+        .boxed()
     };
-    let outcomes = call.for_partitions(&[Action::Monitor], asked.collect(), end).await;
+    let outcomes = call.for_partitions(&[Action::Monitor], asked, end_of_epoch).await;
     let partition = |partition, outcome: Result<(i32, i64), _>| {
         let error_code = Failure::of(&outcome).code;
         let (leader_epoch, end_offset) = outcome.unwrap_or((-1, -1));
@@ -106,15 +125,13 @@ pub(super) async fn delete_records(
     call: &Call,
     request: delete_records::Request,
 ) -> Result<delete_records::Response, Close> {
-    let asked = request.topics.into_iter().map(|topic| {
-        (
-            topic.name.into(),
-            topic.partitions.iter().map(|partition| (partition.partition_index, partition.offset)).collect(),
-        )
-    });
-    let outcomes = call
-        .for_partitions(&[Action::Delete], asked.collect(), |partition, to| trim(call, partition, to).boxed())
-        .await;
+    let mut asked = Vec::new();
+    for topic in request.topics {
+        let offsets = topic.partitions.iter().map(|partition| (partition.partition_index, partition.offset));
+        asked.push((topic.name.into(), offsets.collect()));
+    }
+    let outcomes =
+        call.for_partitions(&[Action::Delete], asked, |partition, to| trim(call, partition, to).boxed()).await;
     let partition = |partition_index, outcome: Result<u64, _>| delete_records::ResponsePartition {
         partition_index,
         error_code: Failure::of(&outcome).code,
@@ -125,23 +142,20 @@ pub(super) async fn delete_records(
     Ok(delete_records::Response { topics, ..Default::default() })
 }
 
-/// Returns the new start.
+/// Deletes the records before the offset `to`. Returns the new start.
 async fn trim(call: &Call, partition: Partition, to: i64) -> Result<u64, Failure> {
     let range = partition.confirmed_range().await?;
-    match if to == LATEST { range.end().get() } else { to.cast_unsigned() } {
-        to if to > range.end().get() => {
-            Err(Failure::new(ErrorCode::OFFSET_OUT_OF_RANGE, "the offset is above the end"))
-        }
-        // Kafka Streams repeats its last request, which must not keep the log awake.
-        to if to <= range.start().get() => Ok(range.start().get()),
-        to => {
-            let request = v1::TrimRequest {
-                log: partition.name().to_string(),
-                log_id: partition.id().get(),
-                to,
-                ..Default::default()
-            };
-            Ok(Box::pin(call.services.trim(call.sender.clone(), request)).await?.start)
-        }
+    let to = if to == LATEST { range.end().get() } else { to.cast_unsigned() };
+    if to > range.end().get() {
+        return Err(Failure::new(ErrorCode::OFFSET_OUT_OF_RANGE, "the offset is above the end"));
     }
+    // Kafka Streams repeats its last request, which must not keep the log awake.
+    if to <= range.start().get() {
+        return Ok(range.start().get());
+    }
+
+    let request =
+        v1::TrimRequest { log: partition.name().to_string(), log_id: partition.id().get(), to, ..Default::default() };
+    let trimmed = Box::pin(call.services.trim(call.sender.clone(), request)).await?;
+    Ok(trimmed.start)
 }

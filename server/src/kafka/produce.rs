@@ -18,12 +18,18 @@ use super::unconfirmed::{BatchId, Received, Unconfirmed};
 use crate::services::{PendingAppend, Position};
 
 /// Bounds of a request's timeout, in ms.
-const TIMEOUT_MS: (i32, i32) = (1_000, 300_000);
+const MIN_TIMEOUT_MS: i32 = 1_000;
+const MAX_TIMEOUT_MS: i32 = 300_000;
 
 /// The start of a log and the future outcome of a batch, unless that was refused at once.
 type Proposal = Result<(Offset, PendingAppend), Failure>;
 
 /// Proposes the batches of a request. Returns the future of its response, which is empty with `acks=0`.
+///
+/// 1. A transactional request adds its partitions to its transaction.
+/// 2. `unconfirmed` notes each batch of an idempotent producer, and finds its position among that producer's batches.
+/// 3. Each batch is proposed to its partition. The connection may read its next request after this step.
+/// 4. The returned future awaits all outcomes, and encodes them.
 pub(super) async fn produce(
     call: Call,
     request: produce::Request,
@@ -34,41 +40,50 @@ pub(super) async fn produce(
         (-1..=1, _) => Ok(None),
         (acks, _) => Err(Failure::new(ErrorCode::INVALID_REQUIRED_ACKS, format!("acks={acks}: expected 0, 1 or all"))),
     };
-    let timeout = Duration::from_millis(request.timeout_ms.clamp(TIMEOUT_MS.0, TIMEOUT_MS.1).unsigned_abs().into());
     let transaction = &transaction;
+
+    let timeout_ms = request.timeout_ms.clamp(MIN_TIMEOUT_MS, MAX_TIMEOUT_MS);
     let now = call.clock().monotonic();
+    let deadline = now + Duration::from_millis(timeout_ms.unsigned_abs().into());
     let (batches, received) = receive(request.topic_data, unconfirmed, now);
-    let proposed = call.for_partitions(&[Action::Append], batches, |partition, (batch, position)| {
+
+    let proposals = call.for_partitions(&[Action::Append], batches, |partition, (batch, position)| {
         Box::pin(async move {
-            let enlisted = transaction.as_ref().map_err(Failure::clone)?;
-            let key = enlisted.as_ref().map(|enlisted| enlisted.key_for(partition.id())).transpose()?;
-            Ok(partition.append(batch, position, key, now + timeout).await?)
+            let key = match transaction {
+                Ok(Some(enlisted)) => Some(enlisted.key_for(partition.id())?),
+                Ok(None) => None,
+                Err(failure) => return Err(failure.clone()),
+            };
+            Ok(partition.append(batch, position, key, deadline).await?)
         })
     });
-    let topics = respond_to_all(proposed.await, received, Arc::clone(unconfirmed));
+    let proposals = proposals.await;
+
+    let unconfirmed = Arc::clone(unconfirmed);
     let header = call.header;
     let acks = request.acks;
-    Box::pin(topics.map(move |responses| {
-        if acks != 0 {
-            return Ok(encode_response::<produce::Request>(
-                &header,
-                &produce::Response { responses, throttle_time_ms: 0 },
-            ));
+    Box::pin(async move {
+        let responses = respond_to_all(proposals, received, unconfirmed).await;
+        if acks == 0 {
+            check_all_stored(responses)?;
+            return Ok(Vec::new());
         }
-        // Nothing else makes the client look for the leader again.
-        match responses
-            .into_iter()
-            .flat_map(|topic| topic.partition_responses)
-            .find_map(|partition| partition.error_message)
-        {
-            Some(message) => Err(Close(format!("a batch with acks=0 has failed: {message}"))),
-            None => Ok(Vec::new()),
-        }
-    }))
+        let response = produce::Response { responses, throttle_time_ms: 0 };
+        Ok(encode_response::<produce::Request>(&header, &response))
+    })
 }
 
-/// Returns the batches of a request. Also returns, in the same order, those of idempotent producers as `unconfirmed`
-/// knows them.
+/// Closes the connection if a batch with `acks=0` has failed. Nothing else makes its client look for the leader again.
+fn check_all_stored(responses: Vec<produce::ResponseTopic>) -> Result<(), Close> {
+    let mut partitions = responses.into_iter().flat_map(|topic| topic.partition_responses);
+    match partitions.find_map(|partition| partition.error_message) {
+        Some(message) => Err(Close(format!("a batch with acks=0 has failed: {message}"))),
+        None => Ok(()),
+    }
+}
+
+/// Notes the batches of a request in `unconfirmed`. Returns them with their positions, and the note of each one in the
+/// same order. A batch without a producer id has no note.
 fn receive(
     topics: Vec<produce::RequestTopic>,
     unconfirmed: &Unconfirmed,
@@ -81,8 +96,14 @@ fn receive(
         let mut partitions = Vec::new();
         for produce::RequestPartition { index, records: Records(mut records) } in topic.partition_data {
             let batch = records.pop().unwrap_or_default();
-            let received = BatchId::of(&key, index, &batch).map(|id| unconfirmed.on_received(id, now));
-            partitions.push((index, (batch, received.map_or(Position::Oldest, |received| received.position))));
+            let mut position = Position::Oldest;
+            let mut received = None;
+            if let Some(id) = BatchId::of(&key, index, &batch) {
+                let noted = unconfirmed.on_received(id, now);
+                position = noted.position;
+                received = Some(noted);
+            }
+            partitions.push((index, (batch, position)));
             all_received.push(received);
         }
         batches.push((key, partitions));
@@ -111,6 +132,7 @@ async fn respond_to_all(
     join_all(topics).await
 }
 
+/// Waits for the outcome of one batch.
 async fn respond(
     index: i32,
     proposal: Proposal,
@@ -130,7 +152,7 @@ async fn respond(
     produce::ResponsePartition { index, error_code, error_message, base_offset, log_start_offset, ..Default::default() }
 }
 
-/// Each request without a transactional id gets a new id, as in Kafka.
+/// Answers InitProducerId. Each request without a transactional id gets a new id, as in Kafka.
 pub(super) async fn init_producer_id(
     call: &Call,
     request: init_producer_id::Request,
@@ -139,11 +161,13 @@ pub(super) async fn init_producer_id(
     if let Some(id) = request.transactional_id.as_ref().filter(|id| !id.is_empty()) {
         return Ok(transactions::init(call, id, &request).await.unwrap_or_else(refused));
     }
-    Ok(match call.services.allocate_producer(call.sender.clone(), v1::AllocateProducerRequest::default()).await {
+    let allocated = call.services.allocate_producer(call.sender.clone(), v1::AllocateProducerRequest::default()).await;
+    let response = match allocated {
         Ok(allocated) => init_producer_id::Response { producer_id: allocated.producer_id, ..Default::default() },
         Err(v1::Error { kind: Some(v1::error::Kind::PermissionDenied(_)), .. }) => {
             refused(ErrorCode::CLUSTER_AUTHORIZATION_FAILED)
         }
         Err(_) => refused(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS),
-    })
+    };
+    Ok(response)
 }

@@ -29,21 +29,27 @@ const MECHANISMS: [(&str, Option<ScramHash>); 3] =
 /// Name of a login in the audit log.
 const CALL: &str = "kafka/SaslAuthenticate";
 
-/// See the module.
+/// The login state of one connection.
 pub(super) struct Login {
     /// `None` on a node without TLS.
     secured: Option<(Arc<Security>, Arc<Connection>)>,
     lane: WakeLane,
     step: Step,
+    /// True after version 0 of the handshake, whose tokens have no request header.
     has_raw_tokens: bool,
 }
 
+/// The next message that a SASL exchange expects.
 #[derive(Default)]
 enum Step {
+    /// No exchange is running.
     #[default]
     Idle,
+    /// The first token: that of SCRAM with this hash, or that of PLAIN without one.
     First(Option<ScramHash>),
+    /// The second token of SCRAM.
     Proof(ScramExchange),
+    /// The exchange has failed for this reason, and the connection is closed after the response.
     Failed(String),
 }
 
@@ -60,7 +66,7 @@ impl Login {
         self.has_raw_tokens && !matches!(self.step, Step::Idle)
     }
 
-    /// A connection gets one attempt.
+    /// Closes the connection after a failed login, so that each connection gets one attempt.
     pub(super) fn check_not_failed(&self) -> Result<(), Close> {
         if let Step::Failed(reason) = &self.step { Err(Close(reason.clone())) } else { Ok(()) }
     }
@@ -85,19 +91,19 @@ impl Login {
     ) -> Result<Vec<Bytes>, Close> {
         if header.key == ApiKey::SaslHandshake.code() {
             self.has_raw_tokens = header.version == 0;
-            return Ok(encode_response::<sasl_handshake::Request>(
-                header,
-                &self.handshake(&decode_request(header, body, 0)?),
-            ));
+            let request = decode_request(header, body, 0)?;
+            let response = self.handshake(&request);
+            return Ok(encode_response::<sasl_handshake::Request>(header, &response));
         }
         let request: sasl_authenticate::Request = decode_request(header, body, 0)?;
         let outcome = match self.advance(shared, &request.auth_bytes).await {
+            Ok(token) => Ok(token),
             Err(v1::Error { kind: Some(Kind::Unauthenticated(_)), message }) => {
                 self.step = Step::Failed(message.clone());
                 Err(Failure::new(ErrorCode::SASL_AUTHENTICATION_FAILED, message))
             }
             // Clients give up after an error code, but reconnect after a closed connection.
-            outcome => Ok(outcome?),
+            Err(error) => return Err(error.into()),
         };
         let Failure { code: error_code, message: error_message } = Failure::of(&outcome);
         let response = sasl_authenticate::Response {
@@ -109,9 +115,11 @@ impl Login {
         Ok(encode_response::<sasl_authenticate::Request>(header, &response))
     }
 
+    /// Answers a token that is a frame of its own, with another such frame.
     pub(super) async fn answer_raw_token(&mut self, shared: &Shared, token: &[u8]) -> Result<Vec<Bytes>, Close> {
         let answer = self.advance(shared, token).await?;
-        Ok(vec![u32::try_from(answer.len()).unwrap_or(u32::MAX).to_be_bytes().to_vec().into(), answer.into()])
+        let length = u32::try_from(answer.len()).unwrap_or(u32::MAX);
+        Ok(vec![Bytes::copy_from_slice(&length.to_be_bytes()), answer.into()])
     }
 
     fn handshake(&mut self, request: &sasl_handshake::Request) -> sasl_handshake::Response {
@@ -126,18 +134,18 @@ impl Login {
             }
         };
         sasl_handshake::Response {
-            error_code: chosen.map_or(ErrorCode::UNSUPPORTED_SASL_MECHANISM, |_| ErrorCode::NONE),
+            error_code: if chosen.is_some() { ErrorCode::NONE } else { ErrorCode::UNSUPPORTED_SASL_MECHANISM },
             mechanisms: offered.iter().map(|(name, _)| (*name).to_owned()).collect(),
         }
     }
 
-    /// Processes a token, and returns that of the node.
+    /// Processes a token of the client, and returns the token with which the node answers.
     async fn advance(&mut self, shared: &Shared, token: &[u8]) -> Result<String, v1::Error> {
         match (std::mem::take(&mut self.step), self.secured.clone()) {
             (Step::First(None), Some((security, client))) => {
-                Caller::log_in(security, client, Some(basic_header(token).as_bytes()), CALL)
-                    .await
-                    .map(|_| String::new())
+                let authorization = basic_header(token);
+                Caller::log_in(security, client, Some(authorization.as_bytes()), CALL).await?;
+                Ok(String::new())
             }
             (Step::First(Some(hash)), Some((security, client))) => {
                 let (exchange, answer) =
@@ -155,7 +163,8 @@ impl Login {
 
 /// Converts a token of PLAIN (RFC 4616) to the header of a login. An invalid one fails like a wrong secret.
 fn basic_header(token: &[u8]) -> String {
-    match token.splitn(3, |byte| *byte == 0).collect::<Vec<_>>()[..] {
+    let fields: Vec<&[u8]> = token.splitn(3, |byte| *byte == 0).collect();
+    match fields[..] {
         [identity, user, secret] if (identity.is_empty() || identity == user) && !user.contains(&b':') => {
             format!("Basic {}", STANDARD.encode([user, b":", secret].concat()))
         }

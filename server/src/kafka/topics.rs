@@ -11,7 +11,7 @@ use crate::services::check_not_internal_to_kafka;
 /// A number of partitions or replicas that the cluster chooses.
 const DEFAULT: i32 = -1;
 
-/// The creation of a topic about which a client says nothing but its name.
+/// Returns the request that creates the topic `name` with the defaults of the cluster.
 pub(super) fn with_defaults(call: &Call, name: &str) -> v1::CreateTopicRequest {
     let configs::Defaults { partitions, config, .. } = configs::Defaults::of(call);
     v1::CreateTopicRequest { name: name.to_owned(), partitions, config: Some(config), ..Default::default() }
@@ -25,32 +25,45 @@ pub(super) async fn create_topics(
     let mut topics = Vec::new();
     for topic in request.topics {
         let name = topic.name.clone();
-        let config = |described: configs::Described| create_topics::ResponseConfig {
-            name: described.name,
-            value: described.value,
-            config_source: described.config_source,
-            ..Default::default()
-        };
-        topics.push(match create(call, topic, request.validate_only).await {
-            Ok(topic) => create_topics::ResponseTopic {
-                name,
-                topic_id: if request.validate_only { Default::default() } else { call.topic_id(LogId::new(topic.id)) },
-                num_partitions: int(topic.partitions),
-                replication_factor: topic.config.and_then(|config| config.replicas?.try_into().ok()).unwrap_or(-1),
-                configs: Some(configs::of_topic(call, &topic).into_iter().map(config).collect()),
-                ..Default::default()
-            },
+        let response = match create(call, topic, request.validate_only).await {
+            Ok(created) => {
+                let mut response = describe_created(call, name, &created);
+                // A topic that is only validated has no id.
+                if !request.validate_only {
+                    response.topic_id = call.topic_id(LogId::new(created.id));
+                }
+                response
+            }
             Err(failure) => create_topics::ResponseTopic {
                 name,
                 error_code: failure.code,
                 error_message: failure.message,
                 ..Default::default()
             },
-        });
+        };
+        topics.push(response);
     }
     Ok(create_topics::Response { topics, throttle_time_ms: 0 })
 }
 
+fn describe_created(call: &Call, name: String, topic: &v1::TopicSummary) -> create_topics::ResponseTopic {
+    let replicas = topic.config.and_then(|config| config.replicas);
+    let configs = configs::of_topic(call, topic).into_iter().map(|described| create_topics::ResponseConfig {
+        name: described.name,
+        value: described.value,
+        config_source: described.config_source,
+        ..Default::default()
+    });
+    create_topics::ResponseTopic {
+        name,
+        num_partitions: int(topic.partitions),
+        replication_factor: replicas.and_then(|replicas| replicas.try_into().ok()).unwrap_or(-1),
+        configs: Some(configs.collect()),
+        ..Default::default()
+    }
+}
+
+/// Creates one topic. The defaults of the cluster fill in all that `topic` leaves open.
 async fn create(
     call: &Call,
     mut topic: create_topics::RequestTopic,
@@ -58,44 +71,61 @@ async fn create(
 ) -> Result<v1::TopicSummary, Failure> {
     check_not_internal_to_kafka(&topic.name)
         .map_err(|error| Failure::new(ErrorCode::INVALID_TOPIC_EXCEPTION, error.message))?;
-    let mut partitions = topic.num_partitions;
-    let mut replicas = i32::from(topic.replication_factor);
     topic.assignments.sort_by_key(|assignment| assignment.partition_index);
-    if let Some(first) = topic.assignments.first() {
-        if (partitions, replicas) != (DEFAULT, DEFAULT) {
-            return Err(Failure::new(ErrorCode::INVALID_REQUEST, "with an assignment, both counts have to be -1"));
-        }
-        partitions = int(topic.assignments.len());
-        replicas = int(first.broker_ids.len());
-        if !topic.assignments.iter().map(|assignment| assignment.partition_index).eq(0..partitions) {
-            return Err(Failure::new(
-                ErrorCode::INVALID_REPLICA_ASSIGNMENT,
-                "partitions are numbered from 0, without gaps",
-            ));
-        }
-    }
+    let counts = Counts::of(&topic)?;
+
     // Another node may just have changed the defaults.
     call.directory.refresh().await.map_err(Failure::of_change)?;
     let defaults = with_defaults(call, &topic.name);
-    let config = defaults.config.unwrap_or_default();
-    let (change, properties) =
-        configs::parse(&config, topic.configs.into_iter().map(|config| (config.name, config.value)).collect())?;
-    let replicas = count(replicas, "replicas")?;
+    let default_config = defaults.config.unwrap_or_default();
+    let settings = topic.configs.into_iter().map(|config| (config.name, config.value)).collect();
+    let (change, properties) = configs::parse(&default_config, settings)?;
+    let replicas = count(counts.replicas, "replicas")?;
+    let partitions = count(counts.partitions, "partitions")?.unwrap_or(defaults.partitions);
+    let config = change.applied_to(default_config).map_err(v1::Error::from)?;
+
     let request = v1::CreateTopicRequest {
-        partitions: count(partitions, "partitions")?.unwrap_or(defaults.partitions),
-        config: Some(v1::LogConfig { replicas, ..change.applied_to(config).map_err(v1::Error::from)? }),
+        partitions,
+        config: Some(v1::LogConfig { replicas, ..config }),
         properties,
         placement: topic.assignments.iter().map(|assignment| nodes(&assignment.broker_ids)).collect(),
         dry_run,
         ..defaults
     };
     let created = call.services.create_topic(call.sender.clone(), request).await.map_err(Failure::of_change)?;
-    created
-        .topic
-        .filter(|_| created.changed)
-        .ok_or_else(|| Failure::new(ErrorCode::TOPIC_ALREADY_EXISTS, format!("Topic '{}' already exists.", topic.name)))
+    match created.topic {
+        Some(summary) if created.changed => Ok(summary),
+        _ => Err(Failure::new(ErrorCode::TOPIC_ALREADY_EXISTS, format!("Topic '{}' already exists.", topic.name))),
+    }
 }
 
+/// The size of a new topic, as its client asks for it. Each number may be [`DEFAULT`].
+struct Counts {
+    partitions: i32,
+    replicas: i32,
+}
+
+impl Counts {
+    /// Reads the numbers from `topic`, or derives them from its assignments, which have to be sorted by partition.
+    fn of(topic: &create_topics::RequestTopic) -> Result<Self, Failure> {
+        let stated = Self { partitions: topic.num_partitions, replicas: topic.replication_factor.into() };
+        let Some(first) = topic.assignments.first() else { return Ok(stated) };
+        if stated.partitions != DEFAULT || stated.replicas != DEFAULT {
+            return Err(Failure::new(ErrorCode::INVALID_REQUEST, "with an assignment, both counts have to be -1"));
+        }
+        let partitions = int(topic.assignments.len());
+        let numbers = topic.assignments.iter().map(|assignment| assignment.partition_index);
+        if !numbers.eq(0..partitions) {
+            return Err(Failure::new(
+                ErrorCode::INVALID_REPLICA_ASSIGNMENT,
+                "partitions are numbered from 0, without gaps",
+            ));
+        }
+        Ok(Self { partitions, replicas: int(first.broker_ids.len()) })
+    }
+}
+
+/// Checks the number in a request's `field`. Returns `None` for [`DEFAULT`].
 fn count(number: i32, field: &str) -> Result<Option<u32>, v1::Error> {
     match number {
         DEFAULT => Ok(None),
@@ -115,8 +145,8 @@ pub(super) async fn create_partitions(
     check_count(request.topics.len())?;
     let mut results = Vec::new();
     for topic in request.topics {
-        let failure =
-            Failure::of(&grow(call, &topic, request.validate_only).await).or_retry_with(ErrorCode::REQUEST_TIMED_OUT);
+        let grown = grow(call, &topic, request.validate_only).await;
+        let failure = Failure::of(&grown).or_retry_with(ErrorCode::REQUEST_TIMED_OUT);
         results.push(create_partitions::ResponseTopic {
             name: topic.name,
             error_code: failure.code,
@@ -126,6 +156,7 @@ pub(super) async fn create_partitions(
     Ok(create_partitions::Response { results, throttle_time_ms: 0 })
 }
 
+/// Adds partitions to a topic, up to the total that the request names.
 async fn grow(
     call: &Call,
     topic: &create_partitions::RequestTopic,
@@ -151,32 +182,38 @@ async fn grow(
 
 pub(super) async fn delete_topics(
     call: &Call,
-    mut request: delete_topics::Request,
+    request: delete_topics::Request,
 ) -> Result<delete_topics::Response, Close> {
-    request.topics.extend(
-        request
-            .topic_names
-            .into_iter()
-            .map(|name| delete_topics::RequestTopic { name: Some(name), ..Default::default() }),
-    );
-    check_count(request.topics.len())?;
+    // Older versions of the request have only a list of names.
+    let mut topics = request.topics;
+    for name in request.topic_names {
+        topics.push(delete_topics::RequestTopic { name: Some(name), ..Default::default() });
+    }
+    check_count(topics.len())?;
+
     let mut responses = Vec::new();
-    for delete_topics::RequestTopic { mut name, mut topic_id } in request.topics {
-        let deleted = async {
-            call.directory.refresh().await?;
-            let topic = call.topic(&TopicKey { name: name.clone().unwrap_or_default(), id: topic_id.0 }).await?;
-            name = Some(topic.name.to_string());
-            topic_id = call.topic_id(topic.id());
-            let request = v1::DeleteTopicRequest { name: topic.name.to_string(), id: topic.id().get() };
-            Ok(call.services.delete_topic(call.sender.clone(), request).await?)
-        };
-        let failure = Failure::of(&deleted.await).or_retry_with(ErrorCode::REQUEST_TIMED_OUT);
+    for mut topic in topics {
+        let deleted = delete(call, &mut topic).await;
+        let failure = Failure::of(&deleted).or_retry_with(ErrorCode::REQUEST_TIMED_OUT);
         responses.push(delete_topics::ResponseTopic {
-            name,
-            topic_id,
+            name: topic.name,
+            topic_id: topic.topic_id,
             error_code: failure.code,
             error_message: failure.message,
         });
     }
     Ok(delete_topics::Response { responses, throttle_time_ms: 0 })
+}
+
+/// Deletes one topic. Once it is found, `asked` gets both its name and its id, for the response.
+async fn delete(call: &Call, asked: &mut delete_topics::RequestTopic) -> Result<(), Failure> {
+    call.directory.refresh().await?;
+    let key = TopicKey { name: asked.name.clone().unwrap_or_default(), id: asked.topic_id.0 };
+    let topic = call.topic(&key).await?;
+    asked.name = Some(topic.name.to_string());
+    asked.topic_id = call.topic_id(topic.id());
+
+    let request = v1::DeleteTopicRequest { name: topic.name.to_string(), id: topic.id().get() };
+    call.services.delete_topic(call.sender.clone(), request).await?;
+    Ok(())
 }

@@ -43,6 +43,7 @@ pub(super) struct BatchId {
 }
 
 impl BatchId {
+    /// Identifies a batch; `None` if it has no valid header or no producer id.
     pub(super) fn of(topic: &TopicKey, partition: i32, batch: &[u8]) -> Option<Self> {
         let header = BatchHeader::parse(batch).ok()?;
         let producer = header.producer?;
@@ -64,11 +65,11 @@ pub(super) struct Received {
 
 /// The batches of one producer for one partition.
 struct Stream {
-    /// Sequence of the last one.
+    /// Sequence of the batch that arrived last.
     last: Sequence,
     /// Monotonic time of its arrival.
     received_at: Duration,
-    /// Error of the last answered one, if its client repeats it.
+    /// Error of the batch that was answered last, if its client retries after that error.
     refusal: Option<ErrorCode>,
 }
 
@@ -77,6 +78,7 @@ struct Stream {
 pub(super) struct Unconfirmed(Mutex<BTreeMap<u64, Stream>>);
 
 impl Unconfirmed {
+    /// Records the arrival of a batch, and finds its position in its stream.
     pub(super) fn on_received(&self, id: BatchId, now: Duration) -> Received {
         let mut streams = self.0.lock();
         if streams.len() >= MAX_STREAMS && !streams.contains_key(&id.stream) {
@@ -98,23 +100,41 @@ impl Unconfirmed {
     pub(super) fn on_outcome<T>(&self, batch: Received, outcome: Result<T, Failure>) -> Result<T, Failure> {
         let mut streams = self.0.lock();
         let earlier_refusal = streams.get(&batch.id.stream).and_then(|stream| stream.refusal);
-        let outcome = match outcome {
-            Err(failure) if batch.position == Position::Later && reports_gap(failure.code) => {
-                // A forgotten producer may resume with this batch once it is its oldest one.
-                let own = failure.replacing(ErrorCode::UNKNOWN_PRODUCER_ID, ErrorCode::REQUEST_TIMED_OUT).code;
-                Err(Failure::new(earlier_refusal.unwrap_or(own), "the log expects an earlier batch first"))
-            }
-            Ok(_) if batch.position == Position::Later && batch.id.is_transactional && earlier_refusal.is_some() => {
-                Err(Failure::new(ErrorCode::REQUEST_TIMED_OUT, "the batch before this one has failed: repeat both"))
-            }
-            other => other,
+        let outcome = match batch.position {
+            Position::Later => outcome_of_later_batch(batch.id, outcome, earlier_refusal),
+            Position::Oldest | Position::Repeated => outcome,
         };
+
         let Some(stream) = streams.get_mut(&batch.id.stream) else { return outcome };
-        stream.refusal = outcome.as_ref().err().filter(|failure| failure.is_retried()).map(|failure| failure.code);
-        if outcome.is_ok() && stream.last == batch.id.sequence {
+        stream.refusal = match &outcome {
+            Err(failure) if failure.is_retried() => Some(failure.code),
+            _ => None,
+        };
+        let is_all_stored = outcome.is_ok() && stream.last == batch.id.sequence;
+        if is_all_stored {
             streams.remove(&batch.id.stream);
         }
         outcome
+    }
+}
+
+/// Returns the outcome for the client of a batch that arrived behind an unconfirmed one. `outcome` is the log's answer,
+/// and `earlier_refusal` is the error of the batch before.
+fn outcome_of_later_batch<T>(
+    batch: BatchId,
+    outcome: Result<T, Failure>,
+    earlier_refusal: Option<ErrorCode>,
+) -> Result<T, Failure> {
+    match outcome {
+        Err(failure) if reports_gap(failure.code) => {
+            // A forgotten producer may resume with this batch once it is its oldest one.
+            let own = failure.replacing(ErrorCode::UNKNOWN_PRODUCER_ID, ErrorCode::REQUEST_TIMED_OUT).code;
+            Err(Failure::new(earlier_refusal.unwrap_or(own), "the log expects an earlier batch first"))
+        }
+        Ok(_) if batch.is_transactional && earlier_refusal.is_some() => {
+            Err(Failure::new(ErrorCode::REQUEST_TIMED_OUT, "the batch before this one has failed: repeat both"))
+        }
+        other => other,
     }
 }
 

@@ -91,7 +91,8 @@ impl MetricsSnapshot {
         let most = usize::try_from(shared.settings.metrics_cursors).unwrap_or(usize::MAX);
         let (cursors, cursors_left_out) = node.reports().cursor_lags(most).await;
         let mut groups = crate::services::group_lags(node).await;
-        let groups_left_out = groups.drain(most.min(groups.len())..).count();
+        let groups_left_out = groups.len().saturating_sub(most);
+        groups.truncate(most);
         let holds = node.reports().held_records(&logs[..logs.len().min(shown)]);
         Self {
             version: shared.version.clone(),
@@ -163,8 +164,11 @@ impl Collector for MetricsSnapshot {
         self.services(&mut page)?;
         self.replicas(&mut page)?;
         self.each_log(&mut page)?;
+        self.each_group(&mut page)?;
         self.each_cursor(&mut page)?;
         self.transactions(&mut page)?;
+        self.chunks(&mut page)?;
+        self.archives(&mut page)?;
         self.resyncs(&mut page)?;
         self.states.write(&mut page)?;
         self.security.write(&mut page)
@@ -325,11 +329,14 @@ impl MetricsSnapshot {
         page.gauges("quipu_log_held_bytes", bytes, of(|holds| holds.iter().map(|hold| hold.bytes).max()))
     }
 
-    fn resyncs(&self, page: &mut Page<'_>) -> fmt::Result {
+    fn chunks(&self, page: &mut Page<'_>) -> fmt::Result {
         let ChunkCounters { fetched_bytes, removed, missing, .. } = self.chunks;
         page.counter("quipu_chunks_fetched_bytes", "Bytes of chunks of checkpoints fetched from peers", fetched_bytes)?;
         page.counter("quipu_chunks_removed", "Chunks removed because no checkpoint names them", removed)?;
-        page.gauge("quipu_chunks_missing", "Chunks of checkpoints that are missing or damaged here", missing)?;
+        page.gauge("quipu_chunks_missing", "Chunks of checkpoints that are missing or damaged here", missing)
+    }
+
+    fn archives(&self, page: &mut Page<'_>) -> fmt::Result {
         let archive = &self.archive;
         page.gauge(
             "quipu_archive_upload_lag_bytes",
@@ -352,7 +359,10 @@ impl MetricsSnapshot {
             "quipu_archive_store_unusable",
             "1 while the node cannot use the cluster's object store",
             is_unusable,
-        )?;
+        )
+    }
+
+    fn resyncs(&self, page: &mut Page<'_>) -> fmt::Result {
         let phases = [("checkpoint", Phase::Checkpoint), ("records", Phase::Records), ("live", Phase::Live)];
         let count = |phase| self.sessions.iter().filter(|session| session.phase() == phase).count() as u64;
         let counts = phases.map(|(name, phase)| ([("phase", name)], count(phase)));
@@ -401,7 +411,7 @@ impl MetricsSnapshot {
         )
     }
 
-    fn each_cursor(&self, page: &mut Page<'_>) -> fmt::Result {
+    fn each_group(&self, page: &mut Page<'_>) -> fmt::Result {
         let groups = self
             .groups
             .iter()
@@ -415,7 +425,10 @@ impl MetricsSnapshot {
             "quipu_groups_not_shown",
             "Series of consumer groups beyond server.metrics_cursors",
             self.groups_left_out as u64,
-        )?;
+        )
+    }
+
+    fn each_cursor(&self, page: &mut Page<'_>) -> fmt::Result {
         let lag = "Readable records from a cursor of a log led here to the end";
         let labelled = || {
             self.cursors
@@ -456,7 +469,8 @@ impl Page<'_> {
 
     fn gauge_if_known(&mut self, name: &str, help: &str, value: Option<f64>) -> fmt::Result {
         let encoder = self.0.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        value.map_or(Ok(()), |value| ConstGauge::new(value).encode(encoder))
+        let Some(value) = value else { return Ok(()) };
+        ConstGauge::new(value).encode(encoder)
     }
 
     fn counter(&mut self, name: &str, help: &str, value: impl EncodeCounterValue) -> fmt::Result {

@@ -42,6 +42,15 @@ struct CheckedCall {
     call: String,
 }
 
+/// The state of a quota when a request was charged to it.
+struct Charged<'a> {
+    security: &'a Security,
+    /// The limit, in bytes per period.
+    rate: u64,
+    /// Time for which the request has to wait.
+    wait: Duration,
+}
+
 /// An administrative call. It is recorded when this is dropped, also if the client has given up.
 pub(crate) struct AuditedCall {
     call: Arc<CheckedCall>,
@@ -92,8 +101,10 @@ impl Caller {
 
     /// The node's access control, if the call has arrived over TLS.
     pub(crate) fn security(&self) -> Result<&Security, v1::Error> {
-        let call = self.0.as_ref().filter(|call| call.client.uses_tls());
-        call.map(|call| &*call.security).ok_or_else(needs_tls)
+        match &self.0 {
+            Some(call) if call.client.uses_tls() => Ok(&call.security),
+            _ => Err(needs_tls()),
+        }
     }
 
     fn principal(&self) -> Option<&Principal> {
@@ -117,15 +128,14 @@ impl Caller {
 
     /// The user with its quotas at a coordinator.
     pub(crate) fn owner(&self) -> Owner {
-        self.0
-            .as_ref()
-            .zip(self.user())
-            .map(|(call, user)| Owner::new(user, &call.security.rules()))
-            .unwrap_or_default()
+        match (&self.0, self.user()) {
+            (Some(call), Some(user)) => Owner::new(user, &call.security.rules()),
+            _ => Owner::default(),
+        }
     }
 
-    /// Returns true if the present rules allow `need`, however old they are. For filtering the answer
-    /// of a call that is allowed.
+    /// Returns true if the present rules allow `need`, however old they are. It serves to filter the answer of a call
+    /// that is allowed already.
     pub(crate) fn may(&self, need: &Need) -> bool {
         self.0.as_ref().is_none_or(|call| call.is_allowed(need, &call.security.rules()))
     }
@@ -135,7 +145,8 @@ impl Caller {
         self.is_unchecked() || name.parse().is_ok_and(|log| self.may(&Need::Log(&[Action::Monitor], log)))
     }
 
-    /// Like [`sees`](Self::sees). The names of internal groups, in parentheses, are visible to all.
+    /// Returns true if the caller may know of the Raft group `name`. The names of internal groups, in parentheses, are
+    /// visible to all.
     pub(crate) fn sees_group(&self, name: &str) -> bool {
         name.starts_with('(') || self.sees(name)
     }
@@ -143,7 +154,7 @@ impl Caller {
     /// Returns true if [`authorize`](Self::authorize) would succeed without a wait.
     pub(crate) fn is_authorized(&self, need: &Need) -> bool {
         self.0.as_ref().is_none_or(|call| {
-            // Checked before the rules are read, which can only be newer then.
+            // The age is checked before the rules are read, which can only be newer then.
             let is_fresh = call.security.has_fresh_rules() || call.accepts_old_rules(need);
             is_fresh && !call.client.closed.is_cancelled() && self.may(need)
         })
@@ -154,9 +165,14 @@ impl Caller {
         self.authorize_for(need, None).await
     }
 
-    /// Like [`authorize`](Self::authorize). The record of a denial names `target`, if there is one.
+    /// Checks that the caller has `need`. The record of a denial names `target`, if there is one.
+    ///
+    /// A user is denied only by rules that are newer than the call, so this waits for them first.
     pub(crate) async fn authorize_for(&self, need: &Need, target: Option<&str>) -> Result<(), v1::Error> {
-        let Some(call) = self.0.as_ref().filter(|_| !self.is_authorized(need)) else { return Ok(()) };
+        let Some(call) = &self.0 else { return Ok(()) };
+        if self.is_authorized(need) {
+            return Ok(());
+        }
         // No change of the rules helps a user to be a node, or a connection without TLS.
         if !matches!(need, Need::Node) && self.user().is_some() {
             // A client that cancels slow calls must not probe its permissions without a trace.
@@ -187,6 +203,12 @@ impl Caller {
 
     /// Begins the audit record of an administrative call to `target`.
     ///
+    /// 1. The call waits for its user's quota of audit records.
+    /// 2. It reserves room in its user's share of the waiting records, unless that is an administrator.
+    /// 3. If it may not run without a record, it waits until its record "begun" is in the audit log.
+    ///
+    /// After each wait, the result holds the record that is written if the call is dropped at that point.
+    ///
     /// # Errors
     /// If the call may not be executed, because it cannot be recorded now.
     pub(crate) async fn audit(&self, target: String, without: WithoutAudit) -> Result<Option<AuditedCall>, v1::Error> {
@@ -194,18 +216,7 @@ impl Caller {
         let audit = &call.security.audit;
         // Clients without TLS may do what they could before the cluster had users.
         let records_first = without == WithoutAudit::Refused && self.user().is_some();
-        // The quota is read once: another call of the user may use it up at any moment.
-        match self.charge_within(Traffic::Audit, 0, MAX_DELAY).filter(|_| without == WithoutAudit::Allowed) {
-            Some((.., wait)) if wait > MAX_DELAY => {
-                self.pace(Traffic::UrgentAudit, RECORD_BYTES + target.len() as u64).await?;
-            }
-            Some((security, _, wait)) if !wait.is_zero() => {
-                count(&security.counters.delayed);
-                security.clock.sleep(wait).await;
-            }
-            Some(_) => {}
-            None => self.pace(Traffic::Audit, 0).await?,
-        }
+        self.pace_audit(&target, without).await?;
         if records_first {
             audit.check_progress()?;
         }
@@ -223,6 +234,24 @@ impl Caller {
         }
         audited.result = Some((Outcome::Unknown, "the call was cancelled".to_owned()));
         Ok(Some(audited))
+    }
+
+    /// Waits for the user's quota of audit records. If that is used up, a call that is allowed without a record has a
+    /// second, small quota.
+    async fn pace_audit(&self, target: &str, without: WithoutAudit) -> Result<(), v1::Error> {
+        // An urgent call decides by this one reading: another call of the user may use up the quota at any moment.
+        let charged = self.charge_within(Traffic::Audit, 0, MAX_DELAY);
+        let (WithoutAudit::Allowed, Some(Charged { security, wait, .. })) = (without, charged) else {
+            return self.pace(Traffic::Audit, 0).await;
+        };
+        if wait > MAX_DELAY {
+            return self.pace(Traffic::UrgentAudit, RECORD_BYTES + target.len() as u64).await;
+        }
+        if !wait.is_zero() {
+            count(&security.counters.delayed);
+            security.clock.sleep(wait).await;
+        }
+        Ok(())
     }
 
     /// Records a refused credential other than a login.
@@ -261,7 +290,7 @@ impl Caller {
     /// # Errors
     /// If they would have to wait longer. Nothing is charged then.
     pub(crate) fn reserve(&self, traffic: Traffic, bytes: u64) -> Result<Duration, v1::Error> {
-        let Some((security, rate, wait)) = self.charge_within(traffic, bytes, MAX_DELAY) else {
+        let Some(Charged { security, rate, wait }) = self.charge_within(traffic, bytes, MAX_DELAY) else {
             return Ok(Duration::ZERO);
         };
         if wait > MAX_DELAY {
@@ -278,10 +307,12 @@ impl Caller {
         Ok(wait)
     }
 
-    /// Like [`reserve`](Self::reserve), and waits.
+    /// Charges `bytes` like [`reserve`](Self::reserve), and waits for the time that it returns.
     pub(crate) async fn pace(&self, traffic: Traffic, bytes: u64) -> Result<(), v1::Error> {
         let wait = self.reserve(traffic, bytes)?;
-        if let Some(call) = self.0.as_ref().filter(|_| !wait.is_zero()) {
+        if let Some(call) = &self.0
+            && !wait.is_zero()
+        {
             call.security.clock.sleep(wait).await;
         }
         Ok(())
@@ -292,38 +323,49 @@ impl Caller {
         self.charge_within(traffic, bytes, Duration::MAX);
     }
 
-    /// Returns the rate and the wait; `None` without a quota.
-    fn charge_within(&self, traffic: Traffic, bytes: u64, patience: Duration) -> Option<(&Security, u64, Duration)> {
+    /// Charges `bytes`, unless they would have to wait longer than `patience`. Returns `None` without a quota.
+    fn charge_within(&self, traffic: Traffic, bytes: u64, patience: Duration) -> Option<Charged<'_>> {
         let rate = traffic.enforced(self.rate(traffic)?);
         let security = &*self.0.as_ref()?.security;
-        let key = (self.user()?.clone(), traffic);
-        Some((security, rate, security.quotas.reserve(key, rate, bytes, security.clock.monotonic(), patience)))
+        let user = self.user()?.clone();
+        let wait = security.quotas.reserve((user, traffic), rate, bytes, security.clock.monotonic(), patience);
+        Some(Charged { security, rate, wait })
     }
 }
 
 impl CheckedCall {
     fn is_allowed(&self, need: &Need, rules: &AccessRules) -> bool {
-        match (&self.principal, need) {
-            (None, _)
-            | (Some(Principal::User(_)), Need::Node)
-            | (Some(Principal::Plaintext), Need::Administer(_) | Need::Oneself(_)) => false,
-            (Some(Principal::Node(_)), need) => match need {
-                // The name of the call comes from a protocol, and the actions from the table.
-                Need::Log([Action::Append | Action::Monitor], log) => {
-                    log.is_audit() && CALLS_OF_NODES.contains(&&*self.call)
-                }
-                Need::AnyLog([Action::Append]) => CALLS_OF_NODES.contains(&&*self.call),
-                need => matches!(need, Need::Node | Need::Login),
+        let is_met_by_administrator = || need.is_met_by([Permission::everything()].iter());
+        match &self.principal {
+            None => false,
+            Some(Principal::Node(_)) => self.is_allowed_for_node(need),
+            Some(Principal::Plaintext) => match need {
+                Need::Administer(_) | Need::Oneself(_) => false,
+                _ => is_met_by_administrator(),
             },
-            (Some(Principal::User(user)), Need::Oneself(name)) if user.as_str() == name => true,
-            (Some(Principal::User(user)), Need::Owner(name)) if name.is_empty() || user.as_str() == &**name => true,
-            (Some(Principal::User(user)), _) if !user.is_admin() => {
-                rules.user(user).is_some_and(|user| need.is_met_by(user.permissions.iter()))
-            }
-            (Some(Principal::User(_) | Principal::Plaintext), _) => need.is_met_by([Permission::everything()].iter()),
+            Some(Principal::User(user)) => match need {
+                Need::Node => false,
+                Need::Oneself(name) if user.as_str() == name => true,
+                Need::Owner(name) if name.is_empty() || user.as_str() == &**name => true,
+                _ if user.is_admin() => is_met_by_administrator(),
+                _ => rules.user(user).is_some_and(|known| need.is_met_by(known.permissions.iter())),
+            },
         }
     }
 
+    /// Returns true for the calls between nodes, and for those with which a node appends to the audit log.
+    fn is_allowed_for_node(&self, need: &Need) -> bool {
+        // The name of the call comes from a protocol, and the actions from the table of permissions.
+        let is_call_of_nodes = || CALLS_OF_NODES.contains(&self.call.as_str());
+        match need {
+            Need::Node | Need::Login => true,
+            Need::Log([Action::Append | Action::Monitor], log) => log.is_audit() && is_call_of_nodes(),
+            Need::AnyLog([Action::Append]) => is_call_of_nodes(),
+            _ => false,
+        }
+    }
+
+    /// Returns true if rules of any age may allow `need`. [`Need`] lists the cases of users.
     fn accepts_old_rules(&self, need: &Need) -> bool {
         match (&self.principal, need) {
             (Some(Principal::Node(_) | Principal::Plaintext), _) | (_, Need::Login | Need::Metrics) => true,
@@ -335,6 +377,7 @@ impl CheckedCall {
         }
     }
 
+    /// Counts and records a denial, and returns the error for the caller.
     fn deny(&self, need: &Need, target: Option<&str>) -> v1::Error {
         let error = match (&self.principal, need) {
             (Some(Principal::User(user)), need) => need.denial(user.as_str()),
@@ -347,7 +390,8 @@ impl CheckedCall {
             (_, need) => need.denial(""),
         };
         count(&self.security.counters.denials);
-        self.record(&target.map_or_else(|| need.target(), str::to_owned), Outcome::Denied, &error.message);
+        let target = target.map_or_else(|| need.target(), str::to_owned);
+        self.record(&target, Outcome::Denied, &error.message);
         error
     }
 
@@ -378,20 +422,24 @@ impl AuditedCall {
     pub(crate) fn finish(mut self, error: Option<v1::Error>) {
         self.result = match error {
             None => Some((Outcome::Ok, String::new())),
-            Some(error) => match error.kind.as_ref().map(v1::error::Kind::refusal) {
-                // The leader records the call.
-                Some(refusal) if refusal.retry == Retry::Leader => None,
-                _ if matches!(error.kind, Some(v1::error::Kind::QuotaExceeded(_))) => {
-                    Some((Outcome::OverQuota, error.message))
-                }
-                // The catalog may still apply a change after it was unavailable.
-                Some(refusal) if refusal.changed == Changed::Nothing && refusal.name != "unavailable" => {
-                    Some((Outcome::Failed, error.message))
-                }
-                _ => Some((Outcome::Unknown, error.message)),
-            },
+            Some(error) => outcome_of(&error).map(|outcome| (outcome, error.message)),
         };
     }
+}
+
+/// Returns the outcome to record for a call that has ended with `error`; `None` if another node records the call.
+fn outcome_of(error: &v1::Error) -> Option<Outcome> {
+    let Some(kind) = &error.kind else { return Some(Outcome::Unknown) };
+    let refusal = kind.refusal();
+    if refusal.retry == Retry::Leader {
+        return None;
+    }
+    if matches!(kind, v1::error::Kind::QuotaExceeded(_)) {
+        return Some(Outcome::OverQuota);
+    }
+    // The catalog may still apply a change after it was unavailable.
+    let has_no_effect = refusal.changed == Changed::Nothing && refusal.name != "unavailable";
+    Some(if has_no_effect { Outcome::Failed } else { Outcome::Unknown })
 }
 
 impl Drop for AuditedCall {

@@ -102,6 +102,34 @@ pub(super) enum Rejection {
     Closed,
 }
 
+/// Reason why a login that was valid is no longer so.
+#[derive(Clone, Copy)]
+enum LoginEnd {
+    CertificateExpired,
+    KeyRevoked,
+    CertificateUntrusted,
+    UnknownUser,
+    SecretEnded,
+}
+
+impl LoginEnd {
+    const fn text(self) -> &'static str {
+        match self {
+            Self::CertificateExpired => "the certificate has expired",
+            Self::KeyRevoked => "the certificate's key is revoked",
+            Self::CertificateUntrusted => "the certificate is no longer trusted",
+            Self::UnknownUser => "the user does not exist",
+            Self::SecretEnded => "the secret has ended",
+        }
+    }
+}
+
+impl From<LoginEnd> for Rejection {
+    fn from(end: LoginEnd) -> Self {
+        Self::Invalid(end.text())
+    }
+}
+
 /// Removes a connection from the open ones when it is dropped.
 pub(crate) struct Registration {
     pub(super) connections: Arc<Connections>,
@@ -152,27 +180,27 @@ impl Connection {
     }
 
     /// Checks `login` against `rules`. Returns the time of its next end, if it has one.
-    fn check(&self, login: &Login, rules: &AccessRules, now: Timestamp) -> Result<Option<Timestamp>, &'static str> {
+    fn check(&self, login: &Login, rules: &AccessRules, now: Timestamp) -> Result<Option<Timestamp>, LoginEnd> {
         let mut end = None;
         if let Some(PeerIdentity::Certified(certificate)) = self.peer.get() {
             if now > certificate.expires_at {
                 point!("certificate-expired");
-                return Err("the certificate has expired");
+                return Err(LoginEnd::CertificateExpired);
             }
             if rules.revoked_keys().contains_key(&certificate.key) {
-                return Err("the certificate's key is revoked");
+                return Err(LoginEnd::KeyRevoked);
             }
             end = Some(certificate.expires_at);
         }
         let Principal::User(name) = &login.principal else { return Ok(end) };
         match (rules.user(name), &login.secret) {
             (None, None) if name.is_admin() => Ok(end),
-            (None, _) => Err("the user does not exist"),
+            (None, _) => Err(LoginEnd::UnknownUser),
             (Some(_), None) => Ok(end),
             (Some(user), Some(secret)) => {
                 let valid =
                     user.secrets(now).find(|(credentials, _)| credentials.sha256_stored_key == secret.stored_key);
-                valid.map(|(_, end)| end).ok_or("the secret has ended")
+                valid.map(|(_, end)| end).ok_or(LoginEnd::SecretEnded)
             }
         }
     }
@@ -209,11 +237,7 @@ impl Connections {
     /// Adds a connection without a login. Closes the oldest such one if there are too many.
     pub(super) fn register(self: &Arc<Self>, from: SocketAddr, port: Port) -> Registration {
         let mut open = self.open.lock();
-        let pending = &open.pending[port as usize];
-        let of_address = pending.by_address.get(&from.ip());
-        let crowded = of_address.filter(|numbers| numbers.len() as u64 >= self.max_pending_of_address(port));
-        let crowded = crowded.or(Some(&pending.all).filter(|all| all.len() as u64 >= self.max_pending(port)));
-        if let Some(oldest) = crowded.and_then(BTreeSet::first).copied() {
+        if let Some(oldest) = self.displaced(&open.pending[port as usize], from.ip(), port) {
             count(&self.closed_before_login);
             open.close(oldest);
         }
@@ -222,6 +246,19 @@ impl Connections {
         pending.all.insert(registration.client.number);
         pending.by_address.entry(from.ip()).or_default().insert(registration.client.number);
         registration
+    }
+
+    /// Returns the connection that has to make room for a new one from `address`, if a limit is reached.
+    fn displaced(&self, pending: &Pending, address: IpAddr, port: Port) -> Option<u64> {
+        if let Some(of_address) = pending.by_address.get(&address)
+            && of_address.len() as u64 >= self.max_pending_of_address(port)
+        {
+            return of_address.first().copied();
+        }
+        if pending.all.len() as u64 >= self.max_pending(port) {
+            return pending.all.first().copied();
+        }
+        None
     }
 
     /// Adds a connection that this node has opened.
@@ -249,7 +286,8 @@ impl Connections {
         Registration { connections: Arc::clone(self), client }
     }
 
-    /// Half of a port's connections stay free for clients that have logged in.
+    /// Limit of the connections without a login. Half of a port's connections stay free for clients that have logged
+    /// in.
     fn max_pending(&self, port: Port) -> u64 {
         match port {
             Port::Grpc => MAX_PENDING.min(self.settings.max_connections / 2),
@@ -257,7 +295,7 @@ impl Connections {
         }
     }
 
-    /// One address cannot displace the connections of all others.
+    /// Limit of one address's connections without a login, so that it cannot displace those of all others.
     fn max_pending_of_address(&self, port: Port) -> u64 {
         match port {
             Port::Grpc => self.settings.logins_per_address,
@@ -265,7 +303,7 @@ impl Connections {
         }
     }
 
-    /// Users leave connections for logins, nodes and the built-in administrator.
+    /// Limit of the connections of all users. The rest is for logins, nodes and the built-in administrator.
     fn max_of_users(&self) -> u64 {
         self.settings.max_connections - self.max_pending(Port::Grpc) - RESERVED.min(self.settings.max_connections / 8)
     }
@@ -277,15 +315,15 @@ impl Connections {
             Limit::Of(limit) => limit,
             Limit::Share(_) => (self.max_of_users() / 4).max(OF_ONE_CLIENT),
         };
-        // The probes of an orchestrator need the others.
-        let of_http = self.settings.http_connections.div_ceil(4);
-        match port {
-            _ if open.iter().sum::<u64>() >= limit => Err(Rejection::TooManyConnections(limit)),
-            Port::Http if open[port as usize] >= of_http && !rules.is_administrator(user) => {
-                Err(Rejection::TooManyConnections(of_http))
-            }
-            Port::Grpc | Port::Http => Ok(()),
+        if open.iter().sum::<u64>() >= limit {
+            return Err(Rejection::TooManyConnections(limit));
         }
+        // A user gets a quarter of the HTTP connections, because the probes of an orchestrator need some too.
+        let of_http = self.settings.http_connections.div_ceil(4);
+        if port == Port::Http && open[port as usize] >= of_http && !rules.is_administrator(user) {
+            return Err(Rejection::TooManyConnections(of_http));
+        }
+        Ok(())
     }
 
     /// Sets the login of a connection, or replaces it by one of the same principal.
@@ -295,12 +333,12 @@ impl Connections {
             return Err(Rejection::Closed);
         }
         let rules = self.rules();
-        let end = client.check(&login, &rules, self.clock.wall()).map_err(Rejection::Invalid)?;
+        let end = client.check(&login, &rules, self.clock.wall())?;
         // The CAs may have changed since the handshake.
         if let Some(PeerIdentity::Certified(certificate)) = client.peer.get()
             && !self.tls.trusts(certificate)
         {
-            return Err(Rejection::Invalid("the certificate is no longer trusted"));
+            return Err(LoginEnd::CertificateUntrusted.into());
         }
         match (client.login(), &login.principal) {
             (Some(before), principal) if before.principal == *principal => {}
@@ -317,7 +355,7 @@ impl Connections {
             (None, Principal::Node(_)) => {}
         }
         open.pending[client.port as usize].remove(client);
-        open.next_end = open.next_end.into_iter().chain(end).min();
+        open.next_end = earlier(open.next_end, end);
         *client.login.lock() = Some(login);
         client.logged_in.cancel();
         Ok(())
@@ -329,12 +367,21 @@ impl Connections {
         let trust_version = self.tls.trust_version();
         let now = self.clock.wall();
         let mut open = self.open.lock();
-        let has_other_authorities = std::mem::replace(&mut open.trust_version, trust_version) != trust_version;
-        let changed = rules.filter(|rules| !Arc::ptr_eq(rules, &self.rules()));
-        let has_changed = changed.map(|rules| self.rules.send_replace(rules)).is_some();
-        if !has_changed && !has_other_authorities && open.next_end.is_none_or(|end| now < end) {
+        let has_other_authorities = open.trust_version != trust_version;
+        open.trust_version = trust_version;
+        let mut has_other_rules = false;
+        if let Some(rules) = rules
+            && !Arc::ptr_eq(&rules, &self.rules())
+        {
+            self.rules.send_replace(rules);
+            has_other_rules = true;
+        }
+        let may_have_ended = open.next_end.is_some_and(|end| end <= now);
+        if !has_other_rules && !has_other_authorities && !may_have_ended {
             return false;
         }
+
+        // Each login is checked again.
         let rules = self.rules();
         let mut next_end = None;
         let mut ended = Vec::new();
@@ -344,13 +391,14 @@ impl Connections {
                 Some(PeerIdentity::Certified(certificate))
                     if has_other_authorities && !self.tls.trusts(certificate) =>
                 {
-                    Err("the certificate is no longer trusted")
+                    Err(LoginEnd::CertificateUntrusted)
                 }
                 _ => client.check(&login, &rules, now),
             };
             match checked {
-                Ok(end) => next_end = next_end.into_iter().chain(end).min(),
-                Err(reason) => {
+                Ok(end) => next_end = earlier(next_end, end),
+                Err(end) => {
+                    let reason = end.text();
                     let from = (client.from != OUTBOUND).then(|| tracing::field::display(client.from));
                     tracing::info!(of = %login.principal, from, reason, "closing a connection");
                     point!("login-ended");
@@ -443,5 +491,13 @@ impl Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         self.connections.open.lock().close(self.client.number);
+    }
+}
+
+/// Returns the earlier of two ends. `None` means no end.
+fn earlier(one: Option<Timestamp>, other: Option<Timestamp>) -> Option<Timestamp> {
+    match (one, other) {
+        (Some(one), Some(other)) => Some(one.min(other)),
+        _ => one.or(other),
     }
 }

@@ -30,8 +30,9 @@ pub(crate) struct Accepted {
     state: State,
     /// `None` on a node without TLS.
     client: Option<Arc<connections::Connection>>,
-    /// Completes when the node closes the connection, and the handle that does so.
-    closed: (Abortable<Pending<()>>, AbortHandle),
+    /// Completes when the node closes the connection.
+    closed: Abortable<Pending<()>>,
+    close: AbortHandle,
 }
 
 enum State {
@@ -43,12 +44,8 @@ enum State {
 impl Accepted {
     /// Accepts a connection on `port`. Without `security`, it is used as it is.
     pub(crate) fn new(security: Option<&Arc<Security>>, connection: Incoming, port: Port) -> Self {
-        Self::speaking(
-            security,
-            connection,
-            port,
-            if port == Port::Grpc { HttpVersion::Http2 } else { HttpVersion::Http1 },
-        )
+        let protocol = if port == Port::Grpc { HttpVersion::Http2 } else { HttpVersion::Http1 };
+        Self::speaking(security, connection, port, protocol)
     }
 
     /// Accepts a connection of one of Kafka's clients, whose handshake selects no protocol.
@@ -57,13 +54,13 @@ impl Accepted {
     }
 
     fn speaking(security: Option<&Arc<Security>>, connection: Incoming, port: Port, protocol: HttpVersion) -> Self {
-        let closed = abortable(pending());
+        let (closed, close) = abortable(pending());
         let Some(security) = security.cloned() else {
-            return Self { state: State::Open(Box::new(connection)), client: None, closed };
+            return Self { state: State::Open(Box::new(connection)), client: None, closed, close };
         };
         let registration = security.connections.register(connection.peer_address(), port);
         let client = Arc::clone(&registration.client);
-        // The time for the login applies instead, and its end is counted.
+        // The limit for the first bytes is lifted. The gate's timeout for the login replaces it, and has a metric.
         let connection = connection.close_if_silent_until(Box::pin(pending()));
         let gate = Box::new(Gate::new(Box::new(connection), registration));
         let shaking = Arc::clone(&client);
@@ -76,7 +73,7 @@ impl Accepted {
             security.on_handshake(&shaking, peer);
             Ok(connection)
         };
-        Self { state: State::Handshake(Box::pin(handshake)), client: Some(client), closed }
+        Self { state: State::Handshake(Box::pin(handshake)), client: Some(client), closed, close }
     }
 
     /// The connection's client; `None` on a node without TLS.
@@ -86,17 +83,21 @@ impl Accepted {
 
     /// Returns a handle that closes the connection.
     pub(crate) fn close_handle(&self) -> AbortHandle {
-        self.closed.1.clone()
+        self.close.clone()
     }
 
     fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut Box<dyn Connection>>>> {
-        if Pin::new(&mut self.closed.0).poll(cx).is_ready() {
+        if Pin::new(&mut self.closed).poll(cx).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         if let State::Handshake(handshake) = &mut self.state {
-            let opened = ready!(handshake.as_mut().poll(cx));
-            self.state = State::Failed;
-            self.state = State::Open(opened?);
+            match ready!(handshake.as_mut().poll(cx)) {
+                Ok(connection) => self.state = State::Open(connection),
+                Err(error) => {
+                    self.state = State::Failed;
+                    return Poll::Ready(Err(error));
+                }
+            }
         }
         Poll::Ready(match &mut self.state {
             State::Open(connection) => Ok(Pin::new(connection)),
@@ -111,11 +112,19 @@ pub(super) struct Gate {
     connection: Box<dyn Connection>,
     /// `None` once it has resolved.
     end: Option<BoxFuture<'static, ()>>,
-    /// Bytes that may still be read, and the login that lifts this limit.
-    before_login: Option<(usize, BoxFuture<'static, ()>)>,
+    /// `None` after the login.
+    before_login: Option<ReadLimit>,
     client: Arc<connections::Connection>,
-    /// Number of finished health checks that have renewed the limit.
+}
+
+/// The limit of the bytes that are read before a login.
+struct ReadLimit {
+    /// Bytes that may still be read.
+    left: usize,
+    /// Number of finished health checks that have renewed `left`.
     checks: u64,
+    /// Completes at the login, which lifts the limit.
+    login: BoxFuture<'static, ()>,
 }
 
 impl Gate {
@@ -143,17 +152,30 @@ impl Gate {
                 () = deadline => connections.on_login_timeout(),
             }
         };
-        Self {
-            connection,
-            end: Some(Box::pin(end)),
-            before_login: Some((BYTES_BEFORE_LOGIN, login)),
-            client,
-            checks: 0,
+        let limit = ReadLimit { left: BYTES_BEFORE_LOGIN, checks: 0, login };
+        Self { connection, end: Some(Box::pin(end)), before_login: Some(limit), client }
+    }
+
+    /// Lifts the limit of bytes after a login, and renews it after a health check.
+    fn update_limit(&mut self, cx: &mut Context<'_>) {
+        let Some(limit) = &mut self.before_login else { return };
+        if limit.login.as_mut().poll(cx).is_ready() {
+            self.before_login = None;
+            return;
+        }
+        let checks = self.client.finished_checks.load(Ordering::Relaxed);
+        if checks != limit.checks {
+            limit.checks = checks;
+            limit.left = BYTES_BEFORE_LOGIN;
         }
     }
 
     fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut Box<dyn Connection>>>> {
-        self.end.take_if(|end| end.as_mut().poll(cx).is_ready());
+        if let Some(end) = &mut self.end
+            && end.as_mut().poll(cx).is_ready()
+        {
+            self.end = None;
+        }
         Poll::Ready(if self.end.is_some() { Ok(Pin::new(&mut self.connection)) } else { Err(closed()) })
     }
 }
@@ -170,23 +192,16 @@ impl AsyncRead for Accepted {
 
 impl AsyncRead for Gate {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.before_login.take_if(|(_, login)| login.as_mut().poll(cx).is_ready());
-        let gate = &mut *self;
-        if let Some((left, _)) = &mut gate.before_login {
-            let checks = gate.client.finished_checks.load(Ordering::Relaxed);
-            if std::mem::replace(&mut gate.checks, checks) != checks {
-                *left = BYTES_BEFORE_LOGIN;
-            }
-        }
-        let is_paused = matches!(self.before_login, Some((0, _)));
+        self.update_limit(cx);
+        let is_paused = self.before_login.as_ref().is_some_and(|limit| limit.left == 0);
         let before = buffer.filled().len();
         let connection = ready!(self.poll_open(cx))?;
         if is_paused {
             return Poll::Pending;
         }
         ready!(connection.poll_read(cx, buffer))?;
-        if let Some((left, _)) = &mut self.before_login {
-            *left = left.saturating_sub(buffer.filled().len() - before);
+        if let Some(limit) = &mut self.before_login {
+            limit.left = limit.left.saturating_sub(buffer.filled().len() - before);
         }
         Poll::Ready(Ok(()))
     }
@@ -226,9 +241,12 @@ macro_rules! write_when_open {
 write_when_open!(Accepted, Gate);
 
 impl Accepted {
-    /// HTTP/2 asks once, before the handshake.
+    /// Returns true while the answer is unknown, because HTTP/2 asks only once, before the handshake.
     fn writes_vectored(&self) -> bool {
-        !matches!(&self.state, State::Open(connection) if !connection.is_write_vectored())
+        match &self.state {
+            State::Open(connection) => connection.is_write_vectored(),
+            State::Handshake(_) | State::Failed => true,
+        }
     }
 }
 

@@ -23,7 +23,7 @@ const CONNECTION_RETRY_MS: u64 = 1_000;
 const NEEDS_TLS: &str = "this node requires TLS: pass the cluster's CA certificate, for example with --certs";
 const NEEDS_LOGIN: &str = "this node requires a login: a user's certificate, or a name and a secret";
 pub(super) const TWO_CREDENTIALS: &str = "the client has sent a certificate and a secret: use only one of them";
-/// The same for an unknown name and for a wrong secret.
+/// An unknown name and a wrong secret get this one answer, so that it reveals no names.
 pub(super) const WRONG_SECRET: &str = "wrong user name or secret";
 
 impl Security {
@@ -77,15 +77,20 @@ impl Security {
             return known;
         }
         let mut calls = client.calls_without_login.lock().await;
+        // Another call may have logged in while this one waited for the lock.
         if let Some(known) = known_principal(client, header) {
             return known;
         }
         if *calls >= CALLS_WITHOUT_LOGIN {
-            // A connection with a login has no deadline that would end it.
-            if client.logged_in.is_cancelled() { &client.closed } else { &client.failed }.cancel();
+            if client.logged_in.is_cancelled() {
+                // A connection with a login has no deadline that would end it.
+                client.closed.cancel();
+            } else {
+                client.failed.cancel();
+            }
             return Err(reconnect());
         }
-        // Counted first, since the client may cancel the call.
+        // The call is counted before the login, since the client may cancel the call.
         *calls += 1;
         let outcome = self.log_in_by_newest_rules(client, header, call).await;
         match outcome {
@@ -95,6 +100,7 @@ impl Security {
         outcome
     }
 
+    /// Tries a login, and tries again with the newest rules before it refuses one that these might accept.
     async fn log_in_by_newest_rules(
         &self,
         client: &Connection,
@@ -168,15 +174,12 @@ impl Security {
             }
             return Err(rejection);
         }
-        self.audit.record_hourly(
-            &event,
-            secret.or(client.key().map(KeyId::to_bytes)).unwrap_or_default(),
-            Outcome::Login,
-            "",
-        );
+        let credential = secret.or(client.key().map(KeyId::to_bytes)).unwrap_or_default();
+        self.audit.record_hourly(&event, credential, Outcome::Login, "");
         Ok(principal)
     }
 
+    /// Returns the login for the name and the secret in `header`; `None` if they are wrong.
     async fn verify(&self, header: &[u8]) -> Option<Login> {
         let (name, secret) = parse_basic_header(header)?;
         let _alone = self.verifying.lock().await;
@@ -240,7 +243,8 @@ fn known_principal(client: &Connection, header: Option<&[u8]>) -> Option<Result<
         return Some(Err(reconnect()));
     }
     let Login { principal, secret } = client.login()?;
-    header.is_none_or(|header| secret.is_some_and(|secret| secret.header == sha256(header))).then_some(Ok(principal))
+    let is_same_secret = |header| secret.is_some_and(|secret| secret.header == sha256(header));
+    if header.is_none_or(is_same_secret) { Some(Ok(principal)) } else { None }
 }
 
 /// Returns true if newer rules could accept a login that has failed.

@@ -11,15 +11,11 @@
 //! Knows no wire protocol. docs/security.md has the threat model.
 //!
 //! # Invariants
-//! - A call is allowed only by rules that are at most `security.max_rules_age_ms` old. The
-//!   exceptions show an outage; see [`Need`].
+//! - A call is allowed only by rules that are at most `security.max_rules_age_ms` old. The age is the
+//!   catalog replica's staleness. [`Need`] lists the exceptions, with which an outage can be diagnosed.
 //! - A login or a permission is denied only by rules that are newer than the call. A lagging node
 //!   answers that it is unavailable.
 //! - No secret is stored, logged or audited.
-//!
-//! Invariants:
-//! - A call is allowed only by access rules that are at most `security.max_rules_age_ms` old, and denied only by rules
-//!   that are newer than the call. The age is the catalog replica's staleness.
 //! - Without TLS, `security` does not run at all.
 
 mod audit;
@@ -173,7 +169,9 @@ impl Security {
         loop {
             self.clock.sleep(RELOAD_INTERVAL).await;
             let failure = self.connections.tls().reload().err().map(|error| error.to_string());
-            if let Some(error) = failure.as_ref().filter(|_| failure != reported) {
+            if let Some(error) = &failure
+                && failure != reported
+            {
                 tracing::warn!(error, "cannot reload the certificates: the former ones stay in use");
             }
             self.counters.reload_fails.store(failure.is_some(), Ordering::Relaxed);

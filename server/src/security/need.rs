@@ -22,17 +22,17 @@ pub(crate) enum Need {
     AnyLog(&'static [Action]),
     /// The action on all logs of the pattern.
     Logs(Action, LogPattern),
-    /// The same for the pattern of a reader group, which a denial does not reveal.
+    /// The action on all logs of a reader group's pattern, which a denial does not reveal.
     Group(Action, LogPattern, ReaderGroupName),
     /// The action on all partitions of the topic, or on the plain log of its name.
     Topic(Action, TopicName),
     /// `group` on the id.
     ConsumerGroup(ConsumerGroupId),
-    /// The same, or `monitor` on `*`.
+    /// `group` on the id, or `monitor` on `*`.
     SeeConsumerGroup(ConsumerGroupId),
     /// `transact` on the id.
     Transaction(TransactionalId),
-    /// The same, or `monitor` on `*`.
+    /// `transact` on the id, or `monitor` on `*`.
     SeeTransaction(TransactionalId),
     /// Being this user, or `administer` on `*`. Anybody meets it if the name is empty.
     Owner(Arc<str>),

@@ -82,8 +82,9 @@ struct NodeTls {
 }
 
 impl NodeTls {
+    /// Logs in the node at the other end of a new connection, so that the connection is closed when that login ends.
     fn watched(&self, Handshake { connection, peer }: Handshake) -> io::Result<Handshake> {
-        // The caller refuses all others.
+        // The caller refuses every peer that is no node.
         let PeerIdentity::Certified(Certificate { subject: Subject::Node(node), .. }) = peer else {
             return Ok(Handshake { connection, peer });
         };

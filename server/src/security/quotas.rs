@@ -51,30 +51,37 @@ impl Traffic {
     }
 }
 
-/// The buckets of the users that have used a quota, each with its rate.
+/// The buckets of the users that have used a quota.
 #[derive(Default)]
-pub(super) struct ByteQuotas(Mutex<BTreeMap<(UserName, Traffic), (u64, RateLimiter)>>);
+pub(super) struct ByteQuotas(Mutex<BTreeMap<(UserName, Traffic), Bucket>>);
+
+#[derive(Default)]
+struct Bucket {
+    /// The rate at which `limiter` was charged.
+    rate: u64,
+    limiter: RateLimiter,
+}
 
 impl ByteQuotas {
     /// Returns the wait before a request. Charges its `bytes` unless that exceeds `patience`.
     pub(super) fn reserve(
         &self,
-        key: (UserName, Traffic),
+        (user, traffic): (UserName, Traffic),
         rate: u64,
         bytes: u64,
         now: Duration,
         patience: Duration,
     ) -> Duration {
         let mut buckets = self.0.lock();
-        let seconds = key.1.period_seconds();
-        let (known_rate, bucket) = buckets.entry(key).or_default();
+        let seconds = traffic.period_seconds();
+        let bucket = buckets.entry((user, traffic)).or_default();
         // A debt at the former rate would delay a raised quota.
-        if std::mem::replace(known_rate, rate) != rate {
-            *bucket = RateLimiter::default();
+        if bucket.rate != rate {
+            *bucket = Bucket { rate, limiter: RateLimiter::default() };
         }
-        let wait = bucket.wait(now, Duration::from_secs(seconds));
+        let wait = bucket.limiter.wait(now, Duration::from_secs(seconds));
         if wait <= patience {
-            bucket.charge(now, bytes.saturating_mul(seconds), rate);
+            bucket.limiter.charge(now, bytes.saturating_mul(seconds), rate);
         }
         wait
     }

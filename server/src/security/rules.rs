@@ -35,13 +35,14 @@ impl Security {
     /// Copies the rules from the local catalog, and closes the connections that they no longer allow.
     /// That catalog is known to be complete as of `confirmed`.
     pub(crate) fn update_rules(&self, confirmed: Option<Duration>) {
-        // Locked throughout, so that older rules never replace newer ones.
+        // The lock is held throughout, so that older rules never replace newer ones.
         let mut as_of = self.rules_as_of.lock();
         let local = self.node.access_rules();
         if let Some(local) = &local {
             *as_of = (*as_of).max(local.as_of).max(confirmed);
         }
-        if self.connections.enforce(local.map(|local| local.rules)) {
+        let has_changed = self.connections.enforce(local.map(|local| local.rules));
+        if has_changed {
             self.quotas.retain_users_of(&self.rules());
             self.stored_bytes.clear();
         }
@@ -58,12 +59,17 @@ impl Security {
         let arrived = self.clock.monotonic();
         let caught_up = async {
             let _alone = self.catching_up.lock().await;
+            // Another caller may have caught up while this one waited for the lock.
             if *self.rules_as_of.lock() > Some(arrived) {
                 return true;
             }
             self.clock.sleep(CATCH_UP_PAUSE).await;
             let began = self.clock.monotonic();
-            Box::pin(self.node.refresh_catalog()).await.map(|()| self.update_rules(Some(began))).is_ok()
+            if Box::pin(self.node.refresh_catalog()).await.is_err() {
+                return false;
+            }
+            self.update_rules(Some(began));
+            true
         };
         match self.clock.timeout(CATCH_UP_TIMEOUT, caught_up).await {
             Ok(true) => Ok(()),

@@ -49,15 +49,22 @@ impl Security {
         let FirstMessage { header, bare, name, nonce: client_nonce } =
             FirstMessage::parse(message).ok_or_else(|| invalid(MALFORMED))?;
         // The user or its salt may be newer than this node's rules.
-        self.catch_up().await.or_else(|error| if self.has_fresh_rules() { Ok(()) } else { Err(error) })?;
+        if let Err(error) = self.catch_up().await
+            && !self.has_fresh_rules()
+        {
+            return Err(error);
+        }
+
         let rules = self.rules();
         let user = name.parse().ok();
-        let (salt, iterations) = match user.as_ref().and_then(|user| rules.user(user)?.secret.as_ref()) {
+        let secret = user.as_ref().and_then(|user| rules.user(user)?.secret.as_ref());
+        let (salt, iterations) = match secret {
             Some((credentials, _)) => (STANDARD.encode(&credentials.salt), credentials.iterations),
-            None => (
-                STANDARD.encode(sha256(format!("{:?} {name}", self.node.cluster()).as_bytes())),
-                ScramCredentials::of_nobody().iterations,
-            ),
+            None => {
+                // Like a real salt, the invented one is the same for each attempt and on each node.
+                let invented = sha256(format!("{:?} {name}", self.node.cluster()).as_bytes());
+                (STANDARD.encode(invented), ScramCredentials::of_nobody().iterations)
+            }
         };
         let nonce = format!("{client_nonce}{:016x}{:016x}", random.next(), random.next());
         let answer = format!("r={nonce},s={salt},i={iterations}");
@@ -74,23 +81,33 @@ impl Security {
         message: &[u8],
         call: &str,
     ) -> Result<String, v1::Error> {
-        let verified = exchange
-            .proof_in(message)
-            .ok_or(MALFORMED)
-            .and_then(|(signed, proof)| self.verify_scram(&exchange, &signed, &proof).ok_or(WRONG_SECRET));
-        let accepted = verified
-            .map_err(Rejection::Invalid)
-            .and_then(|(login, signature)| self.accept_login(client, login, call).map(|_| signature));
-        match accepted {
+        match self.accept_proof(client, &exchange, message, call) {
             Ok(signature) => Ok(format!("v={}", STANDARD.encode(signature))),
             Err(rejection) => {
                 let refusal = self.reject(client, exchange.user, call, &rejection);
                 // Clients give up after a wrong secret, so that a node without the newest rules must not claim one.
-                Err(self.catch_up().await.err().unwrap_or(refusal))
+                self.catch_up().await?;
+                Err(refusal)
             }
         }
     }
 
+    /// Logs a client in if its last `message` proves its secret. Returns the node's signature.
+    fn accept_proof(
+        &self,
+        client: &Connection,
+        exchange: &ScramExchange,
+        message: &[u8],
+        call: &str,
+    ) -> Result<Vec<u8>, Rejection> {
+        let (signed, proof) = exchange.proof_in(message).ok_or(Rejection::Invalid(MALFORMED))?;
+        let (login, signature) =
+            self.verify_scram(exchange, &signed, &proof).ok_or(Rejection::Invalid(WRONG_SECRET))?;
+        self.accept_login(client, login, call)?;
+        Ok(signature)
+    }
+
+    /// Checks `proof` against each valid secret of the user. Returns the login, and the node's signature.
     fn verify_scram(&self, exchange: &ScramExchange, signed: &str, proof: &[u8]) -> Option<(Login, Vec<u8>)> {
         let rules = self.rules();
         let name = exchange.user.as_ref()?;
@@ -111,8 +128,12 @@ impl ScramExchange {
         let nonce = fields.next()?.strip_prefix("r=")?;
         // librdkafka before 2.6.1 sends its own nonce twice.
         let is_this = nonce.strip_suffix(&self.nonce).is_some_and(|rest| rest.is_empty() || rest == self.client_nonce);
-        (is_this && binding == self.binding)
-            .then_some((format!("{},{front}", self.transcript), STANDARD.decode(proof).ok()?))
+        if !is_this || binding != self.binding {
+            return None;
+        }
+        let signed = format!("{},{front}", self.transcript);
+        let proof = STANDARD.decode(proof).ok()?;
+        Some((signed, proof))
     }
 }
 

@@ -35,6 +35,14 @@ struct Count {
     limit: u64,
 }
 
+/// Least precision of a new [`Count`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Precision {
+    /// The size of all logs on the node will do, if that is below the limit.
+    UpperBound,
+    Exact,
+}
+
 impl StoredBytes {
     /// Forgets all counts: quotas or permissions may have changed.
     pub(super) fn clear(&self) {
@@ -46,20 +54,25 @@ impl Security {
     /// Charges `bytes` that the user `name` is about to store in `log`. The request that crosses the limit still passes.
     pub(super) fn charge_stored(&self, name: &UserName, log: &LogName, bytes: u64) -> Result<(), v1::Error> {
         let rules = self.rules();
-        let limited = rules.user(name).map(|user| (user, user.limit(Quota::StoredBytes)));
-        let Some((user, limit)) = limited.filter(|(_, limit)| *limit != Limit::Unlimited) else { return Ok(()) };
-        let account = (name.clone(), user.sponsors_of(log));
-        let known = self
-            .stored_bytes
-            .0
-            .lock()
-            .get(&account)
-            .copied()
-            .filter(|count| self.clock.monotonic() < count.valid_until);
-        let fresh = match known {
-            Some(known) if known.is_exact || known.stored < known.limit => None,
-            _ => Some(self.count_stored(user, &account.1, limit, known.is_some())),
+        let Some(user) = rules.user(name) else { return Ok(()) };
+        let limit = user.limit(Quota::StoredBytes);
+        if limit == Limit::Unlimited {
+            return Ok(());
+        }
+
+        // The logs are counted without the lock.
+        let sponsors = user.sponsors_of(log);
+        let account = (name.clone(), sponsors.clone());
+        let known = self.stored_bytes.0.lock().get(&account).copied();
+        let fresh = match known.filter(|known| self.clock.monotonic() < known.valid_until) {
+            None => Some(self.count_stored(user, &sponsors, limit, Precision::UpperBound)),
+            // An upper bound that has reached the limit is no reason to refuse.
+            Some(known) if !known.is_exact && known.stored >= known.limit => {
+                Some(self.count_stored(user, &sponsors, limit, Precision::Exact))
+            }
+            Some(_) => None,
         };
+
         let mut counts = self.stored_bytes.0.lock();
         if let Some(fresh) = fresh {
             counts.insert(account.clone(), fresh);
@@ -73,13 +86,15 @@ impl Security {
         Ok(())
     }
 
-    fn count_stored(&self, user: &User, sponsors: &BTreeSet<UserName>, limit: Limit, must_be_exact: bool) -> Count {
+    /// Counts the bytes that `user` is charged for. A `limit` without an amount allows three quarters of the space that
+    /// these bytes and the spare ones make up.
+    fn count_stored(&self, user: &User, sponsors: &BTreeSet<UserName>, limit: Limit, precision: Precision) -> Count {
         let (used, spare) = self.node.reports().used_and_spare_bytes();
         let valid_until = self.clock.monotonic() + Duration::from_millis(COUNT_MS);
         // A full disk has its own refusal, which says more.
         let share = |stored: u64| spare.filter(|spare| *spare > 0).map(|spare| stored.saturating_add(spare) / 4 * 3);
         let limit = |stored| limit.amount().or_else(|| share(stored)).unwrap_or(u64::MAX);
-        if !must_be_exact && used < limit(used) {
+        if precision == Precision::UpperBound && used < limit(used) {
             return Count { valid_until, is_exact: false, stored: used, limit: limit(used) };
         }
         let stored = self.node.reports().stored_bytes(|log| user.may_write_by(sponsors, log));

@@ -78,7 +78,8 @@ impl BoundPorts {
         cpu_micros: &Arc<dyn Fn() -> u64 + Send + Sync>,
         severed: &CancellationToken,
     ) -> Ports {
-        let [http, kafka] = [&self.http, &self.kafka].map(|bound| bound.as_ref().map(|bound| bound.address));
+        let http = self.http.as_ref().map(|bound| bound.address);
+        let kafka = self.kafka.as_ref().map(|bound| bound.address);
         let environment = &shared.environment;
         let mut accepting = Vec::new();
         let pages = Arc::default();

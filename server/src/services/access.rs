@@ -106,12 +106,13 @@ pub(super) async fn check_permission(
     let user: UserName = parse("user", &request.user)?;
     let log: LogName = parse("log", &request.log)?;
     let rules = newest_rules(permit).await?;
-    let allows = |permission: &&Permission| permission.allows(action, &log);
-    let allowed_by = match rules.user(&user) {
-        _ if user.is_admin() => Some(&Permission::everything()).filter(allows).map(v1::Permission::of),
-        Some(user) => user.permissions.iter().find(allows).map(v1::Permission::of),
+    let everything = [Permission::everything()];
+    let permissions: Vec<&Permission> = match rules.user(&user) {
+        _ if user.is_admin() => everything.iter().collect(),
+        Some(known) => known.permissions.iter().collect(),
         None => return Err(v1::Error::unknown_user(user.as_str())),
     };
+    let allowed_by = permissions.into_iter().find(|permission| permission.allows(action, &log)).map(v1::Permission::of);
     Ok(v1::CheckPermissionResponse { allowed_by })
 }
 
@@ -142,6 +143,10 @@ pub(super) async fn list_join_tokens(
 }
 
 /// Returns a node's certificate for a public key, and uses up the token.
+///
+/// 1. The token is checked against the newest rules. Without a valid one, nothing is signed or proposed.
+/// 2. The certificate is signed.
+/// 3. The catalog marks the token as redeemed. Only then does the caller get the certificate.
 pub(super) async fn redeem_join_token(
     permit: &Permit,
     request: v1::RedeemJoinTokenRequest,
@@ -155,16 +160,14 @@ pub(super) async fn redeem_join_token(
     let tls = caller.security()?.connections.tls();
     let hash = request.secret.parse::<Secret>().map_err(|_| refused())?.hash();
     let key = KeyId::of(&request.public_key);
-    // Without a valid token, nothing is signed or written.
     let rules = newest_rules(permit).await?;
     let token = rules.token(&hash, key, shared.environment.clock.wall()).ok_or_else(refused)?;
     let certificate = tls.sign(token.node, &token.hosts, &request.public_key).map_err(|error| match error.kind() {
         ErrorKind::InvalidInput => v1::Error::invalid_argument("public_key", error),
         _ => v1::Error::unavailable(format!("node {} cannot issue certificates: {error}", shared.node_id)),
     })?;
-    let audit = caller
-        .audit(format!("token {}: node {}, key {key}", join_token_id(&hash), token.node), WithoutAudit::Allowed)
-        .await?;
+    let target = format!("token {}: node {}, key {key}", join_token_id(&hash), token.node);
+    let audit = caller.audit(target, WithoutAudit::Allowed).await?;
     let random = &shared.environment.random;
     let redemption = stored::ChangeAccess {
         request_id: [random.next(), random.next()].into_iter().flat_map(u64::to_be_bytes).collect(),
@@ -175,7 +178,8 @@ pub(super) async fn redeem_join_token(
     if let Some(audit) = audit {
         audit.finish(redeemed.clone().err());
     }
-    redeemed.map(|_| v1::RedeemJoinTokenResponse { certificate })
+    redeemed?;
+    Ok(v1::RedeemJoinTokenResponse { certificate })
 }
 
 /// Changes the rules in the caller's name.

@@ -13,7 +13,8 @@ const STEPS: usize = 360;
 
 #[derive(Default)]
 pub(crate) struct Activity {
-    /// Appends of this step by their microseconds: the highest bit, then the two bits after it.
+    /// Histogram of the latencies of this step's appends, in microseconds. The highest set bit of a latency selects the
+    /// row, and the two bits after it select the column.
     latencies: [[AtomicU64; 4]; 32],
     history: Mutex<History>,
 }
@@ -28,18 +29,23 @@ struct History {
 impl Activity {
     pub(crate) fn on_append(&self, took: Duration) {
         let micros = u32::try_from(took.as_micros()).unwrap_or(u32::MAX).max(4);
-        let bit = micros.ilog2();
-        self.latencies[bit as usize][(micros >> (bit - 2)) as usize & 3].fetch_add(1, Ordering::Relaxed);
+        let row = micros.ilog2();
+        let column = (micros >> (row - 2)) & 3;
+        self.latencies[row as usize][column as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Called several times a second. `syncing` is the time between two calls if a commit runs now, and else zero.
+    /// Closes the running step if `now` is beyond it. It has to be called several times a second.
+    ///
+    /// `syncing` is the time between two calls if a commit runs now, and else zero.
     pub(crate) fn observe(&self, now: Timestamp, counters: ServiceCounters, fsyncs: u64, syncing: Duration) {
         let at = (now.get() / STEP_MS + 1).saturating_mul(STEP_MS);
         let records = counters.appended_records;
         let bytes = counters.appended_bytes;
         let History { samples, open } = &mut *self.history.lock();
         if let Some(ended) = open.take_if(|open| open.at != at) {
-            samples.drain(..(samples.len() + 1).saturating_sub(STEPS));
+            if samples.len() == STEPS {
+                samples.pop_front();
+            }
             samples.push_back(ActivitySample {
                 records: records - ended.records,
                 bytes: bytes - ended.bytes,
@@ -56,6 +62,7 @@ impl Activity {
         self.history.lock().samples.iter().copied().collect()
     }
 
+    /// Empties the histogram. Returns the upper bound of the bucket with its 99th percentile, or 0 without appends.
     fn take_p99(&self) -> u64 {
         let mut counts: Vec<u64> = Vec::new();
         for bucket in self.latencies.iter().flatten() {
@@ -63,12 +70,20 @@ impl Activity {
         }
         let ignored = counts.iter().sum::<u64>() / 100;
         let mut slower = 0;
-        let bucket = counts.iter().rposition(|count| {
+        for (bucket, count) in counts.iter().enumerate().rev() {
             slower += count;
-            slower > ignored
-        });
-        bucket.map_or(0, |bucket| (5 + bucket as u64 % 4) << (bucket / 4) >> 2)
+            if slower > ignored {
+                return upper_bound_micros(bucket / 4, bucket as u64 % 4);
+            }
+        }
+        0
     }
+}
+
+/// Returns the upper bound of a bucket of the histogram: `2^row`, and a quarter of that for each column up to this one.
+fn upper_bound_micros(row: usize, column: u64) -> u64 {
+    let quarters = 4 + column + 1;
+    (quarters << row) / 4
 }
 
 #[cfg(test)]

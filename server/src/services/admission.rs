@@ -33,8 +33,10 @@ pub(super) struct Admission<E> {
     caller: Caller,
     clock: Arc<dyn Clock>,
     requests: Requests<E>,
-    /// Set once `requests` has ended, with its error if it broke.
-    end: Option<Option<E>>,
+    /// True once `requests` has ended.
+    has_ended: bool,
+    /// The error that has ended `requests`. It is returned after the delayed appends.
+    failure: Option<E>,
     /// Appends with the time at which each is due. Bounded by two seconds of the quota, and one batch.
     delayed: VecDeque<(Duration, v1::AppendRequest)>,
     /// Completes when the first of them is due.
@@ -45,14 +47,27 @@ pub(super) struct Admission<E> {
 
 impl<E> Admission<E> {
     pub(super) fn new(caller: Caller, clock: Arc<dyn Clock>, requests: Requests<E>) -> Box<Self> {
-        Box::new(Self { caller, clock, requests, end: None, delayed: VecDeque::new(), timer: None, checking: None })
+        Box::new(Self {
+            caller,
+            clock,
+            requests,
+            has_ended: false,
+            failure: None,
+            delayed: VecDeque::new(),
+            timer: None,
+            checking: None,
+        })
     }
 
     /// Returns the first delayed append if it is due.
     fn take_due(&mut self, cx: &mut Context<'_>) -> Option<v1::AppendRequest> {
-        let wait = self.delayed.front()?.0.saturating_sub(self.clock.monotonic());
-        if !wait.is_zero() && self.timer.get_or_insert_with(|| self.clock.sleep(wait)).poll_unpin(cx).is_pending() {
-            return None;
+        let (due_at, _) = self.delayed.front()?;
+        let wait = due_at.saturating_sub(self.clock.monotonic());
+        if !wait.is_zero() {
+            let timer = self.timer.get_or_insert_with(|| self.clock.sleep(wait));
+            if timer.poll_unpin(cx).is_pending() {
+                return None;
+            }
         }
         self.timer = None;
         self.delayed.pop_front().map(|(_, request)| request)
@@ -68,12 +83,18 @@ impl<E> Admission<E> {
         };
         let need = Need::Log(&[Action::Append], log.clone());
         if self.caller.is_authorized(&need) {
-            return Some(self.caller.store(&log, bytes).map(|()| request).map_err(|error| (number, error)));
+            return match self.caller.store(&log, bytes) {
+                Ok(()) => Some(Ok(request)),
+                Err(error) => Some(Err((number, error))),
+            };
         }
         let caller = self.caller.clone();
-        let checked = async move { caller.authorize(&need).await.and_then(|()| caller.store(&log, bytes)) };
-        self.checking =
-            Some(checked.map(move |checked| checked.map(|()| request).map_err(|error| (number, error))).boxed());
+        self.checking = Some(Box::pin(async move {
+            let refused = |error| (number, error);
+            caller.authorize(&need).await.map_err(refused)?;
+            caller.store(&log, bytes).map_err(refused)?;
+            Ok(request)
+        }));
         None
     }
 
@@ -99,6 +120,7 @@ impl<E: Unpin> Stream for Admission<E> {
         if self.caller.is_unchecked() {
             return Pin::new(&mut self.requests).poll_next(cx).map_ok(Ok);
         }
+        // Appends keep their order: the one that is being checked comes first, then the delayed ones, then new ones.
         loop {
             let admitted = if let Some(checking) = &mut self.checking {
                 let admitted = ready!(checking.poll_unpin(cx));
@@ -106,20 +128,20 @@ impl<E: Unpin> Stream for Admission<E> {
                 Some(admitted)
             } else if let Some(request) = self.take_due(cx) {
                 self.authorize(request)
-            } else if self.end.is_some() {
-                return if self.delayed.is_empty() {
-                    Poll::Ready(self.end.replace(None).flatten().map(Err))
-                } else {
-                    Poll::Pending
-                };
-            } else {
-                match ready!(Pin::new(&mut self.requests).poll_next(cx)).transpose() {
-                    Ok(Some(request)) => self.admit(request),
+            } else if !self.has_ended {
+                match ready!(Pin::new(&mut self.requests).poll_next(cx)) {
+                    Some(Ok(request)) => self.admit(request),
                     ended => {
-                        self.end = Some(ended.err());
+                        self.has_ended = true;
+                        self.failure = ended.and_then(Result::err);
                         None
                     }
                 }
+            } else if self.delayed.is_empty() {
+                return Poll::Ready(self.failure.take().map(Err));
+            } else {
+                // The timer of the first delayed append wakes this task.
+                return Poll::Pending;
             };
             if let Some(admitted) = admitted {
                 return Poll::Ready(Some(Ok(admitted)));

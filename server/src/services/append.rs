@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, Stream, StreamExt as _};
 use prost::Message as _;
@@ -50,14 +51,29 @@ pub(super) async fn append_one(permit: &Permit, request: v1::AppendRequest) -> R
     let conditions = conditions(&request);
     let bytes = request.batch.len();
     let began = permit.shared().environment.clock.monotonic();
-    let log = Log::open(permit, request.log_id).await;
-    let id = log.as_ref().map_or_else(|_| LogId::default(), Log::id);
-    let appended = async { log?.append(request.batch, conditions?, permit.span())?.await }.await;
+    let outcome = open_and_append(permit, request.log_id, request.batch, conditions).await;
+    let id = outcome.as_ref().map_or(LogId::default(), |(id, _)| *id);
+    let appended = outcome.map(|(_, appended)| appended);
     permit.shared().count_append(began, bytes, &appended);
-    Ok(response(request.request, id, Ok(appended?)))
+    let appended = appended?;
+    Ok(response(request.request, id, Ok(appended)))
 }
 
-/// Conditions of an append.
+/// Returns the id of the log, and the place of the batch in it. An error of the lookup precedes that of `conditions`.
+async fn open_and_append(
+    permit: &Permit,
+    log_id: u64,
+    batch: Bytes,
+    conditions: Result<AppendConditions, v1::Error>,
+) -> Result<(LogId, Appended), v1::Error> {
+    let log = Log::open(permit, log_id).await?;
+    let id = log.id();
+    let pending = log.append(batch, conditions?, permit.span())?;
+    let appended = pending.await?;
+    Ok((id, appended))
+}
+
+/// Decodes the conditions of an append.
 fn conditions(request: &v1::AppendRequest) -> Result<AppendConditions, v1::Error> {
     Ok(AppendConditions {
         writer_epoch: request.writer_epoch.map(WriterEpoch::new),
@@ -67,7 +83,7 @@ fn conditions(request: &v1::AppendRequest) -> Result<AppendConditions, v1::Error
     })
 }
 
-/// Answer to an append to `log`.
+/// Builds the answer to the append with the number `request`.
 pub(super) fn response(request: u64, log: LogId, outcome: Result<Appended, v1::Error>) -> v1::AppendResponse {
     use v1::append_response::Outcome;
     let outcome = match outcome {
@@ -88,7 +104,7 @@ pub struct Pipeline<E> {
     permit: Permit,
     requests: RequestState<E>,
     queues: BTreeMap<Arc<str>, LogQueue>,
-    /// One for each busy queue.
+    /// The lookup or the oldest append of each busy queue.
     events: FuturesUnordered<BoxFuture<'static, (Arc<str>, Event)>>,
     /// Requests that were parked, and come before those of the stream.
     resumed: VecDeque<v1::AppendRequest>,
@@ -129,8 +145,9 @@ struct LogQueue {
 }
 
 enum Event {
-    /// With the field `log_id` of its request.
+    /// A lookup has ended. The number is the field `log_id` of the request that began it.
     LookedUp(u64, Result<Log, v1::Error>),
+    /// The oldest append of a queue has its outcome.
     Completed(InFlight, Result<Appended, v1::Error>),
 }
 
@@ -142,6 +159,19 @@ struct InFlight {
 }
 
 impl LogQueue {
+    fn new(name: Arc<str>) -> Self {
+        Self {
+            name,
+            log: None,
+            is_busy: false,
+            oldest_bytes: None,
+            is_stuck: false,
+            pending: VecDeque::new(),
+            parked: VecDeque::new(),
+        }
+    }
+
+    /// Returns the event of `append`, which is now the oldest one in flight.
     fn await_oldest(&mut self, mut append: InFlight) -> BoxFuture<'static, (Arc<str>, Event)> {
         self.oldest_bytes = Some(append.bytes);
         let log = Arc::clone(&self.name);
@@ -176,47 +206,53 @@ impl<E> Pipeline<E> {
 impl<E: From<v1::Error> + Unpin> Pipeline<E> {
     fn has_room(&self) -> bool {
         let settings = &self.permit.shared().settings;
-        (self.in_flight.appends as u64) < settings.append_stream_appends
-            && (self.in_flight.bytes as u64) < settings.append_stream_bytes
-            // Answers that the client does not read count, too.
-            && (self.answers.len() as u64) < settings.append_stream_appends
+        // Answers that the client does not read count, too.
+        self.in_flight.has_room(settings) && (self.answers.len() as u64) < settings.append_stream_appends
     }
 
     /// Takes the appends of logs without a majority out of a full window.
     fn poll_stuck_logs(&mut self, cx: &mut Context<'_>) {
+        if self.has_room() {
+            return;
+        }
         let clock = &self.permit.shared().environment.clock;
-        if self.has_room()
-            || self.stuck_check.get_or_insert_with(|| clock.sleep(STUCK_CHECK_INTERVAL)).poll_unpin(cx).is_pending()
-        {
+        let timer = self.stuck_check.get_or_insert_with(|| clock.sleep(STUCK_CHECK_INTERVAL));
+        if timer.poll_unpin(cx).is_pending() {
             return;
         }
         self.stuck_check = None;
-        for queue in self.queues.values_mut().filter(|queue| queue.oldest_bytes.is_some() && !queue.is_stuck) {
-            if queue.log.as_ref().is_some_and(WeakLog::lacks_majority) {
+
+        for queue in self.queues.values_mut() {
+            let Some(oldest_bytes) = queue.oldest_bytes else { continue };
+            if !queue.is_stuck && queue.log.as_ref().is_some_and(WeakLog::lacks_majority) {
                 queue.is_stuck = true;
-                for bytes in queue.pending.iter().map(|append| append.bytes).chain(queue.oldest_bytes) {
-                    self.in_flight.remove(bytes);
+                for append in &queue.pending {
+                    self.in_flight.remove(append.bytes);
                 }
+                self.in_flight.remove(oldest_bytes);
             }
         }
         cx.waker().wake_by_ref();
+    }
+
+    /// Pauses for other tasks once the checks of batches have used up the [`TIME_SLICE`].
+    fn poll_pause(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.worked > TIME_SLICE {
+            let clock = &self.permit.shared().environment.clock;
+            let pause = self.pause.get_or_insert_with(|| clock.sleep(PAUSE));
+            ready!(pause.poll_unpin(cx));
+            self.worked = Duration::ZERO;
+            self.pause = None;
+        }
+        Poll::Ready(())
     }
 
     /// Reads requests until there are no more, or a limit is reached.
     fn poll_requests(&mut self, cx: &mut Context<'_>) {
         // During a shutdown, no more requests are read, and those in flight are answered.
         while !self.resumed.is_empty() || (self.has_room() && !self.permit.shared().shutdown.is_cancelled()) {
-            if self.worked > TIME_SLICE {
-                if self
-                    .pause
-                    .get_or_insert_with(|| self.permit.shared().environment.clock.sleep(PAUSE))
-                    .poll_unpin(cx)
-                    .is_pending()
-                {
-                    return;
-                }
-                self.worked = Duration::ZERO;
-                self.pause = None;
+            if self.poll_pause(cx).is_pending() {
+                return;
             }
             if let Some(request) = self.resumed.pop_front() {
                 self.in_flight.remove(request.encoded_len());
@@ -232,7 +268,7 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
                 Poll::Ready(None) => self.requests = RequestState::Closed(None),
                 Poll::Ready(Some(Err(broken))) => self.requests = RequestState::Closed(Some(broken)),
                 Poll::Ready(Some(Ok(Ok(request)))) => self.route(request),
-                Poll::Ready(Some(Ok(Err((request, refusal))))) => self.answer(request, 0, Err(refusal)),
+                Poll::Ready(Some(Ok(Err((request, refusal))))) => self.refuse(request, 0, refusal),
             }
         }
     }
@@ -246,27 +282,24 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
                     self.queues.retain(|_, queue| queue.is_busy);
                 }
                 let name: Arc<str> = request.log.as_str().into();
-                self.queues.entry(Arc::clone(&name)).or_insert(LogQueue {
-                    name,
-                    log: None,
-                    is_busy: false,
-                    oldest_bytes: None,
-                    is_stuck: false,
-                    pending: VecDeque::new(),
-                    parked: VecDeque::new(),
-                })
+                self.queues.entry(Arc::clone(&name)).or_insert(LogQueue::new(name))
             }
         };
         if queue.is_stuck {
-            return self.answer(request.request, 0, Err(v1::Error::unavailable(CommandError::Unavailable)));
+            self.refuse(request.request, 0, v1::Error::unavailable(CommandError::Unavailable));
+            return;
         }
+
+        // A request must not overtake the parked ones.
         let cached = queue.log.as_ref().filter(|_| queue.parked.is_empty());
         let Some(log) = cached.and_then(|log| log.upgrade(self.permit.shared(), log_id(request.log_id))) else {
-            if !std::mem::replace(&mut queue.is_busy, true) {
+            if !queue.is_busy {
+                queue.is_busy = true;
                 self.events.push(look_up(&self.permit, Arc::clone(&queue.name), request.log_id));
             }
             self.in_flight.add(request.encoded_len());
-            return queue.parked.push_back(request);
+            queue.parked.push_back(request);
+            return;
         };
         let bytes = request.batch.len();
         let conditions = conditions(&request);
@@ -277,19 +310,21 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
         match proposed {
             Ok(outcome) => {
                 let append = InFlight { request: request.request, bytes, outcome, began };
-                if std::mem::replace(&mut queue.is_busy, true) {
+                if queue.is_busy {
                     queue.pending.push_back(append);
                 } else {
+                    queue.is_busy = true;
                     self.events.push(queue.await_oldest(append));
                 }
                 self.in_flight.add(bytes);
             }
-            Err(refusal) => self.answer(request.request, bytes, Err(refusal)),
+            Err(refusal) => self.refuse(request.request, bytes, refusal),
         }
     }
 
     /// Answers a request that was not proposed.
-    fn answer(&mut self, request: u64, bytes: usize, outcome: Result<Appended, v1::Error>) {
+    fn refuse(&mut self, request: u64, bytes: usize, refusal: v1::Error) {
+        let outcome = Err(refusal);
         self.permit.shared().metrics.append(bytes, &outcome);
         self.answers.push_back(response(request, LogId::default(), outcome));
     }
@@ -297,45 +332,20 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
     /// Moves the outcomes of completed appends to the answers, and resumes parked requests.
     fn poll_events(&mut self, cx: &mut Context<'_>) {
         while let Poll::Ready(Some((name, event))) = self.events.poll_next_unpin(cx) {
-            let queue = self.queues.get_mut(&name).expect("a busy queue stays");
-            let metrics = &self.permit.shared().metrics;
-            let has_failed = match event {
-                Event::LookedUp(_, Ok(log)) => {
-                    queue.log = Some(log.into_weak());
-                    false
-                }
-                Event::LookedUp(id, Err(refusal)) => {
-                    while queue.parked.front().is_some_and(|request| request.log_id == id)
-                        && let Some(request) = queue.parked.pop_front()
-                    {
-                        let outcome = Err(refusal.clone());
-                        self.in_flight.remove(request.encoded_len());
-                        metrics.append(0, &outcome);
-                        self.answers.push_back(response(request.request, LogId::default(), outcome));
-                    }
-                    true
-                }
-                Event::Completed(append, outcome) => {
-                    let id = queue.log.as_ref().expect("it was proposed there").id;
-                    let has_failed = outcome.is_err();
-                    if !queue.is_stuck {
-                        self.in_flight.remove(append.bytes);
-                    }
-                    self.permit.shared().count_append(append.began, append.bytes, &outcome);
-                    self.answers.push_back(response(append.request, id, outcome));
-                    has_failed
-                }
-            };
+            let has_failed = matches!(event, Event::LookedUp(_, Err(_)) | Event::Completed(_, Err(_)));
+            match event {
+                Event::LookedUp(_, Ok(log)) => self.busy_queue(&name).log = Some(log.into_weak()),
+                Event::LookedUp(id, Err(refusal)) => self.refuse_parked(&name, id, &refusal),
+                Event::Completed(append, outcome) => self.answer(&name, &append, outcome),
+            }
+
+            let queue = self.busy_queue(&name);
             if let Some(next) = queue.pending.pop_front() {
-                self.events.push(queue.await_oldest(next));
+                let event = queue.await_oldest(next);
+                self.events.push(event);
                 continue;
             }
-            queue.is_busy = false;
-            queue.is_stuck = false;
-            queue.oldest_bytes = None;
-            for request in queue.parked.drain(..).rev() {
-                self.resumed.push_front(request);
-            }
+            self.resume_parked(&name);
             if has_failed {
                 // The replica may have been replaced: the log is looked up again.
                 self.queues.remove(&name);
@@ -343,7 +353,47 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
         }
     }
 
-    /// Error with which the stream ends, once nothing is in flight.
+    fn busy_queue(&mut self, name: &str) -> &mut LogQueue {
+        self.queues.get_mut(name).expect("a busy queue stays")
+    }
+
+    /// Refuses the first parked requests whose field `log_id` is `id`. Later ones get a lookup of their own.
+    fn refuse_parked(&mut self, name: &str, id: u64, refusal: &v1::Error) {
+        loop {
+            let parked = &mut self.busy_queue(name).parked;
+            if parked.front().is_none_or(|request| request.log_id != id) {
+                return;
+            }
+            let request = parked.pop_front().expect("the queue has a first request");
+            self.in_flight.remove(request.encoded_len());
+            self.refuse(request.request, 0, refusal.clone());
+        }
+    }
+
+    /// Answers the oldest append of a queue.
+    fn answer(&mut self, name: &str, append: &InFlight, outcome: Result<Appended, v1::Error>) {
+        let queue = self.busy_queue(name);
+        let id = queue.log.as_ref().expect("it was proposed there").id;
+        if !queue.is_stuck {
+            self.in_flight.remove(append.bytes);
+        }
+        self.permit.shared().count_append(append.began, append.bytes, &outcome);
+        self.answers.push_back(response(append.request, id, outcome));
+    }
+
+    /// Marks a queue as idle. Its parked requests are routed again, before all others and in their order.
+    fn resume_parked(&mut self, name: &str) {
+        let queue = self.busy_queue(name);
+        queue.is_busy = false;
+        queue.is_stuck = false;
+        queue.oldest_bytes = None;
+        let parked = std::mem::take(&mut queue.parked);
+        for request in parked.into_iter().rev() {
+            self.resumed.push_front(request);
+        }
+    }
+
+    /// Waits for the end of the stream, once nothing is in flight. Returns the error with which it ends.
     fn end(&mut self, cx: &mut Context<'_>) -> Poll<Option<E>> {
         match &mut self.requests {
             RequestState::Closed(broken) => Poll::Ready(broken.take()),
@@ -356,12 +406,17 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
     }
 }
 
+/// Returns the event of the lookup of the log `name`. `id` is the field `log_id` of the request that needs it.
 fn look_up(stream: &Permit, name: Arc<str>, id: u64) -> BoxFuture<'static, (Arc<str>, Event)> {
     let permit = parse("log", &name).map(|log| stream.for_log(&[Action::Append], log));
     let shutdown = stream.shared().shutdown.clone();
     Box::pin(async move {
-        let opened = shutdown.run_until_cancelled(async { Log::open(&permit?.await?, id).await }).await;
-        (name, Event::LookedUp(id, opened.unwrap_or_else(|| Err(shutting_down()))))
+        let open = async {
+            let permit = permit?.await?;
+            Log::open(&permit, id).await
+        };
+        let opened = shutdown.run_until_cancelled(open).await.unwrap_or_else(|| Err(shutting_down()));
+        (name, Event::LookedUp(id, opened))
     })
 }
 
@@ -371,10 +426,10 @@ impl<E: From<v1::Error> + Unpin> Stream for Pipeline<E> {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let pipeline = &mut *self;
         if pipeline.answers.is_empty() {
-            // Completed appends first: they make space for requests.
+            // Completed appends come first, because they make room for requests.
             pipeline.poll_events(cx);
             pipeline.poll_requests(cx);
-            // Registers this stream's waker with the appends that were just proposed.
+            // This second poll registers the stream's waker with the appends that were just proposed.
             pipeline.poll_events(cx);
             pipeline.poll_stuck_logs(cx);
             if !pipeline.resumed.is_empty() && pipeline.pause.is_none() {

@@ -16,7 +16,7 @@ const BUSY_FOR: Duration = Duration::from_millis(200);
 const MAX_CREDIT: Duration = Duration::from_millis(5);
 /// Size limit of the batches in one answer on a busy node, in bytes. Appends wait for its CPU time.
 pub(super) const BUSY_ANSWER_BYTES: u64 = 64 << 10;
-/// The same on an idle node. Larger answers are no faster.
+/// Size limit of the batches in one answer on an idle node, in bytes. Larger answers are no faster.
 const IDLE_ANSWER_BYTES: u64 = 448 << 10;
 
 /// The state that all background reads of a node share.
@@ -35,7 +35,7 @@ pub(super) async fn admit(shared: &Shared, bytes: u64) -> u64 {
             point!("background-read-delayed");
             clock.sleep(wait).await;
         }
-        // After the last wait, so that a read whose client has gone costs the others nothing.
+        // The bytes are charged after the last wait, so that a read whose client has gone costs the others nothing.
         pace.charge(clock.monotonic(), bytes, rate);
     }
     shared.metrics.background_bytes.add(bytes);

@@ -21,15 +21,19 @@ const MAX_STATE_BYTES: usize = 3 << 20;
 /// Maximum size of the users and their permissions, which are exported and imported in one message.
 const MAX_CLUSTER_BYTES: usize = 60 << 20;
 
+/// Checks that the caller may read every topic that the pattern of a backup selects.
 pub(super) async fn check_readable(
     permit: &Permit,
     request: v1::CheckReadableRequest,
 ) -> Result<v1::CheckReadableResponse, v1::Error> {
     let pattern = super::parse_optional::<LogPattern>("pattern", &request.pattern)?;
-    let Some(pattern) = pattern.filter(|_| !permit.caller().is_unchecked()) else {
+    let Some(pattern) = pattern else { return Ok(v1::CheckReadableResponse {}) };
+    if permit.caller().is_unchecked() {
         return Ok(v1::CheckReadableResponse {});
-    };
-    Directory::of(permit).await?.refresh().await?;
+    }
+
+    let directory = Directory::of(permit).await?;
+    directory.refresh().await?;
     for topic in permit.node().topics() {
         let partitions = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
         if !topic.is_plain_log && pattern.selects_topic(&topic.name, partitions) {
@@ -55,14 +59,12 @@ pub(super) async fn import_cluster(
     super::check_length("state", request.state.len(), 0..=MAX_CLUSTER_BYTES)?;
     let state =
         stored::ImportCluster::decode(request.state).map_err(|error| v1::Error::invalid_argument("state", error))?;
-    permit
-        .node()
-        .import_cluster(state, Timestamp::new(request.created_at))
-        .await
-        .map_err(error_mapping::of_create_log)?;
+    let created_at = Timestamp::new(request.created_at);
+    permit.node().import_cluster(state, created_at).await.map_err(error_mapping::of_create_log)?;
     Ok(v1::ImportClusterResponse {})
 }
 
+/// Exports the state of a log without its records, after checking that this node's replica has the newest one.
 pub(super) async fn export_log(
     permit: &Permit,
     request: v1::ExportLogRequest,
@@ -76,7 +78,7 @@ pub(super) async fn export_log(
     }
     let name = permit.log(request.log_id).name;
     Box::pin(log.confirm_newest()).await.map_err(|error| error_mapping::of_range(node, name, error))?;
-    // Opened again: the replica may have run and slept meanwhile.
+    // The log is opened again, because the replica may have run and slept meanwhile.
     let log = open_local(permit, request.log_id).await?;
     let state = log.view().export(earlier.as_ref());
     let state = state.map_err(|error| error_mapping::of_read(node.id(), Offset::ZERO, error))?;
@@ -89,6 +91,8 @@ fn decode_state(state: Bytes) -> Result<stored::LogState, v1::Error> {
     stored::LogState::decode(state).map_err(|error| v1::Error::invalid_argument("earlier_state", error))
 }
 
+/// Returns a cut through the transactions and the consumer groups, without the groups and logs that the caller may not
+/// see.
 pub(super) async fn cut_transactions(
     permit: &Permit,
     request: v1::CutTransactionsRequest,
@@ -142,7 +146,7 @@ pub(super) async fn import_records(
     permit: &Permit,
     request: v1::ImportRecordsRequest,
 ) -> Result<v1::ImportRecordsResponse, v1::Error> {
-    let (log, _) = open(permit, request.log_id).await?;
+    let Restoring { log, .. } = Restoring::open(permit, request.log_id).await?;
     let v1::ImportRecordsRequest { expected_end, start, gaps_end, batches, .. } = request;
     let records = ImportedRecords { expected_end, start, gaps_end, batches };
     match Box::pin(permit.node().archives().import(log.replica()?, records)).await {
@@ -158,22 +162,30 @@ pub(super) async fn import_log(
     request: v1::ImportLogRequest,
 ) -> Result<v1::ImportLogResponse, v1::Error> {
     super::check_length("state", request.encoded_len(), 0..=MAX_STATE_BYTES)?;
-    let (log, (restored_by, numbered_after)) = open(permit, request.log_id).await?;
+    let Restoring { log, restored_by, numbered_after } = Restoring::open(permit, request.log_id).await?;
     let v1::ImportLogRequest { state, cursor_logs, omitted_cursors, owner, .. } = request;
     if let Some(owner) = super::parse_optional::<UserName>("owner", &owner)? {
         permit.node().set_owner(log.id(), &owner).await.map_err(error_mapping::of_catalog)?;
     }
     let import = stored::ImportLog { restored_by, numbered_after, state, cursor_logs, omitted_cursors };
     let outcome = log.replica()?.import(import).await.map_err(|error| log.refused(error))?;
-    outcome.map(|()| v1::ImportLogResponse {}).map_err(|reason| v1::Error::invalid_argument("state", reason))
+    outcome.map_err(|reason| v1::Error::invalid_argument("state", reason))?;
+    Ok(v1::ImportLogResponse {})
 }
 
-async fn open(permit: &Permit, id: u64) -> Result<(Log, (u64, u64)), v1::Error> {
-    let log = Log::open_for_restore(permit, id).await?;
-    let restore = permit.node().restore_of(log.id());
-    Ok((
-        log,
-        restore
-            .ok_or_else(|| v1::Error::invalid_argument("log", "it was not created for a restore, or that has ended"))?,
-    ))
+/// A log that a restore fills. The two numbers are the fields of [`stored::ImportLog`] with the same names.
+struct Restoring {
+    log: Log,
+    restored_by: u64,
+    numbered_after: u64,
+}
+
+impl Restoring {
+    async fn open(permit: &Permit, id: u64) -> Result<Self, v1::Error> {
+        let log = Log::open_for_restore(permit, id).await?;
+        let Some((restored_by, numbered_after)) = permit.node().restore_of(log.id()) else {
+            return Err(v1::Error::invalid_argument("log", "it was not created for a restore, or that has ended"));
+        };
+        Ok(Self { log, restored_by, numbered_after })
+    }
 }

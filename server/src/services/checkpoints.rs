@@ -44,12 +44,17 @@ pub(super) async fn put_chunks(
             request.chunks.len() as u64,
         ));
     }
-    let chunk = |v1::Chunk { hash, data }| Ok((digest("chunks", &hash)?, Some(data).filter(|data| !data.is_empty())));
-    let chunks = request.chunks.into_iter().map(chunk).collect::<Result<_, v1::Error>>()?;
+    let mut chunks = Vec::new();
+    for v1::Chunk { hash, data } in request.chunks {
+        let hash = digest("chunks", &hash)?;
+        let data = if data.is_empty() { None } else { Some(data) };
+        chunks.push((hash, data));
+    }
     let upload = CheckpointId::new(request.upload);
     let log = Log::open_for_restore(permit, request.log_id).await?;
     let answer = permit.node().checkpoints().put_chunks(log.replica()?, upload, chunks).await;
-    Ok(v1::PutChunksResponse { missing: answer.map_err(|error| refused(Some(&log), upload, error))? })
+    let missing = answer.map_err(|error| refused(Some(&log), upload, error))?;
+    Ok(v1::PutChunksResponse { missing })
 }
 
 pub(super) async fn commit_checkpoint(
@@ -71,7 +76,8 @@ pub(super) async fn abort_upload(
     let upload = CheckpointId::new(request.upload);
     let log = Log::open_for_restore(permit, request.log_id).await?;
     let answer = permit.node().checkpoints().abort_upload(log.replica()?, upload).await;
-    Ok(v1::AbortUploadResponse { aborted: answer.map_err(|error| refused(Some(&log), upload, error))? })
+    let aborted = answer.map_err(|error| refused(Some(&log), upload, error))?;
+    Ok(v1::AbortUploadResponse { aborted })
 }
 
 pub(super) async fn list_checkpoints(
@@ -100,7 +106,8 @@ pub(super) async fn delete_checkpoint(
     let id = CheckpointId::new(request.id);
     let log = Log::open_for_restore(permit, request.log_id).await?;
     let answer = permit.node().checkpoints().delete_checkpoint(log.replica()?, id).await;
-    Ok(v1::DeleteCheckpointResponse { deleted: answer.map_err(|error| refused(Some(&log), id, error))? })
+    let deleted = answer.map_err(|error| refused(Some(&log), id, error))?;
+    Ok(v1::DeleteCheckpointResponse { deleted })
 }
 
 /// Returns a chunk, as a background read.

@@ -26,7 +26,8 @@ pub(super) async fn commit_cursor(
     let commit = stored::CommitCursor { request_id: request.request_id, ..command(commit)? };
     authorize_change(permit, &name).await?;
     let log = Log::open(permit, request.log_id).await?;
-    log.run_cursor(&name, CursorAction::Commit(log.check_commit(commit)?)).await?;
+    let commit = log.check_commit(commit)?;
+    log.run_cursor(&name, CursorAction::Commit(commit)).await?;
     Ok(v1::CommitCursorResponse { log_id: log.id().get() })
 }
 
@@ -52,9 +53,10 @@ pub(super) async fn get_cursor(
     let name: CursorName = parse("cursor", &request.cursor)?;
     let log = Log::open(permit, request.log_id).await?;
     let name = name.as_str();
-    let read = log
-        .replica()?
-        .cursors(|cursors| cursors.get(name).map(|cursor| message(name, cursor, cursors.committed_at(cursor))));
+    let read = log.replica()?.cursors(|cursors| {
+        let cursor = cursors.get(name)?;
+        Some(message(name, cursor, cursors.committed_at(cursor)))
+    });
     let (cursor, range) = read.await.map_err(|error| log.unanswered(error))?;
     Ok(v1::GetCursorResponse { cursor, start: range.start().get(), end: range.end().get(), log_id: log.id().get() })
 }
@@ -102,10 +104,12 @@ pub(super) async fn release_hold(
     parse::<CursorName>("cursor", &request.cursor)?;
     let log = Log::open(permit, request.log_id).await?;
     let released = log.replica()?.release_hold(request.cursor, request.number).await;
-    Ok(v1::ReleaseHoldResponse { released: released.map_err(|error| log.refused(error))?, log_id: log.id().get() })
+    let released = released.map_err(|error| log.refused(error))?;
+    Ok(v1::ReleaseHoldResponse { released, log_id: log.id().get() })
 }
 
-/// The reports of replicas decide about their readiness and their checkpoints. So a user who may only read changes none.
+/// Checks the further permission that a change of a state report needs. These cursors decide about the readiness and
+/// the checkpoints of users' replicas, so a user who may only read must not change them.
 async fn authorize_change(permit: &Permit, cursor: &CursorName) -> Result<(), v1::Error> {
     if cursor.as_str().starts_with(CursorName::STATE_REPORTS) {
         let log = permit.log(0).name.clone();
@@ -130,13 +134,17 @@ pub(super) fn carried(encoded: &Bytes) -> Result<Vec<stored::CarriedCommit>, v1:
         return Err(v1::Error::too_large("max_carried_commits", MAX_CARRIED_COMMITS as u64, commits.len() as u64));
     }
     let mut names = BTreeSet::new();
-    let one = |commit: &v1::CursorCommit| {
-        if !names.insert(parse::<CursorName>("cursor", &commit.cursor)?) {
+    let mut carried = Vec::new();
+    for commit in commits {
+        let name: CursorName = parse("cursor", &commit.cursor)?;
+        let is_new = names.insert(name);
+        if !is_new {
             return Err(v1::Error::invalid_argument("cursors", format!("{:?} occurs twice", commit.cursor)));
         }
-        Ok(stored::CarriedCommit { cursor: commit.cursor.clone(), commit: Some(command(commit.clone())?) })
-    };
-    commits.iter().map(one).collect()
+        let cursor = commit.cursor.clone();
+        carried.push(stored::CarriedCommit { cursor, commit: Some(command(commit)?) });
+    }
+    Ok(carried)
 }
 
 /// Checks the size of a commit, and converts it to a command of the log.
@@ -174,7 +182,7 @@ fn hold_message(hold: CursorHold) -> v1::CursorHold {
     v1::CursorHold { number: hold.number, ms: hold.ms, state: state.into() }
 }
 
-/// `committed_at` is by the clock of the log's leader.
+/// Converts a cursor to its message. `committed_at` is a time on the clock of the log's leader.
 fn message(name: &str, cursor: &Cursor, committed_at: Timestamp) -> v1::Cursor {
     v1::Cursor {
         name: name.to_owned(),

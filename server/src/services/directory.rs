@@ -21,23 +21,35 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Refreshes of the node's copy of the catalog. Concurrent requests share one.
 #[derive(Default)]
 pub(crate) struct CatalogRefreshes {
+    /// Number of refreshes that have begun.
     begun: AtomicU64,
-    /// Number and error of the last one. Locked during a refresh.
-    last: tokio::sync::Mutex<(u64, Option<v1::Error>)>,
+    /// The lock is held during a refresh.
+    last: tokio::sync::Mutex<Refresh>,
 }
 
-/// See the module. A topic is unknown only if a copy of the catalog that is newer than the request lacks it.
+/// A refresh that has ended.
+#[derive(Default)]
+struct Refresh {
+    /// Its number, from 1; 0 before the first one.
+    number: u64,
+    error: Option<v1::Error>,
+}
+
+/// One request's view of the topics and the nodes. It checks the caller's permission for each topic.
+///
+/// A topic is unknown only if a copy of the catalog that is newer than the request lacks it.
 pub(crate) struct Directory {
     pub(super) permit: Permit,
     /// Number of refreshes that began before the request.
     refreshes: u64,
-    /// See [`Partition::turn`].
+    /// The lock that the partitions of the request share, for [`Partition::turn`].
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Directory {
     pub(super) fn new(permit: Permit) -> Self {
-        Self { refreshes: permit.shared().catalog_refreshes.begun.load(Ordering::SeqCst), permit, turn: Arc::default() }
+        let refreshes = permit.shared().catalog_refreshes.begun.load(Ordering::SeqCst);
+        Self { permit, refreshes, turn: Arc::default() }
     }
 
     pub(super) async fn of(permit: &Permit) -> Result<Self, v1::Error> {
@@ -48,20 +60,17 @@ impl Directory {
     pub(crate) async fn refresh(&self) -> Result<(), v1::Error> {
         let shared = self.permit.shared();
         let mut last = shared.catalog_refreshes.last.lock().await;
-        if last.0 <= self.refreshes {
+        let began_after_request = last.number > self.refreshes;
+        if !began_after_request {
             let number = shared.catalog_refreshes.begun.fetch_add(1, Ordering::SeqCst) + 1;
-            let error = match shared
-                .environment
-                .clock
-                .timeout(REFRESH_TIMEOUT, Box::pin(shared.node.refresh_catalog()))
-                .await
-            {
+            let refresh = Box::pin(shared.node.refresh_catalog());
+            let error = match shared.environment.clock.timeout(REFRESH_TIMEOUT, refresh).await {
                 Ok(refreshed) => refreshed.err().map(error_mapping::of_catalog),
                 Err(_) => Some(v1::Error::unavailable("the catalog has no leader that answers")),
             };
-            *last = (number, error);
+            *last = Refresh { number, error };
         }
-        if let Some(error) = &last.1 {
+        if let Some(error) = &last.error {
             return Err(error.clone());
         }
         Ok(())
@@ -79,18 +88,20 @@ impl Directory {
         })
     }
 
-    /// The topic of that name, if the caller may do `action` on it.
+    /// Returns the topic of that name, if the caller may do `action` on it.
     pub(crate) async fn topic(&self, action: Action, name: &str) -> Result<Arc<Topic>, v1::Error> {
         self.permit.for_need(Need::Topic(action, parse("name", name)?)).await?;
         let topic = self.find(|| self.permit.node().topic(name), || name.to_owned()).await?;
-        self.permit.for_need(need(action, &topic)).await.map(|_| topic)
+        self.permit.for_need(need(action, &topic)).await?;
+        Ok(topic)
     }
 
-    /// The topic with this id, if the caller may see it.
+    /// Returns the topic with this id, if the caller may see it.
     pub(crate) async fn topic_with_id(&self, id: LogId) -> Result<Arc<Topic>, v1::Error> {
         let look = || self.permit.node().topic_of(id).filter(|(_, number)| *number == 0);
         let (topic, _) = self.find(look, || format!("with id {id}")).await?;
-        self.permit.for_need(need(Action::Monitor, &topic)).await.map(|_| topic)
+        self.permit.for_need(need(Action::Monitor, &topic)).await?;
+        Ok(topic)
     }
 
     /// Opens a partition for one of `actions`.
@@ -100,18 +111,20 @@ impl Directory {
         topic: &Topic,
         number: u32,
     ) -> Result<Partition, v1::Error> {
-        // The topic may have grown just now.
-        let look = || topic.partition(number).or_else(|| self.permit.node().topic_of(topic.id())?.0.partition(number));
+        let look = || {
+            if let Some(found) = topic.partition(number) {
+                return Some(found);
+            }
+            // The topic may have grown just now.
+            let (newest, _) = self.permit.node().topic_of(topic.id())?;
+            newest.partition(number)
+        };
         let (id, name) = self.find(look, || format!("{} with a partition {number}", topic.name)).await?;
-        Ok(Partition::new(
-            self.permit.for_need(Need::Log(actions, name)).await?,
-            id,
-            topic.resumes_below,
-            Arc::clone(&self.turn),
-        ))
+        let permit = self.permit.for_need(Need::Log(actions, name)).await?;
+        Ok(Partition::new(permit, id, topic.resumes_below, Arc::clone(&self.turn)))
     }
 
-    /// The topics that the caller may see, by name.
+    /// Returns the topics that the caller may see, by name.
     pub(crate) async fn topics(&self) -> Result<Vec<Arc<Topic>>, v1::Error> {
         self.confirm_rules().await?;
         Ok(self.permit.node().topics().into_iter().filter(|topic| self.sees(topic)).collect())
@@ -120,10 +133,13 @@ impl Directory {
     /// Checks that the access rules are new enough to filter an answer.
     pub(super) async fn confirm_rules(&self) -> Result<(), v1::Error> {
         let need = Need::AnyLog(&[Action::Monitor, Action::Group, Action::Transact]);
-        if self.permit.caller().may(&need) { self.permit.for_need(need).await.map(drop) } else { Ok(()) }
+        if self.permit.caller().may(&need) {
+            self.permit.for_need(need).await?;
+        }
+        Ok(())
     }
 
-    /// Topic and number of a partition, if it exists and the caller may see it.
+    /// Returns the topic and the number of a partition, if it exists and the caller may see it.
     pub(crate) fn name_of(&self, log: LogId) -> Option<(TopicName, u32)> {
         let (topic, number) = self.permit.node().topic_of(log)?;
         self.sees(&topic).then(|| (topic.name.clone(), number))
@@ -143,33 +159,41 @@ impl Directory {
         self.permit.caller().may(&Need::Manage)
     }
 
-    /// The available nodes, and the leaders of logs or coordinators.
+    /// Returns the available nodes, and the leaders of logs or coordinators.
     pub(crate) async fn locate(&self, groups: &BTreeSet<LogId>) -> Locations {
         Box::pin(self.permit.node().leaders().locate(groups)).await
     }
 
-    /// Size in bytes of each partition on this node that the caller may see.
+    /// Returns the number and the size in bytes of each partition on this node that the caller may see.
     pub(crate) async fn local_sizes(&self) -> Result<Vec<(TopicName, Vec<(u32, u64)>)>, v1::Error> {
         let node = self.permit.node();
         let sizes: BTreeMap<u64, u64> = node.reports().sizes().into_iter().map(|size| (size.log, size.bytes)).collect();
-        let size = |topic: &Topic, number| {
-            let (id, name) = topic.partition(number)?;
-            let is_here = node.replicas_of(&name).iter().any(|replica| replica.node == node.id());
-            is_here.then(|| (number, sizes.get(&id.get()).copied().unwrap_or(0)))
-        };
-        let sizes = |topic: Arc<Topic>| {
-            (topic.name.clone(), (0..topic.count()).filter_map(|number| size(&topic, number)).collect())
-        };
-        Ok(self.topics().await?.into_iter().map(sizes).collect())
+        let mut topics = Vec::new();
+        for topic in self.topics().await? {
+            let mut partitions = Vec::new();
+            for number in 0..topic.count() {
+                let Some((id, name)) = topic.partition(number) else { continue };
+                let is_here = node.replicas_of(&name).iter().any(|replica| replica.node == node.id());
+                if is_here {
+                    let bytes = sizes.get(&id.get()).copied().unwrap_or(0);
+                    partitions.push((number, bytes));
+                }
+            }
+            topics.push((topic.name.clone(), partitions));
+        }
+        Ok(topics)
     }
 
     /// Charges `bytes` to the caller's quota. Returns the time that it has to pause before its next request.
     pub(crate) fn charge(&self, traffic: Traffic, bytes: u64) -> Duration {
         self.permit.caller().charge(traffic, bytes);
-        self.permit.caller().reserve(traffic, 0).unwrap_or_else(|error| match error.kind {
-            Some(v1::error::Kind::Throttled(throttled)) => Duration::from_millis(throttled.retry_after_ms),
-            _ => Duration::ZERO,
-        })
+        match self.permit.caller().reserve(traffic, 0) {
+            Ok(pause) => pause,
+            Err(v1::Error { kind: Some(v1::error::Kind::Throttled(throttled)), .. }) => {
+                Duration::from_millis(throttled.retry_after_ms)
+            }
+            Err(_) => Duration::ZERO,
+        }
     }
 
     /// Size limit of an answer with records.
@@ -178,9 +202,8 @@ impl Directory {
     }
 }
 
+/// Returns the permission that `action` needs on all logs of `topic`.
 fn need(action: Action, topic: &Topic) -> Need {
-    Need::Logs(
-        action,
-        if topic.is_plain_log { (&topic.name.as_log()).into() } else { LogPattern::partitions_of(&topic.name) },
-    )
+    let logs = if topic.is_plain_log { (&topic.name.as_log()).into() } else { LogPattern::partitions_of(&topic.name) };
+    Need::Logs(action, logs)
 }

@@ -25,18 +25,15 @@ pub(super) async fn inspect_logs(
     let sees = |log: &LogName| caller.sees(log.as_str());
     let selection = request.selection();
     let range = request.skip..request.skip.saturating_add(request.limit.into());
-    let mut page = Box::pin(permit.node().reports().inspect_logs(
-        selection,
-        range,
-        request.cursor_prefix,
-        pattern.as_ref(),
-        &sees,
-    ))
-    .await;
-    for (log, content) in
-        page.logs.iter_mut().filter_map(|inspected| inspected.log.as_ref().zip(inspected.content.as_mut()))
-    {
-        if !log.name.parse().is_ok_and(|log| caller.may(&Need::Log(&[Action::Read, Action::Append], log))) {
+    let inspected =
+        permit.node().reports().inspect_logs(selection, range, request.cursor_prefix, pattern.as_ref(), &sees);
+    let mut page = Box::pin(inspected).await;
+
+    // A caller who may neither read nor append sees only the cursors that hold records.
+    for inspected in &mut page.logs {
+        let (Some(log), Some(content)) = (&inspected.log, &mut inspected.content) else { continue };
+        let may_use = log.name.parse().is_ok_and(|name| caller.may(&Need::Log(&[Action::Read, Action::Append], name)));
+        if !may_use {
             content.cursors.retain(|cursor| cursor.held_until != 0);
         }
     }
@@ -48,9 +45,13 @@ pub(super) async fn inspect_node(
     _: v1::InspectNodeRequest,
 ) -> Result<v1::InspectNodeResponse, v1::Error> {
     let shared = permit.shared();
-    let values = SETTINGS.iter().map(|setting| (setting, setting.get(&shared.settings)));
-    let changed = values.filter(|(setting, value)| setting.default != *value);
-    let mut settings: Vec<String> = changed.map(|(setting, value)| format!("{}={value}", setting.key)).collect();
+    let mut settings = Vec::new();
+    for setting in SETTINGS.iter() {
+        let value = setting.get(&shared.settings);
+        if value != setting.default {
+            settings.push(format!("{}={value}", setting.key));
+        }
+    }
     if let Some(address) = &shared.store_address {
         settings.push(format!("archive.store={address}"));
     }

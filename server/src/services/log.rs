@@ -18,7 +18,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use quipu_formats::stored;
 use quipu_node::LogReader;
-use quipu_protocol::batch::{self, BatchKind, BatchLimits, Inspected, KafkaBatch};
+use quipu_protocol::batch::{self, BatchHeader, BatchKind, BatchLimits, Inspected, KafkaBatch};
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::trace::TraceContext;
 use quipu_protocol::{CursorName, LogId, LogName, OffsetRange, Resolution, UserName, Writers, v1};
@@ -77,7 +77,7 @@ impl Log {
         Ok(log)
     }
 
-    /// Like [`open`](Self::open), even while a restore fills the log.
+    /// Opens the log like [`open`](Self::open), but also while a restore fills the log.
     pub(super) async fn open_for_restore(permit: &Permit, id: u64) -> Result<Self, v1::Error> {
         let LogRef { name, id, lane } = permit.log(id);
         let replica = permit.node().log_in_lane(name, id, lane).await;
@@ -113,7 +113,8 @@ impl Log {
         self.propose(batch, &inspected, conditions, client_span)
     }
 
-    /// Like [`append`](Self::append), for one of Kafka's clients, whose conditions are in the records.
+    /// Proposes a batch of one of Kafka's clients, which is inspected already. Its records may carry further
+    /// conditions.
     pub(super) fn append_for_kafka(
         self,
         batch: KafkaBatch,
@@ -123,6 +124,7 @@ impl Log {
         self.propose(bytes, &inspected, AppendConditions { writer_epoch, expected_end, ..conditions }, None)
     }
 
+    /// Checks an inspected batch and its conditions against the log's settings, and proposes it.
     fn propose(
         self,
         batch: Bytes,
@@ -133,30 +135,16 @@ impl Log {
         if self.shared.shutdown.is_cancelled() {
             return Err(shutting_down());
         }
-        let settings = self.replica.settings();
-        let accepted =
-            check_batch(&settings, &inspected.header, inspected.oldest, self.shared.environment.clock.wall());
-        accepted.map_err(|refused| v1::Error::not_accepted(refused.setting(), refused))?;
-        if inspected.lacks_key && settings.is_compacted() {
-            return Err(v1::Error::not_accepted(BatchRefusal::NoKey.setting(), BatchRefusal::NoKey));
-        }
-        let producer = inspected.header.producer;
-        match (inspected.header.kind, &conditions.transaction) {
-            (BatchKind::Plain, None) => {}
-            (BatchKind::Transactional, Some(key)) if key.producer == producer.map(Into::into) => {
-                self.check_accepts_transactions()?;
-            }
-            _ => {
-                return Err(v1::Error::invalid_argument(
-                    "batch",
-                    "its transactional attribute or its producer contradicts its request",
-                ));
-            }
-        }
+        self.check_accepts_batch(inspected)?;
+        self.check_transaction(&inspected.header, &conditions)?;
         for carried in &mut conditions.cursors {
-            carried.commit = carried.commit.take().map(|commit| self.check_commit(commit)).transpose()?;
+            if let Some(commit) = carried.commit.take() {
+                carried.commit = Some(self.check_commit(commit)?);
+            }
         }
-        // Most batches continue a known producer, and their entries need no name.
+
+        let producer = inspected.header.producer;
+        // Most batches continue a known producer, and their entries need not name the user.
         let may_add_producer =
             producer.is_some_and(|producer| producer.sequence.get() == 0 || conditions.newcomers != Newcomers::Strict);
         if may_add_producer || conditions.transaction.is_some() || !conditions.cursors.is_empty() {
@@ -182,6 +170,33 @@ impl Log {
         .boxed())
     }
 
+    /// Checks the codec, the timestamps and the keys of a batch against the log's settings.
+    fn check_accepts_batch(&self, inspected: &Inspected) -> Result<(), v1::Error> {
+        let settings = self.replica.settings();
+        let now = self.shared.environment.clock.wall();
+        if let Err(refusal) = check_batch(&settings, &inspected.header, inspected.oldest, now) {
+            return Err(v1::Error::not_accepted(refusal.setting(), refusal));
+        }
+        if inspected.lacks_key && settings.is_compacted() {
+            return Err(v1::Error::not_accepted(BatchRefusal::NoKey.setting(), BatchRefusal::NoKey));
+        }
+        Ok(())
+    }
+
+    /// Checks that a batch is transactional exactly if its request is, and that both name the same producer.
+    fn check_transaction(&self, header: &BatchHeader, conditions: &AppendConditions) -> Result<(), v1::Error> {
+        match (header.kind, &conditions.transaction) {
+            (BatchKind::Plain, None) => Ok(()),
+            (BatchKind::Transactional, Some(key)) if key.producer == header.producer.map(Into::into) => {
+                self.check_accepts_transactions()
+            }
+            _ => Err(v1::Error::invalid_argument(
+                "batch",
+                "its transactional attribute or its producer contradicts its request",
+            )),
+        }
+    }
+
     /// Settles the outcome of the append that begins with this sequence of a producer.
     pub(super) async fn resolve(&self, append: batch::Producer) -> Result<Resolution, v1::Error> {
         let resolved = self.replica()?.resolve(append, self.user_name()).await;
@@ -196,15 +211,15 @@ impl Log {
     pub(super) fn check_accepts_transactions(&self) -> Result<(), v1::Error> {
         let settings = self.replica.settings();
         let name = &self.name;
-        let reason = if settings.writers == Writers::Exclusive {
-            format!("{name} has an exclusive writer, and so accepts no transactions")
-        } else if settings.transactions
-            || self.shared.node.topic_of(self.id()).is_some_and(|(topic, _)| !topic.is_plain_log)
-        {
+        if settings.writers == Writers::Exclusive {
+            let reason = format!("{name} has an exclusive writer, and so accepts no transactions");
+            return Err(v1::Error::not_accepted("transactions", reason));
+        }
+        let is_partition = || self.shared.node.topic_of(self.id()).is_some_and(|(topic, _)| !topic.is_plain_log);
+        if settings.transactions || is_partition() {
             return Ok(());
-        } else {
-            format!("{name} accepts no transactions: run `quipu log alter {name} --transactions on`")
-        };
+        }
+        let reason = format!("{name} accepts no transactions: run `quipu log alter {name} --transactions on`");
         Err(v1::Error::not_accepted("transactions", reason))
     }
 
@@ -246,7 +261,9 @@ impl Log {
     /// Checks a commit against the settings of the log. Replaces its own id by 0: only such
     /// positions are compared with its range.
     pub(super) fn check_commit(&self, commit: stored::CommitCursor) -> Result<stored::CommitCursor, v1::Error> {
-        if let Some(limit) = self.replica()?.settings().max_hold_ms.filter(|limit| commit.hold_ms > *limit) {
+        if let Some(limit) = self.replica()?.settings().max_hold_ms
+            && commit.hold_ms > limit
+        {
             return Err(v1::Error::too_large("max_hold_ms", limit, commit.hold_ms));
         }
         Ok(if commit.of == self.id().get() { stored::CommitCursor { of: 0, ..commit } } else { commit })
@@ -269,7 +286,8 @@ pub(super) async fn open_local(permit: &Permit, id: u64) -> Result<LogReader, v1
     let LogRef { name, id, .. } = permit.log(id);
     let replica = permit.node().local_log(name, id).await;
     let replica = replica.map_err(|error| error_mapping::of_lookup_for_replica(permit.shared(), name, error))?;
-    check_is_restored(permit, replica.view().key().group).map(|()| replica)
+    check_is_restored(permit, replica.view().key().group)?;
+    Ok(replica)
 }
 
 fn check_is_restored(permit: &Permit, log: LogId) -> Result<(), v1::Error> {

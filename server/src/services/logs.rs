@@ -31,7 +31,7 @@ pub(super) async fn create_log(
     created.await.map_err(error_mapping::of_create_log)
 }
 
-/// See [`TopicName::check_not_reserved`].
+/// Refuses the names of Kafka's own internal topics, which [`TopicName::check_not_reserved`] lists.
 pub(crate) fn check_not_internal_to_kafka(name: &str) -> Result<(), v1::Error> {
     TopicName::check_not_reserved(name).map_err(|reason| v1::Error::invalid_argument("name", reason))
 }
@@ -73,7 +73,9 @@ pub(super) async fn list_logs(
     let mut logs = Vec::new();
     loop {
         let page = permit.node().list_logs(&after, pattern.as_ref(), size).await.map_err(error_mapping::of_catalog)?;
-        after = page.logs.last().map_or(after, |last| last.name.clone());
+        if let Some(last) = page.logs.last() {
+            after.clone_from(&last.name);
+        }
         logs.extend(page.logs.into_iter().filter(|log| permit.caller().sees(&log.name)));
         if logs.len() > limit || !page.more {
             let more = logs.len() > limit;
@@ -126,23 +128,26 @@ pub(super) async fn trim(permit: &Permit, request: v1::TrimRequest) -> Result<v1
     })
 }
 
-/// The owners of `holds` that were deleted, if there are any.
+/// Returns the owners of `holds` that were deleted; `None` if there are none, or that cannot be confirmed.
 ///
 /// Only a requested trim passes their holds. Retention waits for their expiry, so that the deletion of the wrong user
 /// deletes no record.
 async fn deleted_owners(permit: &Permit, holds: &[Hold]) -> Option<Vec<String>> {
-    let missing = || {
-        let owners: BTreeSet<UserName> = holds.iter().filter_map(|hold| hold.owner.parse().ok()).collect();
-        let missing: Vec<String> = permit.node().view_catalog(|catalog| {
-            let missing = owners.iter().filter(|owner| !owner.is_admin() && catalog.access().user(owner).is_none());
-            missing.map(ToString::to_string).collect()
-        })?;
-        (!missing.is_empty()).then_some(missing)
-    };
-    missing()?;
+    // The catalog's leader is asked only if the local copy lacks an owner.
+    unknown_owners(permit, holds)?;
     // An old copy of the catalog also lacks a new user.
     permit.node().refresh_catalog().await.ok()?;
-    missing()
+    unknown_owners(permit, holds)
+}
+
+/// Returns the owners of `holds` that the node's copy of the catalog lacks; `None` if there are none.
+fn unknown_owners(permit: &Permit, holds: &[Hold]) -> Option<Vec<String>> {
+    let owners: BTreeSet<UserName> = holds.iter().filter_map(|hold| hold.owner.parse().ok()).collect();
+    let unknown: Vec<String> = permit.node().view_catalog(|catalog| {
+        let unknown = owners.iter().filter(|owner| !owner.is_admin() && catalog.access().user(owner).is_none());
+        unknown.map(ToString::to_string).collect()
+    })?;
+    if unknown.is_empty() { None } else { Some(unknown) }
 }
 
 pub(super) async fn status(permit: &Permit, request: v1::StatusRequest) -> Result<v1::StatusResponse, v1::Error> {
@@ -156,6 +161,12 @@ pub(super) async fn status(permit: &Permit, request: v1::StatusRequest) -> Resul
         });
     }
     let mut answer = permit.node().reports().cluster_status().await;
+    hide_unseen_logs(permit, &mut answer);
+    Ok(answer)
+}
+
+/// Removes the logs that the caller may not see from the status of the cluster.
+fn hide_unseen_logs(permit: &Permit, answer: &mut v1::StatusResponse) {
     for node in &mut answer.nodes {
         node.largest_logs.retain(|usage| permit.caller().sees(&usage.log));
     }
@@ -171,7 +182,6 @@ pub(super) async fn status(permit: &Permit, request: v1::StatusRequest) -> Resul
         problems.first.retain(|problem| permit.caller().sees_group(&problem.name));
     }
     answer.moves.retain(|moving| permit.caller().sees_group(&moving.name));
-    Ok(answer)
 }
 
 pub(super) async fn allocate_producer(
@@ -182,7 +192,8 @@ pub(super) async fn allocate_producer(
     let allocated = async { permit.node().allocate_producer().await.map_err(error_mapping::of_allocate_producer) };
     let (id, allocated_at) = unless_disk_hangs(permit.shared(), allocated).await?;
     // The local copy of the catalog is at least as new as the allocation.
-    let log_id = parse_optional("log", &request.log)?.and_then(|log| permit.node().log_id(&log)).map_or(0, LogId::get);
+    let log: Option<LogName> = parse_optional("log", &request.log)?;
+    let log_id = log.and_then(|log| permit.node().log_id(&log)).map_or(0, LogId::get);
     Ok(v1::AllocateProducerResponse { producer_id: id.get(), allocated_at: allocated_at.get(), log_id })
 }
 

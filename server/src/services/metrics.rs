@@ -106,8 +106,8 @@ impl Count {
 impl Errors {
     pub(super) fn add(&self, error: &v1::Error) {
         let name = error.kind.as_ref().map(Kind::refusal).map(|refusal| refusal.name);
-        let place = NAMES.iter().position(|candidate| Some(*candidate) == name).unwrap_or(NAMES.len());
-        self.0[place].add(1);
+        let index = NAMES.iter().position(|candidate| Some(*candidate) == name).unwrap_or(NAMES.len());
+        self.0[index].add(1);
     }
 
     /// Each kind of error and the number of errors.

@@ -143,7 +143,7 @@ pub(crate) struct Shared {
     pub(crate) windows: Arc<windows::Windows>,
     pub(crate) background: background::BackgroundReads,
     pub(crate) read_ahead: read_ahead::ReadAheadSlots,
-    /// For Kafka's consumers, which may keep a place while they pause.
+    /// Separate slots for Kafka's consumers, which may keep a slot while they pause.
     pub(crate) fetch_ahead: read_ahead::ReadAheadSlots,
     pub(crate) read_buffers: Arc<read_buffers::ReadBuffers>,
     /// Held while a batch that expands very much is checked on a thread of its own.
@@ -162,7 +162,7 @@ pub(crate) struct Shared {
     pub(crate) http_connections: ConnectionLimit,
 }
 
-/// Answer during a shutdown.
+/// Returns the error for a request during a shutdown.
 fn shutting_down() -> v1::Error {
     v1::Error::unavailable("the node is shutting down")
 }
@@ -195,9 +195,12 @@ fn parse<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<T, v1::Err
     text.parse().map_err(|error| v1::Error::invalid_argument(field, error))
 }
 
-/// Like [`parse`]; `None` if the field is empty.
+/// Parses the `text` in a request's `field`; `None` if it is empty.
 fn parse_optional<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<Option<T>, v1::Error> {
-    (!text.is_empty()).then(|| parse(field, text)).transpose()
+    if text.is_empty() {
+        return Ok(None);
+    }
+    parse(field, text).map(Some)
 }
 
 /// Id in a request's field `log_id`; 0 means any log.
@@ -217,11 +220,11 @@ fn page_size(limit: u32) -> Result<usize, v1::Error> {
 
 /// Checks that the number of bytes of a `field` is within `bounds`.
 fn check_length(field: &str, bytes: usize, bounds: RangeInclusive<usize>) -> Result<(), v1::Error> {
-    let expected = match bounds.into_inner() {
-        (least, most) if (least..=most).contains(&bytes) => return Ok(()),
-        (least, most) if least == most => most.to_string(),
-        (least, most) => format!("{least} to {most}"),
-    };
+    if bounds.contains(&bytes) {
+        return Ok(());
+    }
+    let (least, most) = bounds.into_inner();
+    let expected = if least == most { most.to_string() } else { format!("{least} to {most}") };
     Err(v1::Error::invalid_argument(field, format!("it has {bytes} bytes: expected {expected}")))
 }
 
@@ -245,7 +248,7 @@ impl Shared {
     /// Continues the history of the node's activity. Called once in each `interval`.
     pub(crate) fn observe_activity(&self, interval: Duration) {
         let (fsyncs, is_syncing) = self.node.reports().disk_activity();
-        let syncing = interval * u32::from(is_syncing);
+        let syncing = if is_syncing { interval } else { Duration::ZERO };
         self.metrics.activity.observe(self.environment.clock.wall(), self.metrics.counters(), fsyncs, syncing);
     }
 }

@@ -152,7 +152,7 @@ permissions! {
         any_log(&[Monitor, Action::Group]).costs(Cost::Answer);
     consumer_groups::describe_consumer_group(v1::DescribeConsumerGroupRequest) -> v1::DescribeConsumerGroupResponse =
         |request| Rule::from(Need::SeeConsumerGroup(parse("group", &request.group)?)).costs(Cost::Answer);
-    // Also needs `read` on each partition.
+    // The call also needs `read` on each partition.
     consumer_groups::seek_consumer_group(v1::SeekConsumerGroupRequest) -> v1::ConsumerGroupChanged = |request|
         Rule::from(Need::ConsumerGroup(parse("group", &request.group)?)).audited(request.group.clone());
     consumer_groups::delete_consumer_group(v1::DeleteConsumerGroupRequest) -> v1::ConsumerGroupChanged = |request|
@@ -160,7 +160,7 @@ permissions! {
 
     transactions::init_transactions(v1::InitTransactionsRequest) -> v1::TransactionalProducer =
         |request| transaction(&request.transactional_id)?.costs(Cost::Request);
-    // Also needs `transact` on the id.
+    // The call also needs `transact` on the id.
     transactions::append_in_transaction(v1::AppendInTransactionRequest) -> v1::AppendResponse =
         |request| log(&[Append], &request.log)?.costs(Cost::Data).in_lane();
     transactions::end_transaction(v1::EndTransactionRequest) -> v1::EndTransactionResponse =
@@ -205,7 +205,7 @@ permissions! {
     checkpoints::read_chunk(v1::ReadChunkRequest) -> Buffered<v1::ReadChunkResponse> =
         |request| log(&[Read], &request.log)?.waits().costs(Cost::Answer);
 
-    // Also needs `read` on all partitions of each topic that the pattern selects.
+    // The call also needs `read` on all partitions of each topic that the pattern selects.
     backups::check_readable(v1::CheckReadableRequest) -> v1::CheckReadableResponse =
         |request| read_all(&request.pattern)?;
     backups::export_cluster(v1::ExportClusterRequest) -> v1::ExportClusterResponse = |_| administer()
@@ -338,7 +338,7 @@ fn log(actions: &'static [Action], name: &str) -> Result<Rule, v1::Error> {
     Ok(Need::Log(actions, parse("log", name)?).into())
 }
 
-/// Like [`log`], for a request whose field is `name`.
+/// Returns the rule of [`log`] for a request whose field is `name`.
 fn named(actions: &'static [Action], name: &str) -> Result<Rule, v1::Error> {
     Ok(Need::Log(actions, parse("name", name)?).into())
 }

@@ -54,11 +54,14 @@ pub(super) async fn cancel_move(
 
 pub(super) async fn lead_log(permit: &Permit, request: v1::LeadLogRequest) -> Result<v1::PlacementChanged, v1::Error> {
     let log = Log::open(permit, request.log_id).await?;
-    // Refers the caller to the leader, if that is another node.
+    // The barrier refers the caller to the leader, if that is another node.
     log.replica()?.group().barrier().await.map_err(|error| log.unanswered(error))?;
     let node = NodeId::new(request.node);
     match permit.node().leadership().transfer_to(log.id(), node).await {
-        Ok(changed) => answer(permit.node().placement().prefer_leader(log.id(), node).await.map(|_| changed)),
+        Ok(changed) => {
+            permit.node().placement().prefer_leader(log.id(), node).await.map_err(converted)?;
+            Ok(v1::PlacementChanged { changed })
+        }
         Err(TransferError::NotLeader) => Err(log.unanswered(BarrierError::NotLeader { leader: None })),
         Err(error @ TransferError::NoVoter(_)) => Err(v1::Error::invalid_argument("node", error)),
         Err(error @ TransferError::Unfit(_)) => Err(v1::Error::unavailable(error)),

@@ -18,7 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Size of a portion in bytes, unless one entry is larger.
 const PORTION_BYTES: u64 = 4 << 20;
-/// The same for a background read on a busy node: appends wait for the disk meanwhile.
+/// Size of a portion for a background read on a busy node. It is smaller, because appends wait for the disk meanwhile.
 const BUSY_PORTION_BYTES: u64 = 1 << 20;
 
 /// Maximum number of readers of a node that read ahead.
@@ -58,7 +58,7 @@ impl ReadAhead {
         Self { is_node_busy: false, slots, slot: None, rest: None, next: None }
     }
 
-    /// Like [`LogReader::read`]. `from` is the `next` of the last result.
+    /// Returns what [`LogReader::read`] would, from the present portion. `from` is the `next` of the last result.
     pub(super) async fn read(
         &mut self,
         log: &mut LogReader,
@@ -68,25 +68,22 @@ impl ReadAhead {
         let Some(slot) = self.slot.take().or_else(|| Arc::clone(&self.slots.0).try_acquire_owned().ok()) else {
             return log.read(from, max_bytes).await;
         };
-        let mut chunk = match self.rest.take() {
+        let mut answer = match self.rest.take() {
             Some(rest) => rest,
             None => self.next_portion(log, from).await?,
         };
-        let mut bytes = 0;
-        let is_beyond = |batch: &PlacedBatch| {
-            bytes += batch.len() as u64;
-            bytes > max_bytes
-        };
-        let count = chunk.batches.iter().position(is_beyond).map_or(chunk.batches.len(), |count| count.max(1));
-        if let Some(Ok(next)) = chunk.batches.get(count).map(PlacedBatch::base_offset) {
-            self.rest = Some(ReadResult { batches: chunk.batches.split_off(count), ..chunk });
-            chunk.next = next;
+        let count = count_fitting(&answer.batches, max_bytes);
+        if let Some(Ok(next)) = answer.batches.get(count).map(PlacedBatch::base_offset) {
+            self.rest = Some(ReadResult { batches: answer.batches.split_off(count), ..answer });
+            answer.next = next;
         }
-        self.slot = (self.rest.is_some() || self.next.is_some()).then_some(slot);
-        Ok(chunk)
+        if self.rest.is_some() || self.next.is_some() {
+            self.slot = Some(slot);
+        }
+        Ok(answer)
     }
 
-    /// Returns the last result, which the next read repeats.
+    /// Takes back the last result, so that the next read repeats it.
     pub(super) fn put_back(&mut self, mut read: ReadResult) {
         if let Some(rest) = self.rest.take() {
             read.batches.extend(rest.batches);
@@ -95,6 +92,7 @@ impl ReadAhead {
         self.rest = self.slot.is_some().then_some(read);
     }
 
+    /// Returns the portion that begins at `from`, and starts the read of the one after it.
     async fn next_portion(&mut self, log: &mut LogReader, from: Offset) -> Result<ReadResult, ReadError> {
         let bytes = if self.is_node_busy { BUSY_PORTION_BYTES } else { PORTION_BYTES };
         let early = match self.next.take() {
@@ -118,4 +116,16 @@ impl ReadAhead {
         }
         Ok(portion)
     }
+}
+
+/// Returns the number of leading `batches` that fit into `max_bytes`. The first one always counts.
+fn count_fitting(batches: &[PlacedBatch], max_bytes: u64) -> usize {
+    let mut bytes = 0;
+    for (count, batch) in batches.iter().enumerate() {
+        bytes += batch.len() as u64;
+        if bytes > max_bytes {
+            return count.max(1);
+        }
+    }
+    batches.len()
 }

@@ -64,6 +64,15 @@ pub(crate) struct Unsent {
     _buffer: Buffer,
 }
 
+/// A reader whose connection accepts no data.
+struct Stalled<'a> {
+    /// Monotonic time of its last progress.
+    since: Duration,
+    /// Size of its unsent answers.
+    bytes: u64,
+    connection: &'a AbortHandle,
+}
+
 impl ReadBuffers {
     pub(crate) fn new(clock: Arc<dyn Clock>, limit_bytes: u64) -> Arc<Self> {
         let limit = usize::try_from(limit_bytes).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
@@ -98,7 +107,8 @@ impl ReadBuffers {
         Some(Buffer(held))
     }
 
-    /// A batch of any size has to fit beside the stalled readers.
+    /// Returns the permits for an answer: at most half of all, so that a batch of any size fits beside the stalled
+    /// readers.
     fn permits_for(&self, bytes: u64) -> u32 {
         u32::try_from(bytes.min(self.limit as u64 / 2)).unwrap_or(u32::MAX)
     }
@@ -129,24 +139,30 @@ impl ReadBuffers {
         }
     }
 
+    /// Closes the connections of the readers that have stalled longest, until the stalled ones keep at most a quarter
+    /// of the memory.
     fn close_stalled(&self) {
         let Some(stalled_since) = self.clock.monotonic().checked_sub(STALLED_AFTER) else { return };
         let readers: Vec<Arc<SendQueue>> = self.readers.lock().values().filter_map(Weak::upgrade).collect();
-        let state =
-            |queue: &SendQueue| (queue.progress_ms.load(Ordering::Relaxed), queue.bytes.load(Ordering::Relaxed));
-        let mut stalled: Vec<_> = readers.iter().map(|queue| (state(queue), &queue.connection)).collect();
-        stalled.retain(|((at, bytes), connection)| {
-            *bytes > 0 && Duration::from_millis(*at) <= stalled_since && !connection.is_aborted()
-        });
-        stalled.sort_by_key(|(state, _)| *state);
-        let mut bytes = stalled.iter().map(|((_, bytes), _)| bytes).sum::<u64>();
-        let mut closed = 0;
-        for ((_, of_reader), connection) in stalled {
-            if bytes > self.limit as u64 / 4 {
-                bytes -= of_reader;
-                closed += 1;
-                connection.abort();
+        let mut stalled = Vec::new();
+        for queue in &readers {
+            let since = Duration::from_millis(queue.progress_ms.load(Ordering::Relaxed));
+            let bytes = queue.bytes.load(Ordering::Relaxed);
+            if bytes > 0 && since <= stalled_since && !queue.connection.is_aborted() {
+                stalled.push(Stalled { since, bytes, connection: &queue.connection });
             }
+        }
+        stalled.sort_by_key(|reader| (reader.since, reader.bytes));
+
+        let mut kept_bytes: u64 = stalled.iter().map(|reader| reader.bytes).sum();
+        let mut closed = 0;
+        for reader in stalled {
+            if kept_bytes <= self.limit as u64 / 4 {
+                break;
+            }
+            reader.connection.abort();
+            kept_bytes -= reader.bytes;
+            closed += 1;
         }
         if closed > 0 {
             let bound = "server.read_buffer_bytes";

@@ -28,11 +28,11 @@ const CLOCK_MARGIN_MS: i64 = 60_000;
 /// The batches that one producer sends to one log under one epoch.
 type Stream = (ProducerId, ProducerEpoch, LogId);
 
-/// See the module.
+/// The batches of unknown producers that this node has refused, so that it recognizes their retries.
 #[derive(Default)]
 pub(crate) struct Resumptions(Mutex<Refusals>);
 
-/// What a client does with the timestamps of a batch that it repeats.
+/// A client's treatment of the timestamps of a batch that it repeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stamping {
     Kept,
@@ -49,9 +49,10 @@ struct Refusals {
 /// The refused batches of one stream.
 #[derive(Default)]
 struct Refused {
-    /// The latest one that wanted to resume.
+    /// Sequence of the latest batch with which the producer tried to resume.
     sequence: Option<Sequence>,
-    /// The newest timestamp of the first ones and of the last one, until one of them is repeated.
+    /// Sequence and newest timestamp of the first batches and of the last one. A retry of one of them decides
+    /// `stamping`.
     samples: VecDeque<(Sequence, Timestamp)>,
     stamping: Option<Stamping>,
 }
@@ -95,7 +96,7 @@ impl Resumptions {
 }
 
 impl Refusals {
-    /// Adds the stream of `producer` if it is new.
+    /// Returns the entry for the stream of `producer`, and adds it if it is new.
     fn of(&mut self, log: LogId, producer: Producer, user: &str) -> &mut Refused {
         let stream = (producer.id, producer.epoch, log);
         if !self.streams.contains_key(&stream) {
@@ -107,6 +108,7 @@ impl Refusals {
         self.streams.entry(stream).or_default()
     }
 
+    /// Removes the oldest entry of the user who has the most.
     fn make_room(&mut self) {
         let longest = self.by_user.values_mut().max_by_key(|streams| streams.len());
         if let Some(oldest) = longest.and_then(VecDeque::pop_front) {
@@ -116,7 +118,8 @@ impl Refusals {
     }
 }
 
-/// The earliest timestamp that a client can have set for the producer `id`, if it has set `latest` at about `now`.
+/// Returns the earliest timestamp that a client can have set for the producer `id`, if it has set `latest` at about
+/// `now`.
 pub(super) fn first_timestamp_of(id: ProducerId, latest: Timestamp, now: Timestamp) -> Timestamp {
     let client_is_behind_ms = now.get().saturating_sub(latest.get()).max(0);
     Timestamp::new(allocated_at(id).get().saturating_sub(client_is_behind_ms).saturating_sub(CLOCK_MARGIN_MS))

@@ -14,7 +14,7 @@ use super::{SharedNode, error_mapping, parse};
 
 /// Maximum number of listed sessions.
 pub(crate) const MAX_SESSIONS: usize = 1_000;
-/// Maximum number of those of one user.
+/// Maximum number of listed sessions of one user.
 const MAX_SESSIONS_OF_USER: usize = MAX_SESSIONS / 4;
 /// Time for which a session is listed after its last read.
 const LISTED_FOR: Duration = Duration::from_secs(3);
@@ -68,12 +68,13 @@ impl SessionRead {
     /// Lists the session of a read; `None` if the list is full.
     pub(super) fn open(permit: &Permit, report: v1::SessionReport, phase: Phase) -> Option<Self> {
         let shared = permit.shared();
-        let id = (permit.caller().user().cloned(), report.id);
+        let user = permit.caller().user();
+        let id = (user.cloned(), report.id);
         let now = shared.environment.clock.monotonic();
         let mut sessions = shared.resync_sessions.0.lock();
         if !sessions.contains_key(&id) {
             sessions.retain(|_, listed| listed.idle(now) < LISTED_FOR);
-            let of_user = sessions.keys().filter(|(user, _)| user.is_some() && *user == id.0).count();
+            let of_user = sessions.keys().filter(|(owner, _)| owner.is_some() && owner.as_ref() == user).count();
             if sessions.len() >= MAX_SESSIONS || of_user >= MAX_SESSIONS_OF_USER {
                 return None;
             }

@@ -30,7 +30,7 @@ impl Sent {
     pub(super) async fn check(self, outcome: Result<Appended, v1::Error>) -> Result<Appended, v1::Error> {
         let is_reused = match &outcome {
             Ok(appended) if appended.duplicate => self.differs_from(appended).await?,
-            // librdkafka takes this error for fatal.
+            // librdkafka would treat this error as fatal.
             Err(v1::Error { kind: Some(Kind::OutOfSequence(gap)), .. }) => {
                 self.producer.sequence.precedes(Sequence::new(gap.expected))
             }
@@ -59,7 +59,9 @@ impl Sent {
         let _alone = self.shared.expanding.lock().await;
         let compared =
             self.shared.environment.tasks.compute("inspect", move || have_same_records(&sent, &stored, limit));
-        Ok(!compared.await.ok_or_else(super::shutting_down)?.map_err(|_| unread())?)
+        let compared = compared.await.ok_or_else(super::shutting_down)?;
+        let is_same = compared.map_err(|_| unread())?;
+        Ok(!is_same)
     }
 }
 
@@ -67,13 +69,14 @@ fn have_same_checksum(one: &Bytes, other: &Bytes) -> Result<bool, BatchError> {
     Ok(BatchHeader::parse(one)?.crc == BatchHeader::parse(other)?.crc)
 }
 
-/// Ignores timestamps, which some clients set again for each attempt.
+/// Compares the records of two batches without their timestamps, which some clients set again for each attempt.
 fn have_same_records(one: &Bytes, other: &Bytes, max_decompressed_bytes: usize) -> Result<bool, BatchError> {
     let timeless = |record| Record { timestamp: Timestamp::default(), ..record };
     let ones = batch::records(one, max_decompressed_bytes)?;
     let others = batch::records(other, max_decompressed_bytes)?;
     for (one, other) in ones.zip(others) {
-        let ((_, one), (_, other)) = (one?, other?);
+        let (_, one) = one?;
+        let (_, other) = other?;
         if timeless(one) != timeless(other) {
             return Ok(false);
         }

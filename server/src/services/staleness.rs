@@ -66,21 +66,22 @@ impl ReadConditions {
         if replica.view().range().end() > last {
             return Ok(());
         }
-        let there = async {
+        let applied = async {
             tokio::select! {
                 biased;
-                there = replica.wait_past(last) => {
-                    there.map_err(|reason| error_mapping::of_stopped(&shared.node, name, &reason))
+                waited = replica.wait_past(last) => {
+                    waited.map_err(|reason| error_mapping::of_stopped(&shared.node, name, &reason))
                 }
                 () = shared.shutdown.cancelled() => Err(shutting_down()),
             }
         };
-        let waited = shared.environment.clock.timeout(self.wait, there).await;
-        waited.unwrap_or_else(|_| {
-            // Behind an open transaction, applied records wake nobody.
-            let end = replica.view().range().end();
-            if end > last { Ok(()) } else { Err(v1::Error::not_yet_applied(shared.node_id, self.at_least, end)) }
-        })
+        if let Ok(outcome) = shared.environment.clock.timeout(self.wait, applied).await {
+            return outcome;
+        }
+
+        // Records behind an open transaction end no wait, although they are applied.
+        let end = replica.view().range().end();
+        if end > last { Ok(()) } else { Err(v1::Error::not_yet_applied(shared.node_id, self.at_least, end)) }
     }
 
     /// Returns the staleness of `replica` before a read. Fails if answers may be older than allowed.
@@ -107,7 +108,7 @@ impl ReadConditions {
 pub(super) fn of(shared: &Shared, before: quipu_raft::Staleness) -> v1::Staleness {
     let now = shared.environment.clock.monotonic();
     let age = before.as_of.map(|as_of| now.saturating_sub(as_of));
-    // Rounded up, so that no answer seems younger than it is.
+    // The age is rounded up, so that no answer seems younger than it is.
     let age_ms = age.map(|age| u64::try_from(age.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX));
     v1::Staleness { leader_end: before.reach, age_ms }
 }

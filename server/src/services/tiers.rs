@@ -28,7 +28,7 @@ pub(super) async fn refill_tier(
     permit: &Permit,
     request: v1::RefillTierRequest,
 ) -> Result<v1::RefillTierResponse, v1::Error> {
-    // Redirects the caller unless this node leads.
+    // This call redirects the caller unless this node leads.
     open_newest(permit, request.log_id).await?;
     let log = Log::open(permit, request.log_id).await?;
     let is_refilled = Box::pin(permit.node().tiers().refill(log.replica()?, request.start, request.batches)).await;
@@ -54,7 +54,8 @@ pub(super) async fn write_store_identity(
     let tiers = permit.node().tiers();
     let written =
         if request.adopts { Box::pin(tiers.adopt_store()).await } else { Box::pin(tiers.rekey_identity()).await };
-    written.map(|()| v1::WriteStoreIdentityResponse {}).map_err(refusal)
+    written.map_err(refusal)?;
+    Ok(v1::WriteStoreIdentityResponse {})
 }
 
 /// Opens this node's replica without waking it, and checks that no other one has a newer archive.
@@ -65,7 +66,7 @@ async fn open_newest(permit: &Permit, id: u64) -> Result<LogReader, v1::Error> {
     Ok(log)
 }
 
-/// Clients repeat a call only if no operator has to act before.
+/// Converts an error of the archives. It invites a retry only if no operator has to act first.
 fn refusal(error: ArchiveError) -> v1::Error {
     match error {
         ArchiveError::Refused(reason) => v1::Error::invalid_argument("tier", reason),

@@ -18,6 +18,22 @@ pub(crate) enum Values {
 
 use Values::{From, OneOf};
 
+impl Values {
+    fn contains(self, value: &str) -> bool {
+        match self {
+            From(least) => value.parse().is_ok_and(|number: i64| number >= least),
+            OneOf(words) => words.contains(&value),
+        }
+    }
+
+    fn description(self) -> String {
+        match self {
+            From(least) => format!("a number from {least}"),
+            OneOf(words) => words.join(" or "),
+        }
+    }
+}
+
 const SWITCH: Values = OneOf(&["false", "true"]);
 
 /// Name, default and values of each property.
@@ -56,11 +72,8 @@ pub(super) fn check(properties: &[v1::TopicProperty]) -> Result<(), v1::Error> {
             return invalid(format!("{name} is set twice"));
         }
         let Some(value) = value else { continue };
-        let (is_valid, expected) = match *values {
-            From(least) => (value.parse().is_ok_and(|number: i64| number >= least), format!("a number from {least}")),
-            OneOf(words) => (words.contains(&value.as_str()), words.join(" or ")),
-        };
-        if !is_valid || value.len() > MAX_VALUE_BYTES {
+        if !values.contains(value) || value.len() > MAX_VALUE_BYTES {
+            let expected = values.description();
             return invalid(format!("{name}={value:.100} is not supported: expected {expected}"));
         }
     }

@@ -45,19 +45,25 @@ pub(super) async fn delete_topic(
     permit: &Permit,
     request: v1::DeleteTopicRequest,
 ) -> Result<v1::TopicChanged, v1::Error> {
-    let id = match (newest(permit).await?.topic(Action::Delete, &request.name).await, log_id(request.id)) {
-        (Ok(topic), id) if id.is_none_or(|id| id == topic.id()) => topic.id(),
-        // An earlier attempt has deleted it.
-        (Ok(_), _) | (Err(v1::Error { kind: Some(v1::error::Kind::UnknownLog(_)), .. }), Some(_)) => {
+    let directory = newest(permit).await?;
+    let asked_id = log_id(request.id);
+    // If the topic with the asked id is gone, an earlier attempt has deleted it.
+    let topic = match directory.topic(Action::Delete, &request.name).await {
+        Ok(topic) => topic,
+        Err(v1::Error { kind: Some(v1::error::Kind::UnknownLog(_)), .. }) if asked_id.is_some() => {
             return Ok(v1::TopicChanged::default());
         }
-        (Err(error), _) => return Err(error),
+        Err(error) => return Err(error),
     };
-    change(permit, Some(id), Change::Delete(request.name)).await
+    if asked_id.is_some_and(|id| id != topic.id()) {
+        return Ok(v1::TopicChanged::default());
+    }
+    change(permit, Some(topic.id()), Change::Delete(request.name)).await
 }
 
 pub(super) async fn change_defaults(permit: &Permit, settings: Vec<v1::TopicProperty>) -> Result<(), v1::Error> {
-    change(permit, None, Change::Defaults(ChangeTopicDefaults { settings })).await.map(drop)
+    change(permit, None, Change::Defaults(ChangeTopicDefaults { settings })).await?;
+    Ok(())
 }
 
 pub(super) async fn list_topics(
@@ -65,8 +71,9 @@ pub(super) async fn list_topics(
     request: v1::ListTopicsRequest,
 ) -> Result<v1::ListTopicsResponse, v1::Error> {
     let limit = page_size(request.limit)?;
-    let mut later =
-        newest(permit).await?.topics().await?.into_iter().filter(|topic| topic.name.as_str() > request.after.as_str());
+    let directory = newest(permit).await?;
+    let visible = directory.topics().await?;
+    let mut later = visible.into_iter().filter(|topic| topic.name.as_str() > request.after.as_str());
     let topics = later.by_ref().take(limit).map(|topic| topic.summary()).collect();
     Ok(v1::ListTopicsResponse { topics, more: later.next().is_some() })
 }
@@ -98,9 +105,11 @@ pub(super) async fn describe_topic(
     })
 }
 
+/// Returns a directory that has every change of the catalog from before the request.
 async fn newest(permit: &Permit) -> Result<Directory, v1::Error> {
     let directory = Directory::of(permit).await?;
-    directory.refresh().await.map(|()| directory)
+    directory.refresh().await?;
+    Ok(directory)
 }
 
 async fn change(permit: &Permit, id: Option<LogId>, change: Change) -> Result<v1::TopicChanged, v1::Error> {

@@ -50,6 +50,11 @@ impl Window {
         Self { all: Arc::clone(all), appends: 0, bytes: 0 }
     }
 
+    /// Returns true while the stream is below both of its limits.
+    pub(crate) fn has_room(&self, settings: &Settings) -> bool {
+        (self.appends as u64) < settings.append_stream_appends && (self.bytes as u64) < settings.append_stream_bytes
+    }
+
     /// Adds an append of this size.
     pub(crate) fn add(&mut self, bytes: usize) {
         self.appends += 1;

@@ -62,8 +62,8 @@ pub(super) async fn describe_writer(
     };
     let log = Log::open(permit, request.log_id).await?;
     let described = shared.shutdown.run_until_cancelled(log.replica()?.writer_unless(is_unchanged, wait));
-    let described = unless_disk_hangs(shared, async { Ok(described.await) }).await?;
-    let (writer, range) = described.ok_or_else(shutting_down)?.map_err(|error| log.unanswered(error))?;
+    let described = unless_disk_hangs(shared, async { described.await.ok_or_else(shutting_down) }).await?;
+    let (writer, range) = described.map_err(|error| log.unanswered(error))?;
     let is_revoked = match (&shared.security, writer.lease.as_ref().and_then(|lease| lease.user.as_ref())) {
         (Some(security), Some(user)) => security.denies(user, Action::Append, permit.log(0).name).await,
         _ => false,
@@ -97,7 +97,7 @@ pub(super) async fn resolve(permit: &Permit, request: v1::ResolveRequest) -> Res
     Ok(v1::ResolveResponse { outcome: Some(outcome), log_id: log.id().get() })
 }
 
-/// Identity of the append to resolve. Fails if no batch can have it.
+/// Returns the identity of the append to resolve. Fails if no batch can have it.
 fn producer(request: &v1::ResolveRequest) -> Result<Producer, v1::Error> {
     let &v1::ResolveRequest { producer_id, producer_epoch, sequence, .. } = request;
     let invalid = |field, value: i64, bounds| v1::Error::invalid_argument(field, format!("{value} is not {bounds}"));

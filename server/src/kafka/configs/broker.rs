@@ -2,7 +2,7 @@
 //! create the next topic. The others are fixed at a node's start.
 
 use quipu_kafka::ErrorCode;
-use quipu_protocol::{LogConfig, TopicName, v1};
+use quipu_protocol::{BadSetting, LogConfig, TopicName, v1};
 
 use super::{Changes, Described, SET_AT_START, SET_ON_ALL_BROKERS, STRING, described};
 use crate::config::Settings;
@@ -12,7 +12,7 @@ use crate::kafka::failure::Failure;
 /// Kafka's default limit of a batch is 1 MiB after its offset and its length.
 const BATCH_OVERHEAD_BYTES: u64 = 12;
 
-/// What a topic gets that one of Kafka's clients creates.
+/// The defaults of the topics that Kafka's clients create.
 #[derive(Clone, Copy)]
 pub(in crate::kafka) struct Defaults {
     pub(in crate::kafka) creates_on_first_use: bool,
@@ -24,8 +24,20 @@ pub(in crate::kafka) struct Defaults {
 struct Dynamic {
     name: &'static str,
     get: fn(&Defaults) -> String,
-    /// The error says what was expected.
-    set: fn(&mut Defaults, &str, &Settings) -> Result<(), String>,
+    set: fn(&mut Defaults, &str, &Settings) -> Result<(), InvalidValue>,
+}
+
+/// Reason why a text is no value of a [`Dynamic`] setting.
+#[derive(Debug, thiserror::Error)]
+enum InvalidValue {
+    #[error("expected true or false")]
+    NoSwitch,
+    #[error("expected a number from 1 to {most}")]
+    NoCount { most: u64 },
+    #[error("expected a number from 0, or -1 for unlimited")]
+    NoLimit,
+    #[error(transparent)]
+    OfLog(#[from] BadSetting),
 }
 
 const DYNAMIC: [Dynamic; 5] = [
@@ -33,7 +45,7 @@ const DYNAMIC: [Dynamic; 5] = [
         name: "auto.create.topics.enable",
         get: |defaults| defaults.creates_on_first_use.to_string(),
         set: |defaults, text, _| {
-            defaults.creates_on_first_use = text.parse::<bool>().map_err(|_| "expected true or false".to_owned())?;
+            defaults.creates_on_first_use = text.parse::<bool>().map_err(|_| InvalidValue::NoSwitch)?;
             Ok(())
         },
     },
@@ -65,15 +77,16 @@ const DYNAMIC: [Dynamic; 5] = [
     },
 ];
 
-fn count(text: &str, most: u64) -> Result<u32, String> {
-    text.parse()
-        .ok()
-        .filter(|number| (1..=most).contains(&u64::from(*number)))
-        .ok_or_else(|| format!("expected a number from 1 to {most}"))
+/// Parses a number from 1 to `most`.
+fn count(text: &str, most: u64) -> Result<u32, InvalidValue> {
+    match text.parse::<u32>() {
+        Ok(number) if (1..=most).contains(&u64::from(number)) => Ok(number),
+        _ => Err(InvalidValue::NoCount { most }),
+    }
 }
 
 impl Defaults {
-    /// The node's settings, and over them those in its copy of the catalog.
+    /// Returns the present defaults. Values in the node's copy of the catalog override the node's own settings.
     pub(in crate::kafka) fn of(call: &Call) -> Self {
         let settings = call.settings();
         let changed = call.services.0.node.topic_defaults();
@@ -87,23 +100,24 @@ impl Defaults {
                 ..LogConfig::default()
             },
         };
-        for (setting, text) in DYNAMIC.iter().filter_map(|setting| Some((setting, changed.get(setting.name)?))) {
+        for setting in &DYNAMIC {
+            let Some(text) = changed.get(setting.name) else { continue };
             // A value above a limit that was lowered since has no effect.
             let _ = (setting.set)(&mut defaults, text, settings);
         }
         defaults
     }
 
-    fn set_as_on_topic(&mut self, name: &str, text: &str) -> Result<(), String> {
+    /// Changes the default of the topic setting `name`, by the rules for a topic's own value.
+    fn set_as_on_topic(&mut self, name: &str, text: &str) -> Result<(), InvalidValue> {
         let changes = [(name.to_owned(), Some(text.to_owned()))].into();
-        let (change, _) =
-            super::parse(&self.config, changes).map_err(|_| "expected a number from 0, or -1 for unlimited")?;
-        self.config = change.applied_to(self.config).map_err(|error| error.to_string())?;
+        let (change, _) = super::parse(&self.config, changes).map_err(|_| InvalidValue::NoLimit)?;
+        self.config = change.applied_to(self.config)?;
         Ok(())
     }
 }
 
-/// The settings of this node. For the empty `name`, only those that were set for all brokers.
+/// Describes the settings of this node. The empty `name` asks only for those that were set for all brokers.
 pub(super) async fn describe(call: &Call, name: &str) -> Vec<Described> {
     call.refresh_briefly().await;
     let defaults = Defaults::of(call);
@@ -115,14 +129,10 @@ pub(super) async fn describe(call: &Call, name: &str) -> Vec<Described> {
     all.filter(|config| !name.is_empty() || config.config_source == SET_ON_ALL_BROKERS).collect()
 }
 
+/// Describes the settings that cannot be changed while the node runs.
 async fn fixed(call: &Call) -> Vec<Described> {
-    let address = call
-        .directory
-        .locate(&Default::default())
-        .await
-        .brokers
-        .remove(&call.services.0.node_id)
-        .map(|broker| broker.address);
+    let mut locations = call.directory.locate(&Default::default()).await;
+    let address = locations.brokers.remove(&call.services.0.node_id).map(|broker| broker.address);
     let scheme = if call.services.0.security.is_some() { "SASL_SSL" } else { "PLAINTEXT" };
     let settings = call.settings();
     let node = &call.services.0.node;
@@ -146,35 +156,42 @@ async fn fixed(call: &Call) -> Vec<Described> {
         .into()
 }
 
-/// The changes that return each setting to its value at the node's start.
+/// Returns the changes that reset each setting to its value at the node's start.
 pub(super) fn resets() -> impl Iterator<Item = (String, Option<String>)> {
     DYNAMIC.iter().map(|setting| (setting.name.to_owned(), None))
 }
 
+/// Changes the defaults of the whole cluster. A dry run checks the values and the permission.
 pub(super) async fn alter(call: &Call, changes: Changes, dry_run: bool) -> Result<(), Failure> {
     let mut defaults = Defaults::of(call);
     let mut settings = Vec::new();
     for (name, text) in changes {
-        let invalid = |reason: String| Failure::new(ErrorCode::INVALID_CONFIG, format!("{name:.100}{reason}"));
-        let setting = DYNAMIC.iter().find(|setting| setting.name == name).ok_or_else(|| {
-            invalid(format!(
-                " cannot be changed on running nodes: expected one of {}",
-                DYNAMIC.map(|setting| setting.name).join(", ")
-            ))
-        })?;
-        if let Some(text) = &text {
-            (setting.set)(&mut defaults, text.trim(), call.settings())
-                .map_err(|reason| invalid(format!("={text:.100}: {reason}")))?;
+        let setting = dynamic_setting(&name)?;
+        let mut value = None;
+        if let Some(text) = text {
+            if let Err(reason) = (setting.set)(&mut defaults, text.trim(), call.settings()) {
+                return Err(Failure::new(ErrorCode::INVALID_CONFIG, format!("{name:.100}={text:.100}: {reason}")));
+            }
+            value = Some((setting.get)(&defaults));
         }
-        settings.push(v1::TopicProperty { name, value: text.map(|_| (setting.get)(&defaults)) });
+        settings.push(v1::TopicProperty { name, value });
     }
-    // A dry run needs the permission, too.
-    settings.retain(|_| !dry_run);
+
+    // A dry run sends an empty change, so that its permission is checked too.
+    if dry_run {
+        settings.clear();
+    }
     let changed = Box::pin(call.services.change_topic_defaults(call.sender.clone(), settings)).await;
-    changed.map_err(|error| match Failure::of_change(error) {
-        Failure { code: ErrorCode::TOPIC_AUTHORIZATION_FAILED, message } => {
-            Failure { code: ErrorCode::CLUSTER_AUTHORIZATION_FAILED, message }
-        }
-        other => other,
+    changed.map_err(|error| {
+        Failure::of_change(error)
+            .replacing(ErrorCode::TOPIC_AUTHORIZATION_FAILED, ErrorCode::CLUSTER_AUTHORIZATION_FAILED)
+    })
+}
+
+fn dynamic_setting(name: &str) -> Result<&'static Dynamic, Failure> {
+    DYNAMIC.iter().find(|setting| setting.name == name).ok_or_else(|| {
+        let names = DYNAMIC.map(|setting| setting.name).join(", ");
+        let message = format!("{name:.100} cannot be changed on running nodes: expected one of {names}");
+        Failure::new(ErrorCode::INVALID_CONFIG, message)
     })
 }

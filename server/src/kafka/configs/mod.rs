@@ -3,6 +3,7 @@
 mod broker;
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 
 use quipu_kafka::{ErrorCode, alter_configs, describe_configs, incremental_alter_configs as incremental};
 use quipu_protocol::{LOG_SETTINGS, LogAlteration, LogConfig, LogSetting, LogUnit, v1};
@@ -58,12 +59,14 @@ const SUBTRACT: i8 = 3;
 /// Values by Kafka's names. `None` is the default.
 type Changes = BTreeMap<String, Option<String>>;
 
-/// A reset of its settings must not begin to trim a plain log.
+/// Returns the values to which a reset returns the settings of `topic`. A plain log gets no retention, because a reset
+/// must not begin to trim it.
 fn defaults_of(call: &Call, topic: &v1::TopicSummary) -> LogConfig {
     let defaults = Defaults::of(call).config;
     if topic.is_plain_log { LogConfig { retention_ms: None, retention_bytes: None, ..defaults } } else { defaults }
 }
 
+/// Returns the rows of [`MAPPED`], each with the log's setting in place of its name.
 fn mapped() -> impl Iterator<Item = (&'static str, &'static LogSetting, i64)> {
     let setting = |ours| LOG_SETTINGS.iter().find(|setting| setting.name == ours).expect("a log has the setting");
     MAPPED.into_iter().map(move |(name, ours, unlimited)| (name, setting(ours), unlimited))
@@ -77,39 +80,49 @@ pub(super) fn parse(
     let mut change = LogAlteration::default();
     for (name, setting, unlimited) in mapped() {
         let Some(value) = changes.remove(name) else { continue };
-        let number = match value.as_deref().map(|text| (text, text.trim().parse::<i64>())) {
-            None => setting.get(defaults).unwrap_or(setting.default),
-            Some((text, _)) if matches!(setting.unit, LogUnit::CleanupPolicy | LogUnit::Ratio) => {
-                let invalid =
-                    |expected| Failure::new(ErrorCode::INVALID_CONFIG, format!("{name}={text:.100}: {expected}"));
-                setting.parse(&text.replace(' ', "")).map_err(invalid)?
-            }
-            Some((_, Ok(number))) if setting.is_limit() && ((unlimited..0).contains(&number) || number == i64::MAX) => {
-                0
-            }
-            // Our 0 would remove the limit.
-            Some((_, Ok(number @ 0..))) => number.unsigned_abs().max(setting.least.min(1)),
-            Some((text, _)) => {
-                return Err(Failure::new(
-                    ErrorCode::INVALID_CONFIG,
-                    format!("{name}={text:.100}: expected a number from 0, or {unlimited} for unlimited"),
-                ));
-            }
+        let number = match value {
+            Some(text) => parse_value(name, setting, unlimited, &text)?,
+            None => value_in(defaults, setting),
         };
         setting.alter(&mut change, number);
     }
-    let property =
-        |(name, value): (_, Option<String>)| v1::TopicProperty { name, value: value.map(|text| text.replace(' ', "")) };
-    Ok((change, changes.into_iter().map(property).collect()))
+
+    let mut properties = Vec::new();
+    for (name, value) in changes {
+        let value = value.map(|text| text.replace(' ', ""));
+        properties.push(v1::TopicProperty { name, value });
+    }
+    Ok((change, properties))
 }
 
-/// All settings of a topic.
+/// Converts the `text` of Kafka's setting `name` to a value of the log's `setting`, in which 0 means no limit.
+fn parse_value(name: &str, setting: &LogSetting, unlimited: i64, text: &str) -> Result<u64, Failure> {
+    let invalid =
+        |reason: &dyn Display| Failure::new(ErrorCode::INVALID_CONFIG, format!("{name}={text:.100}: {reason}"));
+    if matches!(setting.unit, LogUnit::CleanupPolicy | LogUnit::Ratio) {
+        return setting.parse(&text.replace(' ', "")).map_err(|reason| invalid(&reason));
+    }
+
+    let means_unlimited = |number: i64| (unlimited..0).contains(&number) || number == i64::MAX;
+    match text.trim().parse::<i64>() {
+        Ok(number) if setting.is_limit() && means_unlimited(number) => Ok(0),
+        // Kafka's 0 becomes 1 unless the setting allows 0, which would remove a limit.
+        Ok(number @ 0..) => Ok(number.unsigned_abs().max(setting.least.min(1))),
+        _ => Err(invalid(&format!("expected a number from 0, or {unlimited} for unlimited"))),
+    }
+}
+
+fn value_in(config: &LogConfig, setting: &LogSetting) -> u64 {
+    setting.get(config).unwrap_or(setting.default)
+}
+
+/// Describes all settings of a topic: first those of its logs, then its properties.
 pub(super) fn of_topic(call: &Call, topic: &v1::TopicSummary) -> Vec<Described> {
     let config = topic.config.unwrap_or_default();
     let defaults = defaults_of(call, topic);
     let of_logs = mapped().map(|(name, setting, unlimited)| {
-        let [value, default] = [&config, &defaults].map(|config| setting.get(config).unwrap_or(setting.default));
-        let source = if value == default { DEFAULT } else { SET_ON_TOPIC };
+        let value = value_in(&config, setting);
+        let source = if value == value_in(&defaults, setting) { DEFAULT } else { SET_ON_TOPIC };
         match setting.unit {
             LogUnit::CleanupPolicy => described(name, setting.text(value), LIST, source),
             LogUnit::Ratio => described(name, setting.text(value), DOUBLE, source),
@@ -134,7 +147,7 @@ pub(super) fn of_topic(call: &Call, topic: &v1::TopicSummary) -> Vec<Described> 
     of_logs.chain(properties).collect()
 }
 
-/// Kafka has 32 bits for a few settings, and 64 for the others.
+/// Returns the type of the numeric setting `name`. Kafka has 32 bits for a few settings, and 64 for the others.
 fn type_of_number(name: &str) -> i8 {
     let is_size =
         matches!(name, "index.interval.bytes" | "max.message.bytes" | "segment.bytes" | "segment.index.bytes");
@@ -151,20 +164,15 @@ fn described(name: &str, value: impl ToString, config_type: i8, config_source: i
     }
 }
 
-/// Finds the topic that a request names.
-async fn topic(call: &Call, kind: i8, name: &str) -> Result<v1::TopicSummary, Failure> {
-    let invalid = |message: &str| Err(Failure::new(ErrorCode::INVALID_REQUEST, message));
-    let found = match kind {
-        TOPIC => {
-            async {
-                call.directory.refresh().await?;
-                call.topic(&name.to_owned().into()).await
-            }
-            .await
-        }
-        _ => invalid("only topics and brokers have settings"),
-    };
-    found.map(|topic| topic.summary()).map_err(|failure| failure.or_retry_with(ErrorCode::REQUEST_TIMED_OUT))
+/// Finds the topic that a resource of a request names, in the newest catalog.
+async fn find_topic(call: &Call, resource_type: i8, name: &str) -> Result<v1::TopicSummary, Failure> {
+    if resource_type != TOPIC {
+        return Err(Failure::new(ErrorCode::INVALID_REQUEST, "only topics and brokers have settings"));
+    }
+    let retriable = |failure: Failure| failure.or_retry_with(ErrorCode::REQUEST_TIMED_OUT);
+    call.directory.refresh().await.map_err(|error| retriable(error.into()))?;
+    let topic = call.topic(&name.to_owned().into()).await.map_err(retriable)?;
+    Ok(topic.summary())
 }
 
 pub(super) async fn describe_configs(
@@ -176,18 +184,20 @@ pub(super) async fn describe_configs(
     for describe_configs::RequestResource { resource_type, resource_name, configuration_keys } in request.resources {
         let configs = match resource_type {
             BROKER => Ok(broker::describe(call, &resource_name).await),
-            kind => topic(call, kind, &resource_name).await.map(|topic| of_topic(call, &topic)),
+            _ => find_topic(call, resource_type, &resource_name).await.map(|topic| of_topic(call, &topic)),
         };
         let Failure { code: error_code, message: error_message } = Failure::of(&configs);
         let mut configs = configs.unwrap_or_default();
         let keys = configuration_keys.unwrap_or_default();
         configs.retain(|config| keys.is_empty() || keys.contains(&config.name));
-        for config in configs.iter_mut().filter(|_| request.include_synonyms) {
-            config.synonyms = vec![describe_configs::Synonym {
-                name: config.name.clone(),
-                value: config.value.clone(),
-                source: config.config_source,
-            }];
+        if request.include_synonyms {
+            for config in &mut configs {
+                config.synonyms = vec![describe_configs::Synonym {
+                    name: config.name.clone(),
+                    value: config.value.clone(),
+                    source: config.config_source,
+                }];
+            }
         }
         results.push(describe_configs::ResponseResource {
             error_code,
@@ -200,8 +210,7 @@ pub(super) async fn describe_configs(
     Ok(describe_configs::Response { results, throttle_time_ms: 0 })
 }
 
-/// Replaces all settings: those that the request lacks get their defaults. But no omission begins to delete the
-/// records of a topic that keeps all of them.
+/// Answers AlterConfigs, which replaces all settings of each resource.
 pub(super) async fn alter_configs(
     call: &Call,
     request: alter_configs::Request,
@@ -209,29 +218,35 @@ pub(super) async fn alter_configs(
     check_count(request.resources.len())?;
     let mut responses = Vec::new();
     for alter_configs::RequestResource { resource_type, resource_name, configs } in request.resources {
-        let altered = async {
-            let named = configs.into_iter().map(|config| (config.name, config.value));
-            if resource_type == BROKER {
-                return broker::alter(call, broker::resets().chain(named).collect(), request.validate_only).await;
-            }
-            let topic = topic(call, resource_type, &resource_name).await?;
-            let resets = of_topic(call, &topic)
-                .into_iter()
-                .filter(|config| {
-                    config.config_source == SET_ON_TOPIC
-                        && config.name != "cleanup.policy"
-                        && config.value.as_deref() != Some("-1")
-                })
-                .map(|config| (config.name, None));
-            let changes = resets.chain(named).collect();
-            alter(call, topic, changes, request.validate_only).await
-        };
-        let Failure { code: error_code, message: error_message } = Failure::of(&altered.await);
+        let named = configs.into_iter().map(|config| (config.name, config.value)).collect();
+        let altered = replace_all(call, resource_type, &resource_name, named, request.validate_only).await;
+        let Failure { code: error_code, message: error_message } = Failure::of(&altered);
         responses.push(alter_configs::ResponseResource { error_code, error_message, resource_type, resource_name });
     }
     Ok(alter_configs::Response { responses, throttle_time_ms: 0 })
 }
 
+/// Sets the `named` settings of a resource, and resets the others to their defaults.
+async fn replace_all(call: &Call, resource_type: i8, name: &str, named: Changes, dry_run: bool) -> Result<(), Failure> {
+    if resource_type == BROKER {
+        let changes = broker::resets().chain(named).collect();
+        return broker::alter(call, changes, dry_run).await;
+    }
+
+    let topic = find_topic(call, resource_type, name).await?;
+    let mut changes = Changes::new();
+    for config in of_topic(call, &topic) {
+        // An omission must not begin to delete the records of a topic that keeps all of them.
+        let may_keep_records = config.name == "cleanup.policy" || config.value.as_deref() == Some("-1");
+        if config.config_source == SET_ON_TOPIC && !may_keep_records {
+            changes.insert(config.name, None);
+        }
+    }
+    changes.extend(named);
+    alter(call, topic, changes, dry_run).await
+}
+
+/// Answers IncrementalAlterConfigs, which changes only the settings that it names.
 pub(super) async fn incremental_alter_configs(
     call: &Call,
     request: incremental::Request,
@@ -239,51 +254,66 @@ pub(super) async fn incremental_alter_configs(
     check_count(request.resources.len())?;
     let mut responses = Vec::new();
     for incremental::RequestResource { resource_type, resource_name, configs } in request.resources {
-        let altered = async {
-            if resource_type == BROKER {
-                let changes = configs
-                    .into_iter()
-                    .map(|config| new_value(&LogConfig::default(), config))
-                    .collect::<Result<_, _>>()?;
-                return broker::alter(call, changes, request.validate_only).await;
-            }
-            let topic = topic(call, resource_type, &resource_name).await?;
-            let changes = configs
-                .into_iter()
-                .map(|config| new_value(&topic.config.unwrap_or_default(), config))
-                .collect::<Result<_, _>>()?;
-            alter(call, topic, changes, request.validate_only).await
-        };
-        let Failure { code: error_code, message: error_message } = Failure::of(&altered.await);
+        let altered = change_some(call, resource_type, &resource_name, configs, request.validate_only).await;
+        let Failure { code: error_code, message: error_message } = Failure::of(&altered);
         responses.push(incremental::ResponseResource { error_code, error_message, resource_type, resource_name });
     }
     Ok(incremental::Response { responses, throttle_time_ms: 0 })
 }
 
-fn new_value(present: &LogConfig, config: incremental::RequestConfig) -> Result<(String, Option<String>), Failure> {
-    let value = match (config.config_operation, config.value) {
-        (SET, Some(value)) => Some(value),
-        (DELETE, _) => None,
-        // The only list.
-        (operation @ (APPEND | SUBTRACT), Some(named)) if config.name == "cleanup.policy" => {
-            let present = present.cleanup_policy.to_string();
-            let others =
-                present.split(',').filter(|policy| !named.split(',').any(|named_policy| named_policy == *policy));
-            Some(others.chain(named.split(',').filter(|_| operation == APPEND)).collect::<Vec<_>>().join(","))
-        }
-        _ => {
-            return Err(Failure::new(
-                ErrorCode::INVALID_CONFIG,
-                format!("{:.100} can be set to a value, or deleted", config.name),
-            ));
-        }
-    };
-    Ok((config.name, value))
+/// Applies `operations` to the settings of a resource.
+async fn change_some(
+    call: &Call,
+    resource_type: i8,
+    name: &str,
+    operations: Vec<incremental::RequestConfig>,
+    dry_run: bool,
+) -> Result<(), Failure> {
+    if resource_type == BROKER {
+        let changes = changes_of(&LogConfig::default(), operations)?;
+        return broker::alter(call, changes, dry_run).await;
+    }
+
+    let topic = find_topic(call, resource_type, name).await?;
+    let changes = changes_of(&topic.config.unwrap_or_default(), operations)?;
+    alter(call, topic, changes, dry_run).await
+}
+
+/// Returns the values that result from `operations` on the `present` configuration.
+fn changes_of(present: &LogConfig, operations: Vec<incremental::RequestConfig>) -> Result<Changes, Failure> {
+    let mut changes = Changes::new();
+    for config in operations {
+        let value = match (config.config_operation, config.value) {
+            (SET, Some(value)) => Some(value),
+            (DELETE, _) => None,
+            // No other setting is a list.
+            (operation @ (APPEND | SUBTRACT), Some(named)) if config.name == "cleanup.policy" => {
+                Some(edit_list(&present.cleanup_policy.to_string(), operation, &named))
+            }
+            _ => {
+                let message = format!("{:.100} can be set to a value, or deleted", config.name);
+                return Err(Failure::new(ErrorCode::INVALID_CONFIG, message));
+            }
+        };
+        changes.insert(config.name, value);
+    }
+    Ok(changes)
+}
+
+/// Appends the `named` items to `list`, or subtracts them from it. Commas separate the items of both.
+fn edit_list(list: &str, operation: i8, named: &str) -> String {
+    let named: Vec<&str> = named.split(',').collect();
+    let mut items: Vec<&str> = list.split(',').filter(|item| !named.contains(item)).collect();
+    if operation == APPEND {
+        items.extend(named);
+    }
+    items.join(",")
 }
 
 async fn alter(call: &Call, topic: v1::TopicSummary, changes: Changes, dry_run: bool) -> Result<(), Failure> {
     let (change, properties) = parse(&defaults_of(call, &topic), changes)?;
     let request =
         v1::AlterTopicRequest { name: topic.name, change: Some(change), properties, dry_run, ..Default::default() };
-    Box::pin(call.services.alter_topic(call.sender.clone(), request)).await.map(drop).map_err(Failure::of_change)
+    Box::pin(call.services.alter_topic(call.sender.clone(), request)).await.map_err(Failure::of_change)?;
+    Ok(())
 }

@@ -68,7 +68,7 @@ impl Audit {
         let record = record::encode(self.node, self.clock.wall(), Some(event), outcome, message);
         let is_queued = self.queue.lock().push(event, outcome, record.clone(), self.clock.monotonic());
         if matches!(outcome, Outcome::Ok | Outcome::Unknown) || (is_queued && outcome == Outcome::Failed) {
-            // A second copy, which needs no space in the data directory.
+            // The node's log gets a second copy, which needs no space in the data directory.
             tracing::info!(record = %String::from_utf8_lossy(&record), "audit");
         }
         self.changed.send_replace(());
@@ -77,9 +77,14 @@ impl Audit {
 
     /// Adds a record, unless the same user has one with the same `key` from the last hour.
     pub(super) fn record_hourly(&self, event: &Event<'_>, key: Bytes, outcome: Outcome, message: &str) {
-        let Some(repeated) = event.user().map(|user| (user.clone(), key)) else { return };
+        let Some(user) = event.user() else { return };
+        let repeated = (user.clone(), key);
         let now = self.clock.monotonic();
-        if !self.queue.lock().is_recent(&repeated, now) && self.record(event, outcome, message) > 0 {
+        if self.queue.lock().is_recent(&repeated, now) {
+            return;
+        }
+        let recorded_bytes = self.record(event, outcome, message);
+        if recorded_bytes > 0 {
             self.queue.lock().remember(repeated, now);
         }
     }
@@ -106,8 +111,8 @@ impl Audit {
 
     /// Waits for a short time until all records so far are appended.
     pub(super) async fn confirm(&self) -> Result<(), v1::Error> {
-        let pushed = self.queue.lock().progress().1;
-        let appended = self.clock.timeout(PATIENCE, self.until(|queue| queue.progress().0 >= pushed));
+        let accepted = self.queue.lock().progress().accepted;
+        let appended = self.clock.timeout(PATIENCE, self.until(|queue| queue.progress().appended >= accepted));
         appended.await.map_err(|_| self.refusal())
     }
 
@@ -132,10 +137,8 @@ impl Audit {
 
     /// Waits up to `limit` until all records so far are appended, and as long to save the others.
     pub(crate) async fn flush(&self, limit: Duration) {
-        let _ = self
-            .clock
-            .timeout(limit, self.until(|queue| queue.waiting_since().is_none() && !queue.has_unreported()))
-            .await;
+        let appended = self.until(|queue| queue.waiting_since().is_none() && !queue.has_unreported());
+        let _ = self.clock.timeout(limit, appended).await;
         let _ = self.clock.timeout(limit, self.save()).await;
     }
 
@@ -149,6 +152,8 @@ impl Audit {
         futures_util::future::join(self.append_records(node, addresses, environment), self.save_records()).await;
     }
 
+    /// Appends the waiting records in batches, and repeats a batch until it is stored. At most once in each
+    /// [`RETRY_DELAY`], a batch ends with a record that reports the number of dropped ones.
     async fn append_records(&self, node: &RaftNode, addresses: Vec<String>, environment: Environment) {
         let mut producer = None;
         let mut next_report = Duration::ZERO;
@@ -214,15 +219,15 @@ impl Audit {
 /// Appends `records`. Creates the log if it does not exist.
 async fn append(node: &RaftNode, producer: &Producer, records: &[Bytes]) -> Result<(), BoxError> {
     let append = || producer.append_settled(records.iter().map(|record| producer.record(record.clone())).collect());
-    match append().await {
-        Err(AppendError::UnknownLog { .. }) => {
-            let config =
-                LogConfig { retention_ms: Some(RETENTION_MS), max_batch_bytes: Some(4 << 20), ..LogConfig::default() };
-            node.create_log(&LogName::audit(), config).await?;
-            Ok(append().await.map(drop)?)
-        }
-        appended => Ok(appended.map(drop)?),
+    let mut appended = append().await;
+    if matches!(appended, Err(AppendError::UnknownLog { .. })) {
+        let config =
+            LogConfig { retention_ms: Some(RETENTION_MS), max_batch_bytes: Some(4 << 20), ..LogConfig::default() };
+        node.create_log(&LogName::audit(), config).await?;
+        appended = append().await;
     }
+    appended?;
+    Ok(())
 }
 
 /// Checks a change of the audit log's configuration. Others could delete recent records, or block new ones.

@@ -31,7 +31,7 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Number of such events that are remembered for that.
 const REMEMBERED_EVENTS: usize = 16_384;
 
-/// See the module.
+/// The records that wait for their append, oldest first.
 #[derive(Default)]
 pub(super) struct Queue {
     waiting: VecDeque<Waiting>,
@@ -40,7 +40,7 @@ pub(super) struct Queue {
     shares: BTreeMap<UserName, u64>,
     /// Number of records that were appended.
     appended: u64,
-    /// Keyed by the user; `None` for other principals, and for all failed recent.
+    /// Keyed by the user; `None` for other principals, and for all failed logins.
     rejections: BTreeMap<Option<UserName>, RateLimiter>,
     /// Time of the last record of each repeated event.
     recent: BTreeMap<Repeated, Duration>,
@@ -52,6 +52,13 @@ pub(super) struct Queue {
 
 /// A user, and the id of its key or secret for a login, or the name of a call that a quota has refused.
 type Repeated = (UserName, Bytes);
+
+/// Numbers of records since the node started. Invariant: `appended <= accepted`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Progress {
+    pub(super) appended: u64,
+    pub(super) accepted: u64,
+}
 
 struct Waiting {
     record: Bytes,
@@ -81,7 +88,9 @@ impl Queue {
         if !has_room {
             self.dropped += 1;
             // The name in a failed login proves nothing, and may be any.
-            if let Some(user) = event.user().filter(|_| outcome != Outcome::LoginFailed) {
+            if let Some(user) = event.user()
+                && outcome != Outcome::LoginFailed
+            {
                 *self.dropped_by_user.entry(user.clone()).or_default() += 1;
             }
             return false;
@@ -94,6 +103,7 @@ impl Queue {
         true
     }
 
+    /// Returns true if the record of a denial or a failure is accepted, and charges it to the rate of `user` then.
     fn admits_rejection(&mut self, user: Option<UserName>, units: u64, now: Duration) -> bool {
         if !self.rejections.contains_key(&user) {
             // A bucket without a debt equals a new one.
@@ -134,25 +144,33 @@ impl Queue {
         Ok(())
     }
 
+    /// Subtracts `units` from the share of `user`.
     pub(super) fn release(&mut self, user: &UserName, units: u64) {
-        if let Some((user, before)) = self.shares.remove_entry(user).filter(|(_, before)| *before > units) {
-            self.shares.insert(user, before - units);
+        let Some(share) = self.shares.get_mut(user) else { return };
+        *share = share.saturating_sub(units);
+        if *share == 0 {
+            self.shares.remove(user);
         }
     }
 
     /// Returns the records of the next append, and the number of dropped ones that the log does not report yet.
     pub(super) fn next_batch(&self) -> (Vec<Bytes>, u64) {
         let mut units = 0;
-        let fits = |record: &Bytes| {
-            units += units_of(record);
-            units <= BATCH_UNITS || units == units_of(record)
-        };
-        (self.records().take_while(fits).collect(), self.dropped - self.reported)
+        let mut batch = Vec::new();
+        for record in self.records() {
+            units += units_of(&record);
+            if units > BATCH_UNITS && !batch.is_empty() {
+                break;
+            }
+            batch.push(record);
+        }
+        (batch, self.dropped - self.reported)
     }
 
     /// Removes the first `count` records. The log reports `reported` more dropped ones.
     pub(super) fn on_appended(&mut self, count: usize, reported: u64) {
-        for Waiting { record, share, .. } in self.waiting.drain(..count).collect::<Vec<_>>() {
+        let appended: Vec<Waiting> = self.waiting.drain(..count).collect();
+        for Waiting { record, share, .. } in appended {
             self.units -= units_of(&record);
             if let Some(user) = share {
                 self.release(&user, units_of(&record));
@@ -166,9 +184,8 @@ impl Queue {
         self.waiting.iter().map(|waiting| waiting.record.clone())
     }
 
-    /// Numbers of the records that were appended, and that were accepted.
-    pub(super) fn progress(&self) -> (u64, u64) {
-        (self.appended, self.appended + self.waiting.len() as u64)
+    pub(super) fn progress(&self) -> Progress {
+        Progress { appended: self.appended, accepted: self.appended + self.waiting.len() as u64 }
     }
 
     /// Time since which the oldest record waits.

@@ -91,8 +91,13 @@ pub(super) fn encode(node: NodeId, now: Timestamp, event: Option<&Event<'_>>, re
 
 /// Cuts `text` after `max_bytes`, and says so.
 fn shortened(text: &str, max_bytes: usize) -> Cow<'_, str> {
-    match (0..=max_bytes.min(text.len())).rev().find_map(|end| text.split_at_checked(end)) {
-        None | Some((_, "")) => text.into(),
-        Some((kept, cut)) => format!("{kept} [and {} more bytes]", cut.len()).into(),
+    if text.len() <= max_bytes {
+        return text.into();
     }
+    let mut end = max_bytes;
+    while !text.is_char_boundary(end) {
+        end -= 1;
+    }
+    let (kept, cut) = text.split_at(end);
+    format!("{kept} [and {} more bytes]", cut.len()).into()
 }

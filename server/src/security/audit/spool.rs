@@ -11,15 +11,17 @@ use quipu_storage::Disk;
 use quipu_storage::disk::{Lane, Operation, read_whole_file, write_whole_file};
 use tokio::sync::oneshot;
 
+use super::queue::Progress;
+
 const FILE: &str = "AUDIT-WAITING";
 
-/// See the module.
+/// The file with the waiting records, and its last known state.
 pub(super) struct Spool {
     disk: Arc<dyn Disk>,
     /// False if the file may exist.
     is_empty: bool,
     /// Version of the records in the file, if it is known.
-    version: Option<(u64, u64)>,
+    version: Option<Progress>,
     is_failing: bool,
 }
 
@@ -37,7 +39,8 @@ impl Spool {
         };
         let lines = text.trim_end_matches('\0').lines();
         let records: Vec<Bytes> = lines.clone().filter_map(intact).collect();
-        if let damaged @ 1.. = lines.count() - records.len() {
+        let damaged = lines.count() - records.len();
+        if damaged > 0 {
             tracing::error!(damaged, file = FILE, "audit records that were waiting are damaged");
         }
         (Self { disk, is_empty: content.is_none(), version: None, is_failing: false }, records)
@@ -48,7 +51,7 @@ impl Spool {
     }
 
     /// Replaces the file's records, unless it has this `version` of them. Removes it if there are none.
-    pub(super) async fn replace(&mut self, version: (u64, u64), records: Vec<Bytes>) {
+    pub(super) async fn replace(&mut self, version: Progress, records: Vec<Bytes>) {
         let is_empty = records.is_empty();
         if self.version == Some(version) || (is_empty && self.is_empty) {
             return;
@@ -65,8 +68,12 @@ impl Spool {
                 self.is_empty = is_empty;
                 self.is_failing = false;
             }
-            Err(_) if std::mem::replace(&mut self.is_failing, true) => {}
-            Err(error) => tracing::warn!(%error, file = FILE, "cannot save the audit records that wait: trying again"),
+            Err(error) => {
+                if !self.is_failing {
+                    tracing::warn!(%error, file = FILE, "cannot save the audit records that wait: trying again");
+                }
+                self.is_failing = true;
+            }
         }
     }
 }
