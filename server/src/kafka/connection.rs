@@ -1,4 +1,4 @@
-//! One connection: the order of its requests, its limits, and the handler of each request.
+//! One connection: the order of its requests, and its limits.
 //!
 //! ```text
 //!   read ─▶ Produce: propose ────────────────▶ ┐
@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::{join, ready};
-use quipu_kafka::{ApiKey, Request, RequestHeader, decode_request, encode_response};
+use quipu_kafka::{ApiKey, RequestHeader, decode_request};
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::transport::Incoming;
 use tokio::io::WriteHalf;
@@ -25,13 +25,14 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::call::Call;
+use super::dispatch::{MAX_ELEMENTS, Response, dispatch};
 use super::failure::Close;
 use super::frames::{self, FrameReader};
 use super::sasl::Login;
 use super::unconfirmed::Unconfirmed;
-use super::{committed, configs, fetch, groups, members, metadata, offsets, produce, topics, transactions};
+use super::{fetch, metadata, produce};
 use crate::security::{Accepted, Traffic};
-use crate::services::read_buffers::{SendQueue, Unsent};
+use crate::services::read_buffers::SendQueue;
 use crate::services::windows::Window;
 use crate::services::{MAX_BATCH_BYTES, Services, Shared};
 
@@ -40,9 +41,6 @@ const ANONYMOUS_BYTES: usize = 16 << 10;
 
 /// Size limit of every request but Produce, in bytes.
 const MAX_REQUEST_BYTES: usize = 8 << 20;
-
-/// Maximum number of array elements in one request. One byte on the wire can become a hundred in memory.
-const MAX_ELEMENTS: usize = 100_000;
 
 /// Memory for the outcome of one topic or partition of a Produce request, in bytes.
 const OUTCOME_BYTES: usize = 1 << 10;
@@ -54,24 +52,11 @@ const QUOTA_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// has left the metadata, unless the state of a connection changes after more than a second (its issue 5511).
 const IDLE_AFTER_OFFSETS: Duration = Duration::from_secs(2);
 
-/// An encoded response, and the memory of its records.
-#[derive(Default)]
-struct Response {
-    pieces: Vec<Bytes>,
-    _memory: Option<Unsent>,
-}
-
 /// A request whose response is not written yet.
 struct Pending {
     /// Memory that the request occupies in the window, in bytes.
     bytes: usize,
     response: BoxFuture<'static, Result<Response, Close>>,
-}
-
-impl Response {
-    fn without_records(pieces: Vec<Bytes>) -> Self {
-        Self { pieces, _memory: None }
-    }
 }
 
 impl Pending {
@@ -336,76 +321,4 @@ fn size_limit(login: &Login, key: i16) -> usize {
     } else {
         MAX_REQUEST_BYTES
     }
-}
-
-/// Selects the handler of a request that needs a login, and is answered before the next one is read.
-fn dispatch<'a>(
-    key: ApiKey,
-    call: &'a Call,
-    body: Bytes,
-    fetches: &'a mut fetch::Session,
-    send_queue: &'a Arc<SendQueue>,
-) -> BoxFuture<'a, Result<Response, Close>> {
-    match key {
-        ApiKey::Fetch => Box::pin(async move {
-            let (response, memory) =
-                fetch::fetch(call, fetches, decode_request(&call.header, body, MAX_ELEMENTS)?).await;
-            let pieces = encode_response::<quipu_kafka::fetch::Request>(&call.header, &response);
-            Ok(Response { pieces, _memory: memory.map(|memory| send_queue.track(memory.bytes, memory.buffer)) })
-        }),
-        ApiKey::InitProducerId => run(call, body, produce::init_producer_id),
-        ApiKey::ListOffsets => run(call, body, offsets::list_offsets),
-        ApiKey::OffsetForLeaderEpoch => run(call, body, offsets::offset_for_leader_epoch),
-        ApiKey::DeleteRecords => run(call, body, offsets::delete_records),
-        ApiKey::Metadata => run(call, body, metadata::metadata),
-        ApiKey::DescribeCluster => run(call, body, metadata::describe_cluster),
-        ApiKey::DescribeLogDirs => run(call, body, metadata::describe_log_dirs),
-        ApiKey::FindCoordinator => run(call, body, metadata::find_coordinator),
-        ApiKey::JoinGroup => run(call, body, groups::join_group),
-        ApiKey::SyncGroup => run(call, body, groups::sync_group),
-        ApiKey::Heartbeat => run(call, body, groups::heartbeat),
-        ApiKey::LeaveGroup => run(call, body, groups::leave_group),
-        ApiKey::DescribeGroups => run(call, body, groups::describe_groups),
-        ApiKey::ListGroups => run(call, body, groups::list_groups),
-        ApiKey::DeleteGroups => run(call, body, groups::delete_groups),
-        ApiKey::OffsetCommit => run(call, body, committed::offset_commit),
-        ApiKey::OffsetFetch => run(call, body, committed::offset_fetch),
-        ApiKey::OffsetDelete => run(call, body, committed::offset_delete),
-        ApiKey::TxnOffsetCommit => run(call, body, committed::txn_offset_commit),
-        ApiKey::ConsumerGroupHeartbeat => run(call, body, members::consumer_group_heartbeat),
-        ApiKey::ConsumerGroupDescribe => run(call, body, members::consumer_group_describe),
-        ApiKey::AddPartitionsToTxn => run(call, body, transactions::add_partitions_to_txn),
-        ApiKey::AddOffsetsToTxn => run(call, body, transactions::add_offsets_to_txn),
-        ApiKey::EndTxn => run(call, body, transactions::end_txn),
-        ApiKey::DescribeProducers => run(call, body, transactions::administration::describe_producers),
-        ApiKey::DescribeTransactions => run(call, body, transactions::administration::describe_transactions),
-        ApiKey::ListTransactions => run(call, body, transactions::administration::list_transactions),
-        ApiKey::CreateTopics => run(call, body, topics::create_topics),
-        ApiKey::DeleteTopics => run(call, body, topics::delete_topics),
-        ApiKey::CreatePartitions => run(call, body, topics::create_partitions),
-        ApiKey::DescribeConfigs => run(call, body, configs::describe_configs),
-        ApiKey::AlterConfigs => run(call, body, configs::alter_configs),
-        ApiKey::IncrementalAlterConfigs => run(call, body, configs::incremental_alter_configs),
-        ApiKey::Produce | ApiKey::ApiVersions | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => {
-            unreachable!("{key:?} is handled before")
-        }
-    }
-}
-
-/// Decodes a request, calls its `handler`, and encodes the response.
-fn run<'a, R: Request, F>(
-    call: &'a Call,
-    body: Bytes,
-    handler: fn(&'a Call, R) -> F,
-) -> BoxFuture<'a, Result<Response, Close>>
-where
-    F: Future<Output = Result<R::Response, Close>> + Send + 'a,
-{
-    // The future does not hold `call`: rustc takes seconds to prove here that a whole node may move between threads.
-    let header = &call.header;
-    let answer = decode_request(header, body, MAX_ELEMENTS).map(|request| handler(call, request));
-    Box::pin(async move {
-        let response = answer?.await?;
-        Ok(Response::without_records(encode_response::<R>(header, &response)))
-    })
 }

@@ -1,4 +1,4 @@
-//! Requests that describe the cluster to a client: versions, brokers, leaders and coordinators.
+//! Requests that describe the cluster to a client: versions, brokers and leaders.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quipu_kafka::{
     ApiKey, ErrorCode, RequestHeader, Uuid, api_versions, describe_cluster, describe_log_dirs as dirs,
-    encode_api_versions, find_coordinator, metadata,
+    encode_api_versions, metadata,
 };
 use quipu_node::{Broker, Locations};
 use quipu_protocol::access::Action;
@@ -18,7 +18,7 @@ use super::call::{Call, TopicKey, int};
 use super::configs::Defaults;
 use super::failure::{Close, Failure};
 use super::topics;
-use crate::services::{GroupHandle, check_not_internal_to_kafka};
+use crate::services::check_not_internal_to_kafka;
 
 /// Longest time for which unknown topics delay the others of a request.
 const UNKNOWN_TOPIC_WAIT: Duration = Duration::from_millis(500);
@@ -37,10 +37,6 @@ const OPERATIONS: [(u8, Action); 8] = [
 
 /// Value of a field with authorized operations that the client has not asked for.
 const NOT_ASKED: i32 = i32::MIN;
-
-/// Values of the field `key_type` of FindCoordinator.
-const GROUP: i8 = 0;
-const TRANSACTION: i8 = 1;
 
 /// A topic of a Metadata request, or the reason why it cannot be described.
 type Found = Result<Arc<Topic>, (TopicKey, Failure)>;
@@ -163,7 +159,7 @@ async fn create_on_first_use(call: &Call, key: &TopicKey) -> Result<Arc<Topic>, 
 ///
 /// Closes the connection if this node reaches no majority. It would name only itself, and its clients would drop all
 /// other nodes.
-async fn locate(call: &Call, groups: &BTreeSet<LogId>) -> Result<Locations, Close> {
+pub(super) async fn locate(call: &Call, groups: &BTreeSet<LogId>) -> Result<Locations, Close> {
     let locations = call.directory.locate(groups).await;
     if !locations.has_majority {
         return Err(Close(
@@ -211,7 +207,7 @@ fn describe_partition(partition_index: i32, log: LogId, locations: &Locations) -
     }
 }
 
-fn broker((node, broker): (&NodeId, &Broker)) -> metadata::Broker {
+pub(super) fn broker((node, broker): (&NodeId, &Broker)) -> metadata::Broker {
     let (host, port) = broker.address.rsplit_once(':').unwrap_or_default();
     metadata::Broker {
         node_id: int(node.get()),
@@ -303,57 +299,4 @@ pub(super) async fn describe_log_dirs(call: &Call, request: dirs::Request) -> Re
     }
     let directory = dirs::LogDir { log_dir: "/journal".to_owned(), topics, ..Default::default() };
     Ok(dirs::Response { results: vec![directory], ..Default::default() })
-}
-
-/// Answers FindCoordinator with the leader of each key's coordinator.
-pub(super) async fn find_coordinator(
-    call: &Call,
-    request: find_coordinator::Request,
-) -> Result<find_coordinator::Response, Close> {
-    // Before version 4, a request has one key, and the response has its coordinator at the top level.
-    let keys = if call.header.version < 4 { vec![request.key] } else { request.coordinator_keys };
-    let mut found = Vec::new();
-    for key in keys {
-        let coordinator = coordinator_of(call, request.key_type, &key).await;
-        found.push((key, coordinator));
-    }
-
-    let ids = found.iter().filter_map(|(_, coordinator)| coordinator.as_ref().ok()).copied().collect();
-    let locations = locate(call, &ids).await?;
-
-    let mut coordinators = Vec::new();
-    for (key, coordinator) in found {
-        let leader = coordinator.and_then(|id| leader_of(id, &locations));
-        coordinators.push(describe_coordinator(key, leader));
-    }
-    let find_coordinator::Coordinator { node_id, host, port, error_code, error_message, .. } =
-        coordinators.first().cloned().unwrap_or_default();
-    Ok(find_coordinator::Response { throttle_time_ms: 0, error_code, error_message, node_id, host, port, coordinators })
-}
-
-/// Returns the coordinator that stores the consumer group or the transactional id `key`.
-async fn coordinator_of(call: &Call, key_type: i8, key: &str) -> Result<LogId, Failure> {
-    match key_type {
-        GROUP => GroupHandle::coordinator(&call.directory, key).await.map_err(Failure::of_group),
-        TRANSACTION => {
-            let transaction = call.transaction(key).await?;
-            transaction.coordinator().await.map_err(Failure::of_transaction)
-        }
-        other => Err(Failure::new(ErrorCode::INVALID_REQUEST, format!("unsupported type of coordinator {other}"))),
-    }
-}
-
-fn leader_of(coordinator: LogId, locations: &Locations) -> Result<metadata::Broker, Failure> {
-    let leader = locations.logs.get(&coordinator).and_then(|location| location.leader);
-    match leader.and_then(|node| locations.brokers.get_key_value(&node)) {
-        Some(available) => Ok(broker(available)),
-        None => Err(Failure::new(ErrorCode::COORDINATOR_NOT_AVAILABLE, "it has no leader")),
-    }
-}
-
-fn describe_coordinator(key: String, leader: Result<metadata::Broker, Failure>) -> find_coordinator::Coordinator {
-    let Failure { code: error_code, message: error_message } = Failure::of(&leader);
-    let nobody = metadata::Broker { node_id: -1, host: String::new(), port: -1, rack: None };
-    let metadata::Broker { node_id, host, port, .. } = leader.unwrap_or(nobody);
-    find_coordinator::Coordinator { key, node_id, host, port, error_code, error_message }
 }

@@ -4,6 +4,7 @@
 //!   frames ─▶ connection ─▶ sasl ─▶ call ─┬─ produce, fetch, offsets       partitions
 //!             (order, limits)             ├─ groups, members, committed    consumer groups
 //!                                         ├─ transactions                  transactional ids
+//!                                         ├─ coordinators                  the nodes that store groups and ids
 //!                                         └─ metadata, topics, configs     the catalog
 //! ```
 //!
@@ -17,6 +18,8 @@ mod call;
 mod committed;
 mod configs;
 mod connection;
+mod coordinators;
+mod dispatch;
 mod failure;
 mod fetch;
 mod frames;

@@ -1,6 +1,7 @@
 //! Serves the streams that peers open to this node: requests arrive, and local replicas answer.
 
 mod appends;
+mod endpoint;
 pub(super) mod error;
 pub(super) mod load;
 pub(super) mod registry;

@@ -7,7 +7,7 @@ use quipu_formats::peer::{self, Refusal, Request, refusal as refused, reply, req
 use quipu_protocol::{Index, LogId, ReplicaId, Term};
 use quipu_storage::journal::{EntryId, ReplicaKey};
 
-use super::registry::Endpoint;
+use super::endpoint::Endpoint;
 use crate::peers::framing::convert;
 use crate::peers::{GroupNetwork, Peers, refusal};
 use crate::points::replica_point;

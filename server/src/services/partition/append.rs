@@ -1,4 +1,4 @@
-//! A partition of a topic. Only an append wakes its log.
+//! Appends of Kafka's clients to a partition: the checks of a batch, its proposal, and the wait for its outcome.
 
 use std::future::ready;
 use std::ops::Range;
@@ -7,25 +7,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use parking_lot::Mutex;
-use quipu_node::LogReader;
 use quipu_protocol::access::Action;
 use quipu_protocol::batch::{BatchError, BatchHeader, BatchKind, BatchLimits, Compression, KafkaBatch};
-use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::v1::error::Kind;
-use quipu_protocol::{LogId, LogName, Offset, OffsetRange, ProducerId, Timestamp, UserName, v1};
-use quipu_state::{
-    AppendConditions, Appended, Awaited, ForgottenBatch, Isolation, LogRange, LogReplica, Newcomers, ProducerState,
-    ReadResult,
-};
+use quipu_protocol::{Offset, UserName, v1};
+use quipu_state::{AppendConditions, Appended, ForgottenBatch, LogReplica, Newcomers};
 
-use super::log::{Log, PendingAppend, in_memory, open_local};
-use super::permit::Permit;
-use super::read_ahead::ReadAhead;
-use super::resumptions::{Stamping, first_timestamp_of};
-use super::reused_sequences::Sent;
-use super::{Shared, error_mapping, read, unless_disk_hangs};
+use super::Partition;
 use crate::security::Need;
+use crate::services::log::{Log, PendingAppend, in_memory};
+use crate::services::permit::Permit;
+use crate::services::resumptions::{Stamping, first_timestamp_of};
+use crate::services::reused_sequences::Sent;
+use crate::services::{Shared, shutting_down};
 
 /// Longest wait of an append for the election after a wake-up. A refusal would let later batches overtake it.
 const ELECTION_WAIT: Duration = Duration::from_secs(2);
@@ -46,26 +40,6 @@ const INLINE_BYTES: usize = 4 << 20;
 /// Reason to refuse a batch for good. After UNKNOWN_PRODUCER_ID, a client would send it again under a new epoch.
 const MAY_BE_A_RETRY: &str = "it may be stored already: the partition has so many producers that it forgets those that \
                               are idle for 5 minutes, and its timestamps are like theirs. Continue with a new producer";
-
-/// A partition whose offsets the caller may see. Appends and reads check their own permissions.
-pub(crate) struct Partition {
-    permit: Permit,
-    id: LogId,
-    /// Only producers with a lower id may resume at any sequence.
-    resumes_below: ProducerId,
-    isolation: Isolation,
-    /// The lock that the partitions of one request share.
-    turn: Arc<tokio::sync::Mutex<()>>,
-    last_read: Mutex<Option<Box<LastRead>>>,
-}
-
-/// The state that a read leaves for the next one.
-struct LastRead {
-    /// Offset at which the consumer is expected to continue.
-    next: Offset,
-    /// The batches from `next` on.
-    ahead: ReadAhead,
-}
 
 /// Position of a batch among those of its producer that are not known to be stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,23 +70,6 @@ struct Proposed {
 }
 
 impl Partition {
-    pub(super) fn new(permit: Permit, id: LogId, resumes_below: ProducerId, turn: Arc<tokio::sync::Mutex<()>>) -> Self {
-        Self { permit, id, resumes_below, turn, isolation: Isolation::Committed, last_read: Mutex::default() }
-    }
-
-    /// Sets the records that reads return. Default: committed ones.
-    pub(crate) fn with_isolation(self, isolation: Isolation) -> Self {
-        Self { isolation, ..self }
-    }
-
-    pub(crate) fn id(&self) -> LogId {
-        self.id
-    }
-
-    pub(crate) fn name(&self) -> &LogName {
-        self.permit.log(0).name
-    }
-
     /// Proposes a batch after all that were proposed before. Returns the log's start, and the outcome, which is
     /// known or given up by the monotonic time `deadline`.
     pub(crate) async fn append(
@@ -293,113 +250,8 @@ impl Partition {
             let _ = sender.send(inspected);
         };
         shared.environment.tasks.spawn_blocking("inspect", Box::new(inspect));
-        let inspected = receiver.await.map_err(|_| super::shutting_down())?;
+        let inspected = receiver.await.map_err(|_| shutting_down())?;
         Ok(inspected?)
-    }
-
-    /// Lets other tasks run before each decompression or search of one request. A megabyte of it can expand to gigabytes.
-    async fn turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
-        let turn = self.turn.lock().await;
-        tokio::task::yield_now().await;
-        turn
-    }
-
-    /// Range that includes everything that was acknowledged before the call. The future may be paused.
-    pub(crate) fn confirmed_range(&self) -> BoxFuture<'static, Result<LogRange, v1::Error>> {
-        let shared = Arc::clone(self.permit.shared());
-        let id = self.id;
-        async move { shared.node.confirmed_range(id).await.ok_or_else(|| error_mapping::not_leader(None, Vec::new())) }
-            .boxed()
-    }
-
-    /// Range of the local replica, unless another node is known to lead.
-    pub(crate) async fn served_range(&self) -> Option<LogRange> {
-        self.permit.node().served_range(self.id).await
-    }
-
-    /// Returns true once the record at `offset` can be read or the range is no longer `known`, and false if the range
-    /// has to be confirmed again. The future may be paused.
-    pub(crate) fn wait_for_change(&self, offset: Offset, known: LogRange) -> BoxFuture<'static, bool> {
-        let shared = Arc::clone(self.permit.shared());
-        let id = self.id;
-        let awaited = Awaited { offset, isolation: self.isolation, known_range: Some(known) };
-        async move { shared.node.wait_for(id, awaited).await }.boxed()
-    }
-
-    /// Size of the batches from `offset` on; `None` if it is unknown.
-    pub(crate) async fn bytes_from(&self, offset: Offset) -> Option<u64> {
-        let replica = self.open().await.ok()?;
-        let view = replica.view();
-        let end = view.log_range().end_for(self.isolation);
-        view.bytes_of(OffsetRange::new(offset, end.max(offset))).ok()
-    }
-
-    /// Reads about `max_bytes` from `offset` on, and at least one batch. `None` if that has more than `limit` bytes.
-    ///
-    /// A consumer asks for more only after it has received everything. So the disk reads ahead for one that
-    /// continues after its last read.
-    pub(crate) async fn read(
-        &self,
-        offset: Offset,
-        max_bytes: u64,
-        limit: u64,
-    ) -> Result<Option<ReadResult>, v1::Error> {
-        let shared = self.permit.shared();
-        let last_read = self.last_read.lock().take();
-        let mut ahead = last_read.filter(|last| last.next == offset).map(|last| last.ahead);
-        let read = unless_disk_hangs(shared, async {
-            self.permit.for_need(Need::Log(&[Action::Read], self.name().clone())).await?;
-            let mut replica = self.open().await?;
-            replica.isolation = self.isolation;
-            let read = match &mut ahead {
-                Some(ahead) => ahead.read(&mut replica, offset, max_bytes).await,
-                None => replica.read(offset, max_bytes).await,
-            };
-            read.map_err(|error| read::refusal(shared, self.name(), &replica, offset, error))
-        });
-        let read = match Box::pin(read).await {
-            Ok(read) => read,
-            Err(error) => {
-                shared.metrics.read_errors.add(&error);
-                return Err(error);
-            }
-        };
-        let mut ahead = ahead.unwrap_or_else(|| ReadAhead::new(shared.fetch_ahead.clone()));
-        let bytes = read.batches.iter().map(|batch| batch.len() as u64).sum();
-        if bytes > limit {
-            ahead.put_back(read);
-            *self.last_read.lock() = Some(Box::new(LastRead { next: offset, ahead }));
-            return Ok(None);
-        }
-        shared.metrics.read_batches.add(read.batches.len() as u64);
-        shared.metrics.read_bytes.add(bytes);
-        *self.last_read.lock() = Some(Box::new(LastRead { next: read.next, ahead }));
-        Ok(Some(read))
-    }
-
-    /// Returns the first record of the local replica at or after a time.
-    pub(crate) async fn seek(&self, at: Timestamp) -> Result<Option<(Offset, Timestamp)>, v1::Error> {
-        let _turn = self.turn().await;
-        let shared = self.permit.shared();
-        let mut replica = self.open().await?;
-        let most = in_memory(shared.settings.max_decompressed_bytes);
-        let sought = Box::pin(replica.seek(at, most)).await;
-        sought
-            .map(|sought| sought.record)
-            .map_err(|error| read::refusal(shared, self.name(), &replica, Offset::ZERO, error))
-    }
-
-    /// Returns the offset before which the records are only in the object store.
-    pub(crate) async fn tiered_end(&self) -> Result<Offset, v1::Error> {
-        Ok(self.open().await?.view().tiered_end())
-    }
-
-    pub(crate) async fn producers(&self) -> Result<Vec<ProducerState>, v1::Error> {
-        Ok(self.open().await?.view().producer_states())
-    }
-
-    async fn open(&self) -> Result<LogReader, v1::Error> {
-        Box::pin(open_local(&self.permit, self.id.get())).await
     }
 }
 

@@ -4,22 +4,27 @@
 //! one is closed and not the newest: a real client logs in within milliseconds, so that silent
 //! connections cannot keep it out.
 
+mod connection;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
 use parking_lot::Mutex;
-use quipu_protocol::access::{KeyId, Limit, Quota};
+use quipu_protocol::access::{Limit, Quota};
 use quipu_protocol::environment::{Clock, PeerIdentity, Tls};
 use quipu_protocol::{Timestamp, UserName, point, v1};
 use quipu_state::AccessRules;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use self::connection::LoginEnd;
 use super::{Principal, count};
 use crate::config::Settings;
+
+pub(crate) use connection::{Connection, Port};
+pub(super) use connection::{Login, Rejection, VerifiedSecret};
 
 /// Maximum number of connections without a login on the gRPC port.
 const MAX_PENDING: u64 = 1_024;
@@ -41,93 +46,6 @@ pub(crate) struct Connections {
     open: Mutex<Open>,
     /// Connections that were closed for a limit before their login.
     pub(crate) closed_before_login: AtomicU64,
-}
-
-/// A port of the node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Port {
-    /// For gRPC or for Kafka's protocol, which share their limits.
-    Grpc,
-    Http,
-}
-
-/// One connection.
-pub(crate) struct Connection {
-    number: u64,
-    pub(super) from: SocketAddr,
-    port: Port,
-    /// Set by the handshake.
-    pub(super) peer: OnceLock<PeerIdentity>,
-    login: Mutex<Option<Login>>,
-    /// Held during a login. Counts the calls that were answered without one.
-    pub(super) calls_without_login: tokio::sync::Mutex<u32>,
-    /// Numbers of the health checks that are running, and of those after which no call was running.
-    pub(super) running_checks: AtomicU64,
-    pub(super) finished_checks: AtomicU64,
-    /// Cancelled at the first call of the health service.
-    pub(super) probed: CancellationToken,
-    /// Cancelled at the first login.
-    pub(super) logged_in: CancellationToken,
-    /// Cancelled once a login has failed.
-    pub(super) failed: CancellationToken,
-    /// Cancelled to close the connection.
-    pub(super) closed: CancellationToken,
-}
-
-/// The login of a connection.
-#[derive(Clone)]
-pub(super) struct Login {
-    pub(super) principal: Principal,
-    /// `None` for a login by certificate.
-    pub(super) secret: Option<VerifiedSecret>,
-}
-
-/// A secret that a connection has presented.
-#[derive(Clone)]
-pub(super) struct VerifiedSecret {
-    /// StoredKey of the credentials that it has matched.
-    pub(super) stored_key: Bytes,
-    /// Hash of the header that has carried it.
-    pub(super) header: [u8; 32],
-}
-
-/// Reason why a login is not accepted.
-pub(super) enum Rejection {
-    /// The text is for the client and for the audit log.
-    Invalid(&'static str),
-    /// The user has this many connections, which is its quota.
-    TooManyConnections(u64),
-    /// All users together have this many, which is the node's limit.
-    Full(u64),
-    Closed,
-}
-
-/// Reason why a login that was valid is no longer so.
-#[derive(Clone, Copy)]
-enum LoginEnd {
-    CertificateExpired,
-    KeyRevoked,
-    CertificateUntrusted,
-    UnknownUser,
-    SecretEnded,
-}
-
-impl LoginEnd {
-    const fn text(self) -> &'static str {
-        match self {
-            Self::CertificateExpired => "the certificate has expired",
-            Self::KeyRevoked => "the certificate's key is revoked",
-            Self::CertificateUntrusted => "the certificate is no longer trusted",
-            Self::UnknownUser => "the user does not exist",
-            Self::SecretEnded => "the secret has ended",
-        }
-    }
-}
-
-impl From<LoginEnd> for Rejection {
-    fn from(end: LoginEnd) -> Self {
-        Self::Invalid(end.text())
-    }
 }
 
 /// Removes a connection from the open ones when it is dropped.
@@ -157,53 +75,6 @@ struct Open {
 struct Pending {
     all: BTreeSet<u64>,
     by_address: BTreeMap<IpAddr, BTreeSet<u64>>,
-}
-
-impl Connection {
-    pub(super) fn login(&self) -> Option<Login> {
-        self.login.lock().clone()
-    }
-
-    /// Key of the peer's certificate.
-    pub(super) fn key(&self) -> Option<KeyId> {
-        if let Some(PeerIdentity::Certified(certificate)) = self.peer.get() { Some(certificate.key) } else { None }
-    }
-
-    /// Returns true if the connection is encrypted.
-    pub(crate) fn uses_tls(&self) -> bool {
-        matches!(self.peer.get(), Some(PeerIdentity::Anonymous | PeerIdentity::Certified(_)))
-    }
-
-    /// Returns true if the connection has a login or a certificate.
-    pub(crate) fn has_identity(&self) -> bool {
-        self.logged_in.is_cancelled() || matches!(self.peer.get(), Some(PeerIdentity::Certified(_)))
-    }
-
-    /// Checks `login` against `rules`. Returns the time of its next end, if it has one.
-    fn check(&self, login: &Login, rules: &AccessRules, now: Timestamp) -> Result<Option<Timestamp>, LoginEnd> {
-        let mut end = None;
-        if let Some(PeerIdentity::Certified(certificate)) = self.peer.get() {
-            if now > certificate.expires_at {
-                point!("certificate-expired");
-                return Err(LoginEnd::CertificateExpired);
-            }
-            if rules.revoked_keys().contains_key(&certificate.key) {
-                return Err(LoginEnd::KeyRevoked);
-            }
-            end = Some(certificate.expires_at);
-        }
-        let Principal::User(name) = &login.principal else { return Ok(end) };
-        match (rules.user(name), &login.secret) {
-            (None, None) if name.is_admin() => Ok(end),
-            (None, _) => Err(LoginEnd::UnknownUser),
-            (Some(_), None) => Ok(end),
-            (Some(user), Some(secret)) => {
-                let valid =
-                    user.secrets(now).find(|(credentials, _)| credentials.sha256_stored_key == secret.stored_key);
-                valid.map(|(_, end)| end).ok_or(LoginEnd::SecretEnded)
-            }
-        }
-    }
 }
 
 impl Connections {

@@ -1,19 +1,21 @@
 //! The sender of a call, and the checks of its permissions and quotas.
 
+mod audited;
+mod charges;
+
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_protocol::access::{Action, KeyId, Permission};
-use quipu_protocol::refusals::{Changed, Retry};
-use quipu_protocol::{LogName, NodeId, UserName, point, v1};
+use quipu_protocol::{NodeId, UserName, v1};
 use quipu_state::{AccessRules, Owner};
 
 use super::audit::{Event, Outcome};
 use super::connections::Connection;
 use super::need::Need;
-use super::quotas::{MAX_DELAY, Traffic};
 use super::{Principal, Security, UnlessDisarmed, count, reconnect};
+
+pub(crate) use audited::{AuditedCall, WithoutAudit};
 
 /// The calls with which a node appends to the audit log. It may make no others on any log.
 const CALLS_OF_NODES: [&str; 6] = [
@@ -24,9 +26,6 @@ const CALLS_OF_NODES: [&str; 6] = [
     "quipu.v1.Records/Offsets",
     "quipu.v1.Records/Resolve",
 ];
-
-/// Usual size of an audit record without its target, in bytes.
-const RECORD_BYTES: u64 = 256;
 
 /// The sender of a call.
 #[derive(Clone)]
@@ -40,33 +39,6 @@ struct CheckedCall {
     principal: Option<Principal>,
     /// Name of the call.
     call: String,
-}
-
-/// The state of a quota when a request was charged to it.
-struct Charged<'a> {
-    security: &'a Security,
-    /// The limit, in bytes per period.
-    rate: u64,
-    /// Time for which the request has to wait.
-    wait: Duration,
-}
-
-/// An administrative call. It is recorded when this is dropped, also if the client has given up.
-pub(crate) struct AuditedCall {
-    call: Arc<CheckedCall>,
-    target: String,
-    /// `None` if nothing is to be recorded.
-    result: Option<(Outcome, String)>,
-    /// The user in whose share of the waiting records it counts.
-    share: Option<UserName>,
-}
-
-/// Fate of an administrative call while the audit log accepts no records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WithoutAudit {
-    Refused,
-    /// For calls that free space, end access or restore a majority. Their records follow later.
-    Allowed,
 }
 
 impl Caller {
@@ -201,59 +173,6 @@ impl Caller {
         }
     }
 
-    /// Begins the audit record of an administrative call to `target`.
-    ///
-    /// 1. The call waits for its user's quota of audit records.
-    /// 2. It reserves room in its user's share of the waiting records, unless that is an administrator.
-    /// 3. If it may not run without a record, it waits until its record "begun" is in the audit log.
-    ///
-    /// After each wait, the result holds the record that is written if the call is dropped at that point.
-    ///
-    /// # Errors
-    /// If the call may not be executed, because it cannot be recorded now.
-    pub(crate) async fn audit(&self, target: String, without: WithoutAudit) -> Result<Option<AuditedCall>, v1::Error> {
-        let Some(call) = &self.0 else { return Ok(None) };
-        let audit = &call.security.audit;
-        // Clients without TLS may do what they could before the cluster had users.
-        let records_first = without == WithoutAudit::Refused && self.user().is_some();
-        self.pace_audit(&target, without).await?;
-        if records_first {
-            audit.check_progress()?;
-        }
-        let share = self.user().filter(|user| !call.security.rules().is_administrator(user)).cloned();
-        if let Some(user) = &share {
-            audit.reserve(user)?;
-        }
-        let mut audited = AuditedCall { call: Arc::clone(call), target, result: None, share };
-        if records_first {
-            if !audited.record(Outcome::Begun, "") {
-                return Err(audit.refusal());
-            }
-            audited.result = Some((Outcome::Failed, "its first record was not appended in time".to_owned()));
-            audit.confirm().await?;
-        }
-        audited.result = Some((Outcome::Unknown, "the call was cancelled".to_owned()));
-        Ok(Some(audited))
-    }
-
-    /// Waits for the user's quota of audit records. If that is used up, a call that is allowed without a record has a
-    /// second, small quota.
-    async fn pace_audit(&self, target: &str, without: WithoutAudit) -> Result<(), v1::Error> {
-        // An urgent call decides by this one reading: another call of the user may use up the quota at any moment.
-        let charged = self.charge_within(Traffic::Audit, 0, MAX_DELAY);
-        let (WithoutAudit::Allowed, Some(Charged { security, wait, .. })) = (without, charged) else {
-            return self.pace(Traffic::Audit, 0).await;
-        };
-        if wait > MAX_DELAY {
-            return self.pace(Traffic::UrgentAudit, RECORD_BYTES + target.len() as u64).await;
-        }
-        if !wait.is_zero() {
-            count(&security.counters.delayed);
-            security.clock.sleep(wait).await;
-        }
-        Ok(())
-    }
-
     /// Records a refused credential other than a login.
     pub(crate) fn record_failed_login(&self, error: &v1::Error) {
         if let Some(call) = &self.0 {
@@ -268,68 +187,6 @@ impl Caller {
             let key = Bytes::from(call.call.clone());
             call.security.audit.record_hourly(&call.event(""), key, Outcome::OverQuota, &error.message);
         }
-    }
-
-    /// The user's quota for `traffic`, in bytes per period.
-    pub(crate) fn rate(&self, traffic: Traffic) -> Option<u64> {
-        self.0.as_ref()?.security.rules().limit(self.user()?, traffic.quota()).amount()
-    }
-
-    /// Charges `bytes` of records or chunks to the user's quota of stored bytes.
-    pub(crate) fn store(&self, log: &LogName, bytes: u64) -> Result<(), v1::Error> {
-        let Some((call, user)) = self.0.as_ref().zip(self.user()) else { return Ok(()) };
-        let charged = call.security.charge_stored(user, log, bytes);
-        if let Err(error) = &charged {
-            self.record_over_quota(error);
-        }
-        charged
-    }
-
-    /// Charges `bytes` to the user's quota, and returns the time that they have to wait: at most a second.
-    ///
-    /// # Errors
-    /// If they would have to wait longer. Nothing is charged then.
-    pub(crate) fn reserve(&self, traffic: Traffic, bytes: u64) -> Result<Duration, v1::Error> {
-        let Some(Charged { security, rate, wait }) = self.charge_within(traffic, bytes, MAX_DELAY) else {
-            return Ok(Duration::ZERO);
-        };
-        if wait > MAX_DELAY {
-            point!("quota-exceeded");
-            count(&security.counters.throttled);
-            let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
-            let error = v1::Error::throttled(traffic.quota().name(), self.rate(traffic).unwrap_or(rate), wait_ms);
-            self.record_over_quota(&error);
-            return Err(error);
-        }
-        if !wait.is_zero() {
-            count(&security.counters.delayed);
-        }
-        Ok(wait)
-    }
-
-    /// Charges `bytes` like [`reserve`](Self::reserve), and waits for the time that it returns.
-    pub(crate) async fn pace(&self, traffic: Traffic, bytes: u64) -> Result<(), v1::Error> {
-        let wait = self.reserve(traffic, bytes)?;
-        if let Some(call) = &self.0
-            && !wait.is_zero()
-        {
-            call.security.clock.sleep(wait).await;
-        }
-        Ok(())
-    }
-
-    /// Charges `bytes` that are sent already. Later requests wait for them.
-    pub(crate) fn charge(&self, traffic: Traffic, bytes: u64) {
-        self.charge_within(traffic, bytes, Duration::MAX);
-    }
-
-    /// Charges `bytes`, unless they would have to wait longer than `patience`. Returns `None` without a quota.
-    fn charge_within(&self, traffic: Traffic, bytes: u64, patience: Duration) -> Option<Charged<'_>> {
-        let rate = traffic.enforced(self.rate(traffic)?);
-        let security = &*self.0.as_ref()?.security;
-        let user = self.user()?.clone();
-        let wait = security.quotas.reserve((user, traffic), rate, bytes, security.clock.monotonic(), patience);
-        Some(Charged { security, rate, wait })
     }
 }
 
@@ -406,49 +263,6 @@ impl CheckedCall {
             from: self.client.from,
             call: &self.call,
             target,
-        }
-    }
-}
-
-impl AuditedCall {
-    /// Adds a record, and charges it to the user. Returns false if it was dropped.
-    fn record(&self, outcome: Outcome, message: &str) -> bool {
-        let bytes = self.call.record(&self.target, outcome, message);
-        Caller(Some(Arc::clone(&self.call))).charge(Traffic::Audit, bytes);
-        bytes > 0
-    }
-
-    /// Records the call with its error; `None` if it has succeeded.
-    pub(crate) fn finish(mut self, error: Option<v1::Error>) {
-        self.result = match error {
-            None => Some((Outcome::Ok, String::new())),
-            Some(error) => outcome_of(&error).map(|outcome| (outcome, error.message)),
-        };
-    }
-}
-
-/// Returns the outcome to record for a call that has ended with `error`; `None` if another node records the call.
-fn outcome_of(error: &v1::Error) -> Option<Outcome> {
-    let Some(kind) = &error.kind else { return Some(Outcome::Unknown) };
-    let refusal = kind.refusal();
-    if refusal.retry == Retry::Leader {
-        return None;
-    }
-    if matches!(kind, v1::error::Kind::QuotaExceeded(_)) {
-        return Some(Outcome::OverQuota);
-    }
-    // The catalog may still apply a change after it was unavailable.
-    let has_no_effect = refusal.changed == Changed::Nothing && refusal.name != "unavailable";
-    Some(if has_no_effect { Outcome::Failed } else { Outcome::Unknown })
-}
-
-impl Drop for AuditedCall {
-    fn drop(&mut self) {
-        if let Some((outcome, message)) = &self.result {
-            self.record(*outcome, message);
-        }
-        if let Some(user) = &self.share {
-            self.call.security.audit.release(user);
         }
     }
 }

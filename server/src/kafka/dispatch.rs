@@ -1,0 +1,102 @@
+//! The handler of each request that is answered before the next one is read.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quipu_kafka::{ApiKey, Request, decode_request, encode_response};
+use quipu_protocol::environment::BoxFuture;
+
+use super::call::Call;
+use super::failure::Close;
+use super::{
+    committed, configs, coordinators, fetch, groups, members, metadata, offsets, produce, topics, transactions,
+};
+use crate::services::read_buffers::{SendQueue, Unsent};
+
+/// Maximum number of array elements in one request. One byte on the wire can become a hundred in memory.
+pub(super) const MAX_ELEMENTS: usize = 100_000;
+
+/// An encoded response, and the memory of its records.
+#[derive(Default)]
+pub(super) struct Response {
+    pub(super) pieces: Vec<Bytes>,
+    _memory: Option<Unsent>,
+}
+
+impl Response {
+    pub(super) fn without_records(pieces: Vec<Bytes>) -> Self {
+        Self { pieces, _memory: None }
+    }
+}
+
+/// Selects the handler of a request that needs a login, and is answered before the next one is read.
+pub(super) fn dispatch<'a>(
+    key: ApiKey,
+    call: &'a Call,
+    body: Bytes,
+    fetches: &'a mut fetch::Session,
+    send_queue: &'a Arc<SendQueue>,
+) -> BoxFuture<'a, Result<Response, Close>> {
+    match key {
+        ApiKey::Fetch => Box::pin(async move {
+            let (response, memory) =
+                fetch::fetch(call, fetches, decode_request(&call.header, body, MAX_ELEMENTS)?).await;
+            let pieces = encode_response::<quipu_kafka::fetch::Request>(&call.header, &response);
+            Ok(Response { pieces, _memory: memory.map(|memory| send_queue.track(memory.bytes, memory.buffer)) })
+        }),
+        ApiKey::InitProducerId => run(call, body, produce::init_producer_id),
+        ApiKey::ListOffsets => run(call, body, offsets::list_offsets),
+        ApiKey::OffsetForLeaderEpoch => run(call, body, offsets::offset_for_leader_epoch),
+        ApiKey::DeleteRecords => run(call, body, offsets::delete_records),
+        ApiKey::Metadata => run(call, body, metadata::metadata),
+        ApiKey::DescribeCluster => run(call, body, metadata::describe_cluster),
+        ApiKey::DescribeLogDirs => run(call, body, metadata::describe_log_dirs),
+        ApiKey::FindCoordinator => run(call, body, coordinators::find_coordinator),
+        ApiKey::JoinGroup => run(call, body, groups::join_group),
+        ApiKey::SyncGroup => run(call, body, groups::sync_group),
+        ApiKey::Heartbeat => run(call, body, groups::heartbeat),
+        ApiKey::LeaveGroup => run(call, body, groups::leave_group),
+        ApiKey::DescribeGroups => run(call, body, groups::describe_groups),
+        ApiKey::ListGroups => run(call, body, groups::list_groups),
+        ApiKey::DeleteGroups => run(call, body, groups::delete_groups),
+        ApiKey::OffsetCommit => run(call, body, committed::offset_commit),
+        ApiKey::OffsetFetch => run(call, body, committed::offset_fetch),
+        ApiKey::OffsetDelete => run(call, body, committed::offset_delete),
+        ApiKey::TxnOffsetCommit => run(call, body, committed::txn_offset_commit),
+        ApiKey::ConsumerGroupHeartbeat => run(call, body, members::consumer_group_heartbeat),
+        ApiKey::ConsumerGroupDescribe => run(call, body, members::consumer_group_describe),
+        ApiKey::AddPartitionsToTxn => run(call, body, transactions::add_partitions_to_txn),
+        ApiKey::AddOffsetsToTxn => run(call, body, transactions::add_offsets_to_txn),
+        ApiKey::EndTxn => run(call, body, transactions::end_txn),
+        ApiKey::DescribeProducers => run(call, body, transactions::administration::describe_producers),
+        ApiKey::DescribeTransactions => run(call, body, transactions::administration::describe_transactions),
+        ApiKey::ListTransactions => run(call, body, transactions::administration::list_transactions),
+        ApiKey::CreateTopics => run(call, body, topics::create_topics),
+        ApiKey::DeleteTopics => run(call, body, topics::delete_topics),
+        ApiKey::CreatePartitions => run(call, body, topics::create_partitions),
+        ApiKey::DescribeConfigs => run(call, body, configs::describe_configs),
+        ApiKey::AlterConfigs => run(call, body, configs::alter_configs),
+        ApiKey::IncrementalAlterConfigs => run(call, body, configs::incremental_alter_configs),
+        ApiKey::Produce | ApiKey::ApiVersions | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => {
+            unreachable!("{key:?} is handled before")
+        }
+    }
+}
+
+/// Decodes a request, calls its `handler`, and encodes the response.
+fn run<'a, R: Request, F>(
+    call: &'a Call,
+    body: Bytes,
+    handler: fn(&'a Call, R) -> F,
+) -> BoxFuture<'a, Result<Response, Close>>
+where
+    F: Future<Output = Result<R::Response, Close>> + Send + 'a,
+{
+    // The future does not hold `call`: rustc takes seconds to prove here that a whole node may move between threads.
+    let header = &call.header;
+    let answer = decode_request(header, body, MAX_ELEMENTS).map(|request| handler(call, request));
+    Box::pin(async move {
+        let response = answer?.await?;
+        Ok(Response::without_records(encode_response::<R>(header, &response)))
+    })
+}

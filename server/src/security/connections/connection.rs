@@ -1,0 +1,154 @@
+//! One connection of a node with TLS, its login, and the reasons why a login is not accepted.
+
+use std::net::SocketAddr;
+use std::sync::OnceLock;
+use std::sync::atomic::AtomicU64;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quipu_protocol::access::KeyId;
+use quipu_protocol::environment::PeerIdentity;
+use quipu_protocol::{Timestamp, point};
+use quipu_state::AccessRules;
+use tokio_util::sync::CancellationToken;
+
+use crate::security::Principal;
+
+/// A port of the node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Port {
+    /// For gRPC or for Kafka's protocol, which share their limits.
+    Grpc,
+    Http,
+}
+
+/// One connection.
+pub(crate) struct Connection {
+    pub(super) number: u64,
+    pub(in crate::security) from: SocketAddr,
+    pub(super) port: Port,
+    /// Set by the handshake.
+    pub(in crate::security) peer: OnceLock<PeerIdentity>,
+    pub(super) login: Mutex<Option<Login>>,
+    /// Held during a login. Counts the calls that were answered without one.
+    pub(in crate::security) calls_without_login: tokio::sync::Mutex<u32>,
+    /// Numbers of the health checks that are running, and of those after which no call was running.
+    pub(in crate::security) running_checks: AtomicU64,
+    pub(in crate::security) finished_checks: AtomicU64,
+    /// Cancelled at the first call of the health service.
+    pub(in crate::security) probed: CancellationToken,
+    /// Cancelled at the first login.
+    pub(in crate::security) logged_in: CancellationToken,
+    /// Cancelled once a login has failed.
+    pub(in crate::security) failed: CancellationToken,
+    /// Cancelled to close the connection.
+    pub(in crate::security) closed: CancellationToken,
+}
+
+/// The login of a connection.
+#[derive(Clone)]
+pub(in crate::security) struct Login {
+    pub(in crate::security) principal: Principal,
+    /// `None` for a login by certificate.
+    pub(in crate::security) secret: Option<VerifiedSecret>,
+}
+
+/// A secret that a connection has presented.
+#[derive(Clone)]
+pub(in crate::security) struct VerifiedSecret {
+    /// StoredKey of the credentials that it has matched.
+    pub(in crate::security) stored_key: Bytes,
+    /// Hash of the header that has carried it.
+    pub(in crate::security) header: [u8; 32],
+}
+
+/// Reason why a login is not accepted.
+pub(in crate::security) enum Rejection {
+    /// The text is for the client and for the audit log.
+    Invalid(&'static str),
+    /// The user has this many connections, which is its quota.
+    TooManyConnections(u64),
+    /// All users together have this many, which is the node's limit.
+    Full(u64),
+    Closed,
+}
+
+/// Reason why a login that was valid is no longer so.
+#[derive(Clone, Copy)]
+pub(super) enum LoginEnd {
+    CertificateExpired,
+    KeyRevoked,
+    CertificateUntrusted,
+    UnknownUser,
+    SecretEnded,
+}
+
+impl LoginEnd {
+    pub(super) const fn text(self) -> &'static str {
+        match self {
+            Self::CertificateExpired => "the certificate has expired",
+            Self::KeyRevoked => "the certificate's key is revoked",
+            Self::CertificateUntrusted => "the certificate is no longer trusted",
+            Self::UnknownUser => "the user does not exist",
+            Self::SecretEnded => "the secret has ended",
+        }
+    }
+}
+
+impl From<LoginEnd> for Rejection {
+    fn from(end: LoginEnd) -> Self {
+        Self::Invalid(end.text())
+    }
+}
+
+impl Connection {
+    pub(in crate::security) fn login(&self) -> Option<Login> {
+        self.login.lock().clone()
+    }
+
+    /// Key of the peer's certificate.
+    pub(in crate::security) fn key(&self) -> Option<KeyId> {
+        if let Some(PeerIdentity::Certified(certificate)) = self.peer.get() { Some(certificate.key) } else { None }
+    }
+
+    /// Returns true if the connection is encrypted.
+    pub(crate) fn uses_tls(&self) -> bool {
+        matches!(self.peer.get(), Some(PeerIdentity::Anonymous | PeerIdentity::Certified(_)))
+    }
+
+    /// Returns true if the connection has a login or a certificate.
+    pub(crate) fn has_identity(&self) -> bool {
+        self.logged_in.is_cancelled() || matches!(self.peer.get(), Some(PeerIdentity::Certified(_)))
+    }
+
+    /// Checks `login` against `rules`. Returns the time of its next end, if it has one.
+    pub(super) fn check(
+        &self,
+        login: &Login,
+        rules: &AccessRules,
+        now: Timestamp,
+    ) -> Result<Option<Timestamp>, LoginEnd> {
+        let mut end = None;
+        if let Some(PeerIdentity::Certified(certificate)) = self.peer.get() {
+            if now > certificate.expires_at {
+                point!("certificate-expired");
+                return Err(LoginEnd::CertificateExpired);
+            }
+            if rules.revoked_keys().contains_key(&certificate.key) {
+                return Err(LoginEnd::KeyRevoked);
+            }
+            end = Some(certificate.expires_at);
+        }
+        let Principal::User(name) = &login.principal else { return Ok(end) };
+        match (rules.user(name), &login.secret) {
+            (None, None) if name.is_admin() => Ok(end),
+            (None, _) => Err(LoginEnd::UnknownUser),
+            (Some(_), None) => Ok(end),
+            (Some(user), Some(secret)) => {
+                let valid =
+                    user.secrets(now).find(|(credentials, _)| credentials.sha256_stored_key == secret.stored_key);
+                valid.map(|(_, end)| end).ok_or(LoginEnd::SecretEnded)
+            }
+        }
+    }
+}
