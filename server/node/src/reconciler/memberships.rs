@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use quipu_formats::stored::catalog_command::Command;
 use quipu_protocol::{LogId, ReplicaId, Term};
 use quipu_raft::group::Role;
-use quipu_raft::peers::LocalReplica;
+use quipu_raft::peers::{EndpointError, LocalReplica};
 use quipu_state::catalog;
 
 use super::{PASS_INTERVAL, Scope};
@@ -70,13 +70,7 @@ enum WorkError {
     Catalog(#[from] CatalogError),
     /// The group did not accept a change, or did not confirm its leader.
     #[error(transparent)]
-    Group(Box<dyn std::error::Error + Send + Sync>),
-}
-
-impl WorkError {
-    fn of_group(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
-        Self::Group(error.into())
-    }
+    Group(#[from] EndpointError),
 }
 
 impl Memberships {
@@ -217,10 +211,10 @@ impl Memberships {
                 };
                 tracing::info!(group = group.get(), step = ?change, "changing a membership");
                 quipu_protocol::point!("membership-step");
-                local.endpoint.change_membership(change.clone(), term).await.map_err(WorkError::of_group)?;
+                local.endpoint.change_membership(change.clone(), term).await?;
             }
             Work::Report(report) => {
-                local.endpoint.confirm_leadership().await.map_err(WorkError::of_group)?;
+                local.endpoint.confirm_leadership().await?;
                 if !is_still_due() {
                     return Ok(Progress::Postponed);
                 }
