@@ -9,7 +9,7 @@ use quipu_kafka::{
 };
 use quipu_protocol::ConsumerGroupId;
 use quipu_protocol::v1::{self, ConsumerGroupState as State};
-use quipu_state::{ConsumerGroup, ExpectedProtocol, Refused};
+use quipu_state::{ConsumerGroup, ExpectedProtocol, MemberMetadata, Refused, SyncedAssignment};
 
 use super::call::{Call, check_count};
 use super::failure::{Close, Failure};
@@ -58,10 +58,10 @@ async fn join(
         joined.leader = format!("former-{member_id}");
         joined.members = Vec::new();
     }
-    let member = |(member_id, group_instance_id, metadata)| join_group::ResponseMember {
-        member_id,
-        group_instance_id,
-        metadata,
+    let member = |member: MemberMetadata| join_group::ResponseMember {
+        member_id: member.id,
+        group_instance_id: member.instance,
+        metadata: member.metadata,
     };
     Ok(join_group::Response {
         generation_id: joined.generation,
@@ -124,7 +124,7 @@ pub(super) async fn sync_group(call: &Call, request: sync_group::Request) -> Res
     let synced =
         async { Ok::<_, Failure>(call.group(&request.group_id).await?.sync(&sender, &expected, assignments).await?) };
     Ok(match synced.await {
-        Ok((assignment, kind, name)) => sync_group::Response {
+        Ok(SyncedAssignment { assignment, protocol_type: kind, protocol: name }) => sync_group::Response {
             assignment,
             protocol_type: Some(kind),
             protocol_name: Some(name),

@@ -49,11 +49,15 @@ pub(super) async fn join_group(
     if let Err(CoordinatorError::Refused(Refused::OtherPattern { pattern })) = &joined {
         permit.caller().authorize(&monitoring(&group.name, pattern)).await?;
     }
-    let (member, generation, session_ms) = joined.map_err(|error| match error {
+    let joined = joined.map_err(|error| match error {
         CoordinatorError::Refused(Refused::NoLogs) => v1::Error::no_matching_logs(&request.pattern),
         error => group.refused(0, error),
     })?;
-    Ok(v1::JoinReaderGroupResponse { member: member.get(), generation: generation.get(), session_ms })
+    Ok(v1::JoinReaderGroupResponse {
+        member: joined.member.get(),
+        generation: joined.generation.get(),
+        session_ms: joined.session_ms,
+    })
 }
 
 /// Records a member's heartbeat. Returns its logs: at once if they have changed, otherwise after a wait.

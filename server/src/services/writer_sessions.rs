@@ -19,8 +19,10 @@ pub(super) async fn open_session(
     let missing = || v1::Error::unavailable("the coordinators do not exist yet");
     let replica = replica.map_err(|error| of_lookup(error).unwrap_or_else(missing))?;
     let owner = permit.caller().owner();
-    let (number, fence_key) = at_leader(permit.shared(), &replica, replica.open_session(timeout_ms, &owner)).await?;
-    Ok(v1::OpenWriterSessionResponse { session: Some(v1::WriterSessionId { shard, number, fence_key }) })
+    let opened = at_leader(permit.shared(), &replica, replica.open_session(timeout_ms, &owner)).await?;
+    Ok(v1::OpenWriterSessionResponse {
+        session: Some(v1::WriterSessionId { shard, number: opened.number, fence_key: opened.fence_key }),
+    })
 }
 
 pub(super) async fn renew_session(

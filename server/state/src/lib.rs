@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`log`] | one log: its offsets, producers, cursors and checkpoints |
 //! | [`catalog`] | the cluster: its nodes, logs, topics and users |
-//! | [`coordinator`] | clients' groups, writer sessions and transactions |
+//! | [`coordinator`] | reader groups, consumer groups, writer sessions and transactions |
 //!
 //! Each is a [`Machine`](quipu_raft::Machine), and so depends on its commands only. This crate knows no node: `quipu-node`
 //! decides which replicas run.
@@ -25,8 +25,8 @@ mod share;
 pub use catalog::{AccessRules, JoinToken, MAX_PERMISSIONS, Topic, User};
 pub use coordinator::{
     ASSIGNORS, ConsumerGroup, ConsumerRefusal, CoordinatorError, CoordinatorReplica, DEFAULT_SESSION_MS,
-    ExpectedProtocol, JoinedGeneration, LogAssignment, MAX_CLIENT_BYTES, MAX_GROUP_LOGS, NewMember, Owner, Refused,
-    TransactionAnswer, WriterSession,
+    ExpectedProtocol, JoinedGeneration, LogAssignment, MAX_CLIENT_BYTES, MAX_GROUP_LOGS, MemberMetadata, NewMember,
+    Owner, Refused, SyncedAssignment, TransactionAnswer, WriterSession,
 };
 pub use log::{
     AppendConditions, AppendError, Appended, Awaited, BatchRefusal, CommandError, Cursor, CursorAction, CursorError,

@@ -24,20 +24,21 @@ const REMEMBERED_MARKERS: usize = 1_024;
 /// The outcome of a transaction, as its markers carry it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// The time is that of the coordinator's clock.
+    /// The transaction is committed, and its writes become visible.
     Commit {
-        /// Time of the decision, in ms since 1970.
+        /// Time of the decision, in ms since 1970 by the clock of the coordinator's leader.
         at: Timestamp,
     },
     /// The transaction is aborted, and its writes are discarded.
     Abort,
 }
 
-/// See the module.
+/// The open transactions of one participant, and its last markers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Participant {
-    /// By producer id.
+    /// The open transactions by producer id. A producer has at most one.
     open: BTreeMap<i64, OpenTransaction>,
+    /// The highest number that a marker has named, for each of the most recent producers. The oldest comes first.
     ended: VecDeque<EndedTransaction>,
 }
 
@@ -59,7 +60,8 @@ impl Participant {
     /// Number of the open transaction that has the id and the producer of `key`.
     pub fn number_of(&self, key: &TransactionKey) -> Option<u64> {
         let open = self.open.get(&key.producer_id())?.key.as_ref()?;
-        ((&open.transactional_id, open.producer) == (&key.transactional_id, key.producer)).then_some(open.number)
+        let has_same_sender = open.transactional_id == key.transactional_id && open.producer == key.producer;
+        has_same_sender.then_some(open.number)
     }
 
     /// Returns false if the transaction has ended here, or another one of its producer has not.
@@ -93,24 +95,31 @@ impl Participant {
 
     /// Applies a marker. Returns the transaction if it was open.
     pub(crate) fn end(&mut self, key: &TransactionKey) -> Option<OpenTransaction> {
-        let producer = key.producer_id();
-        let before =
-            self.ended.iter().rposition(|ended| ended.producer == producer).and_then(|at| self.ended.remove(at));
-        self.ended
-            .push_back(EndedTransaction { producer, number: key.number.max(before.map_or(0, |before| before.number)) });
+        self.remember_marker(key.producer_id(), key.number);
+        if self.number_of(key) != Some(key.number) {
+            return None;
+        }
+        self.open.remove(&key.producer_id())
+    }
+
+    /// Makes `producer` the most recent one in `ended`. A late marker does not lower its number.
+    fn remember_marker(&mut self, producer: i64, mut number: u64) {
+        if let Some(position) = self.ended.iter().rposition(|ended| ended.producer == producer) {
+            number = number.max(self.ended[position].number);
+            self.ended.remove(position);
+        }
+        self.ended.push_back(EndedTransaction { producer, number });
         if self.ended.len() > REMEMBERED_MARKERS {
             self.ended.pop_front();
         }
-        self.number_of(key).filter(|number| *number == key.number)?;
-        self.open.remove(&producer)
     }
 
-    /// Forgets the writes before the `offsets` that a log keeps, up to its end.
+    /// Limits the open transactions to the `offsets` that a log keeps. Those that begin after them are removed.
     pub(crate) fn limit_to(&mut self, offsets: Range<u64>) {
-        self.open.retain(|_, open| {
+        for open in self.open.values_mut() {
             open.first_offset = open.first_offset.max(offsets.start);
-            offsets.contains(&open.first_offset)
-        });
+        }
+        self.open.retain(|_, open| offsets.contains(&open.first_offset));
     }
 
     pub(crate) fn snapshot(&self) -> Option<stored::Participant> {
@@ -122,13 +131,13 @@ impl Participant {
 
     pub(crate) fn from_snapshot(snapshot: Option<stored::Participant>) -> Self {
         let stored::Participant { open, ended } = snapshot.unwrap_or_default();
-        Self {
-            open: open
-                .into_iter()
-                .filter_map(|transaction| Some((transaction.key.as_ref()?.producer_id(), transaction)))
-                .collect(),
-            ended: ended.into(),
+        let mut by_producer = BTreeMap::new();
+        for transaction in open {
+            if let Some(key) = &transaction.key {
+                by_producer.insert(key.producer_id(), transaction);
+            }
         }
+        Self { open: by_producer, ended: ended.into() }
     }
 }
 

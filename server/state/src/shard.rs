@@ -1,4 +1,4 @@
-//! Assigns groups, sessions and transactional ids to coordinators, by a hash of their names.
+//! Assigns reader groups, consumer groups, writer sessions and transactional ids to coordinators, by a hash of their names.
 
 /// Position of the coordinator that `shard` selects.
 pub fn number_of<T>(shard: u64, coordinators: &[T]) -> usize {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quipu_node::{Fatal, LogLookupError, NodeStartError, RecoveryError};
 use quipu_protocol::{Generation, MemberId, NodeId, ReplicaId, v1};
-use quipu_state::coordinator::NewMember;
+use quipu_state::coordinator::{JoinedMember, NewMember};
 
 use crate::cluster::{Cluster, address, is_up, log_name, settled_voters};
 use crate::old_copies::ends_as_an_old_disk;
@@ -326,7 +326,7 @@ async fn join_readers(cluster: &Cluster, request: u8) -> (MemberId, Generation) 
         .eventually("a member joins", async || {
             for (_, node) in cluster.running() {
                 let Ok(replica) = node.coordinator_for(&joining.group).await else { continue };
-                if let Ok((member, generation, _)) = replica.join(joining.clone()).await {
+                if let Ok(JoinedMember { member, generation, .. }) = replica.join(joining.clone()).await {
                     return Some((member, generation));
                 }
             }

@@ -2,11 +2,12 @@
 
 mod administration;
 
-use bytes::Bytes;
 use quipu_formats::stored::consumer_group_command::{Action, Commit, Join, Reconcile};
 use quipu_formats::stored::{CommittedOffset, Consumer, ConsumerId, MemberProgress, NamedBytes};
 use quipu_protocol::{ConsumerGroupId, LogId, v1};
-use quipu_state::{ConsumerGroup, CoordinatorError, CoordinatorReplica, ExpectedProtocol, JoinedGeneration};
+use quipu_state::{
+    ConsumerGroup, CoordinatorError, CoordinatorReplica, ExpectedProtocol, JoinedGeneration, SyncedAssignment,
+};
 
 use super::directory::Directory;
 use super::parse;
@@ -94,7 +95,7 @@ impl GroupHandle {
         sender: &ConsumerId,
         expected: &ExpectedProtocol,
         assignments: Vec<NamedBytes>,
-    ) -> Result<(Bytes, String, String), GroupError> {
+    ) -> Result<SyncedAssignment, GroupError> {
         Ok(self
             .for_change()
             .await?

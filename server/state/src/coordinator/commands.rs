@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 use quipu_formats::stored;
+use quipu_formats::stored::consumer_group_command::Action;
 use quipu_formats::stored::coordinator_command::Command;
 use quipu_protocol::{Generation, LogId, LogPattern, MemberId, ReaderGroupName};
 use quipu_raft::clocks::Stamp;
@@ -13,9 +14,9 @@ use super::Owner;
 /// A client that joins a reader group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewMember {
-    /// The group.
+    /// Name of the reader group.
     pub group: ReaderGroupName,
-    /// Pattern of the logs that the group shares.
+    /// Pattern of the logs that the reader group shares.
     pub pattern: LogPattern,
     /// Name of the client.
     pub client: String,
@@ -52,7 +53,7 @@ impl Matched {
     }
 }
 
-/// Adds a member to a group.
+/// Adds a member to a reader group.
 pub(super) fn join(joining: NewMember, matched: &Matched) -> Command {
     Command::Join(stored::JoinReaders {
         group: joining.group.as_str().to_owned(),
@@ -72,14 +73,14 @@ pub(super) fn drop_members(group: &ReaderGroupName, members: &[MemberId]) -> Com
     Command::DropMembers(stored::DropMembers { group: group.as_str().to_owned(), members })
 }
 
-/// Deletes a group with its members, if it still has this pattern.
+/// Deletes a reader group with its members, if it still has this pattern.
 pub(super) fn delete_group(group: &ReaderGroupName, pattern: &LogPattern) -> Command {
     let groups = vec![group.to_string()];
     let pattern = Some(pattern.to_string());
     Command::DeleteGroups(stored::DeleteGroups { groups, pattern, if_empty: false })
 }
 
-/// Deletes those of `groups` that have no members.
+/// Deletes those of the reader groups `groups` that have no members.
 pub(super) fn delete_empty_groups(groups: Vec<String>) -> Command {
     Command::DeleteGroups(stored::DeleteGroups { groups, pattern: None, if_empty: true })
 }
@@ -96,11 +97,26 @@ pub(super) fn take_logs(group: &ReaderGroupName, logs: &[(LogId, Generation)]) -
     Command::TakeLogs(stored::TakeLogs { group: group.as_str().to_owned(), logs: assigned(logs) })
 }
 
-/// Replaces the group's logs, if `pattern` is still the group's.
+/// Replaces the logs of a reader group, if it still has this `pattern`.
 pub(super) fn match_logs(group: &ReaderGroupName, pattern: &LogPattern, matched: &Matched) -> Command {
     let matched = Some(matched.to_stored());
     let pattern = pattern.as_str().to_owned();
     Command::MatchLogs(stored::MatchLogs { group: group.as_str().to_owned(), matched, pattern })
+}
+
+/// Applies `action` to a consumer group, for its member `sender` or for a client that is no member.
+pub(super) fn change_consumer_group(
+    id: &str,
+    owner: &Owner,
+    sender: Option<stored::ConsumerId>,
+    action: Action,
+) -> Command {
+    Command::ConsumerGroup(stored::ConsumerGroupCommand {
+        group: id.to_owned(),
+        sender,
+        owner: owner.to_stored(),
+        action: Some(action),
+    })
 }
 
 fn assigned(logs: &[(LogId, Generation)]) -> Vec<stored::AssignedLog> {

@@ -1,4 +1,4 @@
-//! The user that a group, a member or a session counts against.
+//! The user that a reader group, a consumer group, a member, a session or a transactional id counts against.
 //!
 //! A command carries the quotas of its user, so that all replicas decide alike, whatever their
 //! copies of the catalog say.
@@ -42,6 +42,7 @@ impl Owner {
         (*self != Self::default()).then(|| self.0.clone())
     }
 
+    /// Returns the limit of `quota`; `usize::MAX` if there is none.
     pub(super) fn limit(&self, quota: Quota) -> usize {
         let limit = match quota {
             Quota::ReaderGroups => self.0.reader_groups,
@@ -51,7 +52,11 @@ impl Owner {
             Quota::TransactionalIds => self.0.transactional_ids,
             _ => 0,
         };
-        usize::try_from(limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
+        if limit == 0 { usize::MAX } else { usize::try_from(limit).unwrap_or(usize::MAX) }
+    }
+
+    pub(super) fn is_limited_by(&self, quota: Quota) -> bool {
+        self.limit(quota) < usize::MAX
     }
 
     /// Checks that the user may have the amount that `count` returns. Counts only if it has a limit.

@@ -72,7 +72,7 @@ impl Story {
     }
 
     fn group(&self, group: &str) -> &ReaderGroup {
-        &self.coordinator.groups()[&name(group)]
+        &self.coordinator.reader_groups()[&name(group)]
     }
 
     /// Logs of a member, each with its generation, and true if the member has been asked to return
@@ -163,7 +163,7 @@ fn logs_that_are_being_returned_are_moved_first() {
     let mut story = Story::of_logs(1..=4);
     let first = story.joins("billing");
     story.joins("billing");
-    let readers = story.coordinator.groups.get_mut(&name("billing")).unwrap();
+    let readers = story.coordinator.readers.by_name.get_mut(&name("billing")).unwrap();
     for (log, shared_log) in &mut readers.logs {
         shared_log.held.as_mut().unwrap().returning = log.get() <= 2;
     }
@@ -199,7 +199,7 @@ fn group_without_logs_is_refused_unless_its_members_wait() {
     let mut story = Story::of_logs([]);
     let joining = story.joining("billing");
     assert_eq!(story.refuses(join(joining.clone(), &story.matched())), Refused::NoLogs);
-    assert!(story.coordinator.groups().is_empty());
+    assert!(story.coordinator.reader_groups().is_empty());
     let waiting = NewMember { may_wait: true, ..joining };
     let CoordinatorAnswer::Joined { member, .. } = story.apply(join(waiting, &story.matched())) else {
         panic!("it waits")
@@ -231,7 +231,7 @@ fn generations_still_increase_after_a_group_was_removed() {
     let last = story.coordinator.generation();
     story.now += EMPTY_GROUP_EXPIRY_MS + 1;
     story.joins("audit");
-    assert!(!story.coordinator.groups().contains_key(&name("billing")), "nobody was in it for long");
+    assert!(!story.coordinator.reader_groups().contains_key(&name("billing")), "nobody was in it for long");
     let again = story.joins("billing");
     assert!(story.has("billing", again).iter().all(|(_, generation, _)| *generation > last.get()));
     assert_ne!(again, member);
@@ -248,7 +248,7 @@ fn clock_jump_removes_no_group() {
         quipu_formats::stored::CoordinatorCommand { stamp, steady_ms: 1_000, rules: 0, command, numbered_after: 0 };
     let id = EntryId { term: Term::new(1), index: Index::new(3) };
     story.coordinator.apply(id, &prost::Message::encode_to_vec(&joins).into()).expect("it is understood");
-    assert!(story.coordinator.groups().contains_key(&name("billing")));
+    assert!(story.coordinator.reader_groups().contains_key(&name("billing")));
 }
 
 #[test]
@@ -298,7 +298,7 @@ fn long_empty_groups_make_space_for_new_ones() {
     assert_eq!(refused, Refused::TooMany { bound: "reader_groups", limit, actual: limit + 1 });
     story.now += 1;
     story.joins("billing");
-    assert_eq!(story.coordinator.groups().len(), 1);
+    assert_eq!(story.coordinator.reader_groups().len(), 1);
 }
 
 #[test]

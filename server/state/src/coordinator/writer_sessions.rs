@@ -16,11 +16,12 @@ use quipu_formats::stored;
 use quipu_protocol::access::Quota;
 use quipu_protocol::{MAX_SESSION_MS, MIN_SESSION_MS, Term, point};
 
-use super::{CoordinatorAnswer, MAX_WRITER_SESSIONS, Owner, Refused};
+use super::{CoordinatorAnswer, MAX_WRITER_SESSIONS, Owner, check_limit};
 
 /// The writer sessions of one coordinator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct WriterSessions {
+    /// Number of the newest session, which may have ended.
     last: u64,
     alive: BTreeMap<u64, WriterSession>,
 }
@@ -33,8 +34,17 @@ pub struct WriterSession {
     pub fences: u64,
     /// The user that has opened it; empty without a login.
     pub owner: Arc<str>,
-    /// See [`WriterSessionId`](quipu_protocol::WriterSessionId).
+    /// Random number that a report of a fence has to present. It is part of the [`WriterSessionId`](quipu_protocol::WriterSessionId).
     pub(super) fence_key: u64,
+}
+
+/// A stored writer session whose number was never issued, or whose timeout is out of range.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("writer session {number} of {last} has a timeout of {timeout_ms} ms")]
+pub(super) struct InvalidWriterSession {
+    number: u64,
+    last: u64,
+    timeout_ms: u64,
 }
 
 impl WriterSession {
@@ -68,17 +78,18 @@ impl WriterSessions {
         if let Err(refused) = owner.may_have(Quota::WriterSessions, own) {
             return CoordinatorAnswer::Refused(refused);
         }
-        if self.alive.len() >= MAX_WRITER_SESSIONS {
-            let limit = MAX_WRITER_SESSIONS as u64;
-            return CoordinatorAnswer::Refused(Refused::TooMany { bound: "writer_sessions", limit, actual: limit + 1 });
+        if let Err(refused) = check_limit("writer_sessions", MAX_WRITER_SESSIONS, self.alive.len() + 1) {
+            return CoordinatorAnswer::Refused(refused);
         }
         self.last += 1;
         let timeout_ms = timeout_ms.clamp(MIN_SESSION_MS, MAX_SESSION_MS);
-        self.alive.insert(self.last, WriterSession { timeout_ms, fences: 0, owner: owner.user().into(), fence_key });
+        let session = WriterSession { timeout_ms, fences: 0, owner: owner.user().into(), fence_key };
+        let replaced = self.alive.insert(self.last, session);
+        assert!(replaced.is_none(), "the number of writer session {} was issued before", self.last);
         CoordinatorAnswer::Opened(self.last)
     }
 
-    /// Applies `command`, whose entry has the term `term`.
+    /// Ends sessions by an entry of `term`. An expiry names the term that has found it, and a client's close names 0.
     pub(super) fn end(&mut self, command: &stored::EndWriterSessions, term: Term) -> CoordinatorAnswer {
         // A leader between the two terms may have acknowledged heartbeats.
         if command.term != 0 && command.term != term.get() {
@@ -112,11 +123,11 @@ impl WriterSessions {
         (self.last, self.after(0).map(stored).collect())
     }
 
-    pub(super) fn from_snapshot(last: u64, sessions: &[stored::WriterSession]) -> Result<Self, String> {
+    pub(super) fn from_snapshot(last: u64, sessions: &[stored::WriterSession]) -> Result<Self, InvalidWriterSession> {
         let mut alive = BTreeMap::new();
         for &stored::WriterSession { number, timeout_ms, fences, ref owner, fence_key } in sessions {
             if !(1..=last).contains(&number) || !(MIN_SESSION_MS..=MAX_SESSION_MS).contains(&timeout_ms) {
-                return Err(format!("writer session {number} of {last} has a timeout of {timeout_ms} ms"));
+                return Err(InvalidWriterSession { number, last, timeout_ms });
             }
             alive.insert(number, WriterSession { timeout_ms, fences, owner: owner.as_str().into(), fence_key });
         }
@@ -127,6 +138,7 @@ impl WriterSessions {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::coordinator::Refused;
 
     #[test]
     fn expiry_counts_only_in_the_term_that_found_it() {

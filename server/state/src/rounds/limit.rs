@@ -1,4 +1,4 @@
-//! Derives the number of entries that a node keeps in flight from the time that they take. Pure.
+//! Derives the number of entries that a node keeps in flight from the time that they take. Reads no clock.
 //!
 //! ```text
 //!   delay │            ╱   further entries only wait for the processor, and are smaller
@@ -13,26 +13,28 @@
 
 use std::time::Duration;
 
-/// Enough entries to keep one thread busy.
+/// Number of entries that keep one thread busy.
 const ENTRIES_PER_THREAD: usize = 6;
 /// A wave is this part of the queue. A larger one would leave the entries of the others no time to grow.
 const WAITING_PER_ADMITTED: usize = 2;
+/// Largest number of entries in a wave, for each thread.
 const WAVE_PER_THREAD: usize = 48;
 const PIPELINED_PER_THREAD: usize = 2;
 pub(super) const MAX_ENTRIES: usize = 1_024;
 /// Each such part of the base allows one entry: about twice the processor time of an entry.
 const BASE_PER_ENTRY: Duration = Duration::from_micros(750);
-/// The same for the lowest delay of the last window.
+/// Each such part of the recent delay allows one entry.
 const DELAY_PER_ENTRY: Duration = Duration::from_millis(3);
 /// Limit until the base is known.
 const FIRST_ENTRIES: usize = 64;
 /// Length of a window, from its first entry on.
 const WINDOW_BEATS: u32 = 32;
 
-/// See the module.
+/// The observed delays of a node's entries, from which its limits follow.
 #[derive(Debug, Default)]
 pub(super) struct Limit {
     threads: usize,
+    /// Lowest delay since the start of the last window without a queue; `None` before the first commit.
     base: Option<Duration>,
     /// Lowest delay since the start of the last window.
     recent: Duration,
@@ -41,6 +43,7 @@ pub(super) struct Limit {
     has_slow_logs: bool,
 }
 
+/// The observations of the present window.
 #[derive(Debug, Default)]
 struct Window {
     lowest: Option<Duration>,
@@ -53,6 +56,7 @@ impl Limit {
         Self { threads, ..Self::default() }
     }
 
+    /// Returns the number of entries that may be in flight.
     pub(super) fn entries(&self) -> usize {
         let per_thread = if self.has_slow_logs { WAVE_PER_THREAD } else { ENTRIES_PER_THREAD };
         self.of_delay().max(self.threads * per_thread).min(MAX_ENTRIES)
@@ -70,9 +74,9 @@ impl Limit {
 
     fn of_delay(&self) -> usize {
         let Some(base) = self.base else { return FIRST_ENTRIES };
-        let entries =
-            (base.as_nanos() / BASE_PER_ENTRY.as_nanos()).max(self.recent.as_nanos() / DELAY_PER_ENTRY.as_nanos());
-        usize::try_from(entries).unwrap_or(MAX_ENTRIES)
+        let by_base = base.as_nanos() / BASE_PER_ENTRY.as_nanos();
+        let by_recent = self.recent.as_nanos() / DELAY_PER_ENTRY.as_nanos();
+        usize::try_from(by_base.max(by_recent)).unwrap_or(MAX_ENTRIES)
     }
 
     /// Records that an entry has to wait.
@@ -94,9 +98,10 @@ impl Limit {
         self.window.beats += 1;
         if self.window.beats == WINDOW_BEATS {
             self.recent = lowest;
-            if !std::mem::take(&mut self.window).has_queue {
+            if !self.window.has_queue {
                 self.base = Some(lowest);
             }
+            self.window = Window::default();
         }
     }
 }

@@ -72,7 +72,11 @@ impl Budget {
     }
 
     fn has_room(&self, purpose: Purpose) -> bool {
-        self.in_flight(purpose) < if purpose == Purpose::Entry { self.limit.entries() } else { MAX_QUESTIONS }
+        let limit = match purpose {
+            Purpose::Entry => self.limit.entries(),
+            Purpose::Question => MAX_QUESTIONS,
+        };
+        self.in_flight(purpose) < limit
     }
 }
 
@@ -111,6 +115,7 @@ impl RoundBudget {
         has_room
     }
 
+    /// Begins a round, which counts from now on.
     fn count(&self, budget: &mut Budget, purpose: Purpose) -> Round {
         budget.rounds[purpose as usize].new += 1;
         budget.rounds[purpose as usize].alive += 1;
@@ -127,7 +132,9 @@ impl RoundBudget {
         while (budget.has_room(purpose) || budget.in_flight(purpose) < wave)
             && let Some(next) = budget.rounds[purpose as usize].waiting.pop_front()
         {
-            if let Err(mut unwanted) = next.send(self.count(budget, purpose)) {
+            let round = self.count(budget, purpose);
+            if let Err(mut unwanted) = next.send(round) {
+                // Its log has stopped waiting. The round is ended here, because its drop would lock the budget again.
                 unwanted.budget = None;
                 budget.rounds[purpose as usize].new -= 1;
                 budget.rounds[purpose as usize].alive -= 1;

@@ -1,23 +1,21 @@
-//! Consumer groups of Kafka's clients, with their committed offsets. `reconciliation` has the protocol of
-//! Kafka 4. This is the classic one:
+//! Consumer groups of Kafka's clients, with their committed offsets.
 //!
-//! ```text
-//!            a join               all have joined,             the leading member
-//!   empty ──────────▶ preparing ── or time is up ─▶ completing ── has assigned ──▶ stable
-//!     ▲                 │  ▲       (new generation)     │                            │
-//!     └── nobody left ──┘  └────── a member comes, changes, leaves or expires ───────┘
-//! ```
+//! A consumer group uses one of two protocols. In the `classic` one, a member computes the assignments. In that of
+//! Kafka 4, the coordinator does, and `reconciliation` moves the partitions. Both store `offsets` in the same way.
 //!
-//! Every step is an entry, so that a rebalance continues under the coordinator's next leader. Only the
-//! heartbeats and the timers are in the leader's memory. Subscriptions and assignments are opaque.
+//! Every step is an entry, so that a rebalance continues under the coordinator's next leader. Only the timers are in the
+//! leader's memory.
 //!
 //! # Invariants
 //! - The member and the generation of a commit are checked when it is applied.
 //! - Of the commits that take effect, the one that arrived last sets the offset. The order of markers does not matter.
 //! - A generation has one set of assignments, which members get only after its entry is committed.
 
+mod classic;
 mod group;
+mod offsets;
 mod reconciliation;
+mod snapshot;
 mod targets;
 #[cfg(test)]
 mod tests;
@@ -28,9 +26,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use quipu_formats::stored::{self, consumer_group_command::Action};
 use quipu_protocol::{LogId, Offset, Timestamp, v1};
 
-use super::{ConsumerRefusal, CoordinatorAnswer, Owner, Refused};
+use super::{CoordinatorAnswer, Owner, Refused};
 use crate::cut::{self, AtCut};
-use crate::participant::Participant;
+use crate::participant::{Decision, Participant};
 use usage::Accounts;
 
 pub use group::ConsumerGroup;
@@ -43,7 +41,7 @@ pub(super) struct ConsumerGroups {
     groups: BTreeMap<String, ConsumerGroup>,
     /// Derived from `groups`.
     accounts: Accounts,
-    /// Those with pending offsets.
+    /// The transactions that have pending offsets.
     pub(super) transactions: Participant,
 }
 
@@ -57,6 +55,10 @@ impl ConsumerGroups {
     }
 
     /// Applies a command at the coordinator's time `now`. A refused one changes nothing.
+    ///
+    /// 1. Commands for unknown consumer groups, and offsets of ended transactions, are refused.
+    /// 2. The consumer group is taken out of the accounts, or created, and applies the action within its limits.
+    /// 3. It is put back, unless it was deleted, or created for a command that has stored nothing.
     pub(super) fn apply(
         &mut self,
         command: stored::ConsumerGroupCommand,
@@ -64,73 +66,74 @@ impl ConsumerGroups {
     ) -> Result<CoordinatorAnswer, Refused> {
         let stored::ConsumerGroupCommand { group: id, sender, owner, action } = command;
         let action = action.ok_or(Refused::UnknownGroup)?;
-        let owner = Owner::from_stored(owner);
         let exists = self.groups.contains_key(&id);
-        let leaves_a_group = match &action {
-            Action::Delete(_) => false,
-            Action::Commit(commit) => exists || !commit.offsets.is_empty(),
-            _ => true,
-        };
-        if !exists && !matches!(action, Action::Join(_) | Action::Commit(_) | Action::Reconcile(_)) {
+        let may_create = matches!(action, Action::Join(_) | Action::Commit(_) | Action::Reconcile(_));
+        if !exists && !may_create {
             return Err(Refused::UnknownGroup);
         }
         let transaction = if let Action::Commit(commit) = &action { commit.transaction.clone() } else { None };
         if transaction.as_ref().is_some_and(|key| !self.transactions.admits(key)) {
             return Err(Refused::TransactionEnding);
         }
-        let mut group = self.take(&id).unwrap_or_else(|| ConsumerGroup::new(&id, owner.clone()));
-        // A command of the group's owner has its present quotas.
-        let owner = if owner.user() == group.owner.user() { owner } else { group.owner.clone() };
+        let exists_after_success = match &action {
+            Action::Delete(_) => false,
+            Action::Commit(commit) => exists || !commit.offsets.is_empty(),
+            _ => true,
+        };
+
+        let caller = Owner::from_stored(owner);
+        let mut group = self.take(&id).unwrap_or_else(|| ConsumerGroup::new(&id, caller.clone()));
+        // A command of the owner itself brings its present quotas.
+        let owner = if caller.user() == group.owner.user() { caller } else { group.owner.clone() };
         let before = if exists { group.usage() } else { Usage::default() };
         let fits = |after: Usage| self.accounts.check(&owner, before, after);
-        let answer = match action {
-            Action::Join(join) => group.join(join, &fits).map(CoordinatorAnswer::Admitted),
-            Action::Assign(assign) => {
-                group.assign(&sender.unwrap_or_default(), assign.assignments, &fits).map(CoordinatorAnswer::Done)
+        let answer = match group.apply(sender, action, &fits) {
+            Ok(answer) => answer,
+            Err(refused) => {
+                if exists {
+                    self.put(id, group);
+                }
+                return Err(refused);
             }
-            Action::Commit(commit) => group.commit(sender.as_ref(), commit, &fits).map(CoordinatorAnswer::Done),
-            Action::Reconcile(heartbeat) => {
-                group.reconcile(&sender.unwrap_or_default(), &heartbeat, &fits).map(|()| CoordinatorAnswer::Done(1))
-            }
-            Action::Leave(leave) => Ok(CoordinatorAnswer::Done(group.remove(&leave.members))),
-            Action::TimeOut(step) => Ok(CoordinatorAnswer::Done(group.time_out(step))),
-            Action::DeleteOffsets(delete) => {
-                Ok(CoordinatorAnswer::Done(group.delete_offsets(&delete.logs.into_iter().collect())))
-            }
-            Action::Delete(_) if group.members.is_empty() && group.pending.is_empty() => Ok(CoordinatorAnswer::Done(1)),
-            Action::Delete(_) => Err(ConsumerRefusal::NotEmpty.into()),
         };
-        if answer.is_ok() {
-            group.used_at = now;
-            group.owner = owner;
-            if let Some(open) = transaction.map(|key| self.transactions.on_write(key, 0, String::new()))
-                && !open.groups.contains(&id)
-            {
-                open.groups.push(id.clone());
-            }
+
+        group.used_at = now;
+        group.owner = owner;
+        if let Some(key) = transaction {
+            self.add_to_transaction(key, &id);
         }
-        let is_kept = if answer.is_ok() { leaves_a_group } else { exists };
-        if is_kept {
+        if exists_after_success {
             self.put(id, group);
         }
-        answer
+        Ok(answer)
     }
 
-    /// Commits or drops the pending offsets of a transaction.
+    /// Records that the marker of the transaction `key` has to reach the consumer group `id`.
+    fn add_to_transaction(&mut self, key: v1::TransactionKey, id: &str) {
+        // The first offset and the user matter only in a log.
+        let open = self.transactions.on_write(key, 0, String::new());
+        if !open.groups.iter().any(|known| known == id) {
+            open.groups.push(id.to_owned());
+        }
+    }
+
+    /// Commits or drops the pending offsets of a transaction. A marker of one that is not open here changes no offset.
     pub(super) fn end_transaction(&mut self, marker: stored::Marker, now: Timestamp) -> CoordinatorAnswer {
         let key = marker.transaction.unwrap_or_default();
-        let groups = self.transactions.end(&key).unwrap_or_default().groups;
-        for id in &groups {
+        let decision =
+            if marker.commits { Decision::Commit { at: Timestamp::new(marker.decided_at) } } else { Decision::Abort };
+        let Some(ended) = self.transactions.end(&key) else { return CoordinatorAnswer::Done(0) };
+        for id in &ended.groups {
             let Some(mut group) = self.take(id) else { continue };
-            group.date_pending(key.producer_id(), marker.decided_at);
-            group.settle(key.producer_id(), marker.commits);
+            group.end_transaction(key.producer_id(), decision);
             group.used_at = now;
             self.put(id.clone(), group);
         }
-        CoordinatorAnswer::Done(groups.len())
+        CoordinatorAnswer::Done(ended.groups.len())
     }
 
-    /// The offsets of all groups, including those of the transactions that were committed at `cut` and lack their markers.
+    /// Returns the offsets of all consumer groups, including those of the transactions that were committed at `cut` and
+    /// lack their markers.
     pub(super) fn offsets_at(&self, cut: &v1::TransactionCut) -> Vec<v1::GroupOffsets> {
         let decided_at = |producer: i64| {
             let key = self.transactions.open().get(&producer)?.key.as_ref()?;
@@ -141,16 +144,19 @@ impl ConsumerGroups {
         };
         let export = |committed: stored::CommittedOffset| {
             let stored::CommittedOffset { log, offset, metadata, committed_at, .. } = committed;
-            Some(v1::GroupOffset { log_id: log, offset: offset.try_into().ok()?, metadata, committed_at })
+            // A client may commit a negative number, which is no position in a log.
+            let offset = offset.try_into().ok()?;
+            Some(v1::GroupOffset { log_id: log, offset, metadata, committed_at })
         };
-        let offsets_of = |(id, group): (&String, &ConsumerGroup)| v1::GroupOffsets {
-            group: id.clone(),
-            offsets: group.offsets_after(decided_at).into_iter().filter_map(export).collect(),
-        };
-        self.groups.iter().map(offsets_of).collect()
+        let mut exported = Vec::new();
+        for (id, group) in &self.groups {
+            let offsets = group.offsets_after(decided_at).into_iter().filter_map(export).collect();
+            exported.push(v1::GroupOffsets { group: id.clone(), offsets });
+        }
+        exported
     }
 
-    /// Removes the groups that have expired by `now`, and the offsets of deleted logs.
+    /// Removes the consumer groups that have expired by `now`, and the offsets of deleted logs.
     pub(super) fn sweep(&mut self, deleted_logs: &[u64], now: Timestamp) -> CoordinatorAnswer {
         let deleted: BTreeSet<u64> = deleted_logs.iter().copied().collect();
         let before = self.groups.len();
@@ -164,12 +170,12 @@ impl ConsumerGroups {
         CoordinatorAnswer::Done(before - self.groups.len())
     }
 
-    /// The groups without their members, and with no offset above the `end` of its log.
+    /// Returns the consumer groups without their members, and with no offset above the `end` of its log.
     pub(super) fn recovered(self, now: Timestamp, end: impl Fn(LogId) -> Offset) -> Self {
         let mut groups = self.to_stored();
         for group in &mut groups {
             group.members = Vec::new();
-            group.state = 0;
+            group.set_state(v1::ConsumerGroupState::Empty);
             group.used_at = now.get();
             let pending_offsets = group.pending.iter_mut().flat_map(|pending| &mut pending.offset);
             for committed in group.offsets.iter_mut().chain(pending_offsets) {
@@ -179,6 +185,7 @@ impl ConsumerGroups {
         Self::from_stored(groups, self.transactions)
     }
 
+    /// Removes a consumer group from the state and from the accounts, so that it can change its size.
     fn take(&mut self, id: &str) -> Option<ConsumerGroup> {
         let group = self.groups.remove(id)?;
         self.accounts.subtract(&group.owner, group.usage());
@@ -187,7 +194,8 @@ impl ConsumerGroups {
 
     fn put(&mut self, id: String, group: ConsumerGroup) {
         self.accounts.add(&group.owner, group.usage());
-        self.groups.insert(id, group);
+        let replaced = self.groups.insert(id, group);
+        assert!(replaced.is_none(), "the accounts count a consumer group twice");
     }
 
     pub(super) fn to_stored(&self) -> Vec<stored::ConsumerGroup> {
@@ -197,6 +205,7 @@ impl ConsumerGroups {
     pub(super) fn from_stored(stored: Vec<stored::ConsumerGroup>, transactions: Participant) -> Self {
         let mut groups = Self { transactions, ..Self::default() };
         for group in stored {
+            // The accounts must count an id once, even if a damaged snapshot repeats it.
             groups.take(&group.id);
             groups.put(group.id.clone(), ConsumerGroup::from_stored(group));
         }

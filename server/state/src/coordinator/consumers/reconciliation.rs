@@ -1,11 +1,15 @@
-//! Groups under `group.protocol=consumer` (KIP-848). The coordinator assigns, and no member waits for all others.
+//! Consumer groups under `group.protocol=consumer` (KIP-848). The coordinator assigns, and no member waits for all others.
 //!
 //! ```text
 //!   a member or a subscription changes ─▶ new generation, new targets
 //!   each member, in its heartbeats:  releases what it loses ─▶ epoch = generation ─▶ gets what others have released
 //! ```
 //!
-//! Invariant: A partition is assigned to, or being released by, at most one member.
+//! A member's progress has three sets of partitions. Its *target* is what the assignor has planned for it. It may read the
+//! *assigned* ones. It has to release the *revoked* ones, and reports that by no longer listing them as owned.
+//!
+//! # Invariant
+//! A partition is assigned to, or being released by, at most one member.
 
 use std::collections::BTreeSet;
 
@@ -18,24 +22,31 @@ use super::targets;
 use super::usage::Usage;
 use crate::coordinator::{ConsumerRefusal, Refused};
 
-/// Epochs with a special meaning.
+/// Epoch in the heartbeat of a member that joins.
 const JOINS: i32 = 0;
+/// Epoch in the heartbeat of a member that leaves for good.
 const LEAVES: i32 = -1;
+/// Epoch of a static member that has stopped, and whose successor will take its partitions.
 const WILL_RETURN: i32 = -2;
 
 impl ConsumerGroup {
-    /// Returns true if a heartbeat only renews its member's session.
+    /// Returns true if a heartbeat only renews its member's session, so that it needs no entry.
     pub(in crate::coordinator) fn is_unchanged_by(&self, sender: &ConsumerId, heartbeat: &Reconcile) -> bool {
-        let Some(known @ Consumer { progress: Some(progress), .. }) = self.members.get(&sender.member) else {
+        let Some(known) = self.members.get(&sender.member) else { return false };
+        let Some(progress) = &known.progress else { return false };
+        if sender.generation <= JOINS || sender.generation != progress.epoch {
             return false;
-        };
-        let next = || Consumer {
-            progress: Some(self.advance(progress.clone(), heartbeat)),
-            ..heartbeat.member.clone().unwrap_or_default()
-        };
-        sender.generation > JOINS && sender.generation == progress.epoch && next() == *known
+        }
+        let advanced = self.advance(progress.clone(), heartbeat);
+        let after = Consumer { progress: Some(advanced), ..heartbeat.member.clone().unwrap_or_default() };
+        after == *known
     }
 
+    /// Applies a heartbeat.
+    ///
+    /// 1. The member that the heartbeat describes replaces its predecessor, and keeps its progress.
+    /// 2. A new member or a changed subscription begins a generation, with new targets for all members.
+    /// 3. The member takes its next step towards its target.
     pub(super) fn reconcile(
         &mut self,
         sender: &ConsumerId,
@@ -48,79 +59,87 @@ impl ConsumerGroup {
         if sender.generation < JOINS {
             return self.leave(sender);
         }
-        let before = self.known_as(sender, heartbeat)?.cloned();
-        let progress = before.as_ref().and_then(|before| before.progress.clone()).unwrap_or_default();
-        let member = Consumer {
-            id: sender.member.clone(),
-            progress: Some(progress),
-            ..heartbeat.member.clone().unwrap_or_default()
+        let predecessor = if sender.generation == JOINS {
+            self.replaced_by_join(sender)?.cloned()
+        } else {
+            Some(self.continued_by(sender, heartbeat)?.clone())
         };
-        let members = || {
-            self.members
-                .values()
-                .filter(|other| before.as_ref().is_none_or(|before| before.id != other.id))
-                .chain([&member])
-        };
-        let bytes = self.bytes + bytes_of(&member) - before.as_ref().map_or(0, bytes_of);
-        let partitions: usize = targets::partition_counts(members()).values().map(|count| *count as usize).sum();
-        fits(Usage { members: members().count(), bytes: bytes + partitions * PARTITION_BYTES, ..self.usage() })?;
+        let progress = predecessor.as_ref().and_then(|former| former.progress.clone()).unwrap_or_default();
+        let described = heartbeat.member.clone().unwrap_or_default();
+        let member = Consumer { id: sender.member.clone(), progress: Some(progress), ..described };
+        let keeps_targets = predecessor.as_ref().is_some_and(|former| former.subscription == member.subscription);
+        self.replace_member(predecessor.as_ref(), member, fits)?;
 
-        self.bytes = bytes;
-        self.is_server_assigned = true;
-        self.protocol_type = "consumer".to_owned();
-        let removed = before.and_then(|before| self.members.remove(&before.id));
-        let is_same = removed.is_some_and(|removed| removed.subscription == member.subscription);
-        self.members.insert(member.id.clone(), member);
-        if !is_same {
+        if !keeps_targets {
             self.assign_targets();
         }
-        let mut progress = self.advance(self.members[&sender.member].progress.clone().unwrap_or_default(), heartbeat);
+
+        let progress = self.members[&sender.member].progress.clone().unwrap_or_default();
+        let mut progress = self.advance(progress, heartbeat);
         if sender.generation == JOINS {
             progress.commits_from = progress.epoch;
         }
-        self.members.entry(sender.member.clone()).and_modify(|member| member.progress = Some(progress));
+        let member = self.members.get_mut(&sender.member).expect("the sender has just become a member");
+        member.progress = Some(progress);
         self.update_state();
         Ok(())
     }
 
-    /// The member that a heartbeat continues or replaces.
-    fn known_as(&self, sender: &ConsumerId, heartbeat: &Reconcile) -> Result<Option<&Consumer>, Refused> {
-        if sender.generation == JOINS {
-            let known = self.members.get(&sender.member);
-            return match sender
-                .instance
-                .as_deref()
-                .and_then(|instance| self.static_member(instance))
-                .filter(|other| other.id != sender.member)
-            {
-                None => Ok(known),
-                Some(away)
-                    if known.is_none()
-                        && away.progress.as_ref().is_some_and(|progress| progress.epoch == WILL_RETURN) =>
-                {
-                    Ok(Some(away))
-                }
-                Some(_) => Err(ConsumerRefusal::UnreleasedInstance.into()),
-            };
-        }
-        let member = self.member(&sender.member, sender.instance.as_deref())?;
-        let missed_an_answer = |progress: &MemberProgress| {
-            sender.generation == progress.previous_epoch
-                && heartbeat.reports_owned
-                && heartbeat.owned.iter().all(|owned| has(&progress.assigned, owned))
+    /// Returns the member that a join replaces: one with the same id, or a static one that has announced its return.
+    fn replaced_by_join(&self, sender: &ConsumerId) -> Result<Option<&Consumer>, Refused> {
+        let with_same_id = self.members.get(&sender.member);
+        let with_same_instance = sender.instance.as_deref().and_then(|instance| self.static_member(instance));
+        let Some(other) = with_same_instance.filter(|other| other.id != sender.member) else {
+            return Ok(with_same_id);
         };
-        let is_current = member
-            .progress
-            .as_ref()
-            .is_some_and(|progress| sender.generation == progress.epoch || missed_an_answer(progress));
-        if is_current { Ok(Some(member)) } else { Err(ConsumerRefusal::FencedEpoch.into()) }
+        let has_stopped = other.progress.as_ref().is_some_and(|progress| progress.epoch == WILL_RETURN);
+        if with_same_id.is_some() || !has_stopped {
+            return Err(ConsumerRefusal::UnreleasedInstance.into());
+        }
+        Ok(Some(other))
     }
 
-    /// A static member that will return keeps its partitions until its session ends.
+    /// Returns the member that has sent a heartbeat, unless the heartbeat's epoch is fenced.
+    fn continued_by(&self, sender: &ConsumerId, heartbeat: &Reconcile) -> Result<&Consumer, Refused> {
+        let member = self.member(&sender.member, sender.instance.as_deref())?;
+        let progress = member.progress.as_ref().ok_or(ConsumerRefusal::FencedEpoch)?;
+        // The answer with the present epoch may have been lost. That is harmless if the member reads only its own partitions.
+        let has_missed_an_answer = sender.generation == progress.previous_epoch
+            && heartbeat.reports_owned
+            && heartbeat.owned.iter().all(|owned| has(&progress.assigned, owned));
+        if sender.generation != progress.epoch && !has_missed_an_answer {
+            return Err(ConsumerRefusal::FencedEpoch.into());
+        }
+        Ok(member)
+    }
+
+    /// Puts `member` in the place of `former`, if the consumer group then fits with all subscribed partitions.
+    fn replace_member(&mut self, former: Option<&Consumer>, member: Consumer, fits: Fits<'_>) -> Result<(), Refused> {
+        let members: Vec<&Consumer> = self.members_without(former).chain([&member]).collect();
+        let counts = targets::partition_counts(members.iter().copied());
+        let partitions: usize = counts.values().map(|count| *count as usize).sum();
+        let bytes = self.bytes + bytes_of(&member) - former.map_or(0, bytes_of);
+        fits(Usage { members: members.len(), bytes: bytes + partitions * PARTITION_BYTES, ..self.usage() })?;
+
+        self.bytes = bytes;
+        self.is_server_assigned = true;
+        self.protocol_type = "consumer".to_owned();
+        if let Some(former) = former {
+            self.members.remove(&former.id);
+        }
+        self.members.insert(member.id.clone(), member);
+        Ok(())
+    }
+
+    /// Removes a member. A static one that will return keeps its partitions until its session ends.
     fn leave(&mut self, sender: &ConsumerId) -> Result<(), Refused> {
-        if self.member(&sender.member, sender.instance.as_deref())?.instance.is_none() || sender.generation == LEAVES {
+        let is_static = self.member(&sender.member, sender.instance.as_deref())?.instance.is_some();
+        if !is_static || sender.generation == LEAVES {
             self.remove(std::slice::from_ref(&sender.member));
-        } else if let Some(progress) = self.members.get_mut(&sender.member).and_then(|member| member.progress.as_mut())
+            return Ok(());
+        }
+        if let Some(member) = self.members.get_mut(&sender.member)
+            && let Some(progress) = &mut member.progress
         {
             progress.epoch = WILL_RETURN;
             progress.previous_epoch = WILL_RETURN;
@@ -130,47 +149,56 @@ impl ConsumerGroup {
         Ok(())
     }
 
-    /// The next step of a member towards its target.
-    fn advance(&self, mut member: MemberProgress, heartbeat: &Reconcile) -> MemberProgress {
-        let may_read = |some: &[TopicPartition]| {
-            !some.is_empty()
-                && (!heartbeat.reports_owned || heartbeat.owned.iter().any(|partition| has(some, partition)))
-        };
-        if may_read(&member.revoked) || self.has_arrived(&member) {
-            return member;
+    /// Returns the progress of a member after its next step towards its target.
+    ///
+    /// 1. While it may still read a revoked partition, nothing changes.
+    /// 2. If it may read assigned partitions that are no longer its target, these are revoked, and it keeps its epoch.
+    /// 3. Otherwise its epoch becomes the generation, and it gets the partitions of its target that no other member has.
+    fn advance(&self, mut progress: MemberProgress, heartbeat: &Reconcile) -> MemberProgress {
+        if may_read_any(heartbeat, &progress.revoked) || self.has_arrived(&progress) {
+            return progress;
         }
-        let released = std::mem::take(&mut member.revoked);
+
+        let released = std::mem::take(&mut progress.revoked);
         let (kept, lost): (Vec<_>, Vec<_>) =
-            member.assigned.iter().partition(|partition| has(&member.target, partition));
-        if may_read(&lost) {
-            // Until its epoch ends, it could still commit offsets of the released ones.
+            progress.assigned.iter().partition(|partition| has(&progress.target, partition));
+        if may_read_any(heartbeat, &lost) {
+            // The released partitions stay revoked: until its epoch ends, the member could still commit their offsets.
             let mut revoked = [lost, released].concat();
             revoked.sort_unstable();
-            return MemberProgress { assigned: kept, revoked, ..member };
+            return MemberProgress { assigned: kept, revoked, ..progress };
         }
+
         if !released.is_empty() || !lost.is_empty() {
-            member.commits_from = self.generation;
+            progress.commits_from = self.generation;
         }
-        if member.epoch != self.generation {
-            member.previous_epoch = std::mem::replace(&mut member.epoch, self.generation);
+        if progress.epoch != self.generation {
+            progress.previous_epoch = progress.epoch;
+            progress.epoch = self.generation;
         }
-        let held = self
-            .members
-            .values()
-            .flat_map(|other| &other.progress)
-            .flat_map(|progress| progress.assigned.iter().chain(&progress.revoked));
-        let awaited: BTreeSet<_> = held
-            .filter(|partition| has(&member.target, partition) && !has(&kept, partition) && !has(&released, partition))
+        let was_own = |partition: &TopicPartition| has(&kept, partition) || has(&released, partition);
+        let awaited: BTreeSet<&TopicPartition> = self
+            .held_partitions()
+            .filter(|partition| has(&progress.target, partition) && !was_own(partition))
             .collect();
-        member.assigned = member.target.iter().filter(|partition| !awaited.contains(partition)).copied().collect();
-        member
+        progress.assigned = progress.target.iter().filter(|partition| !awaited.contains(partition)).copied().collect();
+        progress
     }
 
-    fn has_arrived(&self, member: &MemberProgress) -> bool {
-        member.epoch == self.generation && member.assigned == member.target && member.revoked.is_empty()
+    /// Returns the partitions that are assigned to any member, or that any member has to release.
+    fn held_partitions(&self) -> impl Iterator<Item = &TopicPartition> {
+        self.progresses().flat_map(|progress| progress.assigned.iter().chain(&progress.revoked))
     }
 
-    /// Begins a generation.
+    fn progresses(&self) -> impl Iterator<Item = &MemberProgress> {
+        self.members.values().filter_map(|member| member.progress.as_ref())
+    }
+
+    fn has_arrived(&self, progress: &MemberProgress) -> bool {
+        progress.epoch == self.generation && progress.assigned == progress.target && progress.revoked.is_empty()
+    }
+
+    /// Begins a generation, with a new target for each member.
     pub(super) fn assign_targets(&mut self) {
         let mut members: Vec<_> = self.members.values_mut().collect();
         // Static members come first, as in Kafka. So their ranges do not depend on the ids of the others.
@@ -178,6 +206,7 @@ impl ConsumerGroup {
         let subscribers: Vec<&Consumer> = members.iter().map(|member| &**member).collect();
         let assignor = targets::preferred_assignor(&subscribers);
         let targets = targets::compute(assignor, &subscribers);
+        assert_eq!(targets.len(), members.len(), "the numbers of targets and of members differ");
         for (member, target) in members.into_iter().zip(targets) {
             member.progress.get_or_insert_default().target = target;
         }
@@ -187,17 +216,23 @@ impl ConsumerGroup {
     }
 
     fn update_state(&mut self) {
-        let is_stable =
-            self.members.values().flat_map(|member| &member.progress).all(|progress| self.has_arrived(progress));
         let state = if self.members.is_empty() {
             Empty
-        } else if is_stable {
+        } else if self.progresses().all(|progress| self.has_arrived(progress)) {
             Stable
         } else {
             CompletingRebalance
         };
         self.enter(state);
     }
+}
+
+/// Returns true if the sender of `heartbeat` may read one of these sorted partitions. Without a report, it may read all.
+fn may_read_any(heartbeat: &Reconcile, partitions: &[TopicPartition]) -> bool {
+    if partitions.is_empty() {
+        return false;
+    }
+    !heartbeat.reports_owned || heartbeat.owned.iter().any(|owned| has(partitions, owned))
 }
 
 fn has(sorted: &[TopicPartition], partition: &TopicPartition) -> bool {

@@ -7,7 +7,7 @@ use quipu_protocol::v1::ConsumerGroupState::{CompletingRebalance, Empty, Prepari
 use quipu_protocol::v1::{TransactionKey, TransactionalProducer};
 
 use super::*;
-use crate::coordinator::MAX_OFFSETS;
+use crate::coordinator::{ConsumerRefusal, MAX_OFFSETS};
 
 #[derive(Default)]
 struct Story(ConsumerGroups);

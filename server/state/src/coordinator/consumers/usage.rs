@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quipu_protocol::access::Quota;
 
 use crate::coordinator::{
-    MAX_CONSUMER_BYTES, MAX_GROUPS, MAX_MEMBERS, MAX_MEMBERS_IN_ALL, MAX_OFFSETS, Owner, Refused,
+    MAX_CONSUMER_BYTES, MAX_GROUPS, MAX_MEMBERS, MAX_MEMBERS_IN_ALL, MAX_OFFSETS, Owner, Refused, check_limit,
 };
 
 /// Size of some consumer groups.
@@ -14,7 +14,7 @@ pub struct Usage {
     pub groups: usize,
     pub members: usize,
     pub offsets: usize,
-    /// Names, metadata and assignments.
+    /// Size of the names, metadata and assignments.
     pub bytes: usize,
 }
 
@@ -22,11 +22,28 @@ pub struct Usage {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Accounts {
     total: Usage,
-    /// Only users with a group.
+    /// It has only the users that own a consumer group.
     by_user: BTreeMap<String, Usage>,
 }
 
 impl Usage {
+    fn plus(self, other: Self) -> Self {
+        self.combine(other, |sum, part| sum + part)
+    }
+
+    fn minus(self, other: Self) -> Self {
+        self.combine(other, |sum, part| {
+            assert!(part <= sum, "a consumer group counts {part}, which exceeds the sum {sum} that includes it");
+            sum - part
+        })
+    }
+
+    /// Keeps the amounts that grow from `before` to `after`, and sets the others to 0.
+    fn where_growing(self, before: Self, after: Self) -> Self {
+        let growth = after.combine(before, usize::saturating_sub);
+        self.combine(growth, |amount, growth| if growth > 0 { amount } else { 0 })
+    }
+
     fn combine(self, other: Self, with: fn(usize, usize) -> usize) -> Self {
         Self {
             groups: with(self.groups, other.groups),
@@ -43,44 +60,45 @@ impl Accounts {
     }
 
     pub(super) fn add(&mut self, owner: &Owner, usage: Usage) {
-        self.change(owner, usage, |sum, part| sum + part);
+        self.total = self.total.plus(usage);
+        self.set_own(owner, self.own(owner).plus(usage));
     }
 
     pub(super) fn subtract(&mut self, owner: &Owner, usage: Usage) {
-        self.change(owner, usage, |sum, part| sum - part);
+        self.total = self.total.minus(usage);
+        self.set_own(owner, self.own(owner).minus(usage));
     }
 
-    fn change(&mut self, owner: &Owner, usage: Usage, with: fn(usize, usize) -> usize) {
-        self.total = self.total.combine(usage, with);
-        let own = self.by_user.remove(owner.user()).unwrap_or_default().combine(usage, with);
-        if own.groups > 0 {
-            self.by_user.insert(owner.user().to_owned(), own);
+    fn own(&self, owner: &Owner) -> Usage {
+        self.by_user.get(owner.user()).copied().unwrap_or_default()
+    }
+
+    fn set_own(&mut self, owner: &Owner, usage: Usage) {
+        if usage.groups == 0 {
+            self.by_user.remove(owner.user());
+        } else {
+            self.by_user.insert(owner.user().to_owned(), usage);
         }
     }
 
-    /// Checks that a group of `owner`, which the sums do not include, may grow from `before` to `after`. A
-    /// lowered quota stops only growth.
+    /// Checks that a consumer group of `owner`, which the sums do not include, may change from `before` to `after`.
+    ///
+    /// Only the amounts that grow are checked, so that a lowered quota stops no running consumer.
     pub(super) fn check(&self, owner: &Owner, before: Usage, after: Usage) -> Result<(), Refused> {
-        let growth = after.combine(before, usize::saturating_sub);
-        let grown =
-            |sum: Usage| sum.combine(after, |sum, part| sum + part).combine(growth, |sum, growth| sum * growth.min(1));
-        let all = grown(self.total);
-        let own = grown(self.by_user.get(owner.user()).copied().unwrap_or_default());
+        let all = self.total.plus(after).where_growing(before, after);
+        let own = self.own(owner).plus(after).where_growing(before, after);
         owner.may_have(Quota::ReaderGroups, || own.groups)?;
         owner.may_have(Quota::GroupMembers, || own.members)?;
         owner.may_have(Quota::GroupLogs, || own.offsets)?;
-        let share = if owner.limit(Quota::GroupMembers) == usize::MAX { 1 } else { 4 };
-        let limits = [
-            ("consumer_groups", MAX_GROUPS, all.groups),
-            ("consumer_group_members", MAX_MEMBERS, after.members),
-            ("consumers", MAX_MEMBERS_IN_ALL, all.members),
-            ("committed_offsets", MAX_OFFSETS, all.offsets),
-            ("consumer_bytes", MAX_CONSUMER_BYTES, all.bytes),
-            ("a user's share of consumer_bytes", MAX_CONSUMER_BYTES / share, own.bytes),
-        ];
-        match limits.into_iter().find(|(_, limit, actual)| actual > limit) {
-            Some((bound, limit, actual)) => Err(Refused::TooMany { bound, limit: limit as u64, actual: actual as u64 }),
-            None => Ok(()),
-        }
+
+        check_limit("consumer_groups", MAX_GROUPS, all.groups)?;
+        check_limit("consumer_group_members", MAX_MEMBERS, after.members)?;
+        check_limit("consumers", MAX_MEMBERS_IN_ALL, all.members)?;
+        check_limit("committed_offsets", MAX_OFFSETS, all.offsets)?;
+        check_limit("consumer_bytes", MAX_CONSUMER_BYTES, all.bytes)?;
+        // There is no quota of bytes. A user whose members are limited gets a quarter of them.
+        let max_own_bytes =
+            if owner.is_limited_by(Quota::GroupMembers) { MAX_CONSUMER_BYTES / 4 } else { MAX_CONSUMER_BYTES };
+        check_limit("a user's share of consumer_bytes", max_own_bytes, own.bytes)
     }
 }

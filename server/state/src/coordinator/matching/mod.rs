@@ -1,14 +1,13 @@
-//! Matching: keeps the logs of reader groups up to date with their patterns.
+//! Matching keeps the logs of reader groups up to date with their patterns.
 //!
 //! ```text
-//!   a log is created ──▶ its name is compared with every group's pattern
-//!   a log is deleted ──▶ it is searched for in every group's logs
-//!   a group is new to this leader, or has too many logs ──▶ all names against its pattern
+//!   a log is created ──▶ its name is compared with the pattern of every reader group
+//!   a log is deleted ──▶ it is searched for among the logs of every reader group
+//!   a reader group is new to this leader, or has too many logs ──▶ all names are compared with its pattern
 //! ```
 //!
-//! A group's logs belong to a version of the catalog, which the group stores. Therefore it is
-//! usually enough to compare the logs that were created since the last scan. Names are compared
-//! without holding a lock.
+//! A reader group stores the version of the catalog to which its logs belong. Therefore it is usually enough to compare
+//! the logs that were created since the last scan. Names are compared without holding a lock.
 //!
 //! # Invariant
 //! A scan counts only once all of its changes were proposed ([`Matching::settle`]). Otherwise it
@@ -30,26 +29,26 @@ pub(super) trait States {
     fn coordinator<T>(&self, look: impl FnOnce(&GroupCoordinator) -> T) -> T;
 }
 
-/// Reader groups that a leader has checked.
+/// The result of a leader's last settled scan.
 #[derive(Debug, Default)]
 pub(super) struct Matching {
     /// Position of the last scan; `None` before the first one.
-    as_of: Option<AsOf>,
-    /// Groups whose logs were up to date then, with their versions.
+    position: Option<Position>,
+    /// Reader groups whose logs were up to date then.
     up_to_date: BTreeMap<ReaderGroupName, MatchedVersion>,
 }
 
 /// Position in the states of the catalog and the coordinator that a scan has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct AsOf {
+struct Position {
     version: u64,
     generation: Generation,
-    /// The newest log, and the number of deleted ones.
-    newest: LogId,
+    newest_log: LogId,
+    /// Number of logs that were ever deleted.
     deletions: u64,
 }
 
-/// Identifies the logs of a group. Unchanged if nobody has matched the group again.
+/// Identifies the logs of a reader group. It changes only when they are matched again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct MatchedVersion {
     pattern: LogPattern,
@@ -59,60 +58,69 @@ struct MatchedVersion {
 /// Result of a scan.
 #[derive(Debug)]
 pub(super) struct Scan {
-    /// Groups that have to share other logs, with these logs.
-    pub(super) changed: Vec<(ReaderGroupName, LogPattern, Matched)>,
+    /// Reader groups that have to share other logs.
+    pub(super) changed: Vec<Change>,
     /// Number of names that were compared with patterns.
     pub(super) matches: usize,
-    as_of: AsOf,
+    position: Position,
     up_to_date: BTreeMap<ReaderGroupName, MatchedVersion>,
 }
 
-/// A group that has members.
-struct ActiveGroup {
+/// The new logs of a reader group.
+#[derive(Debug)]
+pub(super) struct Change {
+    pub(super) name: ReaderGroupName,
+    pub(super) pattern: LogPattern,
+    pub(super) matched: Matched,
+}
+
+/// A reader group that has members.
+struct ActiveReaderGroup {
     name: ReaderGroupName,
     matched: MatchedVersion,
-    /// True if all matching logs are among its logs.
-    is_whole: bool,
-    has_deleted: bool,
+    /// True if no matching log was left out because of a limit.
+    is_complete: bool,
+    has_deleted_log: bool,
+}
+
+/// A copy of all names of logs, at a version of the catalog.
+struct AllNames {
+    version: u64,
+    names: BTreeMap<LogName, LogId>,
 }
 
 impl Matching {
     /// Scans the changes since the last settled scan; `None` if there are none.
+    ///
+    /// The logs of each reader group with members are found in the cheapest of three ways:
+    /// 1. They belong to the present version of the catalog already.
+    /// 2. They were right at the last scan, so that only created and deleted logs matter.
+    /// 3. Otherwise all names are compared with the pattern. They are copied once for the whole scan.
     pub(super) fn scan(&self, states: &impl States) -> Option<Scan> {
-        let newest_known = self.as_of.map_or(LogId::CATALOG, |as_of| as_of.newest);
-        let generation = states.coordinator(GroupCoordinator::generation);
-        let (as_of, created) = states.catalog(|catalog| {
-            let logs = catalog.logs();
-            let newest = logs.last_key_value().map_or(newest_known, |(newest, _)| newest_known.max(*newest));
-            let as_of = AsOf { version: catalog.version(), generation, newest, deletions: catalog.deletions() };
-            // The first scan compares all names with every group's pattern anyway.
-            let since = if self.as_of.is_some() { newest_known } else { newest };
-            let newer = logs
-                .range((Bound::Excluded(since), Bound::Unbounded))
-                .filter(|(_, log)| log.kind == GroupKind::Records);
-            (as_of, newer.map(|(id, log)| (*id, log.name.clone())).collect::<Vec<_>>())
-        });
-        if self.as_of == Some(as_of) {
+        let (position, created) = self.catch_up(states);
+        if self.position == Some(position) {
             return None;
         }
-        let mut scan = Scan { changed: Vec::new(), matches: 0, as_of, up_to_date: BTreeMap::new() };
-        let mut names = None;
-        for used in self.active_groups(states, as_of) {
-            let matched = if used.matched.version >= as_of.version && used.is_whole {
+        let mut scan = Scan { changed: Vec::new(), matches: 0, position, up_to_date: BTreeMap::new() };
+        let mut all_names = None;
+        for active in self.active_reader_groups(states, position) {
+            let matched = if active.is_complete && active.matched.version >= position.version {
                 None
-            } else if self.is_known(&used) {
-                self.with(states, &used, &created, as_of.version, &mut scan.matches)
+            } else if self.was_up_to_date(&active) {
+                scan.matches += created.len();
+                match_created_logs(states, &active, &created, position.version)
             } else {
-                let (version, names) = &*names
-                    .get_or_insert_with(|| states.catalog(|catalog| (catalog.version(), catalog.names().clone())));
-                let found = logs_matching(names, &used.matched.pattern, MAX_GROUP_LOGS);
+                let all = all_names.get_or_insert_with(|| states.catalog(AllNames::of));
+                let found = logs_matching(&all.names, &active.matched.pattern, MAX_GROUP_LOGS);
                 scan.matches += found.looked_at;
-                let matched = Matched { version: *version, logs: found.logs, left_out: found.left_out };
-                is_other(states, &used, &matched).then_some(matched)
+                Some(Matched { version: all.version, logs: found.logs, left_out: found.left_out })
             };
-            match matched {
-                Some(matched) => scan.changed.push((used.name, used.matched.pattern, matched)),
-                None => drop(scan.up_to_date.insert(used.name, used.matched)),
+            if let Some(matched) = matched
+                && would_change(states, &active.name, &matched)
+            {
+                scan.changed.push(Change { name: active.name, pattern: active.matched.pattern, matched });
+            } else {
+                scan.up_to_date.insert(active.name, active.matched);
             }
         }
         Some(scan)
@@ -120,67 +128,86 @@ impl Matching {
 
     /// Accepts a scan whose changes have all been proposed.
     pub(super) fn settle(&mut self, scan: Scan) {
-        *self = Self { as_of: Some(scan.as_of), up_to_date: scan.up_to_date };
+        *self = Self { position: Some(scan.position), up_to_date: scan.up_to_date };
     }
 
-    /// The groups that have members.
-    fn active_groups(&self, states: &impl States, as_of: AsOf) -> Vec<ActiveGroup> {
-        let has_new_gaps = self.as_of.is_some_and(|before| before.deletions != as_of.deletions);
+    /// Returns the present position, and the logs that were created since the last one.
+    fn catch_up(&self, states: &impl States) -> (Position, Vec<(LogId, LogName)>) {
+        let newest_known = self.position.map_or(LogId::CATALOG, |position| position.newest_log);
+        let generation = states.coordinator(GroupCoordinator::generation);
+        states.catalog(|catalog| {
+            let logs = catalog.logs();
+            let newest_log = logs.last_key_value().map_or(newest_known, |(newest, _)| newest_known.max(*newest));
+            let position =
+                Position { version: catalog.version(), generation, newest_log, deletions: catalog.deletions() };
+            // The first scan compares all names with every pattern anyway.
+            if self.position.is_none() {
+                return (position, Vec::new());
+            }
+            let newer = logs.range((Bound::Excluded(newest_known), Bound::Unbounded));
+            let created = newer.filter(|(_, log)| log.kind == GroupKind::Records);
+            (position, created.map(|(id, log)| (*id, log.name.clone())).collect())
+        })
+    }
+
+    fn active_reader_groups(&self, states: &impl States, position: Position) -> Vec<ActiveReaderGroup> {
+        let has_new_deletions = self.position.is_some_and(|last| last.deletions != position.deletions);
         states.coordinator(|coordinator| {
             states.catalog(|catalog| {
-                let used = coordinator.groups().iter().filter(|(_, group)| !group.members.is_empty());
-                let used = used.map(|(name, group)| ActiveGroup {
+                let active = coordinator.reader_groups().iter().filter(|(_, readers)| !readers.members.is_empty());
+                let active = active.map(|(name, readers)| ActiveReaderGroup {
                     name: name.clone(),
-                    matched: MatchedVersion { pattern: group.pattern.clone(), version: group.version },
-                    is_whole: group.left_out == 0,
-                    has_deleted: has_new_gaps && group.logs.keys().any(|log| catalog.is_deleted(*log)),
+                    matched: MatchedVersion { pattern: readers.pattern.clone(), version: readers.version },
+                    is_complete: readers.left_out == 0,
+                    has_deleted_log: has_new_deletions && readers.logs.keys().any(|log| catalog.is_deleted(*log)),
                 });
-                used.collect()
+                active.collect()
             })
         })
     }
 
-    /// Returns true if the group's logs were up to date at the last scan, or are newer.
-    fn is_known(&self, used: &ActiveGroup) -> bool {
-        let Some(before) = self.as_of else { return false };
-        used.is_whole
-            && (used.matched.version >= before.version || self.up_to_date.get(&used.name) == Some(&used.matched))
-    }
-
-    /// New logs of the group, if they differ from the current ones: those without the deleted
-    /// ones, and with the matching ones of `created`.
-    fn with(
-        &self,
-        states: &impl States,
-        used: &ActiveGroup,
-        created: &[(LogId, LogName)],
-        version: u64,
-        matches: &mut usize,
-    ) -> Option<Matched> {
-        *matches += created.len();
-        let matching = created.iter().filter(|(_, name)| used.matched.pattern.matches(name));
-        let fresh: BTreeSet<LogId> = matching.map(|(log, _)| *log).collect();
-        if fresh.is_empty() && !used.has_deleted {
-            return None;
-        }
-        let logs: BTreeSet<LogId> = states.coordinator(|coordinator| {
-            states.catalog(|catalog| {
-                let group = coordinator.groups().get(&used.name)?;
-                let had = group.logs.keys().chain(&fresh).copied();
-                Some(had.filter(|log| !catalog.is_deleted(*log)).collect())
-            })
-        })?;
-        let left_out = logs.len().saturating_sub(MAX_GROUP_LOGS) as u64;
-        let matched = Matched { version, logs: logs.into_iter().take(MAX_GROUP_LOGS).collect(), left_out };
-        is_other(states, used, &matched).then_some(matched)
+    /// Returns true if the logs of a reader group were up to date at the last scan, or are newer.
+    fn was_up_to_date(&self, active: &ActiveReaderGroup) -> bool {
+        let Some(last) = self.position else { return false };
+        let is_newer = active.matched.version >= last.version;
+        let is_unchanged = self.up_to_date.get(&active.name) == Some(&active.matched);
+        active.is_complete && (is_newer || is_unchanged)
     }
 }
 
-/// Returns true if the group shares other logs than `matched`, and they are not of a newer version
-/// of the catalog.
-fn is_other(states: &impl States, used: &ActiveGroup, matched: &Matched) -> bool {
-    let differs = |group: &ReaderGroup| matched.version >= group.version && !group.logs.keys().eq(matched.logs.iter());
-    states.coordinator(|coordinator| coordinator.groups().get(&used.name).is_some_and(differs))
+impl AllNames {
+    fn of(catalog: &Catalog) -> Self {
+        Self { version: catalog.version(), names: catalog.names().clone() }
+    }
+}
+
+/// Returns the logs of a reader group without the deleted ones, and with the matching ones of `created`. Returns `None`
+/// if neither affects it, or if it no longer exists.
+fn match_created_logs(
+    states: &impl States,
+    active: &ActiveReaderGroup,
+    created: &[(LogId, LogName)],
+    version: u64,
+) -> Option<Matched> {
+    let matching = created.iter().filter(|(_, name)| active.matched.pattern.matches(name));
+    let added: BTreeSet<LogId> = matching.map(|(log, _)| *log).collect();
+    if added.is_empty() && !active.has_deleted_log {
+        return None;
+    }
+    let logs: BTreeSet<LogId> = states.coordinator(|coordinator| {
+        let readers = coordinator.reader_groups().get(&active.name)?;
+        let candidates = readers.logs.keys().chain(&added).copied();
+        Some(states.catalog(|catalog| candidates.filter(|log| !catalog.is_deleted(*log)).collect()))
+    })?;
+    let left_out = logs.len().saturating_sub(MAX_GROUP_LOGS) as u64;
+    Some(Matched { version, logs: logs.into_iter().take(MAX_GROUP_LOGS).collect(), left_out })
+}
+
+/// Returns true if a reader group shares other logs than `matched`, and they are not of a newer version of the catalog.
+fn would_change(states: &impl States, name: &ReaderGroupName, matched: &Matched) -> bool {
+    let differs =
+        |readers: &ReaderGroup| matched.version >= readers.version && !readers.logs.keys().eq(matched.logs.iter());
+    states.coordinator(|coordinator| coordinator.reader_groups().get(name).is_some_and(differs))
 }
 
 #[cfg(test)]

@@ -96,8 +96,8 @@ impl Story {
     fn rounds(&mut self) -> (Vec<String>, usize) {
         let Some(scan) = self.matching.scan(self) else { return (Vec::new(), 0) };
         let matches = scan.matches;
-        let changed = scan.changed.iter().map(|(group, ..)| group.as_str().to_owned()).collect();
-        for (group, pattern, matched) in &scan.changed {
+        let changed = scan.changed.iter().map(|change| change.name.as_str().to_owned()).collect();
+        for Change { name: group, pattern, matched } in &scan.changed {
             self.apply(match_logs(group, pattern, matched));
         }
         self.matching.settle(scan);
@@ -107,7 +107,7 @@ impl Story {
     /// Returns true if the group has the logs that its pattern matches.
     fn is_right(&self, group: &str) -> bool {
         let coordinator = self.coordinator.borrow();
-        let group = &coordinator.groups()[&name(group)];
+        let group = &coordinator.reader_groups()[&name(group)];
         let (logs, _) = self.catalog.borrow().logs_matching(&group.pattern, MAX_GROUP_LOGS);
         group.logs.keys().eq(logs.iter())
     }

@@ -11,16 +11,26 @@ use tokio::sync::watch;
 /// After a pause, there is none for so many times as long. So backups cannot take more than a fifth of the time.
 pub const REST_PER_PAUSE: u32 = 4;
 
+/// The gate that every commit passes before it is proposed.
 pub(super) struct CommitPause {
     clock: Arc<dyn Clock>,
-    /// Start and end of the last pause.
-    pause: watch::Sender<(Duration, Duration)>,
+    /// The last pause, which may still last.
+    pause: watch::Sender<Pause>,
     /// Number of commits that are being proposed.
     in_flight: watch::Sender<usize>,
 }
 
+/// Monotonic times of a pause. Invariant: `start <= end`.
+#[derive(Clone, Copy, Default)]
+struct Pause {
+    start: Duration,
+    end: Duration,
+}
+
 /// A commit that may be proposed. A pause waits for its end.
-pub(super) struct Admission<'a>(&'a CommitPause);
+pub(super) struct Admission<'a> {
+    in_flight: &'a watch::Sender<usize>,
+}
 
 impl CommitPause {
     pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
@@ -29,23 +39,24 @@ impl CommitPause {
 
     /// Waits for the end of a pause.
     pub(super) async fn admit(&self) -> Admission<'_> {
-        let (_, end) = *self.pause.borrow();
+        let end = self.pause.borrow().end;
         let left = end.saturating_sub(self.clock.monotonic());
         if !left.is_zero() {
             let mut pause = self.pause.subscribe();
-            let has_ended_early = async { drop(pause.wait_for(|(_, present_end)| *present_end != end).await) };
+            let has_ended_early = async { drop(pause.wait_for(|present| present.end != end).await) };
             let _ = self.clock.timeout(left, has_ended_early).await;
         }
         self.in_flight.send_modify(|count| *count += 1);
-        Admission(self)
+        Admission { in_flight: &self.in_flight }
     }
 
     /// Begins a pause of at most `limit`, unless there has just been one. Waits for the commits in flight.
     pub(super) async fn begin(&self, limit: Duration) {
         let now = self.clock.monotonic();
-        let (start, end) = *self.pause.borrow();
-        if now >= end + (end - start) * REST_PER_PAUSE {
-            self.pause.send_replace((now, now + limit));
+        let last = *self.pause.borrow();
+        let rest = (last.end - last.start) * REST_PER_PAUSE;
+        if now >= last.end + rest {
+            self.pause.send_replace(Pause { start: now, end: now + limit });
         }
         let mut in_flight = self.in_flight.subscribe();
         let are_applied = async { drop(in_flight.wait_for(|count| *count == 0).await) };
@@ -55,12 +66,15 @@ impl CommitPause {
     /// Ends the pause.
     pub(super) fn end(&self) {
         let now = self.clock.monotonic();
-        self.pause.send_modify(|(start, end)| *end = now.clamp(*start, *end));
+        self.pause.send_modify(|pause| pause.end = now.clamp(pause.start, pause.end));
     }
 }
 
 impl Drop for Admission<'_> {
     fn drop(&mut self) {
-        self.0.in_flight.send_modify(|count| *count -= 1);
+        self.in_flight.send_modify(|count| {
+            assert!(*count > 0, "more commits have ended than were admitted");
+            *count -= 1;
+        });
     }
 }

@@ -1,25 +1,16 @@
-//! Requests of Kafka's consumers to a coordinator's leader, and the expiry of members and groups.
+//! Requests of Kafka's consumers to a coordinator's leader. Each request of a member also renews its session, except for
+//! those that only propose an action.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
 use quipu_formats::stored::consumer_group_command::{Action, Assign, Join, Reconcile};
-use quipu_formats::stored::coordinator_command::Command;
 use quipu_formats::stored::{self, Consumer, ConsumerId, NamedBytes};
 use quipu_protocol::v1::ConsumerGroupState as State;
-use quipu_protocol::{LogId, point};
 
-use super::{CoordinatorError, CoordinatorReplica, NO_MAJORITY, Shared};
-use crate::catalog::Catalog;
-use crate::coordinator::timers::CHECK_INTERVAL;
-use crate::coordinator::{ConsumerGroup, ConsumerRefusal, Owner, Refused};
-
-/// Interval at which a leader looks for expired groups, and for offsets of deleted logs.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
-/// Longest wait for a commit of the coordinator. The client then looks for its leader again.
-const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
+use super::{CoordinatorError, CoordinatorReplica, NO_MAJORITY, PROPOSAL_TIMEOUT, Shared};
+use crate::coordinator::{ConsumerGroup, ConsumerRefusal, Owner, Refused, commands};
 
 /// The generation that a consumer has joined.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,18 +21,40 @@ pub struct JoinedGeneration {
     pub protocol: String,
     /// Member that computes the assignments.
     pub leader: String,
-    /// For that member: id, instance id and metadata of all members.
-    pub members: Vec<(String, Option<String>, Bytes)>,
+    /// All members if the consumer is the leading one; otherwise none.
+    pub members: Vec<MemberMetadata>,
     /// True if the assignments exist already.
     pub is_assigned: bool,
+}
+
+/// A member, as the leading member needs it to compute the assignments.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberMetadata {
+    /// Its member id.
+    pub id: String,
+    /// Its instance id, if it is static.
+    pub instance: Option<String>,
+    /// Its subscription, in the format of the generation's protocol.
+    pub metadata: Bytes,
+}
+
+/// The assignment of a member in the classic protocol.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SyncedAssignment {
+    /// The bytes that the leading member has computed.
+    pub assignment: Bytes,
+    /// Kind of the members, such as `consumer` or `connect`.
+    pub protocol_type: String,
+    /// Protocol of the generation, such as `range`.
+    pub protocol: String,
 }
 
 /// The protocol for which a member wants its assignment, as far as it says so.
 #[derive(Clone, Debug, Default)]
 pub struct ExpectedProtocol {
-    /// Such as `consumer` or `connect`.
+    /// Kind of the members, such as `consumer` or `connect`.
     pub protocol_type: Option<String>,
-    /// Such as `range`.
+    /// Name of the protocol, such as `range`.
     pub name: Option<String>,
 }
 
@@ -83,21 +96,24 @@ impl CoordinatorReplica {
         let sender = ConsumerId { member: member.id.clone(), instance: member.instance.clone(), generation: -1 };
         loop {
             join.is_new = shared.issued_ids.lock().redeem(&sender.member);
-            let least: i32 =
-                shared.in_time(shared.propose(command(id, owner, None, Action::Join(join.clone())))).await?;
-            let joined = shared.wait_for_group(id, &sender, |group, member| {
-                Ok((group.generation >= least)
-                    .then(|| (group.state != State::PreparingRebalance).then(|| generation_of(group, member))))
-            });
-            // Otherwise the next rebalance has begun already.
-            if let Some(joined) = joined.await? {
+            let command = commands::change_consumer_group(id, owner, None, Action::Join(join.clone()));
+            let first_answering: i32 = shared.in_time(shared.propose(command)).await?;
+            let outcome = |group: &ConsumerGroup, member: &Consumer| {
+                if group.generation < first_answering {
+                    return Ok(None);
+                }
+                if group.state == State::PreparingRebalance {
+                    return Ok(Some(JoinOutcome::Superseded));
+                }
+                Ok(Some(JoinOutcome::Joined(generation_of(group, member))))
+            };
+            if let JoinOutcome::Joined(joined) = shared.wait_for_consumer_group(id, &sender, outcome).await? {
                 return Ok(joined);
             }
         }
     }
 
-    /// Waits for a member's assignment. The leading member brings the `assignments` of all. Also returns the
-    /// type and the name of the protocol.
+    /// Waits for a member's assignment. The leading member brings the `assignments` of all.
     ///
     /// # Errors
     /// If the member has to join again.
@@ -108,7 +124,7 @@ impl CoordinatorReplica {
         sender: &ConsumerId,
         expected: &ExpectedProtocol,
         assignments: Vec<NamedBytes>,
-    ) -> Result<(Bytes, String, String), CoordinatorError> {
+    ) -> Result<SyncedAssignment, CoordinatorError> {
         let shared = &self.inner.shared;
         let leads = |group: &ConsumerGroup, member: &Consumer| {
             if sender.generation == group.generation && !expected.is_that_of(group) {
@@ -116,30 +132,38 @@ impl CoordinatorReplica {
             }
             Ok(Some(member.id == group.leader))
         };
-        if shared.wait_for_group(id, sender, leads).await? {
+        if shared.wait_for_consumer_group(id, sender, leads).await? {
             self.change_consumers(id, owner, Some(sender.clone()), Action::Assign(Assign { assignments })).await?;
         }
-        let assigned = |group: &ConsumerGroup, _: &Consumer| match (group.current(sender)?, group.state) {
-            (member, State::Stable) => {
-                Ok(Some((member.assignment.clone(), group.protocol_type.clone(), group.protocol.clone())))
+        let assigned = |group: &ConsumerGroup, _: &Consumer| {
+            let member = group.current(sender)?;
+            match group.state {
+                State::Stable => Ok(Some(SyncedAssignment {
+                    assignment: member.assignment.clone(),
+                    protocol_type: group.protocol_type.clone(),
+                    protocol: group.protocol.clone(),
+                })),
+                State::CompletingRebalance => Ok(None),
+                State::PreparingRebalance | State::Empty => Err(ConsumerRefusal::Rebalancing.into()),
             }
-            (_, State::CompletingRebalance) => Ok(None),
-            (_, State::PreparingRebalance | State::Empty) => Err(ConsumerRefusal::Rebalancing.into()),
         };
-        shared.wait_for_group(id, sender, assigned).await
+        shared.wait_for_consumer_group(id, sender, assigned).await
     }
 
-    /// Renews a member's session.
+    /// Renews the session of a member in the classic protocol.
     ///
     /// # Errors
     /// If the member has to join again.
     pub async fn renew_consumer(&self, id: &str, sender: &ConsumerId) -> Result<(), CoordinatorError> {
-        let state =
-            self.inner.shared.wait_for_group(id, sender, |group, _| group.current(sender).map(|_| Some(group.state)));
-        match state.await? {
-            State::PreparingRebalance => Err(Refused::from(ConsumerRefusal::Rebalancing).into()),
-            _ => Ok(()),
+        let current_state = |group: &ConsumerGroup, _: &Consumer| {
+            group.current(sender)?;
+            Ok(Some(group.state))
+        };
+        let state = self.inner.shared.wait_for_consumer_group(id, sender, current_state).await?;
+        if state == State::PreparingRebalance {
+            return Err(Refused::from(ConsumerRefusal::Rebalancing).into());
         }
+        Ok(())
     }
 
     /// Renews the session of a member under `group.protocol=consumer`, and returns it.
@@ -147,11 +171,11 @@ impl CoordinatorReplica {
     /// # Errors
     /// If the member has to join again.
     pub async fn renew_member(&self, id: &str, sender: &ConsumerId) -> Result<Consumer, CoordinatorError> {
-        self.inner.shared.wait_for_group(id, sender, |_, member| Ok(Some(member.clone()))).await
+        self.inner.shared.wait_for_consumer_group(id, sender, |_, member| Ok(Some(member.clone()))).await
     }
 
-    /// Applies a heartbeat of such a member, with an entry only if it changes something. Returns the member's
-    /// progress, and the state of its group.
+    /// Applies a heartbeat under `group.protocol=consumer`, with an entry only if it changes something. Returns the member's
+    /// progress, and the state of its consumer group.
     ///
     /// # Errors
     /// If the member has to join again.
@@ -162,17 +186,17 @@ impl CoordinatorReplica {
         sender: &ConsumerId,
         heartbeat: Reconcile,
     ) -> Result<(stored::MemberProgress, State), CoordinatorError> {
-        if !self.group().view(|coordinator| {
-            coordinator.consumers.all().get(id).is_some_and(|group| group.is_unchanged_by(sender, &heartbeat))
-        }) {
+        let is_unchanged = self.group().view(|coordinator| {
+            let group = coordinator.consumers.all().get(id);
+            group.is_some_and(|group| group.is_unchanged_by(sender, &heartbeat))
+        });
+        if !is_unchanged {
             self.change_consumers(id, owner, Some(sender.clone()), Action::Reconcile(heartbeat)).await?;
         }
-        self.inner
-            .shared
-            .wait_for_group(id, sender, |group, member| {
-                Ok(Some((member.progress.clone().unwrap_or_default(), group.state)))
-            })
-            .await
+        let progress = |group: &ConsumerGroup, member: &Consumer| {
+            Ok(Some((member.progress.clone().unwrap_or_default(), group.state)))
+        };
+        self.inner.shared.wait_for_consumer_group(id, sender, progress).await
     }
 
     /// Applies an action other than a join. Returns the number of things that it has changed.
@@ -187,7 +211,8 @@ impl CoordinatorReplica {
         action: Action,
     ) -> Result<usize, CoordinatorError> {
         let shared = &self.inner.shared;
-        shared.in_time(shared.done(command(id, owner, sender, action))).await
+        let command = commands::change_consumer_group(id, owner, sender, action);
+        shared.in_time(shared.done(command)).await
     }
 
     /// Calls `look` with the consumer groups, including everything that was acknowledged before the call.
@@ -208,21 +233,12 @@ impl CoordinatorReplica {
 }
 
 impl Shared {
-    pub(super) async fn in_time<T>(
-        &self,
-        proposal: impl Future<Output = Result<T, CoordinatorError>>,
-    ) -> Result<T, CoordinatorError> {
-        self.group.wait_for_leader().await;
-        self.environment
-            .clock
-            .timeout(PROPOSAL_TIMEOUT, proposal)
-            .await
-            .unwrap_or(Err(CoordinatorError::OutcomeUnknown))
-    }
-
-    /// Calls `look` with a group and one of its members, until it returns a value. Renews the member's session
-    /// meanwhile. A refusal comes only from a confirmed leader.
-    async fn wait_for_group<T>(
+    /// Calls `look` with a consumer group and its member `sender`, until it returns a value. Renews the member's session
+    /// meanwhile.
+    ///
+    /// A deposed leader must neither refuse a member nor keep it from finding the new one. So the applied state is used
+    /// without a barrier only for a success, and only while a majority has recently accepted this leader.
+    async fn wait_for_consumer_group<T>(
         &self,
         id: &str,
         sender: &ConsumerId,
@@ -232,114 +248,56 @@ impl Shared {
             self.group.view(|coordinator| {
                 let group = coordinator.consumers.all().get(id).ok_or(Refused::UnknownMember)?;
                 let member = group.member(&sender.member, sender.instance.as_deref())?;
-                Ok::<_, Refused>((look(group, member)?, Duration::from_millis(member.session_ms.into())))
+                let session = Duration::from_millis(member.session_ms.into());
+                Ok::<_, Refused>((look(group, member)?, session))
             })
         };
+        let has_recent_majority =
+            |session: Duration| self.group.majority_age().is_some_and(|age| age <= session.min(PROPOSAL_TIMEOUT) / 2);
         let mut applied = self.group.applied();
         loop {
             applied.mark_unchanged();
             let (value, session) = match look() {
-                Ok(found) if self.group.majority_age().is_some_and(|age| age <= found.1.min(PROPOSAL_TIMEOUT) / 2) => {
-                    found
+                Ok((value, session)) if has_recent_majority(session) => (value, session),
+                _ => {
+                    Box::pin(self.barrier()).await?;
+                    look()?
                 }
-                _ => Box::pin(self.barrier()).await.map(|()| look())??,
             };
             self.consumer_timers.lock().latest().on_heartbeat(id, &sender.member, session, self.now());
             if let Some(value) = value {
                 return Ok(value);
             }
-            if let Ok(Err(_)) =
-                self.environment.clock.timeout(session.min(PROPOSAL_TIMEOUT) / 4, applied.changed()).await
-            {
+            let renewal_interval = session.min(PROPOSAL_TIMEOUT) / 4;
+            let woken = self.environment.clock.timeout(renewal_interval, applied.changed()).await;
+            let has_stopped = matches!(woken, Ok(Err(_)));
+            if has_stopped {
                 return Err(CoordinatorError::Unavailable { reason: NO_MAJORITY });
             }
         }
     }
-
-    /// Proposes what is due in consumer groups, until the replica stops.
-    pub(super) async fn expire_consumers(self) {
-        let mut applied = self.group.applied();
-        let clock = &self.environment.clock;
-        let mut sweep_at = Duration::ZERO;
-        let mut deletions = 0;
-        while !self.group.is_stopped() {
-            applied.mark_unchanged();
-            let usage = self.group.view(|coordinator| coordinator.consumers.usage());
-            if usage.groups == 0 || self.leads().is_err() {
-                // A new leader always applies an entry.
-                if applied.changed().await.is_err() {
-                    return;
-                }
-                continue;
-            }
-            let mut done = self.end_waits().await;
-            if done.is_ok() && self.now() >= sweep_at {
-                sweep_at = self.now() + SWEEP_INTERVAL;
-                done = self.sweep(&mut deletions).await;
-            }
-            if let Err(error) = done {
-                tracing::debug!(%error, "a coordinator's leader cannot propose what is due in consumer groups");
-            }
-            clock.sleep(CHECK_INTERVAL).await;
-            if usage.members == 0 {
-                let _ = clock.timeout(SWEEP_INTERVAL, applied.changed()).await;
-            }
-        }
-    }
-
-    async fn end_waits(&self) -> Result<(), CoordinatorError> {
-        let term = self.settle().await?;
-        let due = self.with_timers(&self.consumer_timers, term, |timers, coordinator, now| {
-            timers.check(coordinator.consumers.all(), now)
-        })?;
-        let proposals = due.into_iter().map(|(group, action)| {
-            if let Action::Leave(leave) = &action {
-                tracing::info!(group, members = ?leave.members, "removing consumers that miss heartbeats");
-                point!("consumer-expired");
-            }
-            self.done(command(&group, &Owner::default(), None, action))
-        });
-        try_join_all(proposals).await.map(drop)
-    }
-
-    /// `swept` is the catalog's number of deletions at the last sweep.
-    async fn sweep(&self, swept: &mut u64) -> Result<(), CoordinatorError> {
-        let stamp = self.stamps.stamp();
-        let deletions = self.catalog.view(Catalog::deletions);
-        let (has_expired, logs): (bool, BTreeSet<LogId>) = self.group.view(|coordinator| {
-            let mut groups = coordinator.consumers.all().values();
-            let logs = groups.clone().filter(|_| deletions != *swept).flat_map(ConsumerGroup::logs).collect();
-            (groups.any(|group| group.has_expired(coordinator.time.at(stamp))), logs)
-        });
-        let deleted_logs: Vec<u64> = self
-            .catalog
-            .view(|catalog| logs.into_iter().filter(|log| catalog.is_deleted(*log)).map(LogId::get).collect());
-        if has_expired || !deleted_logs.is_empty() {
-            self.done(Command::SweepConsumerGroups(stored::SweepConsumerGroups { deleted_logs })).await?;
-        }
-        *swept = deletions;
-        Ok(())
-    }
 }
 
-fn command(group: &str, owner: &Owner, sender: Option<ConsumerId>, action: Action) -> Command {
-    Command::ConsumerGroup(stored::ConsumerGroupCommand {
-        group: group.to_owned(),
-        sender,
-        owner: owner.to_stored(),
-        action: Some(action),
-    })
+/// The end of the wait after a join.
+enum JoinOutcome {
+    Joined(JoinedGeneration),
+    /// The next rebalance has begun already, so that the member has to join again.
+    Superseded,
 }
 
 fn generation_of(group: &ConsumerGroup, member: &Consumer) -> JoinedGeneration {
-    let members = group.members.values().take_while(|_| member.id == group.leader);
+    let mut members = Vec::new();
+    if member.id == group.leader {
+        for member in group.members.values() {
+            let metadata = group.metadata_of(member);
+            members.push(MemberMetadata { id: member.id.clone(), instance: member.instance.clone(), metadata });
+        }
+    }
     JoinedGeneration {
         generation: group.generation,
         protocol: group.protocol.clone(),
         leader: group.leader.clone(),
-        members: members
-            .map(|member| (member.id.clone(), member.instance.clone(), group.metadata_of(member)))
-            .collect(),
+        members,
         is_assigned: group.state == State::Stable,
     }
 }

@@ -21,7 +21,7 @@ impl CoordinatorReplica {
         Ok(self.group().view(with_cut))
     }
 
-    /// Returns the offsets of the groups as of `cut`.
+    /// Returns the offsets of the consumer groups as of `cut`.
     pub fn offsets_for_cut(&self, cut: &TransactionCut) -> Result<TransactReply, CoordinatorError> {
         let term = self.inner.shared.leads()?.get();
         Ok(self.group().view(|state| TransactReply { groups: state.consumers.offsets_at(cut), ..reply(term, state) }))
@@ -31,10 +31,11 @@ impl CoordinatorReplica {
     pub async fn resume_after_cut(&self) -> Result<TransactReply, CoordinatorError> {
         let commits = self.group().view(|state| state.transactions.commits);
         self.inner.shared.commit_pause.end();
-        Ok(TransactReply { term: self.confirmed_term().await?, commits, ..TransactReply::default() })
+        let term = self.confirmed_term().await?;
+        Ok(TransactReply { term, commits, ..TransactReply::default() })
     }
 
-    /// The term in which a majority has confirmed this replica as its leader since the call.
+    /// Returns the term in which a majority has confirmed this replica as its leader since the call.
     async fn confirmed_term(&self) -> Result<u64, CoordinatorError> {
         self.group().wait_for_leader().await;
         let term = self.inner.shared.leads()?;

@@ -1,14 +1,13 @@
-//! Background work of a coordinator's leader.
+//! Background work of a coordinator's leader for reader groups.
 //!
 //! ```text
 //!   member misses heartbeats ──▶ removed
 //!   log not returned in time ──▶ taken back
-//!   its owner was deleted ─────▶ a group without members is deleted
-//!   the catalog changed ───────▶ groups share other logs
+//!   its owner was deleted ─────▶ a reader group without members is deleted
+//!   the catalog changed ───────▶ reader groups share other logs
 //! ```
 //!
-//! Each of these is an entry, which is proposed again as long as it is due. The term in which it
-//! is due decides if this replica may still propose it.
+//! Each of these is an entry, which is proposed again as long as it is due.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -18,24 +17,24 @@ use quipu_protocol::UserName;
 
 use super::{CoordinatorError, Shared};
 use crate::catalog::Catalog;
-use crate::coordinator::matching::{Matching, States};
+use crate::coordinator::matching::{Change, Matching, States};
 use crate::coordinator::timers::ReaderTimers;
-use crate::coordinator::{GroupCoordinator, commands};
+use crate::coordinator::{GroupCoordinator, ReaderGroup, commands};
 
 /// Delay before a failed proposal is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Number of groups that one entry deletes.
+/// Number of reader groups that one entry deletes.
 const ORPHANS_AT_ONCE: usize = 1_000;
 
 /// Runs until the replica stops.
 pub(in crate::coordinator) async fn run(shared: Shared) {
     let mut applied = shared.group.applied();
-    let mut known = shared.catalog.applied();
+    let mut catalog_applied = shared.catalog.applied();
     let mut maintenance = Maintenance { shared, matching: Matching::default() };
     loop {
         applied.mark_unchanged();
-        known.mark_unchanged();
+        catalog_applied.mark_unchanged();
         let next = match maintenance.round().await {
             Ok(next) => next,
             Err(CoordinatorError::Stopped(_)) => return,
@@ -58,7 +57,7 @@ pub(in crate::coordinator) async fn run(shared: Shared) {
             changed = applied.changed() => if changed.is_err() {
                 return;
             },
-            changed = known.changed() => if changed.is_err() {
+            changed = catalog_applied.changed() => if changed.is_err() {
                 return;
             },
             () = due => {}
@@ -78,8 +77,7 @@ impl Maintenance {
         let shared = &self.shared;
         let term = shared.settle().await?;
         let due = shared.with_timers(&shared.reader_timers, term, ReaderTimers::check)?;
-        // At most one entry per check: the next one may be proposed in another term with other
-        // heartbeats, and members may have sent heartbeats while it waited.
+        // A check leads to at most one entry. While that is committed, the term may change, and heartbeats may arrive.
         if let Some((group, members)) = due.expired.first_key_value() {
             tracing::info!(%group, ?members, "removing members of a reader group that miss heartbeats");
             shared.done(commands::drop_members(group, members)).await?;
@@ -102,15 +100,17 @@ impl Maintenance {
         Ok(due.next_check)
     }
 
-    /// Groups without members whose owner does not exist. If this node's copy of the catalog only
-    /// lags, nothing but their patterns is lost.
+    /// Returns reader groups without members whose owner does not exist. If this node's copy of the catalog only lags,
+    /// nothing but their patterns is lost.
     fn orphans(&self) -> Vec<String> {
         let rules = self.shared.catalog.view(|catalog| Arc::clone(catalog.access()));
         let is_deleted = |user: UserName| !user.is_admin() && rules.user(&user).is_none();
+        let is_orphan = |readers: &ReaderGroup| {
+            let user = readers.owner.user();
+            readers.members.is_empty() && !user.is_empty() && user.parse().is_ok_and(is_deleted)
+        };
         self.shared.group.view(|coordinator| {
-            let empty = coordinator.groups().iter().filter(|(_, group)| group.members.is_empty());
-            let owned = empty.filter(|(_, group)| !group.owner.user().is_empty());
-            let orphans = owned.filter(|(_, group)| group.owner.user().parse().is_ok_and(is_deleted));
+            let orphans = coordinator.reader_groups().iter().filter(|(_, readers)| is_orphan(readers));
             orphans.map(|(name, _)| name.to_string()).take(ORPHANS_AT_ONCE).collect()
         })
     }
@@ -118,8 +118,8 @@ impl Maintenance {
     async fn match_logs(&mut self) -> Result<(), CoordinatorError> {
         let shared = &self.shared;
         let Some(scan) = self.matching.scan(shared) else { return Ok(()) };
-        for (group, pattern, matched) in &scan.changed {
-            shared.done(commands::match_logs(group, pattern, matched)).await?;
+        for Change { name, pattern, matched } in &scan.changed {
+            shared.done(commands::match_logs(name, pattern, matched)).await?;
         }
         self.matching.settle(scan);
         Ok(())

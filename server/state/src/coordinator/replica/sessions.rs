@@ -28,22 +28,33 @@ const PROMPT_CONFIRMATION: Duration = Duration::from_millis(100);
 /// Delay before a failed proposal is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
+/// A writer session that was just opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OpenedSession {
+    /// Its number at this coordinator.
+    pub number: u64,
+    /// Random number that a report of a fence has to present.
+    pub fence_key: u64,
+}
+
 impl CoordinatorReplica {
-    /// Opens a writer session of `owner`, and returns its number and its fence key.
+    /// Opens a writer session of `owner`.
     ///
     /// # Errors
     /// After an unknown outcome, open another one: an unused session expires.
-    pub async fn open_session(&self, timeout_ms: u64, owner: &Owner) -> Result<(u64, u64), CoordinatorError> {
+    pub async fn open_session(&self, timeout_ms: u64, owner: &Owner) -> Result<OpenedSession, CoordinatorError> {
         let shared = &self.inner.shared;
         let fence_key = shared.environment.random.next();
         let open = stored::OpenWriterSession { timeout_ms, owner: owner.to_stored(), fence_key };
-        Ok((shared.propose(Command::OpenSession(open)).await?, fence_key))
+        let number = shared.propose(Command::OpenSession(open)).await?;
+        Ok(OpenedSession { number, fence_key })
     }
 
     /// Returns the [`owner`](WriterSession::owner) of a writer session; `None` if it has ended.
     pub async fn session_owner(&self, number: u64) -> Result<Option<Arc<str>>, CoordinatorError> {
         let shared = &self.inner.shared;
         if shared.session(number).is_none() {
+            // Only a confirmed leader may report that a session has ended.
             shared.barrier().await?;
         }
         Ok(shared.session(number).map(|session| session.owner))
@@ -54,24 +65,16 @@ impl CoordinatorReplica {
         let shared = &self.inner.shared;
         let term = shared.leads()?;
         let began = shared.environment.clock.monotonic();
-        let renew = |timers: &mut SessionTimers, sessions: &WriterSessions, now| match sessions.get(number) {
-            Some(session) if !timers.on_heartbeat(number, session.timeout(), now) => {
-                Err(CoordinatorError::Unavailable {
-                    reason: "the session has expired, and its end is not committed yet",
-                })
-            }
-            session => Ok(session),
-        };
-        // The session must not expire while a slow majority confirms.
-        shared.timers(term, renew)??;
+        // The timer restarts twice, so that the session cannot expire while a slow majority confirms.
+        shared.restart_timer(number, term)?;
         shared.barrier().await?;
-        quipu_protocol::point!(
+        point!(
             "session-renewed",
             group = shared.group.key().group.get(),
             term = term.get(),
             ms = u64::try_from(began.as_millis()).unwrap_or(u64::MAX)
         );
-        shared.timers(term, renew)?
+        shared.restart_timer(number, term)
     }
 
     /// Returns a writer session after `wait`, or `None` as soon as it has ended.
@@ -80,7 +83,11 @@ impl CoordinatorReplica {
         shared.barrier().await?;
         let mut applied = shared.group.applied();
         let ended = async {
-            while shared.session(number).is_some() && shared.leads().is_ok() && applied.changed().await.is_ok() {}
+            while shared.session(number).is_some() && shared.leads().is_ok() {
+                if applied.changed().await.is_err() {
+                    break;
+                }
+            }
         };
         let _ = shared.environment.clock.timeout(wait, ended).await;
         Ok(shared.session(number))
@@ -93,11 +100,12 @@ impl CoordinatorReplica {
     pub async fn report_fence(&self, number: u64, fence_key: u64) -> Result<(), CoordinatorError> {
         let shared = &self.inner.shared;
         shared.barrier().await?;
-        match shared.session(number) {
-            Some(session) if session.fence_key != fence_key => Err(Refused::WrongFenceKey.into()),
-            Some(_) => shared.done(Command::ReportFence(stored::ReportFence { number })).await.map(drop),
-            None => Ok(()),
+        let Some(session) = shared.session(number) else { return Ok(()) };
+        if session.fence_key != fence_key {
+            return Err(Refused::WrongFenceKey.into());
         }
+        shared.done(Command::ReportFence(stored::ReportFence { number })).await?;
+        Ok(())
     }
 
     /// Ends a writer session at once.
@@ -108,7 +116,9 @@ impl CoordinatorReplica {
         let shared = &self.inner.shared;
         shared.barrier().await?;
         if shared.session(number).is_some() {
-            shared.done(Command::EndSessions(stored::EndWriterSessions { numbers: vec![number], term: 0 })).await?;
+            // Unlike an expiry, a close is valid in any term.
+            let end = stored::EndWriterSessions { numbers: vec![number], term: 0 };
+            shared.done(Command::EndSessions(end)).await?;
         }
         Ok(())
     }
@@ -126,7 +136,10 @@ impl Shared {
                 // A new leader always applies an entry, which wakes this task.
                 Err(_) => self.leads().is_ok().then_some(RETRY_DELAY),
             };
-            let due = pause.map_or_else(|| Box::pin(pending()) as _, |pause| self.environment.clock.sleep(pause));
+            let due = match pause {
+                Some(pause) => self.environment.clock.sleep(pause),
+                None => Box::pin(pending()),
+            };
             tokio::select! {
                 biased;
                 changed = applied.changed() => if changed.is_err() {
@@ -137,7 +150,8 @@ impl Shared {
         }
     }
 
-    /// Returns the time until the next check.
+    /// Takes the steps that the timers ask for. Returns the time until the next check; `None` if only an entry can make
+    /// one necessary.
     async fn end_due_sessions(&self) -> Result<Option<Duration>, CoordinatorError> {
         let term = self.leads()?;
         loop {
@@ -163,6 +177,19 @@ impl Shared {
                 }
             }
         }
+    }
+
+    /// Restarts the timer of a session, and returns the session; `None` if it has ended.
+    fn restart_timer(&self, number: u64, term: Term) -> Result<Option<WriterSession>, CoordinatorError> {
+        self.timers(term, |timers, sessions, now| {
+            let Some(session) = sessions.get(number) else { return Ok(None) };
+            let is_accepted = timers.on_heartbeat(number, session.timeout(), now);
+            if !is_accepted {
+                let reason = "the session has expired, and its end is not committed yet";
+                return Err(CoordinatorError::Unavailable { reason });
+            }
+            Ok(Some(session))
+        })?
     }
 
     fn session(&self, number: u64) -> Option<WriterSession> {

@@ -23,6 +23,7 @@ impl CoordinatorReplica {
     pub async fn change_transaction(&self, command: TransactionCommand) -> Result<TransactionAnswer, CoordinatorError> {
         let shared = &self.inner.shared;
         let commits = matches!(&command.action, Some(Action::End(end)) if end.commit);
+        // A cut waits until the admission is dropped, which is after the commit is applied or has failed.
         let _admission = if commits { Some(shared.commit_pause.admit().await) } else { None };
         let command = TransactionCommand { proposed_at: shared.environment.clock.wall().get(), ..command };
         shared.in_time(shared.propose(Command::Transaction(command))).await
@@ -35,10 +36,11 @@ impl CoordinatorReplica {
         participants: Vec<u64>,
         connection: u64,
     ) -> Result<u64, CoordinatorError> {
-        // A refusal would cost the client's backoff in each transaction.
+        // The last transaction often still lacks markers. A refusal would cost the client's backoff each time.
         self.wait_for_markers(&key.transactional_id).await;
         let add = command(&key.transactional_id, Action::Add(Add { participants }));
-        Ok(self.change_transaction(TransactionCommand { producer: key.producer, connection, ..add }).await?.number)
+        let answer = self.change_transaction(TransactionCommand { producer: key.producer, connection, ..add }).await?;
+        Ok(answer.number)
     }
 
     /// Aborts a transaction, unless it is decided.
@@ -64,16 +66,23 @@ impl CoordinatorReplica {
     /// Waits briefly while the transaction of `id` is decided, but not complete. Returns false if it stays so.
     pub async fn wait_for_markers(&self, id: &str) -> bool {
         let is_ending = || {
-            self.group()
-                .view(|coordinator| coordinator.transactions.all().get(id).is_some_and(|row| row.state().is_ending()))
+            let state =
+                self.group().view(|coordinator| coordinator.transactions.all().get(id).map(TransactionalId::state));
+            state.is_some_and(TransactionState::is_ending)
         };
         let mut applied = self.group().applied();
-        let ended = async { while is_ending() && applied.changed().await.is_ok() {} };
+        let ended = async {
+            while is_ending() {
+                if applied.changed().await.is_err() {
+                    break;
+                }
+            }
+        };
         let _ = self.inner.shared.environment.clock.timeout(MARKER_WAIT, ended).await;
         !is_ending()
     }
 
-    /// Number of the open transaction of a producer, if it has these participants.
+    /// Returns the number of the open transaction of a producer, if it has these participants.
     pub async fn verify_participants(
         &self,
         key: &TransactionKey,
@@ -88,28 +97,28 @@ impl CoordinatorReplica {
             Some(row) if row.state() == TransactionState::Open && includes(row) => Ok(row.number),
             Some(_) => Err(Reason::NotOpen),
         });
-        Ok(verified.await?.map_err(Refused::from)?)
+        let number = verified.await?.map_err(Refused::from)?;
+        Ok(number)
     }
 
-    /// State of a transaction that is open in a participant, and the time of its commit if it has one. An unknown one
+    /// Returns the state of a transaction that is open in a participant, and the time of its commit if it has one. An unknown one
     /// counts as aborted: a committed one is replaced only after all its markers.
     pub async fn resolve_transaction(&self, key: &TransactionKey) -> Result<(TransactionState, i64), CoordinatorError> {
-        let is_meant = |row: &&TransactionalId| (row.number, row.begun_by) == (key.number, key.producer);
         let state = self.confirmed(|coordinator| {
-            coordinator
-                .transactions
-                .all()
-                .get(&key.transactional_id)
-                .filter(is_meant)
-                .map(|row| (row.state(), row.decided_at))
+            let row = coordinator.transactions.all().get(&key.transactional_id)?;
+            if row.number != key.number || row.begun_by != key.producer {
+                return None;
+            }
+            Some((row.state(), row.decided_at))
         });
         Ok(state.await?.unwrap_or((TransactionState::Aborted, 0)))
     }
 
-    /// The last transaction of `id`, with the names of all its logs.
+    /// Returns the last transaction of `id`, with the names of all its logs.
     pub async fn describe_transaction(&self, id: &str) -> Result<TransactionDescription, CoordinatorError> {
         let found = self.confirmed(|coordinator| {
-            coordinator.transactions.all().get(id).map(|row| (self.summary(coordinator, row), row.participants.clone()))
+            let row = coordinator.transactions.all().get(id)?;
+            Some((self.summary(coordinator, row), row.participants.clone()))
         });
         let (summary, participants) = found.await?.ok_or(Refused::from(Reason::UnknownId))?;
         let logs = self.inner.shared.catalog.view(|catalog| {
@@ -120,7 +129,8 @@ impl CoordinatorReplica {
         Ok(TransactionDescription { logs, ..summary })
     }
 
-    /// The ids after `after`, without their logs: `all`, or those with unfinished transactions.
+    /// Returns the ids after `after`, without their logs. Those without an unfinished transaction are left out unless `all`
+    /// is true.
     pub async fn list_transactions(
         &self,
         after: &str,

@@ -72,7 +72,7 @@ impl ReaderTimers {
 
 fn timeouts_of(coordinator: &GroupCoordinator) -> BTreeMap<(ReaderGroupName, Awaited), Duration> {
     let mut timeouts = BTreeMap::new();
-    for (name, readers) in coordinator.groups() {
+    for (name, readers) in coordinator.reader_groups() {
         for (id, member) in &readers.members {
             timeouts.insert((name.clone(), Awaited::Heartbeat(*id)), Duration::from_millis(member.session_ms));
         }

@@ -1,11 +1,33 @@
 //! Transactional ids, each with its producer and its last transaction.
 //!
+//! A transaction writes to *participants*: logs, and the consumer groups of a coordinator. It is committed in two phases.
+//! One entry of its coordinator makes the decision. Afterwards a *marker* carries the decision to each participant.
+//!
 //! ```text
-//!   empty ─ a participant ─▶ open ─┬─ commit ───────────────────────▶ committing ─ all markers ─▶ committed
-//!                                  └─ abort, timeout, new producer ─▶ aborting ─── all markers ─▶ aborted
+//!                     ┌─ End(commit) ─────────────▶ committing ─ Complete ─▶ committed ─┐
+//!   empty ─ Add ─▶ open                                                                 │
+//!                  ▲  └─ End(abort), Abort, Init ─▶ aborting ─── Complete ─▶ aborted ───┤
+//!                  └────────────────────────────── Add ─────────────────────────────────┘
 //! ```
 //!
-//! Invariants:
+//! | command | proposed for | effect |
+//! |---|---|---|
+//! | `Init` | a producer that starts, or recovers from an error | fences earlier producers, and aborts their open transaction |
+//! | `Add` | a producer that is about to write to a new participant | opens a transaction if none is open, and records the participant |
+//! | `End` | a producer | decides its transaction |
+//! | `Abort` | the leader after the timeout, or an operator | aborts the transaction, and fences its epoch |
+//! | `Complete` | the leader, once all participants have their markers | frees the id for its next transaction |
+//!
+//! # The path of a commit
+//! 1. `Add` gives the transaction a number that no other one of this coordinator has.
+//! 2. The producer writes under this number. Each [participant](crate::participant) records that the transaction is open
+//!    there, and hides its writes from readers of committed data.
+//! 3. `End` is applied. This is the commit: from here on, no failure can abort the transaction.
+//! 4. The node of the coordinator's leader finds the decision in the applied state, and sends markers until every
+//!    participant has one (`transactions::completion` in `quipu-node`). A new leader finds it in the same way.
+//! 5. That node proposes `Complete`.
+//!
+//! # Invariants
 //! - A decision is final. The next transaction of an id begins only after all participants have it.
 //! - A producer that another one has replaced never learns a valid epoch.
 
@@ -22,22 +44,24 @@ use quipu_protocol::v1::transaction_refused::Reason;
 use quipu_protocol::v1::{CommittingTransaction, CoordinatorCut, TransactionState};
 use quipu_protocol::{Term, Timestamp};
 
-use super::{MAX_PARTICIPANTS, MAX_TRANSACTIONAL_IDS, Owner, Refused, TransactionAnswer};
+use super::{MAX_PARTICIPANTS, MAX_TRANSACTIONAL_IDS, Owner, Refused, TransactionAnswer, check_limit};
 use row::Row;
 
 /// Time after which an id without transactions may be removed, in ms: 7 days, as in Kafka.
 const EXPIRY_MS: i64 = 7 * 24 * 60 * 60 * 1_000;
-/// The same if a new id needs its place. Flink may use a new one for each checkpoint.
+/// Time after which an unused id may be removed if a new one needs its place, in ms. Flink may use a new id for each
+/// checkpoint.
 const IDLE_MS: i64 = 60_000;
 
 /// The transactional ids of one coordinator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct TransactionalIds {
     rows: BTreeMap<String, TransactionalId>,
+    /// Number of the newest transaction of any id.
     pub(super) last_number: u64,
     /// Number of transactions that were ever committed.
     pub(super) commits: u64,
-    /// Derived from `rows`.
+    /// The ids whose transactions are open, or wait for their markers. Derived from `rows`.
     unfinished: BTreeSet<String>,
     /// The unfinished ids that wait for their markers. Derived from `rows`.
     decided: BTreeSet<String>,
@@ -91,92 +115,106 @@ impl TransactionalIds {
         cut
     }
 
-    /// Applies a command of the leader of `term`. A refused one changes nothing.
+    /// Applies a command of the leader of `term`. It changes a copy of the row, so that a refused one changes nothing.
     pub(super) fn apply(
         &mut self,
         command: TransactionCommand,
         term: Term,
         now: Timestamp,
     ) -> Result<TransactionAnswer, Refused> {
-        let TransactionCommand {
-            transactional_id: id,
-            producer: sender,
-            spare_producer,
-            connection,
-            action,
-            proposed_at,
-        } = command;
-        let (mut row, sender) = match (self.rows.get(&id), &action) {
-            (Some(row), _) => (Row(row.clone()), sender),
-            (None, Some(Action::Init(_))) => (Row::new(id), None),
-            (None, _) => return Err(Reason::UnknownId.into()),
+        let mut sender = command.producer;
+        let mut row = match self.rows.get(&command.transactional_id) {
+            Some(row) => Row::from(row.clone()),
+            None if matches!(command.action, Some(Action::Init(_))) => {
+                // A producer whose id has expired starts like a new one.
+                sender = None;
+                Row::new(command.transactional_id)
+            }
+            None => return Err(Reason::UnknownId.into()),
         };
+        let was_open = row.state() == TransactionState::Open;
+
         let mut answer = TransactionAnswer::default();
-        let mut commits = self.commits;
-        match action.ok_or(Reason::NotOpen)? {
+        match command.action.ok_or(Reason::NotOpen)? {
             Action::Init(init) => {
                 row.init(sender, init)?;
-                answer.next = Some(row.issue(spare_producer)?);
-                self.make_room(&row, now)?;
+                answer.next = Some(row.issue(command.spare_producer)?);
+                self.make_space_for(&row, now)?;
             }
             Action::Add(add) => {
                 row.add(sender, add.participants, self.last_number + 1, now)?;
-                row.on_connection(term, connection);
+                row.on_connection(term, command.connection);
                 self.check_participants(&row)?;
             }
             Action::End(end) => {
-                row.check_connection(term, connection)?;
-                let was_open = row.state() == TransactionState::Open;
-                answer.is_committed = row.end(sender, end)?;
-                if was_open && row.state().commits() {
-                    row.decided_at = proposed_at;
-                    commits = self.commits.wrapping_add(1);
+                row.check_connection(term, command.connection)?;
+                answer.is_committed = row.end(sender, end, command.proposed_at)?;
+                if row.may_continue(sender) {
+                    answer.next = Some(row.issue(command.spare_producer)?);
                 }
-                answer.next = row.may_continue(sender).then(|| row.issue(spare_producer)).transpose()?;
             }
             Action::Abort(number) => row.abort(number),
             Action::Complete(number) => row.complete(number),
         }
         answer.number = row.number;
-        row.used_at = now.get();
+
+        if was_open && row.state().commits() {
+            self.commits = self.commits.wrapping_add(1);
+        }
         self.last_number = self.last_number.max(row.number);
-        self.commits = commits;
-        self.put(row.0);
+        row.used_at = now.get();
+        self.put(row.into());
         Ok(answer)
     }
 
-    /// Removes expired ids for a `new` one, and the least recently used one at a limit.
-    fn make_room(&mut self, new: &TransactionalId, now: Timestamp) -> Result<(), Refused> {
-        if self.rows.get(&new.id).is_some_and(|before| user_of(before) == user_of(new)) {
+    /// Checks that an id may be added, or may pass to another user. At a limit, the least recently used idle id is removed
+    /// for it. Expired ids are removed in any case.
+    fn make_space_for(&mut self, new: &TransactionalId, now: Timestamp) -> Result<(), Refused> {
+        if self.rows.get(&new.id).is_some_and(|present| user_of(present) == user_of(new)) {
             return Ok(());
         }
-        let is_idle =
-            |row: &TransactionalId, ms| !row.state().is_unfinished() && now.get().saturating_sub(row.used_at) > ms;
         let others = || self.rows.values().filter(|row| row.id != new.id);
-        let is_own = |row: &&TransactionalId| user_of(row) == user_of(new);
-        let quota = Owner::from_stored(new.owner.clone())
-            .may_have(Quota::TransactionalIds, || others().filter(is_own).count() + 1);
-        if let Err(refused) =
-            quota.clone().and(within("transactional_ids", MAX_TRANSACTIONAL_IDS, others().count() + 1))
-        {
-            let idle = others().filter(|row| is_idle(row, IDLE_MS) && (quota.is_ok() || is_own(row)));
-            let oldest = idle.min_by_key(|row| row.used_at).ok_or(refused)?.id.clone();
-            self.rows.remove(&oldest);
+        let own = || others().filter(|row| user_of(row) == user_of(new));
+        let owner = Owner::from_stored(new.owner.clone());
+        let mut evicted = None;
+        if let Err(refused) = owner.may_have(Quota::TransactionalIds, || own().count() + 1) {
+            evicted = Some(longest_idle(own(), now).ok_or(refused)?);
+        } else if let Err(refused) = check_limit("transactional_ids", MAX_TRANSACTIONAL_IDS, others().count() + 1) {
+            evicted = Some(longest_idle(others(), now).ok_or(refused)?);
         }
-        self.rows.retain(|_, row| !is_idle(row, EXPIRY_MS));
+        if let Some(id) = evicted {
+            assert!(!self.unfinished.contains(&id), "the id {id:?} is removed during its transaction");
+            self.rows.remove(&id);
+        }
+        self.rows.retain(|_, row| !is_idle_for(row, EXPIRY_MS, now));
         Ok(())
     }
 
+    /// Checks the number of participants in all unfinished transactions, after one of them has `grown`.
     fn check_participants(&self, grown: &TransactionalId) -> Result<(), Refused> {
-        let rows = || self.unfinished().filter(|row| row.id != grown.id).chain([grown]);
-        if Owner::from_stored(grown.owner.clone()).limit(Quota::TransactionalIds) < usize::MAX {
-            let own = rows().filter(|row| user_of(row) == user_of(grown)).map(|row| row.participants.len()).sum();
-            within("a user's share of transaction_participants", MAX_PARTICIPANTS / 4, own)?;
+        let mut all = grown.participants.len();
+        let mut own = grown.participants.len();
+        for row in self.unfinished().filter(|row| row.id != grown.id) {
+            all += row.participants.len();
+            if user_of(row) == user_of(grown) {
+                own += row.participants.len();
+            }
         }
-        within("transaction_participants", MAX_PARTICIPANTS, rows().map(|row| row.participants.len()).sum())
+        // There is no quota of participants. A user whose ids are limited gets a quarter of them.
+        if Owner::from_stored(grown.owner.clone()).is_limited_by(Quota::TransactionalIds) {
+            check_limit("a user's share of transaction_participants", MAX_PARTICIPANTS / 4, own)?;
+        }
+        check_limit("transaction_participants", MAX_PARTICIPANTS, all)
     }
 
+    /// Stores a row, and updates what is derived from it.
     fn put(&mut self, row: TransactionalId) {
+        assert!(
+            row.number <= self.last_number,
+            "transaction {} is above the last one, {}",
+            row.number,
+            self.last_number
+        );
         if row.state().is_unfinished() {
             self.unfinished.insert(row.id.clone());
         } else {
@@ -194,7 +232,7 @@ impl TransactionalIds {
     pub(super) fn inherit(&mut self, former: Self) {
         self.last_number = self.last_number.max(former.last_number);
         for row in former.rows.into_values() {
-            self.put(Row(row).recovered());
+            self.put(Row::from(row).recovered());
         }
     }
 
@@ -211,6 +249,12 @@ pub(super) fn user_of(row: &TransactionalId) -> &str {
     row.owner.as_ref().map_or("", |owner| &owner.user)
 }
 
-fn within(bound: &'static str, limit: usize, actual: usize) -> Result<(), Refused> {
-    if actual > limit { Err(Refused::TooMany { bound, limit: limit as u64, actual: actual as u64 }) } else { Ok(()) }
+/// Returns the least recently used id among `rows`, if it is idle.
+fn longest_idle<'a>(rows: impl Iterator<Item = &'a TransactionalId>, now: Timestamp) -> Option<String> {
+    let idle = rows.filter(|row| is_idle_for(row, IDLE_MS, now));
+    idle.min_by_key(|row| row.used_at).map(|row| row.id.clone())
+}
+
+fn is_idle_for(row: &TransactionalId, ms: i64, now: Timestamp) -> bool {
+    !row.state().is_unfinished() && now.get().saturating_sub(row.used_at) > ms
 }

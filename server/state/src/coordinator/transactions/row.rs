@@ -1,8 +1,16 @@
 //! The transitions of one transactional id. They change a copy, which a refusal discards.
+//!
+//! A row names three producers, each by a producer id and an epoch:
+//!
+//! | field | is the producer that |
+//! |---|---|
+//! | `producer` | may begin and decide a transaction |
+//! | `previous` | had the epoch before, and may learn the present one: its answer was lost, or its transaction was aborted |
+//! | `begun_by` | has begun the last transaction, and may ask for its outcome |
 
 use quipu_formats::stored::TransactionalId;
 use quipu_formats::stored::transaction_command::{End, Init};
-use quipu_protocol::v1::TransactionState::{Aborted, Aborting, Committed, Committing, Open};
+use quipu_protocol::v1::TransactionState::{self, Aborted, Aborting, Committed, Committing, Empty, Open};
 use quipu_protocol::v1::TransactionalProducer;
 use quipu_protocol::v1::transaction_refused::Reason;
 use quipu_protocol::{Term, Timestamp};
@@ -11,12 +19,27 @@ use crate::coordinator::Refused;
 
 /// No client gets this epoch. So a timeout can fence the one before it without a new producer id.
 const LAST_EPOCH: i32 = i16::MAX as i32;
+/// Stands for a producer whose epochs are used up, so that the next client gets a new producer id.
 const NO_PRODUCER: Sender = Some(TransactionalProducer { id: 0, epoch: LAST_EPOCH });
 
+/// The producer that a command names; `None` if its client has none yet.
 type Sender = Option<TransactionalProducer>;
 
+/// A transactional id with its last transaction.
 #[derive(derive_more::Deref, derive_more::DerefMut)]
-pub(super) struct Row(pub(super) TransactionalId);
+pub(super) struct Row(TransactionalId);
+
+impl From<TransactionalId> for Row {
+    fn from(stored: TransactionalId) -> Self {
+        Self(stored)
+    }
+}
+
+impl From<Row> for TransactionalId {
+    fn from(Row(stored): Row) -> Self {
+        stored
+    }
+}
 
 impl Row {
     pub(super) fn new(id: String) -> Self {
@@ -28,13 +51,14 @@ impl Row {
         if sender.is_some() && !self.may_continue(sender) {
             return Err(Reason::Fenced.into());
         }
-        let is_repeated = (sender.is_some() && sender == self.previous)
-            || (init.request_id != 0 && init.request_id == self.request_id);
-        if !is_repeated {
+        let repeats_request = init.request_id != 0 && init.request_id == self.request_id;
+        let has_new_epoch_already = self.is_previous(sender) || repeats_request;
+        if !has_new_epoch_already {
             if self.state() == Open {
-                self.set_state(Aborting);
+                self.enter(Aborting);
             }
             self.raise_epoch();
+            // A new producer names no sender. So the one that it replaces cannot continue.
             self.previous = sender;
         }
         self.timeout_ms = init.timeout_ms;
@@ -58,7 +82,8 @@ impl Row {
             return Err(Refused::TransactionEnding);
         }
         if self.state() != Open {
-            self.set_state(Open);
+            assert!(number > self.number, "transaction {number} does not follow transaction {}", self.number);
+            self.enter(Open);
             self.number = number;
             self.begun_by = sender;
             self.began_at = now.get();
@@ -71,83 +96,130 @@ impl Row {
     }
 
     /// Decides the transaction of `sender`, unless it is decided. Returns true if it is committed.
-    pub(super) fn end(&mut self, sender: Sender, end: End) -> Result<bool, Refused> {
-        let End { commit, raises_epoch, refuses_empty_commit } = end;
-        let has_begun = sender.is_some() && sender == self.begun_by;
-        let has_same_id = sender.map(|sender| sender.id) == self.producer.map(|producer| producer.id);
-        let never_began =
-            self.may_continue(sender) || (has_same_id && self.begun_by < sender && sender < self.producer);
-        if !has_begun && !never_began {
+    ///
+    /// Only the present producer decides. An earlier one gets an answer as long as the row proves it: either the last
+    /// transaction is its own, or it has begun none after that one.
+    pub(super) fn end(&mut self, sender: Sender, end: End, proposed_at: i64) -> Result<bool, Refused> {
+        let has_begun_last = sender.is_some() && sender == self.begun_by;
+        if !has_begun_last && !self.may_continue(sender) && !self.is_unused_epoch(sender) {
             return Err(Reason::Fenced.into());
         }
         if self.is_held_by(sender) {
-            if commit && !has_begun && refuses_empty_commit {
+            if end.commit && !has_begun_last && end.refuses_empty_commit {
                 return Err(Reason::NotOpen.into());
             }
-            if self.state() == Open {
-                self.set_state(if commit { Committing } else { Aborting });
+            if self.state() == Open && end.commit {
+                self.enter(Committing);
+                self.decided_at = proposed_at;
+            } else if self.state() == Open {
+                self.enter(Aborting);
             }
-            if raises_epoch {
+            if end.raises_epoch {
                 self.raise_epoch();
             }
         }
-        Ok(has_begun && self.state().commits())
+        Ok(has_begun_last && self.state().commits())
     }
 
-    /// Ends the epoch too: its producer would otherwise commit the rest of its records as a new transaction.
+    /// Aborts the transaction `number` if it is still open.
+    ///
+    /// The epoch ends too: its producer would otherwise commit the rest of its records as a new transaction.
     pub(super) fn abort(&mut self, number: u64) {
         if self.number == number && self.state() == Open {
-            self.set_state(Aborting);
+            self.enter(Aborting);
             self.raise_epoch();
         }
     }
 
+    /// Records that all participants of the decided transaction `number` have their markers.
     pub(super) fn complete(&mut self, number: u64) {
-        let state = self.state();
-        if self.number == number && state.is_ending() {
-            self.set_state(if state.commits() { Committed } else { Aborted });
-            self.participants = Vec::new();
+        if self.number != number || !self.state().is_ending() {
+            return;
         }
+        let outcome = if self.state().commits() { Committed } else { Aborted };
+        self.enter(outcome);
+        self.participants = Vec::new();
     }
 
+    /// Returns true if `sender` may learn the present producer.
     pub(super) fn may_continue(&self, sender: Sender) -> bool {
-        self.is_held_by(sender) || (sender.is_some() && sender == self.previous)
+        self.is_held_by(sender) || self.is_previous(sender)
     }
 
-    /// The producer for a client. It gets the `spare` id if its epochs are used up.
+    /// Returns the producer for a client. It gets the `spare` producer id if the epochs of the present one are used up.
     pub(super) fn issue(&mut self, spare: i64) -> Result<TransactionalProducer, Refused> {
-        match self.producer.filter(|producer| producer.epoch < LAST_EPOCH) {
-            Some(producer) => Ok(producer),
-            None if spare > 0 => Ok(*self.producer.insert(TransactionalProducer { id: spare, epoch: 0 })),
-            None => Err(Refused::NeedsProducerId),
+        if let Some(producer) = self.producer
+            && producer.epoch < LAST_EPOCH
+        {
+            return Ok(producer);
+        }
+        if spare <= 0 {
+            return Err(Refused::NeedsProducerId);
+        }
+        let producer = TransactionalProducer { id: spare, epoch: 0 };
+        self.producer = Some(producer);
+        Ok(producer)
+    }
+
+    /// Records the newest connection on which participants were added. Each leader numbers its connections by itself.
+    pub(super) fn on_connection(&mut self, term: Term, connection: u64) {
+        if (term.get(), connection) > (self.connection_term, self.connection) {
+            self.connection_term = term.get();
+            self.connection = connection;
         }
     }
 
-    pub(super) fn on_connection(&mut self, term: Term, connection: u64) {
-        (self.connection_term, self.connection) = (self.connection_term, self.connection).max((term.get(), connection));
-    }
-
+    /// Refuses an end that arrives on an older connection than the newest participants.
+    ///
     /// In version 1 of Kafka's protocol, only its connection distinguishes a late EndTxn from that of the next transaction.
+    /// All other clients have the connection 0.
     pub(super) fn check_connection(&self, term: Term, connection: u64) -> Result<(), Reason> {
-        let is_late = term.get() == self.connection_term && (1..self.connection).contains(&connection);
-        if is_late { Err(Reason::Delayed) } else { Ok(()) }
+        let is_older = connection != 0 && connection < self.connection;
+        if term.get() == self.connection_term && is_older {
+            return Err(Reason::Delayed);
+        }
+        Ok(())
     }
 
-    /// An open transaction may have lost records, and logs may know later epochs of the producer id.
+    /// Returns the row for a recovered cluster. An open transaction is aborted, because it may have lost records. The
+    /// producer id is given up, because logs may know later epochs of it.
     pub(super) fn recovered(mut self) -> TransactionalId {
         self.abort(self.number);
-        TransactionalId { producer: NO_PRODUCER, previous: None, connection_term: 0, ..self.0 }
+        TransactionalId { producer: NO_PRODUCER, previous: None, connection_term: 0, ..self.into() }
+    }
+
+    /// Changes the state along an arrow of the diagram in the parent module. No arrow leads from a decision to the other.
+    fn enter(&mut self, next: TransactionState) {
+        let state = self.state();
+        let is_arrow = matches!(
+            (state, next),
+            (Empty | Committed | Aborted, Open)
+                | (Open, Committing | Aborting)
+                | (Committing, Committed)
+                | (Aborting, Aborted)
+        );
+        assert!(is_arrow, "transaction {} goes from {state} to {next}", self.number);
+        self.set_state(next);
     }
 
     fn is_held_by(&self, sender: Sender) -> bool {
         sender == self.producer && sender.is_some_and(|sender| sender.epoch < LAST_EPOCH)
     }
 
+    fn is_previous(&self, sender: Sender) -> bool {
+        sender.is_some() && sender == self.previous
+    }
+
+    /// Returns true if the epoch of `sender` lies between that of the last transaction and the present one.
+    fn is_unused_epoch(&self, sender: Sender) -> bool {
+        let has_same_id = sender.map(|sender| sender.id) == self.producer.map(|producer| producer.id);
+        has_same_id && self.begun_by < sender && sender < self.producer
+    }
+
     fn raise_epoch(&mut self) {
         self.previous = self.producer;
-        self.producer = self.producer.map(|producer| TransactionalProducer {
-            epoch: producer.epoch.saturating_add(1).min(LAST_EPOCH),
-            ..producer
-        });
+        if let Some(producer) = &mut self.producer {
+            producer.epoch = producer.epoch.saturating_add(1).min(LAST_EPOCH);
+        }
     }
 }

@@ -1,0 +1,230 @@
+//! The classic protocol of consumer groups (`group.protocol=classic`).
+//!
+//! ```text
+//!            a join               all have joined,             the leading member
+//!   empty ──────────▶ preparing ── or time is up ─▶ completing ── has assigned ──▶ stable
+//!     ▲                 │  ▲       (new generation)     │                            │
+//!     └── nobody left ──┘  └────── a member comes, changes, leaves or expires ───────┘
+//! ```
+//!
+//! Each member names the *protocols* that it supports, such as `range`, with a subscription for each. One member leads:
+//! it receives all subscriptions, and computes the assignments. Both are opaque to the coordinator.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quipu_formats::stored::consumer_group_command::Join;
+use quipu_formats::stored::{Consumer, ConsumerId, NamedBytes};
+use quipu_protocol::v1::ConsumerGroupState::{CompletingRebalance, Empty, PreparingRebalance, Stable};
+
+use super::group::{ConsumerGroup, Fits, bytes_of};
+use super::usage::Usage;
+use crate::coordinator::{ConsumerRefusal, Refused};
+
+impl ConsumerGroup {
+    /// Adds a member, or lets it join again. Returns the first generation that answers it.
+    ///
+    /// 1. The join is checked, and its predecessor is found: the member itself, or a static one with its instance id.
+    /// 2. The member takes the place of its predecessor, with its assignment and its leadership.
+    /// 3. A rebalance begins, unless the present generation stays valid. It completes at once if all have joined.
+    pub(super) fn join(&mut self, join: Join, fits: Fits<'_>) -> Result<i32, Refused> {
+        let mut member = join.member.unwrap_or_default();
+        self.check_protocols(&join.protocol_type, &member.protocols)?;
+        let predecessor = if join.is_new && !self.members.contains_key(&member.id) {
+            member.instance.as_deref().and_then(|instance| self.static_member(instance)).cloned()
+        } else {
+            Some(self.member(&member.id, member.instance.as_deref())?.clone())
+        };
+        for protocol in &mut member.protocols {
+            protocol.bytes = owned(&protocol.bytes);
+        }
+        member.assignment = predecessor.as_ref().map(|former| former.assignment.clone()).unwrap_or_default();
+        let members = self.members_without(predecessor.as_ref()).count() + 1;
+        let bytes = self.bytes + bytes_of(&member) - predecessor.as_ref().map_or(0, bytes_of);
+        fits(Usage { members, bytes, ..self.usage() })?;
+
+        let keeps_generation = predecessor.as_ref().is_some_and(|former| self.keeps_generation(former, &member));
+        if self.members.is_empty() {
+            self.protocol_type = join.protocol_type;
+            self.delay_ms = join.delay_ms;
+            self.is_server_assigned = false;
+        }
+        if let Some(former) = predecessor {
+            self.members.remove(&former.id);
+            if former.id == self.leader {
+                self.leader.clone_from(&member.id);
+            }
+        }
+
+        let mut answering_generation = self.generation;
+        if !keeps_generation {
+            self.prepare_rebalance();
+            answering_generation = self.generation.saturating_add(1);
+        }
+        self.bytes = bytes;
+        self.members.insert(member.id.clone(), Consumer { has_joined: true, ..member });
+        self.complete_if_all_joined();
+        Ok(answering_generation)
+    }
+
+    /// Checks that a member with these protocols could join.
+    ///
+    /// # Errors
+    /// Unless all present members support one of them. That includes the member itself, if it joins again.
+    pub fn check_protocols(&self, protocol_type: &str, protocols: &[NamedBytes]) -> Result<(), Refused> {
+        let has_other_type =
+            !self.members.is_empty() && (self.is_server_assigned || protocol_type != self.protocol_type);
+        let has_common_protocol = protocols.iter().any(|protocol| self.is_supported_by_all(&protocol.name));
+        if protocol_type.is_empty() || has_other_type || !has_common_protocol {
+            return Err(ConsumerRefusal::InconsistentProtocol.into());
+        }
+        Ok(())
+    }
+
+    /// Returns the metadata of `member` for the protocol of this generation.
+    pub fn metadata_of(&self, member: &Consumer) -> Bytes {
+        let elected = member.protocols.iter().find(|protocol| protocol.name == self.protocol);
+        elected.map(|protocol| protocol.bytes.clone()).unwrap_or_default()
+    }
+
+    /// Returns true if this generation stays valid although `joining` replaces `former`.
+    fn keeps_generation(&self, former: &Consumer, joining: &Consumer) -> bool {
+        let is_unchanged = former.id == joining.id && former.protocols == joining.protocols;
+        match self.state {
+            Empty | PreparingRebalance => false,
+            CompletingRebalance => is_unchanged,
+            // A static member has restarted.
+            Stable if former.id != joining.id => {
+                protocol_names(former).eq(protocol_names(joining)) && former.topics == joining.topics
+            }
+            // The leading member joins again to request a rebalance.
+            Stable => is_unchanged && joining.id != self.leader,
+        }
+    }
+
+    /// Stores the assignments of the leading member. A member without one gets nothing.
+    pub(super) fn assign(
+        &mut self,
+        sender: &ConsumerId,
+        assignments: Vec<NamedBytes>,
+        fits: Fits<'_>,
+    ) -> Result<usize, Refused> {
+        let is_leader = self.current(sender)?.id == self.leader;
+        if !is_leader || self.state != CompletingRebalance {
+            return Ok(0);
+        }
+        let assignments: BTreeMap<String, Bytes> =
+            assignments.into_iter().map(|assignment| (assignment.name, assignment.bytes)).collect();
+        let assignment_of = |member: &Consumer| assignments.get(&member.id).map_or(&[][..], |bytes| bytes);
+        let mut bytes = self.bytes;
+        for member in self.members.values() {
+            bytes = bytes + assignment_of(member).len() - member.assignment.len();
+        }
+        fits(Usage { bytes, ..self.usage() })?;
+
+        for member in self.members.values_mut() {
+            member.assignment = owned(assignment_of(member));
+        }
+        self.bytes = bytes;
+        self.enter(Stable);
+        Ok(self.members.len())
+    }
+
+    /// Continues without the members that `step` waits for, and returns their number.
+    pub(super) fn time_out(&mut self, step: u64) -> usize {
+        if self.is_server_assigned || step != self.step {
+            return 0;
+        }
+        match self.state {
+            PreparingRebalance => {
+                // Static members stay until their sessions end.
+                let late = self.members.values().filter(|member| !member.has_joined && member.instance.is_none());
+                let late: Vec<String> = late.map(|member| member.id.clone()).collect();
+                let removed = self.remove(&late);
+                if self.state == PreparingRebalance {
+                    self.complete_joins();
+                }
+                removed
+            }
+            CompletingRebalance => {
+                let leader = std::mem::take(&mut self.leader);
+                self.remove(&[leader])
+            }
+            Empty | Stable => 0,
+        }
+    }
+
+    /// Makes all members join again, unless they have to already.
+    pub(super) fn prepare_rebalance(&mut self) {
+        if self.state != PreparingRebalance {
+            for member in self.members.values_mut() {
+                member.has_joined = false;
+            }
+            self.enter(PreparingRebalance);
+        }
+    }
+
+    pub(super) fn complete_if_all_joined(&mut self) {
+        let awaits_newcomers = self.delay_ms > 0 && !self.members.is_empty();
+        let have_all_joined = self.members.values().all(|member| member.has_joined);
+        if self.state == PreparingRebalance && have_all_joined && !awaits_newcomers {
+            self.complete_joins();
+        }
+    }
+
+    /// Begins the next generation, with a leading member and a protocol.
+    fn complete_joins(&mut self) {
+        assert_eq!(self.state, PreparingRebalance, "a generation begins without a rebalance");
+        self.delay_ms = 0;
+        if self.members.is_empty() {
+            self.leader = String::new();
+            self.protocol = String::new();
+            self.generation = self.generation.saturating_add(1);
+            self.enter(Empty);
+            return;
+        }
+        let Some(leader) = self.elect_leader() else {
+            // Only static members are left, and none has joined. They get the time of another step.
+            self.enter(PreparingRebalance);
+            return;
+        };
+        let protocol = self.elect_protocol(leader);
+        self.leader = leader.id.clone();
+        self.protocol = protocol;
+        self.generation = self.generation.saturating_add(1);
+        self.enter(CompletingRebalance);
+    }
+
+    /// Returns a member that has joined, preferably the one that has led before.
+    fn elect_leader(&self) -> Option<&Consumer> {
+        let former = self.members.get(&self.leader).filter(|member| member.has_joined);
+        former.or_else(|| self.members.values().find(|member| member.has_joined))
+    }
+
+    /// Each member votes for the first of its protocols that all support. The order of the `leader` breaks ties.
+    fn elect_protocol(&self, leader: &Consumer) -> String {
+        let candidates: Vec<&str> = protocol_names(leader).filter(|name| self.is_supported_by_all(name)).collect();
+        let mut votes = BTreeMap::<&str, usize>::new();
+        for member in self.members.values() {
+            if let Some(name) = protocol_names(member).find(|name| candidates.contains(name)) {
+                *votes.entry(name).or_default() += 1;
+            }
+        }
+        // Of equal elements, `max_by_key` returns the last one.
+        let winner = candidates.into_iter().rev().max_by_key(|name| votes.get(name).copied().unwrap_or(0));
+        winner.unwrap_or_default().to_owned()
+    }
+
+    fn is_supported_by_all(&self, protocol: &str) -> bool {
+        self.members.values().all(|member| protocol_names(member).any(|name| name == protocol))
+    }
+}
+
+fn protocol_names(member: &Consumer) -> impl Iterator<Item = &str> {
+    member.protocols.iter().map(|protocol| protocol.name.as_str())
+}
+
+/// Copies a slice of a command, which would keep the whole buffer of its entry in memory.
+fn owned(bytes: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(bytes)
+}
