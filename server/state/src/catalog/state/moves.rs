@@ -19,29 +19,7 @@ use quipu_formats::stored;
 use quipu_protocol::{ApiError, LogId, NodeId, ReplicaId, Timestamp};
 
 use crate::catalog::changes::Affected;
-use crate::catalog::{Catalog, CatalogLog, MAX_MOVES, Place};
-
-/// A replica that is moved, added or dropped.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Move {
-    /// Version of the catalog that has begun or reversed it.
-    pub revision: u64,
-    /// Node that loses its replica.
-    pub from: Option<NodeId>,
-    /// Node that gets one.
-    pub to: Option<NodeId>,
-    /// Second node that gets one, or loses it after a cancellation. A log grows from one replica to three in one
-    /// move: with two voters, the loss of either disk would end it.
-    pub companion: Option<NodeId>,
-    /// True if it reverses another move.
-    pub is_cancelled: bool,
-    /// Size of the log at its beginning, in bytes.
-    pub bytes: u64,
-    /// Time of its beginning.
-    pub began_at: Timestamp,
-    /// Last replica that it has created; 0 for none.
-    pub last_replica: ReplicaId,
-}
+use crate::catalog::{Catalog, CatalogLog, MAX_MOVES, Move, Place};
 
 impl CatalogLog {
     /// The replicas that should vote once its move has ended.

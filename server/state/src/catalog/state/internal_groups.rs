@@ -1,0 +1,88 @@
+//! Internal groups: the Raft groups that the cluster creates for itself. Each has a replica on every voter of the catalog.
+
+use quipu_formats::stored;
+use quipu_protocol::{ApiError, LogConfig, LogId, LogName, NodeId, ReplicaId};
+
+use super::{Catalog, GroupKind, Outcome, Place};
+use crate::catalog::COORDINATORS;
+use crate::catalog::changes::Affected;
+
+impl Catalog {
+    /// Coordinators in their order; none until the first reader group.
+    pub fn coordinators(&self) -> Vec<LogId> {
+        self.coordinators.iter().copied().collect()
+    }
+
+    /// Groups that the cluster creates for itself: the coordinators and the audit log.
+    pub fn internal_groups(&self) -> Vec<LogId> {
+        self.coordinators.iter().chain(self.names.get(&LogName::audit())).copied().collect()
+    }
+
+    /// Creates the coordinators, unless they exist. Their number never changes, because it
+    /// determines which of them keeps a reader group.
+    pub(super) fn create_coordinators(&mut self, creation: &stored::CreateCoordinators) -> Outcome {
+        if self.nodes.is_empty() {
+            return Outcome::Error(ApiError::too_few_nodes(1, 0));
+        }
+        if self.coordinators.is_empty() {
+            let replicas = u32::try_from(self.voters().count()).unwrap_or(u32::MAX);
+            // Coordinators have no batches.
+            let max_batch_bytes = Some(1 << 10);
+            let config = LogConfig { replicas: Some(replicas), max_batch_bytes, ..LogConfig::default() };
+            for number in 0..COORDINATORS {
+                // Part of the replicated state: all versions have to use the same name.
+                let name = format!("registrar-{number}").parse().expect("it is made of a log name's characters");
+                self.add_group(GroupKind::ReaderGroups, name, config, &creation.reachable);
+            }
+            self.changed(Affected::All);
+        }
+        Outcome::Done(true)
+    }
+
+    /// Gives the internal groups a replica on each new voter of the catalog. Those that are being
+    /// moved get it by a later move.
+    pub(super) fn complete_internal_groups(&mut self) {
+        let voters: Vec<NodeId> = self.voters().collect();
+        for id in self.internal_groups() {
+            let Some(log) = self.logs.get_mut(&id).filter(|log| log.moving.is_none()) else { continue };
+            self.loads.remove(log);
+            for node in voters.iter().copied() {
+                if log.wanted.len() < voters.len() && log.replica_on(node).is_none() {
+                    log.wanted.push(Place { replica: ReplicaId::new(self.next_replica), node });
+                    log.config.replicas = Some(log.config.replicas.unwrap_or_default() + 1);
+                    self.next_replica += 1;
+                }
+            }
+            self.loads.add(log);
+        }
+    }
+
+    /// Founds all coordinators again on the node `here` alone, creating them if there are none. Their
+    /// state is lost. An audit log without a replica there is replaced by an empty one, since changes
+    /// wait for their records. Not a command: only a recovery calls this.
+    pub(in crate::catalog) fn refound_internal_groups(&mut self, here: NodeId) {
+        self.create_coordinators(&stored::CreateCoordinators::default());
+        let name = LogName::audit();
+        let mut groups = self.coordinators();
+        let lost = self.log_named(&name).filter(|(_, log)| log.replica_on(here).is_none());
+        if let Some((id, config)) = lost.map(|(id, log)| (id, log.config)) {
+            self.delete_log(&stored::DeleteLog { log: id.get(), name: name.to_string() });
+            self.add_log(name.clone(), config, None, &[]);
+            if let Some(new_id) = self.names.get(&name) {
+                groups.push(*new_id);
+            }
+        }
+        for id in groups {
+            let founder = Place { replica: self.next_replica(), node: here };
+            let Some(log) = self.logs.get_mut(&id) else { continue };
+            self.loads.remove(log);
+            let replicas = log.wanted.len();
+            log.wanted.retain(|place| place.node != here);
+            log.wanted.insert(0, founder);
+            log.wanted.truncate(replicas);
+            log.founders = vec![founder];
+            self.loads.add(log);
+        }
+        self.changed(Affected::All);
+    }
+}

@@ -1,0 +1,223 @@
+//! Creates, alters and deletes logs.
+
+use quipu_formats::peer::LogDeleted;
+use quipu_formats::stored;
+use quipu_protocol::access::Quota;
+use quipu_protocol::{ApiError, LogAlteration, LogConfig, LogId, LogName, NodeId, ReplicaId, UserName, v1};
+
+use super::placement::Loads;
+use super::{Catalog, CatalogLog, GroupKind, Outcome, Place};
+use crate::catalog::changes::Affected;
+use crate::catalog::{DEFAULT_REPLICAS, MAX_LOGS};
+
+impl Catalog {
+    pub(super) fn create_log(&mut self, creation: stored::CreateLog) -> Outcome {
+        let name: LogName = match creation.name.parse() {
+            Ok(name) => name,
+            Err(error) => return Outcome::Error(ApiError::invalid_argument("log", error)),
+        };
+        let asked = creation.config.unwrap_or_default();
+        if let Some((id, log)) = self.log_named(&name) {
+            // A request without a number of replicas agrees with any number.
+            let replicas_agree = asked.replicas.is_none() || asked.replicas == log.config.replicas;
+            let agree = replicas_agree && LogConfig { replicas: log.config.replicas, ..asked } == log.config;
+            return if agree {
+                Outcome::LogCreated(v1::CreateLogResponse { log: self.summary(id), created: false })
+            } else {
+                Outcome::Error(ApiError::log_exists(name.as_str(), log.config))
+            };
+        }
+        let owner: Option<UserName> = creation.owner.parse().ok();
+        let checked = self.check_quota(owner.as_ref(), 1).and_then(|()| self.check_no_topic(&name));
+        let config = match checked.and_then(|()| self.config(&name, asked)) {
+            Ok(config) => config,
+            Err(error) => return Outcome::Error(error),
+        };
+        let created = self.add_log(name.clone(), config, owner, &creation.reachable);
+        self.set_default_replicas(&[self.names[&name]], asked.replicas.is_none());
+        created
+    }
+
+    /// Checks that `owner` may create so many `more` logs.
+    pub(super) fn check_quota(&self, owner: Option<&UserName>, more: u64) -> Result<(), ApiError> {
+        match owner.and_then(|owner| Some((self.logs_of(owner), self.access.limit(owner, Quota::Logs).amount()?))) {
+            Some((logs, limit)) if logs + more > limit => Err(ApiError::quota_exceeded(Quota::Logs.name(), limit)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Completes a requested configuration with defaults, and validates it.
+    pub(super) fn config(&self, name: &LogName, asked: LogConfig) -> Result<LogConfig, ApiError> {
+        let replicas =
+            if name.is_audit() { self.audit_replicas(asked.replicas)? } else { self.replicas(asked.replicas)? };
+        if asked.max_batch_bytes.is_none() {
+            return Err(ApiError::invalid_argument("max_batch_bytes", "the proposing node has to choose it"));
+        }
+        asked.check()?;
+        asked.check_relations()?;
+        if self.count() as u64 >= MAX_LOGS {
+            return Err(ApiError::too_large("max_logs", MAX_LOGS, MAX_LOGS + 1));
+        }
+        Ok(LogConfig { replicas: Some(replicas), ..asked })
+    }
+
+    /// Number of replicas of a new log.
+    fn replicas(&self, asked: Option<u32>) -> Result<u32, ApiError> {
+        let nodes = u32::try_from(self.active_nodes().count()).unwrap_or(u32::MAX);
+        let replicas = asked.unwrap_or(DEFAULT_REPLICAS.min(nodes));
+        // A founder on a disk that does not exist would never vote.
+        let lacking = self.nodes.values().filter(|node| node.is_active() && node.lacks_disk()).count();
+        let nodes = nodes.saturating_sub(u32::try_from(lacking).unwrap_or(u32::MAX));
+        if replicas > nodes || nodes == 0 {
+            return Err(ApiError::too_few_nodes(replicas, nodes));
+        }
+        Ok(replicas)
+    }
+
+    /// Number of replicas of a new audit log.
+    fn audit_replicas(&self, asked: Option<u32>) -> Result<u32, ApiError> {
+        let voters = u32::try_from(self.voters().count()).unwrap_or(u32::MAX);
+        if self.voters().all(|node| self.nodes[&node].lacks_disk()) {
+            return Err(ApiError::too_few_nodes(voters.max(1), 0));
+        }
+        if asked.is_some_and(|asked| asked != voters) {
+            let why = format!("the audit log has as many as the catalog has voters, which is {voters}");
+            return Err(ApiError::invalid_argument("replicas", why));
+        }
+        Ok(voters)
+    }
+
+    pub(super) fn alter_log(&mut self, alteration: &stored::AlterLog) -> Outcome {
+        let id = LogId::new(alteration.log);
+        let config = match self
+            .check_no_partition(id, "alter")
+            .and_then(|()| self.altered_config(id, alteration.change.unwrap_or_default()))
+        {
+            Ok(config) => config,
+            Err(error) => return Outcome::Error(error),
+        };
+        let mut changed = self.logs.get_mut(&id).is_some_and(|log| log.set_config(config));
+        if let Some(replicas) = alteration.change.and_then(|change| change.replicas) {
+            changed |= self.set_default_replicas(&[id], replicas.is_none());
+        }
+        if changed {
+            self.changed(Affected::One(id));
+        }
+        Outcome::LogAltered(v1::AlterLogResponse { log: self.summary(id), changed })
+    }
+
+    pub(super) fn altered_config(&self, id: LogId, change: LogAlteration) -> Result<LogConfig, ApiError> {
+        let log = self.logs.get(&id).filter(|log| log.kind == GroupKind::Records);
+        let log = log.ok_or_else(|| ApiError::unknown_log(&format!("with id {id}")))?;
+        let config = change.applied_to(log.config)?;
+        config.check_relations()?;
+        if change.restoring.flatten().is_some() {
+            return Err(ApiError::invalid_argument("restoring", "a restore fills only new logs"));
+        }
+        let replicas = match config.replicas {
+            asked if asked == log.config.replicas => return Ok(config),
+            asked if log.name.is_audit() => self.audit_replicas(asked)?,
+            asked => self.replicas(asked)?,
+        };
+        Ok(LogConfig { replicas: Some(replicas), ..config })
+    }
+
+    pub(super) fn delete_log(&mut self, deletion: &stored::DeleteLog) -> Outcome {
+        let id = LogId::new(deletion.log);
+        if self.is_deleted(id) {
+            return Outcome::LogDeleted(LogDeleted { deleted: false });
+        }
+        if !self.logs.get(&id).is_some_and(|log| log.kind == GroupKind::Records && log.name.as_str() == deletion.name) {
+            return Outcome::Error(ApiError::unknown_log(&deletion.name));
+        }
+        match self.topic_of(id).filter(|(topic, _)| !topic.is_plain_log) {
+            Some((topic, number)) => {
+                if let Err(error) = self.replace_partition(&topic, number) {
+                    return Outcome::Error(error);
+                }
+            }
+            None => self.remove_log(id),
+        }
+        Outcome::LogDeleted(LogDeleted { deleted: true })
+    }
+
+    pub(super) fn remove_log(&mut self, id: LogId) {
+        let Some(log) = self.logs.remove(&id) else { return };
+        self.names.remove(&log.name);
+        self.loads.remove(&log);
+        self.moving.remove(&id);
+        self.hand_placed.remove(&id);
+        self.owners.remove(id);
+        for origin in &mut self.origins {
+            origin.logs.remove(&id);
+        }
+        self.changed(Affected::One(id));
+    }
+
+    pub(super) fn add_log(
+        &mut self,
+        name: LogName,
+        config: LogConfig,
+        owner: Option<UserName>,
+        reachable: &[u64],
+    ) -> Outcome {
+        let id = self.add_group(GroupKind::Records, name.clone(), config, reachable);
+        self.names.insert(name, id);
+        self.owners.add(id, owner);
+        self.changed(Affected::One(id));
+        Outcome::LogCreated(v1::CreateLogResponse { log: self.summary(id), created: true })
+    }
+
+    pub(super) fn add_group(&mut self, kind: GroupKind, name: LogName, config: LogConfig, reachable: &[u64]) -> LogId {
+        let reachable = reachable.iter().copied().map(NodeId::new).collect();
+        let nodes = if kind == GroupKind::ReaderGroups || name.is_audit() {
+            self.place_with_voters(&reachable)
+        } else {
+            self.place(config.replicas.unwrap_or_default() as usize, &reachable, &Loads::default())
+        };
+        self.add_group_on(nodes, kind, name, config)
+    }
+
+    pub(super) fn add_group_on(
+        &mut self,
+        nodes: Vec<NodeId>,
+        kind: GroupKind,
+        name: LogName,
+        config: LogConfig,
+    ) -> LogId {
+        let wanted: Vec<Place> = nodes.into_iter().map(|node| Place { replica: self.next_replica(), node }).collect();
+        // A founder on a disk that does not exist would never vote.
+        let founders = wanted.iter().copied().filter(|place| !self.nodes[&place.node].lacks_disk()).collect();
+        let id = LogId::new(self.next_log);
+        self.next_log += 1;
+        if kind == GroupKind::ReaderGroups {
+            self.coordinators.insert(id);
+        }
+        let log = CatalogLog {
+            kind,
+            name,
+            config,
+            founders,
+            wanted,
+            moving: None,
+            was_tiered: false,
+            has_default_replicas: false,
+        };
+        self.loads.add(&log);
+        self.logs.insert(id, Box::new(log));
+        id
+    }
+
+    /// Replaces a damaged replica by a new one on the same node. The old id never votes again.
+    pub(super) fn replace_replica(&mut self, damaged: &stored::ReplaceReplica) -> Outcome {
+        let next = ReplicaId::new(self.next_replica);
+        let log = self.logs.get_mut(&LogId::new(damaged.log));
+        let place = log.and_then(|log| log.wanted.iter_mut().find(|place| place.replica.get() == damaged.replica));
+        if let Some(place) = place {
+            place.replica = next;
+            self.next_replica += 1;
+            self.changed(Affected::One(LogId::new(damaged.log)));
+        }
+        Outcome::Done(true)
+    }
+}

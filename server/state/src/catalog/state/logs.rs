@@ -1,0 +1,134 @@
+//! The desired state of each log and each coordinator: its configuration, and the nodes of its replicas.
+
+use std::collections::BTreeMap;
+
+use quipu_protocol::v1::LogSummary;
+use quipu_protocol::{LogConfig, LogId, LogName, NodeId, ReplicaId, Timestamp, UserName};
+
+use super::Catalog;
+
+/// Desired state of a log or a coordinator.
+#[derive(Clone, Debug, PartialEq)]
+pub struct CatalogLog {
+    /// Kind of the group.
+    pub kind: GroupKind,
+    /// Its name.
+    pub name: LogName,
+    /// Its complete configuration, without open defaults.
+    pub config: LogConfig,
+    /// Replicas that it was created with, which write its first entry. The first one campaigns at
+    /// once, so that it becomes the first leader.
+    pub founders: Vec<Place>,
+    /// Replicas that should run now, including both of a move. The first one is its preferred leader.
+    pub wanted: Vec<Place>,
+    /// The move in progress.
+    pub moving: Option<Box<Move>>,
+    /// True if an earlier configuration had a local retention.
+    pub was_tiered: bool,
+    /// True if nobody has chosen its number of replicas. That then grows to the default once the cluster has enough nodes.
+    pub has_default_replicas: bool,
+}
+
+/// Kind of a group that the catalog creates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GroupKind {
+    /// A log, which stores records.
+    Records,
+    /// A coordinator, which stores reader groups. It cannot be found by its name.
+    ReaderGroups,
+}
+
+/// A replica and its node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Place {
+    /// The replica.
+    pub replica: ReplicaId,
+    /// Its node.
+    pub node: NodeId,
+}
+
+/// A replica that is moved, added or dropped.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Move {
+    /// Version of the catalog that has begun or reversed it.
+    pub revision: u64,
+    /// Node that loses its replica.
+    pub from: Option<NodeId>,
+    /// Node that gets one.
+    pub to: Option<NodeId>,
+    /// Second node that gets one, or loses it after a cancellation. A log grows from one replica to three in one
+    /// move: with two voters, the loss of either disk would end it.
+    pub companion: Option<NodeId>,
+    /// True if it reverses another move.
+    pub is_cancelled: bool,
+    /// Size of the log at its beginning, in bytes.
+    pub bytes: u64,
+    /// Time of its beginning.
+    pub began_at: Timestamp,
+    /// Last replica that it has created; 0 for none.
+    pub last_replica: ReplicaId,
+}
+
+impl CatalogLog {
+    /// Its replica on `node`.
+    pub fn replica_on(&self, node: NodeId) -> Option<ReplicaId> {
+        self.wanted.iter().find(|place| place.node == node).map(|place| place.replica)
+    }
+
+    /// True for a coordinator, and for the audit log.
+    pub fn is_internal(&self) -> bool {
+        self.kind == GroupKind::ReaderGroups || self.name.is_audit()
+    }
+
+    /// Returns false if the log has certainly no records in the object store.
+    pub fn may_have_objects(&self) -> bool {
+        self.was_tiered || self.config.is_tiered()
+    }
+
+    /// Returns true if the configuration was another one.
+    pub(super) fn set_config(&mut self, config: LogConfig) -> bool {
+        self.was_tiered = self.may_have_objects();
+        std::mem::replace(&mut self.config, config) != config
+    }
+}
+
+impl Catalog {
+    /// The logs and the coordinators.
+    pub fn logs(&self) -> &BTreeMap<LogId, Box<CatalogLog>> {
+        &self.logs
+    }
+
+    /// Number of logs, without coordinators.
+    pub fn count(&self) -> usize {
+        self.names.len()
+    }
+
+    /// Number of existing logs that `user` has created.
+    pub fn logs_of(&self, user: &UserName) -> u64 {
+        self.owners.count(user)
+    }
+
+    /// Returns true if a log with that id was deleted. Returns false for a log that this copy of
+    /// the catalog does not have yet.
+    pub fn is_deleted(&self, id: LogId) -> bool {
+        id != LogId::CATALOG && id.get() < self.next_log && !self.logs.contains_key(&id)
+    }
+
+    /// Number of log ids that are not in use any more. It grows with each deletion.
+    pub fn deletions(&self) -> u64 {
+        let created = self.next_log.saturating_sub(LogId::CATALOG.get() + 1);
+        created.saturating_sub(self.logs.len() as u64)
+    }
+
+    /// Returns false for a replica that is newer than this copy of the catalog.
+    pub fn has_allotted(&self, replica: ReplicaId) -> bool {
+        replica.get() < self.next_replica
+    }
+
+    /// Name, id and configuration of a log.
+    pub fn summary(&self, id: LogId) -> Option<LogSummary> {
+        let log = self.logs.get(&id)?;
+        let replicas_will_grow = log.replicas_will_grow();
+        Some(LogSummary { name: log.name.to_string(), id: id.get(), config: Some(log.config), replicas_will_grow })
+    }
+}

@@ -1,0 +1,153 @@
+//! The founding of the cluster, and the registration of each start of a node.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quipu_formats::peer::{self, Joined, Refusal, refusal};
+use quipu_formats::stored;
+use quipu_protocol::{ApiError, BootCount, ClusterId, Incarnation, NodeId, ReplicaId, v1};
+
+use super::{Catalog, CatalogNode, Outcome};
+use crate::catalog::changes::Affected;
+use crate::catalog::{FIRST_ALLOTTED_REPLICA, MAX_NODES, catalog_voters};
+
+impl Catalog {
+    pub(super) fn bootstrap_cluster(&mut self, bootstrap: stored::BootstrapCluster) -> Outcome {
+        if self.cluster().is_none() {
+            self.cluster = ClusterId::new(bootstrap.cluster_id);
+            let founders = bootstrap.nodes.into_iter();
+            self.nodes = founders.map(|node| (NodeId::new(node.id), CatalogNode::from_stored(node))).collect();
+            self.changed(Affected::All);
+        }
+        Outcome::Done(true)
+    }
+
+    pub(super) fn register(&mut self, registration: stored::RegisterNode) -> Outcome {
+        let id = NodeId::new(registration.id);
+        let incarnation = Incarnation::new(registration.incarnation);
+        if self.cluster().is_none() {
+            return refuse(refusal::Reason::NotNow, "the cluster is being founded");
+        }
+        if registration.id == 0 || registration.id >= FIRST_ALLOTTED_REPLICA || registration.incarnation == 0 {
+            return refuse(refusal::Reason::Malformed, "a node is numbered from 1 to 1048575 and has an incarnation");
+        }
+        if self.has_removed(id, incarnation) {
+            return refuse(refusal::Reason::Removed, &format!("node {id} was removed from the cluster"));
+        }
+        let nodes = self.nodes.len() as u64;
+        let outcome = match self.nodes.get_mut(&id) {
+            Some(node) if node.incarnation == incarnation => node.started(&registration),
+            Some(node) if node.retired.contains(&incarnation) => {
+                Err(format!("node {id} has had another disk since this one"))
+            }
+            Some(_) => {
+                self.replace_disk(id, &registration);
+                Ok(true)
+            }
+            None if nodes >= MAX_NODES => {
+                return Outcome::Error(ApiError::too_large("max_nodes", MAX_NODES, MAX_NODES + 1));
+            }
+            None => {
+                self.add_node(id, &registration);
+                Ok(true)
+            }
+        };
+        match outcome {
+            Ok(changed) => {
+                self.set_balancing(false);
+                self.nodes.entry(id).and_modify(|node| node.kafka_address.clone_from(&registration.kafka_address));
+                if self.set_zone(id, &registration.zone) || changed {
+                    self.changed(Affected::All);
+                }
+                let catalog_replica = self.nodes[&id].catalog_replica.get();
+                let nodes = self.peers().into_iter();
+                let nodes =
+                    nodes.map(|peer| peer::NodeAddress { node: peer.node.get(), address: peer.address }).collect();
+                let recovered_from = self.origins.iter().map(|origin| origin.cluster.get()).collect();
+                Outcome::Joined(Joined { cluster_id: self.cluster.get(), catalog_replica, nodes, recovered_from })
+            }
+            Err(why) => refuse(refusal::Reason::OlderDisk, &why),
+        }
+    }
+
+    fn add_node(&mut self, id: NodeId, registration: &stored::RegisterNode) {
+        let catalog_replica = self.next_replica();
+        let node = CatalogNode {
+            address: registration.address.clone(),
+            incarnation: Incarnation::new(registration.incarnation),
+            boot_count: BootCount::new(registration.boot_count),
+            boot: registration.boot,
+            catalog_replica,
+            catalog_voter: false,
+            retired: BTreeSet::new(),
+            phase: v1::NodePhase::Active,
+            successor: None,
+            zone: registration.zone.clone(),
+            kafka_address: String::new(),
+            is_dead: false,
+        };
+        self.nodes.insert(id, node);
+        self.choose_voters(|_| true, None);
+        self.complete_internal_groups();
+        self.grow_default_replicas();
+    }
+
+    /// Every replica on the old disk gets a new id, so that the node never sends messages, and
+    /// above all never votes, under an old one.
+    pub(in crate::catalog) fn replace_disk(&mut self, id: NodeId, registration: &stored::RegisterNode) {
+        let catalog_replica = self.next_replica();
+        if let Some(node) = self.nodes.get_mut(&id) {
+            node.retired.insert(node.incarnation);
+            node.kafka_address.clear();
+            node.address.clone_from(&registration.address);
+            node.incarnation = Incarnation::new(registration.incarnation);
+            node.boot_count = BootCount::new(registration.boot_count);
+            node.boot = registration.boot;
+            node.catalog_replica = catalog_replica;
+        }
+        let mut next = self.next_replica;
+        for place in self.logs.values_mut().flat_map(|log| &mut log.wanted).filter(|place| place.node == id) {
+            place.replica = ReplicaId::new(next);
+            next += 1;
+        }
+        self.next_replica = next;
+    }
+}
+
+impl CatalogNode {
+    /// Registers another start of the node's current disk. Returns true if other nodes have to act
+    /// upon a change. An error is the reason why the disk is not the current one.
+    fn started(&mut self, registration: &stored::RegisterNode) -> Result<bool, String> {
+        let count = BootCount::new(registration.boot_count);
+        let boot = registration.boot;
+        if count < self.boot_count || (count == self.boot_count && boot != self.boot && self.boot != 0) {
+            return Err(format!(
+                "this disk reports {count} starts, and {} were registered: it is an old copy",
+                self.boot_count
+            ));
+        }
+        let moved = self.address != registration.address;
+        self.address.clone_from(&registration.address);
+        self.boot_count = count;
+        self.boot = boot;
+        Ok(moved)
+    }
+}
+
+fn refuse(reason: refusal::Reason, message: &str) -> Outcome {
+    Outcome::Refusal(Refusal { reason: reason.into(), message: message.to_owned(), leader: 0 })
+}
+
+/// The founders of a cluster, for the first command. Their replicas of the catalog have the numbers
+/// of the nodes, and the lowest numbers vote.
+pub fn bootstrap_nodes(founders: &BTreeMap<NodeId, (Incarnation, String)>) -> Vec<stored::Node> {
+    let voters = catalog_voters(founders.len());
+    let node = |(position, (id, (incarnation, address))): (usize, (&NodeId, &(Incarnation, String)))| stored::Node {
+        id: id.get(),
+        address: address.clone(),
+        incarnation: incarnation.get(),
+        catalog_replica: id.get(),
+        catalog_voter: position < voters,
+        ..stored::Node::default()
+    };
+    founders.iter().enumerate().map(node).collect()
+}

@@ -1,0 +1,204 @@
+//! The catalog as a snapshot. Derived fields are not stored, but built again from the logs.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+use quipu_formats::stored;
+use quipu_protocol::{BootCount, ClusterId, Incarnation, LogId, NodeId, ReplicaId, Timestamp, UserName};
+use quipu_raft::machine::MachineError;
+
+use super::{Catalog, CatalogLog, CatalogNode, GroupKind, Move, Origin, Place, Policy, StoreId, moves, topics};
+use crate::catalog::AccessRules;
+
+/// Upper bound of all counters. A snapshot with a larger one is corrupt, and counting on from
+/// it would overflow.
+const MAX_COUNTER: u64 = 1 << 62;
+
+impl Catalog {
+    pub(in crate::catalog) fn to_snapshot(&self) -> Bytes {
+        let removed = |(id, disks): (&NodeId, &BTreeSet<Incarnation>)| stored::RemovedNode {
+            id: id.get(),
+            disks: disks.iter().map(|disk| disk.get()).collect(),
+        };
+        let (topics, deleted_topics, topic_defaults) = self.topics.to_stored();
+        let snapshot = stored::Catalog {
+            topics,
+            deleted_topics,
+            topic_defaults,
+            cluster_id: self.cluster.get(),
+            nodes: self.nodes.iter().map(|(&id, node)| node.to_stored(id)).collect(),
+            logs: self.logs.iter().map(|(&id, log)| log.to_stored(id, self.owners.of(id))).collect(),
+            next_log: self.next_log,
+            next_replica: self.next_replica,
+            next_producer: self.next_producer,
+            numbered_after: self.numbered_after,
+            backups: self.backups.clone(),
+            store: self.store.map_or(0, StoreId::get),
+            time: self.time.get(),
+            version: self.version,
+            access: self.access.to_stored(),
+            origins: self.origins.iter().map(Origin::to_stored).collect(),
+            removed: self.removed.iter().map(removed).collect(),
+            policy: Some(self.policy.into()),
+            is_balancing: self.is_balancing,
+            hand_placed: self.hand_placed.iter().map(|log| log.get()).collect(),
+        };
+        snapshot.encode_to_vec().into()
+    }
+
+    pub(in crate::catalog) fn from_snapshot(snapshot: &Bytes) -> Result<Self, MachineError> {
+        let bad = |reason: String| MachineError::new("the catalog's snapshot", reason);
+        let snapshot = stored::Catalog::decode(snapshot.clone()).map_err(|error| bad(error.to_string()))?;
+        for (what, number) in
+            [("log", snapshot.next_log), ("replica", snapshot.next_replica), ("version", snapshot.version)]
+        {
+            if number > MAX_COUNTER {
+                return Err(bad(format!("its next {what} is {number}, which no cluster comes to")));
+            }
+        }
+        let mut catalog = Self {
+            cluster: ClusterId::new(snapshot.cluster_id),
+            origins: snapshot.origins.into_iter().map(Origin::from_stored).collect(),
+            next_log: snapshot.next_log,
+            next_replica: snapshot.next_replica,
+            next_producer: snapshot.next_producer,
+            numbered_after: snapshot.numbered_after,
+            backups: snapshot.backups,
+            store: StoreId::new(snapshot.store),
+            time: Timestamp::new(snapshot.time),
+            version: snapshot.version,
+            policy: Policy::default().with(snapshot.policy.unwrap_or_default()).map_err(|error| bad(error.message))?,
+            is_balancing: snapshot.is_balancing,
+            hand_placed: snapshot.hand_placed.into_iter().map(LogId::new).collect(),
+            access: Arc::new(AccessRules::from_stored(snapshot.access.unwrap_or_default()).map_err(bad)?),
+            ..Self::default()
+        };
+        for node in snapshot.nodes {
+            catalog.nodes.insert(NodeId::new(node.id), CatalogNode::from_stored(node));
+        }
+        for node in snapshot.removed {
+            catalog.removed.insert(NodeId::new(node.id), node.disks.into_iter().map(Incarnation::new).collect());
+        }
+        for log in snapshot.logs {
+            let id = LogId::new(log.id);
+            catalog.owners.add(id, log.owner.parse().ok());
+            let log = CatalogLog::from_stored(log).map_err(bad)?;
+            if log.kind == GroupKind::Records {
+                catalog.names.insert(log.name.clone(), id);
+            }
+            catalog.loads.add(&log);
+            if log.moving.is_some() {
+                catalog.moving.insert(id);
+            }
+            catalog.logs.insert(id, Box::new(log));
+        }
+        let coordinators = catalog.logs.iter().filter(|(_, log)| log.kind == GroupKind::ReaderGroups);
+        catalog.coordinators = coordinators.map(|(id, _)| *id).collect();
+        catalog.topics = topics::Topics::from_stored(
+            snapshot.topics,
+            snapshot.deleted_topics,
+            snapshot.topic_defaults,
+            &catalog.names,
+        )
+        .map_err(bad)?;
+        Ok(catalog)
+    }
+}
+
+impl CatalogNode {
+    pub(in crate::catalog) fn to_stored(&self, id: NodeId) -> stored::Node {
+        stored::Node {
+            id: id.get(),
+            address: self.address.clone(),
+            incarnation: self.incarnation.get(),
+            catalog_replica: self.catalog_replica.get(),
+            catalog_voter: self.catalog_voter,
+            boot_count: self.boot_count.get(),
+            boot: self.boot,
+            retired: self.retired.iter().map(|incarnation| incarnation.get()).collect(),
+            phase: self.phase.into(),
+            zone: self.zone.clone(),
+            kafka_address: self.kafka_address.clone(),
+            is_dead: self.is_dead,
+            successor: self.successor.map_or(0, NodeId::get),
+        }
+    }
+
+    pub(in crate::catalog) fn from_stored(node: stored::Node) -> Self {
+        Self {
+            phase: node.phase(),
+            successor: moves::node_or_none(node.successor),
+            address: node.address,
+            zone: node.zone,
+            kafka_address: node.kafka_address,
+            is_dead: node.is_dead,
+            incarnation: Incarnation::new(node.incarnation),
+            boot_count: BootCount::new(node.boot_count),
+            boot: node.boot,
+            catalog_replica: ReplicaId::new(node.catalog_replica),
+            catalog_voter: node.catalog_voter,
+            retired: node.retired.into_iter().map(Incarnation::new).collect(),
+        }
+    }
+}
+
+impl CatalogLog {
+    fn to_stored(&self, id: LogId, owner: Option<&UserName>) -> stored::Log {
+        let members = |places: &[Place]| places.iter().copied().map(Place::to_stored).collect();
+        stored::Log {
+            id: id.get(),
+            name: self.name.as_str().to_owned(),
+            config: Some(self.config),
+            founders: members(&self.founders),
+            wanted: members(&self.wanted),
+            moving: self.moving.as_deref().map(Move::to_stored),
+            was_tiered: self.was_tiered,
+            has_default_replicas: self.has_default_replicas,
+            kind: self.kind.to_stored().into(),
+            owner: owner.map(UserName::to_string).unwrap_or_default(),
+        }
+    }
+
+    fn from_stored(log: stored::Log) -> Result<Self, String> {
+        let places = |members: Vec<stored::Member>| members.iter().map(Place::from_stored).collect();
+        let kind = GroupKind::from_stored(log.kind);
+        Ok(Self {
+            kind: kind.ok_or_else(|| format!("log {} is of an unknown kind, {}", log.id, log.kind))?,
+            name: log.name.parse().map_err(|error| format!("log {}: {error}", log.id))?,
+            config: log.config.ok_or_else(|| format!("log {} has no configuration", log.id))?,
+            founders: places(log.founders),
+            wanted: places(log.wanted),
+            moving: log.moving.map(Move::from_stored).map(Box::new),
+            was_tiered: log.was_tiered,
+            has_default_replicas: log.has_default_replicas,
+        })
+    }
+}
+
+impl GroupKind {
+    fn to_stored(self) -> stored::LogKind {
+        match self {
+            Self::Records => stored::LogKind::Records,
+            Self::ReaderGroups => stored::LogKind::Coordinator,
+        }
+    }
+
+    fn from_stored(kind: i32) -> Option<Self> {
+        match stored::LogKind::try_from(kind).ok()? {
+            stored::LogKind::Records => Some(Self::Records),
+            stored::LogKind::Coordinator => Some(Self::ReaderGroups),
+        }
+    }
+}
+
+impl Place {
+    fn to_stored(self) -> stored::Member {
+        stored::Member { replica: self.replica.get(), node: self.node.get() }
+    }
+
+    fn from_stored(member: &stored::Member) -> Self {
+        Self { replica: ReplicaId::new(member.replica), node: NodeId::new(member.node) }
+    }
+}
