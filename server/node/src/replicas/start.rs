@@ -51,7 +51,7 @@ impl Replicas {
         if let Some(damage) = damage {
             return logs.set(key, RunState::Failed { reason: StartError::Damaged(damage).to_string(), damaged: true });
         }
-        let cause = if log.kind == GroupKind::ReaderGroups || self.context.config().sleep.after.is_none() {
+        let cause = if log.kind == GroupKind::Coordinator || self.context.config().sleep.after.is_none() {
             Cause::NeverSleeps
         } else if is_new && logs.active().len() < MAX_AWAKE_FOR_NEW_LOGS {
             Cause::Request { permit: None }
@@ -121,7 +121,7 @@ impl Replicas {
     ) -> Result<StopReason, StartError> {
         let role = prepare_start(self.context.journal(), key, &log.founders).await?;
         // The starts are boxed: their futures are large, and this one lasts.
-        if log.kind == GroupKind::ReaderGroups {
+        if log.kind == GroupKind::Coordinator {
             let stamps = self.context.peers().clock().clone();
             let replica =
                 Box::pin(CoordinatorReplica::start(self.context.resources(key), catalog.clone(), stamps)).await?;

@@ -6,7 +6,7 @@
 //!             orders   all     orders   payments
 //! ```
 //!
-//! Not part of the catalog's state: nothing is remembered after a snapshot is installed.
+//! They are no part of the catalog's state: nothing is remembered after a snapshot is installed.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -48,11 +48,16 @@ impl Changes {
     /// Logs that the last `count` changes affect; `None` if that may be any log.
     pub(super) fn last(&self, count: u64) -> Option<BTreeSet<LogId>> {
         let first = self.0.len().checked_sub(usize::try_from(count).ok()?)?;
-        let logs = self.0.range(first..).filter_map(|affected| match affected {
-            Affected::One(log) => Some(Some(*log)),
-            Affected::All => Some(None),
-            Affected::NoLog => None,
-        });
-        logs.collect()
+        let mut logs = BTreeSet::new();
+        for affected in self.0.range(first..) {
+            match affected {
+                Affected::One(log) => {
+                    logs.insert(*log);
+                }
+                Affected::All => return None,
+                Affected::NoLog => {}
+            }
+        }
+        Some(logs)
     }
 }

@@ -1,4 +1,4 @@
-//! Catalog: the group that stores the cluster's metadata. It has the nodes, the logs with the
+//! The catalog is the Raft group that stores the cluster's metadata. It has the nodes, the logs with the
 //! replicas that they should have, and the ids of replicas and producers.
 //!
 //! ```text
@@ -9,7 +9,7 @@
 //!   AlterLog ───▶  │  configuration
 //!   DeleteLog ──▶  └ deleted; its id is never reused
 //!   ChangeTopic ──▶ all partitions of a topic, which are logs
-//!   CreateCoordinators ──▶ groups that keep reader groups, with the logs
+//!   CreateCoordinators ──▶ the coordinators, which are listed with the logs
 //!   BeginMove, CancelMove, FinishMove ──▶ the replicas that a log wants
 //!   ChangeNode, FinishDrain ──▶ nodes that are drained or removed, and the voters
 //!   ChangePolicy, SetDead, SetBalancing, PreferLeader ──▶ what the planner does by itself
@@ -59,7 +59,7 @@ pub const DEFAULT_REPLICAS: u32 = 3;
 /// Maximum number of producer ids that one command allots.
 pub const MAX_PRODUCER_BLOCK: u32 = 1_000;
 
-/// Number of coordinators. They are created with the first reader group.
+/// Number of coordinators. They are created when a client first needs one.
 pub const COORDINATORS: usize = 4;
 
 /// The catalog stores nothing but its state, so that all applied entries can be purged.

@@ -47,23 +47,27 @@ impl AccessRules {
         if let Some(applied) = self.applied.iter().find(|applied| applied.request_id == request_id) {
             return Ok(applied.changed);
         }
-        let rotates = matches!(change, Change::RotateSecret(_));
+        let rotated_user = matches!(change, Change::RotateSecret(_)).then_some(user);
         let changed = match change {
             Change::CreateUser(create) => self.create_user(name(user)?, create, now)?,
             Change::DeleteUser(_) => {
-                self.users.remove(&name(user)?).map(|_| true).ok_or_else(|| ApiError::unknown_user(user))?
+                self.users.remove(&name(user)?).ok_or_else(|| ApiError::unknown_user(user))?;
+                true
             }
             Change::RotateSecret(rotate) => self.change_user(user, |user| user.rotate(rotate, now))?,
-            Change::SetQuotas(quotas) => {
-                self.change_user(user, |user| quotas.check().map(|()| user.quotas = quotas))?
-            }
+            Change::SetQuotas(quotas) => self.change_user(user, |user| {
+                quotas.check()?;
+                user.quotas = quotas;
+                Ok(())
+            })?,
             Change::Grant(granted) => {
                 let delegate = actor.map(|actor| actor.user).filter(|name| !self.is_administrator(name));
                 self.change_user(user, |user| user.grant(parse(&granted)?, delegate.as_ref()))?
             }
-            Change::Revoke(revoked) => {
-                self.change_user(user, |user| parse(&revoked).map(|permissions| user.revoke(&permissions)))?
-            }
+            Change::Revoke(revoked) => self.change_user(user, |user| {
+                user.revoke(&parse(&revoked)?);
+                Ok(())
+            })?,
             Change::RevokeKey(id) => self.revoke_key(key(&id)?, now)?,
             Change::CreateToken(create) => self.create_token(create, actor, now)?,
             Change::RevokeToken(id) => {
@@ -73,15 +77,22 @@ impl AccessRules {
             }
             Change::RedeemToken(redeem) => self.redeem_token(&redeem, now)?,
         };
-        let mut tokens = std::mem::take(&mut self.tokens);
-        let has_lost_its_secret = |creator: &Actor| rotates && creator.key.is_none() && creator.user.as_str() == user;
-        tokens.retain(|_, token| self.may_create_tokens(&token.creator) && !has_lost_its_secret(&token.creator));
-        self.tokens = tokens;
+        self.end_tokens_of_former_creators(rotated_user);
         if self.applied.len() >= REMEMBERED_CHANGES {
             self.applied.pop_front();
         }
         self.applied.push_back(Applied { request_id: owned(request_id), changed });
         Ok(changed)
+    }
+
+    /// Removes the join tokens whose creators could not create them any more: they have lost their rights or their key, or
+    /// have logged in with the secret of `rotated_user`.
+    fn end_tokens_of_former_creators(&mut self, rotated_user: Option<&str>) {
+        let has_lost_its_secret =
+            |creator: &Actor| creator.key.is_none() && rotated_user == Some(creator.user.as_str());
+        let mut tokens = std::mem::take(&mut self.tokens);
+        tokens.retain(|_, token| self.may_create_tokens(&token.creator) && !has_lost_its_secret(&token.creator));
+        self.tokens = tokens;
     }
 
     fn create_user(&mut self, name: UserName, create: Create, now: Timestamp) -> Result<bool, ApiError> {
@@ -161,7 +172,9 @@ impl AccessRules {
         let key = key(&redeem.key_id)?;
         let is_valid = self.token(&redeem.hash, key, now).is_some();
         let token = self.tokens.get_mut(&redeem.hash).filter(|_| is_valid).ok_or_else(JoinToken::refusal)?;
-        Ok(token.redeemed_for.replace(key).is_none())
+        let is_first_use = token.redeemed_for.is_none();
+        token.redeemed_for = Some(key);
+        Ok(is_first_use)
     }
 }
 
@@ -177,7 +190,8 @@ impl JoinToken {
 impl User {
     fn rotate(&mut self, rotate: Rotate, now: Timestamp) -> Result<(), ApiError> {
         let ends_at = after(now, "keep_old_ms", rotate.keep_old_ms, MAX_KEEP_OLD_MS)?;
-        let old = self.secret.replace((checked(rotate.credentials.unwrap_or_default())?, now));
+        let credentials = checked(rotate.credentials.unwrap_or_default())?;
+        let old = self.secret.replace((credentials, now));
         // Without a stored end, no clock can keep a leaked secret valid.
         self.old_secret = old.filter(|_| rotate.keep_old_ms > 0).map(|(secret, _)| (secret, ends_at));
         Ok(())
@@ -186,7 +200,8 @@ impl User {
     /// Adds permissions. Those of a `delegate`, who administers only some logs, have a limit of their own.
     fn grant(&mut self, permissions: BTreeSet<Permission>, delegate: Option<&UserName>) -> Result<(), ApiError> {
         for permission in permissions {
-            if let (true, Some(by)) = (self.permissions.insert(permission.clone()), delegate) {
+            let is_new = self.permissions.insert(permission.clone());
+            if is_new && let Some(by) = delegate {
                 self.delegated.insert(permission, by.clone());
             }
         }

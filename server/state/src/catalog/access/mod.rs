@@ -1,7 +1,7 @@
 //! The catalog's state about access: users with their credentials, permissions and quotas, revoked
 //! keys, and join tokens.
 //!
-//! Only stores the rules. The server enforces them.
+//! This module only stores the rules. The server enforces them.
 
 mod apply;
 #[cfg(test)]
@@ -13,18 +13,20 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quipu_formats::stored::access_rules as stored;
-use quipu_protocol::access::{Action, KeyId, Limit, Permission, Quota, Quotas, ScramCredentials, join_token_id};
-use quipu_protocol::{LogName, LogPattern, NodeId, Timestamp, UserName, v1};
+use quipu_protocol::access::{
+    Action, KeyId, Limit, ParseError, Permission, Quota, Quotas, ScramCredentials, join_token_id,
+};
+use quipu_protocol::{ApiError, LogName, LogPattern, NameError, NodeId, Timestamp, UserName, v1};
 
 pub use apply::MAX_PERMISSIONS;
 
 /// The rules of access to a cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct AccessRules {
-    /// Shared, because each change copies the rules while requests use the former ones.
+    /// The users are shared, because each change copies the rules while requests use the former ones.
     users: BTreeMap<UserName, Arc<User>>,
     revoked_keys: BTreeMap<KeyId, Timestamp>,
-    /// Keyed by the hash of their secrets.
+    /// The join tokens, by the hashes of their secrets.
     tokens: BTreeMap<Bytes, JoinToken>,
     /// The last changes, oldest first.
     applied: VecDeque<stored::Applied>,
@@ -69,6 +71,30 @@ pub struct JoinToken {
     pub ends_at: Timestamp,
     /// The key that it has yielded a certificate for.
     pub redeemed_for: Option<KeyId>,
+}
+
+/// Stored rules that no catalog can have written.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub(super) enum InvalidRules {
+    #[error(transparent)]
+    UserName(#[from] NameError),
+    #[error("user {name}: {defect}")]
+    User { name: UserName, defect: UserDefect },
+    #[error(transparent)]
+    KeyId(#[from] ParseError),
+    #[error("the creator of a join token is invalid")]
+    TokenCreator,
+}
+
+/// The part of a stored user that is invalid.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub(super) enum UserDefect {
+    #[error("{}", .0.message)]
+    SecretOrQuota(ApiError),
+    #[error("a grant is invalid")]
+    Grant,
+    #[error(transparent)]
+    Permission(#[from] ParseError),
 }
 
 impl Actor {
@@ -199,19 +225,19 @@ impl AccessRules {
         })
     }
 
-    pub(super) fn from_stored(stored: quipu_formats::stored::AccessRules) -> Result<Self, String> {
-        let key = |id: &[u8]| KeyId::try_from(id).map_err(|error| error.to_string());
+    pub(super) fn from_stored(stored: quipu_formats::stored::AccessRules) -> Result<Self, InvalidRules> {
+        let key = |id: &[u8]| KeyId::try_from(id);
         let mut rules = Self { applied: stored.applied.into(), ..Self::default() };
         for user in stored.users {
-            let name = user.name.parse::<UserName>().map_err(|error| error.to_string())?;
-            let user = User::from_stored(user).map_err(|error| format!("user {name}: {error}"))?;
+            let name = user.name.parse::<UserName>()?;
+            let user = User::from_stored(user).map_err(|defect| InvalidRules::User { name: name.clone(), defect })?;
             rules.users.insert(name, Arc::new(user));
         }
         for stored::RevokedKey { key_id, revoked_at } in stored.revoked_keys {
             rules.revoked_keys.insert(key(&key_id)?, Timestamp::new(revoked_at));
         }
         for stored::JoinToken { hash, node, hosts, ends_at, key_id, creator, creator_key_id } in stored.tokens {
-            let creator = Actor::parse(&creator, &creator_key_id).ok_or("the creator of a join token is invalid")?;
+            let creator = Actor::parse(&creator, &creator_key_id).ok_or(InvalidRules::TokenCreator)?;
             let redeemed_for = (!key_id.is_empty()).then(|| key(&key_id)).transpose()?;
             let node = NodeId::new(node);
             let ends_at = Timestamp::new(ends_at);
@@ -223,7 +249,8 @@ impl AccessRules {
 
 impl User {
     fn to_stored(&self, name: &UserName) -> stored::User {
-        let ((secret, set_at), (old_secret, ends_at)) = (self.secret.clone().unzip(), self.old_secret.clone().unzip());
+        let (secret, set_at) = self.secret.clone().unzip();
+        let (old_secret, ends_at) = self.old_secret.clone().unzip();
         stored::User {
             name: name.to_string(),
             created_at: self.created_at.get(),
@@ -244,19 +271,19 @@ impl User {
         }
     }
 
-    fn from_stored(user: stored::User) -> Result<Self, String> {
+    fn from_stored(user: stored::User) -> Result<Self, UserDefect> {
         let quotas = user.quotas.unwrap_or_default();
         let secrets = user.secret.iter().chain(&user.old_secret).try_for_each(ScramCredentials::check);
-        secrets.and(quotas.check()).map_err(|error| error.message)?;
+        secrets.and(quotas.check()).map_err(UserDefect::SecretOrQuota)?;
         let permissions = user.permissions.iter().map(v1::Permission::parse).collect::<Result<_, _>>();
         let delegated =
             |grant: &stored::Delegated| Some((grant.permission.as_ref()?.parse().ok()?, grant.by.parse().ok()?));
         Ok(Self {
-            delegated: user.delegated.iter().map(delegated).collect::<Option<_>>().ok_or("a grant is invalid")?,
+            delegated: user.delegated.iter().map(delegated).collect::<Option<_>>().ok_or(UserDefect::Grant)?,
             created_at: Timestamp::new(user.created_at),
             secret: user.secret.map(|secret| (secret, Timestamp::new(user.secret_set_at))),
             old_secret: user.old_secret.map(|secret| (secret, Timestamp::new(user.old_secret_ends_at))),
-            permissions: permissions.map_err(|error| error.to_string())?,
+            permissions: permissions?,
             quotas,
         })
     }

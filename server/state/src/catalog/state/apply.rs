@@ -32,66 +32,12 @@ impl Machine for Catalog {
         let command = stored::CatalogCommand::decode(command.clone())
             .map_err(|error| unreadable(format!("entry {id:?}: {error}")))?;
         check_rules("a command to the catalog", command.rules)?;
-        self.time = self.time.max(Timestamp::new(command.stamp));
-        let outcome = match command.command {
-            Some(Command::BootstrapCluster(bootstrap)) => self.bootstrap_cluster(bootstrap),
-            Some(Command::RegisterNode(registration)) => self.register(registration),
-            Some(Command::CreateLog(creation)) => self.create_log(creation),
-            Some(Command::AlterLog(alteration)) => self.alter_log(&alteration),
-            Some(Command::DeleteLog(deletion)) => self.delete_log(&deletion),
-            Some(Command::ChangeTopic(change)) => {
-                self.change_topic(change).map_or_else(Outcome::Error, Outcome::TopicChanged)
-            }
-            Some(Command::ImportCluster(import)) => {
-                self.import(import).map_or_else(Outcome::Error, |()| Outcome::Done(true))
-            }
-            Some(Command::SetOwner(change)) => Outcome::Done(self.set_owner(&change)),
-            Some(Command::SetStore(change)) => Outcome::Done(self.set_store(change)),
-            Some(Command::ReportBackup(report)) => Outcome::Done(self.add_backup(report)),
-            Some(Command::AllocateProducers(request)) => self.allocate_producers(request),
-            Some(Command::ReplaceReplica(damaged)) => self.replace_replica(&damaged),
-            Some(Command::CreateCoordinators(creation)) => self.create_coordinators(&creation),
-            Some(Command::ChangeNode(change)) => {
-                let changed = self.change_node(&change);
-                // The node may have become active again.
-                self.grow_default_replicas();
-                placed(changed)
-            }
-            Some(Command::FinishDrain(drain)) => placed(Ok(self.finish_drain(&drain))),
-            Some(Command::BeginMove(request)) => placed(self.begin_move(&request, Timestamp::new(command.stamp))),
-            Some(Command::CancelMove(named)) => placed(Ok(self.cancel_move(&named))),
-            Some(Command::FinishMove(named)) => placed(Ok(self.finish_move(&named))),
-            Some(Command::ChangePolicy(change)) => placed(self.change_policy(change)),
-            Some(Command::PreferLeader(request)) => placed(Ok(self.prefer_leader(&request))),
-            Some(Command::SetDead(report)) => placed(Ok(self.set_dead(&report))),
-            Some(Command::SetBalancing(is_balancing)) => placed(Ok(self.set_balancing(is_balancing))),
-            Some(Command::ChangeAccess(stored::ChangeAccess {
-                request_id,
-                user,
-                change: Some(change),
-                actor,
-                actor_key_id,
-            })) => {
-                let actor = Actor::parse(&actor, &actor_key_id);
-                // Not the catalog's time, which a wrong clock may have moved far ahead.
-                let applied = Arc::make_mut(&mut self.access).apply(
-                    &request_id,
-                    actor,
-                    &user,
-                    change,
-                    Timestamp::new(command.stamp),
-                );
-                if applied.is_ok() {
-                    self.changed(Affected::NoLog);
-                }
-                applied.map_or_else(Outcome::Error, Outcome::AccessChanged)
-            }
-            Some(Command::ChangeAccess(_)) | None => {
-                return Err(unreadable(format!("entry {id:?} holds a command of a newer version")));
-            }
-        };
-        let reply = CatalogReply { version: self.version, outcome: Some(outcome) };
-        Ok(reply)
+        let stamp = Timestamp::new(command.stamp);
+        self.time = self.time.max(stamp);
+        let too_new = || unreadable(format!("entry {id:?} holds a command of a newer version"));
+        let command = command.command.ok_or_else(too_new)?;
+        let outcome = self.execute(command, stamp).ok_or_else(too_new)?;
+        Ok(CatalogReply { version: self.version, outcome: Some(outcome) })
     }
 
     fn reach(&self) -> u64 {
@@ -103,8 +49,67 @@ impl Machine for Catalog {
     }
 
     fn install(&mut self, snapshot: &Bytes) -> Result<(), MachineError> {
-        *self = Self::from_snapshot(snapshot)?;
+        *self = Self::from_snapshot(snapshot).map_err(|error| MachineError::new("the catalog's snapshot", error))?;
         Ok(())
+    }
+}
+
+impl Catalog {
+    /// Executes a command that a leader has proposed at the time `stamp`. Returns `None` if this version does not know it.
+    fn execute(&mut self, command: Command, stamp: Timestamp) -> Option<Outcome> {
+        let outcome = match command {
+            Command::BootstrapCluster(bootstrap) => self.bootstrap_cluster(bootstrap),
+            Command::RegisterNode(registration) => self.register(&registration),
+            Command::ChangeNode(change) => {
+                let changed = self.change_node(&change);
+                // The node may have become active again.
+                self.grow_default_replicas();
+                placed(changed)
+            }
+            Command::FinishDrain(drain) => placed(Ok(self.finish_drain(&drain))),
+            Command::SetDead(report) => placed(Ok(self.set_dead(&report))),
+
+            Command::CreateLog(creation) => self.create_log(creation).unwrap_or_else(Outcome::Error),
+            Command::AlterLog(alteration) => self.alter_log(&alteration).unwrap_or_else(Outcome::Error),
+            Command::DeleteLog(deletion) => self.delete_log(&deletion),
+            Command::ChangeTopic(change) => {
+                self.change_topic(change).map_or_else(Outcome::Error, Outcome::TopicChanged)
+            }
+            Command::CreateCoordinators(creation) => self.create_coordinators(&creation),
+            Command::AllocateProducers(request) => self.allocate_producers(request),
+
+            Command::ReplaceReplica(damaged) => self.replace_replica(&damaged),
+            Command::BeginMove(request) => placed(self.begin_move(&request, stamp)),
+            Command::CancelMove(named) => placed(Ok(self.cancel_move(&named))),
+            Command::FinishMove(named) => placed(Ok(self.finish_move(&named))),
+            Command::PreferLeader(request) => placed(Ok(self.prefer_leader(&request))),
+            Command::ChangePolicy(change) => placed(self.change_policy(change)),
+            Command::SetBalancing(is_balancing) => placed(Ok(self.set_balancing(is_balancing))),
+
+            Command::ImportCluster(import) => self.import(import).map_or_else(Outcome::Error, |()| Outcome::Done(true)),
+            Command::SetOwner(change) => Outcome::Done(self.set_owner(&change)),
+            Command::SetStore(change) => Outcome::Done(self.set_store(change)),
+            Command::ReportBackup(report) => Outcome::Done(self.add_backup(report)),
+
+            Command::ChangeAccess(command) => self.change_access(command, stamp)?,
+        };
+        Some(outcome)
+    }
+
+    /// Changes the access rules. Returns `None` if this version does not know the change.
+    ///
+    /// Secrets and tokens end by the command's `stamp`, because a wrong clock may have moved the catalog's time far ahead.
+    fn change_access(&mut self, command: stored::ChangeAccess, stamp: Timestamp) -> Option<Outcome> {
+        let change = command.change?;
+        let actor = Actor::parse(&command.actor, &command.actor_key_id);
+        let rules = Arc::make_mut(&mut self.access);
+        match rules.apply(&command.request_id, actor, &command.user, change, stamp) {
+            Ok(changed) => {
+                self.changed(Affected::NoLog);
+                Some(Outcome::AccessChanged(changed))
+            }
+            Err(error) => Some(Outcome::Error(error)),
+        }
     }
 }
 

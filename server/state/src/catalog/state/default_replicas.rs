@@ -40,7 +40,8 @@ impl Catalog {
         for id in logs {
             // An internal log follows the voters of the catalog.
             if let Some(log) = self.logs.get_mut(id).filter(|log| !log.is_internal()) {
-                has_changed |= std::mem::replace(&mut log.has_default_replicas, is_default) != is_default;
+                has_changed |= log.has_default_replicas != is_default;
+                log.has_default_replicas = is_default;
             }
         }
         has_changed

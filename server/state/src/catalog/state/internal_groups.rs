@@ -8,7 +8,7 @@ use crate::catalog::COORDINATORS;
 use crate::catalog::changes::Affected;
 
 impl Catalog {
-    /// Coordinators in their order; none until the first reader group.
+    /// Coordinators in their order; none until a client has needed one.
     pub fn coordinators(&self) -> Vec<LogId> {
         self.coordinators.iter().copied().collect()
     }
@@ -19,20 +19,20 @@ impl Catalog {
     }
 
     /// Creates the coordinators, unless they exist. Their number never changes, because it
-    /// determines which of them keeps a reader group.
+    /// determines which of them is responsible for a name.
     pub(super) fn create_coordinators(&mut self, creation: &stored::CreateCoordinators) -> Outcome {
         if self.nodes.is_empty() {
             return Outcome::Error(ApiError::too_few_nodes(1, 0));
         }
         if self.coordinators.is_empty() {
             let replicas = u32::try_from(self.voters().count()).unwrap_or(u32::MAX);
-            // Coordinators have no batches.
+            // Coordinators have no batches, so any valid limit will do.
             let max_batch_bytes = Some(1 << 10);
             let config = LogConfig { replicas: Some(replicas), max_batch_bytes, ..LogConfig::default() };
             for number in 0..COORDINATORS {
-                // Part of the replicated state: all versions have to use the same name.
+                // The name is part of the replicated state, so all versions have to use the same one.
                 let name = format!("registrar-{number}").parse().expect("it is made of a log name's characters");
-                self.add_group(GroupKind::ReaderGroups, name, config, &creation.reachable);
+                self.add_group(GroupKind::Coordinator, name, config, &creation.reachable);
             }
             self.changed(Affected::All);
         }
@@ -59,13 +59,15 @@ impl Catalog {
 
     /// Founds all coordinators again on the node `here` alone, creating them if there are none. Their
     /// state is lost. An audit log without a replica there is replaced by an empty one, since changes
-    /// wait for their records. Not a command: only a recovery calls this.
+    /// wait for their records. Only a recovery calls this.
     pub(in crate::catalog) fn refound_internal_groups(&mut self, here: NodeId) {
         self.create_coordinators(&stored::CreateCoordinators::default());
         let name = LogName::audit();
         let mut groups = self.coordinators();
-        let lost = self.log_named(&name).filter(|(_, log)| log.replica_on(here).is_none());
-        if let Some((id, config)) = lost.map(|(id, log)| (id, log.config)) {
+        if let Some((id, log)) = self.log_named(&name)
+            && log.replica_on(here).is_none()
+        {
+            let config = log.config;
             self.delete_log(&stored::DeleteLog { log: id.get(), name: name.to_string() });
             self.add_log(name.clone(), config, None, &[]);
             if let Some(new_id) = self.names.get(&name) {

@@ -11,39 +11,36 @@ use crate::catalog::changes::Affected;
 use crate::catalog::{DEFAULT_REPLICAS, MAX_LOGS};
 
 impl Catalog {
-    pub(super) fn create_log(&mut self, creation: stored::CreateLog) -> Outcome {
-        let name: LogName = match creation.name.parse() {
-            Ok(name) => name,
-            Err(error) => return Outcome::Error(ApiError::invalid_argument("log", error)),
-        };
+    /// Creates a log. It is no error if the log exists with the requested configuration.
+    pub(super) fn create_log(&mut self, creation: stored::CreateLog) -> Result<Outcome, ApiError> {
+        let name: LogName = creation.name.parse().map_err(|error| ApiError::invalid_argument("log", error))?;
         let asked = creation.config.unwrap_or_default();
         if let Some((id, log)) = self.log_named(&name) {
             // A request without a number of replicas agrees with any number.
-            let replicas_agree = asked.replicas.is_none() || asked.replicas == log.config.replicas;
-            let agree = replicas_agree && LogConfig { replicas: log.config.replicas, ..asked } == log.config;
-            return if agree {
-                Outcome::LogCreated(v1::CreateLogResponse { log: self.summary(id), created: false })
-            } else {
-                Outcome::Error(ApiError::log_exists(name.as_str(), log.config))
-            };
+            let completed = LogConfig { replicas: asked.replicas.or(log.config.replicas), ..asked };
+            if completed != log.config {
+                return Err(ApiError::log_exists(name.as_str(), log.config));
+            }
+            return Ok(Outcome::LogCreated(v1::CreateLogResponse { log: self.summary(id), created: false }));
         }
         let owner: Option<UserName> = creation.owner.parse().ok();
-        let checked = self.check_quota(owner.as_ref(), 1).and_then(|()| self.check_no_topic(&name));
-        let config = match checked.and_then(|()| self.config(&name, asked)) {
-            Ok(config) => config,
-            Err(error) => return Outcome::Error(error),
-        };
+        self.check_quota(owner.as_ref(), 1)?;
+        self.check_no_topic(&name)?;
+        let config = self.config(&name, asked)?;
         let created = self.add_log(name.clone(), config, owner, &creation.reachable);
         self.set_default_replicas(&[self.names[&name]], asked.replicas.is_none());
-        created
+        Ok(created)
     }
 
     /// Checks that `owner` may create so many `more` logs.
     pub(super) fn check_quota(&self, owner: Option<&UserName>, more: u64) -> Result<(), ApiError> {
-        match owner.and_then(|owner| Some((self.logs_of(owner), self.access.limit(owner, Quota::Logs).amount()?))) {
-            Some((logs, limit)) if logs + more > limit => Err(ApiError::quota_exceeded(Quota::Logs.name(), limit)),
-            _ => Ok(()),
+        if let Some(owner) = owner
+            && let Some(limit) = self.access.limit(owner, Quota::Logs).amount()
+            && self.logs_of(owner) + more > limit
+        {
+            return Err(ApiError::quota_exceeded(Quota::Logs.name(), limit));
         }
+        Ok(())
     }
 
     /// Completes a requested configuration with defaults, and validates it.
@@ -87,25 +84,23 @@ impl Catalog {
         Ok(voters)
     }
 
-    pub(super) fn alter_log(&mut self, alteration: &stored::AlterLog) -> Outcome {
+    pub(super) fn alter_log(&mut self, alteration: &stored::AlterLog) -> Result<Outcome, ApiError> {
         let id = LogId::new(alteration.log);
-        let config = match self
-            .check_no_partition(id, "alter")
-            .and_then(|()| self.altered_config(id, alteration.change.unwrap_or_default()))
-        {
-            Ok(config) => config,
-            Err(error) => return Outcome::Error(error),
-        };
-        let mut changed = self.logs.get_mut(&id).is_some_and(|log| log.set_config(config));
-        if let Some(replicas) = alteration.change.and_then(|change| change.replicas) {
+        let change = alteration.change.unwrap_or_default();
+        self.check_no_partition(id, "alter")?;
+        let config = self.altered_config(id, change)?;
+        let log = self.logs.get_mut(&id).expect("a log with a configuration exists");
+        let mut changed = log.set_config(config);
+        if let Some(replicas) = change.replicas {
             changed |= self.set_default_replicas(&[id], replicas.is_none());
         }
         if changed {
             self.changed(Affected::One(id));
         }
-        Outcome::LogAltered(v1::AlterLogResponse { log: self.summary(id), changed })
+        Ok(Outcome::LogAltered(v1::AlterLogResponse { log: self.summary(id), changed }))
     }
 
+    /// Returns the valid configuration that `change` would give the log `id`.
     pub(super) fn altered_config(&self, id: LogId, change: LogAlteration) -> Result<LogConfig, ApiError> {
         let log = self.logs.get(&id).filter(|log| log.kind == GroupKind::Records);
         let log = log.ok_or_else(|| ApiError::unknown_log(&format!("with id {id}")))?;
@@ -122,6 +117,7 @@ impl Catalog {
         Ok(LogConfig { replicas: Some(replicas), ..config })
     }
 
+    /// Deletes a log. The partition of a topic is replaced by an empty one, because a topic has no gaps.
     pub(super) fn delete_log(&mut self, deletion: &stored::DeleteLog) -> Outcome {
         let id = LogId::new(deletion.log);
         if self.is_deleted(id) {
@@ -170,7 +166,7 @@ impl Catalog {
 
     pub(super) fn add_group(&mut self, kind: GroupKind, name: LogName, config: LogConfig, reachable: &[u64]) -> LogId {
         let reachable = reachable.iter().copied().map(NodeId::new).collect();
-        let nodes = if kind == GroupKind::ReaderGroups || name.is_audit() {
+        let nodes = if kind == GroupKind::Coordinator || name.is_audit() {
             self.place_with_voters(&reachable)
         } else {
             self.place(config.replicas.unwrap_or_default() as usize, &reachable, &Loads::default())
@@ -178,6 +174,7 @@ impl Catalog {
         self.add_group_on(nodes, kind, name, config)
     }
 
+    /// Adds the Raft group of a log or a coordinator, with a new replica on each of `nodes`. The first one is to lead.
     pub(super) fn add_group_on(
         &mut self,
         nodes: Vec<NodeId>,
@@ -185,12 +182,15 @@ impl Catalog {
         name: LogName,
         config: LogConfig,
     ) -> LogId {
-        let wanted: Vec<Place> = nodes.into_iter().map(|node| Place { replica: self.next_replica(), node }).collect();
+        let mut wanted = Vec::new();
+        for node in nodes {
+            wanted.push(Place { replica: self.next_replica(), node });
+        }
         // A founder on a disk that does not exist would never vote.
         let founders = wanted.iter().copied().filter(|place| !self.nodes[&place.node].lacks_disk()).collect();
         let id = LogId::new(self.next_log);
         self.next_log += 1;
-        if kind == GroupKind::ReaderGroups {
+        if kind == GroupKind::Coordinator {
             self.coordinators.insert(id);
         }
         let log = CatalogLog {

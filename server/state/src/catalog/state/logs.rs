@@ -29,13 +29,13 @@ pub struct CatalogLog {
     pub has_default_replicas: bool,
 }
 
-/// Kind of a group that the catalog creates.
+/// Kind of a Raft group that the catalog creates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GroupKind {
     /// A log, which stores records.
     Records,
-    /// A coordinator, which stores reader groups. It cannot be found by its name.
-    ReaderGroups,
+    /// A [coordinator](crate::coordinator). It cannot be found by its name.
+    Coordinator,
 }
 
 /// A replica and its node.
@@ -77,7 +77,7 @@ impl CatalogLog {
 
     /// True for a coordinator, and for the audit log.
     pub fn is_internal(&self) -> bool {
-        self.kind == GroupKind::ReaderGroups || self.name.is_audit()
+        self.kind == GroupKind::Coordinator || self.name.is_audit()
     }
 
     /// Returns false if the log has certainly no records in the object store.
@@ -85,10 +85,12 @@ impl CatalogLog {
         self.was_tiered || self.config.is_tiered()
     }
 
-    /// Returns true if the configuration was another one.
+    /// Replaces the configuration. Returns true if that is a change.
     pub(super) fn set_config(&mut self, config: LogConfig) -> bool {
         self.was_tiered = self.may_have_objects();
-        std::mem::replace(&mut self.config, config) != config
+        let has_changed = self.config != config;
+        self.config = config;
+        has_changed
     }
 }
 

@@ -55,12 +55,12 @@ pub use zones::Zone;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Catalog {
     pub(super) cluster: ClusterId,
-    /// Oldest first.
+    /// Clusters from which this one was recovered, oldest first.
     pub(super) origins: Vec<Origin>,
     pub(super) nodes: BTreeMap<NodeId, CatalogNode>,
-    /// See [`Self::removed`].
+    /// Disks of removed nodes, which are refused for good.
     pub(super) removed: BTreeMap<NodeId, BTreeSet<Incarnation>>,
-    /// Boxed, because ascending keys leave half of a tree's slots empty.
+    /// Logs and coordinators. They are boxed, because ascending keys leave half of a tree's slots empty.
     pub(super) logs: BTreeMap<LogId, Box<CatalogLog>>,
     /// Logs by name, without coordinators. Derived from `logs`.
     pub(super) names: BTreeMap<LogName, LogId>,
@@ -69,9 +69,9 @@ pub struct Catalog {
     /// Logs with a move. Derived from `logs`.
     pub(super) moving: BTreeSet<LogId>,
     pub(super) policy: Policy,
-    /// See [`Self::is_balancing`].
+    /// True while the planner evens out the nodes.
     pub(super) is_balancing: bool,
-    /// See [`Self::is_hand_placed`].
+    /// Logs whose nodes or leader an operator has chosen.
     pub(super) hand_placed: BTreeSet<LogId>,
     /// Load of each node. Derived from `logs`.
     pub(super) loads: Loads,
@@ -87,7 +87,7 @@ pub struct Catalog {
     store: Option<StoreId>,
     pub(super) time: Timestamp,
     pub(super) version: u64,
-    /// Not part of the state.
+    /// The last changes. They are no part of a snapshot.
     pub(super) changes: Changes,
 }
 
@@ -160,6 +160,7 @@ impl Catalog {
         &self.access
     }
 
+    /// Allots a replica id.
     pub(super) fn next_replica(&mut self) -> ReplicaId {
         let id = ReplicaId::new(self.next_replica);
         self.next_replica += 1;

@@ -64,7 +64,7 @@ impl Catalog {
         log.wanted.len() == 1 && self.replicas_due(log) >= 3
     }
 
-    /// Returns false if the move is in progress or done already.
+    /// Begins a move. Returns false if it is in progress or done already.
     pub(super) fn begin_move(&mut self, request: &stored::BeginMove, now: Timestamp) -> Result<bool, ApiError> {
         let id = LogId::new(request.log);
         let from = node_or_none(request.from);
@@ -82,8 +82,10 @@ impl Catalog {
         if request.by_operator {
             self.hand_placed.insert(id);
         }
-        let arriving: Vec<_> =
-            to.into_iter().chain(companion).map(|node| Place { replica: self.next_replica(), node }).collect();
+        let mut arriving = Vec::new();
+        for node in to.into_iter().chain(companion) {
+            arriving.push(Place { replica: self.next_replica(), node });
+        }
         self.changed(Affected::One(id));
         let moving = Move {
             revision: self.version,
@@ -153,7 +155,7 @@ impl Catalog {
         true
     }
 
-    /// Returns false if there is no such move.
+    /// Ends a move, and drops the replicas that leave. Returns false if there is no such move.
     pub(super) fn finish_move(&mut self, named: &stored::MoveRevision) -> bool {
         let Some((id, moving)) = self.named_move(named) else { return false };
         for node in moving.leaving() {
@@ -167,8 +169,11 @@ impl Catalog {
     pub(super) fn end_move(&mut self, id: LogId, node: Option<NodeId>) {
         self.change_places(id, |log| {
             // The new replica takes the position of the old one, so that the leaders stay spread as they were.
-            let to = log.moving.take().filter(|moving| !moving.is_cancelled).and_then(|moving| moving.to);
-            if let [Some(old), Some(new)] = [node, to].map(|node| log.position_of(node?)) {
+            let ended = log.moving.take();
+            let to = ended.filter(|moving| !moving.is_cancelled).and_then(|moving| moving.to);
+            if let Some(old) = node.and_then(|node| log.position_of(node))
+                && let Some(new) = to.and_then(|to| log.position_of(to))
+            {
                 log.wanted.swap(old, new);
             }
             log.wanted.retain(|place| Some(place.node) != node);
@@ -178,7 +183,7 @@ impl Catalog {
         });
     }
 
-    /// Returns false if the node is the preferred leader already, or has no replica.
+    /// Makes a node the preferred leader of a log. Returns false if it is that already, or has no replica.
     pub(super) fn prefer_leader(&mut self, request: &stored::PreferLeader) -> bool {
         let id = LogId::new(request.log);
         let position = self.logs.get(&id).and_then(|log| log.position_of(NodeId::new(request.node)));
@@ -203,10 +208,11 @@ impl Catalog {
         self.loads.remove(log);
         change(log);
         self.loads.add(log);
-        match log.moving {
-            Some(_) => self.moving.insert(id),
-            None => self.moving.remove(&id),
-        };
+        if log.moving.is_some() {
+            self.moving.insert(id);
+        } else {
+            self.moving.remove(&id);
+        }
     }
 }
 

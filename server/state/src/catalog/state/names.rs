@@ -48,14 +48,18 @@ impl Catalog {
         later.filter(move |(name, _)| pattern.is_none_or(|pattern| pattern.matches(name)))
     }
 
-    /// Name of a group for operators. That of the catalog or of a coordinator is in parentheses,
+    /// Name of a Raft group for operators. That of the catalog or of a coordinator is in parentheses,
     /// which no log's name has.
     pub fn group_name(&self, id: LogId) -> String {
-        match (self.coordinators.iter().position(|coordinator| *coordinator == id), self.logs.get(&id)) {
-            _ if id == LogId::CATALOG => "(catalog)".to_owned(),
-            (Some(position), _) => format!("(coordinator {})", position + 1),
-            (None, Some(log)) => log.name.to_string(),
-            (None, None) => format!("(log {id})"),
+        if id == LogId::CATALOG {
+            return "(catalog)".to_owned();
+        }
+        if let Some(position) = self.coordinators.iter().position(|coordinator| *coordinator == id) {
+            return format!("(coordinator {})", position + 1);
+        }
+        match self.logs.get(&id) {
+            Some(log) => log.name.to_string(),
+            None => format!("(log {id})"),
         }
     }
 }

@@ -73,7 +73,7 @@ impl Catalog {
         }
     }
 
-    /// Returns false if the node is in that phase already.
+    /// Puts a node into another phase. Returns false if it is in that phase already.
     pub(super) fn change_node(&mut self, request: &stored::ChangeNode) -> Result<bool, ApiError> {
         let id = NodeId::new(request.node);
         let phase = NodePhase::try_from(request.phase).ok().filter(|phase| *phase != NodePhase::Drained);
@@ -84,9 +84,9 @@ impl Catalog {
         }
         let node = self.node_named("node", id)?;
         let successor = node_or_none(request.successor).filter(|_| phase != NodePhase::Active);
-        if (node.phase, node.successor) == (phase, successor)
-            || (node.phase, phase) == (NodePhase::Drained, NodePhase::Draining)
-        {
+        let is_unchanged = node.phase == phase && node.successor == successor;
+        let is_drained_already = node.phase == NodePhase::Drained && phase == NodePhase::Draining;
+        if is_unchanged || is_drained_already {
             return Ok(false);
         }
         if successor == Some(id) {
@@ -99,14 +99,16 @@ impl Catalog {
         if phase != NodePhase::Active {
             self.check_drain(id, &reachable)?;
         }
-        self.nodes.entry(id).and_modify(|node| (node.phase, node.successor) = (phase, successor));
+        let node = self.nodes.get_mut(&id).expect("the node was just looked up");
+        node.phase = phase;
+        node.successor = successor;
         self.choose_voters(|node| reachable.contains(&node), successor);
         self.is_balancing = false;
         self.changed(Affected::All);
         Ok(true)
     }
 
-    /// Returns false if the catalog has that already.
+    /// Records that a node is dead, or alive again. Returns false if that is no change.
     pub(super) fn set_dead(&mut self, report: &stored::SetDead) -> bool {
         let node = self.nodes.get_mut(&NodeId::new(report.node)).filter(|node| node.is_dead != report.is_dead);
         let Some(node) = node else { return false };
@@ -117,7 +119,7 @@ impl Catalog {
         true
     }
 
-    /// Returns false if the node is in that zone already.
+    /// Puts a node into `zone`. Returns false if it is there already.
     pub(super) fn set_zone(&mut self, id: NodeId, zone: &str) -> bool {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.zone != zone) else { return false };
         zone.clone_into(&mut node.zone);
@@ -139,8 +141,10 @@ impl Catalog {
             !log.is_internal() && places < self.replicas_due(log)
         });
         let names: Vec<&str> = homeless.by_ref().take(NAMED_LOGS).map(|log| log.name.as_str()).collect();
+        if names.is_empty() {
+            return Ok(());
+        }
         let more = match homeless.count() {
-            _ if names.is_empty() => return Ok(()),
             0 => String::new(),
             more => format!(" and {more} more"),
         };
@@ -173,7 +177,7 @@ impl Catalog {
         }
     }
 
-    /// Returns false if the node is not ready for that.
+    /// Marks an emptied node as drained, or removes it. Returns false if it still has a replica or a vote.
     pub(super) fn finish_drain(&mut self, request: &stored::FinishDrain) -> bool {
         let id = NodeId::new(request.node);
         if !self.emptied_nodes().any(|node| node == id) {

@@ -9,10 +9,10 @@ use crate::catalog::Catalog;
 use crate::catalog::changes::Affected;
 
 const MIN_DELAY_MS: u64 = 1_000;
-/// In bytes per second.
+/// Lowest limit of a copy rate, in bytes per second.
 const MIN_RATE: u64 = 100_000;
 
-/// See [`PlacementPolicy`]. `None` means off.
+/// The checked form of a [`PlacementPolicy`]. A field that is `None` is switched off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
     /// Silence after which the replicas of a node are restored on others.
@@ -21,7 +21,7 @@ pub struct Policy {
     pub balance_after: Option<Duration>,
     /// Bytes per second that each node copies to new replicas.
     pub copy_rate: Option<u64>,
-    /// The same while clients append.
+    /// Bytes per second that each node copies while clients append.
     pub busy_copy_rate: Option<u64>,
 }
 
@@ -88,17 +88,22 @@ impl Catalog {
 
     pub(super) fn change_policy(&mut self, change: PlacementPolicy) -> Result<bool, ApiError> {
         let policy = self.policy.with(change)?;
-        let has_ended = change.balance_after_ms == Some(0) && self.set_balancing(false);
-        let is_new = std::mem::replace(&mut self.policy, policy) != policy;
+        let mut has_ended = false;
+        if change.balance_after_ms == Some(0) {
+            has_ended = self.set_balancing(false);
+        }
+        let is_new = self.policy != policy;
         if is_new {
+            self.policy = policy;
             self.changed(Affected::NoLog);
         }
         Ok(is_new || has_ended)
     }
 
     pub(super) fn set_balancing(&mut self, is_balancing: bool) -> bool {
-        let is_new = std::mem::replace(&mut self.is_balancing, is_balancing) != is_balancing;
+        let is_new = self.is_balancing != is_balancing;
         if is_new {
+            self.is_balancing = is_balancing;
             self.changed(Affected::NoLog);
         }
         is_new

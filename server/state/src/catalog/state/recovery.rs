@@ -1,5 +1,4 @@
-//! Turns a copy of a catalog into that of a recovered cluster. Not a command:
-//! no other replica takes part.
+//! Turns a copy of a catalog into that of a recovered cluster. That is no command, because no other replica takes part.
 
 use std::sync::Arc;
 
@@ -47,6 +46,14 @@ impl Catalog {
     /// The other nodes keep their numbers and their places in the logs, so that they can join again.
     pub fn recover(&mut self, cluster: ClusterId, origin: Origin, here: NodeAddress, random: &dyn Random) {
         self.cluster = cluster;
+        self.continue_after(origin, random);
+        self.keep_only(here.node, here.address, random);
+        Arc::make_mut(&mut self.access).remove_tokens();
+        self.refound_internal_groups(here.node);
+    }
+
+    /// Records the `origin`, and skips all ids that it may have issued after this copy was made.
+    fn continue_after(&mut self, origin: Origin, random: &dyn Random) {
         self.next_log = self.next_log.max(origin.numbered_after + 1);
         self.next_replica = self.next_replica.max(origin.numbered_after + 1);
         // Producer ids follow the catalog's time, which a wrong clock may have moved far ahead.
@@ -57,27 +64,28 @@ impl Catalog {
         }
         self.origins.push(origin);
         self.origins.drain(..self.origins.len().saturating_sub(MAX_ORIGINS));
+    }
 
+    /// Ends all moves, and retires the disks of all nodes but `here`.
+    fn keep_only(&mut self, here: NodeId, address: String, random: &dyn Random) {
         // This node's copies are the only ones, wherever they were to go.
         let moves: Vec<_> = self.moves().map(|(id, moving)| (id, moving.from, moving.to)).collect();
         for (id, from, to) in moves {
-            self.end_move(id, if from == Some(here.node) { to } else { from });
+            self.end_move(id, if from == Some(here) { to } else { from });
         }
-        if let Some(node) = self.nodes.get_mut(&here.node) {
+        if let Some(node) = self.nodes.get_mut(&here) {
             node.phase = NodePhase::Active;
             node.successor = None;
             node.is_dead = false;
         }
-        let others: Vec<NodeId> = self.nodes.keys().copied().filter(|node| *node != here.node).collect();
+        let others: Vec<NodeId> = self.nodes.keys().copied().filter(|node| *node != here).collect();
         for node in others {
             let unused = stored::RegisterNode { incarnation: random.next().max(1), ..Default::default() };
             self.replace_disk(node, &unused);
         }
-        if let Some(node) = self.nodes.get_mut(&here.node) {
-            node.address = here.address;
+        if let Some(node) = self.nodes.get_mut(&here) {
+            node.address = address;
             node.kafka_address.clear();
         }
-        Arc::make_mut(&mut self.access).remove_tokens();
-        self.refound_internal_groups(here.node);
     }
 }

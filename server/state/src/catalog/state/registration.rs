@@ -10,6 +10,15 @@ use super::{Catalog, CatalogNode, Outcome};
 use crate::catalog::changes::Affected;
 use crate::catalog::{FIRST_ALLOTTED_REPLICA, MAX_NODES, catalog_voters};
 
+/// A disk that is not the current one of its node.
+#[derive(Debug, thiserror::Error)]
+enum OlderDisk {
+    #[error("node {node} has had another disk since this one")]
+    Replaced { node: NodeId },
+    #[error("this disk reports {reported} starts, and {registered} were registered: it is an old copy")]
+    Copy { reported: BootCount, registered: BootCount },
+}
+
 impl Catalog {
     pub(super) fn bootstrap_cluster(&mut self, bootstrap: stored::BootstrapCluster) -> Outcome {
         if self.cluster().is_none() {
@@ -21,7 +30,11 @@ impl Catalog {
         Outcome::Done(true)
     }
 
-    pub(super) fn register(&mut self, registration: stored::RegisterNode) -> Outcome {
+    /// Registers the start of a node, and answers with what it needs to take part.
+    ///
+    /// An unknown node is added. A known node with an unknown disk has lost its former one, which is replaced. A disk that
+    /// was replaced or removed is refused, and so is an old copy of the current one.
+    pub(super) fn register(&mut self, registration: &stored::RegisterNode) -> Outcome {
         let id = NodeId::new(registration.id);
         let incarnation = Incarnation::new(registration.incarnation);
         if self.cluster().is_none() {
@@ -33,39 +46,46 @@ impl Catalog {
         if self.has_removed(id, incarnation) {
             return refuse(refusal::Reason::Removed, &format!("node {id} was removed from the cluster"));
         }
-        let nodes = self.nodes.len() as u64;
-        let outcome = match self.nodes.get_mut(&id) {
-            Some(node) if node.incarnation == incarnation => node.started(&registration),
-            Some(node) if node.retired.contains(&incarnation) => {
-                Err(format!("node {id} has had another disk since this one"))
-            }
-            Some(_) => {
-                self.replace_disk(id, &registration);
-                Ok(true)
-            }
-            None if nodes >= MAX_NODES => {
-                return Outcome::Error(ApiError::too_large("max_nodes", MAX_NODES, MAX_NODES + 1));
-            }
-            None => {
-                self.add_node(id, &registration);
-                Ok(true)
-            }
+        if !self.nodes.contains_key(&id) && self.nodes.len() as u64 >= MAX_NODES {
+            return Outcome::Error(ApiError::too_large("max_nodes", MAX_NODES, MAX_NODES + 1));
+        }
+        let has_changed = match self.register_disk(id, incarnation, registration) {
+            Ok(has_changed) => has_changed,
+            Err(older) => return refuse(refusal::Reason::OlderDisk, &older.to_string()),
         };
-        match outcome {
-            Ok(changed) => {
-                self.set_balancing(false);
-                self.nodes.entry(id).and_modify(|node| node.kafka_address.clone_from(&registration.kafka_address));
-                if self.set_zone(id, &registration.zone) || changed {
-                    self.changed(Affected::All);
-                }
-                let catalog_replica = self.nodes[&id].catalog_replica.get();
-                let nodes = self.peers().into_iter();
-                let nodes =
-                    nodes.map(|peer| peer::NodeAddress { node: peer.node.get(), address: peer.address }).collect();
-                let recovered_from = self.origins.iter().map(|origin| origin.cluster.get()).collect();
-                Outcome::Joined(Joined { cluster_id: self.cluster.get(), catalog_replica, nodes, recovered_from })
-            }
-            Err(why) => refuse(refusal::Reason::OlderDisk, &why),
+        self.set_balancing(false);
+        let node = self.nodes.get_mut(&id).expect("the node was just registered");
+        node.kafka_address.clone_from(&registration.kafka_address);
+        let has_new_zone = self.set_zone(id, &registration.zone);
+        if has_changed || has_new_zone {
+            self.changed(Affected::All);
+        }
+        Outcome::Joined(self.joined(id))
+    }
+
+    /// Makes `incarnation` the current disk of the node `id`. Returns true if other nodes have to act upon a change.
+    fn register_disk(
+        &mut self,
+        id: NodeId,
+        incarnation: Incarnation,
+        registration: &stored::RegisterNode,
+    ) -> Result<bool, OlderDisk> {
+        match self.nodes.get_mut(&id) {
+            Some(node) if node.incarnation == incarnation => return node.started(registration),
+            Some(node) if node.retired.contains(&incarnation) => return Err(OlderDisk::Replaced { node: id }),
+            Some(_) => self.replace_disk(id, registration),
+            None => self.add_node(id, registration),
+        }
+        Ok(true)
+    }
+
+    fn joined(&self, id: NodeId) -> Joined {
+        let peers = self.peers().into_iter();
+        Joined {
+            cluster_id: self.cluster.get(),
+            catalog_replica: self.nodes[&id].catalog_replica.get(),
+            nodes: peers.map(|peer| peer::NodeAddress { node: peer.node.get(), address: peer.address }).collect(),
+            recovered_from: self.origins.iter().map(|origin| origin.cluster.get()).collect(),
         }
     }
 
@@ -115,15 +135,12 @@ impl Catalog {
 
 impl CatalogNode {
     /// Registers another start of the node's current disk. Returns true if other nodes have to act
-    /// upon a change. An error is the reason why the disk is not the current one.
-    fn started(&mut self, registration: &stored::RegisterNode) -> Result<bool, String> {
+    /// upon a change.
+    fn started(&mut self, registration: &stored::RegisterNode) -> Result<bool, OlderDisk> {
         let count = BootCount::new(registration.boot_count);
         let boot = registration.boot;
         if count < self.boot_count || (count == self.boot_count && boot != self.boot && self.boot != 0) {
-            return Err(format!(
-                "this disk reports {count} starts, and {} were registered: it is an old copy",
-                self.boot_count
-            ));
+            return Err(OlderDisk::Copy { reported: count, registered: self.boot_count });
         }
         let moved = self.address != registration.address;
         self.address.clone_from(&registration.address);

@@ -69,13 +69,13 @@ impl Catalog {
         }
     }
 
-    /// Replaces nothing that this catalog has.
+    /// Adds the [export](Self::export) of a backup. Users and defaults that this catalog has already stay as they are.
     pub(super) fn import(&mut self, import: stored::ImportCluster) -> Result<(), ApiError> {
         if import.numbered_after > MAX_NUMBER {
             return Err(ApiError::too_large("the largest id", MAX_NUMBER, import.numbered_after));
         }
         let rules = AccessRules::from_stored(import.access.unwrap_or_default())
-            .map_err(|reason| ApiError::invalid_argument("state", reason))?;
+            .map_err(|error| ApiError::invalid_argument("state", error))?;
         Arc::make_mut(&mut self.access).add_missing(rules);
         self.topics.add_missing_defaults(import.topic_defaults);
         self.numbered_after = self.numbered_after.max(import.numbered_after);

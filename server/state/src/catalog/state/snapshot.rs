@@ -6,15 +6,38 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 use quipu_formats::stored;
-use quipu_protocol::{BootCount, ClusterId, Incarnation, LogId, NodeId, ReplicaId, Timestamp, UserName};
-use quipu_raft::machine::MachineError;
+use quipu_protocol::{
+    ApiError, BootCount, ClusterId, Incarnation, LogId, NameError, NodeId, ReplicaId, Timestamp, UserName,
+};
 
 use super::{Catalog, CatalogLog, CatalogNode, GroupKind, Move, Origin, Place, Policy, StoreId, moves, topics};
 use crate::catalog::AccessRules;
+use crate::catalog::access::InvalidRules;
 
 /// Upper bound of all counters. A snapshot with a larger one is corrupt, and counting on from
 /// it would overflow.
 const MAX_COUNTER: u64 = 1 << 62;
+
+/// A snapshot that no catalog can have written.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum InvalidSnapshot {
+    #[error(transparent)]
+    Encoding(#[from] prost::DecodeError),
+    #[error("its next {counter} is {number}, which no cluster comes to")]
+    Counter { counter: &'static str, number: u64 },
+    #[error("{}", .0.message)]
+    Policy(ApiError),
+    #[error(transparent)]
+    Access(#[from] InvalidRules),
+    #[error("log {log} is of an unknown kind, {kind}")]
+    LogKind { log: u64, kind: i32 },
+    #[error("log {log}: {error}")]
+    LogName { log: u64, error: NameError },
+    #[error("log {log} has no configuration")]
+    LogConfig { log: u64 },
+    #[error(transparent)]
+    Topic(#[from] topics::InvalidTopic),
+}
 
 impl Catalog {
     pub(in crate::catalog) fn to_snapshot(&self) -> Bytes {
@@ -48,14 +71,13 @@ impl Catalog {
         snapshot.encode_to_vec().into()
     }
 
-    pub(in crate::catalog) fn from_snapshot(snapshot: &Bytes) -> Result<Self, MachineError> {
-        let bad = |reason: String| MachineError::new("the catalog's snapshot", reason);
-        let snapshot = stored::Catalog::decode(snapshot.clone()).map_err(|error| bad(error.to_string()))?;
-        for (what, number) in
+    pub(super) fn from_snapshot(snapshot: &Bytes) -> Result<Self, InvalidSnapshot> {
+        let snapshot = stored::Catalog::decode(snapshot.clone())?;
+        for (counter, number) in
             [("log", snapshot.next_log), ("replica", snapshot.next_replica), ("version", snapshot.version)]
         {
             if number > MAX_COUNTER {
-                return Err(bad(format!("its next {what} is {number}, which no cluster comes to")));
+                return Err(InvalidSnapshot::Counter { counter, number });
             }
         }
         let mut catalog = Self {
@@ -69,10 +91,10 @@ impl Catalog {
             store: StoreId::new(snapshot.store),
             time: Timestamp::new(snapshot.time),
             version: snapshot.version,
-            policy: Policy::default().with(snapshot.policy.unwrap_or_default()).map_err(|error| bad(error.message))?,
+            policy: Policy::default().with(snapshot.policy.unwrap_or_default()).map_err(InvalidSnapshot::Policy)?,
             is_balancing: snapshot.is_balancing,
             hand_placed: snapshot.hand_placed.into_iter().map(LogId::new).collect(),
-            access: Arc::new(AccessRules::from_stored(snapshot.access.unwrap_or_default()).map_err(bad)?),
+            access: Arc::new(AccessRules::from_stored(snapshot.access.unwrap_or_default())?),
             ..Self::default()
         };
         for node in snapshot.nodes {
@@ -84,7 +106,7 @@ impl Catalog {
         for log in snapshot.logs {
             let id = LogId::new(log.id);
             catalog.owners.add(id, log.owner.parse().ok());
-            let log = CatalogLog::from_stored(log).map_err(bad)?;
+            let log = CatalogLog::from_stored(log)?;
             if log.kind == GroupKind::Records {
                 catalog.names.insert(log.name.clone(), id);
             }
@@ -94,15 +116,14 @@ impl Catalog {
             }
             catalog.logs.insert(id, Box::new(log));
         }
-        let coordinators = catalog.logs.iter().filter(|(_, log)| log.kind == GroupKind::ReaderGroups);
+        let coordinators = catalog.logs.iter().filter(|(_, log)| log.kind == GroupKind::Coordinator);
         catalog.coordinators = coordinators.map(|(id, _)| *id).collect();
         catalog.topics = topics::Topics::from_stored(
             snapshot.topics,
             snapshot.deleted_topics,
             snapshot.topic_defaults,
             &catalog.names,
-        )
-        .map_err(bad)?;
+        )?;
         Ok(catalog)
     }
 }
@@ -161,13 +182,13 @@ impl CatalogLog {
         }
     }
 
-    fn from_stored(log: stored::Log) -> Result<Self, String> {
+    fn from_stored(log: stored::Log) -> Result<Self, InvalidSnapshot> {
         let places = |members: Vec<stored::Member>| members.iter().map(Place::from_stored).collect();
         let kind = GroupKind::from_stored(log.kind);
         Ok(Self {
-            kind: kind.ok_or_else(|| format!("log {} is of an unknown kind, {}", log.id, log.kind))?,
-            name: log.name.parse().map_err(|error| format!("log {}: {error}", log.id))?,
-            config: log.config.ok_or_else(|| format!("log {} has no configuration", log.id))?,
+            kind: kind.ok_or(InvalidSnapshot::LogKind { log: log.id, kind: log.kind })?,
+            name: log.name.parse().map_err(|error| InvalidSnapshot::LogName { log: log.id, error })?,
+            config: log.config.ok_or(InvalidSnapshot::LogConfig { log: log.id })?,
             founders: places(log.founders),
             wanted: places(log.wanted),
             moving: log.moving.map(Move::from_stored).map(Box::new),
@@ -181,14 +202,14 @@ impl GroupKind {
     fn to_stored(self) -> stored::LogKind {
         match self {
             Self::Records => stored::LogKind::Records,
-            Self::ReaderGroups => stored::LogKind::Coordinator,
+            Self::Coordinator => stored::LogKind::Coordinator,
         }
     }
 
     fn from_stored(kind: i32) -> Option<Self> {
         match stored::LogKind::try_from(kind).ok()? {
             stored::LogKind::Records => Some(Self::Records),
-            stored::LogKind::Coordinator => Some(Self::ReaderGroups),
+            stored::LogKind::Coordinator => Some(Self::Coordinator),
         }
     }
 }

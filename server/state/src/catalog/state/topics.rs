@@ -12,7 +12,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use quipu_formats::stored::{self, change_topic::Change};
-use quipu_protocol::{ApiError, LogConfig, LogId, LogName, NodeId, ProducerId, TopicName, UserName, v1};
+use quipu_protocol::{ApiError, LogConfig, LogId, LogName, NameError, NodeId, ProducerId, TopicName, UserName, v1};
 
 use super::placement::Loads;
 use super::{Catalog, GroupKind};
@@ -47,6 +47,15 @@ pub(super) struct Topics {
     by_name: BTreeMap<TopicName, Arc<Topic>>,
     deleted: VecDeque<stored::DeletedTopic>,
     defaults: BTreeMap<String, String>,
+}
+
+/// A stored topic that no catalog can have written.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum InvalidTopic {
+    #[error("topic {id}: {error}")]
+    Name { id: u64, error: NameError },
+    #[error("topic {name} lacks a partition")]
+    MissingPartition { name: TopicName },
 }
 
 /// The sender of a change.
@@ -85,7 +94,7 @@ impl Topic {
     }
 
     fn new(name: TopicName, config: LogConfig, properties: Vec<v1::TopicProperty>) -> Self {
-        let properties = changed(BTreeMap::new(), properties);
+        let properties = with_changes(BTreeMap::new(), properties);
         Self {
             name,
             partitions: Vec::new(),
@@ -99,14 +108,14 @@ impl Topic {
 }
 
 impl Catalog {
-    /// The topic of that name.
+    /// Returns the topic of that name. A plain log counts as a topic with one partition.
     pub fn topic(&self, name: &str) -> Option<Arc<Topic>> {
-        self.topics.by_name.get(name).cloned().or_else(|| {
-            let id = *self.names.get(name)?;
-            let name = name.parse().ok()?;
-            let topic = Topic::new(name, self.logs.get(&id)?.config, Vec::new());
-            Some(Arc::new(Topic { partitions: vec![id], is_plain_log: true, ..topic }))
-        })
+        if let Some(topic) = self.topics.by_name.get(name) {
+            return Some(Arc::clone(topic));
+        }
+        let id = *self.names.get(name)?;
+        let topic = Topic::new(name.parse().ok()?, self.logs.get(&id)?.config, Vec::new());
+        Some(Arc::new(Topic { partitions: vec![id], is_plain_log: true, ..topic }))
     }
 
     /// The topic to which `log` belongs, and the number of that partition.
@@ -167,18 +176,23 @@ impl Catalog {
             Some(Change::Alter(request)) => self.alter_topic(&*meant(&request.name)?, request, &by),
             Some(Change::Delete(_)) if self.is_deleted(id) => Ok(v1::TopicChanged::default()),
             Some(Change::Delete(name)) => Ok(self.delete_topic(&*meant(&name)?)),
-            Some(Change::Defaults(change)) => {
-                let defaults = changed(self.topics.defaults.clone(), change.settings);
-                let before = std::mem::replace(&mut self.topics.defaults, defaults);
-                if before != self.topics.defaults {
-                    self.changed(Affected::NoLog);
-                }
-                Ok(v1::TopicChanged { topic: None, changed: before != self.topics.defaults })
-            }
+            Some(Change::Defaults(change)) => Ok(self.change_topic_defaults(change.settings)),
             None => Err(ApiError::invalid_argument("change", "it is missing")),
         }
     }
 
+    fn change_topic_defaults(&mut self, settings: Vec<v1::TopicProperty>) -> v1::TopicChanged {
+        let defaults = with_changes(self.topics.defaults.clone(), settings);
+        let changed = defaults != self.topics.defaults;
+        if changed {
+            self.topics.defaults = defaults;
+            self.changed(Affected::NoLog);
+        }
+        v1::TopicChanged { topic: None, changed }
+    }
+
+    /// Creates a topic. It is no error if the topic exists with the same settings, and a repeat of the same `creation` is
+    /// even answered as a change.
     fn create_topic(
         &mut self,
         request: stored::CreateTopic,
@@ -189,7 +203,9 @@ impl Catalog {
         let mut topic = Topic { creation, ..Topic::new(name, request.config.unwrap_or_default(), request.properties) };
         if let Some(present) = self.topic(&request.name) {
             let asked = LogConfig { replicas: topic.config.replicas.or(present.config.replicas), ..topic.config };
-            if (asked, request.partitions, &topic.properties) == (present.config, present.count(), &present.properties)
+            if asked == present.config
+                && request.partitions == present.count()
+                && topic.properties == present.properties
             {
                 return Ok(v1::TopicChanged { topic: Some(present.summary()), changed: present.creation == creation });
             }
@@ -211,18 +227,17 @@ impl Catalog {
     }
 
     fn check_name_is_free(&self, name: &TopicName) -> Result<(), ApiError> {
+        let refuse = |reason: String| Err(ApiError::invalid_argument("name", format!("{reason}: choose another name")));
         let prefix = format!("{name}/");
-        let later =
-            self.names.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded)).map(|(log, _)| log);
-        let reason = match later
-            .take_while(|log| log.as_str().starts_with(&prefix))
-            .find(|log| log.as_partition().is_some())
-        {
-            Some(log) => format!("the log {log} has the name of a partition of {name}"),
-            None if name.as_log().is_audit() || matches!(name.as_str(), "." | "..") => format!("{name} is reserved"),
-            None => return Ok(()),
-        };
-        Err(ApiError::invalid_argument("name", format!("{reason}: choose another name")))
+        let later = self.names.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
+        let mut below = later.map(|(log, _)| log).take_while(|log| log.as_str().starts_with(&prefix));
+        if let Some(log) = below.find(|log| log.as_partition().is_some()) {
+            return refuse(format!("the log {log} has the name of a partition of {name}"));
+        }
+        if name.as_log().is_audit() || matches!(name.as_str(), "." | "..") {
+            return refuse(format!("{name} is reserved"));
+        }
+        Ok(())
     }
 
     fn alter_topic(
@@ -235,7 +250,7 @@ impl Catalog {
         let replicas = self.altered_config(present.id(), change)?.replicas;
         let mut topic =
             Topic { config: LogConfig { replicas, ..change.applied_to(present.config)? }, ..present.clone() };
-        topic.properties = changed(topic.properties, request.properties);
+        topic.properties = with_changes(topic.properties, request.properties);
         let count = if request.partitions == 0 { topic.count() } else { request.partitions };
         if topic.is_plain_log && (count != 1 || !topic.properties.is_empty()) {
             let reason =
@@ -264,7 +279,8 @@ impl Catalog {
         placement: &[v1::PartitionNodes],
         by: &Proposer,
     ) -> Result<(), ApiError> {
-        let (least, most) = (topic.count().max(1), TopicName::MAX_PARTITIONS);
+        let least = topic.count().max(1);
+        let most = TopicName::MAX_PARTITIONS;
         if !(least..=most).contains(&count) {
             let hint = if count < topic.count() { ": partitions can only be added" } else { "" };
             return Err(ApiError::invalid_argument(
@@ -370,7 +386,8 @@ impl Topics {
     }
 
     pub(super) fn add_missing_defaults(&mut self, defaults: Vec<v1::TopicProperty>) {
-        self.defaults = changed(changed(BTreeMap::new(), defaults), listed(&self.defaults));
+        let imported = with_changes(BTreeMap::new(), defaults);
+        self.defaults = with_changes(imported, listed(&self.defaults));
     }
 
     pub(super) fn to_stored(&self) -> (Vec<stored::Topic>, Vec<stored::DeletedTopic>, Vec<v1::TopicProperty>) {
@@ -387,26 +404,26 @@ impl Topics {
         deleted: Vec<stored::DeletedTopic>,
         defaults: Vec<v1::TopicProperty>,
         logs: &BTreeMap<LogName, LogId>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, InvalidTopic> {
         let mut by_name = BTreeMap::new();
         for stored::Topic { summary, creation, resumes_below } in topics {
             let summary = summary.unwrap_or_default();
-            let name: TopicName = summary.name.parse().map_err(|error| format!("topic {}: {error}", summary.id))?;
+            let name: TopicName = summary.name.parse().map_err(|error| InvalidTopic::Name { id: summary.id, error })?;
             let numbers = 0..summary.partitions.clamp(1, TopicName::MAX_PARTITIONS);
             let partitions = numbers.map(|number| logs.get(&name.partition(number)).copied()).collect::<Option<_>>();
-            let partitions = partitions.ok_or_else(|| format!("topic {name} lacks a partition"))?;
+            let partitions = partitions.ok_or_else(|| InvalidTopic::MissingPartition { name: name.clone() })?;
             let topic = Topic::new(name.clone(), summary.config.unwrap_or_default(), summary.properties);
             by_name.insert(
                 name,
                 Arc::new(Topic { partitions, creation, resumes_below: ProducerId::new(resumes_below), ..topic }),
             );
         }
-        Ok(Self { by_name, deleted: deleted.into(), defaults: changed(BTreeMap::new(), defaults) })
+        Ok(Self { by_name, deleted: deleted.into(), defaults: with_changes(BTreeMap::new(), defaults) })
     }
 }
 
 /// Applies `changes`. One without a value removes its property.
-fn changed(mut properties: BTreeMap<String, String>, changes: Vec<v1::TopicProperty>) -> BTreeMap<String, String> {
+fn with_changes(mut properties: BTreeMap<String, String>, changes: Vec<v1::TopicProperty>) -> BTreeMap<String, String> {
     for v1::TopicProperty { name, value } in changes {
         properties.remove(&name);
         if let Some(value) = value {

@@ -7,9 +7,9 @@ use crate::catalog::Catalog;
 /// The zone of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Zone<'a> {
-    /// The one that it names.
+    /// The node names this zone.
     Named(&'a str),
-    /// It names none, and shares it with no other node.
+    /// The node names no zone, and so shares one with no other node.
     Own(NodeId),
 }
 
@@ -40,18 +40,22 @@ impl Catalog {
         })
     }
 
-    /// Chooses up to `count` active nodes, each time the one with the lowest `rank`. That gets the number of
-    /// chosen nodes in the same zone.
+    /// Chooses up to `count` active nodes, each time the one with the lowest `rank`. The second argument of `rank` is the
+    /// number of nodes that were chosen in the same zone.
     pub(super) fn spread<K: Ord>(&self, count: usize, rank: impl Fn(NodeId, usize) -> K) -> Vec<NodeId> {
-        let mut left: Vec<(NodeId, usize)> = self.active_nodes().map(|node| (node, 0)).collect();
-        let choose = || {
-            let (chosen, _) = *left.iter().min_by_key(|(node, neighbours)| rank(*node, *neighbours))?;
-            left.retain(|(node, _)| *node != chosen);
-            for (node, neighbours) in &mut left {
-                *neighbours += self.in_zone_of(*node, [chosen]);
+        let mut candidates: Vec<(NodeId, usize)> = self.active_nodes().map(|node| (node, 0)).collect();
+        let mut chosen = Vec::new();
+        while chosen.len() < count
+            && let Some(&(best, _)) = candidates.iter().min_by_key(|(node, neighbours)| rank(*node, *neighbours))
+        {
+            chosen.push(best);
+            candidates.retain(|(node, _)| *node != best);
+            for (node, neighbours) in &mut candidates {
+                if self.zone_of(*node) == self.zone_of(best) {
+                    *neighbours += 1;
+                }
             }
-            Some(chosen)
-        };
-        std::iter::from_fn(choose).take(count).collect()
+        }
+        chosen
     }
 }
