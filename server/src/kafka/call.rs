@@ -13,7 +13,7 @@ use quipu_state::{Isolation, Topic};
 
 use super::failure::{Close, Failure};
 use crate::config::Settings;
-use crate::services::{Directory, GroupHandle, Partition, Sender, Services, TransactionHandle};
+use crate::services::{ConsumerGroupHandle, Directory, Partition, Sender, Services, TransactionHandle};
 
 /// Number of partitions of one request that are handled at a time.
 const CONCURRENT_PARTITIONS: usize = 4_096;
@@ -183,8 +183,8 @@ impl Call {
     }
 
     /// Opens a consumer group that the sender may see.
-    pub(super) async fn group(&self, id: &str) -> Result<GroupHandle, Failure> {
-        GroupHandle::open(&self.directory, id).await.map_err(Failure::of_group)
+    pub(super) async fn group(&self, id: &str) -> Result<ConsumerGroupHandle, Failure> {
+        ConsumerGroupHandle::open(&self.directory, id).await.map_err(Failure::of_group)
     }
 }
 

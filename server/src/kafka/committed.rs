@@ -17,7 +17,7 @@ use quipu_state::ConsumerGroup;
 
 use super::call::{ByPartition, Call, TopicKey, check_count, int, respond, successes};
 use super::failure::{Close, Failure};
-use crate::services::{GroupHandle, MAX_OFFSET_METADATA_BYTES};
+use crate::services::{ConsumerGroupHandle, MAX_OFFSET_METADATA_BYTES};
 
 /// Stands for the lack of a committed offset.
 const NO_OFFSET: i64 = -1;
@@ -40,11 +40,18 @@ pub(super) async fn offset_commit(call: &Call, request: commit::Request) -> Resu
         instance: request.group_instance_id,
         generation: request.generation_id_or_member_epoch,
     };
-    let sender = Some(sender).filter(|sender| sender.generation >= 0);
-    let store = |offsets| async { Ok(call.group(&request.group_id).await?.commit(sender, offsets, None).await?) };
+    // A client that has assigned its partitions itself is no member, and sends a negative generation.
+    let is_member = sender.generation >= 0;
+    let sender = is_member.then_some(sender);
+    let store = |offsets| async {
+        let group = call.group(&request.group_id).await?;
+        Ok(group.commit(sender, offsets, None).await?)
+    };
     Ok(commit::Response { topics: commit_with(call, asked, store).await, throttle_time_ms: 0 })
 }
 
+/// Stores offsets as part of a transaction. The coordinator of the consumer group takes part in it like a log: it keeps
+/// the offsets pending until the transaction's marker arrives.
 pub(super) async fn txn_offset_commit(call: &Call, request: txn::Request) -> Result<txn::Response, Close> {
     let offset = |partition: txn::RequestPartition| {
         (partition.partition_index, (partition.committed_offset, partition.committed_metadata))
@@ -59,13 +66,14 @@ pub(super) async fn txn_offset_commit(call: &Call, request: txn::Request) -> Res
         instance: request.group_instance_id,
         generation: request.generation_id,
     };
-    let sender = Some(sender).filter(|sender| sender.generation >= 0 || !sender.member.is_empty());
+    let is_member = sender.generation >= 0 || !sender.member.is_empty();
+    let sender = is_member.then_some(sender);
     let producer = TransactionalProducer { id: request.producer_id, epoch: request.producer_epoch.into() };
     let store = |offsets| async {
         let transaction = call.transaction(&request.transactional_id).await?;
         let group = call.group(&request.group_id).await?;
         let coordinator =
-            GroupHandle::coordinator(&call.directory, &request.group_id).await.map_err(Failure::of_group)?;
+            ConsumerGroupHandle::coordinator(&call.directory, &request.group_id).await.map_err(Failure::of_group)?;
         let enlistment = if call.header.version >= 5 { Enlistment::Add } else { Enlistment::Verify };
         let key = transaction
             .enlist(producer, &[coordinator], enlistment)
@@ -81,7 +89,7 @@ pub(super) async fn txn_offset_commit(call: &Call, request: txn::Request) -> Res
 
 /// Checks each offset with its metadata, and passes the valid ones to `store`.
 ///
-/// An error of the group precedes that of the metadata: a member has to learn that it must join again.
+/// An error of the consumer group precedes that of the metadata: a member has to learn that it must join again.
 async fn commit_with<F: Future<Output = Result<usize, Failure>>>(
     call: &Call,
     asked: ByPartition<(i64, Option<String>)>,
@@ -126,62 +134,93 @@ pub(super) async fn offset_fetch(call: &Call, request: fetch::Request) -> Result
     Ok(fetch::Response { groups, ..Default::default() })
 }
 
+/// The offsets of a consumer group at one moment.
+#[derive(Default)]
+struct Offsets {
+    committed: BTreeMap<LogId, CommittedOffset>,
+    /// Logs with a pending offset, if the client wants only stable ones.
+    unstable: BTreeSet<LogId>,
+}
+
+/// Answers for one consumer group: with the `asked` partitions, or else with all that have an offset.
 async fn offsets_of(
     call: &Call,
     group_id: String,
     asked: Option<Vec<fetch::RequestTopic>>,
     requires_stable: bool,
 ) -> fetch::ResponseGroup {
-    let read = |group: &ConsumerGroup| {
-        let unstable: BTreeSet<LogId> = group.pending.keys().filter(|_| requires_stable).map(|(_, log)| *log).collect();
-        (group.offsets.clone(), unstable)
-    };
-    let offsets = async {
-        // With an older catalog, a name could stand for a deleted log, and its offset for that of the successor.
-        call.directory.refresh().await?;
-        Ok(call.group(&group_id).await?.look(|group| group.map(read).unwrap_or_default()).await?)
-    };
-    let offsets = offsets.await;
+    let offsets = read_offsets(call, &group_id, requires_stable).await;
     let error_code = code_of(&offsets);
-    let (offsets, unstable) = offsets.unwrap_or_default();
+    let offsets = offsets.unwrap_or_default();
     let logs = match asked {
-        Some(asked) => {
-            let mut distinct = BTreeMap::<_, BTreeSet<i32>>::new();
-            for topic in asked {
-                distinct.entry(topic.name).or_default().extend(topic.partition_indexes);
-            }
-            call.logs_of(
-                &[Action::Monitor],
-                distinct.into_iter().map(|(name, numbers)| (name.into(), numbers.into_iter().collect())).collect(),
-            )
-            .await
-        }
-        None => {
-            let mut topics = BTreeMap::<TopicKey, Vec<_>>::new();
-            for (log, (topic, number)) in offsets.keys().filter_map(|log| Some((*log, call.directory.name_of(*log)?))) {
-                topics.entry(topic.to_string().into()).or_default().push((int(number), Ok(log)));
-            }
-            topics.into_iter().collect()
-        }
+        Some(asked) => call.logs_of(&[Action::Monitor], distinct_partitions(asked)).await,
+        None => partitions_with_offsets(call, &offsets),
     };
-    let partition = |partition_index, log: Result<LogId, Failure>| {
-        let is_unstable = log.as_ref().is_ok_and(|log| unstable.contains(log));
-        let committed = log.as_ref().ok().and_then(|log| offsets.get(log)).filter(|_| !is_unstable);
-        let placeholder = if is_unstable { UNSTABLE_OFFSET } else { NO_OFFSET };
-        fetch::ResponsePartition {
-            partition_index,
-            committed_offset: committed.map_or(placeholder, |committed| committed.offset),
-            metadata: Some(committed.map(|committed| committed.metadata.clone()).unwrap_or_default()),
-            error_code: match code_of(&log) {
-                _ if is_unstable => ErrorCode::UNSTABLE_OFFSET_COMMIT,
-                ErrorCode::NONE | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => error_code,
-                code => code,
-            },
-            ..Default::default()
-        }
-    };
+    let partition = |partition_index, log| fetched_partition(partition_index, &log, &offsets, error_code);
     let topics = respond(logs, partition, |key, partitions| fetch::ResponseTopic { name: key.name, partitions });
     fetch::ResponseGroup { group_id, topics, error_code }
+}
+
+async fn read_offsets(call: &Call, group_id: &str, requires_stable: bool) -> Result<Offsets, Failure> {
+    // With an older catalog, a name could stand for a deleted log, and its offset for that of the successor.
+    call.directory.refresh().await?;
+    let read = |group: &ConsumerGroup| {
+        let mut unstable = BTreeSet::new();
+        if requires_stable {
+            unstable = group.pending.keys().map(|(_, log)| *log).collect();
+        }
+        Offsets { committed: group.offsets.clone(), unstable }
+    };
+    let group = call.group(group_id).await?;
+    Ok(group.look(|group| group.map(read).unwrap_or_default()).await?)
+}
+
+fn distinct_partitions(asked: Vec<fetch::RequestTopic>) -> Vec<(TopicKey, Vec<i32>)> {
+    let mut distinct = BTreeMap::<_, BTreeSet<i32>>::new();
+    for topic in asked {
+        distinct.entry(topic.name).or_default().extend(topic.partition_indexes);
+    }
+    distinct.into_iter().map(|(name, numbers)| (name.into(), numbers.into_iter().collect())).collect()
+}
+
+/// Returns the partitions that have a committed offset, as far as the caller may see them.
+fn partitions_with_offsets(call: &Call, offsets: &Offsets) -> ByPartition<Result<LogId, Failure>> {
+    let mut topics = BTreeMap::<TopicKey, Vec<_>>::new();
+    for log in offsets.committed.keys() {
+        if let Some((topic, number)) = call.directory.name_of(*log) {
+            topics.entry(topic.to_string().into()).or_default().push((int(number), Ok(*log)));
+        }
+    }
+    topics.into_iter().collect()
+}
+
+/// Answers for one partition. It repeats `group_code`, the error of the consumer group, unless it has one of its own.
+fn fetched_partition(
+    partition_index: i32,
+    log: &Result<LogId, Failure>,
+    offsets: &Offsets,
+    group_code: ErrorCode,
+) -> fetch::ResponsePartition {
+    let answer = |committed_offset, metadata: &str, error_code| fetch::ResponsePartition {
+        partition_index,
+        committed_offset,
+        metadata: Some(metadata.to_owned()),
+        error_code,
+        ..Default::default()
+    };
+    let error_code = match code_of(log) {
+        // An unknown partition merely has no offset.
+        ErrorCode::NONE | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => group_code,
+        code => code,
+    };
+    let Ok(log) = log else { return answer(NO_OFFSET, "", error_code) };
+    if offsets.unstable.contains(log) {
+        return answer(UNSTABLE_OFFSET, "", ErrorCode::UNSTABLE_OFFSET_COMMIT);
+    }
+    match offsets.committed.get(log) {
+        Some(committed) => answer(committed.offset, &committed.metadata, error_code),
+        None => answer(NO_OFFSET, "", error_code),
+    }
 }
 
 pub(super) async fn offset_delete(call: &Call, request: delete::Request) -> Result<delete::Response, Close> {
@@ -190,32 +229,37 @@ pub(super) async fn offset_delete(call: &Call, request: delete::Request) -> Resu
         .into_iter()
         .map(|topic| (topic.name.into(), topic.partitions.iter().map(|partition| partition.partition_index).collect()))
         .collect();
-    let deleted = async {
-        let group = call.group(&request.group_id).await?;
-        let subscribed = group.look(subscriptions).await??;
-        let mut logs = call.logs_of(&[Action::Read], asked).await;
-        for (_, log) in logs.iter_mut().filter(|(key, _)| subscribed.contains(&key.name)).flat_map(|(_, logs)| logs) {
-            if log.is_ok() {
-                *log = Err(Failure::new(ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC, "a member reads the topic"));
-            }
-        }
-        let deletion = DeleteOffsets { logs: successes(&logs).into_iter().map(LogId::get).collect() };
-        group.change(None, GroupAction::DeleteOffsets(deletion)).await?;
-        Ok(logs)
-    };
-    let deleted = deleted.await;
+    let deleted = delete_offsets(call, &request.group_id, asked).await;
+    let error_code = code_of(&deleted);
     let partition = |partition_index, log| delete::ResponsePartition { partition_index, error_code: code_of(&log) };
-    Ok(delete::Response {
-        error_code: code_of(&deleted),
-        topics: respond(deleted.unwrap_or_default(), partition, |key, partitions| delete::ResponseTopic {
-            name: key.name,
-            partitions,
-        }),
-        throttle_time_ms: 0,
-    })
+    let topic = |key: TopicKey, partitions| delete::ResponseTopic { name: key.name, partitions };
+    let topics = respond(deleted.unwrap_or_default(), partition, topic);
+    Ok(delete::Response { error_code, topics, throttle_time_ms: 0 })
 }
 
-/// The topics that the members of a group read.
+/// Deletes the offsets of the `asked` partitions, except in topics that a member reads. Returns the outcome of each.
+async fn delete_offsets(
+    call: &Call,
+    group_id: &str,
+    asked: Vec<(TopicKey, Vec<i32>)>,
+) -> Result<ByPartition<Result<LogId, Failure>>, Failure> {
+    let group = call.group(group_id).await?;
+    let subscribed = group.look(subscriptions).await??;
+    let mut logs = call.logs_of(&[Action::Read], asked).await;
+    for (topic, partitions) in &mut logs {
+        if !subscribed.contains(&topic.name) {
+            continue;
+        }
+        for (_, log) in partitions.iter_mut().filter(|(_, log)| log.is_ok()) {
+            *log = Err(Failure::new(ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC, "a member reads the topic"));
+        }
+    }
+    let deletion = DeleteOffsets { logs: successes(&logs).into_iter().map(LogId::get).collect() };
+    group.change(None, GroupAction::DeleteOffsets(deletion)).await?;
+    Ok(logs)
+}
+
+/// Returns the topics that the members of a consumer group read.
 fn subscriptions(group: Option<&ConsumerGroup>) -> Result<BTreeSet<String>, Failure> {
     match group {
         None => Err(Failure::new(ErrorCode::GROUP_ID_NOT_FOUND, "there is no such group")),

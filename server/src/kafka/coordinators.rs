@@ -7,7 +7,7 @@ use quipu_protocol::LogId;
 use super::call::Call;
 use super::failure::{Close, Failure};
 use super::metadata::{broker, locate};
-use crate::services::GroupHandle;
+use crate::services::ConsumerGroupHandle;
 
 /// Values of the field `key_type` of FindCoordinator.
 const GROUP: i8 = 0;
@@ -42,7 +42,7 @@ pub(super) async fn find_coordinator(
 /// Returns the coordinator that stores the consumer group or the transactional id `key`.
 async fn coordinator_of(call: &Call, key_type: i8, key: &str) -> Result<LogId, Failure> {
     match key_type {
-        GROUP => GroupHandle::coordinator(&call.directory, key).await.map_err(Failure::of_group),
+        GROUP => ConsumerGroupHandle::coordinator(&call.directory, key).await.map_err(Failure::of_group),
         TRANSACTION => {
             let transaction = call.transaction(key).await?;
             transaction.coordinator().await.map_err(Failure::of_transaction)

@@ -6,7 +6,7 @@ use quipu_protocol::v1::transaction_refused::Reason as TransactionReason;
 use quipu_protocol::v1::{self, error::Kind};
 use quipu_state::{ConsumerRefusal, CoordinatorError, Refused};
 
-use crate::services::GroupError;
+use crate::services::ConsumerGroupError;
 
 /// Reason to close a connection, where the protocol has no error. It goes into the node's log.
 pub(super) struct Close(pub(super) String);
@@ -154,15 +154,15 @@ impl From<v1::Error> for Failure {
     }
 }
 
-impl From<GroupError> for Failure {
-    fn from(error: GroupError) -> Self {
+impl From<ConsumerGroupError> for Failure {
+    fn from(error: ConsumerGroupError) -> Self {
         match error {
-            GroupError::Request(error) => Self::of_group(error),
-            GroupError::Coordinator(CoordinatorError::Refused(refused)) => refused.into(),
-            GroupError::Coordinator(CoordinatorError::OutcomeUnknown) => {
+            ConsumerGroupError::Request(error) => Self::of_group(error),
+            ConsumerGroupError::Coordinator(CoordinatorError::Refused(refused)) => refused.into(),
+            ConsumerGroupError::Coordinator(CoordinatorError::OutcomeUnknown) => {
                 Self::new(ErrorCode::COORDINATOR_NOT_AVAILABLE, error)
             }
-            GroupError::Coordinator(error) => Self::new(ErrorCode::NOT_COORDINATOR, error),
+            ConsumerGroupError::Coordinator(error) => Self::new(ErrorCode::NOT_COORDINATOR, error),
         }
     }
 }

@@ -1,7 +1,8 @@
-//! Members of consumer groups, and the administration of groups.
+//! Members of consumer groups in the classic protocol, and the administration of consumer groups.
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use quipu_formats::stored::consumer_group_command::{Action, Join, Leave};
 use quipu_formats::stored::{Consumer, ConsumerId, NamedBytes};
 use quipu_kafka::{
@@ -13,13 +14,15 @@ use quipu_state::{ConsumerGroup, ExpectedProtocol, MemberMetadata, Refused, Sync
 
 use super::call::{Call, check_count};
 use super::failure::{Close, Failure};
-use crate::services::GroupHandle;
+use crate::services::ConsumerGroupHandle;
 
 /// Longest session, in ms: that of Kafka.
 const MAX_SESSION_MS: u64 = 1_800_000;
-/// Limits of a member's protocols: their number, the length of a name, and the size of all metadata.
+/// Largest number of protocols that a member may name.
 const MAX_PROTOCOLS: usize = 16;
+/// Longest name of a protocol, a client or a member.
 pub(super) const MAX_NAME_BYTES: usize = 255;
+/// Largest size of the metadata of all protocols of a member.
 const MAX_METADATA_BYTES: usize = 1 << 20;
 
 pub(super) async fn join_group(call: &Call, request: join_group::Request) -> Result<join_group::Response, Close> {
@@ -29,6 +32,8 @@ pub(super) async fn join_group(call: &Call, request: join_group::Request) -> Res
     Ok(join_group::Response { error_code, member_id, ..joined.unwrap_or_default() })
 }
 
+/// Joins a consumer group, and waits for the generation. A new consumer first gets its `member_id`, which the response
+/// carries even after a failure.
 async fn join(
     call: &Call,
     request: join_group::Request,
@@ -39,8 +44,10 @@ async fn join(
     let is_new = member_id.is_empty();
     if is_new {
         let check = |group: &ConsumerGroup| group.check_protocols(&request.protocol_type, &member.protocols);
-        group.look(|group| check(group.unwrap_or(&ConsumerGroup::default()))).await??;
+        let checked = group.look(|group| check(group.unwrap_or(&ConsumerGroup::default()))).await?;
+        checked?;
         *member_id = group.issue_member_id(member.instance.as_ref().unwrap_or(&member.client)).await?;
+        // A client that knows its id before it waits can repeat the join without becoming two members (KIP-394).
         if call.header.version >= 4 && member.instance.is_none() {
             return Err(Failure::new(ErrorCode::MEMBER_ID_REQUIRED, "join again with this id"));
         }
@@ -121,8 +128,10 @@ pub(super) async fn sync_group(call: &Call, request: sync_group::Request) -> Res
         .map(|assigned| NamedBytes { name: assigned.member_id, bytes: assigned.assignment })
         .collect();
     let expected = ExpectedProtocol { protocol_type: request.protocol_type, name: request.protocol_name };
-    let synced =
-        async { Ok::<_, Failure>(call.group(&request.group_id).await?.sync(&sender, &expected, assignments).await?) };
+    let synced = async {
+        let group = call.group(&request.group_id).await?;
+        group.sync(&sender, &expected, assignments).await.map_err(Failure::from)
+    };
     Ok(match synced.await {
         Ok(SyncedAssignment { assignment, protocol_type: kind, protocol: name }) => sync_group::Response {
             assignment,
@@ -140,7 +149,10 @@ pub(super) async fn heartbeat(call: &Call, request: heartbeat::Request) -> Resul
         instance: request.group_instance_id,
         generation: request.generation_id,
     };
-    let renewed = async { Ok(call.group(&request.group_id).await?.heartbeat(&sender).await?) }.await;
+    let renewed = match call.group(&request.group_id).await {
+        Ok(group) => group.heartbeat(&sender).await.map_err(Failure::from),
+        Err(failure) => Err(failure),
+    };
     Ok(heartbeat::Response { error_code: Failure::of(&renewed).code, throttle_time_ms: 0 })
 }
 
@@ -152,27 +164,41 @@ pub(super) async fn leave_group(call: &Call, request: leave_group::Request) -> R
         request.members
     };
     check_count(leaving.len())?;
-    let left = async {
-        let group = call.group(&request.group_id).await?;
-        let ids: Vec<_> = group.look(|group| leaving.iter().map(|member| id_of(group, member)).collect()).await?;
-        let members: Vec<String> = ids.iter().flatten().cloned().collect();
-        if !members.is_empty() {
-            group.change(None, Action::Leave(Leave { members })).await?;
+    let outcomes = match leave(call, &request.group_id, &leaving).await {
+        Ok(outcomes) => outcomes,
+        Err(failure) => {
+            return Ok(leave_group::Response { error_code: failure.code, members: Vec::new(), throttle_time_ms: 0 });
         }
-        Ok(ids)
     };
-    let left = left.await;
-    let member = |(asked, id): (leave_group::RequestMember, _)| leave_group::ResponseMember {
-        member_id: asked.member_id,
-        group_instance_id: asked.group_instance_id,
-        error_code: Failure::of(id).code,
-    };
-    let members: Vec<_> = leaving.into_iter().zip(left.iter().flatten()).map(member).collect();
-    let error_code = members.first().filter(|_| is_single).map_or(Failure::of(&left).code, |member| member.error_code);
+    let mut members = Vec::new();
+    for (asked, outcome) in leaving.into_iter().zip(outcomes) {
+        members.push(leave_group::ResponseMember {
+            member_id: asked.member_id,
+            group_instance_id: asked.group_instance_id,
+            error_code: Failure::of(&outcome).code,
+        });
+    }
+    // Old versions have no list of members, and report the error of their only one for the whole request.
+    let error_code = if is_single { members[0].error_code } else { ErrorCode::NONE };
     Ok(leave_group::Response { error_code, members, throttle_time_ms: 0 })
 }
 
-/// An operator names a static member by its instance id alone.
+/// Removes those of the `leaving` members that exist. Returns the id of each, or the reason why it was not found.
+async fn leave(
+    call: &Call,
+    group_id: &str,
+    leaving: &[leave_group::RequestMember],
+) -> Result<Vec<Result<String, Failure>>, Failure> {
+    let group = call.group(group_id).await?;
+    let ids: Vec<_> = group.look(|group| leaving.iter().map(|member| id_of(group, member)).collect()).await?;
+    let members: Vec<String> = ids.iter().flatten().cloned().collect();
+    if !members.is_empty() {
+        group.change(None, Action::Leave(Leave { members })).await?;
+    }
+    Ok(ids)
+}
+
+/// Returns the id of the member that is to leave. An operator names a static member by its instance id alone.
 fn id_of(group: Option<&ConsumerGroup>, leaving: &leave_group::RequestMember) -> Result<String, Failure> {
     let group = group.ok_or(Refused::UnknownMember)?;
     let member = match leaving.group_instance_id.as_deref() {
@@ -193,81 +219,113 @@ pub(super) async fn describe_groups(
         if !seen.insert(group_id.clone()) {
             continue;
         }
-        let described = match async {
-            Ok(call
-                .group(&group_id)
-                .await?
-                .look(|group| group.filter(|group| !group.is_server_assigned).map(describe))
-                .await?)
-        }
-        .await
-        {
-            Ok(None) if call.header.version >= 6 => {
-                Err(Failure::new(ErrorCode::GROUP_ID_NOT_FOUND, format!("there is no group {group_id}")))
-            }
-            described => described,
-        };
+        let described = describe_classic(call, &group_id).await;
         let Failure { code: error_code, message: error_message } = Failure::of(&described);
-        let dead = || describe_groups::ResponseGroup { group_state: "Dead".to_owned(), ..Default::default() };
-        groups.push(describe_groups::ResponseGroup {
-            group_id,
-            error_code,
-            error_message,
-            ..described.ok().flatten().unwrap_or_else(dead)
-        });
+        let description = described.unwrap_or_else(|_| dead_group());
+        groups.push(describe_groups::ResponseGroup { group_id, error_code, error_message, ..description });
     }
     Ok(describe_groups::Response { groups, throttle_time_ms: 0 })
 }
 
-/// Only a stable group has a protocol and assignments.
+/// Describes a consumer group with the classic protocol. Any other one counts as missing.
+async fn describe_classic(call: &Call, group_id: &str) -> Result<describe_groups::ResponseGroup, Failure> {
+    let group = call.group(group_id).await?;
+    let described = group.look(|group| group.filter(|group| !group.is_server_assigned).map(describe)).await?;
+    match described {
+        Some(description) => Ok(description),
+        None if call.header.version < 6 => Ok(dead_group()),
+        None => Err(Failure::new(ErrorCode::GROUP_ID_NOT_FOUND, format!("there is no group {group_id}"))),
+    }
+}
+
+/// Returns Kafka's description of a consumer group that does not exist.
+fn dead_group() -> describe_groups::ResponseGroup {
+    describe_groups::ResponseGroup { group_state: "Dead".to_owned(), ..Default::default() }
+}
+
+/// Only a stable consumer group shows its protocol and its assignments.
 fn describe(group: &ConsumerGroup) -> describe_groups::ResponseGroup {
-    let stable = Some(group).filter(|group| group.state == State::Stable);
+    let is_stable = group.state == State::Stable;
     let member = |member: &Consumer| describe_groups::ResponseMember {
         member_id: member.id.clone(),
         group_instance_id: member.instance.clone(),
         client_id: member.client.clone(),
         client_host: format!("/{}", member.host),
-        member_metadata: stable.map(|group| group.metadata_of(member)).unwrap_or_default(),
-        member_assignment: stable.map(|_| member.assignment.clone()).unwrap_or_default(),
+        member_metadata: if is_stable { group.metadata_of(member) } else { Bytes::new() },
+        member_assignment: if is_stable { member.assignment.clone() } else { Bytes::new() },
     };
     describe_groups::ResponseGroup {
-        group_state: name_of(group.state, false).to_owned(),
+        group_state: GroupProtocol::Classic.name_of(group.state).to_owned(),
         protocol_type: group.protocol_type.clone(),
-        protocol_data: stable.map(|group| group.protocol.clone()).unwrap_or_default(),
+        protocol_data: if is_stable { group.protocol.clone() } else { String::new() },
         members: group.members.values().map(member).collect(),
         ..Default::default()
     }
 }
 
-pub(super) const fn name_of(state: State, is_server_assigned: bool) -> &'static str {
-    match state {
-        State::Empty => "Empty",
-        State::PreparingRebalance => "PreparingRebalance",
-        State::CompletingRebalance if is_server_assigned => "Reconciling",
-        State::CompletingRebalance => "CompletingRebalance",
-        State::Stable => "Stable",
+/// The values of a consumer's setting `group.protocol`.
+#[derive(Clone, Copy)]
+pub(super) enum GroupProtocol {
+    Classic,
+    Consumer,
+}
+
+impl GroupProtocol {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Classic => "classic",
+            Self::Consumer => "consumer",
+        }
+    }
+
+    /// Returns Kafka's name of a state under this protocol.
+    pub(super) const fn name_of(self, state: State) -> &'static str {
+        match (state, self) {
+            (State::Empty, _) => "Empty",
+            (State::PreparingRebalance, _) => "PreparingRebalance",
+            (State::CompletingRebalance, Self::Classic) => "CompletingRebalance",
+            (State::CompletingRebalance, Self::Consumer) => "Reconciling",
+            (State::Stable, _) => "Stable",
+        }
     }
 }
 
-/// Clients ask every node, and each lists the groups that it coordinates.
+/// Clients ask every node, and each lists the consumer groups that it coordinates.
 pub(super) async fn list_groups(call: &Call, request: list_groups::Request) -> Result<list_groups::Response, Close> {
-    let Ok(groups) = GroupHandle::list_local(&call.directory).await else {
+    let Ok(groups) = ConsumerGroupHandle::list_local(&call.directory).await else {
         return Ok(list_groups::Response { error_code: ErrorCode::COORDINATOR_LOAD_IN_PROGRESS, ..Default::default() });
     };
-    let [states, types] = [request.states_filter, request.types_filter]
-        .map(|filter| filter.iter().map(|name| name.to_lowercase()).collect());
-    let passes = |filter: &BTreeSet<String>, value: &str| filter.is_empty() || filter.contains(&value.to_lowercase());
-    let group = |summary: v1::ConsumerGroupSummary| list_groups::ResponseGroup {
-        group_state: name_of(summary.state(), summary.is_server_assigned).to_owned(),
-        group_type: if summary.is_server_assigned { "consumer" } else { "classic" }.to_owned(),
-        group_id: summary.group,
-        protocol_type: summary.protocol_type,
-    };
-    let groups = groups
-        .into_iter()
-        .map(group)
-        .filter(|group| passes(&states, &group.group_state) && passes(&types, &group.group_type));
-    Ok(list_groups::Response { groups: groups.collect(), ..Default::default() })
+    let states = NameFilter::of(&request.states_filter);
+    let types = NameFilter::of(&request.types_filter);
+    let mut listed = Vec::new();
+    for summary in groups {
+        let protocol = if summary.is_server_assigned { GroupProtocol::Consumer } else { GroupProtocol::Classic };
+        let state = protocol.name_of(summary.state());
+        if states.accepts(state) && types.accepts(protocol.name()) {
+            listed.push(list_groups::ResponseGroup {
+                group_state: state.to_owned(),
+                group_type: protocol.name().to_owned(),
+                group_id: summary.group,
+                protocol_type: summary.protocol_type,
+            });
+        }
+    }
+    Ok(list_groups::Response { groups: listed, ..Default::default() })
+}
+
+/// Accepts some names, in upper or lower case. Without any, it accepts all.
+struct NameFilter {
+    lowercase: BTreeSet<String>,
+}
+
+impl NameFilter {
+    fn of(names: &[String]) -> Self {
+        Self { lowercase: names.iter().map(|name| name.to_lowercase()).collect() }
+    }
+
+    fn accepts(&self, name: &str) -> bool {
+        self.lowercase.is_empty() || self.lowercase.contains(&name.to_lowercase())
+    }
 }
 
 pub(super) async fn delete_groups(
@@ -277,19 +335,21 @@ pub(super) async fn delete_groups(
     check_count(request.groups_names.len())?;
     let mut results = Vec::new();
     for group_id in request.groups_names {
-        let request = v1::DeleteConsumerGroupRequest { group: group_id.clone() };
-        let error_code =
-            match call.services.delete_consumer_group(call.sender.clone(), request).await.map_err(Failure::of_group) {
-                Ok(deleted) if deleted.changed => ErrorCode::NONE,
-                Ok(_) => ErrorCode::GROUP_ID_NOT_FOUND,
-                Err(Failure { code: ErrorCode::INVALID_GROUP_ID, .. })
-                    if group_id.parse::<ConsumerGroupId>().is_ok() =>
-                {
-                    ErrorCode::NON_EMPTY_GROUP
-                }
-                Err(failure) => failure.code,
-            };
+        let error_code = delete_group(call, &group_id).await;
         results.push(delete_groups::ResponseGroup { group_id, error_code });
     }
     Ok(delete_groups::Response { results, throttle_time_ms: 0 })
+}
+
+async fn delete_group(call: &Call, group_id: &str) -> ErrorCode {
+    let request = v1::DeleteConsumerGroupRequest { group: group_id.to_owned() };
+    let deleted = call.services.delete_consumer_group(call.sender.clone(), request).await;
+    let is_valid_id = group_id.parse::<ConsumerGroupId>().is_ok();
+    match deleted.map_err(Failure::of_group) {
+        Ok(deleted) if deleted.changed => ErrorCode::NONE,
+        Ok(_) => ErrorCode::GROUP_ID_NOT_FOUND,
+        // The service reports a consumer group that is in use as an invalid argument.
+        Err(Failure { code: ErrorCode::INVALID_GROUP_ID, .. }) if is_valid_id => ErrorCode::NON_EMPTY_GROUP,
+        Err(failure) => failure.code,
+    }
 }

@@ -1,4 +1,4 @@
-//! Members under `group.protocol=consumer` (KIP-848).
+//! Members of consumer groups under `group.protocol=consumer` (KIP-848).
 //!
 //! Each heartbeat looks up the member's topics with its own permissions. So a coordinator watches no catalog.
 
@@ -14,94 +14,112 @@ use quipu_state::{ASSIGNORS, ConsumerGroup};
 
 use super::call::{Call, check_count, int};
 use super::failure::{Close, Failure};
-use super::groups::{MAX_NAME_BYTES, name_of};
+use super::groups::{GroupProtocol, MAX_NAME_BYTES};
 use super::regex;
 
 /// Number of heartbeats in the time of a session.
 const HEARTBEATS: u64 = 15;
-/// Their interval while partitions move, in ms.
+/// Longest interval of heartbeats while partitions move, in ms.
 const RECONCILING_INTERVAL_MS: u64 = 250;
 
 pub(super) async fn consumer_group_heartbeat(
     call: &Call,
     request: heartbeat::Request,
 ) -> Result<heartbeat::Response, Close> {
-    Ok(answer(call, request).await.unwrap_or_else(|failure| {
-        let Failure { code: error_code, message: error_message } =
-            failure.or_retry_with(ErrorCode::COORDINATOR_NOT_AVAILABLE);
-        heartbeat::Response { error_code, error_message, ..Default::default() }
-    }))
+    match answer(call, request).await {
+        Ok(response) => Ok(response),
+        Err(failure) => {
+            let failure = failure.or_retry_with(ErrorCode::COORDINATOR_NOT_AVAILABLE);
+            Ok(heartbeat::Response { error_code: failure.code, error_message: failure.message, ..Default::default() })
+        }
+    }
 }
 
+/// Answers a heartbeat. Its epoch is 0 for a join, and negative for a member that leaves.
+///
+/// A request has only the fields that have changed. So it is handled in three steps:
+/// 1. The member is read from the coordinator, or created for a join.
+/// 2. The fields of the request are applied to it, and its topics are looked up.
+/// 3. The coordinator receives the whole member, and moves it towards its target.
 async fn answer(call: &Call, request: heartbeat::Request) -> Result<heartbeat::Response, Failure> {
     check(&request)?;
     let group = call.group(&request.group_id).await?;
     let joins = request.member_epoch == 0;
-    let member = if joins && request.member_id.is_empty() {
+    let member_id = if joins && request.member_id.is_empty() {
         group.issue_member_id(&call.header.client_id).await?
     } else {
         request.member_id.clone()
     };
     let response = heartbeat::Response {
-        member_id: Some(member.clone()),
+        member_id: Some(member_id.clone()),
         member_epoch: request.member_epoch,
         ..Default::default()
     };
-    let sender = ConsumerId { member, instance: request.instance_id.clone(), generation: request.member_epoch };
-    let mut member = match sender.generation {
-        ..0 => {
-            return Ok(group
-                .change(Some(sender), GroupAction::Reconcile(Reconcile::default()))
-                .await
-                .map(|_| response)?);
-        }
-        0 => newcomer(call, &sender),
-        1.. => group.renew_member(&sender).await?,
-    };
-    let before = member.progress.take().unwrap_or_default().assigned;
-    let mut owned = Vec::new();
-    for heartbeat::Topic { topic_id, partitions } in request.topic_partitions.iter().flatten() {
-        let topic = call.first_log(*topic_id).get();
-        owned.extend(partitions.iter().map(|number| TopicPartition { topic, number: number.cast_unsigned() }));
+    let sender =
+        ConsumerId { member: member_id, instance: request.instance_id.clone(), generation: request.member_epoch };
+    if request.member_epoch < 0 {
+        group.change(Some(sender), GroupAction::Reconcile(Reconcile::default())).await?;
+        return Ok(response);
     }
+
+    let mut member = if joins { newcomer(call, &sender) } else { group.renew_member(&sender).await? };
+    let assigned_before = member.progress.take().unwrap_or_default().assigned;
+
+    let owned = owned_partitions(call, &request);
+    let reports_owned = joins || request.topic_partitions.is_some();
     // A client sends all fields after it has missed an answer.
     let is_full = request.rebalance_timeout_ms >= 0;
-    let reports_owned = joins || request.topic_partitions.is_some();
-    let member = Some(subscribe(call, member, request).await?);
-    let (progress, state) = group.reconcile(&sender, Reconcile { member, reports_owned, owned }).await?;
-    let topic = |(log, partitions)| heartbeat::Topic { topic_id: call.topic_id(log), partitions };
-    let is_news = is_full || progress.epoch != sender.generation || progress.assigned != before;
-    let interval_ms = call.settings().kafka_consumer_session_timeout_ms / HEARTBEATS;
+    let member = subscribe(call, member, request).await?;
+
+    let (progress, state) = group.reconcile(&sender, Reconcile { member: Some(member), reports_owned, owned }).await?;
+    let needs_assignment = is_full || progress.epoch != sender.generation || progress.assigned != assigned_before;
     Ok(heartbeat::Response {
         member_epoch: progress.epoch,
-        heartbeat_interval_ms: int(if state == State::Stable {
-            interval_ms
-        } else {
-            interval_ms.min(RECONCILING_INTERVAL_MS)
-        }),
-        assignment: is_news
-            .then(|| heartbeat::Assignment { topic_partitions: by_topic(&progress.assigned).map(topic).collect() }),
+        heartbeat_interval_ms: int(heartbeat_interval_ms(call, state)),
+        assignment: needs_assignment.then(|| assignment_of(call, &progress.assigned)),
         ..response
     })
 }
 
 fn check(request: &heartbeat::Request) -> Result<(), Failure> {
-    let subscribes = request.subscribed_topic_names.is_some() || request.subscribed_topic_regex.is_some();
-    let invalid = |reason: &str| Err(Failure::new(ErrorCode::INVALID_REQUEST, reason));
-    match &request.server_assignor {
-        Some(name) if !ASSIGNORS.contains(&name.as_str()) => Err(Failure::new(
-            ErrorCode::UNSUPPORTED_ASSIGNOR,
-            format!("unknown assignor {name:.100}: expected {}", ASSIGNORS.join(" or ")),
-        )),
-        _ if request.instance_id.iter().chain([&request.member_id]).any(|id| id.len() > MAX_NAME_BYTES) => {
-            invalid(&format!("a member's ids may have {MAX_NAME_BYTES} bytes"))
-        }
-        _ if request.member_epoch < -2 => invalid("a member's epoch is at least -2"),
-        _ if request.member_epoch == 0 && (request.rebalance_timeout_ms < 0 || !subscribes) => {
-            invalid("a join needs a subscription and a rebalance timeout")
-        }
-        _ => Ok(()),
+    if let Some(name) = &request.server_assignor
+        && !ASSIGNORS.contains(&name.as_str())
+    {
+        let reason = format!("unknown assignor {name:.100}: expected {}", ASSIGNORS.join(" or "));
+        return Err(Failure::new(ErrorCode::UNSUPPORTED_ASSIGNOR, reason));
     }
+    let invalid = |reason: &str| Err(Failure::new(ErrorCode::INVALID_REQUEST, reason));
+    if request.instance_id.iter().chain([&request.member_id]).any(|id| id.len() > MAX_NAME_BYTES) {
+        return invalid(&format!("a member's ids may have {MAX_NAME_BYTES} bytes"));
+    }
+    if request.member_epoch < -2 {
+        return invalid("a member's epoch is at least -2");
+    }
+    let subscribes = request.subscribed_topic_names.is_some() || request.subscribed_topic_regex.is_some();
+    if request.member_epoch == 0 && (request.rebalance_timeout_ms < 0 || !subscribes) {
+        return invalid("a join needs a subscription and a rebalance timeout");
+    }
+    Ok(())
+}
+
+/// Returns the partitions that the sender reports to be reading.
+fn owned_partitions(call: &Call, request: &heartbeat::Request) -> Vec<TopicPartition> {
+    let mut owned = Vec::new();
+    for heartbeat::Topic { topic_id, partitions } in request.topic_partitions.iter().flatten() {
+        let topic = call.first_log(*topic_id).get();
+        owned.extend(partitions.iter().map(|number| TopicPartition { topic, number: number.cast_unsigned() }));
+    }
+    owned
+}
+
+fn heartbeat_interval_ms(call: &Call, state: State) -> u64 {
+    let interval_ms = call.settings().kafka_consumer_session_timeout_ms / HEARTBEATS;
+    if state == State::Stable { interval_ms } else { interval_ms.min(RECONCILING_INTERVAL_MS) }
+}
+
+fn assignment_of(call: &Call, sorted: &[TopicPartition]) -> heartbeat::Assignment {
+    let topic = |(log, partitions)| heartbeat::Topic { topic_id: call.topic_id(log), partitions };
+    heartbeat::Assignment { topic_partitions: by_topic(sorted).map(topic).collect() }
 }
 
 fn newcomer(call: &Call, sender: &ConsumerId) -> Consumer {
@@ -119,12 +137,21 @@ fn newcomer(call: &Call, sender: &ConsumerId) -> Consumer {
 async fn subscribe(call: &Call, mut member: Consumer, request: heartbeat::Request) -> Result<Consumer, Failure> {
     let mut subscription = member.subscription.take().unwrap_or_default();
     member.rebalance_ms = request.rebalance_timeout_ms.try_into().unwrap_or(member.rebalance_ms);
-    member.topics =
-        request.subscribed_topic_names.map_or(member.topics, |names| BTreeSet::from_iter(names).into_iter().collect());
+    if let Some(mut names) = request.subscribed_topic_names {
+        names.sort_unstable();
+        names.dedup();
+        member.topics = names;
+    }
     subscription.regex = request.subscribed_topic_regex.unwrap_or(subscription.regex);
     subscription.assignor = request.server_assignor.unwrap_or(subscription.assignor);
+    subscription.last_partitions = last_partitions(call, &member.topics, &subscription.regex).await?;
+    Ok(Consumer { subscription: Some(subscription), ..member })
+}
+
+/// Returns the last partition of each existing topic that has one of the `names`, or that matches `pattern` and may be read.
+async fn last_partitions(call: &Call, names: &[String], pattern: &str) -> Result<Vec<TopicPartition>, Failure> {
     let mut topics = Vec::new();
-    for name in &member.topics {
+    for name in names {
         match call.topic(&name.clone().into()).await {
             Err(Failure {
                 code: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::INVALID_TOPIC_EXCEPTION, ..
@@ -132,7 +159,7 @@ async fn subscribe(call: &Call, mut member: Consumer, request: heartbeat::Reques
             found => topics.push(found?),
         }
     }
-    if let Some(regex) = regex::compile(&subscription.regex)? {
+    if let Some(regex) = regex::compile(pattern)? {
         for topic in call.directory.topics().await? {
             tokio::task::consume_budget().await;
             let matches = regex.is_match(topic.name.as_str()) && !topic.name.as_log().is_audit();
@@ -143,11 +170,10 @@ async fn subscribe(call: &Call, mut member: Consumer, request: heartbeat::Reques
     }
     let last: BTreeSet<_> =
         topics.iter().map(|topic| TopicPartition { topic: topic.id().get(), number: topic.count() - 1 }).collect();
-    subscription.last_partitions = last.into_iter().collect();
-    Ok(Consumer { subscription: Some(subscription), ..member })
+    Ok(last.into_iter().collect())
 }
 
-/// Clients ask for a classic group with DescribeGroups once it is not found here.
+/// Clients ask for a classic consumer group with DescribeGroups once it is not found here.
 pub(super) async fn consumer_group_describe(
     call: &Call,
     request: describe::Request,
@@ -159,33 +185,27 @@ pub(super) async fn consumer_group_describe(
         if !seen.insert(group_id.clone()) {
             continue;
         }
-        let found = async {
-            let group = call
-                .group(&group_id)
-                .await?
-                .look(|group| group.filter(|group| group.is_server_assigned).cloned())
-                .await?;
-            group.ok_or_else(|| {
-                Failure::new(
-                    ErrorCode::GROUP_ID_NOT_FOUND,
-                    format!("there is no group {group_id} with group.protocol=consumer"),
-                )
-            })
-        };
-        let found = found.await.map(|group| description(call, group));
+        let found = describe_group(call, &group_id).await;
         let Failure { code: error_code, message: error_message } = Failure::of(&found);
         groups.push(describe::Group { group_id, error_code, error_message, ..found.unwrap_or_default() });
     }
     Ok(describe::Response { groups, throttle_time_ms: 0 })
 }
 
+async fn describe_group(call: &Call, group_id: &str) -> Result<describe::Group, Failure> {
+    let handle = call.group(group_id).await?;
+    let found = handle.look(|group| group.filter(|group| group.is_server_assigned).cloned()).await?;
+    let Some(group) = found else {
+        let reason = format!("there is no group {group_id} with group.protocol=consumer");
+        return Err(Failure::new(ErrorCode::GROUP_ID_NOT_FOUND, reason));
+    };
+    Ok(description(call, group))
+}
+
 fn description(call: &Call, group: ConsumerGroup) -> describe::Group {
     let topic = |(log, partitions)| {
-        Some(describe::Topic {
-            topic_id: call.topic_id(log),
-            topic_name: call.directory.name_of(log)?.0.to_string(),
-            partitions,
-        })
+        let (name, _) = call.directory.name_of(log)?;
+        Some(describe::Topic { topic_id: call.topic_id(log), topic_name: name.to_string(), partitions })
     };
     let assignment =
         |partitions: &[_]| describe::Assignment { topic_partitions: by_topic(partitions).filter_map(topic).collect() };
@@ -209,7 +229,7 @@ fn description(call: &Call, group: ConsumerGroup) -> describe::Group {
         }
     };
     describe::Group {
-        group_state: name_of(group.state, true).to_owned(),
+        group_state: GroupProtocol::Consumer.name_of(group.state).to_owned(),
         group_epoch: group.generation,
         assignment_epoch: group.generation,
         assignor_name: group.protocol,
@@ -218,6 +238,7 @@ fn description(call: &Call, group: ConsumerGroup) -> describe::Group {
     }
 }
 
+/// Returns the first log of each topic, with the numbers of its partitions.
 fn by_topic(sorted: &[TopicPartition]) -> impl Iterator<Item = (LogId, Vec<i32>)> {
     let topics = sorted.chunk_by(|one, other| one.topic == other.topic);
     topics.map(|topic| (LogId::new(topic[0].topic), topic.iter().map(|partition| int(partition.number)).collect()))

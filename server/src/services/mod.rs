@@ -72,7 +72,7 @@ use crate::telemetry::LogFilter;
 
 pub use admission::Requests;
 pub use append::Pipeline;
-pub(crate) use consumer_groups::{GroupError, GroupHandle, MAX_OFFSET_METADATA_BYTES, group_lags};
+pub(crate) use consumer_groups::{ConsumerGroupError, ConsumerGroupHandle, MAX_OFFSET_METADATA_BYTES, group_lags};
 pub(crate) use directory::Directory;
 pub(crate) use log::PendingAppend;
 pub(crate) use logs::check_not_internal_to_kafka;

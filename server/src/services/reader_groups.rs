@@ -15,10 +15,13 @@ use super::permit::Permit;
 use super::{check_length, check_session_timeout, error_mapping, page_size, parse, parse_optional, shutting_down};
 use crate::security::Need;
 
-/// Least number of groups that are taken from a coordinator at a time, if some may be hidden.
+/// Least number of reader groups that are taken from a coordinator at a time, if some may be hidden.
 const FILTERED_PAGE: usize = 2_000;
 
-/// Makes a client a member of a group. Creates the group if it does not exist.
+/// Stands for a client that is no member. Members are numbered from 1.
+const NO_MEMBER: u64 = 0;
+
+/// Makes a client a member of a reader group, which is created if it does not exist.
 pub(super) async fn join_group(
     permit: &Permit,
     request: v1::JoinReaderGroupRequest,
@@ -36,22 +39,24 @@ pub(super) async fn join_group(
         may_wait: request.wait_for_logs,
         owner: permit.caller().owner(),
     };
-    let group = ReaderGroup::at(permit, joining.group.clone(), permit.node().coordinator_for(&joining.group).await)?;
+    let coordinator = permit.node().coordinator_for(&joining.group).await;
+    let group = ReaderGroupHandle::at(permit, joining.group.clone(), coordinator)?;
     if !permit.caller().is_unchecked() {
-        // Joining an empty group replaces its pattern, which would lock its former readers out.
+        // Joining an empty reader group replaces its pattern, which would lock its former readers out.
         match group.replica.pattern(&group.name).await {
             Ok(present) => permit.caller().authorize(&Need::Group(Action::Read, present, group.name.clone())).await?,
             Err(CoordinatorError::Refused(Refused::UnknownGroup)) => {}
-            Err(error) => return Err(group.refused(0, error)),
+            Err(error) => return Err(group.refused(NO_MEMBER, error)),
         }
     }
     let joined = group.replica.join(joining).await;
     if let Err(CoordinatorError::Refused(Refused::OtherPattern { pattern })) = &joined {
+        // The refusal reveals the pattern.
         permit.caller().authorize(&monitoring(&group.name, pattern)).await?;
     }
     let joined = joined.map_err(|error| match error {
         CoordinatorError::Refused(Refused::NoLogs) => v1::Error::no_matching_logs(&request.pattern),
-        error => group.refused(0, error),
+        error => group.refused(NO_MEMBER, error),
     })?;
     Ok(v1::JoinReaderGroupResponse {
         member: joined.member.get(),
@@ -68,7 +73,7 @@ pub(super) async fn renew_member(
     if request.returned.len() > MAX_GROUP_LOGS {
         return Err(v1::Error::too_large("reader_group_logs", MAX_GROUP_LOGS as u64, request.returned.len() as u64));
     }
-    let group = ReaderGroup::find(permit, &request.group).await?;
+    let group = ReaderGroupHandle::find(permit, &request.group).await?;
     let member = MemberId::new(request.member);
     let need = group.authorize_member(member).await?;
     let returned: Vec<_> = request
@@ -85,7 +90,8 @@ pub(super) async fn renew_member(
         () = permit.shared().shutdown.cancelled() => Err(shutting_down()),
     };
     // The permission may have ended during the wait.
-    let answer = permit.caller().authorize(&need).await.and(answer)?;
+    permit.caller().authorize(&need).await?;
+    let answer = answer?;
     Ok(v1::ReaderHeartbeatResponse { generation: answer.generation.get(), assignments: answer.logs })
 }
 
@@ -93,7 +99,7 @@ pub(super) async fn leave_group(
     permit: &Permit,
     request: v1::LeaveReaderGroupRequest,
 ) -> Result<v1::LeaveReaderGroupResponse, v1::Error> {
-    let group = ReaderGroup::find(permit, &request.group).await?;
+    let group = ReaderGroupHandle::find(permit, &request.group).await?;
     let member = MemberId::new(request.member);
     match group.authorize_member(member).await {
         Err(v1::Error { kind: Some(Kind::UnknownReaderMember(_)), .. }) => {
@@ -109,8 +115,8 @@ pub(super) async fn describe_group(
     permit: &Permit,
     request: v1::DescribeReaderGroupRequest,
 ) -> Result<v1::DescribeReaderGroupResponse, v1::Error> {
-    let group = ReaderGroup::find(permit, &request.group).await?;
-    let described = group.replica.describe(&group.name).await.map_err(|error| group.refused(0, error))?;
+    let group = ReaderGroupHandle::find(permit, &request.group).await?;
+    let described = group.replica.describe(&group.name).await.map_err(|error| group.refused(NO_MEMBER, error))?;
     permit.caller().authorize(&monitoring(&group.name, &described.pattern)).await?;
     Ok(described)
 }
@@ -120,10 +126,10 @@ pub(super) async fn delete_group(
     request: v1::DeleteReaderGroupRequest,
 ) -> Result<v1::DeleteReaderGroupResponse, v1::Error> {
     let deleted = async {
-        let group = ReaderGroup::find(permit, &request.group).await?;
-        let pattern = group.replica.pattern(&group.name).await.map_err(|error| group.refused(0, error))?;
+        let group = ReaderGroupHandle::find(permit, &request.group).await?;
+        let pattern = group.replica.pattern(&group.name).await.map_err(|error| group.refused(NO_MEMBER, error))?;
         permit.caller().authorize(&Need::Group(Action::Read, pattern.clone(), group.name.clone())).await?;
-        group.replica.delete(&group.name, &pattern).await.map_err(|error| group.refused(0, error))
+        group.replica.delete(&group.name, &pattern).await.map_err(|error| group.refused(NO_MEMBER, error))
     };
     let deleted = match deleted.await {
         Err(v1::Error { kind: Some(Kind::UnknownReaderGroup(_)), .. }) => false,
@@ -132,7 +138,7 @@ pub(super) async fn delete_group(
     Ok(v1::DeleteReaderGroupResponse { deleted })
 }
 
-/// Lists the groups of one coordinator that the caller may see, by name.
+/// Lists the reader groups of one coordinator that the caller may see, by name.
 pub(super) async fn list_groups(
     permit: &Permit,
     request: v1::ListReaderGroupsRequest,
@@ -141,7 +147,10 @@ pub(super) async fn list_groups(
     let mut after = parse_optional::<ReaderGroupName>("after", &request.after)?;
     let (replica, coordinators) = match permit.node().coordinator_numbered(request.coordinator as usize).await {
         Ok(numbered) => numbered,
-        Err(error) => return of_lookup(error).map_or_else(|| Ok(v1::ListReaderGroupsResponse::default()), Err),
+        Err(error) => match of_lookup(error) {
+            Some(error) => return Err(error),
+            None => return Ok(v1::ListReaderGroupsResponse::default()),
+        },
     };
     let size = if permit.caller().is_unchecked() { limit + 1 } else { FILTERED_PAGE.max(limit + 1) };
     let mut groups = Vec::new();
@@ -166,13 +175,13 @@ pub(super) async fn list_groups(
 }
 
 /// A reader group, and this node's replica of the coordinator that stores it.
-struct ReaderGroup<'a> {
+struct ReaderGroupHandle<'a> {
     permit: &'a Permit,
     name: ReaderGroupName,
     replica: CoordinatorReplica,
 }
 
-impl<'a> ReaderGroup<'a> {
+impl<'a> ReaderGroupHandle<'a> {
     async fn find(permit: &'a Permit, name: &str) -> Result<Self, v1::Error> {
         let name = parse("group", name)?;
         let coordinator = permit.node().coordinator_of(&name).await;
@@ -192,7 +201,7 @@ impl<'a> ReaderGroup<'a> {
         Ok(Self { permit, name, replica })
     }
 
-    /// Checks that the caller may read the group's logs, and returns that need.
+    /// Checks that the caller may read the logs of the reader group, and returns that need.
     async fn authorize_member(&self, member: MemberId) -> Result<Need, v1::Error> {
         if self.permit.caller().is_unchecked() {
             return Ok(Need::Login);
@@ -204,28 +213,28 @@ impl<'a> ReaderGroup<'a> {
             error => self.refused(member.get(), error),
         })?;
         let need = Need::Group(Action::Read, pattern, self.name.clone());
-        self.permit.caller().authorize(&need).await.map(|()| need)
+        self.permit.caller().authorize(&need).await?;
+        Ok(need)
     }
 
-    /// Converts the error of a request by `member`, or by a client that is no member.
+    /// Converts the error of a request by `member`, which may be [`NO_MEMBER`].
     fn refused(&self, member: u64, error: CoordinatorError) -> v1::Error {
         let name = self.name.as_str();
         match error {
             CoordinatorError::Refused(Refused::UnknownGroup) => v1::Error::unknown_reader_group(name),
             CoordinatorError::Refused(Refused::UnknownMember) => v1::Error::unknown_reader_member(name, member),
             CoordinatorError::Refused(Refused::OtherPattern { pattern }) => v1::Error::other_pattern(name, &pattern),
-
             other => of_coordinator(self.permit.node(), &self.replica, other),
         }
     }
 }
 
-/// The permission to see a group with this pattern.
+/// The permission to see a reader group with this pattern.
 fn monitoring(group: &ReaderGroupName, pattern: &str) -> Need {
     Need::Group(Action::Monitor, pattern.parse().unwrap_or_else(|_| LogPattern::all()), group.clone())
 }
 
-/// Converts the error of a lookup. `None` if there is no reader group at all.
+/// Converts the error of a lookup. `None` if the cluster has no coordinators yet.
 pub(super) fn of_lookup(error: CoordinatorLookupError) -> Option<v1::Error> {
     match error {
         CoordinatorLookupError::None => None,

@@ -25,6 +25,7 @@ pub(super) async fn open_session(
     })
 }
 
+/// Receives a heartbeat of a session, and reports if it is still alive.
 pub(super) async fn renew_session(
     permit: &Permit,
     request: v1::WriterHeartbeatRequest,
@@ -55,6 +56,7 @@ pub(super) async fn report_fence(
     Ok(v1::ReportFenceResponse {})
 }
 
+/// Ends a session at once. It is no error if it has ended.
 pub(super) async fn close_session(
     permit: &Permit,
     request: v1::CloseWriterSessionRequest,
@@ -65,27 +67,30 @@ pub(super) async fn close_session(
     Ok(v1::CloseWriterSessionResponse {})
 }
 
-/// A session's coordinator, and its id; `None` if it does not exist.
+/// A session's coordinator, and its id; `None` if the session is known not to exist.
 type Located = Option<(CoordinatorReplica, v1::WriterSessionId)>;
 
-/// Like [`find`], and checks that the session belongs to the caller. Another user could otherwise end a
+/// Finds a session, and checks that it belongs to the caller. Another user could otherwise end a
 /// lease whose holder may still answer.
 async fn find_own(permit: &Permit, id: Option<v1::WriterSessionId>) -> Result<Located, v1::Error> {
-    let located = find(permit, id).await?;
-    if let Some((replica, id)) = located.as_ref().filter(|_| !permit.caller().is_unchecked()) {
-        let Some(owner) = at_leader(permit.shared(), replica, replica.session_owner(id.number)).await? else {
+    let Some((replica, id)) = find(permit, id).await? else { return Ok(None) };
+    if !permit.caller().is_unchecked() {
+        let Some(owner) = at_leader(permit.shared(), &replica, replica.session_owner(id.number)).await? else {
             return Ok(None);
         };
         permit.caller().authorize(&Need::Owner(owner)).await?;
     }
-    Ok(located)
+    Ok(Some((replica, id)))
 }
 
 async fn find(permit: &Permit, id: Option<v1::WriterSessionId>) -> Result<Located, v1::Error> {
     let id = id.ok_or_else(|| v1::Error::invalid_argument("session", "it is missing"))?;
     match permit.node().coordinator_of_shard(id.shard.into()).await {
         Ok(replica) => Ok(Some((replica, id))),
-        Err(error) => of_lookup(error).map_or(Ok(None), Err),
+        Err(error) => match of_lookup(error) {
+            Some(error) => Err(error),
+            None => Ok(None),
+        },
     }
 }
 

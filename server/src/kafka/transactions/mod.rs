@@ -27,7 +27,7 @@ use quipu_protocol::v1::{TransactionKey, TransactionalProducer};
 
 use super::call::{Call, TopicKey, respond, successes};
 use super::failure::{Close, Failure};
-use crate::services::{ANY_CONNECTION, GroupHandle};
+use crate::services::{ANY_CONNECTION, ConsumerGroupHandle};
 
 /// First version of InitProducerId whose clients know PRODUCER_FENCED.
 const FENCED_SINCE_INIT: i16 = 4;
@@ -140,7 +140,7 @@ pub(super) async fn add_offsets_to_txn(
     let added = async {
         let transaction = call.transaction(&request.transactional_id).await?;
         let coordinator =
-            GroupHandle::coordinator(&call.directory, &request.group_id).await.map_err(Failure::of_group)?;
+            ConsumerGroupHandle::coordinator(&call.directory, &request.group_id).await.map_err(Failure::of_group)?;
         let sender = producer(request.producer_id, request.producer_epoch);
         transaction.add(sender, &[coordinator], call.connection).await.map_err(Failure::of_transaction)
     };

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quipu_formats::stored::consumer_group_command::Action;
-use quipu_formats::stored::{Blank, CommittedOffset};
+use quipu_formats::stored::{Blank, CommittedOffset, Consumer};
 use quipu_node::{Locations, RaftNode};
 use quipu_protocol::access::Action::Read;
 use quipu_protocol::v1::error::Kind;
@@ -11,15 +11,16 @@ use quipu_protocol::{LogId, v1};
 use quipu_raft::Role;
 use quipu_state::{ConsumerGroup, CoordinatorError, Refused};
 
-use super::{GroupError, GroupHandle, MAX_OFFSET_METADATA_BYTES, sees, summary, unknown};
+use super::{ConsumerGroupError, ConsumerGroupHandle, MAX_OFFSET_METADATA_BYTES, sees, summary, unknown};
 use crate::services::directory::Directory;
 use crate::services::permit::Permit;
 use crate::services::reader_groups::{of_coordinator, of_lookup};
 use crate::services::{check_length, page_size};
 
-/// The committed offsets of a group.
+/// The committed offsets of a consumer group, each with its log.
 type Offsets = Vec<(LogId, u64)>;
 
+/// Lists a page of the consumer groups of one coordinator. Their lags count only the logs that the caller may see.
 pub(in crate::services) async fn list_consumer_groups(
     permit: &Permit,
     request: v1::ListConsumerGroupsRequest,
@@ -28,7 +29,10 @@ pub(in crate::services) async fn list_consumer_groups(
     let directory = Directory::of(permit).await?;
     let (replica, coordinators) = match permit.node().coordinator_numbered(request.coordinator as usize).await {
         Ok(numbered) => numbered,
-        Err(error) => return of_lookup(error).map_or_else(|| Ok(v1::ListConsumerGroupsResponse::default()), Err),
+        Err(error) => match of_lookup(error) {
+            Some(error) => return Err(error),
+            None => return Ok(v1::ListConsumerGroupsResponse::default()),
+        },
     };
     let listed = replica.consumer_groups(|groups| {
         let mut later = groups.iter().filter(|(id, _)| **id > request.after && sees(permit, id));
@@ -50,16 +54,16 @@ pub(in crate::services) async fn list_consumer_groups(
     Ok(v1::ListConsumerGroupsResponse { groups: page.into_iter().map(with_lag).collect(), more, coordinators })
 }
 
+/// Describes a consumer group, with each partition that has an offset or is assigned to a member.
 pub(in crate::services) async fn describe_consumer_group(
     permit: &Permit,
     request: v1::DescribeConsumerGroupRequest,
 ) -> Result<v1::DescribeConsumerGroupResponse, v1::Error> {
     let directory = Directory::of(permit).await?;
-    let handle = GroupHandle::open(&directory, &request.group).await?;
-    let group = handle
-        .look(|group| group.cloned().ok_or_else(|| unknown(&handle.id)))
-        .await
-        .map_err(|error| refusal(&handle, error))??;
+    let handle = ConsumerGroupHandle::open(&directory, &request.group).await?;
+    let copy_of = |group: Option<&ConsumerGroup>| group.cloned().ok_or_else(|| unknown(&handle.id));
+    let found = handle.look(copy_of).await.map_err(|error| refusal(&handle, error))?;
+    let group = found?;
     let offsets: BTreeMap<_, _> = offsets_of(&group).into_iter().collect();
     let holders = holders(permit.node(), &group);
     let logs = offsets.keys().chain(holders.keys()).copied().collect();
@@ -78,26 +82,17 @@ pub(in crate::services) async fn describe_consumer_group(
     };
     let mut partitions: Vec<_> = logs.into_iter().filter_map(describe).collect();
     partitions.sort_by(|one, other| (&one.topic, one.partition).cmp(&(&other.topic, other.partition)));
-    Ok(v1::DescribeConsumerGroupResponse {
-        group: Some(v1::ConsumerGroupSummary {
-            lag: partitions.iter().filter_map(|partition| partition.lag).sum(),
-            ..summary(&request.group, &group)
-        }),
-        protocol: group.protocol,
-        members: group
-            .members
-            .into_values()
-            .map(|member| v1::ConsumerDescription {
-                member: member.id,
-                instance: member.instance,
-                client: member.client,
-                host: member.host,
-            })
-            .collect(),
-        partitions,
-    })
+    let lag = partitions.iter().filter_map(|partition| partition.lag).sum();
+    let summary = v1::ConsumerGroupSummary { lag, ..summary(&request.group, &group) };
+    let members = group.members.into_values().map(describe_member).collect();
+    Ok(v1::DescribeConsumerGroupResponse { group: Some(summary), protocol: group.protocol, members, partitions })
 }
 
+fn describe_member(member: Consumer) -> v1::ConsumerDescription {
+    v1::ConsumerDescription { member: member.id, instance: member.instance, client: member.client, host: member.host }
+}
+
+/// Sets offsets of a consumer group without members. Creates it if it does not exist.
 pub(in crate::services) async fn seek_consumer_group(
     permit: &Permit,
     request: v1::SeekConsumerGroupRequest,
@@ -109,59 +104,71 @@ pub(in crate::services) async fn seek_consumer_group(
         let offset = offset
             .try_into()
             .map_err(|_| v1::Error::too_large("the largest offset", i64::MAX.cast_unsigned(), offset))?;
-        let log = directory.partition(&[Read], &*directory.topic(Read, &topic).await?, partition).await?.id().get();
+        let topic = directory.topic(Read, &topic).await?;
+        let log = directory.partition(&[Read], &topic, partition).await?.id().get();
         offsets.push(CommittedOffset { log, offset, metadata, ..Default::default() });
     }
-    GroupHandle::coordinator(&directory, &request.group).await?;
-    let handle = GroupHandle::open(&directory, &request.group).await?;
+    // The coordinators may not exist yet, and this creates them.
+    ConsumerGroupHandle::coordinator(&directory, &request.group).await?;
+    let handle = ConsumerGroupHandle::open(&directory, &request.group).await?;
     handle.commit(None, offsets, None).await.map_err(|error| refusal(&handle, error))?;
     Ok(v1::ConsumerGroupChanged { changed: true })
 }
 
+/// Deletes a consumer group that is not in use. It is no error if there is none.
 pub(in crate::services) async fn delete_consumer_group(
     permit: &Permit,
     request: v1::DeleteConsumerGroupRequest,
 ) -> Result<v1::ConsumerGroupChanged, v1::Error> {
-    let handle = match GroupHandle::open(&Directory::of(permit).await?, &request.group).await {
+    let handle = match ConsumerGroupHandle::open(&Directory::of(permit).await?, &request.group).await {
         Err(v1::Error { kind: Some(Kind::UnknownReaderGroup(_)), .. }) => {
             return Ok(v1::ConsumerGroupChanged::default());
         }
         opened => opened?,
     };
-    // The offsets of an open transaction keep a group in use.
-    if let Ok(true) = handle.look(|group| group.is_some_and(|group| !group.pending.is_empty())).await {
+    // Pending offsets keep a consumer group in use, although their transaction may only lack its marker.
+    let has_pending_offsets = handle.look(|group| group.is_some_and(|group| !group.pending.is_empty())).await;
+    if has_pending_offsets.unwrap_or(false) {
         permit.node().transactions().fetch_markers(handle.replica.group().key().group).await;
     }
     let changed = match handle.change(None, Action::Delete(Blank {})).await {
-        Err(GroupError::Coordinator(CoordinatorError::Refused(Refused::UnknownGroup | Refused::OtherKind))) => false,
+        Err(ConsumerGroupError::Coordinator(CoordinatorError::Refused(Refused::UnknownGroup | Refused::OtherKind))) => {
+            false
+        }
         deleted => deleted.map_err(|error| refusal(&handle, error))? > 0,
     };
     Ok(v1::ConsumerGroupChanged { changed })
 }
 
-/// Group, topic and lag, for the groups that this node coordinates.
+/// Returns the id, a topic and the lag in that topic, for the consumer groups that this node coordinates.
 pub(crate) async fn group_lags(node: &RaftNode) -> Vec<(String, String, u64)> {
     let mut groups = Vec::new();
     for replica in node.local_coordinators() {
-        if replica.has_consumer_groups() && replica.group().status().role == Role::Leader {
-            // After an error, another node reports them.
-            let _ = replica
-                .consumer_groups(|all| groups.extend(all.iter().map(|(id, group)| (id.clone(), offsets_of(group)))))
-                .await;
+        if !replica.has_consumer_groups() || replica.group().status().role != Role::Leader {
+            continue;
+        }
+        let offsets = replica
+            .consumer_groups(|all| all.iter().map(|(id, group)| (id.clone(), offsets_of(group))).collect::<Vec<_>>());
+        // After an error, another node reports them.
+        if let Ok(offsets) = offsets.await {
+            groups.extend(offsets);
         }
     }
     let ranges = ranges_of(node, &groups).await;
     let mut lags = BTreeMap::<_, u64>::new();
-    for (group, offsets) in &groups {
-        for ((topic, _), lag) in
-            offsets.iter().filter_map(|(log, offset)| node.topic_of(*log).zip(lag(&ranges, *log, *offset)))
-        {
-            *lags.entry((group, topic.name.to_string())).or_default() += lag;
+    for (id, offsets) in &groups {
+        for (log, offset) in offsets {
+            if let Some((topic, _)) = node.topic_of(*log)
+                && let Some(lag) = lag(&ranges, *log, *offset)
+            {
+                *lags.entry((id, topic.name.to_string())).or_default() += lag;
+            }
         }
     }
-    lags.into_iter().map(|((group, topic), lag)| (group.clone(), topic, lag)).collect()
+    lags.into_iter().map(|((id, topic), lag)| (id.clone(), topic, lag)).collect()
 }
 
+/// Returns the committed offsets without the negative ones, which are no positions in a log.
 fn offsets_of(group: &ConsumerGroup) -> Offsets {
     group.offsets.iter().filter_map(|(log, committed)| Some((*log, committed.offset.try_into().ok()?))).collect()
 }
@@ -171,31 +178,54 @@ async fn ranges_of<T>(node: &RaftNode, groups: &[(T, Offsets)]) -> Locations {
     if groups.is_empty() { Locations::default() } else { Box::pin(node.leaders().locate_with_ranges(&logs)).await }
 }
 
+/// Returns the number of offsets from `offset` to the end of `log`. Trimmed ones do not count.
 fn lag(ranges: &Locations, log: LogId, offset: u64) -> Option<u64> {
-    ranges.logs.get(&log)?.range.map(|range| range.end().get().saturating_sub(offset.max(range.start().get())))
+    let range = ranges.logs.get(&log)?.range?;
+    let next = offset.max(range.start().get());
+    Some(range.end().get().saturating_sub(next))
 }
 
-/// The member to which each partition is assigned.
+/// Returns the id of the member to which each partition is assigned.
 fn holders(node: &RaftNode, group: &ConsumerGroup) -> BTreeMap<LogId, String> {
     let mut holders = BTreeMap::new();
-    for member in group.members.values().filter(|_| group.protocol_type == "consumer") {
-        let assigned = member.progress.iter().flat_map(|progress| &progress.assigned);
-        let logs = assigned.filter_map(|partition| {
-            node.topic_of(LogId::new(partition.topic))?.0.partitions.get(partition.number as usize).copied()
-        });
-        holders.extend(logs.map(|log| (log, member.id.clone())));
-        for (topic, numbers) in quipu_kafka::consumer::assigned_partitions(&member.assignment).unwrap_or_default() {
-            let Some(topic) = node.topic(&topic) else { continue };
-            let logs = numbers.into_iter().filter_map(|number| topic.partitions.get(usize::try_from(number).ok()?));
-            holders.extend(logs.map(|log| (*log, member.id.clone())));
+    // Other kinds of members, such as those of Kafka Connect, are not assigned partitions.
+    if group.protocol_type != "consumer" {
+        return holders;
+    }
+    for member in group.members.values() {
+        for log in assigned_logs(node, member) {
+            holders.insert(log, member.id.clone());
         }
     }
     holders
 }
 
-fn refusal(handle: &GroupHandle, error: GroupError) -> v1::Error {
+/// Returns the logs that the coordinator has assigned to `member`, or that the leading member has in the classic protocol.
+fn assigned_logs(node: &RaftNode, member: &Consumer) -> Vec<LogId> {
+    let mut logs = Vec::new();
+    for partition in member.progress.iter().flat_map(|progress| &progress.assigned) {
+        if let Some((topic, _)) = node.topic_of(LogId::new(partition.topic))
+            && let Some(log) = topic.partitions.get(partition.number as usize)
+        {
+            logs.push(*log);
+        }
+    }
+    for (name, numbers) in quipu_kafka::consumer::assigned_partitions(&member.assignment).unwrap_or_default() {
+        let Some(topic) = node.topic(&name) else { continue };
+        for number in numbers {
+            if let Ok(number) = usize::try_from(number)
+                && let Some(log) = topic.partitions.get(number)
+            {
+                logs.push(*log);
+            }
+        }
+    }
+    logs
+}
+
+fn refusal(handle: &ConsumerGroupHandle, error: ConsumerGroupError) -> v1::Error {
     match error {
-        GroupError::Request(error) => error,
-        GroupError::Coordinator(error) => of_coordinator(handle.permit.node(), &handle.replica, error),
+        ConsumerGroupError::Request(error) => error,
+        ConsumerGroupError::Coordinator(error) => of_coordinator(handle.permit.node(), &handle.replica, error),
     }
 }

@@ -6,7 +6,7 @@ use quipu_formats::stored::consumer_group_command::{Action, Commit, Join, Reconc
 use quipu_formats::stored::{CommittedOffset, Consumer, ConsumerId, MemberProgress, NamedBytes};
 use quipu_protocol::{ConsumerGroupId, LogId, v1};
 use quipu_state::{
-    ConsumerGroup, CoordinatorError, CoordinatorReplica, ExpectedProtocol, JoinedGeneration, SyncedAssignment,
+    ConsumerGroup, CoordinatorError, CoordinatorReplica, ExpectedProtocol, JoinedGeneration, Owner, SyncedAssignment,
 };
 
 use super::directory::Directory;
@@ -23,35 +23,34 @@ pub(super) use administration::{
 /// Largest size of the text that a consumer stores with an offset, as in Kafka.
 pub(crate) const MAX_OFFSET_METADATA_BYTES: usize = 4_096;
 
-/// Error of a request to a group.
+/// Error of a request to a consumer group.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum GroupError {
+pub(crate) enum ConsumerGroupError {
     /// The request has not reached the coordinator.
     #[error("{}", .0.message)]
     Request(v1::Error),
+    /// The coordinator has refused the request, or cannot answer it.
     #[error(transparent)]
     Coordinator(#[from] CoordinatorError),
 }
 
-/// A group that the caller may see. It need not exist. Changes check their own permission.
-pub(crate) struct GroupHandle {
+/// A consumer group that the caller may see. It need not exist. Changes check their own permission.
+pub(crate) struct ConsumerGroupHandle {
     permit: Permit,
     id: ConsumerGroupId,
     replica: CoordinatorReplica,
 }
 
-impl GroupHandle {
-    /// Id of the coordinator of a group. Creates the coordinators if there are none.
+impl ConsumerGroupHandle {
+    /// Returns the id of the coordinator of a consumer group. Creates the coordinators if there are none.
     pub(crate) async fn coordinator(directory: &Directory, id: &str) -> Result<LogId, v1::Error> {
         let id: ConsumerGroupId = parse("group", id)?;
         let permit = directory.permit.for_need(Need::SeeConsumerGroup(id.clone())).await?;
-        permit
-            .node()
-            .coordinator_id(id.stable_hash())
-            .await
-            .ok_or_else(|| v1::Error::unavailable("the coordinators cannot be created now"))
+        let coordinator = permit.node().coordinator_id(id.stable_hash()).await;
+        coordinator.ok_or_else(|| v1::Error::unavailable("the coordinators cannot be created now"))
     }
 
+    /// Checks that the caller may see the consumer group `id`, and finds this node's replica of its coordinator.
     pub(crate) async fn open(directory: &Directory, id: &str) -> Result<Self, v1::Error> {
         let id: ConsumerGroupId = parse("group", id)?;
         let permit = directory.permit.for_need(Need::SeeConsumerGroup(id.clone())).await?;
@@ -60,75 +59,84 @@ impl GroupHandle {
         Ok(Self { permit, id, replica })
     }
 
-    /// The groups that this node coordinates and the caller may see, without their lags.
-    pub(crate) async fn list_local(directory: &Directory) -> Result<Vec<v1::ConsumerGroupSummary>, GroupError> {
-        directory.confirm_rules().await.map_err(GroupError::Request)?;
+    /// Returns the consumer groups that this node coordinates and the caller may see, without their lags.
+    pub(crate) async fn list_local(directory: &Directory) -> Result<Vec<v1::ConsumerGroupSummary>, ConsumerGroupError> {
+        directory.confirm_rules().await.map_err(ConsumerGroupError::Request)?;
         let mut listed = Vec::new();
         for replica in directory.permit.node().local_coordinators() {
-            match replica
-                .consumer_groups(|groups| listed.extend(groups.iter().map(|(id, group)| summary(id, group))))
-                .await
-            {
-                Ok(()) | Err(CoordinatorError::NotLeader { leader: Some(_) }) => {}
+            let summaries = replica
+                .consumer_groups(|groups| groups.iter().map(|(id, group)| summary(id, group)).collect::<Vec<_>>());
+            match summaries.await {
+                Ok(summaries) => listed.extend(summaries),
+                // The node of that leader lists them.
+                Err(CoordinatorError::NotLeader { leader: Some(_) }) => {}
                 Err(error) => return Err(error.into()),
             }
         }
-        listed.retain(|group| sees(&directory.permit, &group.group));
+        listed.retain(|summary| sees(&directory.permit, &summary.group));
         Ok(listed)
     }
 
-    /// Calls `look` with the group as of now.
-    pub(crate) async fn look<T>(&self, look: impl FnOnce(Option<&ConsumerGroup>) -> T) -> Result<T, GroupError> {
+    /// Calls `look` with the consumer group, including everything that was acknowledged before the call.
+    pub(crate) async fn look<T>(
+        &self,
+        look: impl FnOnce(Option<&ConsumerGroup>) -> T,
+    ) -> Result<T, ConsumerGroupError> {
         Ok(self.replica.consumer_groups(|groups| look(groups.get(self.id.as_str()))).await?)
     }
 
-    pub(crate) async fn issue_member_id(&self, client: &str) -> Result<String, GroupError> {
-        Ok(self.for_change().await?.issue_member_id(client).await?)
+    /// Returns an id with which `client` can join as a new member.
+    pub(crate) async fn issue_member_id(&self, client: &str) -> Result<String, ConsumerGroupError> {
+        self.authorize_change().await?;
+        Ok(self.replica.issue_member_id(client).await?)
     }
 
-    pub(crate) async fn join(&self, join: Join) -> Result<JoinedGeneration, GroupError> {
-        Ok(self.for_change().await?.join_consumer(self.id.as_str(), &self.permit.caller().owner(), join).await?)
+    /// Joins in the classic protocol, and waits until all members have.
+    pub(crate) async fn join(&self, join: Join) -> Result<JoinedGeneration, ConsumerGroupError> {
+        self.authorize_change().await?;
+        Ok(self.replica.join_consumer(self.id.as_str(), &self.owner(), join).await?)
     }
 
+    /// Waits for a member's assignment in the classic protocol. The leading member brings the `assignments` of all.
     pub(crate) async fn sync(
         &self,
         sender: &ConsumerId,
         expected: &ExpectedProtocol,
         assignments: Vec<NamedBytes>,
-    ) -> Result<SyncedAssignment, GroupError> {
-        Ok(self
-            .for_change()
-            .await?
-            .sync_consumer(self.id.as_str(), &self.permit.caller().owner(), sender, expected, assignments)
-            .await?)
+    ) -> Result<SyncedAssignment, ConsumerGroupError> {
+        self.authorize_change().await?;
+        Ok(self.replica.sync_consumer(self.id.as_str(), &self.owner(), sender, expected, assignments).await?)
     }
 
-    pub(crate) async fn heartbeat(&self, sender: &ConsumerId) -> Result<(), GroupError> {
-        Ok(self.for_change().await?.renew_consumer(self.id.as_str(), sender).await?)
+    /// Renews a member's session in the classic protocol.
+    pub(crate) async fn heartbeat(&self, sender: &ConsumerId) -> Result<(), ConsumerGroupError> {
+        self.authorize_change().await?;
+        Ok(self.replica.renew_consumer(self.id.as_str(), sender).await?)
     }
 
-    pub(crate) async fn renew_member(&self, sender: &ConsumerId) -> Result<Consumer, GroupError> {
-        Ok(self.for_change().await?.renew_member(self.id.as_str(), sender).await?)
+    /// Renews a member's session under `group.protocol=consumer`, and returns the member.
+    pub(crate) async fn renew_member(&self, sender: &ConsumerId) -> Result<Consumer, ConsumerGroupError> {
+        self.authorize_change().await?;
+        Ok(self.replica.renew_member(self.id.as_str(), sender).await?)
     }
 
+    /// Applies a heartbeat under `group.protocol=consumer`.
     pub(crate) async fn reconcile(
         &self,
         sender: &ConsumerId,
         heartbeat: Reconcile,
-    ) -> Result<(MemberProgress, v1::ConsumerGroupState), GroupError> {
-        Ok(self
-            .for_change()
-            .await?
-            .reconcile_member(self.id.as_str(), &self.permit.caller().owner(), sender, heartbeat)
-            .await?)
+    ) -> Result<(MemberProgress, v1::ConsumerGroupState), ConsumerGroupError> {
+        self.authorize_change().await?;
+        Ok(self.replica.reconcile_member(self.id.as_str(), &self.owner(), sender, heartbeat).await?)
     }
 
+    /// Stores offsets with the present time. Those of a `transaction` stay pending until its marker arrives.
     pub(crate) async fn commit(
         &self,
         sender: Option<ConsumerId>,
         mut offsets: Vec<CommittedOffset>,
         transaction: Option<v1::TransactionKey>,
-    ) -> Result<usize, GroupError> {
+    ) -> Result<usize, ConsumerGroupError> {
         let now = self.permit.shared().environment.clock.wall();
         for offset in &mut offsets {
             offset.committed_at = now.get();
@@ -137,24 +145,24 @@ impl GroupHandle {
         self.change(sender, Action::Commit(Commit { offsets, retention_ms, transaction })).await
     }
 
-    pub(crate) async fn change(&self, sender: Option<ConsumerId>, action: Action) -> Result<usize, GroupError> {
+    /// Applies an action other than a join. Returns the number of things that it has changed.
+    pub(crate) async fn change(&self, sender: Option<ConsumerId>, action: Action) -> Result<usize, ConsumerGroupError> {
         let _busy = self.permit.shared().active_requests.token();
-        Ok(self
-            .for_change()
-            .await?
-            .change_consumers(self.id.as_str(), &self.permit.caller().owner(), sender, action)
-            .await?)
+        self.authorize_change().await?;
+        Ok(self.replica.change_consumers(self.id.as_str(), &self.owner(), sender, action).await?)
     }
 
-    async fn for_change(&self) -> Result<&CoordinatorReplica, GroupError> {
-        self.permit
-            .for_need(Need::ConsumerGroup(self.id.clone()))
-            .await
-            .map(|_| &self.replica)
-            .map_err(GroupError::Request)
+    async fn authorize_change(&self) -> Result<(), ConsumerGroupError> {
+        self.permit.for_need(Need::ConsumerGroup(self.id.clone())).await.map_err(ConsumerGroupError::Request)?;
+        Ok(())
+    }
+
+    fn owner(&self) -> Owner {
+        self.permit.caller().owner()
     }
 }
 
+/// Returns true if the caller may see the consumer group with the id `group`.
 pub(super) fn sees(permit: &Permit, group: &str) -> bool {
     group.parse().is_ok_and(|id| permit.caller().may(&Need::SeeConsumerGroup(id)))
 }
