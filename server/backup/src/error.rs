@@ -71,11 +71,13 @@ impl BackupError {
     /// Adds the name of `log` to an error of the cluster.
     pub(crate) fn of_log(self, log: impl std::fmt::Display) -> Self {
         let Self::Cluster { source, is_retryable } = self else { return self };
-        let causes = std::iter::successors(Some(&*source as &dyn Error), |cause| (*cause).source());
-        Self::Cluster {
-            source: causes.fold(log.to_string(), |text, cause| format!("{text}: {cause}")).into(),
-            is_retryable,
+        let mut text = format!("{log}: {source}");
+        let mut cause = source.source();
+        while let Some(error) = cause {
+            text = format!("{text}: {error}");
+            cause = error.source();
         }
+        Self::Cluster { source: text.into(), is_retryable }
     }
 
     /// Returns true if one object cannot be used, although the store answers.
@@ -84,6 +86,11 @@ impl BackupError {
             Self::Store(error) => !matches!(error, StoreError::Unavailable(_) | StoreError::Config(_)),
             other => matches!(other, Self::Format { .. }),
         }
+    }
+
+    /// Returns true if one object cannot be used, and the cause is neither the store nor the keys, which others share.
+    pub(crate) const fn concerns_one_object(&self) -> bool {
+        self.is_unreadable() && !self.is_about_keys()
     }
 
     /// Returns true if the key file does not fit an object.

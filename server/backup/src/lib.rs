@@ -9,6 +9,8 @@
 //!   damaged/ID.NUMBER     a note that this part could not be read
 //! ```
 //!
+//! A *run* is one execution of [`Backups::create`]. Its *base* is the earlier run whose parts it takes over.
+//!
 //! There are no locks. Of two commands, each first writes its own intent and then looks for that of the other. So at
 //! least one of them sees the other:
 //!
@@ -16,7 +18,7 @@
 //! |---|---|
 //! | a run writes its marker, and then checks that its base exists | a prune deletes manifests, and then looks for markers |
 //! | a run writes its objects, and then checks the key | a change of the key writes the identity, and then lists the objects |
-//! | a prune deletes manifests, and then checks that the key is not being changed | the same |
+//! | a prune deletes manifests, and then checks that the key is not being changed | a change of the key writes the identity, and then lists the objects |
 //!
 //! Invariants:
 //! - No object is deleted while a manifest or a marker names it, or while its run has a marker.

@@ -41,7 +41,7 @@ pub(crate) struct Manifest {
     /// Empty for the whole cluster.
     #[prost(string, tag = "4")]
     pub(crate) pattern: String,
-    /// See `ExportCluster`.
+    /// The cluster's own state, such as its users. Opaque; empty unless the backup is of the whole cluster.
     #[prost(bytes = "bytes", tag = "5")]
     pub(crate) state: Bytes,
     /// Sorted by name.
@@ -177,6 +177,11 @@ impl Manifest {
         self.logs.iter().flat_map(SavedLog::all_parts)
     }
 
+    /// Returns true if both are of the same cluster and have the same pattern.
+    pub(crate) fn is_of_same_series(&self, other: &Self) -> bool {
+        self.cluster == other.cluster && self.pattern == other.pattern
+    }
+
     /// Names of the logs in which it lacks the offsets of some groups.
     pub(crate) fn logs_without_groups(&self) -> impl Iterator<Item = &str> {
         let lacks_groups = |log: &&SavedLog| self.logs_with_hidden_groups.binary_search(&log.id).is_ok();
@@ -200,16 +205,22 @@ impl Manifest {
 
 impl SavedLog {
     pub(crate) fn all_parts(&self) -> impl Iterator<Item = &Part> {
-        self.parts.iter().chain(&self.tail).chain(self.checkpoints.iter().flat_map(|checkpoint| &checkpoint.parts))
+        let of_checkpoints = self.checkpoints.iter().flat_map(|checkpoint| &checkpoint.parts);
+        self.record_parts().chain(of_checkpoints)
+    }
+
+    /// The parts with records, including the tail, in the order of their offsets.
+    pub(crate) fn record_parts(&self) -> impl Iterator<Item = &Part> {
+        self.parts.iter().chain(&self.tail)
     }
 
     /// The ranges between its start and its end whose records had been given up, ascending.
     pub(crate) fn losses(&self) -> Vec<OffsetRange> {
         let mut joined: Vec<Loss> = Vec::new();
-        for loss in self.parts.iter().chain(&self.tail).flat_map(|part| &part.losses) {
-            match joined.last_mut().filter(|last| last.end == loss.start) {
-                Some(last) => last.end = loss.end,
-                None => joined.push(*loss),
+        for loss in self.record_parts().flat_map(|part| &part.losses) {
+            match joined.last_mut() {
+                Some(last) if last.end == loss.start => last.end = loss.end,
+                _ => joined.push(*loss),
             }
         }
         let within_log = |loss: Loss| {
@@ -222,7 +233,7 @@ impl SavedLog {
 
     /// Returns true if it has batches of transactions, or markers, in a part that ends after `offset`.
     pub(crate) fn has_transactions_after(&self, offset: u64) -> bool {
-        self.parts.iter().chain(&self.tail).any(|part| part.has_transactions && part.end > offset)
+        self.record_parts().any(|part| part.has_transactions && part.end > offset)
     }
 
     /// The topic of which it is a partition, with its number, if that topic is among `topics`.
@@ -232,7 +243,7 @@ impl SavedLog {
         Some((&topics[position], number.parse().ok()?))
     }
 
-    /// Prepares the copy of an earlier run for its continuation.
+    /// Prepares the copy of an earlier run for its continuation: drops its tail, and notes its end as unconfirmed.
     pub(crate) fn reopen(&mut self) {
         self.tail.clear();
         let end = History { offset: self.state.end, checksum: self.state.end_checksum };
@@ -244,12 +255,24 @@ impl SavedLog {
 
     /// Offset of the first record that both the parts and the tail lack.
     pub(crate) fn tail_end(&self) -> u64 {
-        self.tail.last().map_or(self.next(), |last| last.end)
+        self.tail.last().map_or(self.parts_end(), |last| last.end)
     }
 
     /// Offset of the first record that the parts lack.
-    pub(crate) fn next(&self) -> u64 {
+    pub(crate) fn parts_end(&self) -> u64 {
         self.parts.last().map_or(self.state.start, |last| last.end)
+    }
+
+    /// Lowest offset at which the log can end, or have a checkpoint. Earlier records were trimmed, or may have been compacted.
+    pub(crate) fn earliest_end(&self) -> u64 {
+        self.state.start.max(self.gaps_end)
+    }
+}
+
+impl SavedCheckpoint {
+    /// Returns true if it only lists the chunks of a download that has not ended.
+    pub(crate) fn is_placeholder(&self) -> bool {
+        self.root.is_empty()
     }
 }
 

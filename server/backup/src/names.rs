@@ -32,9 +32,18 @@ pub(crate) fn run_of(name: &str) -> &str {
 pub(crate) fn number_of(name: &str) -> Option<u64> {
     let (number, rest) = run_of(name).split_once('-')?;
     let (time, random) = rest.split_once("Z-")?;
-    number.parse().ok().filter(|_| time.len() == 18 && random.len() == 8)
+    if time.len() != 18 || random.len() != 8 {
+        return None;
+    }
+    number.parse().ok()
 }
 
+/// Highest number of the runs that have written the objects `names`.
+pub(crate) fn highest_number<'a>(names: impl IntoIterator<Item = &'a String>) -> Option<u64> {
+    names.into_iter().filter_map(|name| number_of(name)).max()
+}
+
+/// Returns true if a run has written the object `name`.
 pub(crate) fn is_ours(name: &str) -> bool {
     number_of(name).is_some()
 }
@@ -42,6 +51,11 @@ pub(crate) fn is_ours(name: &str) -> bool {
 /// Returns true if `name` is that of the manifest of a complete backup.
 pub(crate) fn is_complete(name: &str) -> bool {
     is_ours(name) && name == run_of(name)
+}
+
+/// Returns true if `name` is that of the marker of a run.
+pub(crate) fn is_marker(name: &str) -> bool {
+    is_ours(name) && name == marker_of(name)
 }
 
 /// Sorts names by their runs, the oldest first.

@@ -20,10 +20,14 @@ pub(crate) fn seal(message: &impl Message) -> Bytes {
 
 /// Checks and decodes the `object` with that `name`.
 pub(crate) fn open<M: Message + Default>(name: String, object: &[u8]) -> Result<M, BackupError> {
-    match object.split_first_chunk().filter(|(hash, content)| Digest::of(content).as_bytes() == *hash) {
-        Some((_, [FORMAT, message @ ..])) => M::decode(message).map_err(|_| StoreError::Damaged(name).into()),
-        Some((_, [found, ..])) => Err(BackupError::Format { name, found: *found, expected: FORMAT }),
-        _ => Err(StoreError::Damaged(name).into()),
+    let content = match object.split_first_chunk() {
+        Some((hash, content)) if Digest::of(content).as_bytes() == hash => content,
+        _ => return Err(StoreError::Damaged(name).into()),
+    };
+    match content {
+        [FORMAT, message @ ..] => M::decode(message).map_err(|_| StoreError::Damaged(name).into()),
+        [found, ..] => Err(BackupError::Format { name, found: *found, expected: FORMAT }),
+        [] => Err(StoreError::Damaged(name).into()),
     }
 }
 

@@ -1,20 +1,28 @@
 //! Finds what a backup lacks because it was deleted, perhaps after a point in time.
 //!
-//! A backup knows nothing of that. The earlier backups of its cluster do, back to the last one before the point.
+//! A backup has no trace of a deleted log, cursor or group. So it is compared with the earlier backups of its cluster,
+//! back to the last one before the point.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Backups;
+use super::{Backups, Lookup};
 use crate::error::BackupError;
 use crate::manifest::{Manifest, SavedLog, is_passing_report};
 
-/// What the earlier backups say about a point in time.
+/// The findings of a comparison with earlier backups.
 #[derive(Default)]
 pub(super) struct Earlier {
     /// A sentence for each thing that they have, and that the chosen backup lacks.
     pub(super) deleted: Vec<String>,
-    /// An end that each log had reached by then, with the backup that has it. By the name of the log.
-    pub(super) ends: BTreeMap<String, (u64, String)>,
+    /// An end that each log had reached by the point, under the name of the log.
+    pub(super) ends: BTreeMap<String, EarlierEnd>,
+}
+
+/// The end of a log in an earlier backup.
+pub(super) struct EarlierEnd {
+    pub(super) end: u64,
+    /// Id of that backup.
+    pub(super) backup: String,
 }
 
 impl Backups {
@@ -34,13 +42,18 @@ impl Backups {
 
         let mut sentences = Vec::new();
         let mut ends = BTreeMap::new();
+        // This maps each missing thing to the newest backup that has it.
         let mut last_backups: BTreeMap<String, String> = BTreeMap::new();
+        // A pattern is finished once its last backup before the point has been compared.
         let mut finished_patterns = BTreeSet::new();
         while let Some(earlier_id) = earlier_ids.pop() {
-            let Some(earlier) = self.manifest_or_problem(&earlier_id).await? else { continue };
-            let Ok(mut earlier) = earlier else {
-                sentences.push(format!("anything that was deleted after backup {earlier_id}: that cannot be read"));
-                continue;
+            let mut earlier = match self.look_up(&earlier_id).await? {
+                Lookup::Found(earlier) => earlier,
+                Lookup::Missing => continue,
+                Lookup::Unreadable(_) => {
+                    sentences.push(format!("anything that was deleted after backup {earlier_id}: that cannot be read"));
+                    continue;
+                }
             };
             if earlier.cluster != chosen.cluster || finished_patterns.contains(&earlier.pattern) {
                 continue;
@@ -50,7 +63,8 @@ impl Backups {
                 last_backups.entry(thing).or_insert_with(|| earlier_id.clone());
             }
             for log in earlier.logs.iter().filter(|log| log.state.appended_at <= time) {
-                ends.entry(log.name.clone()).or_insert_with(|| (log.state.end, earlier_id.clone()));
+                let reached = EarlierEnd { end: log.state.end, backup: earlier_id.clone() };
+                ends.entry(log.name.clone()).or_insert(reached);
             }
             if earlier.created_at <= time {
                 let has_all_logs = earlier.pattern.is_empty() || earlier.pattern == chosen.pattern;
@@ -97,8 +111,8 @@ fn missing_from_log(later: &SavedLog, earlier: &SavedLog, time: i64) -> Vec<Stri
     for cursor in cursors_of(earlier).difference(&cursors_of(later)) {
         missing.push(format!("cursor {cursor} of {name}"));
     }
-    if let Some(last @ (offset, _)) = last_checkpoint(earlier, time)
-        && last_checkpoint(later, time) < Some(last)
+    if let Some((offset, created_at)) = last_checkpoint(earlier, time)
+        && last_checkpoint(later, time) < Some((offset, created_at))
     {
         missing.push(format!("the checkpoint of {name} at offset {offset}"));
     }

@@ -9,7 +9,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use prost::Message;
 use quipu_objects::{KeyId, READS_OF_DAMAGED, StoreError};
 
-use super::{AT_ONCE, Backups};
+use super::{AT_ONCE, Backups, Lookup};
 use crate::error::BackupError;
 use crate::names::{self, DATA, MANIFESTS};
 use crate::sealed;
@@ -21,12 +21,12 @@ struct Identity {
     /// Id of the key with which new objects are written.
     #[prost(fixed64, tag = "1")]
     key: u64,
-    /// While the key is being changed: that which some objects still have.
+    /// Id of the key that some objects still have. It is set only while the key is being changed.
     #[prost(fixed64, optional, tag = "2")]
     former_key: Option<u64>,
 }
 
-/// What a change of the key has done to one object.
+/// Outcome of a change of the key, for one object.
 enum Rekeyed {
     Changed,
     /// It has the new key already, or it is damaged.
@@ -82,24 +82,11 @@ impl Backups {
     pub async fn rekey(&self) -> Result<u64, BackupError> {
         self.check_is_in_use().await?;
         let key = self.store.key().0;
-        let before = match self.identity().await {
-            Err(BackupError::Store(StoreError::NotEncrypted(_))) => Identity { key: KeyId::PLAIN.0, former_key: None },
-            identity => match identity? {
-                Some(identity) => identity,
-                None => self.establish_identity().await?,
-            },
-        };
-        self.check_has_former_key(&before)?;
-        if before.former_key.is_some() && before.key != key {
-            return Err(BackupError::Invalid(
-                "a change to another key has not finished: run `quipu backup rekey` with its key file first".to_owned(),
-            ));
-        }
-        self.write_identity(&Identity { key, former_key: before.former_key.or(Some(before.key)) }).await?;
+        self.begin_change_to(key).await?;
 
         let mut changed = 0;
         let mut without_key = BTreeSet::new();
-        // The parts come before their manifests.
+        // The parts come first, so that a manifest with the new key names no part that is still to be changed.
         for directory in [DATA, MANIFESTS] {
             changed += self.rekey_directory(directory, &mut without_key).await?;
         }
@@ -111,6 +98,24 @@ impl Backups {
         Ok(changed)
     }
 
+    /// Writes an identity with the new `key` and the former one. An interrupted change to the same key is continued.
+    async fn begin_change_to(&self, key: u64) -> Result<(), BackupError> {
+        let before = match self.identity().await {
+            Ok(Some(identity)) => identity,
+            Ok(None) => self.establish_identity().await?,
+            Err(BackupError::Store(StoreError::NotEncrypted(_))) => Identity { key: KeyId::PLAIN.0, former_key: None },
+            Err(error) => return Err(error),
+        };
+        self.check_has_former_key(&before)?;
+        if before.former_key.is_some() && before.key != key {
+            return Err(BackupError::Invalid(
+                "a change to another key has not finished: run `quipu backup rekey` with its key file first".to_owned(),
+            ));
+        }
+        let former_key = before.former_key.unwrap_or(before.key);
+        self.write_identity(&Identity { key, former_key: Some(former_key) }).await
+    }
+
     /// Fails if a backup needs one of the objects whose key is missing. The others are left from runs that an earlier
     /// change of the key has made fail.
     async fn check_no_backup_has(&self, without_key: &BTreeSet<String>) -> Result<(), BackupError> {
@@ -119,12 +124,12 @@ impl Backups {
         }
         let mut unchanged = Vec::new();
         for id in self.ids().await? {
-            let lacks_key = match self.manifest_or_problem(&id).await? {
-                Some(Ok(manifest)) => {
+            let lacks_key = match self.look_up(&id).await? {
+                Lookup::Found(manifest) => {
                     manifest.parts().any(|part| without_key.contains(&format!("{DATA}/{}", part.name)))
                 }
-                Some(Err(error)) => error.is_about_keys(),
-                None => false,
+                Lookup::Unreadable(error) => error.is_about_keys(),
+                Lookup::Missing => false,
             };
             if lacks_key {
                 unchanged.push(id);
@@ -156,14 +161,16 @@ impl Backups {
             match outcome {
                 Rekeyed::Changed => changed += 1,
                 Rekeyed::Unchanged => {}
-                Rekeyed::KeyIsMissing(name) => _ = without_key.insert(name),
+                Rekeyed::KeyIsMissing(name) => {
+                    without_key.insert(name);
+                }
             }
         }
         Ok(changed)
     }
 
-    /// A damaged object of one backup must not keep the others under the former key. It is read again first, since the
-    /// store may have returned wrong bytes for an intact one.
+    /// Encrypts one object with the new key. A damaged one is skipped, so that it does not keep the other backups under the
+    /// former key. It is read again first, since the store may have returned wrong bytes for an intact object.
     async fn rekey_unless_damaged(&self, name: &str) -> Result<Rekeyed, StoreError> {
         let mut outcome = Rekeyed::Unchanged;
         for _ in 0..READS_OF_DAMAGED {
@@ -181,21 +188,26 @@ impl Backups {
     /// Reads the identity. A damaged one counts as missing.
     async fn identity(&self) -> Result<Option<Identity>, BackupError> {
         for _ in 0..READS_OF_DAMAGED {
-            let object = self.store.get_unknown(IDENTITY).await.map_err(BackupError::from);
-            match object.and_then(|object| sealed::open(IDENTITY.to_owned(), &object)) {
+            let identity = match self.store.get_unknown(IDENTITY).await {
+                Ok(object) => sealed::open(IDENTITY.to_owned(), &object),
+                Err(error) => Err(error.into()),
+            };
+            match identity {
+                Ok(identity) => return Ok(Some(identity)),
                 Err(BackupError::Store(StoreError::Damaged(_))) => {}
-                Err(BackupError::Store(StoreError::Missing(_))) => break,
-                identity => return identity.map(Some),
+                Err(BackupError::Store(StoreError::Missing(_))) => return Ok(None),
+                Err(error) => return Err(error),
             }
         }
         Ok(None)
     }
 
+    /// Writes the identity of a store that has none.
     async fn establish_identity(&self) -> Result<Identity, BackupError> {
         // The store may have lost only its identity. Its backups then say whether these keys are the right ones.
         if let Some(newest) = self.ids().await?.last()
             && let Err(error) = self.manifest(newest).await
-            && (error.is_about_keys() || !error.is_unreadable())
+            && !error.concerns_one_object()
         {
             return Err(error);
         }

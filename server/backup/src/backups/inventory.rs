@@ -9,7 +9,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quipu_objects::StoreError;
 use quipu_sdk::{LogName, LogPattern, Offset, OffsetRange};
 
-use super::{AT_ONCE, Backups, Progress};
+use super::{AT_ONCE, Backups, Lookup, Progress};
 use crate::error::BackupError;
 use crate::manifest::{Backup, Manifest, Part, SavedLog, size};
 use crate::names::{DAMAGED, DATA};
@@ -57,23 +57,24 @@ pub(super) struct KnownDamage {
     noted: BTreeSet<String>,
 }
 
-/// Manifests by their ids, the oldest first.
-type Manifests = Vec<(String, Result<Manifest, BackupError>)>;
-
 impl Backups {
     /// The complete backups, the oldest first. With a `pattern`, only those that have such a log or topic, or may have.
     ///
     /// Reads no parts. A problem is one that [`verify`](Self::verify) has found, or a missing object.
     pub async fn list(&self, pattern: Option<&LogPattern>) -> Result<Vec<Entry>, BackupError> {
         let ids = self.ids().await?;
-        // After the ids: the parts of a backup exist before its manifest.
+        // The parts are listed after the ids. Otherwise those of a backup that has just ended would seem to be missing.
         let damage = self.known_damage().await?;
         let mut entries = Vec::new();
         for id in ids {
-            match self.manifest_or_problem(&id).await? {
-                Some(Ok(manifest)) if pattern.is_some_and(|pattern| !has_log(&manifest, pattern)) => {}
-                Some(manifest) => entries.push(entry(id, manifest, |part| damage.of(part))),
-                None => {}
+            let lookup = self.look_up(&id).await?;
+            if let (Lookup::Found(manifest), Some(pattern)) = (&lookup, pattern)
+                && !has_log(manifest, pattern)
+            {
+                continue;
+            }
+            if let Some(entry) = entry(id, lookup, |part| damage.of(part)) {
+                entries.push(entry);
             }
         }
         check_keys(entries)
@@ -91,16 +92,20 @@ impl Backups {
     ///
     /// Notes each part that it cannot read in the store, so that no later backup builds on it.
     pub async fn verify(&self, id: Option<&str>) -> Result<Vec<Entry>, BackupError> {
-        let manifests = self.manifests(id).await?;
-        let parts = distinct(manifests.iter().filter_map(|(_, manifest)| manifest.as_ref().ok()));
+        let mut backups = self.look_up_backups(id).await?;
+        let manifests = backups.iter().filter_map(|(_, lookup)| match lookup {
+            Lookup::Found(manifest) => Some(manifest),
+            Lookup::Unreadable(_) | Lookup::Missing => None,
+        });
+        let parts = distinct(manifests);
         let failures = self.read_all(&parts).await?;
         self.update_notes(&parts, &failures).await?;
 
         // A prune may have deleted backups meanwhile.
         let remaining = BTreeSet::from_iter(self.ids().await?);
-        let manifests = manifests.into_iter().filter(|(id, _)| remaining.contains(id));
+        backups.retain(|(id, _)| remaining.contains(id));
         let problem_of = |part: &Part| failures.get(&part.name).cloned().map(BackupError::from);
-        let entries = manifests.map(|(id, manifest)| entry(id, manifest, problem_of));
+        let entries = backups.into_iter().filter_map(|(id, lookup)| entry(id, lookup, problem_of));
         check_keys(entries.collect())
     }
 
@@ -108,38 +113,32 @@ impl Backups {
     pub(super) async fn verify_parts(&self, manifest: &Manifest) -> Result<(), BackupError> {
         let parts = distinct([manifest]);
         let mut failures = self.read_all(&parts).await?;
-        failures.pop_first().map_or(Ok(()), |(_, error)| Err(error.into()))
+        match failures.pop_first() {
+            Some((_, error)) => Err(error.into()),
+            None => Ok(()),
+        }
     }
 
     pub(super) async fn known_damage(&self) -> Result<KnownDamage, BackupError> {
-        Ok(KnownDamage { present: self.store.list(DATA).await?, noted: self.store.list(DAMAGED).await? })
+        let present = self.store.list(DATA).await?;
+        let noted = self.store.list(DAMAGED).await?;
+        Ok(KnownDamage { present, noted })
     }
 
-    /// Like [`manifest`](Self::manifest). Fails only if the store does, and not for one object.
-    pub(super) async fn manifest_or_problem(
-        &self,
-        name: &str,
-    ) -> Result<Option<Result<Manifest, BackupError>>, BackupError> {
-        match self.manifest(name).await {
-            Err(error) if !error.is_unreadable() => Err(error),
-            manifest => Ok(manifest.transpose()),
-        }
-    }
-
-    async fn manifests(&self, only: Option<&str>) -> Result<Manifests, BackupError> {
+    /// Returns the id and the manifest of the backup `only`, or of all backups, the oldest first. Fails if there is none.
+    async fn look_up_backups(&self, only: Option<&str>) -> Result<Vec<(String, Lookup)>, BackupError> {
         let mut ids = self.ids().await?;
         ids.retain(|id| only.is_none_or(|only| only == id));
         if ids.is_empty() {
-            // Its error says what is missing.
+            // This call fails with the message for a missing backup.
             self.find(only).await?;
         }
-        let mut manifests = Vec::new();
+        let mut backups = Vec::new();
         for id in ids {
-            if let Some(manifest) = self.manifest_or_problem(&id).await? {
-                manifests.push((id, manifest));
-            }
+            let lookup = self.look_up(&id).await?;
+            backups.push((id, lookup));
         }
-        Ok(manifests)
+        Ok(backups)
     }
 
     /// Returns the error of each part that cannot be read, by its name.
@@ -159,6 +158,7 @@ impl Backups {
         Ok(failures.into_iter().flatten().collect())
     }
 
+    /// Notes each of the `failures` as damaged, and deletes the notes of the other parts that were `read`.
     async fn update_notes(
         &self,
         read: &BTreeMap<String, Part>,
@@ -185,6 +185,7 @@ impl Backups {
 }
 
 impl KnownDamage {
+    /// Returns the known problem of `part`, if it has one.
     pub(super) fn of(&self, part: &Part) -> Option<BackupError> {
         let name = || format!("{DATA}/{}", part.name);
         if !self.present.contains(&part.name) {
@@ -213,16 +214,16 @@ impl LogContents {
     }
 }
 
-fn entry(
-    id: String,
-    manifest: Result<Manifest, BackupError>,
-    problem_of: impl Fn(&Part) -> Option<BackupError>,
-) -> Entry {
-    match manifest {
-        Ok(manifest) => {
-            Entry { problem: manifest.parts().find_map(problem_of), backup: Some(manifest.summary(id.clone())), id }
+/// Describes the backup `id`. Returns `None` if it has been deleted.
+fn entry(id: String, lookup: Lookup, problem_of: impl Fn(&Part) -> Option<BackupError>) -> Option<Entry> {
+    match lookup {
+        Lookup::Found(manifest) => {
+            let problem = manifest.parts().find_map(problem_of);
+            let backup = manifest.summary(id.clone());
+            Some(Entry { id, backup: Some(backup), problem })
         }
-        Err(error) => Entry { id, backup: None, problem: Some(error) },
+        Lookup::Unreadable(error) => Some(Entry { id, backup: None, problem: Some(error) }),
+        Lookup::Missing => None,
     }
 }
 

@@ -8,6 +8,8 @@ use quipu_sdk::{Client, LogName, LogPattern, LogSummary, TopicSummary};
 use crate::error::BackupError;
 use crate::manifest::SavedTopic;
 
+/// The logs and topics of a cluster that match a pattern.
+///
 /// Invariant: All partitions of each topic are among the logs.
 pub(super) struct Listing {
     pub(super) logs: Vec<LogSummary>,
@@ -24,7 +26,7 @@ impl Listing {
     pub(super) async fn read(client: &Client, pattern: Option<&LogPattern>) -> Result<Self, BackupError> {
         // The lists lack what the user may not see. Its permissions may change while they are read.
         BackupCalls::new(client).check_readable(pattern).await?;
-        // Before the topics: a partition must not be taken for a plain log.
+        // The logs are listed before the topics, so that the partition of a new topic is not taken for a plain log.
         let mut logs = client.list_logs().await?;
         let mut topics = client.list_topics().await?;
         BackupCalls::new(client).check_readable(pattern).await?;
@@ -39,11 +41,14 @@ impl Listing {
             let is_selected = is_of_topic || pattern.is_none_or(|pattern| pattern.matches(&log.name));
             is_selected && log.config.restoring.is_none()
         });
-        if let Some(pattern) = pattern.filter(|_| logs.is_empty()) {
+        if logs.is_empty()
+            && let Some(pattern) = pattern
+        {
             return Err(BackupError::NoMatch(pattern.clone()));
         }
         check_topics_are_whole(&topics, &logs)?;
 
+        // A topic whose number of replicas grows with the cluster is saved without that number.
         let growing: BTreeSet<&LogName> =
             logs.iter().filter(|log| log.replicas_will_grow).map(|log| &log.name).collect();
         for topic in &mut topics {

@@ -4,6 +4,7 @@ mod copy;
 mod create;
 mod deletions;
 mod identity;
+mod import;
 mod inventory;
 mod listing;
 mod point;
@@ -12,8 +13,11 @@ mod prune;
 mod refill;
 mod renaming;
 mod restore;
+mod retention;
 mod rounds;
+mod run;
 mod selection;
+mod transactions;
 
 use std::sync::Arc;
 
@@ -31,7 +35,8 @@ use crate::sealed;
 pub use create::{CreateOptions, Created};
 pub use inventory::{Contents, Entry, LogContents};
 pub use point::Point;
-pub use prune::{Pruned, Retention};
+pub use prune::Pruned;
+pub use retention::Retention;
 pub use selection::{Plan, RestoreOptions};
 
 /// Number of logs or objects that are handled at a time.
@@ -53,6 +58,14 @@ pub enum Progress {
     Phase(&'static str, u64),
     /// So many more bytes are done.
     Bytes(u64),
+}
+
+/// Outcome of reading a manifest from a store that answers.
+enum Lookup {
+    Found(Manifest),
+    /// It is damaged, or has another key or format.
+    Unreadable(BackupError),
+    Missing,
 }
 
 impl Backups {
@@ -90,25 +103,43 @@ impl Backups {
         Ok(())
     }
 
-    /// The backup `id`, or the newest one.
+    /// Returns the id and the manifest of the backup `id`, or of the newest one.
     async fn find(&self, id: Option<&str>) -> Result<(String, Manifest), BackupError> {
-        let unknown = || {
-            BackupError::Invalid(match id {
-                Some(id) => format!("the store has no complete backup {id}: see `quipu backup list`"),
-                None => "the store has no complete backup".to_owned(),
-            })
+        let mut ids = self.ids().await?;
+        if let Some(id) = id {
+            ids.retain(|other| other == id);
+        }
+        if let Some(found) = ids.pop()
+            && let Some(manifest) = self.manifest(&found).await?
+        {
+            return Ok((found, manifest));
+        }
+        let reason = match id {
+            Some(id) => format!("the store has no complete backup {id}: see `quipu backup list`"),
+            None => "the store has no complete backup".to_owned(),
         };
-        let is_meant = |other: &String| id.is_none_or(|id| id == other);
-        let found = self.ids().await?.into_iter().rfind(is_meant).ok_or_else(unknown)?;
-        let manifest = self.manifest(&found).await?.ok_or_else(unknown)?;
-        Ok((found, manifest))
+        Err(BackupError::Invalid(reason))
     }
 
+    /// Reads the manifest `name`. Returns `None` if the store does not have it.
     async fn manifest(&self, name: &str) -> Result<Option<Manifest>, BackupError> {
         let name = format!("{MANIFESTS}/{name}");
-        match self.store.get_unknown(&name).await {
-            Err(StoreError::Missing(_)) => Ok(None),
-            object => sealed::open(name, &object?).map(Some),
+        let object = match self.store.get_unknown(&name).await {
+            Ok(object) => object,
+            Err(StoreError::Missing(_)) => return Ok(None),
+            Err(error) => return Err(error.into()),
+        };
+        let manifest = sealed::open(name, &object)?;
+        Ok(Some(manifest))
+    }
+
+    /// Reads the manifest `name`. Fails only if the whole store does, so that one damaged backup hides no other one.
+    async fn look_up(&self, name: &str) -> Result<Lookup, BackupError> {
+        match self.manifest(name).await {
+            Ok(Some(manifest)) => Ok(Lookup::Found(manifest)),
+            Ok(None) => Ok(Lookup::Missing),
+            Err(error) if error.is_unreadable() => Ok(Lookup::Unreadable(error)),
+            Err(error) => Err(error),
         }
     }
 
@@ -127,6 +158,7 @@ impl Backups {
     }
 
     async fn read_records(&self, part: &Part) -> Result<Records, StoreError> {
-        Records::decode(self.read(part).await?).map_err(|_| StoreError::Damaged(format!("{DATA}/{}", part.name)))
+        let object = self.read(part).await?;
+        Records::decode(object).map_err(|_| StoreError::Damaged(format!("{DATA}/{}", part.name)))
     }
 }

@@ -7,19 +7,17 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use quipu_protocol::batch::{BatchHeader, BatchKind, Marker, producer_id_of};
+use quipu_protocol::batch::BatchHeader;
 use quipu_protocol::v1::{AppendTimes, TransactionCut};
 use quipu_sdk::{Offset, Timestamp};
 
 use super::Backups;
+use super::transactions::{OpenTransactions, Transaction};
 use crate::error::BackupError;
 use crate::manifest::{Part, SavedLog};
 
 /// Largest difference between two clocks that are both right, in ms.
 const MAX_SKEW_MS: i64 = 60_000;
-
-const COMPACTED_TRANSACTION: &str =
-    "it may have been compacted with a part of a transaction that ended after that point";
 
 /// End of a restored log.
 #[derive(Clone, Copy, Debug, Default)]
@@ -45,235 +43,276 @@ pub(super) struct LogAtPoint {
     pub(super) is_by_timestamps: bool,
 }
 
-/// A result, or the reason for which the backup does not have the log as of the point.
-pub(super) type Found<T> = Result<T, String>;
+/// The reason for which a backup does not have a log as of a point.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Unrestorable {
+    #[error("the backup has it only up to offset {end}")]
+    AfterEnd { end: u64 },
+    #[error("offset {end} is inside a transaction, which begins at {} and ends before {}", .offsets.start, .offsets.end)]
+    InsideTransaction { end: u64, offsets: Range<u64> },
+    #[error("it may have been compacted with a part of a transaction that ended after that point")]
+    CompactedTransaction,
+    #[error(
+        "it was restored after that time, and lacks the times of earlier appends: choose an offset, or a backup of the \
+         original"
+    )]
+    RestoredLater,
+    #[error("the clock of its leader has jumped across that time: choose an offset")]
+    ClockHasJumped,
+    #[error("it was trimmed up to offset {start} after that time")]
+    TrimmedLater { start: u64 },
+    #[error(
+        "offsets {start} to {end} were archived before they were copied, and their timestamps are not the times of their \
+         appends: choose an offset"
+    )]
+    ImplausibleTimestamps { start: u64, end: u64 },
+    #[error("it cannot end at offset {end}, because it was trimmed up to {earliest}")]
+    Trimmed { end: u64, earliest: u64 },
+    #[error("it cannot end at offset {end}, because it was compacted up to {earliest}")]
+    Compacted { end: u64, earliest: u64 },
+    #[error("it was trimmed, and all its checkpoints are from after that point")]
+    NoCheckpoint,
+}
 
-/// The records of a committed transaction in one log.
-#[derive(Default)]
-struct Transaction {
-    /// Those that key compaction has not reached.
-    batches: Vec<Range<u64>>,
-    /// True if its producer has compacted batches. Their markers are gone, so that some of them may be its own.
-    may_be_compacted: bool,
-    decided_at: i64,
+/// Error of the search for a point in one log.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PointError {
+    /// The restore may go on without this log.
+    #[error(transparent)]
+    Unrestorable(#[from] Unrestorable),
+    /// A part cannot be read.
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+}
+
+/// The end of the records that were appended by some time.
+struct EndAtTime {
+    end: u64,
+    /// True if the timestamps of records have decided it.
+    is_by_timestamps: bool,
+}
+
+impl LogAtPoint {
+    /// Returns true if the point is known to lie before the time `changed_at`.
+    pub(super) fn is_before(&self, changed_at: i64) -> bool {
+        self.time.is_some_and(|time| time < changed_at)
+    }
+
+    /// Keeps the checkpoints of `log` that it had at `point`. Fails if a trimmed log loses its last one.
+    pub(super) fn reduce_checkpoints(&self, log: &mut SavedLog, point: Point) -> Result<(), Unrestorable> {
+        let had_checkpoints = !log.checkpoints.is_empty();
+        // A checkpoint after a hidden batch may include that batch's transaction.
+        let first_hidden = self.hidden.keys().next().copied();
+        let valid_offsets = log.earliest_end()..=first_hidden.unwrap_or(self.end);
+        log.checkpoints.retain(|checkpoint| valid_offsets.contains(&checkpoint.offset));
+        if matches!(point, Point::Time(_)) {
+            log.checkpoints.retain(|checkpoint| !self.is_before(checkpoint.created_at));
+        }
+
+        let has_lost_all = had_checkpoints && log.checkpoints.is_empty();
+        if has_lost_all && log.state.start > 0 && !matches!(point, Point::End) {
+            return Err(Unrestorable::NoCheckpoint);
+        }
+        Ok(())
+    }
 }
 
 impl Backups {
-    /// `log` has its tail among its parts.
+    /// Returns what `log` had at `point`. The caller has moved the log's tail to its parts.
     pub(super) async fn log_at(
         &self,
         log: &SavedLog,
         point: Point,
         cut: &TransactionCut,
-    ) -> Result<Found<LogAtPoint>, BackupError> {
-        let found = match point {
-            Point::End => return Ok(Ok(LogAtPoint { end: log.state.end, ..LogAtPoint::default() })),
+    ) -> Result<LogAtPoint, PointError> {
+        assert!(log.tail.is_empty(), "{} has {} parts in its tail, which no search reads", log.name, log.tail.len());
+        let at_point = match point {
+            Point::End => return Ok(LogAtPoint { end: log.state.end, ..LogAtPoint::default() }),
             Point::Offset(offset) => self.log_at_offset(log, offset.get(), cut).await?,
             Point::Time(time) => self.log_at_time(log, time.get(), cut).await?,
         };
-        if let Ok(at_point) = &found
-            && let Err(reason) = check_is_kept(log, at_point.end)
-        {
-            return Ok(Err(reason));
-        }
-        Ok(found)
+        check_is_kept(log, at_point.end)?;
+        Ok(at_point)
     }
 
-    async fn log_at_offset(
-        &self,
-        log: &SavedLog,
-        end: u64,
-        cut: &TransactionCut,
-    ) -> Result<Found<LogAtPoint>, BackupError> {
+    /// Checks that `end` splits no transaction, and finds the time until which the log ended there.
+    async fn log_at_offset(&self, log: &SavedLog, end: u64, cut: &TransactionCut) -> Result<LogAtPoint, PointError> {
         if end > log.state.end {
-            return Ok(Err(format!("the backup has it only up to offset {}", log.state.end)));
+            return Err(Unrestorable::AfterEnd { end: log.state.end }.into());
         }
         let Some(part) = log.parts.iter().find(|part| part.end > end) else {
-            return Ok(Ok(LogAtPoint { end, ..LogAtPoint::default() }));
+            return Ok(LogAtPoint { end, ..LogAtPoint::default() });
         };
-        let mut inside = None;
-        let mut is_compacted = false;
-        let note = |transaction: Transaction| {
+
+        let mut split_offsets = None;
+        let mut may_split_compacted = false;
+        self.for_each_transaction(log, end, part.appended_until, cut, |transaction| {
             let offsets = transaction.offsets();
             if offsets.start < end && end < offsets.end {
-                inside = Some(offsets);
+                split_offsets = Some(offsets);
             } else if transaction.may_be_compacted && end < offsets.end {
-                is_compacted = true;
+                may_split_compacted = true;
             }
-        };
-        self.for_each_transaction(log, end, part.appended_until, cut, note).await?;
-        if let Some(Range { start, end: after }) = inside {
-            return Ok(Err(format!(
-                "offset {end} is inside a transaction, which begins at {start} and ends before {after}"
-            )));
+        })
+        .await?;
+        if let Some(offsets) = split_offsets {
+            return Err(Unrestorable::InsideTransaction { end, offsets }.into());
         }
-        if is_compacted {
-            return Ok(Err(COMPACTED_TRANSACTION.to_owned()));
+        if may_split_compacted {
+            return Err(Unrestorable::CompactedTransaction.into());
         }
-        let spans = self.read_records(part).await?.spans();
-        let time = spans.iter().find(|span| span.end > end).map(|span| span.earliest.saturating_sub(1));
-        Ok(Ok(LogAtPoint { end, time, ..LogAtPoint::default() }))
+
+        let records = self.read_records(part).await.map_err(BackupError::from)?;
+        let next_append = records.spans().into_iter().find(|span| span.end > end);
+        let time = next_append.map(|span| span.earliest.saturating_sub(1));
+        Ok(LogAtPoint { end, time, ..LogAtPoint::default() })
     }
 
-    async fn log_at_time(
-        &self,
-        log: &SavedLog,
-        time: i64,
-        cut: &TransactionCut,
-    ) -> Result<Found<LogAtPoint>, BackupError> {
+    /// Returns what `log` had at `time`.
+    ///
+    /// 1. Find the end of the records that were appended by then.
+    /// 2. Move that end past each transaction that was committed by then.
+    /// 3. Hide the batches before the end whose transactions were committed later.
+    async fn log_at_time(&self, log: &SavedLog, time: i64, cut: &TransactionCut) -> Result<LogAtPoint, PointError> {
         if log.state.restored_at > time {
-            let reason = "it was restored after that time, and lacks the times of earlier appends: choose an offset, or \
-                          a backup of the original";
-            return Ok(Err(reason.to_owned()));
+            return Err(Unrestorable::RestoredLater.into());
         }
-        let mut at_point = LogAtPoint { end: log.state.end, time: Some(time), ..LogAtPoint::default() };
-        if log.state.appended_at > time {
-            match self.end_at_time(log, time).await? {
-                Ok((end, is_by_timestamps)) => at_point = LogAtPoint { end, is_by_timestamps, ..at_point },
-                Err(reason) => return Ok(Err(reason)),
-            }
-        }
-        let appended_end = at_point.end;
-        let mut is_compacted = false;
-        let note = |transaction: Transaction| {
+        let appended = self.end_at_time(log, time).await?;
+
+        let mut end = appended.end;
+        let mut hidden = BTreeMap::new();
+        let mut may_hide_compacted = false;
+        self.for_each_transaction(log, appended.end, time, cut, |transaction| {
             if transaction.decided_at <= time {
                 // The clock of the log's leader may have been ahead of that of the coordinator.
-                at_point.end = at_point.end.max(transaction.offsets().end);
-            } else {
-                is_compacted |= transaction.may_be_compacted;
-                at_point.hidden.extend(transaction.batches.iter().map(|batch| (batch.start, batch.end)));
+                end = end.max(transaction.offsets().end);
+                return;
             }
-        };
-        self.for_each_transaction(log, appended_end, time, cut, note).await?;
-        if is_compacted {
-            return Ok(Err(COMPACTED_TRANSACTION.to_owned()));
+            may_hide_compacted |= transaction.may_be_compacted;
+            for batch in transaction.batches {
+                hidden.insert(batch.start, batch.end);
+            }
+        })
+        .await?;
+        if may_hide_compacted {
+            return Err(Unrestorable::CompactedTransaction.into());
         }
-        at_point.hidden.split_off(&at_point.end);
-        Ok(Ok(at_point))
+        hidden.retain(|base, _| *base < end);
+        Ok(LogAtPoint { end, hidden, time: Some(time), is_by_timestamps: appended.is_by_timestamps })
     }
 
-    /// The end of the records that were appended by `time`, and true if their timestamps have decided that.
-    async fn end_at_time(&self, log: &SavedLog, time: i64) -> Result<Found<(u64, bool)>, BackupError> {
-        let start = log.state.start;
-        let position = log.parts.partition_point(|part| part.appended_until <= time);
-        let (earlier, later) = log.parts.split_at(position);
-        let is_misplaced = earlier.iter().any(|part| part.appended_until > time.saturating_add(MAX_SKEW_MS))
-            || later.iter().any(|part| part.appended_until < time.saturating_sub(MAX_SKEW_MS));
-        if is_misplaced {
-            return Ok(Err("the clock of its leader has jumped across that time: choose an offset".to_owned()));
+    /// Returns the end of the records that were appended by `time`.
+    async fn end_at_time(&self, log: &SavedLog, time: i64) -> Result<EndAtTime, PointError> {
+        let whole_log = EndAtTime { end: log.state.end, is_by_timestamps: false };
+        if log.state.appended_at <= time {
+            return Ok(whole_log);
         }
-        let found = match later.first() {
+        let found = match part_at_time(&log.parts, time)? {
             Some(part) => self.end_in_part(part, time).await?,
-            None => Ok((log.state.end, false)),
+            None => whole_log,
         };
-        match found {
-            // The last trimmed records may be from after the point, too.
-            Ok((end, _)) if end <= start && start > 0 && log.state.trimmed_at > time => {
-                Ok(Err(format!("it was trimmed up to offset {start} after that time")))
-            }
-            found => Ok(found.map(|(end, is_by_timestamps)| (end.max(start), is_by_timestamps))),
+
+        let start = log.state.start;
+        // The last trimmed records may be from after the point, too.
+        if found.end <= start && start > 0 && log.state.trimmed_at > time {
+            return Err(Unrestorable::TrimmedLater { start }.into());
         }
+        Ok(EndAtTime { end: found.end.max(start), ..found })
     }
 
-    async fn end_in_part(&self, part: &Part, time: i64) -> Result<Found<(u64, bool)>, BackupError> {
-        let records = self.read_records(part).await?;
-        let mut start = part.start;
+    async fn end_in_part(&self, part: &Part, time: i64) -> Result<EndAtTime, PointError> {
+        let records = self.read_records(part).await.map_err(BackupError::from)?;
+        let mut end = part.start;
         for span in records.spans() {
             if span.earliest > time {
                 break;
             }
             if span.latest > time {
-                return Ok(end_by_timestamps(&records.split()?, start, span, time).map(|end| (end, true)));
+                let end = end_by_timestamps(&records.split()?, end, span, time)?;
+                return Ok(EndAtTime { end, is_by_timestamps: true });
             }
-            start = span.end;
+            end = span.end;
         }
-        Ok(Ok((start, false)))
+        Ok(EndAtTime { end, is_by_timestamps: false })
     }
 
-    /// Calls `look` with each transaction that has a batch before the offset `end`, or near the `time` of that offset.
-    ///
-    /// A backup has only committed batches. Each belongs to the next commit marker of its producer.
+    /// Calls `visit` with each transaction that has a batch before the offset `end`, or near the `time` of that offset.
     async fn for_each_transaction(
         &self,
         log: &SavedLog,
         end: u64,
         time: i64,
         cut: &TransactionCut,
-        mut look: impl FnMut(Transaction),
+        mut visit: impl FnMut(Transaction),
     ) -> Result<(), BackupError> {
-        let mut open: BTreeMap<i64, Transaction> = BTreeMap::new();
+        let mut open = OpenTransactions::new(log.gaps_end);
         for part in &log.parts {
             if !part.has_transactions {
                 continue;
             }
-            for (header, batch) in self.read_records(part).await?.split()? {
-                let producer = producer_id_of(&batch);
-                match header.kind {
-                    BatchKind::Transactional if header.base_offset.get() < log.gaps_end => {
-                        open.entry(producer).or_default().may_be_compacted = true;
-                    }
-                    BatchKind::Transactional => {
-                        open.entry(producer).or_default().batches.push(header.base_offset.get()..header.end().get());
-                    }
-                    BatchKind::Control if Marker::is_commit(&batch) => {
-                        if let Some(transaction) = open.remove(&producer) {
-                            look(Transaction { decided_at: header.max_timestamp.get(), ..transaction });
-                        }
-                    }
-                    BatchKind::Plain | BatchKind::Control => {}
+            let records = self.read_records(part).await?;
+            for (header, batch) in records.split()? {
+                if let Some(committed) = open.on_batch(&header, &batch) {
+                    visit(committed);
                 }
             }
             let is_far_beyond = part.end >= end && part.appended_until > time.saturating_add(MAX_SKEW_MS);
-            let begins_later =
-                |transaction: &Transaction| !transaction.may_be_compacted && transaction.offsets().start >= end;
-            if is_far_beyond && open.values().all(begins_later) {
+            if is_far_beyond && !open.may_begin_before(end) {
                 return Ok(());
             }
         }
-        // These markers were compacted, or on their way during this backup or one from which the log was restored.
-        let committing = cut.coordinators.iter().flat_map(|coordinator| &coordinator.committing);
-        let times: BTreeMap<i64, i64> = committing.map(|known| (known.producer_id, known.decided_at)).collect();
-        for (producer, transaction) in open {
-            look(Transaction { decided_at: times.get(&producer).copied().unwrap_or(i64::MIN), ..transaction });
+        for without_marker in open.finish(cut) {
+            visit(without_marker);
         }
         Ok(())
     }
 }
 
-impl Transaction {
-    /// From its first record to its last one.
-    fn offsets(&self) -> Range<u64> {
-        let first = self.batches.first().map_or(0, |batch| batch.start);
-        first..self.batches.last().map_or(first, |batch| batch.end)
+/// Returns the first of `parts` that has a record which was appended after `time`. Fails if their times are not in order
+/// around that time.
+fn part_at_time(parts: &[Part], time: i64) -> Result<Option<&Part>, Unrestorable> {
+    let position = parts.partition_point(|part| part.appended_until <= time);
+    let (earlier, later) = parts.split_at(position);
+    let has_jumped_back = earlier.iter().any(|part| part.appended_until > time.saturating_add(MAX_SKEW_MS))
+        || later.iter().any(|part| part.appended_until < time.saturating_sub(MAX_SKEW_MS));
+    if has_jumped_back {
+        return Err(Unrestorable::ClockHasJumped);
     }
+    Ok(later.first())
 }
 
-/// The end at `time` among the batches from `start` on that were appended within `span`, whose bounds include that time.
-fn end_by_timestamps(batches: &[(BatchHeader, Bytes)], start: u64, span: AppendTimes, time: i64) -> Found<u64> {
-    let headers = batches.iter().map(|(header, _)| header);
-    let within: Vec<&BatchHeader> =
-        headers.filter(|header| (start + 1..=span.end).contains(&header.end().get())).collect();
+/// Returns the end at `time` among the batches of `span`, which begins at the offset `start`.
+///
+/// The archive has kept only the earliest and the latest time of these appends, and `time` lies between them. So the
+/// timestamps of the batches decide, provided that they look like the times of their appends.
+fn end_by_timestamps(
+    batches: &[(BatchHeader, Bytes)],
+    start: u64,
+    span: AppendTimes,
+    time: i64,
+) -> Result<u64, Unrestorable> {
+    let mut headers: Vec<&BatchHeader> = batches.iter().map(|(header, _)| header).collect();
+    headers.retain(|header| start < header.end().get() && header.end().get() <= span.end);
+    let first_later = headers.iter().position(|header| header.max_timestamp.get() > time);
+    let later = &headers[first_later.unwrap_or(headers.len())..];
+
     let plausible = span.earliest.saturating_sub(MAX_SKEW_MS)..=span.latest.saturating_add(MAX_SKEW_MS);
-    let is_later = |header: &&BatchHeader| header.max_timestamp.get() > time;
-    let first_later = within.iter().position(is_later).unwrap_or(within.len());
-    let is_far_earlier = |header: &&BatchHeader| header.max_timestamp.get() < time.saturating_sub(MAX_SKEW_MS);
-    if within.iter().any(|header| !plausible.contains(&header.max_timestamp.get()))
-        || within[first_later..].iter().any(is_far_earlier)
-    {
-        return Err(format!(
-            "offsets {start} to {} were archived before they were copied, and their timestamps are not the times of \
-             their appends: choose an offset",
-            span.end
-        ));
+    let are_plausible = headers.iter().all(|header| plausible.contains(&header.max_timestamp.get()));
+    let are_in_order = later.iter().all(|header| header.max_timestamp.get() >= time.saturating_sub(MAX_SKEW_MS));
+    if !are_plausible || !are_in_order {
+        return Err(Unrestorable::ImplausibleTimestamps { start, end: span.end });
     }
-    Ok(within.get(first_later).map_or(span.end, |header| header.base_offset.get()))
+    Ok(later.first().map_or(span.end, |header| header.base_offset.get()))
 }
 
-fn check_is_kept(log: &SavedLog, end: u64) -> Found<()> {
-    let earliest = log.state.start.max(log.gaps_end);
-    if end >= earliest {
-        return Ok(());
+/// Fails if a trim or key compaction has removed records that `log` had when it ended at `end`.
+fn check_is_kept(log: &SavedLog, end: u64) -> Result<(), Unrestorable> {
+    let earliest = log.earliest_end();
+    if end < log.state.start {
+        return Err(Unrestorable::Trimmed { end, earliest });
     }
-    let cause = if end < log.state.start { "trimmed" } else { "compacted" };
-    Err(format!("it cannot end at offset {end}, because it was {cause} up to {earliest}"))
+    if end < earliest {
+        return Err(Unrestorable::Compacted { end, earliest });
+    }
+    Ok(())
 }

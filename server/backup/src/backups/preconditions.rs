@@ -33,8 +33,9 @@ fn check_room(manifest: &Manifest, nodes: &[NodeStatus]) -> Result<(), BackupErr
         let records = if log.config.is_tiered() { 0 } else { size(&log.parts) };
         let checkpoints = size(log.checkpoints.iter().flat_map(|checkpoint| &checkpoint.parts));
         let bytes = records.saturating_add(checkpoints);
-        let replicas =
-            u64::from(log.config.replicas.unwrap_or(if nodes.len() < 3 { 1 } else { 3 })).min(nodes.len() as u64);
+        let default_replicas = if nodes.len() < 3 { 1 } else { 3 };
+        let wanted_replicas = log.config.replicas.unwrap_or(default_replicas);
+        let replicas = u64::from(wanted_replicas).min(nodes.len() as u64);
         one_copy = one_copy.saturating_add(bytes);
         all_copies = all_copies.saturating_add(bytes.saturating_mul(replicas));
     }

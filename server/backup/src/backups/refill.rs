@@ -23,14 +23,16 @@ impl Backups {
             && let Some(id) = ids.pop()
         {
             let manifest = match self.manifest(&id).await {
-                // The other backups have the same key.
-                Err(error) if error.is_unreadable() && !error.is_about_keys() => None,
-                manifest => manifest?,
+                Ok(Some(manifest)) => manifest,
+                Ok(None) => continue,
+                Err(error) if error.concerns_one_object() => continue,
+                Err(error) => return Err(error),
             };
-            let logs = manifest.into_iter().flat_map(|manifest| manifest.logs);
-            // A restore may have given the name a prefix.
-            for saved in logs.filter(|saved| log.name().as_str().ends_with(&saved.name)) {
-                lost = self.refill_from(&saved, client, log, lost).await?;
+            for saved in manifest.logs {
+                // A restore may have given the name a prefix.
+                if log.name().as_str().ends_with(&saved.name) {
+                    lost = self.refill_from(&saved, client, log, lost).await?;
+                }
             }
         }
         Ok(lost)
@@ -48,7 +50,8 @@ impl Backups {
         for object in lost {
             let batches = match self.batches_of(saved, &object).await {
                 Err(error) if error.is_unreadable() => Bytes::new(),
-                batches => batches?,
+                Err(error) => return Err(error),
+                Ok(batches) => batches,
             };
             let bytes = batches.len() as u64;
             if bytes > 0 && client.tiers().refill(log, object.start, batches).await? {
@@ -66,8 +69,7 @@ impl Backups {
         if saved.tail_end() < object.end {
             return Ok(Bytes::new());
         }
-        let parts = saved.parts.iter().chain(&saved.tail);
-        for part in parts.filter(|part| part.start < object.end && object.start < part.end) {
+        for part in saved.record_parts().filter(|part| part.start < object.end && object.start < part.end) {
             for (header, batch) in self.read_records(part).await?.split()? {
                 if (object.start..object.end).contains(&header.base_offset.get()) {
                     batches.extend_from_slice(&batch);

@@ -28,7 +28,7 @@ pub(super) fn keep_matching(manifest: &mut Manifest, pattern: &LogPattern) -> Re
     Ok(())
 }
 
-/// Puts `prefix` before all names. Copies have no users and no owners.
+/// Puts `prefix` before all names. With a prefix, no users are restored, and the logs get no owners.
 pub(super) fn add_prefix(manifest: &mut Manifest, prefix: &str) -> Result<(), BackupError> {
     if !prefix.is_empty() {
         manifest.state.clear();

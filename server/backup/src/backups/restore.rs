@@ -4,27 +4,27 @@
 //!   check names and objects ─▶ create closed logs ─▶ records, cursors, checkpoints ─▶ groups ─▶ open the logs
 //! ```
 //!
-//! The cluster has all progress. A closed log has the id of its restore as a setting, and an opened one in its state.
-//! The id follows from the backup and the options, so that the same command continues, and no other one does.
+//! A *closed* log has the setting `restoring`, and accepts only the requests of a restore.
+//!
+//! All progress is stored in the cluster. A closed log has the number of its restore as that setting, and an opened one
+//! has it in its state. The number follows from the backup and the options, so that the same command continues an
+//! interrupted restore, and no other command does.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use quipu_protocol::batch::{self, BatchHeader, BatchKind, Marker};
 use quipu_protocol::v1;
 use quipu_sdk::backups::{BackupCalls, config_from_message};
 use quipu_sdk::{
-    Client, Digest, LogAlteration, LogConfig, LogName, LogRef, LogSummary, NodeStatus, Offset, TopicAlteration,
-    TopicConfig,
+    Client, Digest, LogAlteration, LogConfig, LogName, LogRef, LogSummary, NodeStatus, TopicAlteration, TopicConfig,
 };
 
+use super::import::{Import, RestoredLogs};
 use super::selection::{Plan, RestoreOptions, Selection};
 use super::{AT_ONCE, Backups, Progress, preconditions};
 use crate::error::BackupError;
-use crate::manifest::{Manifest, SavedCheckpoint, SavedLog, size};
-use crate::records::{Records, invalid_batch};
+use crate::manifest::{Manifest, size};
 
 /// Number of a group's offsets that are set in one request. Each may have 4 KiB of metadata.
 const OFFSETS_AT_ONCE: usize = 256;
@@ -55,7 +55,9 @@ impl Backups {
         self.verify_parts(&selection.manifest).await?;
         let restore = Restore::new(self, client, &selection, number);
         restore.create(&present).await?;
-        restore.fill().await?;
+        let closed = restore.fill().await?;
+        restore.set_group_offsets(&closed).await?;
+        restore.open(&closed).await?;
         Ok(selection.plan())
     }
 
@@ -70,7 +72,9 @@ impl Backups {
         if present.is_empty() {
             preconditions::check(client, &selection.manifest, &nodes).await?;
         } else {
-            if client.list_logs().await?.iter().any(|log| log.config.restoring == Some(number)) {
+            let logs = client.list_logs().await?;
+            let has_closed_logs = logs.iter().any(|log| log.config.restoring == Some(number));
+            if has_closed_logs {
                 preconditions::check_groups_are_free(client, &selection.manifest).await?;
             }
             let note = "this restore has run before: the logs that it had opened were left unchanged";
@@ -80,18 +84,25 @@ impl Backups {
     }
 }
 
-/// The id of a restore. It is odd, and has at most 52 bits.
+/// Returns the number of a restore: a hash of the backup's id, the prefix, and the extent of what is selected. It is odd,
+/// so that it is never 0, and has at most 52 bits.
 fn number_of(selection: &Selection, prefix: &str) -> u64 {
-    let mut extents = Vec::new();
+    let mut extent = Vec::new();
     for log in &selection.manifest.logs {
-        let cut = &selection.cuts[&log.id];
-        let counts = [cut.hidden.len(), cut.omitted_cursors.len(), log.checkpoints.len()].map(|count| count as u64);
-        extents.extend([log.id, log.state.end].into_iter().chain(counts).flat_map(u64::to_le_bytes));
+        let omissions = &selection.omissions[&log.id];
+        extent.push(log.id);
+        extent.push(log.state.end);
+        extent.push(omissions.hidden.len() as u64);
+        extent.push(omissions.cursors.len() as u64);
+        extent.push(log.checkpoints.len() as u64);
     }
-    let Manifest { state, groups, .. } = &selection.manifest;
-    extents.extend([state.len(), groups.len()].into_iter().flat_map(|count| (count as u64).to_le_bytes()));
-    let hash = Digest::of_fields([selection.id.as_bytes(), prefix.as_bytes(), &extents].map(Some));
-    u64::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at])) >> 12 | 1
+    extent.push(selection.manifest.state.len() as u64);
+    extent.push(selection.manifest.groups.len() as u64);
+    let extent: Vec<u8> = extent.into_iter().flat_map(u64::to_le_bytes).collect();
+
+    let hash = Digest::of_fields([selection.id.as_bytes(), prefix.as_bytes(), &extent].map(Some));
+    let first_bytes = std::array::from_fn(|at| hash.as_bytes()[at]);
+    (u64::from_le_bytes(first_bytes) >> 12) | 1
 }
 
 /// Closes the logs of `selection`, and removes a local retention for which the cluster lacks a store.
@@ -110,6 +121,10 @@ fn adapt(selection: &mut Selection, nodes: &[NodeStatus], number: u64, replicas:
     }
 }
 
+/// The logs of a restore that are not yet open, by their names.
+type ClosedLogs = BTreeMap<String, LogSummary>;
+
+/// The steps of one restore.
 struct Restore<'a> {
     backups: &'a Backups,
     client: &'a Client,
@@ -123,22 +138,23 @@ impl<'a> Restore<'a> {
         Self { backups, client, selection, manifest: &selection.manifest, number }
     }
 
-    /// Returns the logs and topics that an earlier attempt has created.
+    /// Fails if a name is taken by anything but an earlier attempt. Returns the logs and topics that such attempts have
+    /// created.
     async fn check_names(&self) -> Result<BTreeSet<String>, BackupError> {
-        let topics: BTreeSet<String> = self
-            .client
-            .list_topics()
-            .await?
-            .into_iter()
-            .filter(|topic| !topic.is_plain_log)
-            .map(|topic| topic.name.to_string())
-            .chain(self.topics())
-            .collect();
-        let wanted: BTreeSet<String> =
-            self.manifest.logs.iter().map(|log| owner(&log.name, &topics)).chain(self.topics()).collect();
+        let mut topics = self.topics();
+        for topic in self.client.list_topics().await? {
+            if !topic.is_plain_log {
+                topics.insert(topic.name.to_string());
+            }
+        }
+        let mut wanted = self.topics();
+        for log in &self.manifest.logs {
+            wanted.insert(topic_or_log(&log.name, &topics));
+        }
+
         let mut present = BTreeSet::new();
         for log in self.client.list_logs().await? {
-            let name = owner(log.name.as_str(), &topics);
+            let name = topic_or_log(log.name.as_str(), &topics);
             if !wanted.contains(&name) || present.contains(&name) {
                 continue;
             }
@@ -154,14 +170,14 @@ impl<'a> Restore<'a> {
         Ok(present)
     }
 
+    /// Imports the cluster's own state, and creates the closed topics and logs that are not `present` yet.
     async fn create(&self, present: &BTreeSet<String>) -> Result<(), BackupError> {
-        let Manifest { state, created_at, topics, logs, .. } = self.manifest;
-        // Only once: users may have been deleted since an earlier attempt.
-        let state = if present.is_empty() { state.clone() } else { Bytes::new() };
-        BackupCalls::new(self.client)
-            .import_cluster(v1::ImportClusterRequest { state, created_at: *created_at })
-            .await?;
-        for topic in topics {
+        // Only the first attempt imports the users, since some may have been deleted on purpose after it.
+        let state = if present.is_empty() { self.manifest.state.clone() } else { Bytes::new() };
+        let request = v1::ImportClusterRequest { state, created_at: self.manifest.created_at };
+        BackupCalls::new(self.client).import_cluster(request).await?;
+
+        for topic in &self.manifest.topics {
             if !present.contains(&topic.name) {
                 let config = TopicConfig::new(topic.partitions)
                     .config(config_from_message(topic.config))
@@ -169,115 +185,89 @@ impl<'a> Restore<'a> {
                 self.client.create_topic(&topic.name.parse()?, config).await?;
             }
         }
+
         let topics = self.topics();
-        let plain: Vec<_> = logs
-            .iter()
-            .filter(|log| !present.contains(&log.name) && !topics.contains(&owner(&log.name, &topics)))
-            .map(|log| (log.name.clone(), config_from_message(log.config)))
-            .collect();
+        let mut plain_logs = Vec::new();
+        for log in &self.manifest.logs {
+            let is_partition = topics.contains(&topic_or_log(&log.name, &topics));
+            if !is_partition && !present.contains(&log.name) {
+                plain_logs.push((log.name.clone(), config_from_message(log.config)));
+            }
+        }
         let create = |(name, config): (String, LogConfig)| async move {
-            Ok(self.client.create_log(&name.parse()?, config).await.map(drop)?)
+            self.client.create_log(&name.parse()?, config).await?;
+            Ok(())
         };
-        stream::iter(plain).map(create).buffer_unordered(AT_ONCE).try_collect().await
+        stream::iter(plain_logs).map(create).buffer_unordered(AT_ONCE).try_collect().await
     }
 
-    async fn fill(&self) -> Result<(), BackupError> {
+    /// Fills the logs that are still closed, and returns them.
+    async fn fill(&self) -> Result<ClosedLogs, BackupError> {
+        let listed = self.client.list_logs().await?;
         let mut logs: BTreeMap<String, LogSummary> =
-            self.client.list_logs().await?.into_iter().map(|log| (log.name.to_string(), log)).collect();
-        let mut ids = BTreeMap::new();
+            listed.into_iter().map(|log| (log.name.to_string(), log)).collect();
+        let mut restored = RestoredLogs::new();
         for saved in &self.manifest.logs {
-            let log =
-                logs.get(&saved.name).ok_or_else(|| BackupError::Overtaken(format!("{} was deleted", saved.name)))?;
-            ids.insert(saved.id, v1::RestoredLog { original_id: saved.id, id: log.id.get(), end: saved.state.end });
+            let Some(log) = logs.get(&saved.name) else {
+                return Err(BackupError::Overtaken(format!("{} was deleted", saved.name)));
+            };
+            restored
+                .insert(saved.id, v1::RestoredLog { original_id: saved.id, id: log.id.get(), end: saved.state.end });
         }
         logs.retain(|_, log| log.config.restoring == Some(self.number));
-        (self.backups.report)(Progress::Phase("restoring", size(self.manifest.parts())));
-        let (logs, ids) = (&logs, &ids);
-        let fill = |position: usize| async move {
-            let saved = &self.manifest.logs[position];
-            let Some(log) = logs.get(&saved.name) else { return Ok(()) };
-            self.fill_log(LogRef::new(&log.name, log.id), saved, ids).await.map_err(|error| error.of_log(&log.name))
-        };
-        stream::iter(0..self.manifest.logs.len()).map(fill).buffer_unordered(AT_ONCE / 2).try_collect::<()>().await?;
 
-        let topics = self.topics();
-        let closed: BTreeSet<String> = logs.keys().map(|name| owner(name, &topics)).collect();
+        (self.backups.report)(Progress::Phase("restoring", size(self.manifest.parts())));
+        let positions = stream::iter(0..self.manifest.logs.len());
+        let imports = positions.map(|position| self.fill_log(position, &logs, &restored));
+        imports.buffer_unordered(AT_ONCE / 2).try_collect::<()>().await?;
+        Ok(logs)
+    }
+
+    /// Fills the log at `position` in the manifest, if it is among the `closed` ones.
+    async fn fill_log(&self, position: usize, closed: &ClosedLogs, restored: &RestoredLogs) -> Result<(), BackupError> {
+        let saved = &self.manifest.logs[position];
+        let Some(log) = closed.get(&saved.name) else { return Ok(()) };
+        let import = Import {
+            backups: self.backups,
+            client: self.client,
+            log: LogRef::new(&log.name, log.id),
+            saved,
+            omissions: &self.selection.omissions[&saved.id],
+        };
+        import.run(restored).await.map_err(|error| error.of_log(&log.name))
+    }
+
+    /// Sets the offsets that groups have in the `closed` logs. In an open log, a group may have read on since.
+    async fn set_group_offsets(&self, closed: &ClosedLogs) -> Result<(), BackupError> {
+        let names = self.topics_and_plain_logs(closed);
         for (group, mut offsets) in self.selection.group_offsets() {
-            offsets.retain(|offset| closed.contains(&offset.topic));
+            offsets.retain(|offset| names.contains(&offset.topic));
             for some in offsets.chunks(OFFSETS_AT_ONCE) {
                 self.client.seek_consumer_group(&group.parse()?, some).await?;
             }
         }
+        Ok(())
+    }
+
+    /// Opens the `closed` logs. The partitions of a topic are opened together.
+    async fn open(&self, closed: &ClosedLogs) -> Result<(), BackupError> {
         let change = LogAlteration::default().restoring(None);
         let open = |name: String| async move {
-            match logs.get(&name) {
-                Some(log) => drop(self.client.alter_log(LogRef::new(&log.name, log.id), change).await?),
-                None => drop(self.client.alter_topic(&name.parse()?, TopicAlteration::default().change(change)).await?),
+            if let Some(log) = closed.get(&name) {
+                self.client.alter_log(LogRef::new(&log.name, log.id), change).await?;
+            } else {
+                self.client.alter_topic(&name.parse()?, TopicAlteration::default().change(change)).await?;
             }
             Ok(())
         };
-        stream::iter(closed).map(open).buffer_unordered(AT_ONCE).try_collect().await
+        let names = self.topics_and_plain_logs(closed);
+        stream::iter(names).map(open).buffer_unordered(AT_ONCE).try_collect().await
     }
 
-    async fn fill_log(
-        &self,
-        log: LogRef<'_>,
-        saved: &SavedLog,
-        ids: &BTreeMap<u64, v1::RestoredLog>,
-    ) -> Result<(), BackupError> {
-        let calls = BackupCalls::new(self.client);
-        let report = &self.backups.report;
-        let v1::ExportLogResponse { mut end, checkpoints, .. } = self.state_of(log).await?;
-        let cut = &self.selection.cuts[&saved.id];
-        let request = |expected_end, batches| v1::ImportRecordsRequest {
-            expected_end,
-            batches,
-            start: saved.state.start,
-            gaps_end: saved.gaps_end,
-            ..Default::default()
-        };
-        for part in &saved.parts {
-            if end < part.end.min(saved.state.end) {
-                let records = self.backups.read_records(part).await?;
-                let max_bytes = saved.config.max_batch_bytes.unwrap_or_default() as usize;
-                let batches = within(&records, saved.state.start..saved.state.end, &cut.hidden, max_bytes)?;
-                end = calls.import_records(log, request(end, batches)).await?.end;
-            }
-            report(Progress::Bytes(part.bytes));
-        }
-        if end < saved.state.start {
-            end = calls.import_records(log, request(end, Bytes::new())).await?.end;
-        }
-        if end != saved.state.end {
-            return Err(BackupError::Overtaken(format!(
-                "{} ends at {end}, and not at {}",
-                saved.name, saved.state.end
-            )));
-        }
-        let cursor_logs: BTreeSet<u64> = saved.state.cursors.iter().map(|cursor| cursor.of).collect();
-        let import = v1::ImportLogRequest {
-            state: saved.state.state.clone(),
-            cursor_logs: cursor_logs.iter().filter_map(|id| ids.get(id)).copied().collect(),
-            omitted_cursors: cut.omitted_cursors.clone(),
-            owner: saved.state.owner.clone(),
-            ..Default::default()
-        };
-        calls.import_log(log, import).await?;
-        let is_there = |checkpoint: &SavedCheckpoint| {
-            checkpoints
-                .last()
-                .is_some_and(|last| last.offset == checkpoint.offset && last.bytes == size(&checkpoint.parts))
-        };
-        let done = saved.checkpoints.iter().position(is_there).map_or(0, |last| last + 1);
-        for checkpoint in &saved.checkpoints[done..] {
-            let mut upload = self.client.checkpoints(log).upload(Offset::new(checkpoint.offset)).await?;
-            for part in &checkpoint.parts {
-                upload.write(&self.backups.read(part).await?).await?;
-                report(Progress::Bytes(part.bytes));
-            }
-            upload.finish().await?;
-        }
-        Ok(())
+    /// Returns the names of `logs`, with the name of its topic in place of each partition.
+    fn topics_and_plain_logs(&self, logs: &ClosedLogs) -> BTreeSet<String> {
+        let topics = self.topics();
+        logs.keys().map(|name| topic_or_log(name, &topics)).collect()
     }
 
     async fn state_of(&self, log: LogRef<'_>) -> Result<v1::ExportLogResponse, BackupError> {
@@ -289,45 +279,13 @@ impl<'a> Restore<'a> {
     }
 }
 
-/// The one of `topics` of which `log` is a partition, or else `log`.
-fn owner(log: &str, topics: &BTreeSet<String>) -> String {
-    let name = log.parse::<LogName>().ok();
-    name.as_ref()
-        .and_then(LogName::as_partition)
-        .map(|(topic, _)| topic)
-        .filter(|topic| topics.contains(*topic))
-        .unwrap_or(log)
-        .to_owned()
-}
-
-/// The batches of `records` that have some of `offsets`, without the records after these. Markers replace those whose
-/// base offsets are `hidden`. A batch that is cut has at most `max_bytes`.
-fn within(
-    records: &Records,
-    offsets: Range<u64>,
-    hidden: &BTreeMap<u64, u64>,
-    max_bytes: usize,
-) -> Result<Bytes, BackupError> {
-    let mut kept = Vec::new();
-    for (header, batch) in records.split()? {
-        let base = header.base_offset.get();
-        let end = header.end().get();
-        if end <= offsets.start || base >= offsets.end {
-            continue;
-        }
-        if hidden.contains_key(&base) || (header.kind == BatchKind::Control && end > offsets.end) {
-            let span = header.span.min((offsets.end - base).try_into().unwrap_or(u32::MAX));
-            if Marker::is_loss(&batch) {
-                kept.push(Marker::for_loss(header.base_offset, span, header.max_timestamp));
-            } else {
-                kept.push(Marker::in_place_of(&BatchHeader { span, ..header }));
-            }
-        } else if end > offsets.end {
-            let before_end = batch::retain(&batch, max_bytes, |record| record.offset.get() < offsets.end);
-            kept.extend(before_end.map_err(invalid_batch)?);
-        } else {
-            kept.push(batch);
-        }
+/// Returns the one of `topics` of which `log` is a partition, or else `log` itself.
+fn topic_or_log(log: &str, topics: &BTreeSet<String>) -> String {
+    if let Ok(name) = log.parse::<LogName>()
+        && let Some((topic, _)) = name.as_partition()
+        && topics.contains(topic)
+    {
+        return topic.to_owned();
     }
-    Ok(kept.concat().into())
+    log.to_owned()
 }

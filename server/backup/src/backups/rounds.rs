@@ -8,8 +8,8 @@
 //! 3. Copy the *tail* of each log, up to an end after the cut. It has all records of the transactions in the cut, and
 //!    all records that these have read. Markers replace the batches of other transactions.
 //!
-//! A backup holds no records. If a trim, a rewrite of the archive or a deletion takes some that the third step needs, the round is
-//! repeated. It keeps what the first step has copied.
+//! A backup does not keep the cluster from removing records. If a trim, a rewrite of the archive or a deletion removes
+//! some that the third step needs, the round is repeated. It keeps what the first step has copied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use quipu_protocol::v1;
 use quipu_sdk::backups::BackupCalls;
 use quipu_sdk::{Client, LogPattern, LogSummary};
 
-use super::copy::{Copier, Cut};
+use super::copy::{Copier, Cut, Tail};
 use super::listing::Listing;
 use super::{AT_ONCE, Backups, Progress};
 use crate::error::BackupError;
@@ -35,7 +35,7 @@ const PAUSE_PER_ROUND: Duration = Duration::from_millis(50);
 /// Number of logs whose states are requested at a time.
 const EXPORTS_AT_ONCE: usize = 64;
 
-/// The first step ends once it has written no more than so many parts would have.
+/// The first step ends once a repetition has written at most the size of so many parts.
 const FEW_PARTS: u64 = 2;
 
 pub(super) struct Rounds<'a> {
@@ -46,35 +46,51 @@ pub(super) struct Rounds<'a> {
     pub(super) max_pause_ms: u64,
 }
 
+/// Ids and names of logs.
+type LogNames = BTreeMap<u64, String>;
+
+/// The result of the rounds.
+pub(super) struct Copied {
+    /// The content of the backup.
+    pub(super) manifest: Manifest,
+    /// The logs that existed at the start.
+    pub(super) first_logs: LogNames,
+}
+
 impl Rounds<'_> {
-    /// Returns the content of the backup, and the ids and names of the logs that existed at its start.
-    pub(super) async fn run(&self) -> Result<(Manifest, BTreeMap<u64, String>), BackupError> {
+    /// Repeats the round until nothing overtakes it.
+    pub(super) async fn run(&self) -> Result<Copied, BackupError> {
         let mut first_logs = None;
         let mut rounds = 0;
         loop {
             rounds += 1;
             match self.round(&mut first_logs).await {
+                Ok(manifest) => return Ok(Copied { manifest, first_logs: first_logs.unwrap_or_default() }),
                 Err(BackupError::Overtaken(_)) if rounds < MAX_ROUNDS => {
                     self.backups.environment.clock.sleep(PAUSE_PER_ROUND * (rounds - 1)).await;
                 }
-                content => return Ok((content?, first_logs.unwrap_or_default())),
+                Err(error) => return Err(error),
             }
         }
     }
 
-    async fn round(&self, first_logs: &mut Option<BTreeMap<u64, String>>) -> Result<Manifest, BackupError> {
+    /// Runs the three steps once. The first round that can list the logs notes them in `first_logs`.
+    async fn round(&self, first_logs: &mut Option<LogNames>) -> Result<Manifest, BackupError> {
         let before = Listing::read(self.client, self.pattern).await?;
-        let is_first = first_logs.is_none();
-        first_logs.get_or_insert_with(|| before.logs.iter().map(|log| (log.id.get(), log.name.to_string())).collect());
+        let is_first_round = first_logs.is_none();
+        if is_first_round {
+            let names = before.logs.iter().map(|log| (log.id.get(), log.name.to_string()));
+            *first_logs = Some(names.collect());
+        }
         self.copier.keep_only(&before.logs);
-        self.catch_up(&before.logs, is_first).await?;
+        self.catch_up(&before.logs, is_first_round).await?;
 
         let request = v1::CutTransactionsRequest { max_pause_ms: self.max_pause_ms };
         let v1::CutTransactionsResponse { time, cut, groups, logs_with_hidden_groups } =
             BackupCalls::new(self.client).cut_transactions(request).await?;
         let cut = Cut::new(cut.unwrap_or_default(), &groups);
 
-        // Listed again: a transaction in the cut may have written to a new log.
+        // A transaction in the cut may have written to a new log, so the logs are listed again.
         let Listing { logs, topics } = Listing::read(self.client, self.pattern).await?;
         self.copier.keep_only(&logs);
         self.copy_tails(logs, &cut).await?;
@@ -93,20 +109,14 @@ impl Rounds<'_> {
         })
     }
 
-    /// The first step.
-    async fn catch_up(&self, logs: &[LogSummary], shows_progress: bool) -> Result<(), BackupError> {
+    /// Copies the stable records of `logs`. Repeats that while much is new, and each repetition halves what is new.
+    async fn catch_up(&self, logs: &[LogSummary], is_first_round: bool) -> Result<(), BackupError> {
         let few_bytes = FEW_PARTS * self.backups.part_bytes as u64;
         let mut previous_bytes = None;
         loop {
-            let export = |log: LogSummary| async move {
-                let lacking_bytes = self.copier.export(&log).await.map_err(|error| error.of_log(&log.name))?;
-                Ok::<_, BackupError>(lacking_bytes.map(|bytes| (log, bytes)))
-            };
-            let exports = stream::iter(logs.to_vec()).map(export).buffer_unordered(EXPORTS_AT_ONCE);
-            let exported: Vec<_> = exports.try_collect().await?;
-            let (existing, sizes): (Vec<LogSummary>, Vec<u64>) = exported.into_iter().flatten().unzip();
-            if shows_progress && previous_bytes.is_none() {
-                (self.backups.report)(Progress::Phase("copying", sizes.into_iter().sum()));
+            let (existing, lacking_bytes) = self.export_all(logs).await?;
+            if is_first_round && previous_bytes.is_none() {
+                (self.backups.report)(Progress::Phase("copying", lacking_bytes));
             }
 
             let written_before = self.copier.written_bytes();
@@ -124,15 +134,39 @@ impl Rounds<'_> {
         }
     }
 
-    /// The third step.
+    /// Exports `logs`. Returns those that still exist, and an estimate of the bytes that their copies lack.
+    async fn export_all(&self, logs: &[LogSummary]) -> Result<(Vec<LogSummary>, u64), BackupError> {
+        let export = |log: LogSummary| async move {
+            let lacking_bytes = self.copier.export(&log).await.map_err(|error| error.of_log(&log.name))?;
+            Ok::<_, BackupError>((log, lacking_bytes))
+        };
+        let mut exports = stream::iter(logs.to_vec()).map(export).buffer_unordered(EXPORTS_AT_ONCE);
+        let mut existing = Vec::new();
+        let mut all_lacking_bytes = 0_u64;
+        while let Some((log, lacking_bytes)) = exports.try_next().await? {
+            if let Some(bytes) = lacking_bytes {
+                existing.push(log);
+                all_lacking_bytes = all_lacking_bytes.saturating_add(bytes);
+            }
+        }
+        Ok((existing, all_lacking_bytes))
+    }
+
+    /// Exports all `logs` right after the cut, and then copies their tails in the order of their ids.
     async fn copy_tails(&self, logs: Vec<LogSummary>, cut: &Cut) -> Result<(), BackupError> {
         let export = |log: LogSummary| async move {
             let tail = self.copier.begin_tail(&log).await.map_err(|error| error.of_log(&log.name))?;
-            Ok::<_, BackupError>(tail.map(|tail| (log.id, (log, tail))))
+            Ok::<_, BackupError>((log, tail))
         };
-        let tails: Vec<_> = stream::iter(logs).map(export).buffer_unordered(EXPORTS_AT_ONCE).try_collect().await?;
-        let tails: BTreeMap<_, _> = tails.into_iter().flatten().collect();
-        let copy = |(log, tail): (LogSummary, _)| async move {
+        let mut exports = stream::iter(logs).map(export).buffer_unordered(EXPORTS_AT_ONCE);
+        let mut tails = BTreeMap::new();
+        while let Some((log, tail)) = exports.try_next().await? {
+            if let Some(tail) = tail {
+                tails.insert(log.id, (log, tail));
+            }
+        }
+
+        let copy = |(log, tail): (LogSummary, Tail)| async move {
             self.copier.copy_tail(&log, tail, cut).await.map_err(|error| error.of_log(&log.name))
         };
         stream::iter(tails.into_values()).map(copy).buffer_unordered(AT_ONCE).try_collect().await

@@ -9,9 +9,9 @@ use quipu_protocol::v1;
 use quipu_sdk::{ConsumerGroupId, LogPattern, PartitionOffset, TopicName};
 
 use super::Backups;
-use super::deletions::Earlier;
+use super::deletions::{Earlier, EarlierEnd};
 use super::inventory::LogContents;
-use super::point::{LogAtPoint, Point};
+use super::point::{LogAtPoint, Point, PointError, Unrestorable};
 use super::renaming::{add_prefix, keep_matching};
 use crate::error::BackupError;
 use crate::manifest::{Backup, Manifest, SavedLog, is_passing_report};
@@ -50,24 +50,34 @@ pub(super) struct Selection {
     pub(super) id: String,
     /// Its logs have their new names and ends, and their tails among their parts.
     pub(super) manifest: Manifest,
-    /// The parts of each log that are not restored, under the id of the original log.
-    pub(super) cuts: BTreeMap<u64, LogCut>,
+    /// The omissions of each log, under the id of the original log.
+    pub(super) omissions: BTreeMap<u64, Omissions>,
+    /// Results that the caller may not expect, as sentences.
     pub(super) notes: BTreeSet<String>,
+    /// A sentence for each thing that the backup does not have as of the point.
+    unknown: Vec<String>,
 }
 
-/// The parts of one log that are not restored.
+/// The things of one log that are not restored, because they are from after the point.
 #[derive(Default)]
-pub(super) struct LogCut {
-    /// See [`LogAtPoint::hidden`].
+pub(super) struct Omissions {
+    /// The batches that markers replace, like [`LogAtPoint::hidden`].
     pub(super) hidden: BTreeMap<u64, u64>,
     /// Number of offsets after its new end.
     after_end: u64,
     /// Time after which it loses transactions, if it ends at an offset.
     transactions_until: Option<i64>,
-    pub(super) omitted_cursors: Vec<String>,
+    /// Names of the cursors that are left out.
+    pub(super) cursors: Vec<String>,
 }
 
 impl Backups {
+    /// Returns the part of a backup that `options` ask for.
+    ///
+    /// 1. Keep the logs and topics that match the pattern, and give them their new names.
+    /// 2. For a point in time, find in earlier backups what was deleted after it.
+    /// 3. Reduce each log, and then the groups, to what they had at the point.
+    /// 4. Fail if something is unknown as of the point, unless the options say to omit it.
     pub(super) async fn select(&self, options: &RestoreOptions) -> Result<Selection, BackupError> {
         let (id, mut manifest) = self.find(options.id.as_deref()).await?;
         if matches!(options.until, Point::Time(time) if time.get() > manifest.created_at) {
@@ -75,7 +85,8 @@ impl Backups {
                 "that time is after the backup {id}: choose a later backup, or restore this one without a point"
             )));
         }
-        let saved_pattern: Option<LogPattern> = manifest.pattern.parse().ok().filter(|_| !manifest.pattern.is_empty());
+        let saved_pattern: Option<LogPattern> =
+            if manifest.pattern.is_empty() { None } else { manifest.pattern.parse().ok() };
         let reduce = |manifest: &mut Manifest| {
             for pattern in saved_pattern.iter().chain(&options.pattern) {
                 keep_matching(manifest, pattern)?;
@@ -83,7 +94,9 @@ impl Backups {
             add_prefix(manifest, &options.prefix)
         };
         reduce(&mut manifest)?;
-        if let Some(pattern) = options.pattern.as_ref().filter(|_| manifest.logs.is_empty()) {
+        if manifest.logs.is_empty()
+            && let Some(pattern) = &options.pattern
+        {
             return Err(BackupError::Invalid(format!(
                 "no log of the backup matches {pattern}: `quipu backup list '{pattern}'` shows the backups that have one"
             )));
@@ -95,47 +108,53 @@ impl Backups {
             Point::Offset(end) => check_splits_no_transaction(&manifest.logs, end.get())?,
             Point::Time(time) => earlier = self.compare_with_earlier(time.get(), &id, &manifest, reduce).await?,
         }
-        let mut unknown = earlier.deleted;
-        let mut selection = Selection { id, manifest, cuts: BTreeMap::new(), notes: BTreeSet::new() };
+        let mut selection =
+            Selection { id, manifest, omissions: BTreeMap::new(), notes: BTreeSet::new(), unknown: earlier.deleted };
+        let omitted_logs = self.reduce_logs(&mut selection, options.until).await?;
+        selection.note_lost_ranges(&earlier.ends);
+        selection.omit_topics_of(&omitted_logs);
+        selection.reduce_groups(options.until)?;
+
+        let unknown = std::mem::take(&mut selection.unknown);
+        let may_omit = options.omits_unknown && !selection.manifest.logs.is_empty();
+        if !unknown.is_empty() && !may_omit {
+            return Err(BackupError::NotOfThatPoint(unknown));
+        }
+        for reason in unknown {
+            selection.notes.insert(format!("left out {reason}"));
+        }
+        selection.note_gaps();
+        Ok(selection)
+    }
+
+    /// Reduces each log of `selection` to what it had at `point`. Removes and returns those for which that is unknown.
+    async fn reduce_logs(&self, selection: &mut Selection, point: Point) -> Result<Vec<SavedLog>, BackupError> {
         let mut omitted_logs = Vec::new();
         for mut log in std::mem::take(&mut selection.manifest.logs) {
             log.parts.append(&mut log.tail);
-            let at_point = self.log_at(&log, options.until, &selection.manifest.cut).await?;
-            match at_point.and_then(|at_point| selection.cut_log(&mut log, at_point, options.until, &mut unknown)) {
+            let reduced = match self.log_at(&log, point, &selection.manifest.cut).await {
+                Ok(at_point) => selection.reduce_log(&mut log, at_point, point),
+                Err(PointError::Unrestorable(reason)) => Err(reason),
+                Err(PointError::Backup(error)) => return Err(error),
+            };
+            match reduced {
                 Ok(()) => selection.manifest.logs.push(log),
                 Err(reason) => {
-                    unknown.push(format!("log {}: {reason}", log.name));
+                    selection.unknown.push(format!("log {}: {reason}", log.name));
                     omitted_logs.push(log);
                 }
             }
         }
-        for log in &selection.manifest.logs {
-            if let Some((end, backup)) = earlier.ends.get(&log.name).filter(|(end, _)| *end > log.state.end) {
-                let name = &log.name;
-                let start = log.state.end;
-                unknown.push(format!(
-                    "the range {start}..{end} of {name}: the log has lost it, and backup {backup} has it"
-                ));
-            }
-        }
-        selection.omit_topics_of(&omitted_logs);
-        selection.cut_groups(options.until, &mut unknown)?;
-
-        if !unknown.is_empty() && (!options.omits_unknown || selection.manifest.logs.is_empty()) {
-            return Err(BackupError::NotOfThatPoint(unknown));
-        }
-        selection.notes.extend(unknown.into_iter().map(|reason| format!("left out {reason}")));
-        selection.note_gaps();
-        Ok(selection)
+        Ok(omitted_logs)
     }
 }
 
 impl Selection {
     pub(super) fn plan(&self) -> Plan {
         let describe = |log: &SavedLog| {
-            let cut = &self.cuts[&log.id];
-            let hidden: u64 = cut.hidden.iter().map(|(base, end)| end - base).sum();
-            LogContents { cut_offsets: cut.after_end + hidden, ..LogContents::of(log) }
+            let omissions = &self.omissions[&log.id];
+            let hidden: u64 = omissions.hidden.iter().map(|(base, end)| end - base).sum();
+            LogContents { cut_offsets: omissions.after_end + hidden, ..LogContents::of(log) }
         };
         let mut logs: Vec<LogContents> = self.manifest.logs.iter().map(describe).collect();
         logs.sort_by(|one, other| one.name.cmp(&other.name));
@@ -155,8 +174,12 @@ impl Selection {
             let metadata = offset.metadata.clone();
             Some(PartitionOffset::new(topic, partition, offset.offset.min(log.state.end)).metadata(metadata))
         };
-        let groups = self.manifest.groups.iter();
-        groups.map(|group| (group.group.as_str(), group.offsets.iter().filter_map(in_partition).collect())).collect()
+        let mut groups = Vec::new();
+        for group in &self.manifest.groups {
+            let offsets = group.offsets.iter().filter_map(in_partition).collect();
+            groups.push((group.group.as_str(), offsets));
+        }
+        groups
     }
 
     /// Notes what the backup itself lacks.
@@ -171,54 +194,62 @@ impl Selection {
         }
     }
 
-    /// Reduces `log` to what it had at a point. Adds its later changes to `unknown`, or returns why it cannot be reduced.
-    fn cut_log(
-        &mut self,
-        log: &mut SavedLog,
-        at_point: LogAtPoint,
-        point: Point,
-        unknown: &mut Vec<String>,
-    ) -> Result<(), String> {
-        let LogAtPoint { end, hidden, time, is_by_timestamps } = at_point;
-        let is_time = matches!(point, Point::Time(_));
-        let is_later = |changed_at: i64| time.is_some_and(|time| changed_at > time);
-
-        let had_checkpoints = !log.checkpoints.is_empty();
-        let valid = log.state.start.max(log.gaps_end)..=hidden.keys().next().copied().unwrap_or(end);
-        log.checkpoints
-            .retain(|checkpoint| valid.contains(&checkpoint.offset) && !(is_time && is_later(checkpoint.created_at)));
-        let is_cut = !matches!(point, Point::End);
-        if is_cut && had_checkpoints && log.checkpoints.is_empty() && log.state.start > 0 {
-            return Err("it was trimmed, and all its checkpoints are from after that point".to_owned());
-        }
-
-        if is_time && is_later(log.state.trimmed_at) && log.state.start > 0 {
+    /// Notes each log that ends before an end which an earlier backup has, as after a rollback of all nodes.
+    fn note_lost_ranges(&mut self, earlier_ends: &BTreeMap<String, EarlierEnd>) {
+        for log in &self.manifest.logs {
             let name = &log.name;
-            let start = log.state.start;
-            unknown.push(format!("the records of {name} before offset {start}: it was trimmed after that point"));
+            let start = log.state.end;
+            if let Some(EarlierEnd { end, backup }) = earlier_ends.get(name)
+                && *end > start
+            {
+                self.unknown.push(format!(
+                    "the range {start}..{end} of {name}: the log has lost it, and backup {backup} has it"
+                ));
+            }
         }
+    }
 
-        // At an offset, a reader of this log has read a part of the restored records, or all of them.
-        let is_unknown = |cursor: &&v1::ExportedCursor| is_later(cursor.committed_at) && (is_time || cursor.of != 0);
-        let omitted = log.state.cursors.iter().filter(|cursor| is_unknown(cursor) || is_passing_report(&cursor.name));
-        let omitted_cursors: Vec<String> = omitted.map(|cursor| cursor.name.clone()).collect();
-        for cursor in omitted_cursors.iter().filter(|cursor| !is_passing_report(cursor)) {
-            unknown.push(format!("cursor {cursor} of {}: it has changed after that point", log.name));
+    /// Reduces `log` to what it had at `point`, and notes its later changes as unknown.
+    fn reduce_log(&mut self, log: &mut SavedLog, at_point: LogAtPoint, point: Point) -> Result<(), Unrestorable> {
+        at_point.reduce_checkpoints(log, point)?;
+
+        let is_time = matches!(point, Point::Time(_));
+        let name = &log.name;
+        let start = log.state.start;
+        if is_time && start > 0 && at_point.is_before(log.state.trimmed_at) {
+            self.unknown.push(format!("the records of {name} before offset {start}: it was trimmed after that point"));
         }
+        let cursors = self.omit_cursors(log, &at_point, point);
+        let LogAtPoint { end, hidden, time, is_by_timestamps } = at_point;
         if is_by_timestamps {
-            self.notes.insert(format!(
-                "{} ends by the timestamps of its records: it was archived before it was copied",
-                log.name
-            ));
+            self.notes
+                .insert(format!("{name} ends by the timestamps of its records: it was archived before it was copied"));
         }
 
         let after_end = log.state.end.saturating_sub(end);
-        let transactions_until = time.filter(|_| !is_time && log.has_transactions_after(end));
-        self.cuts.insert(log.id, LogCut { hidden, after_end, transactions_until, omitted_cursors });
+        let loses_transactions = !is_time && log.has_transactions_after(end);
+        let transactions_until = if loses_transactions { time } else { None };
+        self.omissions.insert(log.id, Omissions { hidden, after_end, transactions_until, cursors });
         log.state.end = end;
-        let start = log.state.start;
         log.parts.retain(|part| part.start < end && start < end);
         Ok(())
+    }
+
+    /// Returns the names of the cursors of `log` that are not restored, and notes those that are unknown as of `point`.
+    fn omit_cursors(&mut self, log: &SavedLog, at_point: &LogAtPoint, point: Point) -> Vec<String> {
+        let mut omitted = Vec::new();
+        for cursor in &log.state.cursors {
+            let name = &cursor.name;
+            // At an offset, a reader of this log has read a part of the restored records, or all of them.
+            let fits_any_time = cursor.of == 0 && !matches!(point, Point::Time(_));
+            if is_passing_report(name) {
+                omitted.push(name.clone());
+            } else if at_point.is_before(cursor.committed_at) && !fits_any_time {
+                self.unknown.push(format!("cursor {name} of {}: it has changed after that point", log.name));
+                omitted.push(name.clone());
+            }
+        }
+        omitted
     }
 
     /// Removes each topic of which one of `logs` is a partition, with its other partitions.
@@ -232,19 +263,20 @@ impl Selection {
     }
 
     /// Keeps the groups with offsets in the selected logs, unless these have changed after the point.
-    fn cut_groups(&mut self, point: Point, unknown: &mut Vec<String>) -> Result<(), BackupError> {
+    fn reduce_groups(&mut self, point: Point) -> Result<(), BackupError> {
         let ids: BTreeSet<u64> = self.manifest.logs.iter().map(|log| log.id).collect();
         let time = match point {
             Point::Time(time) => Some(time.get()),
             // At most one log loses transactions. These may have committed offsets.
-            Point::End | Point::Offset(_) => self.cuts.values().find_map(|cut| cut.transactions_until),
+            Point::End | Point::Offset(_) => self.omissions.values().find_map(|omissions| omissions.transactions_until),
         };
         let is_later = |offset: &v1::GroupOffset| time.is_some_and(|time| offset.committed_at > time);
         for mut group in std::mem::take(&mut self.manifest.groups) {
             group.offsets.retain(|offset| ids.contains(&offset.log_id));
             if group.offsets.iter().any(is_later) {
-                unknown.push(format!("group {}: its offsets have changed after that point", group.group));
+                self.unknown.push(format!("group {}: its offsets have changed after that point", group.group));
             } else if !group.offsets.is_empty() {
+                // The prefix may have made the name invalid.
                 group.group.parse::<ConsumerGroupId>()?;
                 self.manifest.groups.push(group);
             }

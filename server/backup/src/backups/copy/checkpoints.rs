@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quipu_protocol::v1;
 use quipu_sdk::{CheckpointError, Digest, LogSummary};
 
-use super::{Copier, reference};
+use super::{Attempt, Copier, reference};
 use crate::backups::Progress;
 use crate::error::BackupError;
 use crate::manifest::{Part, SavedCheckpoint};
@@ -15,11 +15,13 @@ use crate::manifest::{Part, SavedCheckpoint};
 type Chunks = BTreeMap<Bytes, Part>;
 
 impl Copier<'_> {
-    /// Replaces the checkpoints of the copy with those of the exported state. Returns false if that is outdated.
-    pub(super) async fn copy_checkpoints(&self, log: &LogSummary) -> Result<bool, BackupError> {
-        let (wanted, known) = self.change(log, |saved| (saved.state.checkpoints.clone(), saved.checkpoints.clone()));
+    /// Replaces the checkpoints of the copy with those of the exported state. Downloads only those that the copy lacks.
+    pub(super) async fn copy_checkpoints(&self, log: &LogSummary) -> Result<Attempt, BackupError> {
+        let wanted = self.with_copy(log, |saved| saved.state.checkpoints.clone());
+        let known = self.with_copy(log, |saved| saved.checkpoints.clone());
         let known_parts = known.iter().flat_map(|checkpoint| &checkpoint.parts);
         let mut chunks: Chunks = known_parts.map(|part| (part.hash.clone(), part.clone())).collect();
+
         let mut copies = Vec::new();
         for checkpoint in wanted {
             let v1::Checkpoint { offset, root, created_at, .. } = checkpoint.clone();
@@ -27,11 +29,11 @@ impl Copier<'_> {
                 Some(known) => Some(known.parts.clone()),
                 None => self.download(log, checkpoint, &mut chunks).await?,
             };
-            let Some(parts) = parts else { return Ok(false) };
+            let Some(parts) = parts else { return Ok(Attempt::Outdated) };
             copies.push(SavedCheckpoint { offset, root, created_at, parts });
         }
-        self.change(log, |saved| saved.checkpoints = copies);
-        Ok(true)
+        self.with_copy(log, |saved| saved.checkpoints = copies);
+        Ok(Attempt::Complete)
     }
 
     /// Returns a part for each chunk of `checkpoint`; `None` if that has been deleted.
@@ -43,27 +45,29 @@ impl Copier<'_> {
     ) -> Result<Option<Vec<Part>>, BackupError> {
         let checkpoint = checkpoint.parse().map_err(|error| BackupError::Invalid(error.to_string()))?;
         let mut download = self.client.checkpoints(reference(log)).download(checkpoint);
-        // Without a root, it only keeps the new chunks for a later run.
-        self.change(log, |saved| saved.checkpoints.push(SavedCheckpoint::default()));
+        // This placeholder has no root. It lists the new chunks, so that a later run can use them if this one is killed.
+        self.with_copy(log, |saved| saved.checkpoints.push(SavedCheckpoint::default()));
         let mut parts = Vec::new();
         loop {
             let chunk = match download.next().await {
+                Ok(Some(chunk)) => chunk,
+                Ok(None) => return Ok(Some(parts)),
                 Err(CheckpointError::Gone { .. } | CheckpointError::UnknownLog { .. }) => return Ok(None),
-                chunk => chunk?,
+                Err(error) => return Err(error.into()),
             };
-            let Some(chunk) = chunk else { return Ok(Some(parts)) };
             let hash = Digest::of(&chunk).to_bytes();
             if !chunks.contains_key(&hash) {
                 let part = self.put_part(chunk).await?;
-                self.change(log, |saved| {
-                    if let Some(unfinished) = saved.checkpoints.last_mut() {
-                        unfinished.parts.push(part.clone());
+                self.with_copy(log, |saved| {
+                    if let Some(placeholder) = saved.checkpoints.last_mut() {
+                        placeholder.parts.push(part.clone());
                     }
                 });
                 chunks.insert(hash.clone(), part);
             }
-            (self.backups.report)(Progress::Bytes(chunks[&hash].bytes));
-            parts.push(chunks[&hash].clone());
+            let part = &chunks[&hash];
+            (self.backups.report)(Progress::Bytes(part.bytes));
+            parts.push(part.clone());
         }
     }
 }

@@ -1,8 +1,13 @@
-//! The copies of the logs in one run.
+//! Copies the logs of a cluster into the store, during one run.
+//!
+//! The *copy* of a log is its entry in the future manifest, a [`SavedLog`]. An *export* asks the cluster for the log's
+//! state: its start, its end and its checkpoints. The records of that state are then read and stored as parts. The log
+//! goes on meanwhile, so the state can become outdated before all of it is read. The log is then exported again.
 //!
 //! Invariant: At any time, the parts of a log are a prefix that a reader could have received.
 
 mod checkpoints;
+mod continuation;
 mod parts;
 mod stable;
 mod tail;
@@ -21,21 +26,33 @@ use crate::error::BackupError;
 use crate::manifest::{Part, SavedLog};
 use crate::names::DATA;
 
-pub(super) use tail::Cut;
+pub(super) use tail::{Cut, Tail};
 
 /// Number of exports of one log after which a round gives up.
 const MAX_EXPORTS: usize = 20;
 
+/// The copies of all logs in one run.
 pub(super) struct Copier<'a> {
     backups: &'a Backups,
     client: &'a Client,
+    /// Id of the run. The name of each new part begins with it.
     run: &'a str,
+    /// See [`CreateOptions::is_fast`](crate::CreateOptions::is_fast).
     is_fast: bool,
+    /// The copies, by the ids of their logs.
     logs: Mutex<BTreeMap<u64, SavedLog>>,
     /// Names of the logs that did not continue their copies.
     diverged: Mutex<BTreeSet<String>>,
-    parts: AtomicU64,
+    next_part_number: AtomicU64,
     written_bytes: AtomicU64,
+}
+
+/// Outcome of an attempt to copy something of an exported state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Attempt {
+    Complete,
+    /// The state cannot be copied any more. The log has to be exported again.
+    Outdated,
 }
 
 impl<'a> Copier<'a> {
@@ -53,7 +70,7 @@ impl<'a> Copier<'a> {
             is_fast,
             logs: Mutex::new(base.into_iter().map(|log| (log.id, log)).collect()),
             diverged: Mutex::default(),
-            parts: AtomicU64::new(0),
+            next_part_number: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),
         }
     }
@@ -62,6 +79,7 @@ impl<'a> Copier<'a> {
         self.logs.lock().values().cloned().collect()
     }
 
+    /// Drops the copies of all logs except `logs`.
     pub(super) fn keep_only(&self, logs: &[LogSummary]) {
         let ids: BTreeSet<u64> = logs.iter().map(|log| log.id.get()).collect();
         self.logs.lock().retain(|id, _| ids.contains(id));
@@ -75,19 +93,20 @@ impl<'a> Copier<'a> {
         self.written_bytes.load(Ordering::Relaxed)
     }
 
-    /// The present state of `log`. If the log was deleted, drops its copy and returns `None`.
+    /// Returns the present state of `log`. If the log was deleted, drops its copy and returns `None`.
     async fn state_of(
         &self,
         log: &LogSummary,
         request: v1::ExportLogRequest,
     ) -> Result<Option<v1::ExportLogResponse>, BackupError> {
         match BackupCalls::new(self.client).export_log(reference(log), request).await {
-            // A node that lags behind may not know a new log.
+            Ok(state) => Ok(Some(state)),
+            // A node that lags behind may not know a new log, so the catalog has to confirm the deletion.
             Err(ReadError::UnknownLog { .. }) if self.is_deleted(log).await? => {
                 self.logs.lock().remove(&log.id.get());
                 Ok(None)
             }
-            state => Ok(Some(state?)),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -96,17 +115,22 @@ impl<'a> Copier<'a> {
         Ok(present.is_none_or(|present| present.id != log.id))
     }
 
+    /// Stores `data` as the next part of this run.
     async fn put_part(&self, data: Bytes) -> Result<Part, BackupError> {
-        let name = format!("{}.{}", self.run, self.parts.fetch_add(1, Ordering::Relaxed));
+        let number = self.next_part_number.fetch_add(1, Ordering::Relaxed);
+        let name = format!("{}.{number}", self.run);
         let bytes = data.len() as u64;
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         let hash = self.backups.store.put(&format!("{DATA}/{name}"), data).await?.to_bytes();
         Ok(Part { name, hash, bytes, ..Part::default() })
     }
 
-    fn change<T>(&self, log: &LogSummary, change: impl FnOnce(&mut SavedLog) -> T) -> T {
-        let new = || SavedLog { id: log.id.get(), name: log.name.to_string(), ..SavedLog::default() };
-        change(self.logs.lock().entry(log.id.get()).or_insert_with(new))
+    /// Calls `action` with the copy of `log`, under the lock. A log that has no copy gets an empty one.
+    fn with_copy<T>(&self, log: &LogSummary, action: impl FnOnce(&mut SavedLog) -> T) -> T {
+        let empty = || SavedLog { id: log.id.get(), name: log.name.to_string(), ..SavedLog::default() };
+        let mut logs = self.logs.lock();
+        let saved = logs.entry(log.id.get()).or_insert_with(empty);
+        action(saved)
     }
 }
 
@@ -114,6 +138,7 @@ fn reference(log: &LogSummary) -> LogRef<'_> {
     LogRef::new(&log.name, log.id)
 }
 
+/// Returns the error for a log whose state was outdated after each of [`MAX_EXPORTS`] exports.
 fn outrun(log: &LogSummary) -> BackupError {
     BackupError::Overtaken(format!("{} loses records or checkpoints faster than they are copied", log.name))
 }

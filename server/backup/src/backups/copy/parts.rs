@@ -46,18 +46,20 @@ impl Copier<'_> {
 
     /// Stores the batches of `open`, if it has any, and leaves it empty at their end.
     pub(super) async fn store_part(&self, log: &LogSummary, open: &mut OpenPart) -> Result<Option<Part>, BackupError> {
-        let OpenPart { start, end, batches, has_transactions, losses } =
-            std::mem::replace(open, OpenPart::new(open.end));
+        let next = OpenPart::new(open.end);
+        let OpenPart { start, end, batches, has_transactions, losses } = std::mem::replace(open, next);
         if batches.is_empty() {
             return Ok(None);
         }
         let spans = self.append_times(log, start, end).await?;
         let appended_until = spans.iter().map(|span| span.latest).max().unwrap_or_default();
         (self.backups.report)(Progress::Bytes(batches.len() as u64));
-        let stored = self.put_part(Records::new(batches.into(), &spans).encode_to_vec().into()).await?;
+        let records = Records::new(batches.into(), &spans);
+        let stored = self.put_part(records.encode_to_vec().into()).await?;
         Ok(Some(Part { start, end, appended_until, has_transactions, losses, ..stored }))
     }
 
+    /// Returns the times at which the records from `start` to `end` were appended.
     async fn append_times(&self, log: &LogSummary, start: u64, end: u64) -> Result<Vec<AppendTimes>, BackupError> {
         let mut spans = Vec::new();
         let mut next = start;
@@ -66,10 +68,14 @@ impl Copier<'_> {
                 Err(ReadError::UnknownLog { .. }) => {
                     return Err(BackupError::Overtaken(format!("{} was deleted", log.name)));
                 }
-                page => page?,
+                Err(error) => return Err(error.into()),
+                Ok(page) => page,
             };
-            let no_times = || BackupError::Invalid(format!("{} has no times for offset {next}", log.name));
-            next = page.last().map(|last| last.end).filter(|end| *end > next).ok_or_else(no_times)?;
+            let page_end = page.last().map_or(next, |last| last.end);
+            if page_end <= next {
+                return Err(BackupError::Invalid(format!("{} has no times for offset {next}", log.name)));
+            }
+            next = page_end;
             spans.extend(page);
         }
         Ok(spans)

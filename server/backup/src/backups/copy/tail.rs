@@ -3,6 +3,7 @@
 //! Any end after the cut will do. So if key compaction or a new checkpoint overtakes the copy, it takes a later one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use bytes::Bytes;
 use quipu_protocol::batch;
@@ -11,12 +12,12 @@ use quipu_sdk::backups::{BackupCalls, config_to_message};
 use quipu_sdk::{LogSummary, ReadError};
 
 use super::parts::OpenPart;
-use super::{Copier, MAX_EXPORTS, outrun, reference};
+use super::{Attempt, Copier, MAX_EXPORTS, outrun, reference};
 use crate::error::BackupError;
 use crate::manifest::SavedLog;
 use crate::records::invalid_batch;
 
-/// A cut, as the copies need it.
+/// The transactions that were committed at one moment, and the offsets that groups had then.
 pub(in crate::backups) struct Cut {
     pub(in crate::backups) transactions: TransactionCut,
     /// The offsets that consumer groups have in each log.
@@ -40,19 +41,34 @@ impl Cut {
         }
         Self { transactions, group_offsets }
     }
+
+    /// Returns true if a consumer group has one of these `offsets` in the log with the id `log`.
+    fn has_group_within(&self, log: u64, offsets: Range<u64>) -> bool {
+        let Some(group_offsets) = self.group_offsets.get(&log) else { return false };
+        group_offsets.range(offsets).next().is_some()
+    }
 }
 
 impl Copier<'_> {
-    /// Takes the state of `log` after the cut. Returns `None` if it is a plain log, and was deleted.
+    /// Exports the state of `log` after the cut. Returns `None` if it is a plain log, and was deleted.
     pub(in crate::backups) async fn begin_tail(&self, log: &LogSummary) -> Result<Option<Tail>, BackupError> {
         let earlier_state = self.logs.lock().get(&log.id.get()).map(|saved| saved.state.state.clone());
         let Some(state) = self.state_after_cut(log, earlier_state.clone()).await? else { return Ok(None) };
-        if earlier_state.is_none() && state.bytes > self.backups.part_bytes as u64 {
+        // A large new log would be copied as a tail, on which no later backup builds. The next round copies it as parts.
+        let is_new = earlier_state.is_none();
+        if is_new && state.bytes > self.backups.part_bytes as u64 {
             return Err(BackupError::Overtaken(format!("{} is new", log.name)));
         }
         Ok(Some(Tail { state, earlier_state, hides_transactions: false }))
     }
 
+    /// Completes the copy of `log` for `cut`.
+    ///
+    /// 1. Adopt the state after the cut.
+    /// 2. Copy the records up to its end. The cluster replaces the batches of transactions outside the cut by markers.
+    /// 3. Copy its checkpoints, unless a transaction was replaced.
+    ///
+    /// If the state is outdated, the steps are repeated with a later one.
     pub(in crate::backups) async fn copy_tail(
         &self,
         log: &LogSummary,
@@ -61,13 +77,14 @@ impl Copier<'_> {
     ) -> Result<(), BackupError> {
         for _ in 0..MAX_EXPORTS {
             self.adopt_state(log, &tail.state, cut)?;
-            let has_records = self.copy_tail_records(log, &mut tail, cut).await?;
-            if has_records && tail.hides_transactions {
-                // A newer checkpoint may include a hidden transaction. Those from before the cut stay instead.
-                return self.change(log, keep_earlier_checkpoints);
-            }
-            if has_records && self.copy_checkpoints(log).await? {
-                return Ok(());
+            if self.copy_tail_records(log, &mut tail, cut).await? == Attempt::Complete {
+                if tail.hides_transactions {
+                    // A newer checkpoint may include a hidden transaction. Those from before the cut stay instead.
+                    return self.with_copy(log, keep_earlier_checkpoints);
+                }
+                if self.copy_checkpoints(log).await? == Attempt::Complete {
+                    return Ok(());
+                }
             }
             let Some(state) = self.state_after_cut(log, tail.earlier_state.clone()).await? else { return Ok(()) };
             tail.state = state;
@@ -80,8 +97,9 @@ impl Copier<'_> {
         log: &LogSummary,
         earlier_state: Option<Bytes>,
     ) -> Result<Option<v1::ExportLogResponse>, BackupError> {
-        let state = self.state_of(log, v1::ExportLogRequest { earlier_state, ..Default::default() }).await?;
-        // The next round leaves out its whole topic.
+        let request = v1::ExportLogRequest { earlier_state, ..Default::default() };
+        let state = self.state_of(log, request).await?;
+        // A topic must not lack one partition. The next round leaves out the whole topic.
         if state.is_none() && log.name.as_partition().is_some() {
             return Err(BackupError::Overtaken(format!("{} was deleted", log.name)));
         }
@@ -91,64 +109,72 @@ impl Copier<'_> {
     /// Makes `state` that of the copy. The copy keeps its start from before the cut, if it has the records from there on:
     /// the groups of the cut may not have read what was trimmed since.
     fn adopt_state(&self, log: &LogSummary, state: &v1::ExportLogResponse, cut: &Cut) -> Result<(), BackupError> {
-        let is_overtaken = state.start > self.change(log, |saved| saved.tail_end());
-        if is_overtaken && self.has_cursors_in(log) {
+        let copied = self.with_copy(log, |saved| saved.state.start..saved.tail_end());
+        let is_trimmed_past_copy = state.start > copied.end;
+        if is_trimmed_past_copy && self.has_cursors_in(log) {
             return Err(BackupError::Overtaken(format!("{} was trimmed, and a cursor may need the records", log.name)));
         }
-        self.change(log, |saved| {
-            let copied = saved.state.start..saved.tail_end();
-            if state.end < copied.end {
-                return Err(BackupError::Overtaken(format!("{} has gone back to offset {}", log.name, state.end)));
-            }
-            saved.config = config_to_message(log.definition());
-            if state.start <= copied.end {
-                saved.state = v1::ExportLogResponse { start: copied.start, ..state.clone() };
-                return Ok(());
-            }
-            let offsets = cut.group_offsets.get(&saved.id);
-            if offsets.is_some_and(|offsets| offsets.range(copied.start..state.start).next().is_some()) {
-                return Err(BackupError::Overtaken(format!("{} was trimmed past the offset of a group", log.name)));
-            }
+        if state.end < copied.end {
+            return Err(BackupError::Overtaken(format!("{} has gone back to offset {}", log.name, state.end)));
+        }
+        self.with_copy(log, |saved| saved.config = config_to_message(log.definition()));
+        if !is_trimmed_past_copy {
+            self.with_copy(log, |saved| saved.state = v1::ExportLogResponse { start: copied.start, ..state.clone() });
+            return Ok(());
+        }
+
+        if cut.has_group_within(log.id.get(), copied.start..state.start) {
+            return Err(BackupError::Overtaken(format!("{} was trimmed past the offset of a group", log.name)));
+        }
+        self.with_copy(log, |saved| {
             saved.parts.clear();
             saved.tail.clear();
             saved.state = state.clone();
-            Ok(())
-        })
+        });
+        Ok(())
     }
 
     /// Returns true if any copy has a cursor with a position in `log`.
     fn has_cursors_in(&self, log: &LogSummary) -> bool {
-        let id = log.id.get();
-        let has_one = |saved: &SavedLog| {
-            saved.state.cursors.iter().any(|cursor| cursor.of == id || (cursor.of == 0 && saved.id == id))
-        };
-        self.logs.lock().values().any(has_one)
+        for saved in self.logs.lock().values() {
+            for cursor in &saved.state.cursors {
+                // The id 0 stands for the log that stores the cursor.
+                let position_in = if cursor.of == 0 { saved.id } else { cursor.of };
+                if position_in == log.id.get() {
+                    return true;
+                }
+            }
+        }
+        false
     }
 
-    /// Returns false if the state is outdated.
-    async fn copy_tail_records(&self, log: &LogSummary, tail: &mut Tail, cut: &Cut) -> Result<bool, BackupError> {
-        let start = self.change(log, |saved| saved.state.start);
+    /// Adds parts to the tail of the copy, up to the end of the state in `tail`.
+    async fn copy_tail_records(&self, log: &LogSummary, tail: &mut Tail, cut: &Cut) -> Result<Attempt, BackupError> {
+        let start = self.with_copy(log, |saved| saved.state.start);
         let end = tail.state.end;
-        let mut open = OpenPart::new(self.change(log, |saved| saved.tail_end()));
+        let copied_end = self.with_copy(log, |saved| saved.tail_end());
+        let mut open = OpenPart::new(copied_end);
         while open.end < end {
             let from = open.end;
             let request =
                 v1::ExportRecordsRequest { from, end, cut: Some(cut.transactions.clone()), ..Default::default() };
             let page = match BackupCalls::new(self.client).export_records(reference(log), request).await {
                 Err(ReadError::BelowStart { .. } | ReadError::UnknownLog { .. }) => break,
-                page => page?,
+                Err(error) => return Err(error.into()),
+                Ok(page) => page,
             };
             let compaction = page.compaction.unwrap_or_default();
             if page.is_overtaken || compaction.tombstones_from > from {
                 return Err(BackupError::Overtaken(format!("{} was archived faster than it was copied", log.name)));
             }
             if compaction.gaps_end > from {
-                self.change(log, |saved| saved.gaps_end = saved.gaps_end.max(compaction.gaps_end));
+                self.with_copy(log, |saved| saved.gaps_end = saved.gaps_end.max(compaction.gaps_end));
             }
             tail.hides_transactions |= page.hides_transactions;
             for batch in batch::split(page.batches) {
                 let (header, batch) = batch.map_err(invalid_batch)?;
-                if header.base_offset.get() < open.end && open.end > start {
+                let overlaps_copy = header.base_offset.get() < open.end && open.end > start;
+                if overlaps_copy {
                     // A new leader may still have the whole of a batch that key compaction has changed.
                     return Err(BackupError::Overtaken(format!("{} has changed its leader", log.name)));
                 }
@@ -162,12 +188,13 @@ impl Copier<'_> {
             }
         }
         self.add_tail_part(log, &mut open).await?;
-        Ok(self.change(log, |saved| saved.tail_end() == end && saved.gaps_end <= end))
+        let is_complete = self.with_copy(log, |saved| saved.tail_end() == end && saved.gaps_end <= end);
+        Ok(if is_complete { Attempt::Complete } else { Attempt::Outdated })
     }
 
     async fn add_tail_part(&self, log: &LogSummary, open: &mut OpenPart) -> Result<(), BackupError> {
         if let Some(part) = self.store_part(log, open).await? {
-            self.change(log, |saved| saved.tail.push(part));
+            self.with_copy(log, |saved| saved.tail.push(part));
         }
         Ok(())
     }
@@ -175,9 +202,10 @@ impl Copier<'_> {
 
 /// Keeps the checkpoints from before the cut that the copy can still use. Fails if the log needs one, and none is left.
 fn keep_earlier_checkpoints(log: &mut SavedLog) -> Result<(), BackupError> {
-    let earliest = log.state.start.max(log.gaps_end);
-    log.checkpoints.retain(|checkpoint| !checkpoint.root.is_empty() && checkpoint.offset >= earliest);
-    if log.checkpoints.is_empty() && !log.state.checkpoints.is_empty() && log.state.start > 0 {
+    let earliest = log.earliest_end();
+    log.checkpoints.retain(|checkpoint| !checkpoint.is_placeholder() && checkpoint.offset >= earliest);
+    let needs_checkpoint = log.state.start > 0 && !log.state.checkpoints.is_empty();
+    if needs_checkpoint && log.checkpoints.is_empty() {
         return Err(BackupError::Overtaken(format!("{} has only checkpoints from after the cut", log.name)));
     }
     Ok(())

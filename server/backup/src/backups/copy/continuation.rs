@@ -1,0 +1,118 @@
+//! Decides whether a log still continues the parts that its copy has. Does no I/O.
+//!
+//! If all nodes go back to a snapshot of their machines, a log gets other records at the same offsets. So each copy
+//! keeps a [`History`]: the checksum that the log had at one offset. The batches from there on must lead to the checksum
+//! that the log has now. Otherwise the copy begins again.
+//!
+//! The parts also depend on markers after them, which have committed their transactions. So the checksum also has to
+//! pass through the one that the log had at its end. Until it has, that end is *unconfirmed*.
+
+use quipu_protocol::batch::{BatchHeader, LogChecksum};
+
+use crate::manifest::{History, SavedLog, size};
+use crate::names::run_of;
+
+/// Number of small parts at the end of a log that are copied again, as one.
+const SMALL_PARTS: usize = 16;
+
+/// Relation between the parts of a copy and the present records of its log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Continuity {
+    /// The parts belong to the log's present history.
+    Confirmed,
+    /// The log has other records than the parts.
+    Diverged,
+    /// Key compaction has removed the batches by which that could be decided.
+    Unknown,
+}
+
+/// Returns true if the exported state is older than the parts of the copy: it ends earlier, or it starts earlier.
+pub(super) fn has_gone_back(log: &SavedLog) -> bool {
+    let Some(first) = log.parts.first() else { return false };
+    let ends_earlier = log.history.is_some_and(|history| history.offset > log.state.stable_end);
+    let starts_earlier = first.start > log.state.start;
+    ends_earlier || starts_earlier
+}
+
+/// Drops the parts whose records the log has trimmed.
+pub(super) fn drop_trimmed_parts(log: &mut SavedLog) {
+    let start = log.state.start;
+    log.parts.retain(|part| part.end > start);
+}
+
+/// Returns true if the records of the exported state may be added to the parts. `run` is the id of this run.
+pub(super) fn can_continue(log: &SavedLog, run: &str) -> bool {
+    let compaction = log.state.compaction.unwrap_or_default();
+    // Without the tombstones that follow the parts, their deleted keys would stay in the copy.
+    let has_all_tombstones = compaction.tombstones_from <= log.parts_end();
+    let ends_within_log = log.parts_end() <= log.state.stable_end;
+    // The parts of an earlier run may have the values of keys that were erased since.
+    let was_compacted_since = log.compaction != compaction || log.history.is_none();
+    let may_have_erased_values = has_inherited_parts(log, run) && was_compacted_since;
+    has_all_tombstones && ends_within_log && !may_have_erased_values
+}
+
+/// Drops the last [`SMALL_PARTS`] parts if together they fill less than half of one, so that they are copied again as
+/// one. Otherwise each backup of a quiet log would add another small object.
+pub(super) fn drop_small_parts(log: &mut SavedLog, part_bytes: usize) {
+    let compaction = log.state.compaction.unwrap_or_default();
+    let Some(kept_count) = log.parts.len().checked_sub(SMALL_PARTS) else { return };
+    let (kept, last_parts) = log.parts.split_at(kept_count);
+    let are_small = size(last_parts) < part_bytes as u64 / 2;
+    let has_all_tombstones = kept.last().is_none_or(|last| last.end >= compaction.tombstones_from);
+    let can_advance_history = log.history.is_some_and(|history| compaction.gaps_end <= history.offset);
+    if are_small && has_all_tombstones && can_advance_history {
+        log.parts.truncate(kept_count);
+    }
+}
+
+/// Ties a copy without parts to the history of the exported state.
+pub(super) fn begin_again(log: &mut SavedLog) {
+    assert!(log.parts.is_empty(), "the copy of {} begins again, but has {} parts", log.name, log.parts.len());
+    log.gaps_end = 0;
+    log.unconfirmed_ends.clear();
+    log.compaction = log.state.compaction.unwrap_or_default();
+    log.history = Some(present_history(log));
+}
+
+/// Judges a copy whose parts have reached the last stable offset of the exported state. `run` is the id of this run.
+pub(super) fn continuity(log: &SavedLog, run: &str) -> Continuity {
+    match log.history {
+        Some(history) if history == present_history(log) && log.unconfirmed_ends.is_empty() => Continuity::Confirmed,
+        Some(_) => Continuity::Diverged,
+        None if has_inherited_parts(log, run) => Continuity::Unknown,
+        // Key compaction has overtaken the copy, but this run has read all parts from the present history.
+        None => Continuity::Confirmed,
+    }
+}
+
+/// Returns the checksum of the exported state at its last stable offset.
+pub(super) fn present_history(log: &SavedLog) -> History {
+    History { offset: log.state.stable_end, checksum: log.state.checksum }
+}
+
+/// Continues `history` with a batch, unless it includes that batch already. Returns `None` if key compaction has removed
+/// batches that it needs: those before `gaps_end` may lack records.
+pub(super) fn advanced(history: History, header: &BatchHeader, batch: &[u8], gaps_end: u64) -> Option<History> {
+    if header.end().get() <= history.offset {
+        return Some(history);
+    }
+    if gaps_end > history.offset {
+        return None;
+    }
+    let mut checksum = LogChecksum(history.checksum);
+    checksum.add(header.base_offset, header, batch);
+    Some(History { offset: header.end().get(), checksum: checksum.0 })
+}
+
+/// Notes that the replica which is read has gaps only up to `gaps_end`. A follower may lack the last key compaction.
+/// The next run then sees a difference, and copies the log again.
+pub(super) fn note_lagging_replica(log: &mut SavedLog, gaps_end: u64) {
+    if log.state.start < log.compaction.gaps_end {
+        log.compaction.gaps_end = log.compaction.gaps_end.min(gaps_end);
+    }
+}
+
+fn has_inherited_parts(log: &SavedLog, run: &str) -> bool {
+    log.parts.first().is_some_and(|first| run_of(&first.name) != run)
+}
