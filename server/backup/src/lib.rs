@@ -27,6 +27,8 @@
 
 mod backups;
 mod error;
+#[cfg(test)]
+mod fixtures;
 mod manifest;
 mod names;
 mod records;

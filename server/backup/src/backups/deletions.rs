@@ -145,3 +145,35 @@ fn group_offsets_of(manifest: &Manifest) -> BTreeSet<(&str, u64)> {
     }
     offsets
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures;
+    use crate::manifest::SavedCheckpoint;
+
+    fn manifest(log: &SavedLog) -> Manifest {
+        Manifest { logs: vec![log.clone()], ..Manifest::default() }
+    }
+
+    #[test]
+    fn log_whose_id_has_another_name_is_missing() {
+        let earlier = fixtures::copy("run", 1);
+        assert!(missing_from(&manifest(&earlier), &manifest(&earlier), 0).is_empty());
+        let later = SavedLog { name: "payments".to_owned(), ..earlier.clone() };
+        assert_eq!(missing_from(&manifest(&later), &manifest(&earlier), 0), ["log orders"]);
+    }
+
+    #[test]
+    fn checkpoint_is_missing_only_while_it_was_the_newest_one() {
+        let with_checkpoint = |offset, created_at| {
+            let checkpoint = SavedCheckpoint { offset, created_at, ..SavedCheckpoint::default() };
+            SavedLog { checkpoints: vec![checkpoint], ..fixtures::copy("run", 1) }
+        };
+        let earlier = with_checkpoint(5, 100);
+        let later = with_checkpoint(8, 200);
+        assert!(missing_from_log(&later, &earlier, 99).is_empty());
+        assert_eq!(missing_from_log(&later, &earlier, 150), ["the checkpoint of orders at offset 5"]);
+        assert!(missing_from_log(&later, &earlier, 200).is_empty());
+    }
+}

@@ -147,3 +147,31 @@ fn marker_in_place_of(header: BatchHeader, batch: &[u8], end: u64) -> Bytes {
         Marker::in_place_of(&BatchHeader { span, ..header })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{Batch, plain, transactional};
+
+    /// Returns the offsets and the kind of each batch that a restore of `offsets` imports.
+    fn imported(batches: &[Batch], offsets: Range<u64>, hidden: &[(u64, u64)]) -> Vec<(Range<u64>, BatchKind)> {
+        let bytes: Vec<u8> = batches.iter().flat_map(|(_, batch)| batch.to_vec()).collect();
+        let hidden = hidden.iter().copied().collect();
+        let kept = batches_within(&Records::new(bytes.into(), &[]), offsets, &hidden, 1 << 20).unwrap();
+        let kept = Records::new(kept, &[]).split().unwrap();
+        kept.iter().map(|(header, _)| (header.base_offset.get()..header.end().get(), header.kind)).collect()
+    }
+
+    #[test]
+    fn batch_is_shortened_at_the_end_and_whole_at_the_start() {
+        let batches = [plain(0..3, 0), plain(3..6, 0), plain(6..9, 0), plain(9..12, 0)];
+        assert_eq!(imported(&batches, 4..8, &[]), [(3..6, BatchKind::Plain), (6..8, BatchKind::Plain)]);
+    }
+
+    #[test]
+    fn marker_takes_the_offsets_of_a_hidden_batch_up_to_the_end() {
+        let batches = [transactional(1, 0..3), transactional(2, 3..6), transactional(1, 6..9)];
+        let expected = [(0..3, BatchKind::Control), (3..6, BatchKind::Transactional), (6..7, BatchKind::Control)];
+        assert_eq!(imported(&batches, 0..7, &[(0, 3), (6, 9)]), expected);
+    }
+}

@@ -316,3 +316,66 @@ fn check_is_kept(log: &SavedLog, end: u64) -> Result<(), Unrestorable> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{self, plain};
+    use crate::manifest::SavedCheckpoint;
+
+    const MINUTE: i64 = 60_000;
+
+    /// Returns the end at minute 15 of one-record batches with these timestamps, appended from minute 10 to minute 20.
+    fn end_at_minute_15(minutes: &[i64]) -> Result<u64, Unrestorable> {
+        let batches: Vec<_> =
+            (0..).zip(minutes).map(|(offset, minute)| plain(offset..offset + 1, minute * MINUTE)).collect();
+        let span = AppendTimes { end: minutes.len() as u64, earliest: 10 * MINUTE, latest: 20 * MINUTE };
+        end_by_timestamps(&batches, 0, span, 15 * MINUTE)
+    }
+
+    #[test]
+    fn timestamps_decide_the_end_only_if_they_look_like_times_of_appends() {
+        assert_eq!(end_at_minute_15(&[10, 15, 16, 20]), Ok(2));
+        assert_eq!(end_at_minute_15(&[10, 11]), Ok(2));
+        let implausible = Err(Unrestorable::ImplausibleTimestamps { start: 0, end: 3 });
+        assert_eq!(end_at_minute_15(&[8, 15, 20]), implausible, "one is from before the span");
+        assert_eq!(end_at_minute_15(&[10, 16, 12]), implausible, "one is out of order");
+    }
+
+    #[test]
+    fn clock_that_has_jumped_across_the_point_is_refused() {
+        let position_at_minute_15 = |minutes: &[i64]| {
+            let part =
+                |(start, minute): (u64, &i64)| Part { start, appended_until: minute * MINUTE, ..Part::default() };
+            let parts: Vec<Part> = (0..).zip(minutes).map(part).collect();
+            part_at_time(&parts, 15 * MINUTE).map(|found| found.map(|part| part.start))
+        };
+        assert_eq!(position_at_minute_15(&[10, 15, 20]), Ok(Some(2)));
+        assert_eq!(position_at_minute_15(&[10, 15]), Ok(None));
+        assert_eq!(position_at_minute_15(&[10, 20, 12]), Err(Unrestorable::ClockHasJumped));
+    }
+
+    #[test]
+    fn log_cannot_end_among_trimmed_or_compacted_records() {
+        let mut log = fixtures::copy("run", 3);
+        log.state.start = 5;
+        log.gaps_end = 10;
+        assert_eq!(check_is_kept(&log, 4), Err(Unrestorable::Trimmed { end: 4, earliest: 10 }));
+        assert_eq!(check_is_kept(&log, 9), Err(Unrestorable::Compacted { end: 9, earliest: 10 }));
+        assert_eq!(check_is_kept(&log, 10), Ok(()));
+    }
+
+    #[test]
+    fn checkpoints_after_the_time_or_a_hidden_batch_are_dropped() {
+        let checkpoint = |offset, created_at| SavedCheckpoint { offset, created_at, ..SavedCheckpoint::default() };
+        let mut log = fixtures::copy("run", 3);
+        log.checkpoints = vec![checkpoint(10, 100), checkpoint(11, 101), checkpoint(21, 100)];
+        let at_point = LogAtPoint { end: 30, hidden: [(20, 21)].into(), time: Some(100), is_by_timestamps: false };
+        let point = Point::Time(Timestamp::new(100));
+        assert_eq!(at_point.reduce_checkpoints(&mut log, point), Ok(()));
+        assert_eq!(log.checkpoints, [checkpoint(10, 100)]);
+
+        log.state.start = 11;
+        assert_eq!(at_point.reduce_checkpoints(&mut log, point), Err(Unrestorable::NoCheckpoint));
+    }
+}

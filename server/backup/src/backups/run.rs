@@ -210,3 +210,37 @@ fn is_misplaced(id: &str, created_at: i64, rivals: &[Rival]) -> bool {
     let sorts_last = (number_of(id), id) > (number_of(&last.id), last.id.as_str());
     if sorts_last { rivals.iter().any(|rival| rival.created_at > created_at) } else { created_at > last.created_at }
 }
+
+#[cfg(test)]
+mod tests {
+    use quipu_protocol::Timestamp;
+
+    use super::*;
+    use crate::names::new_id;
+
+    fn id(number: u64) -> String {
+        new_id(number, Timestamp::new(0), 0)
+    }
+
+    fn rival(number: u64, created_at: i64) -> Rival {
+        Rival { id: id(number), created_at }
+    }
+
+    #[test]
+    fn newest_cut_gets_a_number_after_all_rivals() {
+        let rivals = [rival(6, 100), rival(7, 200)];
+        assert_eq!(number_to_pass(&id(5), 300, &rivals), Some(7));
+        assert_eq!(number_to_pass(&id(7), 300, &rivals), Some(7), "an equal number does not sort last for certain");
+        assert_eq!(number_to_pass(&id(8), 300, &rivals), None);
+        assert_eq!(number_to_pass(&id(5), 150, &rivals), None, "a rival has a newer cut");
+    }
+
+    #[test]
+    fn last_id_must_have_the_newest_cut() {
+        let rivals = [rival(6, 100), rival(7, 200)];
+        assert!(!is_misplaced(&id(8), 200, &rivals));
+        assert!(is_misplaced(&id(8), 199, &rivals));
+        assert!(!is_misplaced(&id(5), 200, &rivals));
+        assert!(is_misplaced(&id(5), 201, &rivals));
+    }
+}

@@ -85,3 +85,49 @@ impl OpenTransactions {
         transactions
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use quipu_protocol::v1::{CommittingTransaction, CoordinatorCut};
+
+    use super::*;
+    use crate::fixtures::{Batch, commit, plain, transactional};
+
+    /// Returns the offsets and the time of each transaction that `batches` commit.
+    fn scan(open: &mut OpenTransactions, batches: &[Batch]) -> Vec<(Range<u64>, i64)> {
+        let mut committed = Vec::new();
+        for (header, batch) in batches {
+            if let Some(transaction) = open.on_batch(header, batch) {
+                committed.push((transaction.offsets(), transaction.decided_at));
+            }
+        }
+        committed
+    }
+
+    #[test]
+    fn marker_commits_the_batches_of_its_own_producer() {
+        let mut open = OpenTransactions::new(0);
+        let batches =
+            [transactional(1, 0..2), transactional(2, 2..3), plain(3..4, 0), transactional(1, 4..6), commit(1, 6, 500)];
+        assert_eq!(scan(&mut open, &batches), [(0..6, 500)]);
+        assert!(open.may_begin_before(3));
+        assert!(!open.may_begin_before(2));
+    }
+
+    #[test]
+    fn transaction_of_a_compacted_producer_may_begin_anywhere() {
+        let mut open = OpenTransactions::new(5);
+        scan(&mut open, &[transactional(1, 4..5), transactional(1, 8..9)]);
+        assert!(open.may_begin_before(0));
+    }
+
+    #[test]
+    fn transaction_without_a_marker_has_the_time_of_the_cut() {
+        let mut open = OpenTransactions::new(0);
+        scan(&mut open, &[transactional(1, 0..1), transactional(2, 1..2)]);
+        let committing = vec![CommittingTransaction { producer_id: 2, decided_at: 700, ..Default::default() }];
+        let cut = TransactionCut { coordinators: vec![CoordinatorCut { committing, ..Default::default() }] };
+        let times: Vec<i64> = open.finish(&cut).iter().map(|transaction| transaction.decided_at).collect();
+        assert_eq!(times, [i64::MIN, 700]);
+    }
+}

@@ -116,3 +116,96 @@ pub(super) fn note_lagging_replica(log: &mut SavedLog, gaps_end: u64) {
 fn has_inherited_parts(log: &SavedLog, run: &str) -> bool {
     log.parts.first().is_some_and(|first| run_of(&first.name) != run)
 }
+
+#[cfg(test)]
+mod tests {
+    use quipu_protocol::v1::KeyCompaction;
+
+    use super::*;
+    use crate::fixtures::{self, plain};
+
+    /// Returns a copy by `run` that is up to date.
+    fn confirmed_copy(run: &str, parts: u64) -> SavedLog {
+        let mut log = fixtures::copy(run, parts);
+        log.history = Some(present_history(&log));
+        log
+    }
+
+    #[test]
+    fn log_that_ends_or_starts_before_its_copy_has_gone_back() {
+        let mut log = confirmed_copy("earlier", 3);
+        assert!(!has_gone_back(&log));
+        log.state.stable_end = 29;
+        assert!(has_gone_back(&log));
+
+        let mut log = confirmed_copy("earlier", 3);
+        log.state.start = 15;
+        drop_trimmed_parts(&mut log);
+        assert_eq!(log.parts.len(), 2, "the part with the start stays");
+        assert!(!has_gone_back(&log));
+        log.state.start = 9;
+        assert!(has_gone_back(&log));
+    }
+
+    #[test]
+    fn key_compaction_outdates_only_the_parts_of_an_earlier_run() {
+        let mut log = confirmed_copy("earlier", 3);
+        assert!(can_continue(&log, "this"));
+        log.state.compaction = Some(KeyCompaction { gaps_end: 10, ..Default::default() });
+        assert!(!can_continue(&log, "this"));
+        assert!(can_continue(&log, "earlier"));
+    }
+
+    #[test]
+    fn copy_that_would_miss_a_tombstone_cannot_continue() {
+        let mut log = confirmed_copy("this", 3);
+        log.state.stable_end = 50;
+        log.state.compaction = Some(KeyCompaction { tombstones_from: 30, ..Default::default() });
+        assert!(can_continue(&log, "this"));
+        log.state.compaction = Some(KeyCompaction { tombstones_from: 31, ..Default::default() });
+        assert!(!can_continue(&log, "this"));
+    }
+
+    #[test]
+    fn small_parts_are_dropped_once_there_are_enough_of_them() {
+        let parts_left = |parts, part_bytes| {
+            let mut log = confirmed_copy("earlier", parts);
+            drop_small_parts(&mut log, part_bytes);
+            log.parts.len()
+        };
+        assert_eq!(parts_left(15, 1_000), 15);
+        assert_eq!(parts_left(20, 1_000), 4);
+        assert_eq!(parts_left(20, 32), 20, "they fill half of a part");
+    }
+
+    #[test]
+    fn other_checksum_or_unconfirmed_end_is_a_divergence() {
+        let mut log = confirmed_copy("earlier", 3);
+        assert_eq!(continuity(&log, "this"), Continuity::Confirmed);
+        log.unconfirmed_ends.push(History { offset: 35, checksum: 7 });
+        assert_eq!(continuity(&log, "this"), Continuity::Diverged);
+        log.unconfirmed_ends.clear();
+        log.state.checksum += 1;
+        assert_eq!(continuity(&log, "this"), Continuity::Diverged);
+    }
+
+    #[test]
+    fn copy_without_a_history_is_trusted_only_by_its_own_run() {
+        let log = fixtures::copy("earlier", 3);
+        assert_eq!(continuity(&log, "earlier"), Continuity::Confirmed);
+        assert_eq!(continuity(&log, "this"), Continuity::Unknown);
+    }
+
+    #[test]
+    fn history_takes_each_batch_once_and_ends_at_a_gap() {
+        let start = History { offset: 10, checksum: 0 };
+        let (header, batch) = plain(10..12, 1);
+        let later = advanced(start, &header, &batch, 10).unwrap();
+        assert_eq!(later.offset, 12);
+        assert_eq!(advanced(later, &header, &batch, 10), Some(later));
+        assert_eq!(advanced(start, &header, &batch, 11), None);
+
+        let (header, other_batch) = plain(10..12, 2);
+        assert_ne!(advanced(start, &header, &other_batch, 10), Some(later));
+    }
+}
