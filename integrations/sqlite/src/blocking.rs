@@ -13,8 +13,16 @@ pub(crate) async fn run<T: Send + 'static>(
     job: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     let (sender, outcome) = oneshot::channel();
-    let job = move || drop(sender.send(catch_unwind(AssertUnwindSafe(job))));
+    let job = move || {
+        let outcome = catch_unwind(AssertUnwindSafe(job));
+        // The caller may have gone.
+        let _ = sender.send(outcome);
+    };
     environment.tasks.spawn_blocking("sqlite", Box::new(job));
-    // A runtime that shuts down drops the job.
-    outcome.await.map_err(|_| Error::Closed)?.unwrap_or_else(|panic| resume_unwind(panic))
+    match outcome.await {
+        Ok(Ok(output)) => output,
+        Ok(Err(panic)) => resume_unwind(panic),
+        // A runtime that shuts down drops the job.
+        Err(_) => Err(Error::Closed),
+    }
 }

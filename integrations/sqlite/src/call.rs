@@ -1,4 +1,4 @@
-//! The end of a closure's statements: when its caller has gone, its time is over, or the database closes.
+//! Decides when the statements of a closure are interrupted: when its caller has gone, its time is over, or the database closes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,8 +17,10 @@ pub(crate) struct Call {
     is_closing: Arc<AtomicBool>,
 }
 
-/// Belongs to the future of a call. Dropping it abandons the call.
-pub(crate) struct Caller(Arc<AtomicBool>);
+/// A guard in the future of a call. Dropping it abandons the call.
+pub(crate) struct Caller {
+    is_abandoned: Arc<AtomicBool>,
+}
 
 /// A call whose closure has begun.
 pub(crate) struct RunningCall {
@@ -28,11 +30,12 @@ pub(crate) struct RunningCall {
 }
 
 impl Call {
-    /// `is_closing` is that of the database.
+    /// Returns a call and its guard. The database sets `is_closing`.
     pub(crate) fn new(clock: &Arc<dyn Clock>, time_limit: Duration, is_closing: &Arc<AtomicBool>) -> (Self, Caller) {
         let is_abandoned = Arc::new(AtomicBool::new(false));
-        let caller = Caller(Arc::clone(&is_abandoned));
-        (Self { clock: Arc::clone(clock), time_limit, is_abandoned, is_closing: Arc::clone(is_closing) }, caller)
+        let caller = Caller { is_abandoned: Arc::clone(&is_abandoned) };
+        let call = Self { clock: Arc::clone(clock), time_limit, is_abandoned, is_closing: Arc::clone(is_closing) };
+        (call, caller)
     }
 
     pub(crate) const fn time_limit(&self) -> Duration {
@@ -51,7 +54,7 @@ impl Call {
 
 impl Drop for Caller {
     fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
+        self.is_abandoned.store(true, Ordering::Relaxed);
     }
 }
 

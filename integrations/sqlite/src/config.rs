@@ -37,7 +37,7 @@ pub struct Config {
     /// Time after which the statements of a read or of a transaction are interrupted. Default: 10 s, at most a day. A copy
     /// applies no commit during a read, so raise it only on one that is no candidate.
     pub time_limit: Duration,
-    /// The same for `migrate` and `vacuum`. Default: 10 minutes, at most a day.
+    /// Time limit of `migrate`, `vacuum` and `import`. Default: 10 minutes, at most a day.
     pub migration_time_limit: Duration,
     /// Prepares each new connection. Default: none.
     pub on_connect: Option<ConnectionHook>,

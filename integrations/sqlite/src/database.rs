@@ -1,13 +1,12 @@
 //! The handle of one copy of a database.
 
-use std::io::{BufWriter, Write as _};
 use std::ops::ControlFlow;
 use std::panic::resume_unwind;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use std::{fmt, fs, thread};
+use std::{fmt, thread};
 
 use quipu_sdk::environment::Task;
 use quipu_sdk::{
@@ -18,7 +17,6 @@ use tokio::sync::{Mutex, mpsc, oneshot, watch};
 
 use crate::call::{Call, Caller};
 use crate::config::Config;
-use crate::directory::private_file;
 use crate::error::{Error, invalid};
 use crate::file::{Content, DatabaseFile};
 use crate::group::{Queue, Transaction};
@@ -28,7 +26,6 @@ use crate::machine::Machine;
 use crate::primary::{Candidate, Role};
 use crate::reads::Reads;
 use crate::sandbox::Sandbox;
-use crate::snapshot::{CopyError, Snapshot};
 use crate::{blocking, import, start};
 
 /// One copy of a replicated SQLite database. Cheap to clone. It stops when the last clone is dropped.
@@ -80,10 +77,11 @@ impl Database {
         let health = Arc::new(Health::new(&environment, &file, &reads, config.on_connect.clone()));
         let watch = environment.tasks.spawn("sqlite-health", Box::pin(Arc::clone(&health).watch(replica.clone())));
         let (queue, transactions) = mpsc::channel(QUEUED_TRANSACTIONS);
-        let (roles, role) =
-            watch::channel(if config.is_candidate { Role::Standby } else { Role::Retired(Error::NotPrimary) });
+        let first_role = if config.is_candidate { Role::Standby } else { Role::Retired(Error::NotPrimary) };
+        let (roles, role) = watch::channel(first_role);
         let has_resigned = watch::Sender::new(false);
-        let candidate = config.is_candidate.then(|| {
+        let mut candidate_task = None;
+        if config.is_candidate {
             let candidate = Candidate {
                 environment: environment.clone(),
                 name: name.clone(),
@@ -92,12 +90,12 @@ impl Database {
                 hook: config.on_connect.clone(),
                 reads: Arc::clone(&reads),
                 health: Arc::clone(&health),
-                queue: Arc::new(Queue(transactions.into())),
+                queue: Arc::new(Queue::new(transactions)),
                 role: roles,
                 has_resigned: has_resigned.clone(),
             };
-            environment.tasks.spawn("sqlite-candidate", Box::pin(candidate.run()))
-        });
+            candidate_task = Some(environment.tasks.spawn("sqlite-candidate", Box::pin(candidate.run())));
+        }
         let inner = Inner {
             config,
             name,
@@ -111,7 +109,7 @@ impl Database {
             role,
             has_resigned,
             is_closing: Arc::default(),
-            candidate: candidate.into(),
+            candidate: candidate_task.into(),
             watchers: vec![repair, watch].into(),
         };
         Ok(Self { inner: Arc::new(inner) })
@@ -124,7 +122,8 @@ impl Database {
     pub async fn primary(&self) -> Result<(), Error> {
         let mut role = self.inner.role.clone();
         let decided = role.wait_for(|role| !matches!(role, Role::Standby)).await;
-        if decided.is_ok_and(|role| matches!(*role, Role::Primary(_))) { Ok(()) } else { Err(self.retirement()) }
+        let is_primary = decided.is_ok_and(|role| matches!(*role, Role::Primary(_)));
+        if is_primary { Ok(()) } else { Err(self.retirement()) }
     }
 
     /// True only if this copy is the primary, and no later one exists. Sends no request, and suits a load balancer's
@@ -215,11 +214,15 @@ impl Database {
         &self,
         work: impl FnOnce(&Connection) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, Error> {
-        let explained = |sandbox: &mut Sandbox| Ok(sandbox.transaction(work)?.map_err(|error| sandbox.explain(error)));
-        Ok(self.commit(self.inner.config.time_limit, explained).await??)
+        let run = |sandbox: &mut Sandbox| {
+            let output = sandbox.transaction(work)?;
+            Ok(output.map_err(|error| sandbox.explain(error)))
+        };
+        let output = self.commit(self.inner.config.time_limit, run).await?;
+        output.map_err(Error::from)
     }
 
-    /// Same as [`transaction`](Self::transaction), for a closure with an error type of its own. The reason for a refused
+    /// Runs a [`transaction`](Self::transaction) whose closure has an error type of its own. The reason for a refused
     /// statement is then only logged.
     pub async fn try_transaction<T: Send + 'static, E: From<rusqlite::Error> + Send + 'static>(
         &self,
@@ -228,15 +231,19 @@ impl Database {
         self.commit(self.inner.config.time_limit, move |sandbox| sandbox.transaction(work)).await
     }
 
-    /// Same as [`transaction`](Self::transaction), for changes of the schema. Foreign keys are checked only at the
+    /// Runs a [`transaction`](Self::transaction) that changes the schema. Foreign keys are checked only at the
     /// end, and their actions do not run. So `work` can [rebuild a table](https://sqlite.org/lang_altertable.html#otheralter)
     /// that others refer to: in a transaction, its `DROP TABLE` would cascade.
     pub async fn migrate<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Connection) -> rusqlite::Result<T> + Send + 'static,
     ) -> Result<T, Error> {
-        let explained = |sandbox: &mut Sandbox| Ok(sandbox.migration(work)?.map_err(|error| sandbox.explain(error)));
-        Ok(self.commit(self.inner.config.migration_time_limit, explained).await??)
+        let run = |sandbox: &mut Sandbox| {
+            let output = sandbox.migration(work)?;
+            Ok(output.map_err(|error| sandbox.explain(error)))
+        };
+        let output = self.commit(self.inner.config.migration_time_limit, run).await?;
+        output.map_err(Error::from)
     }
 
     /// Rebuilds the database without its free pages, so that the file of every copy shrinks. Runs on the primary, as one
@@ -245,7 +252,8 @@ impl Database {
     /// # Errors
     /// Those of [`transaction`](Self::transaction).
     pub async fn vacuum(&self) -> Result<(), Error> {
-        Ok(self.commit(self.inner.config.migration_time_limit, |sandbox| Ok(sandbox.vacuum())).await??)
+        let output = self.commit(self.inner.config.migration_time_limit, |sandbox| Ok(sandbox.vacuum())).await?;
+        output.map_err(Error::from)
     }
 
     /// Replaces an empty database by the ordinary SQLite file at `path`, in one transaction of up to 1 GiB.
@@ -261,32 +269,46 @@ impl Database {
         let source =
             blocking::run(&self.inner.environment, move || import::open(&path, &scratch, hook.as_ref())).await?;
         let import = move |sandbox: &mut Sandbox| Ok(sandbox.import(&source));
-        if self.commit(self.inner.config.migration_time_limit, import).await?? { Ok(()) } else { Err(Error::NotEmpty) }
+        let output = self.commit(self.inner.config.migration_time_limit, import).await?;
+        let was_empty = output?;
+        if was_empty { Ok(()) } else { Err(Error::NotEmpty) }
     }
 
     /// Runs `work` on the primary's connection. Returns its output once its group is acknowledged.
+    ///
+    /// Two channels answer: the closure sends its own output as soon as it returns, and the primary later sends the outcome
+    /// of the whole group. The output counts only if the group was committed.
     async fn commit<T: Send + 'static>(
         &self,
         time_limit: Duration,
         work: impl FnOnce(&mut Sandbox) -> thread::Result<T> + Send + 'static,
     ) -> Result<T, Error> {
         let (call, _caller) = self.call(time_limit);
-        let (sender, mut output) = oneshot::channel();
-        let (reply, outcome) = oneshot::channel();
-        let time_limit = call.time_limit();
+        let (output_sender, mut output_receiver) = oneshot::channel();
+        let (reply, outcome_receiver) = oneshot::channel();
         let reads = Arc::clone(&self.inner.reads);
         let run = Box::new(move |sandbox: &mut Sandbox| {
             let _running = reads.begin(time_limit);
-            drop(sender.send(sandbox.run(&call, work)));
+            let output = sandbox.run(&call, work);
+            // The caller may have gone.
+            let _ = output_sender.send(output);
         });
         self.inner.queue.send(Transaction { run, time_limit, reply }).await.map_err(|_| self.retirement())?;
-        match (outcome.await, output.try_recv()) {
-            // An interrupted transaction has no effect, whatever has become of its group.
-            (_, Ok(Err(interruption))) => Err(interruption),
-            (Ok(Ok(())), Ok(Ok(output))) => Ok(output.unwrap_or_else(|panic| resume_unwind(panic))),
-            (Ok(Err(error)), _) => Err(error),
-            (Err(_), Ok(_)) => Err(Error::OutcomeUnknown),
-            (_, Err(_)) => Err(self.retirement()),
+
+        let outcome_of_group = outcome_receiver.await.ok();
+        let output = match output_receiver.try_recv() {
+            Ok(Ok(output)) => Some(output),
+            // An interrupted transaction has no effect, whatever the outcome of its group is.
+            Ok(Err(interruption)) => return Err(interruption),
+            Err(_) => None,
+        };
+        match (outcome_of_group, output) {
+            (Some(Ok(())), Some(Ok(output))) => Ok(output),
+            (Some(Ok(())), Some(Err(panic))) => resume_unwind(panic),
+            (Some(Err(error)), _) => Err(error),
+            // The primary has stopped after the closure had run, perhaps during the append.
+            (None, Some(_)) => Err(Error::OutcomeUnknown),
+            (_, None) => Err(self.retirement()),
         }
     }
 
@@ -303,7 +325,7 @@ impl Database {
         self.read_local(look).await
     }
 
-    /// Same as [`read`](Self::read), but sends no request. The state has only acknowledged transactions. It
+    /// Runs `look` like [`read`](Self::read), but sends no request. The state has only acknowledged transactions. It
     /// may lack recent ones, and is empty at first in a new directory: see [`caught_up`](Self::caught_up).
     pub async fn read_local<T: Send + 'static>(
         &self,
@@ -314,8 +336,10 @@ impl Database {
         let hook = self.inner.config.on_connect.clone();
         let read = self.with_file(move |content| {
             let _running = reads.begin(call.time_limit());
-            let mut reader =
-                content.take_reader().map_or_else(|| Sandbox::reader(&content.pages, hook.as_ref()), Ok)?;
+            let mut reader = match content.take_reader() {
+                Some(idle) => idle,
+                None => Sandbox::reader(&content.pages, hook.as_ref())?,
+            };
             let output = reader.run(&call, |reader| look(reader.connection()).map_err(|error| reader.explain(error)));
             reader.check()?;
             if reader.connection().is_autocommit() {
@@ -337,11 +361,11 @@ impl Database {
         self.export_local(path).await
     }
 
-    /// Same as [`export`](Self::export), for the state of [`read_local`](Self::read_local). Needs no cluster.
+    /// Writes a file like [`export`](Self::export), with the state of [`read_local`](Self::read_local). Needs no cluster.
     pub async fn export_local(&self, path: impl Into<PathBuf>) -> Result<(), Error> {
         let path = path.into();
         let snapshot = self.with_file(|content| Ok(content.snapshot())).await?;
-        blocking::run(&self.inner.environment, move || export(snapshot, &path)).await
+        blocking::run(&self.inner.environment, move || snapshot.export(&path)).await
     }
 
     /// Waits until this copy has caught up with its log.
@@ -413,15 +437,21 @@ impl Database {
     {
         let Inner { config, environment, replica, file, .. } = &*self.inner;
         loop {
-            // Without a majority, a rebuild does not begin.
-            let not_rebuilt = |_| Error::Damaged(Arc::new(invalid("the rebuild has not ended yet".to_owned())));
-            environment.clock.timeout(config.time_limit, self.rebuilt()).await.map_err(not_rebuilt)??;
+            // The wait has a limit, because a rebuild does not begin without a majority.
+            match environment.clock.timeout(config.time_limit, self.rebuilt()).await {
+                Ok(rebuilt) => rebuilt?,
+                Err(_) => return Err(Error::Damaged(Arc::new(invalid("the rebuild has not ended yet".to_owned())))),
+            }
             let needed: Offset = replica.peek(View::next_offset).await?;
             let file = Arc::clone(file);
             let attempt = move || {
                 let (content, next) = file.hold()?;
                 // The file goes back for a while if the replica has to restore an older checkpoint.
-                Ok(if next >= needed { ControlFlow::Break(job(&content)?) } else { ControlFlow::Continue(job) })
+                if next < needed {
+                    return Ok(ControlFlow::Continue(job));
+                }
+                let output = job(&content)?;
+                Ok(ControlFlow::Break(output))
             };
             match blocking::run(environment, attempt).await? {
                 ControlFlow::Break(output) => return Ok(output),
@@ -451,18 +481,4 @@ impl Drop for Inner {
     fn drop(&mut self) {
         self.is_closing.store(true, Ordering::Relaxed);
     }
-}
-
-fn export(snapshot: Arc<Snapshot>, path: &Path) -> Result<(), Error> {
-    let file = private_file().create_new(true).open(path).map_err(|error| Error::of_file(path, error))?;
-    let mut output = BufWriter::new(&file);
-    let written = snapshot.write_to(&mut output);
-    let synced = written.and_then(|()| output.flush().and_then(|()| file.sync_all()).map_err(CopyError::Output));
-    let Err(error) = synced else { return Ok(()) };
-    // An incomplete file would pass for an export. The first error is the one to report.
-    let _ = fs::remove_file(path);
-    Err(match error {
-        CopyError::Damaged(error) => Error::Damaged(Arc::new(error)),
-        CopyError::Output(error) => Error::of_file(path, error),
-    })
 }

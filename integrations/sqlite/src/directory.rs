@@ -47,7 +47,7 @@ pub(crate) struct Directory {
     _lock: File,
 }
 
-/// What a directory has at the start.
+/// The content of a directory at the start.
 pub(crate) enum Found {
     /// No database, or an empty one.
     Nothing,
@@ -72,10 +72,12 @@ impl LocalCopy {
         }
     }
 
-    /// Like [`inspect`](Self::inspect), if `file` is the database of a copy.
+    /// Inspects the directory of `file`, if that is the database of a copy.
     pub(crate) fn of_file(file: &Path) -> Result<Option<Self>, Error> {
-        let directory = file.parent().filter(|_| file.ends_with(DATABASE_FILE));
-        directory.map_or(Ok(None), Self::inspect)
+        match file.parent() {
+            Some(directory) if file.ends_with(DATABASE_FILE) => Self::inspect(directory),
+            _ => Ok(None),
+        }
     }
 }
 
@@ -116,8 +118,11 @@ impl Directory {
     pub(crate) fn keep_damaged(&self) -> io::Result<()> {
         self.remove("damaged.db")?;
         let path = self.database.with_extension("damaged.db");
-        // Not every file system has links.
-        fs::hard_link(&self.database, &path).or_else(|_| fs::copy(&self.database, &path).map(drop))
+        if fs::hard_link(&self.database, &path).is_err() {
+            // Not every file system has links.
+            fs::copy(&self.database, &path)?;
+        }
+        Ok(())
     }
 
     /// Removes the file with `extension`, if there is one.
@@ -161,7 +166,8 @@ fn remove_leftovers_of_imports(directory: &Path) -> io::Result<()> {
 }
 
 fn create_directory_of(file: &Path) -> io::Result<()> {
-    file.parent().map_or(Ok(()), |directory| DirBuilder::new().recursive(true).mode(0o700).create(directory))
+    let Some(directory) = file.parent() else { return Ok(()) };
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)
 }
 
 fn find(database: &Path) -> io::Result<Found> {
@@ -170,10 +176,12 @@ fn find(database: &Path) -> io::Result<Found> {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         _ => return Ok(Found::Nothing),
     };
+    // The empty database has one page.
     let has_content = bytes > size_of_pages(1);
-    let label = read_label(&database.with_extension("label"))?;
-    let Some(label) = label.filter(|label| label.position.next > Offset::ZERO || has_content) else {
-        return Ok(if has_content { Found::Unlabelled } else { Found::Nothing });
+    let label = match read_label(&database.with_extension("label"))? {
+        Some(label) if has_content || label.position.next > Offset::ZERO => label,
+        None if has_content => return Ok(Found::Unlabelled),
+        Some(_) | None => return Ok(Found::Nothing),
     };
     let mut input = BufReader::with_capacity(READ_BUFFER_BYTES, File::open(database)?);
     let hashes = Hashes::of_stream(&mut input, label.summary.pages, &mut io::sink()).ok();
@@ -183,11 +191,12 @@ fn find(database: &Path) -> io::Result<Found> {
 }
 
 fn read_label(path: &Path) -> io::Result<Option<Label>> {
-    let mut bytes = Vec::new();
-    match File::open(path) {
-        Ok(file) => _ = file.take(label::FILE_BYTES as u64).read_to_end(&mut bytes)?,
-        Err(error) if error.kind() == ErrorKind::NotFound => {}
+    let file = match File::open(path) {
+        Ok(file) => file,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
-    }
+    };
+    let mut bytes = Vec::new();
+    file.take(label::FILE_BYTES as u64).read_to_end(&mut bytes)?;
     Ok(Label::decode(&bytes))
 }

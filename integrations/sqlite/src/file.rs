@@ -17,14 +17,14 @@ use crate::directory::{Directory, private_file};
 use crate::error::{Error, invalid};
 use crate::label::Label;
 use crate::limits::{IDLE_READERS, PAGE_BYTES};
-use crate::pages::{Hashes, Pages, Summary, hash_of};
+use crate::pages::{Hashes, PageHash, Pages, Summary};
 use crate::record::Record;
 use crate::sandbox::Sandbox;
 use crate::snapshot::Snapshot;
 
 const WRITE_BUFFER_BYTES: usize = 256 << 10;
 
-/// See the module.
+/// The database file of a copy, with its label.
 pub(crate) struct DatabaseFile {
     directory: Directory,
     log: LogName,
@@ -34,7 +34,7 @@ pub(crate) struct DatabaseFile {
     damage: Arc<Damage>,
 }
 
-/// Tells whether the present file is damaged.
+/// The known damage of the present file.
 #[derive(Default)]
 struct Damage {
     /// Number of the damage, from 1, until the file is replaced.
@@ -127,13 +127,17 @@ impl DatabaseFile {
         }
         let file = self.directory.create_file("next")?;
         let mut output = BufWriter::with_capacity(WRITE_BUFFER_BYTES, &file);
-        let written = Hashes::of_stream(input, pages, &mut output).and_then(|hashes| output.flush().map(|()| hashes));
+        let written = Hashes::of_stream(input, pages, &mut output);
+        let flushed = if written.is_ok() { output.flush() } else { Ok(()) };
         drop(output);
-        if written.is_err() {
-            // It may have filled the disk. The first error is the one to report.
-            let _ = self.directory.remove("next");
+        match (written, flushed) {
+            (Ok(hashes), Ok(())) => Ok(Staged { file, hashes }),
+            (Err(error), _) | (_, Err(error)) => {
+                // The file may have filled the disk. The first error is the one to report.
+                let _ = self.directory.remove("next");
+                Err(error)
+            }
         }
-        Ok(Staged { file, hashes: written? })
     }
 
     /// Returns true for an intact file with transactions. A checkpoint replaces that only after a trim, and nothing then
@@ -142,6 +146,7 @@ impl DatabaseFile {
         content.next > Some(Offset::ZERO) && self.damage.present.borrow().is_none() && self.path().exists()
     }
 
+    /// Makes the `staged` file the database, at the offset `next`.
     pub(crate) fn replace(&self, staged: Staged, next: Offset) -> io::Result<()> {
         let mut content = self.content.write();
         if self.must_keep(&content) {
@@ -153,7 +158,7 @@ impl DatabaseFile {
         content.pages.retire();
         *content = Content::new(staged, next, &self.damage);
         self.damage.present.send_replace(None);
-        // Whatever has damaged the database may have removed the label, too.
+        // The cause of a damage may have removed the label, too. So the next write creates its file again.
         self.label.lock().take();
         Ok(())
     }
@@ -165,7 +170,7 @@ impl DatabaseFile {
         if let Some(file) = &*label {
             return file.write_all_at(&bytes, 0);
         }
-        // Synced once: after a loss of power, the label may be outdated, but it still names the log.
+        // The file is synced only once: after a loss of power, the label may be outdated, but it still names the log.
         let file = self.directory.create_file("label-next")?;
         file.write_all_at(&bytes, 0)?;
         file.sync_all()?;
@@ -177,7 +182,8 @@ impl DatabaseFile {
 
 impl Damage {
     fn note(&self) {
-        self.present.send_replace(Some(self.count.fetch_add(1, Ordering::SeqCst) + 1));
+        let number = self.count.fetch_add(1, Ordering::SeqCst) + 1;
+        self.present.send_replace(Some(number));
     }
 }
 
@@ -216,10 +222,15 @@ impl Content {
         snapshot
     }
 
+    /// Writes the pages of one group.
+    ///
+    /// 1. Check that they lead to the checksum which the group names.
+    /// 2. Give each snapshot the old content of the pages that change.
+    /// 3. Write the pages. Until that has succeeded, the file counts as torn.
     fn write_group(&mut self, group: &[Record]) -> io::Result<()> {
         let after = group.last().and_then(Record::commit).expect("the last record of a group commits it");
         let pages = || group.iter().flat_map(Record::pages);
-        let changed: Vec<(u32, u64)> = pages().map(|(number, page)| (number, hash_of(number, page))).collect();
+        let changed: Vec<PageHash> = pages().map(|(number, page)| PageHash::of(number, page)).collect();
         let checksum = self.pages.with_hashes(|hashes| hashes.checksum_after(after.pages, &changed))?;
         if checksum != after.checksum {
             return Err(invalid(format!(
@@ -231,16 +242,23 @@ impl Content {
 
         let next = self.next.take();
         self.idle_readers.lock().clear();
-        let snapshots: Vec<_> = self.snapshots.lock().iter().filter_map(Weak::upgrade).collect();
-        for snapshot in snapshots {
-            let removed = (after.pages..self.pages.summary().pages).map(|position| position + 1);
-            for number in changed.iter().map(|(number, _)| *number).chain(removed) {
-                snapshot.preserve(number);
-            }
-        }
+        self.preserve_for_snapshots(&changed, after);
         self.pages.write(pages(), &changed, after)?;
         self.next = next;
         Ok(())
+    }
+
+    /// Lets each snapshot keep the pages that are about to be `changed`, or removed by the size `after` the change.
+    fn preserve_for_snapshots(&self, changed: &[PageHash], after: Summary) {
+        let snapshots: Vec<_> = self.snapshots.lock().iter().filter_map(Weak::upgrade).collect();
+        for snapshot in snapshots {
+            for page in changed {
+                snapshot.preserve(page.number);
+            }
+            for removed_position in after.pages..self.pages.summary().pages {
+                snapshot.preserve(removed_position + 1);
+            }
+        }
     }
 }
 
@@ -249,11 +267,12 @@ impl Content {
 pub(crate) fn empty_database() -> [u8; PAGE_BYTES] {
     let mut page = [0; PAGE_BYTES];
     page[..24].copy_from_slice(b"SQLite format 3\0\x10\x00\x01\x01\x00\x40\x20\x20");
-    // Change counter, size in pages, schema format, text encoding, and the counter at which the size is valid.
+    // These are the change counter, the size in pages, the schema format, the text encoding, and the counter at which
+    // the size is valid.
     for (at, number) in [(24, 1_u32), (28, 1), (44, 4), (56, 1), (92, 1)] {
         page[at..at + 4].copy_from_slice(&number.to_be_bytes());
     }
-    // The schema table: a leaf without cells.
+    // The schema table is a leaf without cells.
     page[100..108].copy_from_slice(b"\x0d\0\0\0\0\x10\0\0");
     page
 }

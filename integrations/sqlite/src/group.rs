@@ -28,11 +28,27 @@ pub(crate) struct Transaction {
 }
 
 /// The waiting transactions. A task and a thread take them in turns.
-pub(crate) struct Queue(pub(crate) Mutex<mpsc::Receiver<Transaction>>);
+pub(crate) struct Queue {
+    transactions: Mutex<mpsc::Receiver<Transaction>>,
+}
 
 impl Queue {
+    pub(crate) fn new(transactions: mpsc::Receiver<Transaction>) -> Self {
+        Self { transactions: Mutex::new(transactions) }
+    }
+
     pub(crate) async fn next(&self) -> Option<Transaction> {
-        poll_fn(|context| self.0.lock().poll_recv(context)).await
+        poll_fn(|context| self.transactions.lock().poll_recv(context)).await
+    }
+
+    fn try_next(&self) -> Option<Transaction> {
+        self.transactions.lock().try_recv().ok()
+    }
+
+    /// Rejects all later transactions, and drops those that wait.
+    pub(crate) async fn close(&self) {
+        self.transactions.lock().close();
+        while self.next().await.is_some() {}
     }
 }
 
@@ -45,14 +61,20 @@ pub(crate) struct Group {
 struct Members {
     /// `None` once they have got their outcome. No further transaction begins then.
     replies: Option<Vec<oneshot::Sender<Result<(), Error>>>>,
-    /// Time limit of the last one, and the monotonic time at which it has begun.
-    last: (Duration, Duration),
+    /// Time limit of the last one.
+    last_time_limit: Duration,
+    /// Monotonic time at which the last one has begun.
+    last_began: Duration,
 }
 
 impl Group {
     /// Begins a group with `first`. Returns the work of that.
     pub(crate) fn begin(clock: &Arc<dyn Clock>, first: Transaction) -> (Self, Work) {
-        let members = Members { replies: Some(vec![first.reply]), last: (first.time_limit, clock.monotonic()) };
+        let members = Members {
+            replies: Some(vec![first.reply]),
+            last_time_limit: first.time_limit,
+            last_began: clock.monotonic(),
+        };
         (Self { clock: Arc::clone(clock), members: Mutex::new(members) }, first.run)
     }
 
@@ -61,8 +83,10 @@ impl Group {
         &self,
         first: Work,
         queue: &Queue,
-        (file, next): (&DatabaseFile, Offset),
-        (idle_writer, hook): (Option<Sandbox>, Option<&ConnectionHook>),
+        file: &DatabaseFile,
+        next: Offset,
+        idle_writer: Option<Sandbox>,
+        hook: Option<&ConnectionHook>,
     ) -> Result<(Sandbox, Changes), Error> {
         let (content, applied) = file.hold()?;
         if applied != next || file.damage().borrow().is_some() {
@@ -88,17 +112,19 @@ impl Group {
     fn admit_next(&self, queue: &Queue) -> Option<Work> {
         let mut members = self.members.lock();
         let replies = members.replies.as_mut()?;
-        let transaction = queue.0.lock().try_recv().ok()?;
+        let transaction = queue.try_next()?;
         replies.push(transaction.reply);
-        members.last = (transaction.time_limit, self.clock.monotonic());
+        members.last_time_limit = transaction.time_limit;
+        members.last_began = self.clock.monotonic();
         Some(transaction.run)
     }
 
     /// Completes once a closure has outlasted its time limit, although its statements were interrupted.
     pub(crate) async fn stuck(&self) -> Error {
         loop {
-            let (limit, began) = self.members.lock().last;
-            let left = began.saturating_add(limit).saturating_add(GRACE).saturating_sub(self.clock.monotonic());
+            let Members { last_time_limit: limit, last_began: began, .. } = *self.members.lock();
+            let deadline = began.saturating_add(limit).saturating_add(GRACE);
+            let left = deadline.saturating_sub(self.clock.monotonic());
             if left.is_zero() {
                 return Error::Stuck { limit };
             }

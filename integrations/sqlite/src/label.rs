@@ -20,11 +20,11 @@ const COPIES: usize = 2;
 /// Size of a label's file.
 pub(crate) const FILE_BYTES: usize = COPIES * LABEL_BYTES;
 
-/// See the module.
+/// The origin and the expected content of a database file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Label {
     pub(crate) log: LogName,
-    /// It is between two groups.
+    /// Position of the file in the log. It always lies between two groups.
     pub(crate) position: ResyncPosition,
     pub(crate) summary: Summary,
 }
@@ -62,9 +62,11 @@ impl Label {
         let pages = u32::from_be_bytes(take(&mut rest)?);
         let checksum = u64::from_be_bytes(take(&mut rest)?);
         let [has_last_record] = take(&mut rest)?;
-        let last_record = Digest::try_from(&take::<32>(&mut rest)?[..]).ok().filter(|_| has_last_record != 0);
+        let digest = take::<32>(&mut rest)?;
+        let last_record = if has_last_record == 0 { None } else { Digest::try_from(&digest[..]).ok() };
         let [length] = take(&mut rest)?;
-        let name = str::from_utf8(rest.get(..length.into())?).ok()?.parse().ok()?;
+        let name = rest.get(..length.into())?;
+        let name = str::from_utf8(name).ok()?.parse().ok()?;
         let position = ResyncPosition { cluster, log, next, last_record };
         Some(Self { log: name, position, summary: Summary { pages, checksum } })
     }

@@ -30,15 +30,19 @@ pub(crate) struct Machine {
     summary: Summary,
     /// Records of a group whose last record has not arrived.
     unfinished: Vec<Record>,
-    /// Effects for the next `commit`: records of whole groups, a restored file, or a failure.
+    /// Records of whole groups, which the next `commit` writes.
     finished: Vec<Record>,
+    /// A restored file, with which the next `commit` replaces the database.
     restored: Option<Staged>,
+    /// An error of `apply`, which the next `commit` returns.
     failure: Option<io::Error>,
 }
 
 impl Machine {
     pub(crate) fn new(file: Arc<DatabaseFile>, position: Option<ResyncPosition>) -> Result<Self, Error> {
-        let summary = file.hold()?.0.pages.summary();
+        let (content, _) = file.hold()?;
+        let summary = content.pages.summary();
+        drop(content);
         Ok(Self { file: Some(file), position, ..Self::without_file(summary) })
     }
 
@@ -69,7 +73,8 @@ impl StateMachine for Machine {
     type Output = ();
 
     fn empty(&self) -> Result<Self, BoxError> {
-        Ok(Self::without_file(Hashes::of_stream(&mut &empty_database()[..], 1, &mut io::sink())?.summary()))
+        let hashes = Hashes::of_stream(&mut &empty_database()[..], 1, &mut io::sink())?;
+        Ok(Self::without_file(hashes.summary()))
     }
 
     fn decode(record: &ReadRecord) -> Result<Record, BoxError> {
@@ -77,10 +82,11 @@ impl StateMachine for Machine {
     }
 
     fn apply(&mut self, record: Record) {
-        if record.index() == 0 {
+        let index = record.index();
+        if index == 0 {
+            // A new group abandons one whose primary could not finish it.
             self.unfinished.clear();
         }
-        let index = record.index();
         let expected = self.unfinished.len();
         let commits = record.commit().is_some();
         if index != expected {
@@ -102,11 +108,14 @@ impl StateMachine for Machine {
             return Err(failure.into());
         }
         let file = self.file.as_ref().ok_or("a trial is never committed")?;
-        match self.restored.take() {
-            Some(staged) => file.replace(staged, position.next)?,
-            None => self.summary = file.write(&std::mem::take(&mut self.finished), position.next)?,
+        if let Some(staged) = self.restored.take() {
+            file.replace(staged, position.next)?;
+        } else {
+            let records = std::mem::take(&mut self.finished);
+            self.summary = file.write(&records, position.next)?;
         }
-        Ok(file.write_label(self.position_of_file(position), self.summary)?)
+        file.write_label(self.position_of_file(position), self.summary)?;
+        Ok(())
     }
 
     fn image(&self) -> Image {
@@ -120,7 +129,10 @@ impl StateMachine for Machine {
         Image::new((snapshot, self.unfinished.clone()), |(snapshot, unfinished), output| -> Result<(), BoxError> {
             let snapshot = snapshot?;
             write_head(&unfinished, snapshot.summary(), output)?;
-            snapshot.write_to(output).map_err(|(CopyError::Damaged(error) | CopyError::Output(error))| error.into())
+            match snapshot.write_to(output) {
+                Ok(()) => Ok(()),
+                Err(CopyError::Damaged(error) | CopyError::Output(error)) => Err(error.into()),
+            }
         })
     }
 
@@ -143,7 +155,10 @@ impl StateMachine for Machine {
         let pages = u32::from_be_bytes(read_word(input)?);
         let expected = Summary { pages, checksum: u64::from_be_bytes(read_word(input)?) };
 
-        let staged = self.file.as_ref().map(|file| file.stage(input, pages)).transpose()?;
+        let staged = match &self.file {
+            Some(file) => Some(file.stage(input, pages)?),
+            None => None,
+        };
         let found = match &staged {
             Some(staged) => staged.summary(),
             None => Hashes::of_stream(input, pages, &mut io::sink())?.summary(),
@@ -172,14 +187,16 @@ fn write_head(unfinished: &[Record], summary: Summary, output: &mut dyn Write) -
 
 fn read_word<const N: usize>(input: &mut dyn Read) -> io::Result<[u8; N]> {
     let mut word = [0; N];
-    input.read_exact(&mut word).map(|()| word)
+    input.read_exact(&mut word)?;
+    Ok(word)
 }
 
 fn read_count(input: &mut dyn Read, unit: &str, limit: usize) -> io::Result<usize> {
-    match u32::from_be_bytes(read_word(input)?) as usize {
-        count if count <= limit => Ok(count),
-        count => Err(invalid(format!("a checkpoint has {count} {unit}: expected at most {limit}"))),
+    let count = u32::from_be_bytes(read_word(input)?) as usize;
+    if count > limit {
+        return Err(invalid(format!("a checkpoint has {count} {unit}: expected at most {limit}")));
     }
+    Ok(count)
 }
 
 #[cfg(test)]

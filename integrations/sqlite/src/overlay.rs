@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use crate::error::{Failure, invalid};
 use crate::limits::{MAX_GROUP_PAGES, PAGE_BYTES};
-use crate::pages::{Pages, Summary, hash_of, size_of_pages};
+use crate::pages::{PageHash, Pages, Summary, size_of_pages};
 use crate::record::Changes;
 
-/// See the module.
+/// The database as one connection sees it.
 pub(crate) struct Overlay {
     base: Arc<Pages>,
     written: BTreeMap<u32, Vec<u8>>,
@@ -69,7 +69,8 @@ impl Overlay {
         if self.written.len() >= MAX_GROUP_PAGES && !self.written.contains_key(&number) {
             return Err(self.fail(Failure::TooLarge));
         }
-        page.clone_into(self.written.entry(number).or_default());
+        let written = self.written.entry(number).or_default();
+        page.clone_into(written);
         self.pages = self.pages.max(number);
         Ok(())
     }
@@ -85,15 +86,14 @@ impl Overlay {
         let mut pages = std::mem::take(&mut self.written);
         self.base.with_hashes(|hashes| {
             let mut changed = Vec::new();
-            // A rollback writes the old content again.
-            pages.retain(|number, page| {
-                let hash = hash_of(*number, page);
-                let differs = hashes.get(*number) != Some(hash);
-                if differs {
-                    changed.push((*number, hash));
+            for (number, page) in &pages {
+                let written = PageHash::of(*number, page);
+                // A rollback writes the old content again.
+                if hashes.get(*number) != Some(written.hash) {
+                    changed.push(written);
                 }
-                differs
-            });
+            }
+            pages.retain(|number, _| changed.binary_search_by_key(number, |page| page.number).is_ok());
             let after = Summary { pages: self.pages, checksum: hashes.checksum_after(self.pages, &changed)? };
             if changed.is_empty() && after != hashes.summary() {
                 return Err(invalid(format!("the size has changed to {} pages, but no page has", after.pages)));

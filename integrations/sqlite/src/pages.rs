@@ -33,7 +33,14 @@ pub(crate) struct Hashes {
     checksum: u64,
 }
 
-/// See the module.
+/// The number of a page, and the hash of its content.
+#[derive(Clone, Copy)]
+pub(crate) struct PageHash {
+    pub(crate) number: u32,
+    pub(crate) hash: u64,
+}
+
+/// A database file whose pages are checked at each read.
 pub(crate) struct Pages {
     file: File,
     hashes: RwLock<Hashes>,
@@ -43,13 +50,19 @@ pub(crate) struct Pages {
     is_given_up: AtomicBool,
 }
 
-/// The number is a part of the hash, so that a page in a wrong place is noticed.
+/// Returns the hash of a page. Its number is a part of that, so that a page in a wrong place is noticed.
 pub(crate) fn hash_of(number: u32, page: &[u8]) -> u64 {
     XxHash3_64::oneshot_with_seed(number.into(), page)
 }
 
 pub(crate) fn size_of_pages(pages: u32) -> u64 {
     u64::from(pages) * PAGE_BYTES as u64
+}
+
+impl PageHash {
+    pub(crate) fn of(number: u32, page: &[u8]) -> Self {
+        Self { number, hash: hash_of(number, page) }
+    }
 }
 
 impl Hashes {
@@ -75,17 +88,17 @@ impl Hashes {
         self.by_position.get(number.checked_sub(1)? as usize).copied()
     }
 
-    /// The checksum after a change to a size of `pages`, and to the `changed` numbers and hashes, which have to ascend.
+    /// Returns the checksum after a change to a size of `pages`, and to the `changed` pages, whose numbers have to ascend.
     /// New pages that are not among these have only zeros.
-    pub(crate) fn checksum_after(&self, pages: u32, changed: &[(u32, u64)]) -> io::Result<u64> {
+    pub(crate) fn checksum_after(&self, pages: u32, changed: &[PageHash]) -> io::Result<u64> {
         let before = self.summary().pages;
         if pages > before.saturating_add(MAX_GROWTH) {
             return Err(invalid(format!(
                 "a group grows {before} pages to {pages}: expected at most {MAX_GROWTH} more"
             )));
         }
-        let is_ascending = changed.is_sorted_by(|one, next| one.0 < next.0);
-        if !is_ascending || changed.last().is_some_and(|(last, _)| *last > pages) {
+        let is_ascending = changed.is_sorted_by(|one, next| one.number < next.number);
+        if !is_ascending || changed.last().is_some_and(|last| last.number > pages) {
             return Err(invalid(format!("the pages of a group do not ascend from 1 to at most {pages}")));
         }
 
@@ -93,20 +106,21 @@ impl Hashes {
         for removed in self.by_position.iter().skip(pages as usize) {
             checksum = checksum.wrapping_sub(*removed);
         }
-        for (number, hash) in changed {
-            checksum = checksum.wrapping_sub(self.get(*number).unwrap_or(0)).wrapping_add(*hash);
+        for page in changed {
+            let replaced = self.get(page.number).unwrap_or(0);
+            checksum = checksum.wrapping_sub(replaced).wrapping_add(page.hash);
         }
-        for (_, hash) in zero_pages(before, pages, changed) {
-            checksum = checksum.wrapping_add(hash);
+        for page in zero_pages(before, pages, changed) {
+            checksum = checksum.wrapping_add(page.hash);
         }
         Ok(checksum)
     }
 
     /// Makes the change for which [`checksum_after`](Self::checksum_after) has returned `after.checksum`.
-    fn change(&mut self, after: Summary, changed: &[(u32, u64)]) {
+    fn change(&mut self, after: Summary, changed: &[PageHash]) {
         let before = self.summary().pages;
         self.by_position.resize(after.pages as usize, 0);
-        for (number, hash) in zero_pages(before, after.pages, changed).chain(changed.iter().copied()) {
+        for PageHash { number, hash } in zero_pages(before, after.pages, changed).chain(changed.iter().copied()) {
             self.by_position[number as usize - 1] = hash;
         }
         self.checksum = after.checksum;
@@ -114,10 +128,10 @@ impl Hashes {
 }
 
 /// Numbers and hashes of the pages that a growth from `before` to `after` adds, and that are not `changed`.
-fn zero_pages(before: u32, after: u32, changed: &[(u32, u64)]) -> impl Iterator<Item = (u32, u64)> {
+fn zero_pages(before: u32, after: u32, changed: &[PageHash]) -> impl Iterator<Item = PageHash> {
     let added = (before..after).map(|position| position + 1);
-    let unwritten = added.filter(|number| changed.binary_search_by_key(number, |(changed, _)| *changed).is_err());
-    unwritten.map(|number| (number, hash_of(number, &[0; PAGE_BYTES])))
+    let unwritten = added.filter(|number| changed.binary_search_by_key(number, |page| page.number).is_err());
+    unwritten.map(|number| PageHash::of(number, &[0; PAGE_BYTES]))
 }
 
 impl Pages {
@@ -153,7 +167,7 @@ impl Pages {
     pub(crate) fn write<'a>(
         &self,
         pages: impl Iterator<Item = (u32, &'a [u8])>,
-        changed: &[(u32, u64)],
+        changed: &[PageHash],
         after: Summary,
     ) -> io::Result<()> {
         let before = self.summary();
@@ -188,7 +202,10 @@ mod tests {
         let mut running = hashes("123");
         for (after, numbers) in [("193", &[2][..]), ("193007", &[6]), ("53", &[1, 2]), ("5304", &[4])] {
             let expected = hashes(after);
-            let changed: Vec<_> = numbers.iter().map(|number| (*number, expected.get(*number).unwrap())).collect();
+            let changed: Vec<_> = numbers
+                .iter()
+                .map(|number| PageHash { number: *number, hash: expected.get(*number).unwrap() })
+                .collect();
             let summary = expected.summary();
             assert_eq!(running.checksum_after(summary.pages, &changed).unwrap(), summary.checksum, "{after}");
             running.change(summary, &changed);
@@ -199,8 +216,9 @@ mod tests {
 
     #[test]
     fn group_with_impossible_numbers_is_refused() {
-        for (pages, changed) in [(u32::MAX, &[][..]), (2, &[(3, 0)]), (2, &[(2, 0), (2, 0)])] {
-            assert!(hashes("12").checksum_after(pages, changed).is_err(), "{pages}, {changed:?}");
+        for (pages, numbers) in [(u32::MAX, &[][..]), (2, &[3]), (2, &[2, 2])] {
+            let changed: Vec<_> = numbers.iter().map(|number| PageHash { number: *number, hash: 0 }).collect();
+            assert!(hashes("12").checksum_after(pages, &changed).is_err(), "{pages}, {numbers:?}");
         }
     }
 }

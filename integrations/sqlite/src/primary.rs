@@ -48,7 +48,7 @@ impl Role {
     }
 }
 
-/// See the module.
+/// The state of the task that campaigns, and that commits while this copy is the primary.
 pub(crate) struct Candidate {
     pub(crate) environment: Environment,
     pub(crate) name: String,
@@ -66,20 +66,9 @@ pub(crate) struct Candidate {
 impl Candidate {
     pub(crate) async fn run(self) {
         let reason = loop {
-            let leadership = match self.stand_by().await {
-                Ok(leadership) => Arc::new(leadership),
+            match self.stand_by().await {
+                Ok(leadership) => self.serve_as_primary(Arc::new(leadership)).await,
                 Err(error) => break error,
-            };
-            tracing::info!(log = %self.replica.log(), epoch = %leadership.epoch(), "this copy is the primary");
-            self.role.send_replace(Role::Primary(Arc::downgrade(&leadership)));
-            let Err(reason) = self.lead(&leadership).await;
-            self.role.send_replace(Role::Standby);
-            let error = &reason as &dyn std::error::Error;
-            tracing::info!(log = %self.replica.log(), error, "this copy is no longer the primary");
-            // A copy with a failing disk or hook must not win the next election. A disk that fails also stops the replica.
-            self.health.note(&reason);
-            if matches!(reason, Error::File { .. } | Error::Connect(_)) {
-                self.has_resigned.send_replace(true);
             }
         };
         if !matches!(reason, Error::Closed | Error::Replica(ReplicaError::Closed)) {
@@ -87,9 +76,24 @@ impl Candidate {
             tracing::error!(log = %self.replica.log(), error, "this copy cannot become the primary any more");
         }
         self.role.send_replace(Role::Retired(reason));
-        // A stuck closure may keep the queue alive.
-        self.queue.0.lock().close();
-        while self.queue.next().await.is_some() {}
+        // Dropping the queue would not be enough, since a stuck closure may keep it alive.
+        self.queue.close().await;
+    }
+
+    /// Has the role of the primary for as long as `leadership` lasts.
+    async fn serve_as_primary(&self, leadership: Arc<Leadership<Machine>>) {
+        tracing::info!(log = %self.replica.log(), epoch = %leadership.epoch(), "this copy is the primary");
+        self.role.send_replace(Role::Primary(Arc::downgrade(&leadership)));
+        let Err(reason) = self.lead(&leadership).await;
+        self.role.send_replace(Role::Standby);
+        let error = &reason as &dyn std::error::Error;
+        tracing::info!(log = %self.replica.log(), error, "this copy is no longer the primary");
+
+        // A copy with a failing disk or hook must not win the next election. A disk that fails also stops the replica.
+        self.health.note(&reason);
+        if matches!(reason, Error::File { .. } | Error::Connect(_)) {
+            self.has_resigned.send_replace(true);
+        }
     }
 
     /// Rejects transactions until this copy is elected.
@@ -99,7 +103,10 @@ impl Candidate {
             tokio::select! {
                 biased;
                 leadership = &mut campaign => return leadership,
-                Some(transaction) = self.queue.next() => drop(transaction.reply.send(Err(Error::NotPrimary))),
+                Some(transaction) = self.queue.next() => {
+                    // Its caller may have gone.
+                    let _ = transaction.reply.send(Err(Error::NotPrimary));
+                }
             }
         }
     }
@@ -157,14 +164,15 @@ impl Candidate {
                 Ok(())
             }
             .await;
-            let must_resign = !matches!(outcome, Ok(()) | Err(Error::NotAppended(_) | Error::TooLarge { .. }));
-            if must_resign {
-                // Before the replies, so that a caller which waits for the role does not find the old one.
-                self.role.send_replace(Role::Standby);
-            }
-            group.reply(&outcome);
-            if must_resign {
-                outcome?;
+            match outcome {
+                // After these failures the group has no effect, so this copy can go on with the next one.
+                Ok(()) | Err(Error::NotAppended(_) | Error::TooLarge { .. }) => group.reply(&outcome),
+                Err(error) => {
+                    // The role changes before the replies, so that a caller which then waits for it does not find the old one.
+                    self.role.send_replace(Role::Standby);
+                    group.reply(&Err(error.clone()));
+                    return Err(error);
+                }
             }
         }
     }
@@ -185,7 +193,7 @@ impl Candidate {
         let job = move || {
             // Like a read, a group that was given up keeps this copy from applying commits. Its closures have the limits.
             let _running = reads.begin(Duration::MAX);
-            running.execute(first, &queue, (&file, next), (idle_writer, hook.as_ref()))
+            running.execute(first, &queue, &file, next, idle_writer, hook.as_ref())
         };
         tokio::select! {
             biased;
@@ -195,7 +203,7 @@ impl Candidate {
     }
 }
 
-/// A read that does not end keeps the file from getting an acknowledged group.
+/// Commits `changes`, unless the replica stalls first. A read that does not end would keep the file from getting them.
 async fn commit_unless_stalled(
     leadership: &Leadership<Machine>,
     changes: Changes,

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use crate::limits::{GRACE, LONG_READ};
 
-/// See the module.
+/// The closures that hold the file of a copy at present.
 pub(crate) struct Reads {
     clock: Arc<dyn Clock>,
     next: AtomicU64,
@@ -26,7 +26,10 @@ struct Running {
 }
 
 /// A read that runs until this is dropped.
-pub(crate) struct Read<'a>(&'a Reads, u64);
+pub(crate) struct Read<'a> {
+    reads: &'a Reads,
+    number: u64,
+}
 
 impl Reads {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
@@ -36,8 +39,10 @@ impl Reads {
     pub(crate) fn begin(&self, time_limit: Duration) -> Read<'_> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let read = Running { began: self.clock.monotonic(), time_limit };
-        self.running.send_modify(|running| _ = running.insert(number, read));
-        Read(self, number)
+        self.running.send_modify(|running| {
+            running.insert(number, read);
+        });
+        Read { reads: self, number }
     }
 
     /// Returns the time limit of a closure that should have returned long ago, if there is one.
@@ -51,12 +56,11 @@ impl Reads {
     pub(crate) async fn long(&self) {
         let mut running = self.running.subscribe();
         loop {
-            let oldest = running
-                .wait_for(|reads| !reads.is_empty())
-                .await
-                .ok()
-                .and_then(|reads| reads.values().next().map(|read| read.began));
-            let left = (oldest.unwrap_or_default() + LONG_READ).saturating_sub(self.clock.monotonic());
+            let oldest_began = match running.wait_for(|reads| !reads.is_empty()).await {
+                Ok(reads) => reads.values().next().map_or(Duration::ZERO, |oldest| oldest.began),
+                Err(_) => Duration::ZERO,
+            };
+            let left = (oldest_began + LONG_READ).saturating_sub(self.clock.monotonic());
             if left.is_zero() {
                 return;
             }
@@ -66,13 +70,17 @@ impl Reads {
 
     /// Completes once the reads that run now have ended.
     pub(crate) async fn ended(&self) {
-        let later = self.next.load(Ordering::Relaxed);
-        drop(self.running.subscribe().wait_for(|running| running.range(..later).next().is_none()).await);
+        let first_later = self.next.load(Ordering::Relaxed);
+        let mut running = self.running.subscribe();
+        // The sender is a field of `self`, so that this cannot fail.
+        let _ = running.wait_for(|reads| reads.range(..first_later).next().is_none()).await;
     }
 }
 
 impl Drop for Read<'_> {
     fn drop(&mut self) {
-        self.0.running.send_modify(|running| _ = running.remove(&self.1));
+        self.reads.running.send_modify(|running| {
+            running.remove(&self.number);
+        });
     }
 }

@@ -36,17 +36,25 @@ impl Changes {
     /// Encodes one record at a time. Returns none if no page has changed.
     pub(crate) fn into_records(self) -> impl Iterator<Item = Record> {
         let mut pages = self.pages.into_iter();
-        (0_u32..).map_while(move |index| {
+        let mut index = 0_u32;
+        std::iter::from_fn(move || {
             let count = pages.len().min(RECORD_PAGES);
-            let after = if count == pages.len() { self.after } else { Summary::default() };
+            if count == 0 {
+                return None;
+            }
+            let is_last = count == pages.len();
+            let after = if is_last { self.after } else { Summary::default() };
             let mut bytes = Vec::with_capacity(HEADER_BYTES + count * ENTRY_BYTES);
-            bytes.extend_from_slice([MAGIC, index.to_be_bytes(), after.pages.to_be_bytes()].as_flattened());
+            bytes.extend_from_slice(&MAGIC);
+            bytes.extend_from_slice(&index.to_be_bytes());
+            bytes.extend_from_slice(&after.pages.to_be_bytes());
             bytes.extend_from_slice(&after.checksum.to_be_bytes());
             for (number, page) in pages.by_ref().take(count) {
                 bytes.extend_from_slice(&number.to_be_bytes());
                 bytes.extend_from_slice(&page);
             }
-            (count > 0).then(|| Record(bytes.into()))
+            index += 1;
+            Some(Record(bytes.into()))
         })
     }
 }
@@ -85,7 +93,8 @@ impl Record {
     /// The database afterwards, if this record commits its group.
     pub(crate) fn commit(&self) -> Option<Summary> {
         let checksum = u64::from(number_at(&self.0, 12)) << 32 | u64::from(number_at(&self.0, 16));
-        Some(Summary { pages: number_at(&self.0, 8), checksum }).filter(|after| after.pages > 0)
+        let pages = number_at(&self.0, 8);
+        (pages > 0).then_some(Summary { pages, checksum })
     }
 
     pub(crate) fn pages(&self) -> impl Iterator<Item = (u32, &[u8])> {

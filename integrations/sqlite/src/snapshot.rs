@@ -2,15 +2,19 @@
 //! it was copied.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::fs::{self, File};
+use std::io::{self, BufWriter, Write};
+use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use crate::directory::private_file;
+use crate::error::Error;
 use crate::limits::PAGE_BYTES;
 use crate::pages::{Pages, Summary};
 
-/// See the module.
+/// The pages of the database as of one moment. They can be copied once, in their order.
 pub(crate) struct Snapshot {
     pages: Arc<Pages>,
     summary: Summary,
@@ -45,9 +49,29 @@ impl Snapshot {
             let page = copy.preserved.remove(&number).unwrap_or_else(|| self.read(number));
             copy.copied_pages = number;
             drop(copy);
-            output.write_all(&*page.map_err(CopyError::Damaged)?).map_err(CopyError::Output)?;
+            let page = page.map_err(CopyError::Damaged)?;
+            output.write_all(&*page).map_err(CopyError::Output)?;
         }
         Ok(())
+    }
+
+    /// Writes the snapshot to a new file at `path`, and syncs that. Removes the file after a failure.
+    pub(crate) fn export(self: Arc<Self>, path: &Path) -> Result<(), Error> {
+        let file = private_file().create_new(true).open(path).map_err(|error| Error::of_file(path, error))?;
+        let Err(error) = self.write_synced(&file) else { return Ok(()) };
+        // An incomplete file would pass for an export. The first error is the one to report.
+        let _ = fs::remove_file(path);
+        match error {
+            CopyError::Damaged(error) => Err(Error::Damaged(Arc::new(error))),
+            CopyError::Output(error) => Err(Error::of_file(path, error)),
+        }
+    }
+
+    fn write_synced(self: Arc<Self>, file: &File) -> Result<(), CopyError> {
+        let mut output = BufWriter::new(file);
+        self.write_to(&mut output)?;
+        output.flush().map_err(CopyError::Output)?;
+        file.sync_all().map_err(CopyError::Output)
     }
 
     /// Keeps a page that is about to change. If it is damaged, only this snapshot fails.

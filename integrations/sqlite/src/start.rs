@@ -27,6 +27,7 @@ use crate::file::DatabaseFile;
 use crate::limits::GRACE;
 use crate::machine::Machine;
 
+/// Opens the database file, and starts a replica at its position.
 pub(crate) async fn start(
     config: &Config,
     name: &str,
@@ -51,24 +52,24 @@ pub(crate) async fn start(
         builder = builder.damaged();
     }
 
-    let other_database =
-        |reason: String| Error::OtherDatabase { path: file.path().to_owned(), log: config.log.clone(), reason };
-    match (builder.start().await, position) {
-        (Ok(replica), _) => Ok((replica, file)),
-        (Err(ReplicaError::Resync(ResyncError::Read(ReadError::UnknownLog { .. }))), None) => {
-            Err(Error::NoLog(config.log.clone()))
-        }
-        (Err(ReplicaError::Resync(ResyncError::Read(ReadError::UnknownLog { .. }))), Some(position)) => {
-            Err(other_database(format!(
-                "it is at offset {} of cluster {}, and the log is missing",
-                position.next, position.cluster
-            )))
-        }
-        (Err(ReplicaError::Resync(ResyncError::Diverged(divergence))), _) => {
-            Err(other_database(divergence.to_string()))
-        }
-        (Err(error), _) => Err(error.into()),
+    match builder.start().await {
+        Ok(replica) => Ok((replica, file)),
+        Err(error) => Err(explain(error, config, &file, position)),
     }
+}
+
+/// Converts the `error` of a replica that was to start with `file`, which is at `position` unless it is empty.
+fn explain(error: ReplicaError, config: &Config, file: &DatabaseFile, position: Option<ResyncPosition>) -> Error {
+    let log = config.log.clone();
+    let reason = match error {
+        ReplicaError::Resync(ResyncError::Read(ReadError::UnknownLog { .. })) => {
+            let Some(position) = position else { return Error::NoLog(log) };
+            format!("it is at offset {} of cluster {}, and the log is missing", position.next, position.cluster)
+        }
+        ReplicaError::Resync(ResyncError::Diverged(divergence)) => divergence.to_string(),
+        other => return other.into(),
+    };
+    Error::OtherDatabase { path: file.path().to_owned(), log, reason }
 }
 
 /// Returns the file, and its position unless it is empty.

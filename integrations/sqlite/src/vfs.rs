@@ -26,6 +26,14 @@ const PATH: &str = "file:/quipu-sqlite";
 
 pub(crate) type SharedOverlay = Arc<Mutex<Overlay>>;
 
+/// The use that a connection makes of its database.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// It only reads, and assumes that the database never changes.
+    Read,
+    Write,
+}
+
 thread_local! {
     /// The overlay of the connection that this thread is opening.
     static OPENING: Cell<Option<SharedOverlay>> = const { Cell::new(None) };
@@ -60,17 +68,16 @@ static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
     xUnfetch: None,
 };
 
-/// Opens a connection to `overlay`. One that is not `writable` assumes that the database never changes.
-pub(crate) fn connect(overlay: SharedOverlay, writable: bool) -> rusqlite::Result<Connection> {
+/// Opens a connection to `overlay`.
+pub(crate) fn connect(overlay: SharedOverlay, access: Access) -> rusqlite::Result<Connection> {
     static REGISTERED: OnceLock<c_int> = OnceLock::new();
     let code = *REGISTERED.get_or_init(register);
     if code != ffi::SQLITE_OK {
         return Err(rusqlite::Error::SqliteFailure(ffi::Error::new(code), None));
     }
-    let (parameter, mode) = if writable {
-        ("mode=rw", OpenFlags::SQLITE_OPEN_READ_WRITE)
-    } else {
-        ("immutable=1", OpenFlags::SQLITE_OPEN_READ_ONLY)
+    let (parameter, mode) = match access {
+        Access::Write => ("mode=rw", OpenFlags::SQLITE_OPEN_READ_WRITE),
+        Access::Read => ("immutable=1", OpenFlags::SQLITE_OPEN_READ_ONLY),
     };
     let flags = mode | OpenFlags::SQLITE_OPEN_URI | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     OPENING.set(Some(overlay));
@@ -85,7 +92,7 @@ fn register() -> c_int {
     if default.is_null() {
         return ffi::SQLITE_ERROR;
     }
-    // SAFETY: See above.
+    // SAFETY: The pointer is not null, and its file system lives as long as the process.
     let mut vfs = unsafe { default.read() };
     vfs.zName = NAME.as_ptr();
     vfs.pNext = ptr::null_mut();
@@ -103,7 +110,8 @@ unsafe extern "C" fn open(
     granted_flags: *mut c_int,
 ) -> c_int {
     let is_database = flags & ffi::SQLITE_OPEN_MAIN_DB != 0;
-    let Some(overlay) = is_database.then(|| OPENING.take()).flatten() else {
+    let overlay = if is_database { OPENING.take() } else { None };
+    let Some(overlay) = overlay else {
         // SAFETY: `register` has found this file system, and has made `file` large enough for it.
         unsafe {
             let default = ffi::sqlite3_vfs_find(c"unix".as_ptr());

@@ -21,6 +21,7 @@ use crate::error::{Error, Failure};
 use crate::overlay::Overlay;
 use crate::pages::Pages;
 use crate::record::Changes;
+use crate::vfs::Access;
 use crate::{refusals, vfs};
 
 /// Number of SQLite's instructions between two looks at the call.
@@ -63,20 +64,20 @@ struct Shared {
 impl Sandbox {
     /// Opens a connection that is invalid after any change of `pages`.
     pub(crate) fn reader(pages: &Arc<Pages>, hook: Option<&ConnectionHook>) -> Result<Self, Error> {
-        Self::open(pages, false, hook)
+        Self::open(pages, Access::Read, hook)
     }
 
     /// Opens a connection that writes to memory. It has to be dropped unless `pages` get all its changes.
     pub(crate) fn writer(pages: &Arc<Pages>, hook: Option<&ConnectionHook>) -> Result<Self, Error> {
-        Self::open(pages, true, hook)
+        Self::open(pages, Access::Write, hook)
     }
 
-    fn open(pages: &Arc<Pages>, writable: bool, hook: Option<&ConnectionHook>) -> Result<Self, Error> {
+    fn open(pages: &Arc<Pages>, access: Access, hook: Option<&ConnectionHook>) -> Result<Self, Error> {
         let overlay = Arc::new(Mutex::new(Overlay::new(Arc::clone(pages))));
         let shared = Arc::new(Shared::default());
         let connect = || {
-            let mut connection = vfs::connect(Arc::clone(&overlay), writable)?;
-            set_up(&mut connection, writable, hook, &shared)?;
+            let mut connection = vfs::connect(Arc::clone(&overlay), access)?;
+            set_up(&mut connection, access, hook, &shared)?;
             let mut switches = [false; SWITCHES.len()];
             for (value, switch) in switches.iter_mut().zip(SWITCHES) {
                 *value = connection.db_config(switch)?;
@@ -103,7 +104,10 @@ impl Sandbox {
     /// Fails if nothing that this connection has done may be used.
     pub(crate) fn check(&self) -> Result<(), Error> {
         let failure: Option<Failure> = self.overlay.lock().failure();
-        failure.map_or(Ok(()), |failure| Err(failure.into()))
+        match failure {
+            Some(failure) => Err(failure.into()),
+            None => Ok(()),
+        }
     }
 
     /// Runs `work` for `call`. Fails if a statement was interrupted. A transaction is then rolled back.
@@ -111,11 +115,14 @@ impl Sandbox {
         *self.shared.call.lock() = Some(call.begin()?);
         self.shared.refusal.lock().take();
         let output = work(self);
-        let interruption = self.shared.call.lock().take().and_then(RunningCall::into_interruption);
+        let ended_call = self.shared.call.lock().take();
         for (switch, value) in SWITCHES.into_iter().zip(self.switches) {
             self.connection.set_db_config(switch, value).expect("SQLite has returned this setting before");
         }
-        interruption.map_or(Ok(output), Err)
+        match ended_call.and_then(RunningCall::into_interruption) {
+            Some(interruption) => Err(interruption),
+            None => Ok(output),
+        }
     }
 
     /// Replaces SQLite's "not authorized" by the statement that was refused, and the reason.
@@ -154,7 +161,7 @@ impl Sandbox {
         outcome
     }
 
-    /// Same as [`transaction`](Self::transaction), but foreign keys have no actions, and are checked at the end. It has to
+    /// Runs a [`transaction`](Self::transaction) in which foreign keys have no actions, and are checked at the end. It has to
     /// be called in [`run`](Self::run), which turns them on again.
     pub(crate) fn migration<T>(
         &self,
@@ -210,21 +217,23 @@ impl Sandbox {
 /// Sets the defaults, lets `hook` change them, and then installs what no hook may replace.
 fn set_up(
     connection: &mut Connection,
-    writable: bool,
+    access: Access,
     hook: Option<&ConnectionHook>,
     shared: &Arc<Shared>,
 ) -> rusqlite::Result<()> {
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, true)?;
-    if writable {
+    if access == Access::Write {
         connection.execute_batch("PRAGMA journal_mode = MEMORY; PRAGMA secure_delete = ON")?;
     }
     if let Some(hook) = hook {
         // The hook runs on every copy, and so must not change the database.
         connection.commit_hook(Some(|| true))?;
-        let panicked = |_| Err(sqlite_error(ffi::SQLITE_ABORT, "the hook has panicked".to_owned()));
-        catch_unwind(AssertUnwindSafe(|| hook.call(connection))).unwrap_or_else(panicked)?;
+        match catch_unwind(AssertUnwindSafe(|| hook.call(connection))) {
+            Ok(prepared) => prepared?,
+            Err(_) => return Err(sqlite_error(ffi::SQLITE_ABORT, "the hook has panicked".to_owned())),
+        }
     }
-    if writable {
+    if access == Access::Write {
         // An exclusive connection keeps its cache, and does not count each change on the first page.
         connection
             .execute_batch("PRAGMA journal_mode = MEMORY; PRAGMA locking_mode = EXCLUSIVE; PRAGMA synchronous = OFF")?;
