@@ -2,13 +2,15 @@
 
 /// Replaces control characters by escapes such as `\n`.
 pub fn escaped(text: &str) -> String {
-    text.chars()
-        .map(
-            |character| {
-                if character.is_control() { character.escape_default().to_string() } else { character.to_string() }
-            },
-        )
-        .collect()
+    let mut escaped = String::new();
+    for character in text.chars() {
+        if character.is_control() {
+            escaped.extend(character.escape_default());
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
 }
 
 /// Quotes a word if a shell needs that.
@@ -21,9 +23,15 @@ pub fn quoted(word: &str) -> String {
 /// Returns `quipu VERB NAMES FLAGS` for a shell. No name is taken for a flag.
 pub fn command_line(verb: &str, names: &[&str], flags: &str) -> String {
     let words = names.iter().map(|name| quoted(name)).collect::<Vec<_>>().join(" ");
-    let parts =
-        if names.iter().any(|name| name.starts_with('-')) { [flags, "--", &words] } else { [&words, flags, ""] };
-    parts.iter().filter(|part| !part.is_empty()).fold(format!("quipu {verb}"), |line, part| format!("{line} {part}"))
+    let looks_like_flag = names.iter().any(|name| name.starts_with('-'));
+    let arguments = if looks_like_flag { [flags, "--", &words] } else { [&words, flags, ""] };
+    let mut line = format!("quipu {verb}");
+    for argument in arguments {
+        if !argument.is_empty() {
+            line = format!("{line} {argument}");
+        }
+    }
+    line
 }
 
 #[cfg(test)]

@@ -85,10 +85,12 @@ impl Failure {
     /// Failure of a call that may have changed something. The SDK classifies its error.
     fn from_change(error: &(dyn Error + 'static), retryable: bool, no_side_effects: bool) -> Self {
         let message = with_causes(error);
-        match (no_side_effects, retryable) {
-            (false, _) => Self::OutcomeUnknown(message),
-            (true, true) => Self::Unavailable(message),
-            (true, false) => Self::Refused(message),
+        if !no_side_effects {
+            Self::OutcomeUnknown(message)
+        } else if retryable {
+            Self::Unavailable(message)
+        } else {
+            Self::Refused(message)
         }
     }
 

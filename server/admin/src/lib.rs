@@ -19,5 +19,5 @@ pub mod transaction;
 mod utc;
 
 pub use self::settings::keeps_less;
-pub use self::since::Since;
+pub use self::since::{InvalidSince, Since};
 pub use self::utc::{until_text, utc};

@@ -4,11 +4,12 @@ use quipu_sdk::{CleanupPolicy, LogConfig, LogSetting};
 
 /// Returns true if a log may lose records, checkpoints, cursors or copies when `setting` changes in this way.
 pub fn keeps_less(setting: &LogSetting, before: &LogConfig, after: &LogConfig) -> bool {
-    let [old, new] = [before, after].map(|config| setting.get(config).unwrap_or(setting.default));
+    let old = setting.get(before).unwrap_or(setting.default);
+    let new = setting.get(after).unwrap_or(setting.default);
     match setting.name {
-        // 0 is unlimited.
         "retention_bytes" | "retention_ms" | "max_hold_bytes" | "max_hold_ms" | "cursor_expiry_ms" => {
-            new.wrapping_sub(1) < old.wrapping_sub(1)
+            const UNLIMITED: u64 = 0;
+            new != UNLIMITED && (old == UNLIMITED || new < old)
         }
         "replicas" | "keep_checkpoints" | "delete_retention_ms" | "min_compaction_lag_ms" => new < old,
         "trim_to_checkpoint" => new > old,

@@ -27,26 +27,51 @@ impl Since {
     }
 }
 
-impl FromStr for Since {
-    type Err = String;
+/// Error of a text that is neither a time nor a duration before now.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub enum InvalidSince {
+    /// It begins with a minus, and no duration follows.
+    #[error("expected a duration such as -5m: {0}")]
+    Duration(humantime::DurationError),
+    /// It is a number with too many digits.
+    #[error("expected at most {} ms since 1970", i64::MAX)]
+    Milliseconds,
+    /// Its offset from UTC is invalid.
+    #[error("{}", EXPECTED_TIME)]
+    Offset,
+    /// Its date or its time of day is invalid.
+    #[error("{expected}: {0}", expected = EXPECTED_TIME)]
+    Time(humantime::TimestampError),
+    /// It lies before 1970.
+    #[error("expected a time from 1970 on")]
+    TooEarly,
+    /// Its milliseconds do not fit into a timestamp.
+    #[error("the time is too far in the future")]
+    TooLate,
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+const EXPECTED_TIME: &str =
+    "expected a time such as 2026-11-25T12:00:00+01:00, a date, -5m, or milliseconds since 1970";
+
+impl FromStr for Since {
+    type Err = InvalidSince;
+
+    fn from_str(text: &str) -> Result<Self, InvalidSince> {
         if let Some(span) = text.strip_prefix('-') {
-            let span = humantime::parse_duration(span);
-            return span.map(Self::Ago).map_err(|why| format!("expected a duration such as -5m: {why}"));
+            let span = humantime::parse_duration(span).map_err(InvalidSince::Duration)?;
+            return Ok(Self::Ago(span));
         }
         if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
-            let milliseconds = text.parse().map_err(|_| format!("expected at most {} ms since 1970", i64::MAX))?;
+            let milliseconds = text.parse().map_err(|_| InvalidSince::Milliseconds)?;
             return Ok(Self::At(Timestamp::new(milliseconds)));
         }
-        let expected = "expected a time such as 2026-11-25T12:00:00+01:00, a date, -5m, or milliseconds since 1970";
-        let (local, offset) = split_offset(text).ok_or(expected)?;
+        let (local, offset) = split_offset(text).ok_or(InvalidSince::Offset)?;
         // A date stands for its midnight.
         let local = if local.len() == "2026-11-25".len() { format!("{local}T00:00:00") } else { local.to_owned() };
-        let time = humantime::parse_rfc3339_weak(&local).map_err(|why| format!("{expected}: {why}"))?;
-        // Only an offset from UTC can lead to a time before 1970.
-        let since = time.duration_since(SystemTime::UNIX_EPOCH).map_err(|_| "expected a time from 1970 on")?;
-        let milliseconds = i64::try_from(since.as_millis()).map_err(|_| "the time is too far in the future")?;
+        let time = humantime::parse_rfc3339_weak(&local).map_err(InvalidSince::Time)?;
+        let since = time.duration_since(SystemTime::UNIX_EPOCH).map_err(|_| InvalidSince::TooEarly)?;
+        let milliseconds = i64::try_from(since.as_millis()).map_err(|_| InvalidSince::TooLate)?;
+        // Only the offset from UTC can lead to a time before 1970.
         Ok(Self::At(Timestamp::new(milliseconds - offset)))
     }
 }
@@ -63,8 +88,9 @@ fn split_offset(text: &str) -> Option<(&str, i64)> {
     if !matches!(digits.len(), 2 | 4) || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
-    let number = |digits: &str| if digits.is_empty() { Some(0) } else { digits.parse::<i64>().ok() };
-    let (hours, minutes) = (number(&digits[..2])?, number(&digits[2..])?);
+    let (hours, minutes) = digits.split_at(2);
+    let hours: i64 = hours.parse().ok()?;
+    let minutes: i64 = if minutes.is_empty() { 0 } else { minutes.parse().ok()? };
     if hours > 23 || minutes > 59 {
         return None;
     }

@@ -70,7 +70,8 @@ pub fn archive_mismatch(nodes: &[NodeStatus]) -> Option<String> {
         for reader in running() {
             let its_keys = &reader.archive.keys;
             let key = writer.archive.keys.first();
-            let (reader_id, writer_id) = (reader.id, writer.id);
+            let reader_id = reader.id;
+            let writer_id = writer.id;
             if !reader.archive.has_store {
                 return Some(format!("node {reader_id} has no archive.store, and node {writer_id} has one"));
             }
@@ -89,8 +90,7 @@ pub fn archive_mismatch(nodes: &[NodeStatus]) -> Option<String> {
 
 /// Describes the end of a certificate; `None` if it is far away.
 pub fn near_end(end: Timestamp, now: Timestamp) -> Option<String> {
-    match u64::try_from(end.get().saturating_sub(now.get())).map(Duration::from_millis) {
-        Ok(left) => (left < EXPIRY_WARNING).then(|| format!("expires in {}", TimeSpan(left))),
-        Err(_) => Some("has expired".to_owned()),
-    }
+    let Ok(left_ms) = u64::try_from(end.get().saturating_sub(now.get())) else { return Some("has expired".to_owned()) };
+    let left = Duration::from_millis(left_ms);
+    (left < EXPIRY_WARNING).then(|| format!("expires in {}", TimeSpan(left)))
 }

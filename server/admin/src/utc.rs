@@ -4,16 +4,18 @@ use std::time::{Duration, SystemTime};
 
 use quipu_sdk::Timestamp;
 
-/// A time as in RFC 3339, which ends with the year 9999.
+/// Formats a time as in RFC 3339. Returns `None` before 1970, and after the year 9999, with which that format ends.
 pub fn utc(time: Timestamp) -> Option<String> {
-    let since = u64::try_from(time.get()).ok().filter(|ms| *ms < 253_402_300_800_000)?;
-    Some(
-        humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(since))?)
-            .to_string(),
-    )
+    const END_OF_9999_MS: u64 = 253_402_300_800_000;
+    let ms = u64::try_from(time.get()).ok()?;
+    if ms >= END_OF_9999_MS {
+        return None;
+    }
+    let time = SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(ms))?;
+    Some(humantime::format_rfc3339_seconds(time).to_string())
 }
 
-/// `until` and a time in UTC.
+/// Describes the end of something that lasts until `time`.
 pub fn until_text(time: Timestamp) -> String {
     utc(time).map_or_else(|| "without a time limit".to_owned(), |time| format!("until {time}"))
 }

@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quipu_output::{counted, grouped};
-use quipu_sdk::{
-    Action, ByteCount, GroupProblems, LogContent, LogPattern, LogSummary, StateReportKind, TimeSpan, Timestamp,
-};
+use quipu_sdk::{Action, ByteCount, GroupProblems, LogPattern, LogSummary, StateReportKind, TimeSpan, Timestamp};
 
 use super::finding::Finding;
 use super::finding::Severity::{Problem, Warning};
@@ -20,9 +18,20 @@ const HOUR: Duration = Duration::from_secs(3_600);
 const MAX_BACKUP_AGE: Duration = HOUR.saturating_mul(26);
 /// A hold that has doubled its log is forgotten after this time without a commit, any other after an hour.
 const MAX_COSTLY_HOLD: Duration = Duration::from_secs(10);
-/// A younger log has no rate yet, and a later day is no concern.
+/// A younger log has no meaningful rate of growth yet.
 const MIN_AGE_MS: u64 = 600_000;
+/// A disk that will be full later than this is no finding.
 const HORIZON_MS: i64 = 365 * 86_400_000;
+const DAY_MS: u128 = 86_400_000;
+/// Number of logs that the title of a finding names.
+const MAX_NAMES: usize = 5;
+
+/// A log without a retention, and its growth.
+struct Growing<'a> {
+    log: &'a LogSummary,
+    bytes: u64,
+    bytes_per_day: u128,
+}
 
 pub(super) fn check(survey: &Survey) -> Vec<Finding> {
     let checks: [fn(&Survey) -> Vec<Finding>; 10] =
@@ -30,50 +39,45 @@ pub(super) fn check(survey: &Survey) -> Vec<Finding> {
     checks.iter().flat_map(|check| check(survey)).collect()
 }
 
+/// Finds the logs that have lost their majority, or that would lose it with one zone.
 fn majorities(Survey { status, .. }: &Survey) -> Vec<Finding> {
-    let names = |problems: &GroupProblems| {
-        let named: Vec<&str> = problems.first.iter().take(5).map(|problem| problem.name.as_str()).collect();
-        match (named.join(", "), problems.count.saturating_sub(named.len() as u64)) {
-            (named, 0) => named,
-            (named, more) if named.is_empty() => counted(more, "log", "logs"),
-            (named, more) => format!("{named} and {} more", grouped(more)),
-        }
-    };
-    let rows = [
-        (
-            &status.lost,
-            Problem,
-            "lost",
-            "lost for good",
-            "A majority of the replicas is gone. Restore a backup, or save what is left.",
-            "quipu status",
-        ),
-        (
-            &status.without_majority,
-            Problem,
-            "majority",
-            "without a majority",
-            "Appends fail until the nodes return. Only if they never will:",
-            "quipu recover --help",
-        ),
-        (
-            &status.zone_risks,
-            Warning,
-            "zones",
-            "dependent on one zone",
-            "Its failure would take their majority. Provide nodes in three zones, then:",
-            "quipu rebalance",
-        ),
-    ];
-    let rows = rows.into_iter().filter(|row| row.0.count > 0);
-    rows.map(|(logs, severity, check, state, reason, command)| {
-        severity.of(check, "", format!("{state}: {}", names(logs))).advice(reason, command)
-    })
-    .collect()
+    let mut findings = Vec::new();
+    if status.lost.count > 0 {
+        let title = format!("lost for good: {}", names(&status.lost));
+        let reason = "A majority of the replicas is gone. Restore a backup, or save what is left.";
+        findings.push(Problem.of("lost", "", title).advice(reason, "quipu status"));
+    }
+    if status.without_majority.count > 0 {
+        let title = format!("without a majority: {}", names(&status.without_majority));
+        let reason = "Appends fail until the nodes return. Only if they never will:";
+        findings.push(Problem.of("majority", "", title).advice(reason, "quipu recover --help"));
+    }
+    if status.zone_risks.count > 0 {
+        let title = format!("dependent on one zone: {}", names(&status.zone_risks));
+        let reason = "Its failure would take their majority. Provide nodes in three zones, then:";
+        findings.push(Warning.of("zones", "", title).advice(reason, "quipu rebalance"));
+    }
+    findings
 }
 
+/// Names the first logs with a problem, and counts the others.
+fn names(problems: &GroupProblems) -> String {
+    let first: Vec<&str> = problems.first.iter().take(MAX_NAMES).map(|problem| problem.name.as_str()).collect();
+    let more = problems.count.saturating_sub(first.len() as u64);
+    let named = first.join(", ");
+    if more == 0 {
+        named
+    } else if named.is_empty() {
+        counted(more, "log", "logs")
+    } else {
+        format!("{named} and {} more", grouped(more))
+    }
+}
+
+/// Finds a cluster, or else the logs, that the failure of one node would stop.
 fn copies(survey: &Survey) -> Vec<Finding> {
-    if let nodes @ 0..3 = survey.status.nodes.len() as u64 {
+    let nodes = survey.status.nodes.len() as u64;
+    if nodes < 3 {
         let finding = Warning.of("copies", "", format!("the cluster has only {}", counted(nodes, "node", "nodes")));
         let peer = survey.status.nodes.first().map_or("ADDRESS", |node| &node.address);
         return vec![finding.advice(
@@ -81,60 +85,96 @@ fn copies(survey: &Survey) -> Vec<Finding> {
             format!("quipu serve --node-id ID --listen ADDRESS --data-dir DIR --join {}", quoted(peer)),
         )];
     }
-    let mut findings: Vec<Finding> = survey
-        .logs
-        .values()
-        .filter_map(|(LogSummary { name, config, .. }, _)| {
-            let copies = counted(config.replicas.filter(|count| *count < 3)?.into(), "copy", "copies");
-            Some(
-                Warning
-                    .of("copies", name, format!("{name} has only {copies}"))
-                    .advice("The failure of one node stops it.", survey.alter(name.as_str(), "--replicas 3")),
-            )
-        })
-        .collect();
+    let mut findings = Vec::new();
+    for (LogSummary { name, config, .. }, _) in survey.logs.values() {
+        if let Some(replicas) = config.replicas
+            && replicas < 3
+        {
+            let title = format!("{name} has only {}", counted(replicas.into(), "copy", "copies"));
+            let command = survey.alter(name.as_str(), "--replicas 3");
+            findings.push(Warning.of("copies", name, title).advice("The failure of one node stops it.", command));
+        }
+    }
+    // The partitions of a topic share one command.
     findings.dedup_by(|later, earlier| later.command == earlier.command);
     findings
 }
 
-/// Assumes that each log grows as it has since its oldest record, and that its copies are spread evenly.
+/// Finds the log that grows fastest, if the logs without a retention will fill a disk within a year.
 fn growth(survey: &Survey) -> Vec<Finding> {
-    let nodes = &survey.status.nodes;
-    let unlimited = survey.logs.values().filter(|(LogSummary { config, .. }, content)| {
-        let is_limited = config.retention_bytes.or(config.retention_ms).is_some() || config.trim_to_checkpoint;
-        !(is_limited || config.is_compacted() || config.is_tiered()) && content.age_ms >= MIN_AGE_MS
-    });
-    let per_day = |content: &LogContent| u128::from(content.bytes) * 86_400_000 / u128::from(content.age_ms);
-    let mut logs: Vec<_> = unlimited.map(|(log, content)| (log, content, per_day(content))).collect();
-    logs.sort_by_key(|&(_, _, rate)| Reverse(rate));
-    let total: u128 = logs.iter().map(|(log, _, rate)| rate * u128::from(log.config.replicas.unwrap_or(1))).sum();
-    let finding = || {
-        let (log, content, rate) = logs.first()?;
-        let free = nodes.iter().filter_map(|node| node.disk?.free).min()?;
-        let left = (u128::from(free) * nodes.len() as u128 * 86_400_000).checked_div(total)?;
-        let full = utc(Timestamp::new(survey.now.get() + i64::try_from(left).ok().filter(|ms| *ms < HORIZON_MS)?))?;
-        let limit = content.bytes.saturating_add(free / 2 / logs.len() as u64);
-        Some(Warning.of("retention", &log.name, format!("{} has no retention, and a disk will be full on {:.10}", log.name, full)).advice(
-            format!("It has grown by {} a day, the most of the logs without one. A limit deletes its oldest records in time.", ByteCount((*rate).try_into().ok()?)),
-            survey.alter(log.name.as_str(), &format!("--retention-bytes {limit}")),
-        ))
-    };
-    finding().into_iter().collect()
+    let logs = growing_logs(survey);
+    let Some(Growing { log, bytes, bytes_per_day }) = logs.first() else { return Vec::new() };
+    let Some(free) = survey.status.nodes.iter().filter_map(|node| node.disk?.free).min() else { return Vec::new() };
+    let Some(full_at) = time_of_full_disk(survey, &logs, free) else { return Vec::new() };
+    let Ok(bytes_per_day) = u64::try_from(*bytes_per_day) else { return Vec::new() };
+
+    let title = format!("{} has no retention, and a disk will be full on {full_at:.10}", log.name);
+    let reason = format!(
+        "It has grown by {} a day, the most of the logs without one. A limit deletes its oldest records in time.",
+        ByteCount(bytes_per_day)
+    );
+    // With such a limit on each of them, these logs would take half of the free space.
+    let limit = bytes.saturating_add(free / 2 / logs.len() as u64);
+    let command = survey.alter(log.name.as_str(), &format!("--retention-bytes {limit}"));
+    vec![Warning.of("retention", &log.name, title).advice(reason, command)]
 }
 
+/// Returns the logs whose size has no limit, the fastest first. Each is taken to grow as it has since its oldest record.
+fn growing_logs(survey: &Survey) -> Vec<Growing<'_>> {
+    let mut logs = Vec::new();
+    for (log, content) in survey.logs.values() {
+        let config = &log.config;
+        let has_retention = config.retention_bytes.is_some() || config.retention_ms.is_some();
+        let is_limited = has_retention || config.trim_to_checkpoint || config.is_compacted() || config.is_tiered();
+        if !is_limited && content.age_ms >= MIN_AGE_MS {
+            let bytes_per_day = u128::from(content.bytes) * DAY_MS / u128::from(content.age_ms);
+            logs.push(Growing { log, bytes: content.bytes, bytes_per_day });
+        }
+    }
+    logs.sort_by_key(|log| Reverse(log.bytes_per_day));
+    logs
+}
+
+/// Returns the time at which `logs` will have filled the disk with `free` bytes, unless that is beyond [`HORIZON_MS`].
+/// Their copies are taken to be spread evenly.
+fn time_of_full_disk(survey: &Survey, logs: &[Growing<'_>], free: u64) -> Option<String> {
+    let mut all_bytes_per_day = 0;
+    for Growing { log, bytes_per_day, .. } in logs {
+        all_bytes_per_day += bytes_per_day * u128::from(log.config.replicas.unwrap_or(1));
+    }
+    let room = u128::from(free) * survey.status.nodes.len() as u128;
+    let left_ms = (room * DAY_MS).checked_div(all_bytes_per_day)?;
+    let left_ms = i64::try_from(left_ms).ok()?;
+    if left_ms >= HORIZON_MS {
+        return None;
+    }
+    utc(Timestamp::new(survey.now.get() + left_ms))
+}
+
+/// Finds the holds that keep records, although their readers have not committed for long.
 fn holds(survey: &Survey) -> Vec<Finding> {
-    let cursors =
-        survey.logs.values().flat_map(|(log, content)| content.cursors.iter().map(move |cursor| (log, cursor)));
-    let forgotten = cursors.filter(|(_, cursor)| cursor.held_bytes > 0).filter_map(|(log, cursor)| {
-        let is_costly = log.config.retention_bytes.is_some_and(|kept| cursor.held_bytes / 2 > kept);
-        let idle = Some(survey.since(cursor.committed_at)).filter(|idle| *idle > if is_costly { MAX_COSTLY_HOLD } else { HOUR })?;
-        let until = until_text(Timestamp::new(cursor.held_until));
-        Some(Warning.of("hold", &log.name, format!("the unused hold {} keeps {} of {}", cursor.name, ByteCount(cursor.held_bytes), log.name)).advice(
-            format!("Its last commit was {} ago, and it lasts {until}. If its reader is gone, let the retention delete these records:", TimeSpan(idle)),
-            command_line("cursor release", &[log.name.as_str(), &cursor.name], ""),
-        ))
-    });
-    forgotten.collect()
+    let mut findings = Vec::new();
+    for (log, content) in survey.logs.values() {
+        for cursor in &content.cursors {
+            let has_doubled_log = log.config.retention_bytes.is_some_and(|kept| cursor.held_bytes / 2 > kept);
+            let max_idle = if has_doubled_log { MAX_COSTLY_HOLD } else { HOUR };
+            let idle = survey.since(cursor.committed_at);
+            if cursor.held_bytes == 0 || idle <= max_idle {
+                continue;
+            }
+            let title =
+                format!("the unused hold {} keeps {} of {}", cursor.name, ByteCount(cursor.held_bytes), log.name);
+            let until = until_text(Timestamp::new(cursor.held_until));
+            let reason = format!(
+                "Its last commit was {} ago, and it lasts {until}. If its reader is gone, let the retention delete these \
+                 records:",
+                TimeSpan(idle)
+            );
+            let command = command_line("cursor release", &[log.name.as_str(), &cursor.name], "");
+            findings.push(Warning.of("hold", &log.name, title).advice(reason, command));
+        }
+    }
+    findings
 }
 
 /// Finds the problems that the replicas of state machines have reported.
@@ -149,8 +189,11 @@ fn states(survey: &Survey) -> Vec<Finding> {
                 replicas.entry(kind).or_default().push(replica);
             }
         }
-        findings
-            .extend(replicas.into_iter().filter_map(|(kind, names)| state_finding(log.name.as_str(), kind, &names)));
+        for (kind, names) in replicas {
+            if let Some(finding) = state_finding(log.name.as_str(), kind, &names) {
+                findings.push(finding);
+            }
+        }
     }
     findings
 }
@@ -194,28 +237,35 @@ fn state_finding(log: &str, kind: StateReportKind, replicas: &[&str]) -> Option<
     Some(severity.of(check, log, title).advice(reason, command_line(command, &[log], "")))
 }
 
+/// Finds the groups that have no members.
 fn groups(survey: &Survey) -> Vec<Finding> {
-    let readers = survey.reader_groups.iter().filter(|group| group.members == 0).map(|group| group.name.as_str());
-    let consumers = survey
-        .consumer_groups
-        .iter()
-        .filter(|group| group.members == 0 && group.lag > 0)
-        .map(|group| group.group.as_str());
+    let mut names = Vec::new();
+    for group in &survey.reader_groups {
+        if group.members == 0 {
+            names.push(group.name.as_str());
+        }
+    }
+    for group in &survey.consumer_groups {
+        if group.members == 0 && group.lag > 0 {
+            names.push(group.group.as_str());
+        }
+    }
     let finding = |name| {
         Warning.of("group", name, format!("the group {name} has no members")).advice(
             "Start its readers. Delete it only if it is not needed: Kafka's consumers lose their offsets.",
             command_line("group delete", &[name], ""),
         )
     };
-    readers.chain(consumers).map(finding).collect()
+    names.into_iter().map(finding).collect()
 }
 
+/// Describes the oldest transaction, if it is old.
 fn transaction(survey: &Survey) -> Vec<Finding> {
     let Some(held_up) = &survey.transaction else { return Vec::new() };
     let transaction = &held_up.transaction;
     let id = &held_up.transaction.transactional_id;
-    let [age, left] = [transaction.age_ms, transaction.timeout_ms.saturating_sub(transaction.age_ms)]
-        .map(|ms| TimeSpan(Duration::from_millis(ms)));
+    let age = TimeSpan(Duration::from_millis(transaction.age_ms));
+    let left = TimeSpan(Duration::from_millis(transaction.timeout_ms.saturating_sub(transaction.age_ms)));
     let finding = Warning.of(
         "transaction",
         id,
@@ -234,45 +284,49 @@ fn transaction(survey: &Survey) -> Vec<Finding> {
     }]
 }
 
+/// Finds that the whole cluster has no backup, or only an old one.
 fn backup(survey: &Survey) -> Vec<Finding> {
-    let newest = survey
-        .nodes
-        .values()
-        .flat_map(|node| &node.backups)
-        .filter(|backup| backup.pattern.is_empty())
-        .max_by_key(|backup| backup.created_at);
-    let (title, store) = match newest.map(|backup| (survey.since(backup.created_at), quoted(&backup.store))) {
-        Some((age, store)) if age > MAX_BACKUP_AGE => (format!("the last backup is {} old", TimeSpan(age)), store),
-        None if !survey.nodes.is_empty() && survey.status.logs > 0 => {
-            ("the cluster has no backup".to_owned(), "STORE".to_owned())
-        }
-        _ => return Vec::new(),
+    let finding = |title: String, store: &str| {
+        let reason = "Replicas do not help against a deleted log or a lost region.";
+        Warning.of("backup", "", title).advice(reason, format!("quipu backup create --store {store}"))
     };
-    vec![Warning.of("backup", "", title).advice(
-        "Replicas do not help against a deleted log or a lost region.",
-        format!("quipu backup create --store {store}"),
-    )]
+    let backups = survey.nodes.values().flat_map(|node| &node.backups);
+    let of_whole_cluster = backups.filter(|backup| backup.pattern.is_empty());
+    let Some(newest) = of_whole_cluster.max_by_key(|backup| backup.created_at) else {
+        // Without an answer of any node, nothing is known about backups.
+        if survey.nodes.is_empty() || survey.status.logs == 0 {
+            return Vec::new();
+        }
+        return vec![finding("the cluster has no backup".to_owned(), "STORE")];
+    };
+    let age = survey.since(newest.created_at);
+    if age <= MAX_BACKUP_AGE {
+        return Vec::new();
+    }
+    vec![finding(format!("the last backup is {} old", TimeSpan(age)), &quoted(&newest.store))]
 }
 
+/// Finds the users that may do everything.
 fn users(survey: &Survey) -> Vec<Finding> {
-    let found = survey.users.iter().filter_map(|user| {
-        let permission =
-            user.permissions.iter().find(|permission| permission.allows_all(Action::Administer, &LogPattern::all()))?;
-        Some(Warning.of("administrator", &user.name, format!("the user {} may do everything", user.name)).advice(
+    let all_logs = LogPattern::all();
+    let mut findings = Vec::new();
+    for user in &survey.users {
+        let found = user.permissions.iter().find(|permission| permission.allows_all(Action::Administer, &all_logs));
+        let Some(permission) = found else { continue };
+        let title = format!("the user {} may do everything", user.name);
+        findings.push(Warning.of("administrator", &user.name, title).advice(
             "A leak of its login exposes all logs. Grant it the actions that it needs, then:",
             command_line("access revoke", &[user.name.as_str(), "administer", permission.pattern.as_str()], ""),
-        ))
-    });
-    found.collect()
+        ));
+    }
+    findings
 }
 
+/// Names the parts that the survey lacks, with the reason for the first one.
 fn unchecked(survey: &Survey) -> Vec<Finding> {
-    let title = format!("not checked: {}", survey.unchecked.keys().copied().collect::<Vec<_>>().join("; "));
-    let finding = |reason| {
-        Warning.of("unchecked", "", title).advice(
-            format!("The reason: {reason}. As an administrator, and with more time:"),
-            "quipu doctor --timeout 30",
-        )
-    };
-    survey.unchecked.values().next().map(finding).into_iter().collect()
+    let Some(reason) = survey.unchecked.values().next() else { return Vec::new() };
+    let parts: Vec<&str> = survey.unchecked.keys().copied().collect();
+    let title = format!("not checked: {}", parts.join("; "));
+    let reason = format!("The reason: {reason}. As an administrator, and with more time:");
+    vec![Warning.of("unchecked", "", title).advice(reason, "quipu doctor --timeout 30")]
 }

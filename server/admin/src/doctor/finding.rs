@@ -38,6 +38,7 @@ impl Severity {
         }
     }
 
+    /// Returns a finding of this severity that still lacks its [advice](Finding::advice).
     pub(super) fn of(self, check: &'static str, subject: impl ToString, title: impl Into<String>) -> Finding {
         Finding {
             severity: self,

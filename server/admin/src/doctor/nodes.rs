@@ -36,9 +36,17 @@ const CHECKS: [Check; 12] = [
 ];
 
 pub(super) fn check(survey: &Survey, site: &Site) -> Vec<Finding> {
-    let each =
-        CHECKS.iter().flat_map(|check| survey.status.nodes.iter().filter_map(move |node| check(node, survey, site)));
-    each.chain(tiers(survey)).chain(differences(survey, site)).collect()
+    let mut findings = Vec::new();
+    for check in CHECKS {
+        for node in &survey.status.nodes {
+            if let Some(finding) = check(node, survey, site) {
+                findings.push(finding);
+            }
+        }
+    }
+    findings.extend(tiers(survey));
+    findings.extend(differences(survey, site));
+    findings
 }
 
 fn outage(node @ NodeStatus { id, address, .. }: &NodeStatus, survey: &Survey, site: &Site) -> Option<Finding> {
@@ -89,8 +97,8 @@ fn full_disk(node: &NodeStatus, survey: &Survey, _: &Site) -> Option<Finding> {
     let severity = if node.low_space.is_some() { Problem } else { Warning };
     let finding = severity.of("full-disk", node.id, disk_shortage(node)?);
     let disk = node.disk.unwrap_or_default();
-    let Some(largest) = node.largest_logs.first().filter(|log| log.bytes > disk.other_files.max(disk.checkpoints))
-    else {
+    let other_use = disk.other_files.max(disk.checkpoints);
+    let Some(largest) = node.largest_logs.first().filter(|log| log.bytes > other_use) else {
         return Some(finding.advice(
             format!("No single log is the cause: {disk}. Remove files, or enlarge the disk."),
             "quipu status --disks",
@@ -110,23 +118,24 @@ fn full_disk(node: &NodeStatus, survey: &Survey, _: &Site) -> Option<Finding> {
     })
 }
 
-fn replicas(
-    node @ NodeStatus { id, absent_replicas: absent, .. }: &NodeStatus,
-    _: &Survey,
-    site: &Site,
-) -> Option<Finding> {
-    let count = counted(Some(absent.count).filter(|count| *count > 0)?, "replica", "replicas");
-    let example =
-        absent.first.first().map(|replica| format!("{}: {}. ", replica.name, replica.reason)).unwrap_or_default();
-    Some(if node.state == NodeState::Resyncing || node.low_space.is_some() {
-        Problem
-            .of("resync", id, format!("node {id} is behind with {count}"))
-            .advice(format!("{example}It catches up by itself. Stop no other node until then."), "quipu top")
-    } else {
-        Problem
-            .of("failed-replicas", id, format!("node {id} lacks {count}"))
-            .advice(format!("{example}Check its log and its disk."), filled(&site.restart_command, node))
-    })
+/// Finds a node that lacks replicas, because it is catching up or because they have failed.
+fn replicas(node: &NodeStatus, _: &Survey, site: &Site) -> Option<Finding> {
+    let NodeStatus { id, absent_replicas: absent, .. } = node;
+    if absent.count == 0 {
+        return None;
+    }
+    let count = counted(absent.count, "replica", "replicas");
+    let example = match absent.first.first() {
+        Some(replica) => format!("{}: {}. ", replica.name, replica.reason),
+        None => String::new(),
+    };
+    if node.state == NodeState::Resyncing || node.low_space.is_some() {
+        let finding = Problem.of("resync", id, format!("node {id} is behind with {count}"));
+        let reason = format!("{example}It catches up by itself. Stop no other node until then.");
+        return Some(finding.advice(reason, "quipu top"));
+    }
+    let finding = Problem.of("failed-replicas", id, format!("node {id} lacks {count}"));
+    Some(finding.advice(format!("{example}Check its log and its disk."), filled(&site.restart_command, node)))
 }
 
 fn slow_disk(NodeStatus { id, disk_stalled, .. }: &NodeStatus, survey: &Survey, _: &Site) -> Option<Finding> {
@@ -137,11 +146,16 @@ fn slow_disk(NodeStatus { id, disk_stalled, .. }: &NodeStatus, survey: &Survey, 
             format!("the disk of node {id} has completed no write for {}", TimeSpan(*stalled)),
         )
     } else {
-        let samples = survey.nodes.get(id)?.activity.iter().rev().take(FSYNC_SAMPLES);
-        let (ms, count) = samples.fold((0, 0), |(ms, count), sample| {
-            (sample.fsync_ms.saturating_add(ms), sample.fsyncs.saturating_add(count))
-        });
-        let mean = ms.checked_div(count).filter(|mean| *mean > MAX_FSYNC_MS && ms >= MIN_SYNCING_MS)?;
+        let mut syncing_ms = 0_u64;
+        let mut fsyncs = 0_u64;
+        for sample in survey.nodes.get(id)?.activity.iter().rev().take(FSYNC_SAMPLES) {
+            syncing_ms = syncing_ms.saturating_add(sample.fsync_ms);
+            fsyncs = fsyncs.saturating_add(sample.fsyncs);
+        }
+        let mean = syncing_ms.checked_div(fsyncs)?;
+        if mean <= MAX_FSYNC_MS || syncing_ms < MIN_SYNCING_MS {
+            return None;
+        }
         Warning.of("slow-fsync", id, format!("an fsync on node {id} takes about {mean} ms"))
     };
     Some(finding.advice(
@@ -172,9 +186,12 @@ fn damage(node @ NodeStatus { id, .. }: &NodeStatus, _: &Survey, site: &Site) ->
 }
 
 fn store(NodeStatus { id, archive, .. }: &NodeStatus, _: &Survey, _: &Site) -> Option<Finding> {
+    if archive.store_problem.is_empty() {
+        return None;
+    }
     let finding = Problem.of("store", id, format!("node {id} cannot use the object store"));
     let reason = format!("It can neither read nor upload old records: {}.", archive.store_problem);
-    (!archive.store_problem.is_empty()).then(|| finding.advice(reason, "quipu tier check --quick"))
+    Some(finding.advice(reason, "quipu tier check --quick"))
 }
 
 /// Names lost records, and nodes that could not read each other's uploads.
@@ -196,15 +213,21 @@ fn tiers(survey: &Survey) -> Vec<Finding> {
 }
 
 fn archive(NodeStatus { id, archive, .. }: &NodeStatus, _: &Survey, _: &Site) -> Option<Finding> {
+    if archive.failing_logs == 0 {
+        return None;
+    }
     let title = format!("node {id} cannot archive {}", counted(archive.failing_logs, "log", "logs"));
     let reason = format!("Their records stay on the disks until the cause is gone. {}", archive.failure);
-    (archive.failing_logs > 0).then(|| Problem.of("archive", id, title).advice(reason, "quipu status --disks"))
+    Some(Problem.of("archive", id, title).advice(reason, "quipu status --disks"))
 }
 
 fn clock(node: &NodeStatus, survey: &Survey, _: &Site) -> Option<Finding> {
-    // One wrong clock also shifts the medians of its peers.
+    // One wrong clock also shifts the medians of its peers. So only the skews near the largest one are findings.
     let largest = survey.status.nodes.iter().filter_map(|other| Some(other.clock_ahead_ms?.unsigned_abs())).max()?;
-    let ms = node.clock_ahead_ms.filter(|ms| ms.unsigned_abs() > MAX_SKEW_MS.max(largest / 4 * 3))?;
+    let ms = node.clock_ahead_ms?;
+    if ms.unsigned_abs() <= MAX_SKEW_MS.max(largest / 4 * 3) {
+        return None;
+    }
     let skew = TimeSpan(Duration::from_millis(ms.unsigned_abs()));
     let side = if ms < 0 { "behind" } else { "ahead" };
     Some(Warning.of("clock", node.id, format!("the clock of node {} is {skew} {side}", node.id)).advice(
@@ -231,7 +254,9 @@ fn authority(node: &NodeStatus, survey: &Survey, _: &Site) -> Option<Finding> {
 }
 
 fn plaintext(node: &NodeStatus, _: &Survey, site: &Site) -> Option<Finding> {
-    node.security.filter(|security| security.allows_plaintext)?;
+    if !node.security?.allows_plaintext {
+        return None;
+    }
     Some(Warning.of("plaintext", node.id, format!("node {} accepts clients without a login", node.id)).advice(
         "They may do everything. Remove security.allow_plaintext, and restart it.",
         filled(&site.restart_command, node),
@@ -240,27 +265,41 @@ fn plaintext(node: &NodeStatus, _: &Survey, site: &Site) -> Option<Finding> {
 
 /// Names each version or setting that is not equal on all nodes. The node with the rarest value should change.
 fn differences(survey: &Survey, site: &Site) -> Vec<Finding> {
-    let described = survey.status.nodes.iter().filter_map(|node| {
-        let settings = survey.nodes.get(&node.id)?.settings.iter().filter_map(|setting| setting.split_once('='));
-        // Versions are compared without build metadata, such as `+unoptimized`.
-        let version = node.version.split_once('+').map_or(node.version.as_str(), |(release, _)| release);
-        Some((node, settings.chain([("version", version)]).collect()))
-    });
-    let nodes: Vec<(&NodeStatus, BTreeMap<&str, &str>)> = described.collect();
+    let mut nodes = Vec::new();
+    for node in &survey.status.nodes {
+        if let Some(values) = version_and_settings(node, survey) {
+            nodes.push((node, values));
+        }
+    }
     let keys: BTreeSet<&str> = nodes.iter().flat_map(|(_, values)| values.keys().copied()).collect();
-    let difference = |key: &str| {
+
+    let mut findings = Vec::new();
+    for key in keys {
         let mut by_value = BTreeMap::<&str, Vec<&NodeStatus>>::new();
         for (node, values) in &nodes {
-            by_value.entry(values.get(key).unwrap_or(&"the default")).or_default().push(node);
+            let value = values.get(key).copied().unwrap_or("the default");
+            by_value.entry(value).or_default().push(node);
         }
-        let odd = by_value.values().min_by_key(|nodes| nodes.len()).filter(|_| by_value.len() > 1)?[0];
-        let values: String =
-            by_value.iter().map(|(value, nodes)| format!("Node {} has {value}. ", nodes[0].id)).collect();
-        Some(
-            Warning
-                .of("unequal", key, format!("the nodes differ in {key}"))
-                .advice(format!("{values}Change node {}, and restart it.", odd.id), filled(&site.restart_command, odd)),
-        )
-    };
-    keys.into_iter().filter_map(difference).collect()
+        if by_value.len() > 1
+            && let Some(fewest) = by_value.values().min_by_key(|nodes| nodes.len())
+        {
+            let odd = fewest[0];
+            let values: String =
+                by_value.iter().map(|(value, nodes)| format!("Node {} has {value}. ", nodes[0].id)).collect();
+            let reason = format!("{values}Change node {}, and restart it.", odd.id);
+            let finding = Warning.of("unequal", key, format!("the nodes differ in {key}"));
+            findings.push(finding.advice(reason, filled(&site.restart_command, odd)));
+        }
+    }
+    findings
+}
+
+/// Returns the settings of `node` and its version, by their keys. Returns `None` if it has not answered.
+fn version_and_settings<'a>(node: &'a NodeStatus, survey: &'a Survey) -> Option<BTreeMap<&'a str, &'a str>> {
+    let settings = &survey.nodes.get(&node.id)?.settings;
+    let mut values: BTreeMap<&str, &str> = settings.iter().filter_map(|setting| setting.split_once('=')).collect();
+    // Versions are compared without build metadata, such as `+unoptimized`.
+    let version = node.version.split_once('+').map_or(node.version.as_str(), |(release, _)| release);
+    values.insert("version", version);
+    Some(values)
 }

@@ -18,12 +18,15 @@ pub struct Site {
 }
 
 impl Site {
+    /// Returns true if this machine sees that the data directory of `node` has no identity.
     pub(super) fn lacks_data_of(&self, node: &NodeStatus) -> bool {
-        let has_data = |template: &String| Path::new(&filled(template, node)).join("IDENTITY").try_exists();
-        matches!(self.node_dir.as_ref().map(has_data), Some(Ok(false)))
+        let Some(template) = &self.node_dir else { return false };
+        let identity = Path::new(&filled(template, node)).join("IDENTITY");
+        identity.try_exists().is_ok_and(|exists| !exists)
     }
 }
 
+/// Replaces `{node}` and `{host}` in `template`.
 pub(super) fn filled(template: &str, node: &NodeStatus) -> String {
     let host = node.address.rsplit_once(':').map_or("HOST", |(host, _)| host.trim_matches(['[', ']']));
     template.replace("{node}", &node.id.to_string()).replace("{host}", &quoted(host))

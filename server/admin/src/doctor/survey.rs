@@ -1,4 +1,4 @@
-//! The facts that the checks need. A part that fails is named, and ends nothing.
+//! Collects the facts that the checks need. If one part cannot be had, the survey names it and goes on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -77,6 +77,7 @@ impl Scope {
     }
 }
 
+/// Requests the parts of one survey, and notes those that are missing.
 struct Parts<'a> {
     scope: &'a Scope,
     environment: &'a Environment,
@@ -84,28 +85,36 @@ struct Parts<'a> {
 }
 
 impl Parts<'_> {
+    /// Returns the part with this `name`, unless its `call` fails, is too slow, or was refused in an earlier survey.
     async fn get<T, E: Into<Failure>>(
         &self,
         name: &'static str,
-        is_wanted: bool,
         call: impl Future<Output = Result<T, E>>,
     ) -> Option<T> {
-        if !is_wanted || self.scope.refused.lock().contains_key(name) {
+        if self.scope.refused.lock().contains_key(name) {
             return None;
         }
-        let (list, reason) = match self
-            .environment
-            .clock
-            .timeout(self.scope.timeout, call)
-            .await
-            .map(|outcome| outcome.map_err(E::into))
-        {
+        let failure = match self.environment.clock.timeout(self.scope.timeout, call).await {
             Ok(Ok(part)) => return Some(part),
-            Ok(Err(Failure::Refused(reason))) => (&self.scope.refused, reason),
-            _ => (&self.unchecked, "no answer came in time".to_owned()),
+            Ok(Err(error)) => Some(error.into()),
+            Err(_) => None,
         };
-        list.lock().insert(name, reason);
+        if let Some(Failure::Refused(reason)) = failure {
+            self.scope.refused.lock().insert(name, reason);
+        } else {
+            self.unchecked.lock().insert(name, "no answer came in time".to_owned());
+        }
         None
+    }
+
+    /// Returns the part like [`get`](Self::get), but makes no call unless the cluster `can_answer` it.
+    async fn get_if<T, E: Into<Failure>>(
+        &self,
+        can_answer: bool,
+        name: &'static str,
+        call: impl Future<Output = Result<T, E>>,
+    ) -> Option<T> {
+        if can_answer { self.get(name, call).await } else { None }
     }
 }
 
@@ -120,10 +129,11 @@ impl Survey {
         site: &'a Site,
         scope: &'a Scope,
     ) -> BoxFuture<'a, Result<Self, Failure>> {
-        // Boxed, so that it is compiled once, and not in each crate that awaits it.
+        // The future is boxed, so that it is compiled once, and not in each crate that awaits it.
         Box::pin(Self::gather(client, environment, site, scope))
     }
 
+    /// Requests the status, and then at once all parts that the cluster can answer in that status.
     async fn gather(client: &Client, environment: &Environment, site: &Site, scope: &Scope) -> Result<Self, Failure> {
         let status = client.status().await?;
         let parts = &Parts { scope, environment, unchecked: Mutex::default() };
@@ -132,40 +142,44 @@ impl Survey {
             status.without_majority.first.iter().chain(&status.lost.first).map(|problem| problem.group).collect();
         let has_catalog = !unavailable.contains(&LogId::CATALOG.get());
         let logs = |selection, limit| {
-            parts.get("logs", true, client.inspect_logs(LogQuery::default().selection(selection).limit(limit)))
+            parts.get("logs", client.inspect_logs(LogQuery::default().selection(selection).limit(limit)))
         };
         let placement = client.placement();
         let access = client.access();
         let (outages, nodes, largest, with_cursors, few_copies, placement, reader_groups, consumer_groups, users) = tokio::join!(
             join_all(down.iter().map(|node| outage(node, environment, site))),
-            join_all(up.iter().map(|node| parts.get(
-                "settings, fsync and backups",
-                true,
-                client.inspect_node(node.id)
-            ))),
+            join_all(up.iter().map(|node| parts.get("settings, fsync and backups", client.inspect_node(node.id)))),
             logs(LogSelection::BySize, LARGEST_LOGS),
             logs(LogSelection::WithCursors, LOGS_WITH_CURSORS),
             logs(LogSelection::FewReplicas, LOGS_WITH_FEW_COPIES),
-            parts.get("zones", has_catalog, placement.describe(None)),
-            parts.get("groups", down.is_empty(), client.reader_groups()),
-            parts.get("groups", down.is_empty(), client.consumer_groups()),
-            parts.get("users", has_catalog && environment.tls.is_some(), access.users()),
+            parts.get_if(has_catalog, "zones", placement.describe(None)),
+            parts.get_if(down.is_empty(), "groups", client.reader_groups()),
+            parts.get_if(down.is_empty(), "groups", client.consumer_groups()),
+            parts.get_if(has_catalog && environment.tls.is_some(), "users", access.users()),
         );
-        let transaction = parts.get("transactions", consumer_groups.is_some(), old_transaction(client)).await.flatten();
+        let transaction =
+            parts.get_if(consumer_groups.is_some(), "transactions", old_transaction(client)).await.flatten();
         let mut unchecked = scope.refused.lock().clone();
         unchecked.append(&mut parts.unchecked.lock());
         if !has_catalog {
             unchecked.insert("zones, groups and users", "the catalog has no majority".to_owned());
         }
-        let topics =
-            with_cursors.iter().chain(&few_copies).chain(&largest).flat_map(|page| page.topics.clone()).collect();
-        let logs = with_cursors.into_iter().chain(few_copies).chain(largest).flat_map(|page| page.logs);
+        let mut topics = BTreeSet::new();
+        let mut logs = BTreeMap::new();
+        for page in [with_cursors, few_copies, largest].into_iter().flatten() {
+            topics.extend(page.topics);
+            for (log, content) in page.logs {
+                if let Some(content) = content {
+                    logs.insert(log.id, (log, content));
+                }
+            }
+        }
         Ok(Self {
             now: environment.clock.wall(),
             placement: placement.map(|placement| placement.nodes).unwrap_or_default(),
             nodes: up.iter().zip(nodes).filter_map(|(node, facts)| Some((node.id, facts?))).collect(),
             outages: down.iter().map(|node| node.id).zip(outages).collect(),
-            logs: logs.filter_map(|(log, content)| Some((log.id, (log, content?)))).collect(),
+            logs,
             reader_groups: reader_groups.unwrap_or_default(),
             consumer_groups: consumer_groups.unwrap_or_default(),
             users: users.unwrap_or_default(),
@@ -193,11 +207,12 @@ impl Survey {
 async fn old_transaction(client: &Client) -> Result<Option<HeldUp>, Failure> {
     let is_old = |transaction: &TransactionDescription| transaction.age_ms > OLD_TRANSACTION_MS;
     let Some(oldest) = client.transactions(false).await?.into_iter().find(is_old) else { return Ok(None) };
-    Ok(Some(HeldUp::by(client, &oldest.transactional_id.parse()?).await?)
-        .filter(|held_up| is_old(&held_up.transaction)))
+    let held_up = HeldUp::by(client, &oldest.transactional_id.parse()?).await?;
+    // Its producer may have begun another transaction meanwhile.
+    if is_old(&held_up.transaction) { Ok(Some(held_up)) } else { Ok(None) }
 }
 
-/// Connects to a node that is down. The kernel accepts a connection even for a process that is stopped.
+/// Connects to a node that is down, to find out why. The kernel accepts a connection even for a process that is stopped.
 async fn outage(node: &NodeStatus, environment: &Environment, site: &Site) -> Outage {
     if node.address.is_empty() {
         return Outage::NotJoined;
@@ -233,5 +248,9 @@ async fn outage(node: &NodeStatus, environment: &Environment, site: &Site) -> Ou
 async fn machine_answers(node: &NodeStatus, environment: &Environment) -> bool {
     let address = format!("{}:9", node.address.rsplit_once(':').map_or("", |(host, _)| host));
     let connected = environment.clock.timeout(PROBE_TIMEOUT, environment.network.connect(&address)).await;
-    connected.is_ok_and(|outcome| outcome.err().is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused))
+    match connected {
+        Ok(Ok(_)) => true,
+        Ok(Err(error)) => error.kind() == ErrorKind::ConnectionRefused,
+        Err(_) => false,
+    }
 }

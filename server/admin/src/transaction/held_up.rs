@@ -43,52 +43,46 @@ impl HeldUp {
         let transaction = find(client, id).await?;
         let mut logs = BTreeMap::new();
         for name in transaction.logs.iter().take(MAX_LOGS) {
-            let log: LogName = name.parse()?;
-            let unstable = client.unstable_offsets(&log).await?;
-            let mut held =
-                HeldLog { stable_end: unstable.start().get(), waiting: unstable.count(), readers: BTreeSet::new() };
-            let query = LogQuery::default().pattern(Some((&log).into())).limit(1);
-            for cursor in client
-                .inspect_logs(query)
-                .await?
-                .logs
-                .into_iter()
-                .filter_map(|(_, content)| content)
-                .flat_map(|content| content.cursors)
-                // The report of a replica is not its position.
-                .filter(|cursor| StateReportKind::of_cursor(&cursor.name).is_none())
-            {
-                held.note(format!("cursor {}", cursor.name), cursor.position);
-            }
+            let held = HeldLog::inspect(client, &name.parse()?).await?;
             logs.insert(name.clone(), held);
         }
-        let all = if transaction.state.is_unfinished() { client.consumer_groups().await? } else { Vec::new() };
-        let producer = transaction.producer.unwrap_or_default().id;
-        let groups = all
-            .iter()
-            .filter(|group| group.pending_producers.contains(&producer))
-            .map(|group| group.group.clone())
-            .collect();
-        for group in all.iter().filter(|group| group.lag > 0 || group.members > 0).take(MAX_GROUPS) {
-            for partition in client
-                .describe_consumer_group(&group.group.parse()?)
-                .await?
-                .into_iter()
-                .flat_map(|described| described.partitions)
-            {
-                let name = if logs.contains_key(&partition.topic) {
+        let is_unfinished = transaction.state.is_unfinished();
+        let mut held_up = Self { transaction, logs, groups: Vec::new() };
+        if is_unfinished {
+            held_up.add_consumer_groups(client).await?;
+        }
+        Ok(held_up)
+    }
+
+    /// Adds the consumer groups of which the transaction has offsets, and those that wait in one of its logs.
+    async fn add_consumer_groups(&mut self, client: &Client) -> Result<(), Failure> {
+        let all = client.consumer_groups().await?;
+        let producer = self.transaction.producer.unwrap_or_default().id;
+        for group in &all {
+            if group.pending_producers.contains(&producer) {
+                self.groups.push(group.group.clone());
+            }
+        }
+
+        let may_wait = all.iter().filter(|group| group.lag > 0 || group.members > 0);
+        for group in may_wait.take(MAX_GROUPS) {
+            let Some(described) = client.describe_consumer_group(&group.group.parse()?).await? else { continue };
+            for partition in described.partitions {
+                // A plain log is a topic of its own name.
+                let name = if self.logs.contains_key(&partition.topic) {
                     partition.topic
                 } else {
                     format!("{}/{}", partition.topic, partition.partition)
                 };
-                logs.entry(name)
-                    .and_modify(|log| log.note(format!("group {}", group.group), partition.offset.unwrap_or(0)));
+                if let Some(log) = self.logs.get_mut(&name) {
+                    log.note(format!("group {}", group.group), partition.offset.unwrap_or(0));
+                }
             }
         }
-        Ok(Self { transaction, logs, groups })
+        Ok(())
     }
 
-    /// Such as `7 records in 2 logs, for group billing`.
+    /// Returns a text such as `7 records in 2 logs, for group billing`.
     pub fn summary(&self) -> String {
         let records = counted(self.logs.values().map(|log| log.waiting).sum(), "record", "records");
         let logs = counted(self.logs.values().filter(|log| log.waiting > 0).count() as u64, "log", "logs");
@@ -108,6 +102,25 @@ impl HeldLog {
         self.readers.iter().cloned().collect::<Vec<_>>().join(", ")
     }
 
+    /// Returns the records and the cursors that wait in `log`.
+    async fn inspect(client: &Client, log: &LogName) -> Result<Self, Failure> {
+        let unstable = client.unstable_offsets(log).await?;
+        let mut held = Self { stable_end: unstable.start().get(), waiting: unstable.count(), readers: BTreeSet::new() };
+        let query = LogQuery::default().pattern(Some(log.into())).limit(1);
+        let page = client.inspect_logs(query).await?;
+        for content in page.logs.into_iter().filter_map(|(_, content)| content) {
+            for cursor in content.cursors {
+                // The report of a replica is not its position.
+                let is_report = StateReportKind::of_cursor(&cursor.name).is_some();
+                if !is_report {
+                    held.note(format!("cursor {}", cursor.name), cursor.position);
+                }
+            }
+        }
+        Ok(held)
+    }
+
+    /// Adds `reader` if, at its `position`, it has not passed the records that wait.
     fn note(&mut self, reader: String, position: u64) {
         if self.waiting > 0 && position <= self.stable_end {
             self.readers.insert(reader);
