@@ -19,32 +19,56 @@ const HEADERS: [(&str, &str); 6] = [
     ("cache-control", "no-store"),
 ];
 
+/// The reason for which a request is refused before it is looked at.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("Host {0:?} is refused: use an IP address, localhost, the advertised name, or TLS")]
+    Host(String),
+    #[error("this method is refused: expected GET, HEAD or POST")]
+    Method,
+    #[error("a request from another origin than {host:?} is refused: a proxy must pass on Host")]
+    Origin { host: String },
+}
+
 /// Refuses a request that another site has caused, unless it follows a link. `address` is the node's own.
-pub(crate) fn check<B>(request: &Request<B>, address: &str, has_tls: bool) -> Result<(), String> {
+pub(crate) fn check<B>(request: &Request<B>, address: &str, has_tls: bool) -> Result<(), Refusal> {
     let header = |name| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
-    let name_in = |address: &str| Some(address.parse::<Authority>().ok()?.host().to_ascii_lowercase());
     let host = header("host").unwrap_or_default();
     // The owner of any other name can point it at this machine (DNS rebinding). TLS rules that out.
-    let is_own = |name: String| {
-        name == "localhost" || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok() || Some(name) == name_in(address)
-    };
-    if !has_tls && !name_in(host).is_some_and(is_own) {
-        return Err(format!("Host {host:?} is refused: use an IP address, localhost, the advertised name, or TLS\n"));
+    if !has_tls && !is_own_host(host, address) {
+        return Err(Refusal::Host(host.to_owned()));
     }
     if !matches!(*request.method(), Method::GET | Method::HEAD | Method::POST) {
-        return Err("this method is refused: expected GET, HEAD or POST\n".to_owned());
+        return Err(Refusal::Method);
     }
-    let is_other_origin = |origin: &str| {
-        origin.strip_prefix("https://").or(origin.strip_prefix("http://").filter(|_| !has_tls)) != Some(host)
+
+    let is_own_origin = |origin: &str| {
+        let is_own_by = |scheme| origin.strip_prefix(scheme) == Some(host);
+        is_own_by("https://") || (!has_tls && is_own_by("http://"))
     };
-    let follows_link = request.method() == Method::GET && header("sec-fetch-dest") == Some("document");
+    let is_other_origin = header("origin").is_some_and(|origin| !is_own_origin(origin));
     let is_other_site = matches!(header("sec-fetch-site"), Some("cross-site" | "same-site"));
-    if header("origin").is_some_and(is_other_origin) || (is_other_site && !follows_link) {
-        return Err(format!("a request from another origin than {host:?} is refused: a proxy must pass on Host\n"));
+    let follows_link = request.method() == Method::GET && header("sec-fetch-dest") == Some("document");
+    if is_other_origin || (is_other_site && !follows_link) {
+        return Err(Refusal::Origin { host: host.to_owned() });
     }
     Ok(())
 }
 
+/// Returns true if `host` is localhost, an IP address, or the name in the node's own `address`.
+fn is_own_host(host: &str, address: &str) -> bool {
+    let Some(name) = name_in(host) else { return false };
+    let is_ip_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+    name == "localhost" || is_ip_address || Some(name) == name_in(address)
+}
+
+/// Returns `address` without its port, in lower case.
+fn name_in(address: &str) -> Option<String> {
+    let authority: Authority = address.parse().ok()?;
+    Some(authority.host().to_ascii_lowercase())
+}
+
+/// Adds the headers with which a browser isolates the console.
 pub(crate) fn protected<B>(mut response: Response<B>) -> Response<B> {
     for (name, value) in HEADERS {
         response.headers_mut().insert(name, HeaderValue::from_static(value));

@@ -12,30 +12,35 @@ pub(crate) fn checked(bytes: &[u8]) -> Option<&str> {
 
 /// Returns the names and values of an object or an array, whose names are empty. Does not check the text.
 pub(crate) fn members(json: &str) -> impl Iterator<Item = (&str, &str)> {
-    let bytes = json.as_bytes();
-    let mut at = if json.starts_with(['{', '[']) { 0 } else { bytes.len() };
-    let next = move || {
-        let mut name = "";
-        let mut from = at + 1;
-        let mut depth = 0_usize;
-        loop {
-            at += 1;
-            match bytes.get(at)? {
-                b'"' => at = end_of_string(bytes, at)?,
-                b'{' | b'[' => depth += 1,
-                b':' if depth == 0 => {
-                    name = json[from..at].trim_ascii();
-                    from = at + 1;
-                }
-                b',' | b'}' | b']' if depth == 0 => return Some((name, json[from..at].trim_ascii())),
-                b'}' | b']' => depth -= 1,
-                _ => {}
-            }
-        }
-    };
-    std::iter::from_fn(next).fuse().filter(|(_, value)| !value.is_empty())
+    let mut at = if json.starts_with(['{', '[']) { 0 } else { json.len() };
+    let members = std::iter::from_fn(move || next_member(json, &mut at));
+    // The brackets of an empty object or array enclose an empty value.
+    members.fuse().filter(|(_, value)| !value.is_empty())
 }
 
+/// Returns the name and the value that follow the bracket or comma at `at`, and moves `at` to the one after them.
+fn next_member<'a>(json: &'a str, at: &mut usize) -> Option<(&'a str, &'a str)> {
+    let bytes = json.as_bytes();
+    let mut name = "";
+    let mut from = *at + 1;
+    let mut depth = 0_usize;
+    loop {
+        *at += 1;
+        match bytes.get(*at)? {
+            b'"' => *at = end_of_string(bytes, *at)?,
+            b'{' | b'[' => depth += 1,
+            b':' if depth == 0 => {
+                name = json[from..*at].trim_ascii();
+                from = *at + 1;
+            }
+            b',' | b'}' | b']' if depth == 0 => return Some((name, json[from..*at].trim_ascii())),
+            b'}' | b']' => depth -= 1,
+            _ => {}
+        }
+    }
+}
+
+/// Returns the position of the quote that ends the string which begins at `at`.
 fn end_of_string(bytes: &[u8], mut at: usize) -> Option<usize> {
     loop {
         at += 1 + memchr::memchr2(b'"', b'\\', bytes.get(at + 1..)?)?;
@@ -48,14 +53,20 @@ fn end_of_string(bytes: &[u8], mut at: usize) -> Option<usize> {
 
 /// Returns the value at a path such as `items.0.price`. A string loses its quotes.
 pub(crate) fn field<'a>(json: &'a str, path: &str) -> Option<Cow<'a, str>> {
-    let step = |json: &'a str, step: &str| {
-        if json.starts_with('[') {
-            Some(members(json).nth(step.parse::<usize>().ok()?)?.1)
-        } else {
-            Some(members(json).find(|(name, _)| unquoted(name) == step)?.1)
-        }
+    let nested = path.split('.').try_fold(json, member);
+    // The name of a field may itself have dots.
+    let value = nested.or_else(|| member(json, path))?;
+    Some(unquoted(value))
+}
+
+/// Returns the value with the name `key` in an object, or at that index in an array.
+fn member<'a>(json: &'a str, key: &str) -> Option<&'a str> {
+    let (_, value) = if json.starts_with('[') {
+        members(json).nth(key.parse().ok()?)?
+    } else {
+        members(json).find(|(name, _)| unquoted(name) == key)?
     };
-    path.split('.').try_fold(json, step).or_else(|| step(json, path)).map(unquoted)
+    Some(value)
 }
 
 fn unquoted(json: &str) -> Cow<'_, str> {

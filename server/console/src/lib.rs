@@ -73,23 +73,31 @@ impl Console {
 
     /// Answers a request.
     pub fn answer(self: Arc<Self>, request: Request<Bytes>) -> BoxFuture<'static, Response<Bytes>> {
-        // Boxed, so that the pages are compiled here, and not in the program, which waits for the server's crates.
-        Box::pin(async move {
-            let checked = guard::check(&request, &self.config.address, self.config.certs.is_some());
-            guard::protected(match (checked, ASSETS.iter().find(|asset| asset.0 == request.uri().path())) {
-                (Err(reason), _) => response(StatusCode::FORBIDDEN, "text/plain; charset=utf-8", reason),
-                (Ok(()), Some((_, kind, text))) => response(StatusCode::OK, kind, *text),
-                (Ok(()), None) => self.page(&request).await,
-            })
-        })
+        // The future is boxed, so that the pages are compiled here, and not in the program, which waits for the server's crates.
+        Box::pin(async move { guard::protected(self.route(&request).await) })
     }
 
+    async fn route(&self, request: &Request<Bytes>) -> Response<Bytes> {
+        if let Err(refusal) = guard::check(request, &self.config.address, self.config.certs.is_some()) {
+            return response(StatusCode::FORBIDDEN, "text/plain; charset=utf-8", format!("{refusal}\n"));
+        }
+        match ASSETS.iter().find(|(path, ..)| *path == request.uri().path()) {
+            Some((_, content_type, text)) => response(StatusCode::OK, content_type, *text),
+            None => self.page(request).await,
+        }
+    }
+
+    /// Answers a request for a page or a change.
+    ///
+    /// 1. Find its session, or ask for a login.
+    /// 2. For a form, check that it has the token of that session.
+    /// 3. Let the page or the change answer, within [`TIMEOUT`].
     async fn page(&self, request: &Request<Bytes>) -> Response<Bytes> {
         let path = request.uri().path();
         let is_post = request.method() == Method::POST;
         let clock = &self.environment.clock;
-        let fields =
-            Fields::parse(if is_post { request.body() } else { request.uri().query().unwrap_or("").as_bytes() });
+        let query = request.uri().query().unwrap_or("");
+        let fields = Fields::parse(if is_post { request.body() } else { query.as_bytes() });
         let frame = Frame { node: self.config.node, path, user: None, is_post, is_done: fields.has("done") };
         if is_post && path == "/login" {
             return self.log_in(&frame, &fields).await;
@@ -97,11 +105,11 @@ impl Console {
         let began = clock.monotonic();
         let session = match self.sessions.of(request.headers()).await {
             Ok(Some(session)) => session,
+            // A form is not sent again after the login.
+            Ok(None) if is_post => return frame.login("/", None),
             Ok(None) => {
-                return frame.login(
-                    if is_post { "/" } else { request.uri().path_and_query().map_or("/", |target| target.as_str()) },
-                    None,
-                );
+                let target = request.uri().path_and_query().map_or("/", |target| target.as_str());
+                return frame.login(target, None);
             }
             Err(failure) => return frame.failure(&failure),
         };
@@ -130,11 +138,12 @@ impl Console {
                 None => return frame.not_found(),
             },
         };
-        let late = if is_post { Failure::OutcomeUnknown } else { Failure::Unavailable };
-        let reply = clock.timeout(TIMEOUT.saturating_sub(visit.elapsed()), reply).await;
-        match reply.unwrap_or_else(|_| {
-            Err(late("no answer came in time: nodes are down or busy, or your quota is used up".to_owned()))
-        }) {
+        let Ok(reply) = clock.timeout(TIMEOUT.saturating_sub(visit.elapsed()), reply).await else {
+            let message = "no answer came in time: nodes are down or busy, or your quota is used up".to_owned();
+            let failure = if is_post { Failure::OutcomeUnknown(message) } else { Failure::Unavailable(message) };
+            return frame.failure(&failure);
+        };
+        match reply {
             Ok(Reply::Page(page)) => frame.page(StatusCode::OK, &page),
             Ok(Reply::Other(response)) => response,
             Err(failure) => frame.failure(&failure),

@@ -117,11 +117,11 @@ impl Sessions {
         let mut open = self.open.lock();
         let now = self.environment.clock.monotonic();
         open.retain(|session| now < session.ends_at);
-        let mut cookies =
-            headers.get_all(COOKIE).iter().flat_map(|header| header.as_bytes().split(|byte| *byte == b';'));
-        let id = Digest::of(
-            cookies.find_map(|cookie| cookie.trim_ascii().strip_prefix(self.cookie.as_bytes())?.strip_prefix(b"="))?,
-        );
+        let headers = headers.get_all(COOKIE);
+        let mut cookies = headers.iter().flat_map(|header| header.as_bytes().split(|byte| *byte == b';'));
+        let prefix = format!("{}=", self.cookie);
+        let value = cookies.find_map(|cookie| cookie.trim_ascii().strip_prefix(prefix.as_bytes()))?;
+        let id = Digest::of(value);
         open.iter().find(|session| session.id == id).cloned()
     }
 
@@ -169,12 +169,13 @@ impl Session {
         Digest::of(token.as_bytes()) == Digest::of(self.token.as_bytes())
     }
 
-    /// Makes a cheap call, which any permission on a log allows.
+    /// Returns true if the cluster accepts the login. It makes a cheap call, which any permission on a log allows.
     async fn is_valid(&self) -> Result<bool, Failure> {
         let call = self.client.inspect_logs(LogQuery::default().pattern("_login".parse().ok()));
         match self.environment.clock.timeout(LOGIN_TIMEOUT, call).await {
             Ok(Err(RequestError::Denied { denial: Denial::Unauthenticated { .. }, .. })) => Ok(false),
-            Ok(answer) => Ok(answer.map(|_| true)?),
+            Ok(Ok(_)) => Ok(true),
+            Ok(Err(error)) => Err(error.into()),
             Err(_) => Err(Failure::Unavailable(UNCONFIRMED.to_owned())),
         }
     }

@@ -1,4 +1,4 @@
-//! Rates of the numbers that a session looks at. Others cost nothing.
+//! Rates of the numbers that a session looks at. Nothing is measured for any other number.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,9 +9,22 @@ use quipu_sdk::Digest;
 const WINDOW: Duration = Duration::from_secs(15);
 const MAX_NUMBERS: usize = 4_096;
 
-/// Two earlier values of each number with their times, the older one first.
+/// Two earlier samples of each number, by the hash of its name.
 #[derive(Default)]
-pub(crate) struct Trends(BTreeMap<Digest, [(Duration, u64); 2]>);
+pub(crate) struct Trends(BTreeMap<Digest, Samples>);
+
+struct Samples {
+    /// The sample from which the rate is measured.
+    older: Sample,
+    /// The sample that takes its place after one window.
+    newer: Sample,
+}
+
+#[derive(Clone, Copy)]
+struct Sample {
+    time: Duration,
+    value: u64,
+}
 
 impl Trends {
     /// Notes a value. Returns its change per second, unless it is new.
@@ -19,14 +32,19 @@ impl Trends {
         if self.0.len() >= MAX_NUMBERS {
             self.0.clear();
         }
-        let earlier = self.0.entry(Digest::of(name.as_bytes())).or_insert([(now, value); 2]);
-        match now.saturating_sub(earlier[1].0) {
-            age if age > 3 * WINDOW => *earlier = [(now, value); 2],
-            age if age > WINDOW => *earlier = [earlier[1], (now, value)],
-            _ => {}
+        let present = Sample { time: now, value };
+        let key = Digest::of(name.as_bytes());
+        let samples = self.0.entry(key).or_insert(Samples { older: present, newer: present });
+        let age = now.saturating_sub(samples.newer.time);
+        if age > 3 * WINDOW {
+            // Nobody has looked for long, so the samples say nothing about the present.
+            *samples = Samples { older: present, newer: present };
+        } else if age > WINDOW {
+            *samples = Samples { older: samples.newer, newer: present };
         }
-        let seconds = now.saturating_sub(earlier[0].0).as_secs_f64();
-        (seconds >= 1.0).then(|| (value as f64 - earlier[0].1 as f64) / seconds)
+        let seconds = now.saturating_sub(samples.older.time).as_secs_f64();
+        let growth = value as f64 - samples.older.value as f64;
+        (seconds >= 1.0).then(|| growth / seconds)
     }
 
     /// Forgets all values, after a change that makes some jump.

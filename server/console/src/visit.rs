@@ -52,12 +52,14 @@ impl Visit<'_> {
     /// Finds the log of the fields `log` and `id`.
     pub(crate) async fn log(&self) -> Result<(LogSummary, Option<LogContent>), Failure> {
         let found = self.find(&self.fields.required("log")?).await?;
-        let found = found.ok_or_else(|| Failure::Refused("there is no such log, or you may not see it".to_owned()))?;
-        self.check_id(found.0.id.get())?;
-        Ok(found)
+        let Some((log, content)) = found else {
+            return Err(Failure::Refused("there is no such log, or you may not see it".to_owned()));
+        };
+        self.check_id(log.id.get())?;
+        Ok((log, content))
     }
 
-    /// Also finds a plain log as `NAME/0`, which is its name in a consumer group.
+    /// Finds the log `name`. A plain log is also found as `NAME/0`, which is its name in a consumer group.
     pub(crate) async fn find(&self, name: &LogName) -> Result<Option<(LogSummary, Option<LogContent>)>, Failure> {
         let plain = name.as_str().strip_suffix("/0").filter(|topic| !topic.is_empty() && !topic.contains('/'));
         for name in [name.as_str()].into_iter().chain(plain) {
@@ -75,6 +77,7 @@ impl Visit<'_> {
         Ok((log, content))
     }
 
+    /// Fails if the field `id` names another log or topic than the one with this `id`.
     pub(crate) fn check_id(&self, id: u64) -> Result<(), Failure> {
         match self.fields.optional::<u64>("id")? {
             Some(meant) if meant != id => {
@@ -87,18 +90,23 @@ impl Visit<'_> {
     /// Parses a place in a log.
     pub(crate) fn position(&self, field: &str) -> Result<Option<ReadFrom>, Failure> {
         let text = self.fields.text(field).trim();
-        Ok(Some(match (text, text.replace(',', "").parse(), text.parse::<Since>()) {
-            ("", ..) => return Ok(None),
-            ("start", ..) => ReadFrom::Start,
-            ("end", ..) => ReadFrom::End,
-            (_, Ok(offset), _) => ReadFrom::Offset(Offset::new(offset)),
-            (.., Ok(since)) => ReadFrom::Time(since.timestamp(self.now())),
-            _ => {
-                return Err(Failure::Usage(format!(
-                    "{text:?}: expected start, end, an offset, or a time such as -5m or 2026-11-25T12:00:00Z"
-                )));
-            }
-        }))
+        if text.is_empty() {
+            return Ok(None);
+        }
+        let position = if text == "start" {
+            ReadFrom::Start
+        } else if text == "end" {
+            ReadFrom::End
+        } else if let Ok(offset) = text.replace(',', "").parse() {
+            ReadFrom::Offset(Offset::new(offset))
+        } else if let Ok(since) = text.parse::<Since>() {
+            ReadFrom::Time(since.timestamp(self.now()))
+        } else {
+            return Err(Failure::Usage(format!(
+                "{text:?}: expected start, end, an offset, or a time such as -5m or 2026-11-25T12:00:00Z"
+            )));
+        };
+        Ok(Some(position))
     }
 }
 
@@ -121,7 +129,10 @@ impl Fields {
     }
 
     pub(crate) fn optional<T: FromStr<Err: Display>>(&self, name: &str) -> Result<Option<T>, Failure> {
-        self.has(name).then(|| self.required(name)).transpose()
+        if !self.has(name) {
+            return Ok(None);
+        }
+        self.required(name).map(Some)
     }
 
     pub(crate) fn with(&self, changes: &[(&str, &dyn Display)]) -> Self {

@@ -14,21 +14,27 @@ use crate::visit::Visit;
 
 const CONCURRENT_LOGS: usize = 32;
 
-/// The move in one log.
+/// The move of a group in one log.
 struct Seek {
     log: LogSummary,
+    /// Start of the log.
     start: u64,
+    /// Position of the group now, if it has one.
     before: Option<u64>,
     after: u64,
-    /// Cursor of a reader group, with its generation.
+    /// Cursor of a reader group, with its generation. A consumer group has none.
     cursor: Option<(Cursor, u64)>,
 }
 
-pub(super) async fn seek<'a>(visit @ Visit { client, fields, .. }: &'a Visit<'a>) -> Described<'a> {
+/// Moves a group that has no members to another position, in one of its logs or in a page of them.
+pub(super) async fn seek<'a>(visit: &'a Visit<'a>) -> Described<'a> {
+    let Visit { client, fields, .. } = visit;
     let name = GroupName::of(visit);
     let mut group = name.describe(client, fields.optional("skip")?.unwrap_or(0), LOGS_OF_A_PAGE).await?;
     let is_chosen = move |progress: &Progress| !fields.has("only") || progress.log == fields.text("only");
-    let today = match group.logs.iter().filter(|progress| is_chosen(progress)).collect::<Vec<_>>()[..] {
+    let chosen: Vec<&Progress> = group.logs.iter().filter(|progress| is_chosen(progress)).collect();
+    // For a single log, the form begins with the present position.
+    let suggested = match chosen[..] {
         [Progress { position: Some(position), .. }] if !fields.has("to") => position.to_string(),
         _ => fields.text("to").to_owned(),
     };
@@ -39,7 +45,7 @@ pub(super) async fn seek<'a>(visit @ Visit { client, fields, .. }: &'a Visit<'a>
                 (progress.log) @if let Some(position) = progress.position { ", now at " (grouped(position)) }
             } }
         } }
-        (input("New position", "to", &today, ""))
+        (input("New position", "to", &suggested, ""))
         small.muted { "start, end, an offset, or a time such as -2h or " (crate::html::time(visit.now().get())) }
     };
     group.logs.retain(is_chosen);
@@ -57,6 +63,7 @@ pub(super) async fn seek<'a>(visit @ Visit { client, fields, .. }: &'a Visit<'a>
     })
 }
 
+/// Finds the offset that the position `to` has in the log of `progress`.
 async fn resolve(visit: &Visit<'_>, group: &GroupName, progress: &Progress, to: ReadFrom) -> Result<Seek, Failure> {
     let changed =
         || Failure::Refused(format!("{} was created or deleted meanwhile: review the move again", progress.log));
@@ -65,17 +72,7 @@ async fn resolve(visit: &Visit<'_>, group: &GroupName, progress: &Progress, to: 
     let client = visit.client;
     let range = client.offsets(named, Consistency::Linearizable).await?;
     let after = match to {
-        _ if visit.fields.has("confirmed") => {
-            let id = format!("{}-", log.id);
-            Offset::new(
-                visit
-                    .fields
-                    .text("offsets")
-                    .split('.')
-                    .find_map(|pinned| pinned.strip_prefix(&id)?.parse().ok())
-                    .ok_or_else(changed)?,
-            )
-        }
+        _ if visit.fields.has("confirmed") => reviewed_offset(visit, &log).ok_or_else(changed)?,
         ReadFrom::Start => range.start(),
         ReadFrom::End => range.end(),
         ReadFrom::Time(at) => client.offset_at(named, at, Consistency::Linearizable).await?.offset,
@@ -87,7 +84,8 @@ async fn resolve(visit: &Visit<'_>, group: &GroupName, progress: &Progress, to: 
     let mut cursor = None;
     if !group.is_kafka {
         let own = client.group_cursor(&group.name.parse()?, named);
-        cursor = Some((own.clone(), own.get().await?.map_or(0, |stored| stored.generation)));
+        let generation = own.get().await?.map_or(0, |stored| stored.generation);
+        cursor = Some((own, generation));
     }
     // The retention may have passed an offset since its review.
     Ok(Seek {
@@ -97,6 +95,14 @@ async fn resolve(visit: &Visit<'_>, group: &GroupName, progress: &Progress, to: 
         after: after.max(range.start()).get(),
         cursor,
     })
+}
+
+/// Returns the offset that the review has shown for `log`. The field `offsets` has `ID-OFFSET` for each log, joined by dots.
+fn reviewed_offset(visit: &Visit<'_>, log: &LogSummary) -> Option<Offset> {
+    let prefix = format!("{}-", log.id);
+    let mut pins = visit.fields.text("offsets").split('.');
+    let offset = pins.find_map(|pin| pin.strip_prefix(&prefix)?.parse().ok())?;
+    Some(Offset::new(offset))
 }
 
 fn plan<'a>(visit: &'a Visit<'a>, name: GroupName, seeks: Vec<Seek>) -> Plan<'a> {
@@ -119,11 +125,8 @@ fn plan<'a>(visit: &'a Visit<'a>, name: GroupName, seeks: Vec<Seek>) -> Plan<'a>
         visit.session.trends.lock().clear();
         done("/group", &name.query())
     });
-    plan.pinning("offsets", pinned.join(".")).showing(table(
-        &["Log", " Now", " Afterwards", "Effect"],
-        "It reads no log.",
-        rows,
-    ))
+    let preview = table(&["Log", " Now", " Afterwards", "Effect"], "It reads no log.", rows);
+    plan.pinning("offsets", pinned.join(".")).showing(preview)
 }
 
 async fn commit(client: &Client, name: &GroupName, seeks: &[Seek]) -> Result<(), Failure> {
@@ -132,13 +135,13 @@ async fn commit(client: &Client, name: &GroupName, seeks: &[Seek]) -> Result<(),
         return Ok(client.seek_consumer_group(&name.name.parse()?, &offsets).await?);
     }
     // A member that joins meanwhile raises the generation, which refuses these commits.
-    let commits: Vec<_> = seeks
-        .iter()
-        .filter_map(|seek| {
-            let (cursor, generation) = seek.cursor.as_ref()?;
-            Some(cursor.commit_as(cursor.at(Offset::new(seek.after)).under(*generation)))
-        })
-        .collect();
+    let mut commits = Vec::new();
+    for seek in seeks {
+        if let Some((cursor, generation)) = &seek.cursor {
+            let commit = cursor.at(Offset::new(seek.after)).under(*generation);
+            commits.push(cursor.commit_as(commit));
+        }
+    }
     let committed = stream::iter(commits).buffer_unordered(8 * CONCURRENT_LOGS).try_collect().await;
     committed.map_err(|error| Failure::from(error).context("not all positions have moved"))
 }

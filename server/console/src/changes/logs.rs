@@ -9,13 +9,13 @@ use quipu_admin::escape::{command_line, quoted};
 use quipu_admin::failure::Failure;
 use quipu_output::{counted, grouped};
 use quipu_sdk::{
-    ByteCount, Bytes, CursorName, LogName, LogRef, LogSummary, Offset, ProducerConfig, Record, TopicAlteration,
-    TopicConfig, TopicDescription, TopicName,
+    ByteCount, Bytes, CursorName, LogContent, LogName, LogRef, LogSummary, Offset, ProducerConfig, Record,
+    TopicAlteration, TopicConfig, TopicDescription, TopicName,
 };
 use serde_json::json;
 
 use super::plan::{Described, Plan, change, done};
-use super::settings::{self, Settings};
+use super::settings::{self, Altered, Settings};
 use crate::html::{bytes, input, url};
 use crate::visit::Visit;
 
@@ -35,7 +35,7 @@ pub(super) async fn alter<'a>(visit: &'a Visit<'a>) -> Described<'a> {
     let (LogSummary { name, id, config, .. }, _) = visit.log().await?;
     change(format!("Alter {name}"), page_of(&name), settings::inputs(&visit.fields, Some(&config)), async move {
         let settings = Settings::of(&visit.fields)?;
-        let (alteration, loss, preview) = settings.altering(&config)?;
+        let Altered { alteration, loss, preview } = settings.altering(&config)?;
         let plan = Plan::new(command_line("log alter", &[name.as_str()], &settings.flags(None)), loss, async move {
             visit.client.alter_log(LogRef::new(&name, id), alteration).await?;
             done("/log", &[("log", name.as_str())])
@@ -46,17 +46,14 @@ pub(super) async fn alter<'a>(visit: &'a Visit<'a>) -> Described<'a> {
 
 pub(super) async fn delete<'a>(visit: &'a Visit<'a>) -> Described<'a> {
     let (LogSummary { name, id, .. }, content) = visit.log().await?;
-    let size = content.map(|content| {
-        format!(
-            " ({}, {})",
-            counted(content.end.saturating_sub(content.start), "offset", "offsets"),
-            ByteCount(content.bytes)
-        )
-    });
-    let loss = format!(
-        "All records of {name}{} will be lost for good, with its cursors and checkpoints.",
-        size.unwrap_or_default()
-    );
+    let size = match content {
+        Some(content) => {
+            let offsets = counted(content.end.saturating_sub(content.start), "offset", "offsets");
+            format!(" ({offsets}, {})", ByteCount(content.bytes))
+        }
+        None => String::new(),
+    };
+    let loss = format!("All records of {name}{size} will be lost for good, with its cursors and checkpoints.");
     change(format!("Delete {name}"), page_of(&name), html! {}, async move {
         let plan = Plan::new(command_line("log delete", &[name.as_str()], ""), Some(loss), async move {
             visit.client.delete_log(LogRef::new(&name, id)).await?;
@@ -75,28 +72,28 @@ pub(super) async fn trim<'a>(visit: &'a Visit<'a>) -> Described<'a> {
         if to > content.end {
             return Err(Failure::Usage(format!("offset {to} is beyond the end: expected {range}")));
         }
-        let unread: Vec<_> = content
-            .cursors
-            .iter()
-            .filter(|cursor| cursor.position < to)
-            .take(10)
-            .map(|cursor| cursor.name.as_str())
-            .collect();
-        let unread =
-            if unread.is_empty() { String::new() } else { format!(" Still before their end: {}.", unread.join(", ")) };
-        let loss = (to > content.start).then(|| {
-            format!(
-                "The records at offsets {} to {} will be lost for good.{unread}",
-                grouped(content.start),
-                grouped(to - 1)
-            )
-        });
+        let loss = loss_of_trim(&content, to);
         let plan = Plan::new(command_line("log trim", &[name.as_str()], &format!("--to {to}")), loss, async move {
             visit.client.trim(LogRef::new(&name, id), Offset::new(to)).await?;
             done("/log", &[("log", name.as_str())])
         });
         Ok(plan.pinning("id", id))
     })
+}
+
+/// Describes the records that a trim up to the offset `to` deletes, and names the first cursors that have not read them.
+fn loss_of_trim(content: &LogContent, to: u64) -> Option<String> {
+    if to <= content.start {
+        return None;
+    }
+    let loss =
+        format!("The records at offsets {} to {} will be lost for good.", grouped(content.start), grouped(to - 1));
+    let behind = content.cursors.iter().filter(|cursor| cursor.position < to);
+    let names: Vec<&str> = behind.take(10).map(|cursor| cursor.name.as_str()).collect();
+    if names.is_empty() {
+        return Some(loss);
+    }
+    Some(format!("{loss} Still before their end: {}.", names.join(", ")))
 }
 
 pub(super) async fn release<'a>(visit: &'a Visit<'a>) -> Described<'a> {
@@ -115,26 +112,15 @@ pub(super) async fn release<'a>(visit: &'a Visit<'a>) -> Described<'a> {
 
 pub(super) async fn append<'a>(visit: &'a Visit<'a>) -> Described<'a> {
     let (LogSummary { name, id, config, .. }, _) = visit.log().await?;
-    // A browser sends each line break as CR LF.
     let key = visit.fields.optional::<String>("key")?;
+    // A browser sends each line break as CR LF.
     let value = visit.fields.text("value").replace("\r\n", "\n");
     let inputs = html! {
         (input("Key", "key", visit.fields.text("key"), "none"))
         label { span { "Value" } textarea name="value" rows="8" spellcheck="false" { "\n" (value) } }
     };
     change(format!("Append to {name}"), page_of(&name), inputs, async move {
-        let (line, flags) = match &key {
-            None if !value.contains('\n') => (value.clone(), ""),
-            Some(key) if !value.contains('\n') && !key.contains(['=', '\n']) => {
-                (format!("{key}={value}"), "--key-separator =")
-            }
-            _ => (
-                json!({ "key": key.as_ref().map(|key| STANDARD.encode(key)), "value": STANDARD.encode(&value) })
-                    .to_string(),
-                "--format json",
-            ),
-        };
-        let command = format!("printf '%s\\n' {} | {}", quoted(&line), command_line("append", &[name.as_str()], flags));
+        let command = append_command(&name, key.as_deref(), &value);
         let loss = config.is_compacted().then(|| "Compaction will remove the earlier values of this key.".to_owned());
         let preview = html! { .card { (bytes::block(Some(value.as_bytes()), value.len(), false)) } };
         let plan = Plan::new(command, loss, async move {
@@ -147,6 +133,24 @@ pub(super) async fn append<'a>(visit: &'a Visit<'a>) -> Described<'a> {
     })
 }
 
+/// Returns the simplest line for a shell that appends such a record.
+fn append_command(log: &LogName, key: Option<&str>, value: &str) -> String {
+    let pipeline = |line: &str, flags: &str| {
+        format!("printf '%s\\n' {} | {}", quoted(line), command_line("append", &[log.as_str()], flags))
+    };
+    let is_one_line = !value.contains('\n');
+    match key {
+        None if is_one_line => pipeline(value, ""),
+        Some(key) if is_one_line && !key.contains(['=', '\n']) => {
+            pipeline(&format!("{key}={value}"), "--key-separator =")
+        }
+        _ => {
+            let record = json!({ "key": key.map(|key| STANDARD.encode(key)), "value": STANDARD.encode(value) });
+            pipeline(&record.to_string(), "--format json")
+        }
+    }
+}
+
 pub(super) async fn create_topic<'a>(Visit { client, fields, .. }: &'a Visit<'a>) -> Described<'a> {
     let inputs = html! {
         (input("Name", "name", fields.text("name"), ""))
@@ -157,18 +161,17 @@ pub(super) async fn create_topic<'a>(Visit { client, fields, .. }: &'a Visit<'a>
         let name = fields.required::<TopicName>("name")?;
         let settings = Settings::of(fields)?;
         let partitions = fields.optional("partitions")?.unwrap_or(1);
-        Ok(Plan::new(
-            command_line("topic create", &[name.as_str()], &settings.flags(Some(partitions))),
-            None,
-            async move {
-                client.create_topic(&name, TopicConfig::new(partitions).config(settings.config())).await?;
-                done("/topic", &[("topic", name.as_str())])
-            },
-        ))
+        let command = command_line("topic create", &[name.as_str()], &settings.flags(Some(partitions)));
+        Ok(Plan::new(command, None, async move {
+            let config = TopicConfig::new(partitions).config(settings.config());
+            client.create_topic(&name, config).await?;
+            done("/topic", &[("topic", name.as_str())])
+        }))
     })
 }
 
-pub(super) async fn alter_topic<'a>(visit @ Visit { client, fields, .. }: &'a Visit<'a>) -> Described<'a> {
+pub(super) async fn alter_topic<'a>(visit: &'a Visit<'a>) -> Described<'a> {
+    let Visit { client, fields, .. } = visit;
     let topic = find_topic(visit).await?.topic;
     let inputs = html! {
         (input("Partitions", "partitions", fields.text("partitions"), &topic.partitions.to_string()))
@@ -178,7 +181,7 @@ pub(super) async fn alter_topic<'a>(visit @ Visit { client, fields, .. }: &'a Vi
     change(format!("Alter {name}"), url("/topic", &[("topic", name.as_str())]), inputs, async move {
         let settings = Settings::of(fields)?;
         let partitions = fields.optional("partitions")?;
-        let (change, mut loss, preview) = settings.altering(&topic.config)?;
+        let Altered { alteration: change, mut loss, preview } = settings.altering(&topic.config)?;
         let preview = html! { @if let Some(count) = partitions { p { "Partitions: " (topic.partitions) " → " (count) } } (preview) };
         if partitions > Some(topic.partitions) {
             loss.get_or_insert_default()
@@ -214,7 +217,8 @@ pub(super) async fn delete_topic<'a>(visit: &'a Visit<'a>) -> Described<'a> {
 
 async fn find_topic(visit: &Visit<'_>) -> Result<TopicDescription, Failure> {
     let described = visit.client.describe_topic(&visit.fields.required("topic")?).await?;
-    visit.check_id(described.topic.id.get()).map(|()| described)
+    visit.check_id(described.topic.id.get())?;
+    Ok(described)
 }
 
 fn page_of(log: &LogName) -> String {

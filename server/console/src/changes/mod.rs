@@ -22,7 +22,36 @@ use crate::html::hidden;
 use crate::html::layout::{Answer, Page, complaint};
 use crate::visit::Visit;
 
+/// Answers the step that the request asks for, of the change with this `name`.
 pub(crate) async fn answer(visit: &Visit<'_>, name: &str, is_post: bool) -> Answer {
+    let Change { title, back, inputs, plan } = describe(visit, name).await?;
+    let page = Page::new(&title);
+    let has_inputs = !inputs.0.is_empty();
+    if has_inputs && !is_post {
+        return page.body(form(visit, &inputs, &back));
+    }
+
+    let review_number: Option<u64> = visit.fields.optional("confirmed")?;
+    // A link cannot confirm a change.
+    let confirmed = if is_post { review_number } else { None };
+    if let Some(review_number) = confirmed {
+        visit.session.confirm(review_number)?;
+    }
+    let outcome = match plan.await {
+        Ok(plan) if confirmed.is_some() => plan.run.await,
+        Ok(plan) => return page.body(review(visit, &plan, &title, &back)),
+        Err(failure) => Err(failure),
+    };
+    match outcome {
+        // Other inputs may help, so the form is shown again.
+        Err(failure @ (Failure::Refused(_) | Failure::Usage(_))) if has_inputs => {
+            page.body(html! { (complaint(failure.message())) (form(visit, &inputs, &back)) })
+        }
+        outcome => outcome,
+    }
+}
+
+async fn describe<'a>(visit: &'a Visit<'a>, name: &str) -> Result<Change<'a>, Failure> {
     let change: BoxFuture<'_, Result<Change<'_>, Failure>> = match name {
         "create-log" => Box::pin(logs::create(visit)),
         "alter-log" => Box::pin(logs::alter(visit)),
@@ -42,30 +71,7 @@ pub(crate) async fn answer(visit: &Visit<'_>, name: &str, is_post: bool) -> Answ
         "revoke" => Box::pin(users::revoke(visit)),
         _ => return Err(Failure::Usage(format!("there is no change {name:?}"))),
     };
-    let Change { title, back, inputs, plan } = change.await?;
-    let page = Page::new(&title);
-    let has_inputs = !inputs.0.is_empty();
-    if has_inputs && !is_post {
-        return page.body(form(visit, &inputs, &back));
-    }
-    let confirmed = visit.fields.optional("confirmed")?.filter(|_| is_post);
-    if let Some(review) = confirmed {
-        visit.session.confirm(review)?;
-    }
-    let failure = match plan.await {
-        Ok(plan) if confirmed.is_some() => match plan.run.await {
-            Ok(reply) => return Ok(reply),
-            Err(failure) => failure,
-        },
-        Ok(plan) => return page.body(review(visit, &plan, &title, &back)),
-        Err(failure) => failure,
-    };
-    match failure {
-        Failure::Refused(_) | Failure::Usage(_) if has_inputs => {
-            page.body(html! { (complaint(failure.message())) (form(visit, &inputs, &back)) })
-        }
-        _ => Err(failure),
-    }
+    change.await
 }
 
 fn form(visit: &Visit<'_>, inputs: &Markup, back: &str) -> Markup {
@@ -82,8 +88,11 @@ fn form(visit: &Visit<'_>, inputs: &Markup, back: &str) -> Markup {
 
 fn review(visit: &Visit<'_>, plan: &Plan<'_>, title: &str, back: &str) -> Markup {
     let review = visit.session.environment.random.next();
-    let fields =
-        visit.fields.with(&[("token", &visit.session.token), ("confirmed", &review), (plan.pin.0, &plan.pin.1)]);
+    let fields = visit.fields.with(&[
+        ("token", &visit.session.token),
+        ("confirmed", &review),
+        (plan.pinned_field, &plan.pinned_value),
+    ]);
     html! { form method="post" {
         @for (name, value) in fields.pairs() { (hidden(name, value)) }
         p.notice.problem[plan.loss.is_some()] { (plan.loss.as_deref().unwrap_or("Nothing will be lost.")) }

@@ -9,6 +9,7 @@ use crate::html::url;
 
 pub(super) type Described<'a> = Result<Change<'a>, Failure>;
 
+/// A change before its review.
 pub(super) struct Change<'a> {
     pub(super) title: String,
     /// Target of "Cancel".
@@ -18,12 +19,16 @@ pub(super) struct Change<'a> {
     pub(super) plan: BoxFuture<'a, Result<Plan<'a>, Failure>>,
 }
 
+/// A change with valid inputs: the content of its review, and the future that makes it.
 pub(super) struct Plan<'a> {
+    /// The line for a shell that has the same effect.
     pub(super) command: String,
+    /// A sentence about the data that will be lost, if any will.
     pub(super) loss: Option<String>,
     pub(super) preview: Markup,
-    /// A field that the confirmation sends back.
-    pub(super) pin: (&'static str, String),
+    /// Name of a field that the confirmation sends back, so that the change applies to what the review has shown.
+    pub(super) pinned_field: &'static str,
+    pub(super) pinned_value: String,
     pub(super) run: BoxFuture<'a, Answer>,
 }
 
@@ -38,11 +43,18 @@ pub(super) fn change<'a>(
 
 impl<'a> Plan<'a> {
     pub(super) fn new(command: String, loss: Option<String>, run: impl Future<Output = Answer> + Send + 'a) -> Self {
-        Self { command, loss, preview: Markup::default(), pin: ("id", String::new()), run: Box::pin(run) }
+        Self {
+            command,
+            loss,
+            preview: Markup::default(),
+            pinned_field: "id",
+            pinned_value: String::new(),
+            run: Box::pin(run),
+        }
     }
 
     pub(super) fn pinning(self, field: &'static str, value: impl ToString) -> Self {
-        Self { pin: (field, value.to_string()), ..self }
+        Self { pinned_field: field, pinned_value: value.to_string(), ..self }
     }
 
     pub(super) fn showing(self, preview: Markup) -> Self {
@@ -52,5 +64,6 @@ impl<'a> Plan<'a> {
 
 /// Leads to a page, so that a reload repeats nothing.
 pub(super) fn done(path: &str, query: &[(&str, &str)]) -> Answer {
-    Ok(Reply::Other(redirect(&url(path, &[query, &[("done", "1")]].concat()))))
+    let query = [query, &[("done", "1")]].concat();
+    Ok(Reply::Other(redirect(&url(path, &query))))
 }

@@ -12,9 +12,26 @@ use crate::visit::Fields;
 const COMMON: [&str; 4] = ["replicas", "retention_bytes", "retention_ms", "cleanup_policy"];
 
 /// The values that a form has given.
-pub(super) struct Settings(Vec<(&'static LogSetting, u64, String)>);
+pub(super) struct Settings(Vec<Given>);
 
-/// `present` is `None` for a new log.
+/// One input that is not empty.
+struct Given {
+    setting: &'static LogSetting,
+    value: u64,
+    /// The same value as a flag of the command line.
+    flag: String,
+}
+
+/// The effect of [`Settings`] on an existing log or topic.
+pub(super) struct Altered {
+    pub(super) alteration: LogAlteration,
+    /// A sentence that names the settings with which less is kept, if there are any.
+    pub(super) loss: Option<String>,
+    /// A table of the values before and after.
+    pub(super) preview: Markup,
+}
+
+/// Returns an input for each setting that can be set. `present` is `None` for a new log.
 pub(super) fn inputs(fields: &Fields, present: Option<&LogConfig>) -> Markup {
     let offered =
         LOG_SETTINGS.iter().filter(|setting| setting.has_flag() && (present.is_none() || setting.is_alterable()));
@@ -30,47 +47,54 @@ pub(super) fn inputs(fields: &Fields, present: Option<&LogConfig>) -> Markup {
 
 impl Settings {
     pub(super) fn of(fields: &Fields) -> Result<Self, Failure> {
-        let given =
-            LOG_SETTINGS.iter().filter(|setting| setting.has_flag() && fields.has(setting.name)).map(|setting| {
-                let text = fields.text(setting.name).trim();
-                let value = setting
-                    .parse(text)
-                    .map_err(|reason| Failure::Usage(format!("invalid {} {text:?}: {reason}", setting.name)))?;
-                Ok((setting, value, format!("--{} {}", setting.name.replace('_', "-"), quoted(text))))
-            });
-        given.collect::<Result<_, _>>().map(Self)
+        let mut given = Vec::new();
+        for setting in LOG_SETTINGS.iter().filter(|setting| setting.has_flag() && fields.has(setting.name)) {
+            let text = fields.text(setting.name).trim();
+            let invalid = |reason| Failure::Usage(format!("invalid {} {text:?}: {reason}", setting.name));
+            let value = setting.parse(text).map_err(invalid)?;
+            let flag = format!("--{} {}", setting.name.replace('_', "-"), quoted(text));
+            given.push(Given { setting, value, flag });
+        }
+        Ok(Self(given))
     }
 
     pub(super) fn flags(&self, partitions: Option<u32>) -> String {
-        let partitions = partitions.map(|count| format!("--partitions {count}"));
-        partitions.into_iter().chain(self.0.iter().map(|(_, _, flag)| flag.clone())).collect::<Vec<_>>().join(" ")
+        let mut flags = Vec::new();
+        if let Some(count) = partitions {
+            flags.push(format!("--partitions {count}"));
+        }
+        flags.extend(self.0.iter().map(|given| given.flag.clone()));
+        flags.join(" ")
     }
 
     pub(super) fn config(&self) -> LogConfig {
         let mut config = LogConfig::default();
-        for (setting, value, _) in &self.0 {
+        for Given { setting, value, .. } in &self.0 {
             setting.set(&mut config, *value);
         }
         config
     }
 
-    /// Returns the change, its loss and its preview.
-    pub(super) fn altering(&self, before: &LogConfig) -> Result<(LogAlteration, Option<String>, Markup), Failure> {
+    /// Returns their effect on a log that has the settings `before`.
+    pub(super) fn altering(&self, before: &LogConfig) -> Result<Altered, Failure> {
         let mut change = LogAlteration::default();
-        for (setting, value, _) in &self.0 {
+        for Given { setting, value, .. } in &self.0 {
             setting.alter(&mut change, *value);
         }
         let after = change.applied_to(*before).map_err(|error| Failure::Usage(error.to_string()))?;
-        let lower: Vec<_> =
-            self.0.iter().filter(|given| keeps_less(given.0, before, &after)).map(|given| given.0.name).collect();
-        let loss =
-            format!("Less is kept with the new {}. Everything beyond that is deleted, for good.", lower.join(" and "));
-        let rows = html! { @for (setting, ..) in &self.0 { tr { td { (setting.name) } td { (text(setting, before)) } td { (text(setting, &after)) } } } };
-        Ok((
-            change,
-            (!lower.is_empty()).then_some(loss),
-            table(&["Setting", "Now", "Afterwards"], "No setting changes.", rows),
-        ))
+        let settings: Vec<&LogSetting> = self.0.iter().map(|given| given.setting).collect();
+        let lowered = settings.iter().filter(|setting| keeps_less(setting, before, &after));
+        let lowered: Vec<&str> = lowered.map(|setting| setting.name).collect();
+        let mut loss = None;
+        if !lowered.is_empty() {
+            let names = lowered.join(" and ");
+            loss = Some(format!("Less is kept with the new {names}. Everything beyond that is deleted, for good."));
+        }
+        let rows = html! { @for setting in settings { tr {
+            td { (setting.name) } td { (text(setting, before)) } td { (text(setting, &after)) }
+        } } };
+        let preview = table(&["Setting", "Now", "Afterwards"], "No setting changes.", rows);
+        Ok(Altered { alteration: change, loss, preview })
     }
 }
 

@@ -14,8 +14,10 @@ pub(super) async fn abort<'a>(Visit { client, fields, .. }: &'a Visit<'a>) -> De
     let loss = format!("The records of this transaction of {id} will be lost, and its producer gets an error.");
     let command = command_line("transaction abort", &[id.as_str()], &format!("--number {number}"));
     change("Abort the transaction", "/transactions", html! {}, async move {
-        let run =
-            async move { transaction::abort(client, &id, Some(number)).await.and_then(|_| done("/transactions", &[])) };
+        let run = async move {
+            transaction::abort(client, &id, Some(number)).await?;
+            done("/transactions", &[])
+        };
         Ok(Plan::new(command, Some(loss), run).pinning("number", number))
     })
 }

@@ -69,14 +69,14 @@ pub(super) async fn revoke<'a>(Visit { client, fields, .. }: &'a Visit<'a>) -> D
     })
 }
 
+/// Returns the permissions in `fields`, and the line for a shell that applies `verb` to them.
 fn permissions(verb: &str, fields: &Fields) -> Result<(Vec<Permission>, String), Failure> {
     let actions = fields.text("actions").replace(' ', "");
-    let each = actions.split(',').map(|action| {
+    let mut permissions = Vec::new();
+    for action in actions.split(',') {
         let action = action.parse::<Action>().map_err(|error| Failure::Usage(error.to_string()))?;
-        Ok(Permission { action, pattern: fields.required("pattern")? })
-    });
-    Ok((
-        each.collect::<Result<_, Failure>>()?,
-        command_line(verb, &[fields.text("user"), &actions, fields.text("pattern")], ""),
-    ))
+        permissions.push(Permission { action, pattern: fields.required("pattern")? });
+    }
+    let command = command_line(verb, &[fields.text("user"), &actions, fields.text("pattern")], "");
+    Ok((permissions, command))
 }

@@ -8,7 +8,7 @@ use crate::json;
 const MAX_DEPTH: usize = 8;
 const LINE_BYTES: usize = 120;
 
-/// The beginning, in one line.
+/// Shows the beginning of `bytes` in one line.
 pub(crate) fn line(bytes: Option<&[u8]>) -> Markup {
     let Some(bytes) = bytes else { return html! { span.muted { "null" } } };
     html! { @match text(bytes, LINE_BYTES) {
@@ -18,7 +18,7 @@ pub(crate) fn line(bytes: Option<&[u8]>) -> Markup {
     } }
 }
 
-/// Up to `most` bytes.
+/// Shows up to `most` of `bytes`: as folded JSON or as text if they are that, and otherwise in hex.
 pub(crate) fn block(bytes: Option<&[u8]>, most: usize, as_hex: bool) -> Markup {
     let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty()) else { return line(bytes) };
     let shown = &bytes[..bytes.len().min(most)];
@@ -51,10 +51,12 @@ fn folded(name: &str, json: &str, depth: usize) -> Markup {
 /// The characters in the first `most` bytes, unless one is invalid, a control, or reorders the others.
 fn text(bytes: &[u8], most: usize) -> Option<&str> {
     let text = match str::from_utf8(&bytes[..bytes.len().min(most)]) {
+        Ok(text) => text,
+        // The limit has cut a character in two.
         Err(cut) if cut.error_len().is_none() && bytes.len() > most => {
             str::from_utf8(&bytes[..cut.valid_up_to()]).ok()?
         }
-        text => text.ok()?,
+        Err(_) => return None,
     };
     let misleads = |character: char| {
         (character.is_control() && !"\t\r\n".contains(character))

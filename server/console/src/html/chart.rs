@@ -8,20 +8,19 @@ use super::span;
 
 /// Draws values over their times in ms, oldest first.
 pub(crate) fn chart(title: &str, points: &[(i64, u64)], text: fn(u64) -> String) -> Markup {
-    let first = points.first().copied().unwrap_or_default();
-    let last = points.last().copied().unwrap_or_default();
-    let ms = last.0.abs_diff(first.0);
-    let peak = points.iter().map(|point| point.1).max().unwrap_or(0);
-    let point = |(at, value): &(i64, u64)| {
-        format!(
-            "{:.1},{:.1} ",
-            percent(at.abs_diff(first.0), &(0..ms)),
-            99.0 - 0.95 * percent(*value, &(0..peak.max(1)))
-        )
+    let (first_time, _) = points.first().copied().unwrap_or_default();
+    let (last_time, last_value) = points.last().copied().unwrap_or_default();
+    let ms = last_time.abs_diff(first_time);
+    let peak = points.iter().map(|(_, value)| *value).max().unwrap_or(0);
+    let point = |(time, value): &(i64, u64)| {
+        let x = percent(time.abs_diff(first_time), &(0..ms));
+        // The y axis points down. The margins keep the whole stroke inside the picture.
+        let y = 99.0 - 0.95 * percent(*value, &(0..peak.max(1)));
+        format!("{x:.1},{y:.1} ")
     };
     let line: String = points.iter().map(point).collect();
     html! { figure.card {
-        figcaption { span.muted { (title) } strong { (text(last.1)) } }
+        figcaption { span.muted { (title) } strong { (text(last_value)) } }
         @if points.len() < 2 { p.chart.muted { "The first points take 30 s." } } @else {
             svg.chart viewBox="0 0 100 100" preserveAspectRatio="none" role="img" aria-label=(title) {
                 polygon points={ "0,100 " (line) "100,100" } {}

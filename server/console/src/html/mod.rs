@@ -10,7 +10,7 @@ use maud::{Markup, html};
 use quipu_output::grouped;
 use quipu_sdk::{TimeSpan, Timestamp};
 
-/// Names travel in the query: in a path, browsers and proxies would resolve their slashes and dots.
+/// Returns a link. Names belong into its `query`: in a path, browsers and proxies would resolve their slashes and dots.
 pub(crate) fn url(path: &str, query: &[(&str, &str)]) -> String {
     format!("{path}?{}", form_urlencoded::Serializer::new(String::new()).extend_pairs(query).finish())
 }
@@ -65,9 +65,11 @@ pub(crate) fn rounded(value: f64) -> u64 {
 }
 
 pub(crate) fn rate(per_second: Option<f64>) -> String {
-    per_second.map_or("…".to_owned(), |rate| {
-        if rate > 0.0 && rate < 10.0 { format!("{rate:.1}") } else { grouped(rounded(rate.max(0.0))) }
-    })
+    match per_second {
+        None => "…".to_owned(),
+        Some(rate) if rate > 0.0 && rate < 10.0 => format!("{rate:.1}"),
+        Some(rate) => grouped(rounded(rate.max(0.0))),
+    }
 }
 
 /// Links to the neighbours of the page that has `size` of `total` rows after `skip`.

@@ -1,8 +1,10 @@
 //! Users with their permissions, and the audit log.
 
-use maud::html;
+use std::ops::ControlFlow;
+
+use maud::{Markup, html};
 use quipu_admin::failure::Failure;
-use quipu_sdk::{LogName, ReadRecord};
+use quipu_sdk::{LogName, LogSummary, ReadRecord};
 
 use super::records::record_url;
 use super::search::Filter;
@@ -42,32 +44,41 @@ pub(super) async fn audit(visit: &Visit<'_>) -> Answer {
         return without_tls("Audit log");
     }
     let name = LogName::audit();
-    let found = match visit.find(&name).await? {
+    let (log, content) = match visit.find(&name).await? {
         Some((log, Some(content))) => (log, content),
         Some(_) => return Err(Failure::Unavailable("no replica of the audit log answers".to_owned())),
         None => return Err(Failure::Refused(format!("this page needs the permission read on {name}"))),
     };
     let skip = visit.fields.optional("skip")?.unwrap_or(0);
+    let end = content.end.saturating_sub(skip);
+    let start = end.saturating_sub(ROWS as u64).max(content.start);
     let mut rows = Vec::new();
-    let mut take = |record: ReadRecord| {
-        let event = record.value.as_deref().and_then(json::checked).unwrap_or_default();
-        let field = |name| json::field(event, name).filter(|text| text != "null").unwrap_or_default();
-        rows.push(html! { tr {
-            td { a href=(record_url(&found.0, &record)) { (time(record.timestamp.get())) } }
-            td { (field("user")) } td { (field("from")) }
-            td { (field("call").trim_start_matches("quipu.v1.")) } td.wrap { (field("target")) }
-            @let result = field("result");
-            td title=(field("message")) { (state(&result, matches!(&*result, "ok" | "begun" | "login"))) }
-        } });
-        true
+    let mut add_row = |record| {
+        rows.push(audit_row(&log, &record));
+        ControlFlow::Continue(())
     };
-    let start = found.1.start;
-    let end = found.1.end.saturating_sub(skip);
-    Filter::default().scan(visit, &found, end.saturating_sub(ROWS as u64).max(start)..end, &mut take).await?;
+    Filter::default().scan(visit, &log, &content, start..end, &mut add_row).await?;
+
+    let total = content.end.saturating_sub(content.start);
     Page::new("Audit log").tools(button("Search", "/records", &[("log", name.as_str())])).live(5).body(html! {
         (table(&["Time", "User", "From", "Call", "Target", "Result"], "No events.", html! { @for row in rows.iter().rev() { (row) } }))
-        (pager(skip, ROWS as u64, found.1.end.saturating_sub(start), &|skip| format!("/audit?skip={skip}")))
+        (pager(skip, ROWS as u64, total, &|skip| format!("/audit?skip={skip}")))
     })
+}
+
+fn audit_row(log: &LogSummary, record: &ReadRecord) -> Markup {
+    let event = record.value.as_deref().and_then(json::checked).unwrap_or_default();
+    let field = |name| json::field(event, name).filter(|text| text != "null").unwrap_or_default();
+    let result = field("result");
+    let is_success = matches!(&*result, "ok" | "begun" | "login");
+    html! { tr {
+        td { a href=(record_url(log, record)) { (time(record.timestamp.get())) } }
+        td { (field("user")) }
+        td { (field("from")) }
+        td { (field("call").trim_start_matches("quipu.v1.")) }
+        td.wrap { (field("target")) }
+        td title=(field("message")) { (state(&result, is_success)) }
+    } }
 }
 
 fn without_tls(title: &str) -> Answer {

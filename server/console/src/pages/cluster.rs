@@ -17,6 +17,15 @@ use crate::visit::Visit;
 /// Seconds of one sample of a node's activity.
 const SAMPLE_SECONDS: u64 = 10;
 
+/// The appends of all nodes during one sample.
+#[derive(Default)]
+struct Load {
+    records: u64,
+    bytes: u64,
+    /// Latency of the slowest node.
+    p99_micros: u64,
+}
+
 pub(super) async fn overview(visit: &Visit<'_>) -> Answer {
     let (survey, sessions) = tokio::join!(survey(visit), visit.within(700, visit.client.resync_sessions()));
     let survey = survey?;
@@ -80,7 +89,7 @@ async fn survey(visit: &Visit<'_>) -> Result<Survey, Failure> {
     Survey::take(visit.client, &visit.session.environment, visit.site, &visit.session.scope).await
 }
 
-/// A survey looks closely at the first thousand logs, and briefly at all.
+/// Returns the seconds between two surveys. A survey costs most for each of the first thousand logs, and a little for all.
 fn interval(survey: &Survey) -> u64 {
     2 + survey.status.logs.min(1_000) / 300 + survey.status.logs / 5_000
 }
@@ -108,17 +117,18 @@ fn verdict(Survey { status, .. }: &Survey, findings: &[Finding]) -> Markup {
 fn charts(survey: &Survey) -> Markup {
     // One node may have finished a sample that another has not.
     let complete = survey.nodes.values().filter_map(|node| Some(node.activity.last()?.at)).min().unwrap_or(0);
-    let mut sums = BTreeMap::<i64, [u64; 3]>::new();
+    let mut loads = BTreeMap::<i64, Load>::new();
     for sample in survey.nodes.values().flat_map(|node| &node.activity).filter(|sample| sample.at <= complete) {
-        let sum = sums.entry(sample.at).or_default();
-        *sum =
-            [sum[0].saturating_add(sample.records), sum[1].saturating_add(sample.bytes), sum[2].max(sample.p99_micros)];
+        let load = loads.entry(sample.at).or_default();
+        load.records = load.records.saturating_add(sample.records);
+        load.bytes = load.bytes.saturating_add(sample.bytes);
+        load.p99_micros = load.p99_micros.max(sample.p99_micros);
     }
-    let series = |number: usize| sums.iter().map(|(at, sum)| (*at, sum[number])).collect::<Vec<_>>();
+    let series = |figure: fn(&Load) -> u64| loads.iter().map(|(at, load)| (*at, figure(load))).collect::<Vec<_>>();
     html! { .cards {
-        (chart("Records per second", &series(0), |records| grouped(records.div_ceil(SAMPLE_SECONDS))))
-        (chart("Bytes per second", &series(1), |bytes| ByteCount(bytes / SAMPLE_SECONDS).to_string()))
-        (chart("p99 of appends, slowest node", &series(2), |micros| format!("{:.1} ms", micros as f64 / 1e3)))
+        (chart("Records per second", &series(|load| load.records), |records| grouped(records.div_ceil(SAMPLE_SECONDS))))
+        (chart("Bytes per second", &series(|load| load.bytes), |bytes| ByteCount(bytes / SAMPLE_SECONDS).to_string()))
+        (chart("p99 of appends, slowest node", &series(|load| load.p99_micros), |micros| format!("{:.1} ms", micros as f64 / 1e3)))
     } }
 }
 

@@ -67,25 +67,35 @@ impl GroupName {
         if self.is_kafka { "Consumer group" } else { "Reader group" }
     }
 
+    /// Returns the members of the group, and up to `limit` of its logs after the first `skip`.
     pub(crate) async fn describe(&self, client: &Client, skip: u64, limit: u32) -> Result<Group, Failure> {
         if self.is_kafka {
-            let group = client.describe_consumer_group(&self.name.parse()?).await?;
-            let group = group.ok_or_else(|| Failure::Refused("there is no such group".to_owned()))?;
-            let total = group.partitions.len() as u64;
-            let page = group.partitions.into_iter().skip(skip.try_into().unwrap_or(usize::MAX)).take(limit as usize);
-            let logs = page.map(|partition| Progress {
-                log: format!("{}/{}", partition.topic, partition.partition),
-                position: partition.offset,
-                end: partition.end,
-                lag: partition.lag,
-                member: partition.member,
-            });
-            let members = group
-                .members
-                .into_iter()
-                .map(|consumer| (consumer.member, format!("{} at {}", consumer.client, consumer.host)));
-            return Ok(Group { members: members.collect(), logs: logs.collect(), total });
+            self.describe_consumer_group(client, skip, limit).await
+        } else {
+            self.describe_reader_group(client, skip, limit).await
         }
+    }
+
+    async fn describe_consumer_group(&self, client: &Client, skip: u64, limit: u32) -> Result<Group, Failure> {
+        let group = client.describe_consumer_group(&self.name.parse()?).await?;
+        let group = group.ok_or_else(|| Failure::Refused("there is no such group".to_owned()))?;
+        let total = group.partitions.len() as u64;
+        let page = group.partitions.into_iter().skip(skip.try_into().unwrap_or(usize::MAX)).take(limit as usize);
+        let logs = page.map(|partition| Progress {
+            log: format!("{}/{}", partition.topic, partition.partition),
+            position: partition.offset,
+            end: partition.end,
+            lag: partition.lag,
+            member: partition.member,
+        });
+        let members = group
+            .members
+            .into_iter()
+            .map(|consumer| (consumer.member, format!("{} at {}", consumer.client, consumer.host)));
+        Ok(Group { members: members.collect(), logs: logs.collect(), total })
+    }
+
+    async fn describe_reader_group(&self, client: &Client, skip: u64, limit: u32) -> Result<Group, Failure> {
         let group = client.describe_reader_group(&self.name.parse()?).await?;
         let cursor = self.cursor();
         let query = LogQuery::default()
@@ -94,29 +104,32 @@ impl GroupName {
             .limit(limit)
             .cursor_prefix(cursor.clone());
         let page = client.inspect_logs(query).await?;
-        let readers: BTreeMap<_, _> = group
-            .members
-            .iter()
-            .flat_map(|member| member.assignments.iter().map(|log| (log.log_id, member.member)))
-            .collect();
-        let logs = page.logs.iter().map(|(log, content)| {
-            let position = content
-                .iter()
-                .flat_map(|content| &content.cursors)
-                .find(|stored| stored.name == cursor)
-                .map(|stored| stored.position);
-            Progress {
-                log: log.name.to_string(),
-                position,
-                end: content.as_ref().map(|content| content.end),
-                lag: content
-                    .as_ref()
-                    .and_then(|content| Some(lag(position.or((content.start == content.end).then_some(0))?, content))),
-                member: readers.get(&log.id).map(ToString::to_string).unwrap_or_default(),
+        let mut readers = BTreeMap::new();
+        for member in &group.members {
+            for log in &member.assignments {
+                readers.insert(log.log_id, member.member);
             }
-        });
+        }
+
+        let mut logs = Vec::new();
+        for (log, content) in &page.logs {
+            let member = readers.get(&log.id).map(ToString::to_string).unwrap_or_default();
+            let mut progress = Progress { log: log.name.to_string(), position: None, end: None, lag: None, member };
+            if let Some(content) = content {
+                let stored = content.cursors.iter().find(|stored| stored.name == cursor);
+                progress.position = stored.map(|stored| stored.position);
+                progress.end = Some(content.end);
+                progress.lag = match progress.position {
+                    Some(position) => Some(lag(position, content)),
+                    // Without a position, the lag is known only in an empty log.
+                    None if content.start == content.end => Some(0),
+                    None => None,
+                };
+            }
+            logs.push(progress);
+        }
         let members = group.members.iter().map(|member| (member.member.to_string(), member.client.clone()));
-        Ok(Group { members: members.collect(), logs: logs.collect(), total: page.total })
+        Ok(Group { members: members.collect(), logs, total: page.total })
     }
 
     fn trend(&self, visit: &Visit<'_>, part: &str, lag: Option<u64>) -> Markup {
@@ -142,29 +155,52 @@ pub(super) fn lag(position: u64, content: &LogContent) -> u64 {
     content.end.saturating_sub(position.max(content.start))
 }
 
-pub(super) async fn groups(visit: &Visit<'_>) -> Answer {
-    let (readers, consumers) = tokio::join!(visit.client.reader_groups(), visit.client.consumer_groups());
-    let readers = readers?
-        .into_iter()
-        .map(|group| (GroupName { name: group.name.to_string(), is_kafka: false }, group.members, group.logs, None));
-    let consumers = consumers?.into_iter().map(|group| {
-        (GroupName { name: group.group, is_kafka: true }, group.members, group.partitions, Some(group.lag))
-    });
-    let mut all: Vec<_> = readers.chain(consumers).filter(|row| row.0.name.contains(visit.fields.text("q"))).collect();
-    all.sort();
-    let skip = visit.fields.optional("skip")?.unwrap_or(0);
-    let rows = all.iter().skip(skip).take(GROUPS_OF_A_PAGE).map(|(group, members, logs, lag)| async move {
-        let described = if lag.is_none() { group.describe(visit.client, 0, SUMMED_LOGS).await.ok() } else { None };
-        let (logs, lag) = described.map_or((*logs, *lag), |described| (described.total, described.lag()));
+/// A group in the list of all groups.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Listed {
+    name: GroupName,
+    members: u64,
+    logs: u64,
+    /// The list of reader groups does not have their lag.
+    lag: Option<u64>,
+}
+
+impl Listed {
+    async fn row(&self, visit: &Visit<'_>) -> Markup {
+        let Self { name, members, mut logs, mut lag } = self.clone();
+        if lag.is_none()
+            && let Ok(described) = name.describe(visit.client, 0, SUMMED_LOGS).await
+        {
+            logs = described.total;
+            lag = described.lag();
+        }
         html! { tr {
-            td.wrap { (group.link()) } td { (group.kind()) } (number(*members)) (number(logs)) (number(lag))
+            td.wrap { (name.link()) } td { (name.kind()) } (number(members)) (number(logs)) (number(lag))
             td {
-                (group.trend(visit, "*", lag))
-                @if !group.is_kafka && logs > SUMMED_LOGS.into() { span.muted { " in its first " (SUMMED_LOGS) " logs" } }
+                (name.trend(visit, "*", lag))
+                @if !name.is_kafka && logs > SUMMED_LOGS.into() { span.muted { " in its first " (SUMMED_LOGS) " logs" } }
             }
         } }
-    });
-    let rows = join_all(rows.collect::<Vec<_>>()).await;
+    }
+}
+
+pub(super) async fn groups(visit: &Visit<'_>) -> Answer {
+    let (readers, consumers) = tokio::join!(visit.client.reader_groups(), visit.client.consumer_groups());
+    let mut all = Vec::new();
+    for group in readers? {
+        let name = GroupName { name: group.name.to_string(), is_kafka: false };
+        all.push(Listed { name, members: group.members, logs: group.logs, lag: None });
+    }
+    for group in consumers? {
+        let name = GroupName { name: group.group, is_kafka: true };
+        all.push(Listed { name, members: group.members, logs: group.partitions, lag: Some(group.lag) });
+    }
+    all.retain(|group| group.name.name.contains(visit.fields.text("q")));
+    all.sort();
+
+    let skip = visit.fields.optional("skip")?.unwrap_or(0);
+    let rows: Vec<_> = all.iter().skip(skip).take(GROUPS_OF_A_PAGE).map(|group| group.row(visit)).collect();
+    let rows = join_all(rows).await;
     let search =
         html! { form.row role="search" { (input("Name", "q", visit.fields.text("q"), "a part")) button { "Search" } } };
     let empty = "No groups found. A group shares logs among its members, and keeps their positions.";
@@ -209,6 +245,7 @@ pub(super) struct Consumers {
 }
 
 impl Consumers {
+    /// Requests the offsets of the consumer groups with the largest lags. A page does without them if that is slow.
     pub(super) async fn ask(visit: &Visit<'_>) -> Self {
         let asked = async {
             let mut all = visit.client.consumer_groups().await.ok()?;
@@ -235,15 +272,18 @@ impl Consumers {
     }
 
     /// The groups of both kinds that have a position in `log`.
-    pub(super) fn and_readers_of(&self, log: &LogSummary, content: &LogContent) -> Vec<(GroupName, u64)> {
+    pub(super) fn groups_in(&self, log: &LogSummary, content: &LogContent) -> Vec<(GroupName, u64)> {
         let (topic, partition) = log.name.as_partition().unwrap_or((log.name.as_str(), 0));
-        let readers = content.cursors.iter().filter_map(|cursor| {
-            Some((
-                GroupName { name: cursor.name.strip_prefix(CURSOR_PREFIX)?.to_owned(), is_kafka: false },
-                cursor.position,
-            ))
-        });
-        readers.chain(self.positions.get(&format!("{topic}/{partition}")).into_iter().flatten().cloned()).collect()
+        let mut groups = Vec::new();
+        for cursor in &content.cursors {
+            if let Some(name) = cursor.name.strip_prefix(CURSOR_PREFIX) {
+                groups.push((GroupName { name: name.to_owned(), is_kafka: false }, cursor.position));
+            }
+        }
+        if let Some(consumers) = self.positions.get(&format!("{topic}/{partition}")) {
+            groups.extend_from_slice(consumers);
+        }
+        groups
     }
 
     pub(super) fn caveat(&self) -> Markup {

@@ -73,7 +73,7 @@ fn marks(log: &LogSummary, content: &LogContent, described: Option<&LogDescripti
                 @match replica.role { Some(ReplicaRole::Leader) => " leader", Some(ReplicaRole::Learner) => " learner", _ => {} }
             }))
         }
-        @for (group, position) in consumers.and_readers_of(log, content).into_iter().take(MAX_MARKS) {
+        @for (group, position) in consumers.groups_in(log, content).into_iter().take(MAX_MARKS) {
             (row("group", group.link(), Some(position), 0..position, behind(position)))
         }
         @for cursor in content.cursors.iter().take(MAX_MARKS) {

@@ -21,22 +21,31 @@ const TOPICS_OF_A_PAGE: u32 = 20;
 const SUMMED_PARTITIONS: u32 = 100;
 const GROUPS_OF_A_ROW: usize = 4;
 
-const ORDERS: [(&str, &str, LogSelection); 4] = [
-    ("", "all, by name", LogSelection::ByName),
-    ("size", "largest first", LogSelection::BySize),
-    ("awake", "in use now", LogSelection::Awake),
-    ("cursors", "with cursors", LogSelection::WithCursors),
+/// A choice of the logs to list, and of their order.
+#[derive(PartialEq)]
+struct Order {
+    /// Its value in a query.
+    value: &'static str,
+    label: &'static str,
+    selection: LogSelection,
+}
+
+const ORDERS: [Order; 4] = [
+    Order { value: "", label: "all, by name", selection: LogSelection::ByName },
+    Order { value: "size", label: "largest first", selection: LogSelection::BySize },
+    Order { value: "awake", label: "in use now", selection: LogSelection::Awake },
+    Order { value: "cursors", label: "with cursors", selection: LogSelection::WithCursors },
 ];
 
 pub(super) async fn logs(visit: &Visit<'_>) -> Answer {
-    let order = ORDERS.iter().find(|order| order.0 == visit.fields.text("order")).unwrap_or(&ORDERS[0]);
-    let body = list(visit, "/logs", searched(visit, "")?, order.2).await?;
+    let order = ORDERS.iter().find(|order| order.value == visit.fields.text("order")).unwrap_or(&ORDERS[0]);
+    let body = list(visit, "/logs", searched(visit, "")?, order.selection).await?;
     let tools = html! {
         (button("Create a log", "/change/create-log", &[]))
         form.row role="search" {
             (input("Name", "q", visit.fields.text("q"), "a part, or orders/*"))
             label { span { "Show" } select name="order" {
-                @for choice in &ORDERS { option value=(choice.0) selected[choice == order] { (choice.1) } }
+                @for choice in &ORDERS { option value=(choice.value) selected[choice == order] { (choice.label) } }
             } }
             button { "Search" }
         }
@@ -68,7 +77,7 @@ pub(super) async fn topics(visit: &Visit<'_>) -> Answer {
     let rows = html! { @for (name, page) in topics.iter().zip(&partitions) { tr {
         td.wrap {
             a href=(url("/topic", &[("topic", name)])) { (name) }
-            @let summed = page.logs.iter().filter(|entry| entry.1.is_some()).count() as u64;
+            @let summed = page.logs.iter().filter(|(_, content)| content.is_some()).count() as u64;
             @if summed < page.total { span.muted { " (figures of " (summed) " partitions)" } }
         }
         (number(page.total)) (figures(visit, &page.logs, &consumers))
@@ -98,12 +107,13 @@ async fn list(
         if page.total == 0 {
             return Err(Failure::Refused("there is no such topic, or you may not see it".to_owned()));
         }
-        page.logs.sort_by_key(|(log, _)| log.name.as_partition().map(|partition| partition.1));
+        page.logs.sort_by_key(|(log, _)| log.name.as_partition().map(|(_, number)| number));
     }
-    let rows = html! { @for row in page.logs.chunks(1) { tr {
-        td.wrap { (log_link(row[0].0.name.as_str())) }
-        td { (activity(row[0].1.as_ref())) }
-        (figures(visit, row, &consumers))
+    let rows = html! { @for row in &page.logs { tr {
+        @let (log, content) = row;
+        td.wrap { (log_link(log.name.as_str())) }
+        td { (activity(content.as_ref())) }
+        (figures(visit, std::slice::from_ref(row), &consumers))
     } } };
     Ok(html! {
         (table(&headings("Log", "State"), "No logs found.", rows))
@@ -137,10 +147,10 @@ fn headings<'a>(first: &'a str, second: &'a str) -> [&'a str; 7] {
 fn figures(visit: &Visit<'_>, logs: &[(LogSummary, Option<LogContent>)], consumers: &Consumers) -> Markup {
     let known: Vec<_> = logs.iter().filter_map(|(log, content)| Some((log, content.as_ref()?))).collect();
     let Some((first, _)) = known.first() else { return html! { td.muted colspan="5" { "unknown" } } };
-    let sum = |of: fn(&LogContent) -> u64| known.iter().map(|entry| of(entry.1)).fold(0, u64::saturating_add);
+    let sum = |of: fn(&LogContent) -> u64| known.iter().map(|(_, content)| of(content)).fold(0, u64::saturating_add);
     let mut lags = BTreeMap::<_, u64>::new();
     for (log, content) in &known {
-        for (group, position) in consumers.and_readers_of(log, content) {
+        for (group, position) in consumers.groups_in(log, content) {
             *lags.entry(group).or_default() += lag(position, content);
         }
     }
@@ -172,9 +182,6 @@ pub(super) fn retention(config: &LogConfig) -> String {
         config.is_compacted().then(|| "compacted".to_owned()),
         config.is_tiered().then(|| "tiered".to_owned()),
     ];
-    limits
-        .into_iter()
-        .flatten()
-        .reduce(|all, limit| format!("{all}, {limit}"))
-        .unwrap_or_else(|| "unlimited".to_owned())
+    let limits: Vec<String> = limits.into_iter().flatten().collect();
+    if limits.is_empty() { "unlimited".to_owned() } else { limits.join(", ") }
 }

@@ -3,12 +3,14 @@
 //! A list ends with a link to its next step, which the script follows and appends. That link has the
 //! next offset in `at`, and the range of the whole search in `began` and `until`.
 
+use std::ops::ControlFlow;
+
 use http::StatusCode;
 use http::header::CONTENT_DISPOSITION;
 use maud::{Markup, html};
 use quipu_admin::failure::Failure;
 use quipu_output::grouped;
-use quipu_sdk::{ByteCount, Consistency, LogContent, LogRef, LogSummary, ReadFrom, ReadRecord};
+use quipu_sdk::{ByteCount, Bytes, Consistency, LogContent, LogRef, LogSummary, ReadFrom, ReadRecord};
 
 use super::search::Filter;
 use crate::html::layout::{Answer, Page, Reply, response, with_header};
@@ -21,37 +23,72 @@ const ROW_BYTES: usize = 2_000;
 const PAGE_BYTES: usize = 64_000;
 const MAX_HEADERS: usize = 100;
 
+/// The offsets of one step of a list.
+struct Step {
+    /// Offset at which it was asked to begin.
+    wanted: u64,
+    /// Offset at which it begins. It is later than `wanted` after a trim, or if a tail skips records.
+    from: u64,
+    /// Offset before which it ends at the latest.
+    end: u64,
+    /// Offset at which the first step has begun.
+    began: u64,
+    /// Offset before which the last step ends.
+    until: u64,
+}
+
+impl Step {
+    async fn of(
+        visit: &Visit<'_>,
+        log: &LogSummary,
+        content: &LogContent,
+        filter: &Filter<'_>,
+    ) -> Result<Self, Failure> {
+        let fields = &visit.fields;
+        let follows = fields.has("follow");
+        let newest = content.end.saturating_sub(ROWS).max(content.start);
+        let wanted = match (fields.optional("at")?, visit.position("from")?) {
+            (Some(at), _) => at,
+            (None, Some(from)) => offset_of(visit, log, content, from).await?.min(content.end),
+            (None, None) if filter.is_empty() || follows => newest,
+            (None, None) => content.start,
+        };
+        // A tail stays at the end of a log that grows faster than anybody reads.
+        let earliest = if follows && filter.is_empty() { newest } else { content.start };
+        let from = wanted.max(earliest);
+        let began = fields.optional("began")?.unwrap_or(from);
+        let until = match fields.optional("until")? {
+            Some(until) if !follows => until,
+            _ => content.end,
+        };
+        let has_row_for_each_offset = filter.is_empty() && !log.config.is_compacted();
+        let end = if has_row_for_each_offset { until.min(from.saturating_add(ROWS)) } else { until };
+        Ok(Self { wanted, from, end: end.min(content.end), began, until })
+    }
+}
+
+/// Shows one step of a list: reads its records, and links to the next step or to the next partition.
 pub(super) async fn records(visit: &Visit<'_>) -> Answer {
     let fields = &visit.fields;
-    let found = visit.log_with_content().await?;
-    let (log, content) = &found;
+    let (log, content) = &visit.log_with_content().await?;
     let filter = Filter::of(fields)?;
     let follows = fields.has("follow");
-    let newest = content.end.saturating_sub(ROWS).max(content.start);
-    let wanted = match (fields.optional("at")?, visit.position("from")?) {
-        (Some(at), _) => at,
-        (None, Some(from)) => offset_of(visit, &found, from).await?.min(content.end),
-        (None, None) if filter.is_empty() || follows => newest,
-        (None, None) => content.start,
-    };
-    // A tail stays at the end of a log that grows faster than anybody reads.
-    let from = wanted.max(if follows && filter.is_empty() { newest } else { content.start });
-    let began = fields.optional("began")?.unwrap_or(from);
-    let until = fields.optional("until")?.filter(|_| !follows).unwrap_or(content.end);
-    let end =
-        if filter.is_empty() && !log.config.is_compacted() { until.min(from.saturating_add(ROWS)) } else { until };
+    let Step { wanted, from, end, began, until } = Step::of(visit, log, content, &filter).await?;
+
     let mut rows = Vec::new();
-    let mut take = |record| {
+    let mut add_row = |record| {
         rows.push(row(log, &record, fields.has("topic")));
-        (rows.len() as u64) < ROWS
+        if (rows.len() as u64) < ROWS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
-    let next = filter.scan(visit, &found, from..end.min(content.end), &mut take).await?;
-    let link = if follows || next < until {
+    let next = filter.scan(visit, log, content, from..end, &mut add_row).await?;
+
+    let goes_on = follows || next < until;
+    let link = if goes_on {
         Some(fields.with(&[("id", &log.id), ("at", &next), ("began", &began), ("until", &until)]).url("/records"))
     } else {
         next_partition(visit, log).await?
     };
-    let pause_ms = if next >= content.end && (follows || next < until) { 1_000 } else { 0 };
+    let pause_ms = if goes_on && next >= content.end { 1_000 } else { 0 };
     let title = if fields.has("topic") { fields.text("topic") } else { log.name.as_str() };
     if follows {
         rows.reverse();
@@ -85,31 +122,15 @@ pub(super) async fn records(visit: &Visit<'_>) -> Answer {
     })
 }
 
+/// Shows one record, or sends its key or its value as a file.
 pub(super) async fn record(visit: &Visit<'_>) -> Answer {
-    let found = visit.log_with_content().await?;
+    let (log, content) = &visit.log_with_content().await?;
     let offset = visit.fields.required::<u64>("offset")?;
-    let (log, content) = &found;
-    let mut record = None;
-    let range = offset..offset.saturating_add(1).min(content.end);
-    Filter::default().scan(visit, &found, range, &mut |read| record.replace(read).is_some()).await?;
-    let Some(ReadRecord { timestamp, key, value, headers, .. }) = record else {
-        let name = &log.name;
-        let LogContent { start, end, .. } = content;
-        let reason = if (start..end).contains(&&offset) {
-            "compaction has removed it".to_owned()
-        } else {
-            format!("it has {start}..{end}")
-        };
-        return Err(Failure::Refused(format!("{name} has no record at offset {offset}: {reason}")));
-    };
-    if let part @ ("key" | "value") = visit.fields.text("download") {
-        let file = response(
-            StatusCode::OK,
-            "application/octet-stream",
-            if part == "key" { key } else { value }.unwrap_or_default(),
-        );
-        let name = format!("attachment; filename=\"{}-{offset}.{part}\"", log.name.as_str().replace('/', "-"));
-        return Ok(Reply::Other(with_header(file, CONTENT_DISPOSITION, &name)));
+    let ReadRecord { timestamp, key, value, headers, .. } = read_one(visit, log, content, offset).await?;
+    match visit.fields.text("download") {
+        "key" => return Ok(download(log, offset, "key", key)),
+        "value" => return Ok(download(log, offset, "value", value)),
+        _ => {}
     }
     let as_hex = visit.fields.has("hex");
     let with = |name, value: &str| visit.fields.with(&[(name, &value)]).url("/record");
@@ -132,30 +153,60 @@ pub(super) async fn record(visit: &Visit<'_>) -> Answer {
     })
 }
 
-async fn offset_of(
+async fn read_one(
     visit: &Visit<'_>,
-    (log, content): &(LogSummary, LogContent),
-    from: ReadFrom,
-) -> Result<u64, Failure> {
-    Ok(match from {
-        ReadFrom::Start => content.start,
-        ReadFrom::End => content.end,
-        ReadFrom::Offset(offset) => offset.get(),
-        ReadFrom::Time(at) => {
-            visit.client.offset_at(LogRef::new(&log.name, log.id), at, Consistency::Local).await?.offset.get()
-        }
-    })
+    log: &LogSummary,
+    content: &LogContent,
+    offset: u64,
+) -> Result<ReadRecord, Failure> {
+    let mut found = None;
+    let mut keep = |record| {
+        found = Some(record);
+        ControlFlow::Break(())
+    };
+    let range = offset..offset.saturating_add(1).min(content.end);
+    Filter::default().scan(visit, log, content, range, &mut keep).await?;
+    if let Some(record) = found {
+        return Ok(record);
+    }
+    let LogContent { start, end, .. } = *content;
+    let reason = if (start..end).contains(&offset) {
+        "compaction has removed it".to_owned()
+    } else {
+        format!("it has {start}..{end}")
+    };
+    Err(Failure::Refused(format!("{} has no record at offset {offset}: {reason}", log.name)))
 }
 
+/// Returns `bytes`, which are this `part` of the record at `offset`, as a file.
+fn download(log: &LogSummary, offset: u64, part: &str, bytes: Option<Bytes>) -> Reply {
+    let file = response(StatusCode::OK, "application/octet-stream", bytes.unwrap_or_default());
+    let disposition = format!("attachment; filename=\"{}-{offset}.{part}\"", log.name.as_str().replace('/', "-"));
+    Reply::Other(with_header(file, CONTENT_DISPOSITION, &disposition))
+}
+
+async fn offset_of(visit: &Visit<'_>, log: &LogSummary, content: &LogContent, from: ReadFrom) -> Result<u64, Failure> {
+    match from {
+        ReadFrom::Start => Ok(content.start),
+        ReadFrom::End => Ok(content.end),
+        ReadFrom::Offset(offset) => Ok(offset.get()),
+        ReadFrom::Time(at) => {
+            let found = visit.client.offset_at(LogRef::new(&log.name, log.id), at, Consistency::Local).await?;
+            Ok(found.offset.get())
+        }
+    }
+}
+
+/// Returns the link that continues the search of a topic in the partition after `log`, if there is one.
 async fn next_partition(visit: &Visit<'_>, log: &LogSummary) -> Result<Option<String>, Failure> {
-    let Some((topic, number)) = log.name.as_partition().filter(|_| visit.fields.has("topic")) else { return Ok(None) };
-    let next = visit.find(&format!("{topic}/{}", u64::from(number) + 1).parse()?).await?;
-    Ok(next.map(|(log, _)| {
-        visit
-            .fields
-            .with(&[("log", &log.name), ("id", &""), ("at", &""), ("began", &""), ("until", &"")])
-            .url("/records")
-    }))
+    if !visit.fields.has("topic") {
+        return Ok(None);
+    }
+    let Some((topic, number)) = log.name.as_partition() else { return Ok(None) };
+    let next_name = format!("{topic}/{}", u64::from(number) + 1).parse()?;
+    let Some((next, _)) = visit.find(&next_name).await? else { return Ok(None) };
+    let fields = visit.fields.with(&[("log", &next.name), ("id", &""), ("at", &""), ("began", &""), ("until", &"")]);
+    Ok(Some(fields.url("/records")))
 }
 
 fn form(Visit { fields, .. }: &Visit<'_>) -> Markup {

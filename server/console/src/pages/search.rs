@@ -1,6 +1,6 @@
 //! One step of a search. Its state is in the link to the next step, so a search that nobody follows has ended.
 
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::time::Duration;
 
 use memchr::memmem::Finder;
@@ -19,23 +19,41 @@ const STRIDE: u32 = 64;
 pub(super) struct Filter<'a> {
     key: Option<&'a [u8]>,
     text: Option<Finder<'a>>,
-    /// Path and value.
-    field: Option<(&'a str, Finder<'a>)>,
+    field: Option<FieldCondition<'a>>,
+}
+
+/// The condition that a record's value is JSON, and has a field with a certain value.
+struct FieldCondition<'a> {
+    path: &'a str,
+    wanted: Finder<'a>,
+}
+
+impl<'a> FieldCondition<'a> {
+    fn parse(condition: &'a str) -> Result<Self, Failure> {
+        let Some((path, value)) = condition.split_once('=') else {
+            return Err(Failure::Usage(format!("{condition:?}: expected a JSON field such as customer.id=42")));
+        };
+        Ok(Self { path: path.trim(), wanted: Finder::new(value.trim()) })
+    }
+
+    /// Makes the cheapest check first, and validates the JSON last.
+    fn holds_for(&self, value: &[u8]) -> bool {
+        // Only an escape can hide a value from the search for its bytes.
+        let may_have_it = self.wanted.find(value).is_some() || memchr::memchr(b'\\', value).is_some();
+        if !may_have_it {
+            return false;
+        }
+        let Ok(text) = str::from_utf8(value) else { return false };
+        let Some(found) = json::field(text.trim_ascii(), self.path) else { return false };
+        found.as_bytes() == self.wanted.needle() && json::checked(value).is_some()
+    }
 }
 
 impl<'a> Filter<'a> {
     pub(super) fn of(fields: &'a Fields) -> Result<Self, Failure> {
         let given = |name| Some(fields.text(name)).filter(|text| !text.is_empty());
-        let field = given("field").map(|condition| {
-            condition
-                .split_once('=')
-                .ok_or_else(|| Failure::Usage(format!("{condition:?}: expected a JSON field such as customer.id=42")))
-        });
-        Ok(Self {
-            key: given("key").map(str::as_bytes),
-            text: given("text").map(Finder::new),
-            field: field.transpose()?.map(|(path, value)| (path.trim(), Finder::new(value.trim()))),
-        })
+        let field = given("field").map(FieldCondition::parse).transpose()?;
+        Ok(Self { key: given("key").map(str::as_bytes), text: given("text").map(Finder::new), field })
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -43,30 +61,30 @@ impl<'a> Filter<'a> {
     }
 
     fn matches(&self, record: &ReadRecord) -> bool {
+        if let Some(key) = self.key
+            && record.key.as_deref() != Some(key)
+        {
+            return false;
+        }
+        if let Some(text) = &self.text {
+            let header_values = record.headers.iter().map(|header| &header.value);
+            let mut parts = [&record.value, &record.key].into_iter().chain(header_values).flatten();
+            if !parts.any(|part| text.find(part).is_some()) {
+                return false;
+            }
+        }
         let value = record.value.as_deref().unwrap_or_default();
-        let mut parts =
-            [&record.value, &record.key].into_iter().chain(record.headers.iter().map(|header| &header.value)).flatten();
-        let has_field = |(path, wanted): &(&str, Finder<'_>)| {
-            // Only an escape can hide a value from the search for its bytes, which is much faster.
-            (wanted.find(value).is_some() || memchr::memchr(b'\\', value).is_some())
-                && str::from_utf8(value)
-                    .ok()
-                    .and_then(|text| json::field(text.trim_ascii(), path))
-                    .is_some_and(|found| found.as_bytes() == wanted.needle())
-                && json::checked(value).is_some()
-        };
-        self.key.is_none_or(|key| record.key.as_deref() == Some(key))
-            && self.text.as_ref().is_none_or(|text| parts.any(|part| text.find(part).is_some()))
-            && self.field.as_ref().is_none_or(has_field)
+        self.field.as_ref().is_none_or(|field| field.holds_for(value))
     }
 
-    /// Passes matches to `take` until it returns false, or the step's time is over. Returns the next offset.
+    /// Passes matches to `take` until it breaks, or the step's time is over. Returns the next offset.
     pub(super) async fn scan(
         &self,
         visit: &Visit<'_>,
-        (log, content): &(LogSummary, LogContent),
+        log: &LogSummary,
+        content: &LogContent,
         range: Range<u64>,
-        take: &mut (dyn FnMut(ReadRecord) -> bool + Send),
+        take: &mut (dyn FnMut(ReadRecord) -> ControlFlow<()> + Send),
     ) -> Result<u64, Failure> {
         if range.is_empty() {
             return Ok(range.start);
@@ -84,8 +102,12 @@ impl<'a> Filter<'a> {
             while visit.elapsed() < deadline {
                 for _ in 0..STRIDE {
                     let record = reader.next().await?.filter(|record| record.offset.get() < range.end);
-                    next = record.as_ref().map_or(range.end, |record| record.offset.next().get());
-                    if record.is_none_or(|record| self.matches(&record) && !take(record)) {
+                    let Some(record) = record else {
+                        next = range.end;
+                        return Ok(());
+                    };
+                    next = record.offset.next().get();
+                    if self.matches(&record) && take(record).is_break() {
                         return Ok(());
                     }
                 }
@@ -99,7 +121,8 @@ impl<'a> Filter<'a> {
                 "node {} sends no records: it is slow, or your read quota is used up",
                 content.node
             ))),
-            read => read.transpose().map(|_| next),
+            None | Some(Ok(())) => Ok(next),
+            Some(Err(failure)) => Err(failure),
         }
     }
 }

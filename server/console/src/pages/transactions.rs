@@ -13,14 +13,14 @@ const ROWS: usize = 100;
 pub(super) async fn transactions(visit: &Visit<'_>) -> Answer {
     let all = visit.client.transactions(false).await?;
     let skip = visit.fields.optional("skip")?.unwrap_or(0);
-    let chosen =
-        match all.iter().find(|transaction| transaction.transactional_id == visit.fields.text("id")).or(all.first()) {
-            Some(transaction) => Some(HeldUp::by(visit.client, &transaction.transactional_id.parse()?).await?),
-            None => None,
-        };
+    let named = all.iter().find(|transaction| transaction.transactional_id == visit.fields.text("id"));
+    let chosen = match named.or(all.first()) {
+        Some(transaction) => Some(HeldUp::by(visit.client, &transaction.transactional_id.parse()?).await?),
+        None => None,
+    };
     let rows = html! { @for transaction in all.iter().skip(skip).take(ROWS) { tr {
         @let id = ("id", transaction.transactional_id.as_str());
-        td.wrap { a href=(url("/transactions", &[id])) { (id.1) } }
+        td.wrap { a href=(url("/transactions", &[id])) { (transaction.transactional_id) } }
         td { (transaction.state) } td { (span(transaction.age_ms)) } td { (span(transaction.timeout_ms)) } td { (transaction.owner) }
         td { @if transaction.state == TransactionState::Open {
             a href=(url("/change/abort", &[id, ("number", &transaction.number.to_string())])) { "Abort" }
