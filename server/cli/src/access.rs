@@ -127,7 +127,10 @@ impl FromStr for Actions {
 
 impl Change {
     fn pattern(&self) -> LogPattern {
-        self.topic.as_ref().map(LogPattern::partitions_of).or_else(|| self.pattern.clone()).expect("one is required")
+        match &self.topic {
+            Some(topic) => LogPattern::partitions_of(topic),
+            None => self.pattern.clone().expect("clap requires a topic or a pattern"),
+        }
     }
 
     fn permissions(&self) -> Vec<Permission> {
@@ -192,24 +195,27 @@ async fn revoke(change: &Change, access: &Access) -> Result<(), Failure> {
 
 /// Describes the `remaining` permissions that allow a revoked action on all or some of its logs.
 fn still_allowed(revoked: &[Permission], remaining: &[Permission]) -> Vec<String> {
-    let describe = |revoked: &Permission, other: &Permission| {
-        let Permission { action, pattern } = revoked;
-        let extent = if other.allows_all(*action, pattern) {
-            ""
-        } else if revoked.allows_all(*action, &other.pattern) && other.allows_all(*action, &other.pattern) {
-            "some logs of "
-        } else {
-            return None;
-        };
-        Some(format!("still has {other}, which allows {action} on {extent}{:?}", pattern.as_str()))
-    };
-    let pairs = revoked.iter().flat_map(|revoked| remaining.iter().map(move |other| (revoked, other)));
-    pairs.filter_map(|(revoked, other)| describe(revoked, other)).collect()
+    let mut sentences = Vec::new();
+    for revoked in revoked {
+        let action = revoked.action;
+        let pattern = &revoked.pattern;
+        for other in remaining {
+            let extent = if other.allows_all(action, pattern) {
+                ""
+            } else if revoked.allows_all(action, &other.pattern) && other.allows_all(action, &other.pattern) {
+                "some logs of "
+            } else {
+                continue;
+            };
+            sentences.push(format!("still has {other}, which allows {action} on {extent}{:?}", pattern.as_str()));
+        }
+    }
+    sentences
 }
 
 async fn list(arguments: &ListArguments, access: &Access) -> Result<(), Failure> {
     let users = match &arguments.user {
-        // The cluster stores nothing about it.
+        // The cluster stores nothing about the built-in administrator.
         Some(user) if user.is_admin() => Ok(vec![(user.clone(), vec![Permission::everything()])]),
         Some(user) => access.user(user).await.map(|user| vec![(user.name, user.permissions)]),
         None => access.users().await.map(|users| users.into_iter().map(|user| (user.name, user.permissions)).collect()),

@@ -133,7 +133,7 @@ async fn put(arguments: PutArguments, client: &Client) -> Result<(), Failure> {
     let mut upload = client.checkpoints(&log).upload(Offset::new(arguments.offset)).await?;
     match copy(&arguments, &mut upload).await {
         Err(failure @ Failure::Refused(_)) => {
-            // Otherwise it expires.
+            // If the abort fails, the upload expires by itself.
             let _ = upload.abort().await;
             return Err(failure.context("no checkpoint was stored"));
         }
@@ -177,11 +177,8 @@ async fn copy(arguments: &PutArguments, upload: &mut CheckpointUpload) -> Result
 async fn get(arguments: GetArguments, client: &Client) -> Result<(), Failure> {
     let log: LogArgument = arguments.log.parse()?;
     let checkpoints = client.checkpoints(&log);
-    let found = checkpoints
-        .list()
-        .await?
-        .into_iter()
-        .rfind(|checkpoint| arguments.id.is_none_or(|id| id == checkpoint.id.get()));
+    let all = checkpoints.list().await?;
+    let found = all.into_iter().rfind(|checkpoint| arguments.id.is_none_or(|id| id == checkpoint.id.get()));
     let checkpoint = found.ok_or_else(|| {
         let which = arguments.id.map(|id| format!(" {id}: see quipu checkpoint list")).unwrap_or_default();
         Failure::Refused(format!("{log} has no checkpoint{which}"))
@@ -198,14 +195,12 @@ async fn get(arguments: GetArguments, client: &Client) -> Result<(), Failure> {
         report(&format!("printed {}", describe(&checkpoint)));
         return Ok(());
     };
-    let written = async {
-        let partial = Partial::download(path, &mut download, |download| {
-            bar.set_length(download.received_bytes() + download.remaining_bytes());
-            bar.set_position(download.received_bytes());
-        });
-        Ok(partial.await?.commit().await?)
+    let show_progress = |download: &quipu_sdk::CheckpointDownload| {
+        bar.set_length(download.received_bytes() + download.remaining_bytes());
+        bar.set_position(download.received_bytes());
     };
-    written.await.map_err(|error| of_file(path, error))?;
+    let partial = Partial::download(path, &mut download, show_progress).await.map_err(|error| of_file(path, error))?;
+    partial.commit().await.map_err(|error| of_file(path, error.into()))?;
     drop(bar);
     if arguments.json {
         return Ok(output::print_json(&to_json(checkpoint, Some(download.received_bytes())))?);
@@ -266,7 +261,7 @@ async fn abort(arguments: &AbortArguments, client: &Client) -> Result<(), Failur
     Ok(writeln!(std::io::stdout(), "{what} upload {id} of {log}")?)
 }
 
-/// `checkpoint 3 at offset 1200, 500 MB`.
+/// Returns a text such as `checkpoint 3 at offset 1200, 500 MB`.
 pub(crate) fn describe(checkpoint: &Checkpoint) -> String {
     format!("checkpoint {} at offset {}, {}", checkpoint.id, checkpoint.offset, ByteCount(checkpoint.bytes))
 }
@@ -279,7 +274,7 @@ pub(crate) fn of_file(path: &Path, error: CheckpointError) -> Failure {
     }
 }
 
-/// An older checkpoint has another offset, so that only the user can choose it.
+/// Converts the error of a download. An older checkpoint has another offset, so only the user can choose it instead.
 fn of_download(error: CheckpointError) -> Failure {
     match error {
         CheckpointError::ChunkMissing { .. } => {

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use quipu_admin::failure::Failure;
 use quipu_output as output;
 use quipu_output::{Table, counted};
-use quipu_sdk::{Client, Consistency, CursorCommit, CursorDescription, CursorName, LogId, Offset, UserName};
+use quipu_sdk::{Client, Consistency, CursorDescription, CursorName, LogId, Offset, UserName};
 use serde_json::{Value, json};
 
 use crate::hold;
@@ -167,12 +167,18 @@ impl CursorCommand {
 async fn commit(arguments: CommitArguments, client: &Client) -> Result<(), Failure> {
     let (log, name) = names(&arguments.log, &arguments.cursor)?;
     let cursor = client.cursor(&log, &name);
-    let commit = cursor.at(Offset::new(arguments.position)).under(arguments.generation);
-    let commit = commit.with_metadata(arguments.metadata);
-    let commit = arguments.of.into_iter().fold(commit, |commit, id| commit.of(LogId::new(id)));
-    let expected = arguments.expect.map(|Expected(position)| position.map(Offset::new));
-    let commit = expected.into_iter().fold(commit, CursorCommit::expecting);
-    cursor.commit_as(arguments.hold.into_iter().fold(commit, CursorCommit::holding)).await?;
+    let position = Offset::new(arguments.position);
+    let mut commit = cursor.at(position).under(arguments.generation).with_metadata(arguments.metadata);
+    if let Some(id) = arguments.of {
+        commit = commit.of(LogId::new(id));
+    }
+    if let Some(Expected(expected)) = arguments.expect {
+        commit = commit.expecting(expected.map(Offset::new));
+    }
+    if let Some(duration) = arguments.hold {
+        commit = commit.holding(duration);
+    }
+    cursor.commit_as(commit).await?;
     writeln!(std::io::stdout(), "{name} of {log} is at {}", arguments.position)?;
     Ok(())
 }
@@ -186,10 +192,13 @@ async fn begin_hold(arguments: &HoldArguments, client: &Client) -> Result<(), Fa
         Some(position) => position,
         None => client.offsets(&log, Consistency::Linearizable).await?.start(),
     };
-    // Changes nothing else, and fails if the cursor's reader moves it meanwhile.
+    // This commit changes nothing else, and fails if the cursor's reader moves it meanwhile.
     let mut commit = cursor.at(position).expecting(expected).holding(arguments.duration);
     if let Some(CursorDescription { generation, metadata, of, .. }) = found {
-        commit = of.into_iter().fold(commit, CursorCommit::of).under(generation).with_metadata(metadata);
+        commit = commit.under(generation).with_metadata(metadata);
+        if let Some(log) = of {
+            commit = commit.of(log);
+        }
     }
     cursor.commit_as(commit).await?;
     writeln!(std::io::stdout(), "{name} holds {log} from offset {position} on")?;

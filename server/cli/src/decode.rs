@@ -89,7 +89,8 @@ impl LineDecoder {
                 let length = separator.0.len();
                 let at = line.windows(length).position(|bytes| bytes == separator.0.as_bytes());
                 let at = at.ok_or_else(|| DecodeError::NoSeparator { separator: separator.clone() })?;
-                let (key, value) = (line.slice(..at), line.slice(at + length..));
+                let key = line.slice(..at);
+                let value = line.slice(at + length..);
                 let is_tombstone = self.tombstone.as_ref().is_some_and(|text| value == text.as_bytes());
                 let value = (!is_tombstone).then_some(value);
                 Ok(Record { timestamp: now, key: Some(key), value, headers: Vec::new() })

@@ -61,7 +61,7 @@ impl DoctorArguments {
         let client = connection.client_with_timeout(environment, Duration::from_secs(10))?;
         let scope = Scope::new(connection.timeout().unwrap_or(Duration::from_secs(5)));
         let site = Site::from(self.site);
-        let environment = connection.prepare(environment).map_err(connect_failure)?.1;
+        let (_, environment) = connection.prepare(environment).map_err(connect_failure)?;
         let survey = Survey::take(&client, &environment, &site, &scope).await?;
         let mut findings = findings(&survey, &site);
         findings.retain(|finding| {
@@ -84,8 +84,9 @@ fn print(survey: &Survey, findings: &[Finding]) -> std::io::Result<()> {
     }
     for finding in findings {
         let color = if finding.severity == Severity::Problem { AnsiColors::Red } else { AnsiColors::Yellow };
-        let [title, reason, name] =
-            [&finding.title, &finding.reason, &format!("[{}]", finding.name())].map(|text| escaped(text));
+        let title = escaped(&finding.title);
+        let reason = escaped(&finding.reason);
+        let name = escaped(&format!("[{}]", finding.name()));
         writeln!(output, "{}: {} {}\n  {reason}", finding.severity.name().color(color), title.bold(), name.dimmed())?;
         writeln!(output, "  $ {}\n", escaped(&finding.command).cyan())?;
     }

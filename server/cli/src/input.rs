@@ -48,15 +48,19 @@ impl Input {
         }
         let file = file.filter(|path| path.as_os_str() != "-");
         let name = file.map_or("standard input".to_owned(), |path| path.display().to_string());
-        let opened = async {
-            let Some(path) = file else {
-                return Ok((Check::of(&io::stdin())?, Box::new(tokio::io::stdin()) as _));
-            };
-            let file = tokio::fs::File::open(path).await?;
-            io::Result::Ok((Check::of(&file)?, Box::new(file) as Box<dyn AsyncRead + Unpin + Send>))
+        let opened = Self::open_file(file, name.clone()).await;
+        opened.map_err(|error| Failure::system(format_args!("read {name}"), &error))
+    }
+
+    /// Opens the file at `path`, or standard input if there is none.
+    async fn open_file(path: Option<&Path>, name: String) -> io::Result<Self> {
+        let Some(path) = path else {
+            let check = Check::of(&io::stdin())?;
+            return Ok(Self { name, bytes: Box::new(tokio::io::stdin()), check });
         };
-        let (check, bytes) = opened.await.map_err(|error| Failure::system(format_args!("read {name}"), &error))?;
-        Ok(Self { name, bytes, check })
+        let file = tokio::fs::File::open(path).await?;
+        let check = Check::of(&file)?;
+        Ok(Self { name, bytes: Box::new(file), check })
     }
 
     /// Size in bytes, if it is a regular file.
@@ -74,25 +78,32 @@ impl Check {
 
     /// Checks the source after a read.
     fn poll(&mut self, cx: &mut Context<'_>, is_at_end: bool) -> Poll<io::Result<()>> {
-        let problem = match self {
-            Self::Unchanged(file, before) => {
-                let now = file.metadata()?;
-                ((now.len(), now.modified()?) != (before.len(), before.modified()?)).then(|| {
-                    let (before, now) = (before.len(), now.len());
-                    format!("the file has changed while it was read ({before} bytes at first, {now} now): use a copy")
-                })
-            }
+        match self {
+            Self::Unchanged(file, before) => Poll::Ready(check_is_unchanged(before, &file.metadata()?)),
             Self::Succeeds(exit) if is_at_end => {
                 let status = ready!(exit.poll_unpin(cx));
+                // A future must not be polled again after its end.
                 *self = Self::None;
-                Some(status?)
-                    .filter(|status| !status.success())
-                    .map(|status| format!("the command has failed ({status})"))
+                Poll::Ready(check_is_success(status?))
             }
-            Self::None | Self::Succeeds(_) => None,
-        };
-        Poll::Ready(problem.map_or(Ok(()), |problem| Err(io::Error::other(problem))))
+            Self::None | Self::Succeeds(_) => Poll::Ready(Ok(())),
+        }
     }
+}
+
+fn check_is_unchanged(before: &Metadata, now: &Metadata) -> io::Result<()> {
+    if now.modified()? == before.modified()? && now.len() == before.len() {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "the file has changed while it was read ({} bytes at first, {} now): use a copy",
+        before.len(),
+        now.len()
+    )))
+}
+
+fn check_is_success(status: ExitStatus) -> io::Result<()> {
+    if status.success() { Ok(()) } else { Err(io::Error::other(format!("the command has failed ({status})"))) }
 }
 
 impl AsyncRead for Input {
@@ -100,7 +111,8 @@ impl AsyncRead for Input {
         let before = buffer.filled().len();
         let has_space = buffer.remaining() > 0;
         ready!(Pin::new(&mut self.bytes).poll_read(cx, buffer))?;
-        let checked = ready!(self.check.poll(cx, has_space && buffer.filled().len() == before));
+        let is_at_end = has_space && buffer.filled().len() == before;
+        let checked = ready!(self.check.poll(cx, is_at_end));
         if checked.is_err() {
             buffer.set_filled(before);
         }

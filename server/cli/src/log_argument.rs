@@ -9,7 +9,7 @@ use quipu_sdk::{LogId, LogName, LogRef};
 /// Help text of an argument that names an existing log.
 pub(crate) const HELP: &str = "The log's name. NAME@ID means the log with that id, and no later log of the same name.";
 
-/// See the module.
+/// The name of a log, and its id if the user has given one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LogArgument {
     pub(crate) name: LogName,

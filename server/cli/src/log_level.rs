@@ -41,7 +41,7 @@ pub(crate) async fn run(arguments: &LogLevelArguments, client: &Client) -> Resul
     // The client learns the nodes' addresses from this.
     let status = client.status().await?;
     let nodes: Vec<NodeId> = status.nodes.iter().map(|node| node.id).collect();
-    let down = |asked: NodeId| status.nodes.iter().any(|node| node.id == asked && node.state == NodeState::Down);
+    let is_down = |asked: NodeId| status.nodes.iter().any(|node| node.id == asked && node.state == NodeState::Down);
     let chosen = arguments.node.map(NodeId::new);
     if let Some(node) = chosen.filter(|node| !nodes.contains(node)) {
         let known: Vec<String> = nodes.iter().map(ToString::to_string).collect();
@@ -49,7 +49,7 @@ pub(crate) async fn run(arguments: &LogLevelArguments, client: &Client) -> Resul
     }
     let asked = nodes.into_iter().filter(|node| chosen.is_none_or(|chosen| chosen == *node));
     // A node that is down would delay the others until its timeout.
-    let (unreachable, asked): (Vec<NodeId>, Vec<NodeId>) = asked.partition(|node| down(*node));
+    let (unreachable, asked): (Vec<NodeId>, Vec<NodeId>) = asked.partition(|node| is_down(*node));
     for node in unreachable {
         let message = format!("node {node} is down: its log filter is unknown, and was not changed");
         if chosen.is_some() {
@@ -67,9 +67,11 @@ pub(crate) async fn run(arguments: &LogLevelArguments, client: &Client) -> Resul
             Ok(LogFilterChange { before, now, .. }) => changed.push(Changed { node: node.get(), before, now }),
             Err(error) => {
                 let message = Failure::from(error).context(format!("node {node}"));
-                if let Some(earlier) = failure.replace(message) {
-                    report(Failure::message(&earlier).unwrap_or_default());
+                // The last failure is that of the command. Earlier ones are only reported.
+                if let Some(earlier) = &failure {
+                    report(Failure::message(earlier).unwrap_or_default());
                 }
+                failure = Some(message);
             }
         }
     }

@@ -16,7 +16,7 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of blocked groups that are named.
 const NAMED_BLOCKED: usize = 10;
 
-/// For example `orders moves from node 1 to node 4: 12 MB of 80 MB, 6 MB/s, 11 seconds left`.
+/// Describes a move, for example `orders moves from node 1 to node 4: 12 MB of 80 MB, 6 MB/s, 11 seconds left`.
 pub(crate) fn line(moving: &Move) -> String {
     let Move { name, from, to, .. } = moving;
     let route = match (from, to) {
@@ -28,7 +28,7 @@ pub(crate) fn line(moving: &Move) -> String {
     format!("{route}: {}", progress(moving))
 }
 
-/// For example `12 MB of 80 MB, 6 MB/s, 11 seconds left`.
+/// Describes the state of a move, for example `12 MB of 80 MB, 6 MB/s, 11 seconds left`.
 pub(crate) fn progress(moving: &Move) -> String {
     let Move { to, bytes, copied_bytes, elapsed_ms, obstacle, .. } = moving;
     let speed = copied_bytes.saturating_mul(1_000).checked_div(*elapsed_ms).filter(|speed| *speed > 0);
@@ -94,10 +94,7 @@ pub(crate) async fn wait(
             Ok(placement) => {
                 let Progress::Waiting(text) = look(&placement)? else { return Ok(()) };
                 spinner.set_message(text);
-                let is_meant = |moving: &&Move| log.is_none_or(|log| log.as_str() == moving.name);
-                let stuck =
-                    placement.moves.iter().filter(is_meant).filter(|moving| !moving.obstacle.is_empty()).map(line);
-                stuck.chain(blocked(&placement).filter(|_| log.is_none())).collect()
+                obstacles_of(&placement, log)
             }
             Err(error) if error.is_retryable() => vec![format!("still waiting: {error}")],
             Err(error) => return Err(error.into()),
@@ -109,6 +106,21 @@ pub(crate) async fn wait(
         spinner.tick();
         environment.clock.sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Describes what holds up the move of `log`, or all moves if there is no `log`.
+fn obstacles_of(placement: &PlacementDescription, log: Option<&LogName>) -> Vec<String> {
+    let mut obstacles = Vec::new();
+    for moving in &placement.moves {
+        let is_meant = log.is_none_or(|log| log.as_str() == moving.name);
+        if is_meant && !moving.obstacle.is_empty() {
+            obstacles.push(line(moving));
+        }
+    }
+    if log.is_none() {
+        obstacles.extend(blocked(placement));
+    }
+    obstacles
 }
 
 #[cfg(test)]

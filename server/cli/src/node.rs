@@ -185,11 +185,14 @@ fn list(placement: &PlacementDescription, json: bool) -> Result<(), Failure> {
     let mut table =
         Table::new(["node", "address", "zone", "phase", "answers", " replicas", " leaders", " size", "catalog"]);
     for node in &placement.nodes {
-        let (answers, size) = match (node.is_reachable, node.is_dead) {
-            (true, _) => ("yes", ByteCount(node.bytes).to_string()),
-            (false, false) => ("no", "-".to_owned()),
-            (false, true) => ("no: dead", "-".to_owned()),
+        let answers = if node.is_reachable {
+            "yes"
+        } else if node.is_dead {
+            "no: dead"
+        } else {
+            "no"
         };
+        let size = if node.is_reachable { ByteCount(node.bytes).to_string() } else { "-".to_owned() };
         let zone = if node.zone.is_empty() { "-" } else { &node.zone };
         let catalog = if node.is_catalog_voter { "voter" } else { "learner" };
         table.row([
@@ -237,17 +240,23 @@ async fn may_stop(nodes: &[NodeId], wait: bool, client: &Client, environment: &E
             return Err(failure);
         }
         let message = failure.message().unwrap_or_default().to_owned();
-        if reported.replace(message.clone()).is_none_or(|before| before != message) {
+        if reported.as_ref() != Some(&message) {
             report(&message);
+            reported = Some(message);
         }
         environment.clock.sleep(POLL_INTERVAL).await;
     }
 }
 
 fn without_majority(groups: &GroupProblems) -> String {
-    let lines = groups.first.iter().map(|group| format!("\n  {}: {}", group.name, group.reason));
+    let mut lines = String::new();
+    for group in &groups.first {
+        lines += &format!("\n  {}: {}", group.name, group.reason);
+    }
     let unnamed = groups.count.saturating_sub(groups.first.len() as u64);
-    let lines: String = lines.chain((unnamed > 0).then(|| format!("\n  and {unnamed} more"))).collect();
+    if unnamed > 0 {
+        lines += &format!("\n  and {unnamed} more");
+    }
     format!(
         "{} would have no majority{lines}",
         counted(groups.count, "log or internal group", "logs and internal groups")

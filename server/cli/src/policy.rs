@@ -74,11 +74,17 @@ pub(crate) async fn run(arguments: &PolicyArguments, client: &Client) -> Result<
 }
 
 fn parse_delay(text: &str) -> Result<u64, &'static str> {
+    if text == OFF {
+        return Ok(0);
+    }
     let ms = humantime::parse_duration(text).ok().and_then(|delay| u64::try_from(delay.as_millis()).ok());
-    ms.filter(|ms| *ms > 0).or((text == OFF).then_some(0)).ok_or("expected a duration from 1s, such as 30m; or off")
+    ms.filter(|ms| *ms > 0).ok_or("expected a duration from 1s, such as 30m; or off")
 }
 
 fn parse_rate(text: &str) -> Result<u64, &'static str> {
+    if text == OFF {
+        return Ok(0);
+    }
     let bytes = units::parse(text.strip_suffix("/s").unwrap_or(text), &BYTE_UNITS);
-    bytes.or((text == OFF).then_some(0)).ok_or("expected bytes per second from 100kB, such as 50MB; or off")
+    bytes.ok_or("expected bytes per second from 100kB, such as 50MB; or off")
 }

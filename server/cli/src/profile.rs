@@ -101,7 +101,9 @@ impl ProfileCommand {
             }
             Self::Use(UseArguments { name: Some(name), none: false }) if name != NO_PROFILE => {
                 profiles.get(&name).map_err(connect_failure)?;
-                format!("{} is the default profile", profiles.default.insert(name))
+                let done = format!("{name} is the default profile");
+                profiles.default = Some(name);
+                done
             }
             Self::Use(_) => {
                 profiles.default = None;
@@ -151,7 +153,7 @@ fn to_save(given: Profile) -> Result<Profile, Failure> {
     let certs = absolute(given.certs)?;
     let secret_file = absolute(given.secret_file)?;
     let profile = Profile { bootstrap: given.bootstrap, certs, user: given.user, secret_file };
-    profile.check().map_err(Failure::Usage)?;
+    profile.check().map_err(|error| Failure::Usage(error.to_string()))?;
     Ok(profile)
 }
 

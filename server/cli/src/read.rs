@@ -146,15 +146,16 @@ pub(crate) async fn run(arguments: ReadArguments, client: &Client, environment: 
     match reader.next().await {
         Ok(first) => {
             printed.print(&arguments, first, reader, None).await?;
-            if config.consistency == Consistency::Linearizable
-                && config.max_records.is_none()
-                && !printed.is_full
+            let has_read_to_end =
+                config.consistency == Consistency::Linearizable && config.max_records.is_none() && !printed.is_full;
+            if has_read_to_end
                 && let Ok(unstable) = client.unstable_offsets(&arguments.name.parse::<LogArgument>()?).await
                 && unstable.count() > 0
             {
                 report(&format!("offsets {unstable} wait for an open transaction: see `quipu transaction list`"));
             }
         }
+        // The name may be that of a topic.
         Err(error) => {
             let topic = partitions::instead_of_log(&arguments.name, error, client).await?;
             let flags = [
@@ -169,9 +170,9 @@ pub(crate) async fn run(arguments: ReadArguments, client: &Client, environment: 
                 }
                 let max_records = config.max_records.map(|most| most - printed.records);
                 let mut reader = client.reader(partition.log_ref(), config.clone().max_records(max_records))?;
-                let read =
-                    async { printed.print(&arguments, reader.next().await?, reader, Some(&partition.log)).await };
-                read.await.map_err(|failure| failure.context(&partition.log))?;
+                let in_partition = |failure: Failure| failure.context(&partition.log);
+                let first = reader.next().await.map_err(|error| in_partition(error.into()))?;
+                printed.print(&arguments, first, reader, Some(&partition.log)).await.map_err(in_partition)?;
             }
         }
     }

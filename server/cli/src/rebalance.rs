@@ -80,11 +80,11 @@ fn print(plan: &RebalancePlan) -> Result<(), Failure> {
     let mut output = output::for_people();
     let mut nodes = Table::new(["node", " replicas", " leaders", " size"]);
     for node in &plan.nodes {
-        let cell =
-            |text: fn(NodeLoad) -> String| match [node.before, node.after].map(|load| text(load.unwrap_or_default())) {
-                [before, after] if before == after => before,
-                [before, after] => format!("{before} → {after}"),
-            };
+        let cell = |text: fn(NodeLoad) -> String| {
+            let before = text(node.before.unwrap_or_default());
+            let after = text(node.after.unwrap_or_default());
+            if before == after { before } else { format!("{before} → {after}") }
+        };
         let size = cell(|load| ByteCount(load.bytes).to_string());
         nodes.row([&node.id, &cell(|load| load.replicas.to_string()), &cell(|load| load.leaders.to_string()), &size]);
     }
@@ -97,7 +97,8 @@ fn print(plan: &RebalancePlan) -> Result<(), Failure> {
         writeln!(output)?;
         steps.write(&mut output, "")?;
     }
-    if let more @ 1.. = plan.steps.len().saturating_sub(LISTED_STEPS) {
+    let more = plan.steps.len().saturating_sub(LISTED_STEPS);
+    if more > 0 {
         writeln!(output, "and {more} more: see --json")?;
     }
     writeln!(output, "{}", summary(plan))?;

@@ -88,7 +88,9 @@ impl<'a> From<&'a ReadRecord> for JsonRecord<'a> {
             timestamp: record.timestamp.get(),
             key: base64(record.key.as_deref()),
             value: base64(record.value.as_deref()),
-            headers: headers.map(|h| JsonHeader { key: &h.key, value: base64(h.value.as_deref()) }).collect(),
+            headers: headers
+                .map(|header| JsonHeader { key: &header.key, value: base64(header.value.as_deref()) })
+                .collect(),
         }
     }
 }

@@ -98,9 +98,12 @@ impl ReplayArguments {
         let began = environment.clock.monotonic();
         while let Some((partition, record)) = playback.next().await? {
             let timestamp = if self.keep_timestamps { record.timestamp } else { clock.wall() };
-            deliveries.push_back(producers[partition].send(Record { timestamp, ..record }).await?);
+            let delivery = producers[partition].send(Record { timestamp, ..record }).await?;
+            deliveries.push_back(delivery);
             bar.inc(1);
-            for oldest in deliveries.drain(..deliveries.len().saturating_sub(IN_FLIGHT)) {
+            if deliveries.len() > IN_FLIGHT
+                && let Some(oldest) = deliveries.pop_front()
+            {
                 oldest.await?;
             }
         }
@@ -109,7 +112,8 @@ impl ReplayArguments {
         }
         let records = counted(bar.position(), "record", "records");
         bar.finish_and_clear();
-        let [took, behind] = [began, playback.due].map(|since| TimeSpan(clock.monotonic().saturating_sub(since)));
+        let took = TimeSpan(clock.monotonic().saturating_sub(began));
+        let behind = TimeSpan(clock.monotonic().saturating_sub(playback.due));
         Ok(writeln!(output::for_people(), "replayed {records} in {took}, and ended {behind} behind the pace")?)
     }
 }
@@ -128,11 +132,13 @@ pub struct Playback {
     environment: Environment,
     pace: Pace,
     partitions: Vec<Partition>,
+    /// Number of the offsets to play, in all partitions.
     offsets: u64,
     /// Next timestamp and number of each partition that has not ended.
     heads: BTreeSet<(Timestamp, usize)>,
-    /// The highest timestamp so far, and its monotonic time.
+    /// The highest timestamp so far, without outliers.
     reached: Option<Timestamp>,
+    /// Monotonic time at which the last record was due.
     due: Duration,
 }
 
@@ -181,29 +187,38 @@ impl Playback {
     /// Returns the next record and its partition, once it is due.
     ///
     /// # Errors
-    /// Also if the retention has overtaken the playback.
+    /// If the source cannot be read, or if its retention has overtaken the playback.
     pub async fn next(&mut self) -> Result<Option<(usize, Record)>, Failure> {
         let Some((timestamp, number)) = self.heads.pop_first() else { return Ok(None) };
         let ReadRecord { key, value, headers, .. } =
-            self.partitions[number].records.pop_front().expect("it has a head");
+            self.partitions[number].records.pop_front().expect("a partition among the heads has a record");
         self.queue(number).await?;
+        self.advance_to(timestamp);
         let clock = &self.environment.clock;
-        self.due = self.reached.map_or(clock.monotonic(), |reached| {
-            let ms = timestamp.get().saturating_sub(reached.get()).max(0) as f64;
-            self.due.saturating_add(Duration::from_secs_f64(ms / 1e3 / self.pace.speed).min(self.pace.max_pause))
-        });
-        // The records after one from the far future keep their pace.
-        let is_outlier = |reached: &Timestamp| {
-            reached.get().saturating_sub(timestamp.get()) as f64 / 1e3 / self.pace.speed
-                > self.pace.max_pause.as_secs_f64()
-        };
-        self.reached = self.reached.filter(|reached| !is_outlier(reached)).max(Some(timestamp));
         if let Some(pause) = self.due.checked_sub(clock.monotonic()) {
             clock.sleep(pause).await;
         }
         Ok(Some((number, Record { timestamp, key, value, headers })))
     }
 
+    /// Moves the time of the playback on to the record with this `timestamp`. An older record is due at once.
+    fn advance_to(&mut self, timestamp: Timestamp) {
+        let Some(reached) = self.reached else {
+            self.due = self.environment.clock.monotonic();
+            self.reached = Some(timestamp);
+            return;
+        };
+        // This distance is in the time of the playback, and negative for an older record.
+        let seconds = timestamp.get().saturating_sub(reached.get()) as f64 / 1e3 / self.pace.speed;
+        let pause = Duration::from_secs_f64(seconds.max(0.0)).min(self.pace.max_pause);
+        self.due = self.due.saturating_add(pause);
+
+        // The records after one from the far future keep their pace.
+        let was_outlier = -seconds > self.pace.max_pause.as_secs_f64();
+        self.reached = Some(if was_outlier { timestamp } else { reached.max(timestamp) });
+    }
+
+    /// Adds the next record of the partition `number` to the heads. Reads further records first if it has none.
     async fn queue(&mut self, number: usize) -> Result<(), Failure> {
         let mut room = PARTITION_BYTES.min(BUFFER_BYTES / self.partitions.len());
         let Partition { log, next, end, records } = &mut self.partitions[number];
@@ -214,9 +229,7 @@ impl Playback {
             while room > 0
                 && let Some(record) = reader.next().await?.filter(|record| record.offset < *end)
             {
-                let parts =
-                    record.headers.iter().map(|header| &header.value).chain([&record.key, &record.value]).flatten();
-                room = room.saturating_sub(parts.fold(size_of::<ReadRecord>(), |sum, part| sum + part.len()));
+                room = room.saturating_sub(memory_of(&record));
                 *next = record.offset.next();
                 records.push_back(record);
             }
@@ -226,4 +239,11 @@ impl Playback {
         }
         Ok(())
     }
+}
+
+/// Estimates the bytes that `record` takes in a buffer.
+fn memory_of(record: &ReadRecord) -> usize {
+    let header_values = record.headers.iter().map(|header| &header.value);
+    let parts = header_values.chain([&record.key, &record.value]).flatten();
+    size_of::<ReadRecord>() + parts.map(bytes::Bytes::len).sum::<usize>()
 }

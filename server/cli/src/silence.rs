@@ -1,6 +1,6 @@
 //! Reports a cluster that does not respond while a command retries.
 //!
-//! One place for all commands: [`ConnectionArguments::client`] starts it with each client.
+//! [`ConnectionArguments::client`] starts this task with each client, so that it serves all commands.
 //!
 //! [`ConnectionArguments::client`]: super::connection::ConnectionArguments::client
 
@@ -35,7 +35,10 @@ pub(super) async fn watch(client: Client, environment: Environment) {
             continue;
         };
         let now = clock.monotonic();
-        if let Some(message) = message(&silence).filter(|_| !is_reported && now >= next_report) {
+        if !is_reported
+            && now >= next_report
+            && let Some(message) = message(&silence)
+        {
             report(&message);
             is_reported = true;
             next_report = now + REPORT_INTERVAL;

@@ -151,13 +151,15 @@ async fn watch(arguments: &WatchArguments, client: &Client) -> Result<(), Failur
     let mut output = std::io::stdout();
     loop {
         let WriterState { epoch, holder, is_leader } = changes.next().await?;
-        match (epoch.get(), is_leader) {
-            (epoch, _) if arguments.json => {
-                output::print_json(&json!({ "epoch": epoch, "holder": holder, "is_leader": is_leader }))?;
-            }
-            (0, _) => writeln!(output, "{log} has no writer epoch yet")?,
-            (epoch, true) => writeln!(output, "{holder} holds writer epoch {epoch} of {log}, and is its leader")?,
-            (epoch, false) => writeln!(output, "{holder} holds writer epoch {epoch} of {log}, which has no leader")?,
+        let epoch = epoch.get();
+        if arguments.json {
+            output::print_json(&json!({ "epoch": epoch, "holder": holder, "is_leader": is_leader }))?;
+        } else if epoch == 0 {
+            writeln!(output, "{log} has no writer epoch yet")?;
+        } else if is_leader {
+            writeln!(output, "{holder} holds writer epoch {epoch} of {log}, and is its leader")?;
+        } else {
+            writeln!(output, "{holder} holds writer epoch {epoch} of {log}, which has no leader")?;
         }
     }
 }
@@ -165,7 +167,11 @@ async fn watch(arguments: &WatchArguments, client: &Client) -> Result<(), Failur
 /// Parses 32 hexadecimal digits.
 fn bytes_of(hex: &str) -> Option<[u8; 16]> {
     let is_hex = hex.len() == 32 && hex.bytes().all(|digit| digit.is_ascii_hexdigit());
-    is_hex.then(|| u128::from_str_radix(hex, 16).ok()).flatten().map(u128::to_be_bytes)
+    if !is_hex {
+        return None;
+    }
+    let number = u128::from_str_radix(hex, 16).ok()?;
+    Some(number.to_be_bytes())
 }
 
 #[cfg(test)]

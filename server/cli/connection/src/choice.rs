@@ -37,7 +37,7 @@ pub(super) const SECRET_VARIABLE: &str = "QUIPU_SECRET";
 impl Choice {
     /// Returns the values of the variables. An empty variable counts as unset.
     ///
-    /// Not left to clap, which would pass QUIPU_CERTS on to the --certs of `quipu serve`.
+    /// They are not left to clap, which would pass QUIPU_CERTS on to the --certs of `quipu serve`.
     pub(super) fn of_variables(variable: impl Fn(&str) -> Option<OsString>) -> Self {
         let value = |name: &str| variable(name).filter(|value| !value.is_empty());
         let text = |name: &str| value(name).map(|value| value.to_string_lossy().into_owned());
@@ -68,7 +68,9 @@ impl Choice {
 
     /// Fills in missing values from `profile`. The secret of its user is not used for another one.
     pub(super) fn or_profile(self, mut profile: Profile) -> Self {
-        if self.values.user.as_ref().zip(profile.user.as_ref()).is_some_and(|(given, saved)| given != saved) {
+        if let (Some(given), Some(saved)) = (&self.values.user, &profile.user)
+            && given != saved
+        {
             profile.secret_file = None;
         }
         self.or(Self { values: profile, ..Self::default() })

@@ -124,15 +124,11 @@ impl ConnectionFlags {
 
     /// Creates a client of a second cluster: that of a profile, or at addresses without TLS. It gets no login of the first.
     pub fn other_client(&self, target: &str, environment: &Environment) -> Result<Client, ConnectError> {
-        let values = Profile::default();
         let choice = if target.contains(':') {
-            Choice {
-                profile: None,
-                values: Profile { bootstrap: target.split(',').map(str::to_owned).collect(), ..values },
-                has_secret_variable: false,
-            }
+            let bootstrap = target.split(',').map(str::to_owned).collect();
+            Choice { values: Profile { bootstrap, ..Profile::default() }, ..Choice::default() }
         } else {
-            Self::with_profile(Choice { profile: Some(target.to_owned()), values, has_secret_variable: false })?
+            Self::with_profile(Choice { profile: Some(target.to_owned()), ..Choice::default() })?
         };
         let (config, environment) = self.prepare_choice(&choice, environment)?;
         Ok(Client::new(config, environment)?)

@@ -18,7 +18,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use quipu_sdk::UserName;
+use quipu_sdk::{NameError, UserName};
 use serde::{Deserialize, Serialize};
 
 use crate::ConnectError;
@@ -48,6 +48,28 @@ pub struct Profile {
     pub user: Option<String>,
     /// File with that secret.
     pub secret_file: Option<PathBuf>,
+}
+
+/// Error of a profile with a value that no command could use.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidProfile {
+    /// The name of its user is invalid.
+    #[error(transparent)]
+    User(#[from] NameError),
+    /// This path would depend on the working directory.
+    #[error("invalid path {}: expected an absolute one", .0.display())]
+    RelativePath(PathBuf),
+}
+
+/// Error of the file's content.
+#[derive(Debug, thiserror::Error)]
+enum InvalidFile {
+    #[error("{message}")]
+    Syntax { message: String },
+    #[error("line {line}: {message}")]
+    SyntaxOfLine { line: usize, message: String },
+    #[error("profile {name}: {reason}")]
+    Profile { name: String, reason: InvalidProfile },
 }
 
 /// Returns the path of the file; `None` if the process has no home directory.
@@ -83,20 +105,22 @@ impl Profiles {
 
     /// Returns the profile `name`, or else the default one, or else an empty one.
     pub fn select(&self, name: Option<&str>) -> Result<Profile, ConnectError> {
-        name.or(self.default.as_deref()).map_or_else(|| Ok(Profile::default()), |name| self.get(name).cloned())
+        match name.or(self.default.as_deref()) {
+            Some(name) => self.get(name).cloned(),
+            None => Ok(Profile::default()),
+        }
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
-        // The error's own text quotes the line, in which somebody may have put a secret.
-        let profiles: Self = toml::from_str(text).map_err(|error| match error.span() {
-            Some(span) => {
-                let line = text.bytes().take(span.start).filter(|byte| *byte == b'\n').count() + 1;
-                format!("line {line}: {}", error.message())
-            }
-            None => error.message().to_owned(),
+    fn parse(text: &str) -> Result<Self, InvalidFile> {
+        let profiles: Self = toml::from_str(text).map_err(|error| {
+            // The error's own text quotes the line, in which somebody may have put a secret.
+            let message = error.message().to_owned();
+            let Some(span) = error.span() else { return InvalidFile::Syntax { message } };
+            let line = text.bytes().take(span.start).filter(|byte| *byte == b'\n').count() + 1;
+            InvalidFile::SyntaxOfLine { line, message }
         })?;
         for (name, profile) in &profiles.profiles {
-            profile.check().map_err(|why| format!("profile {name}: {why}"))?;
+            profile.check().map_err(|reason| InvalidFile::Profile { name: name.clone(), reason })?;
         }
         Ok(profiles)
     }
@@ -104,12 +128,12 @@ impl Profiles {
 
 impl Profile {
     /// Checks the user's name, and that the paths are absolute.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), InvalidProfile> {
         if let Some(user) = &self.user {
-            user.parse::<UserName>().map_err(|error| error.to_string())?;
+            user.parse::<UserName>()?;
         }
         match self.certs.iter().chain(&self.secret_file).find(|path| path.is_relative()) {
-            Some(path) => Err(format!("invalid path {}: expected an absolute one", path.display())),
+            Some(path) => Err(InvalidProfile::RelativePath(path.clone())),
             None => Ok(()),
         }
     }
@@ -153,7 +177,7 @@ mod tests {
 
     #[test]
     fn invalid_file_is_explained_without_quoting_it() {
-        let why = |text: &str| Profiles::parse(text).expect_err(text);
+        let why = |text: &str| Profiles::parse(text).expect_err(text).to_string();
         let secret = why("[profiles.a]\nuser = \"ann\"\nsecret = \"quipu_secret_marked\"\n");
         assert!(secret.starts_with("line 3: unknown field `secret`") && !secret.contains("marked"), "{secret}");
         assert!(why("default = \"a\"\n[profiles.a\n").starts_with("line 2: "));

@@ -11,6 +11,8 @@
 //! The producer is gapless: if a line fails, all earlier lines are in the log and no later one. The
 //! input can be continued from that line.
 
+mod progress;
+mod records;
 mod topic;
 
 use std::collections::VecDeque;
@@ -19,20 +21,19 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bytes::Bytes;
 use clap::Args;
 use futures_util::FutureExt;
 use quipu_admin::failure::Failure;
 use quipu_output::counted;
 use quipu_sdk::{
-    AppendError, Client, Compression, Consistency, Delivery, Denial, FailedAttempt, LogError, Offset, Producer,
-    ProducerConfig, Record, TraceContext, WriterEpoch,
+    Client, Compression, Consistency, Delivery, LogError, Offset, ProducerConfig, Record, TraceContext, WriterEpoch,
 };
 use tokio::io::{AsyncBufRead, BufReader};
 
+use self::progress::{Progress, may_be_topic};
+use self::records::Input;
 use super::decode::{KeySeparator, LineDecoder, LineFormat};
 use super::input;
-use super::lines::{LineError, Lines};
 use super::signals::Signals;
 use crate::log_argument::LogArgument;
 use crate::partitions;
@@ -114,6 +115,9 @@ pub(crate) struct AppendArguments {
 }
 
 /// Appends the input. Fails if a record is not acknowledged within `timeout`.
+///
+/// The name is first taken for that of a log. If the cluster knows no such log, the input goes to the topic of that name,
+/// including the records that were already sent.
 pub(crate) async fn run(arguments: AppendArguments, timeout: Option<Duration>, client: &Client) -> Result<(), Failure> {
     let log: LogArgument = arguments.name.parse()?;
     let decoder = LineDecoder {
@@ -141,27 +145,36 @@ pub(crate) async fn run(arguments: AppendArguments, timeout: Option<Duration>, c
     let mut signals = Signals::listen().map_err(|error| Failure::system("listen for Ctrl-C", &error))?;
     let mut progress = Progress::default();
     let mut outcome = append(&mut input, batching, &mut signals, &mut progress).await;
-    // The input was empty. This also fails if the log does not exist.
-    if outcome.is_ok() && progress.first.is_none() {
-        let range = client.offsets(&log, Consistency::Linearizable).await;
-        progress.may_be_topic = !matches!(&range, Err(LogError::Request(error)) if !partitions::is_denied(error));
-        outcome = range.map(|range| progress.end = range.end()).map_err(Failure::from);
+    let was_empty = outcome.is_ok() && progress.first.is_none();
+    if was_empty {
+        outcome = find_end(&log, client, &mut progress).await;
+    }
+
+    /// Notes the end of `log`, for the message after an empty input. Like an append, it fails if the log does not exist.
+    async fn find_end(log: &LogArgument, client: &Client, progress: &mut Progress) -> Result<(), Failure> {
+        let range = client.offsets(log, Consistency::Linearizable).await;
+        progress.may_be_topic = match &range {
+            Err(LogError::Request(error)) => partitions::is_denied(error),
+            _ => true,
+        };
+        progress.end = range?.end();
+        Ok(())
     }
     let (appended, place) = match outcome {
         Ok(()) => (progress.appended, format!("at {}..{}", progress.first.unwrap_or(progress.end), progress.end)),
-        Err(failure)
-            if progress.may_be_topic
-                && progress.first.is_none()
-                && (matches!(failure, Failure::Refused(_)) || progress.unknown_until > 0) =>
-        {
+        Err(failure) if progress.suggests_topic(&failure) => {
             let topic = match partitions::find(&arguments.name, client).await {
+                Ok(Some(topic)) => topic,
+                Ok(None) => return Err(failure),
+                // An unknown outcome matters more than the failed search.
                 Err(_) if progress.unknown_until > 0 => return Err(failure),
-                found => found?.ok_or(failure)?,
+                Err(of_search) => return Err(of_search),
             };
             let flags = [("--expect-end", arguments.expect_end.is_some()), ("--epoch", arguments.epoch.is_some())];
             partitions::refuse_flags(&arguments.name, &flags)?;
             let appender = topic::TopicAppender::new(client.topic_producer(&topic, config)?);
-            (appender.append(&mut input, &mut signals).await?, format!("to topic {}", arguments.name))
+            let appended = appender.append(&mut input, &mut signals).await?;
+            (appended, format!("to topic {}", arguments.name))
         }
         Err(failure) => return Err(failure),
     };
@@ -183,145 +196,6 @@ struct Batching {
     expect_end: Option<Offset>,
     /// Maximum number of records in a batch.
     max_records: u32,
-}
-
-/// Records of the input, one per line.
-struct Input<'a, R> {
-    lines: Lines<R>,
-    decoder: LineDecoder,
-    producer: &'a Producer,
-    /// Number of lines read so far.
-    read: u64,
-    /// Records that were sent before the first acknowledgement. If the name is a topic's, they are sent again.
-    unconfirmed: VecDeque<Record>,
-    /// Outcome of the input, once it has ended or failed.
-    end: Option<Result<(), Failure>>,
-}
-
-impl<'a, R: AsyncBufRead + Unpin> Input<'a, R> {
-    fn new(input: R, decoder: LineDecoder, producer: &'a Producer) -> Self {
-        Self {
-            lines: Lines::new(input, decoder.max_line_bytes()),
-            decoder,
-            producer,
-            read: 0,
-            unconfirmed: VecDeque::new(),
-            end: None,
-        }
-    }
-
-    /// Returns the next record; `None` at the end. Cancel safe.
-    async fn next(&mut self) -> Result<Option<Record>, Failure> {
-        if let Some(end) = &self.end {
-            return end.clone().map(|()| None);
-        }
-        let next = self.decode_line().await;
-        if !matches!(next, Ok(Some(_))) {
-            self.end = Some(next.clone().map(drop));
-        }
-        next
-    }
-
-    async fn decode_line(&mut self) -> Result<Option<Record>, Failure> {
-        let line = match self.lines.next().await {
-            Ok(Some(line)) => line,
-            Ok(None) => return Ok(None),
-            Err(error @ LineError::Input(_)) => return Err(Failure::Refused(error.to_string())),
-            Err(error @ LineError::TooLong { .. }) => {
-                return Err(Failure::Refused(format!("line {}: {error}", self.read + 1)));
-            }
-        };
-        self.read += 1;
-        let now = self.producer.record(Bytes::new()).timestamp;
-        let record = self.decoder.decode(line, now);
-        record.map(Some).map_err(|error| Failure::Refused(format!("line {}: {error}", self.read)))
-    }
-}
-
-/// Outcome of the records so far, in the order of the input.
-///
-/// Invariant: `appended <= answered`.
-#[derive(Default)]
-struct Progress {
-    /// Number of appended records. They are the first ones of the input.
-    appended: u64,
-    first: Option<Offset>,
-    /// Offset after the last appended record.
-    end: Offset,
-    /// Number of records whose outcome was reported, known or unknown.
-    answered: u64,
-    /// Last line with an unknown outcome; 0 if there is none.
-    unknown_until: u64,
-    /// Error of the first record after `appended`.
-    error: Option<AppendError>,
-    /// True if the first request has found the log unknown or denied.
-    may_be_topic: bool,
-}
-
-impl Progress {
-    fn on_delivery(&mut self, delivered: Result<Offset, AppendError>) {
-        self.answered += 1;
-        match delivered {
-            // A gapless producer appends in order: earlier records of unknown outcome are stored,
-            // too.
-            Ok(offset) => {
-                self.appended = self.answered;
-                self.first.get_or_insert(offset);
-                self.end = offset.next();
-                self.unknown_until = 0;
-                if let Some(AppendError::OutcomeUnknown { waited, last, .. }) = self.error.take() {
-                    self.error = Some(AppendError::Unavailable { waited, last });
-                }
-            }
-            Err(error) => {
-                self.may_be_topic |= self.answered == 1 && may_be_topic(&error);
-                if !error.has_no_side_effects() {
-                    self.unknown_until = self.answered;
-                }
-                // Later records failed because of this one.
-                self.error.get_or_insert(error);
-            }
-        }
-    }
-
-    /// Error of the first record after `appended`.
-    fn failure(&mut self) -> Option<Failure> {
-        let error = self.error.take()?;
-        // After appended lines, `explain` names the rejected one.
-        let is_first_line =
-            self.first.is_none() && matches!(error, AppendError::TooLarge { .. } | AppendError::NotAccepted { .. });
-        let failure = Failure::from(error);
-        Some(if is_first_line { failure.context("line 1") } else { failure })
-    }
-
-    /// Adds the appended lines and the line to continue from to `failure`.
-    fn explain(&self, failure: Failure) -> Failure {
-        let next = self.appended + 1;
-        let lines = match self.unknown_until {
-            last if last <= next => format!("line {next}"),
-            last => format!("lines {next} to {last}"),
-        };
-        let unknown = format!("the outcome of {lines} is unknown");
-        let Some(first) = self.first else {
-            return if self.unknown_until > 0 { failure.context(unknown) } else { failure };
-        };
-        let appended = counted(self.appended, "record was appended", "records were appended");
-        let appended = format!("{appended} at {first}..{}", self.end);
-        match self.unknown_until {
-            0 => failure.context(format_args!("{appended}, and none from line {next} on")),
-            _ => failure.context(format_args!("{appended}, and {unknown}")),
-        }
-    }
-}
-
-/// After an attempt at a silent node, the refusal by another one leaves the outcome unknown.
-const fn may_be_topic(error: &AppendError) -> bool {
-    matches!(
-        error,
-        AppendError::UnknownLog { .. }
-            | AppendError::Denied(Denial::PermissionDenied { .. })
-            | AppendError::OutcomeUnknown { last: Some(FailedAttempt::Declined { .. }), .. }
-    )
 }
 
 /// Appends the input up to its end, the first failure or a signal. Returns once the outcome of
@@ -442,13 +316,15 @@ async fn send_lines(
             None => input.next().await,
         };
         let Some(record) = record? else { break };
-        match progress.appended {
-            0 => input.unconfirmed.push_back(record.clone()),
-            _ => input.unconfirmed.clear(),
+        if progress.appended == 0 {
+            input.unconfirmed.push_back(record.clone());
+        } else {
+            input.unconfirmed.clear();
         }
         let sent = input.producer.send(record).await;
         let line = input.read;
-        waiting.push_back(sent.map_err(|error| Failure::from(error).context(format_args!("line {line}")))?);
+        let delivery = sent.map_err(|error| Failure::from(error).context(format_args!("line {line}")))?;
+        waiting.push_back(delivery);
     }
     Ok(())
 }
@@ -464,7 +340,7 @@ async fn receive_all(waiting: &mut VecDeque<Delivery>, progress: &mut Progress) 
 
 #[cfg(test)]
 mod tests {
-    use quipu_sdk::{ClientConfig, SendError, system};
+    use quipu_sdk::{AppendError, ClientConfig, Producer, SendError, system};
 
     use super::*;
 

@@ -43,8 +43,12 @@ impl TopicAppender {
             _ = signals.next() => Err(Failure::OutcomeUnknown("ended before every record was acknowledged".to_owned())),
             () = self.receive_all() => sent,
         };
-        let failed = self.failed.or(outcome.err().map(|failure| (self.appended + 1, failure)));
-        let Some((line, failure)) = failed else { return Ok(self.appended) };
+        // A failed append is reported first: its line comes before an unreadable one.
+        let (line, failure) = match (self.failed, outcome) {
+            (Some(failed), _) => failed,
+            (None, Err(failure)) => (self.appended + 1, failure),
+            (None, Ok(())) => return Ok(self.appended),
+        };
         let later = counted(self.appended + 1 - line, "later one", "later ones");
         let stored = format!("all lines before line {line} were appended, and {later}");
         Err(match self.unknown + self.waiting.len() as u64 {
@@ -73,7 +77,8 @@ impl TopicAppender {
                 record = next, if !is_full => record?,
             };
             let Some(record) = record else { break };
-            self.waiting.push_back(self.producer.send(record).await?.1);
+            let (_partition, delivery) = self.producer.send(record).await?;
+            self.waiting.push_back(delivery);
         }
         Ok(())
     }
@@ -86,8 +91,12 @@ impl TopicAppender {
         match delivered {
             Ok(_) => self.appended += 1,
             Err(error) => {
-                self.unknown += u64::from(!error.has_no_side_effects());
-                self.failed.get_or_insert_with(|| (self.appended + 1, error.into()));
+                if !error.has_no_side_effects() {
+                    self.unknown += 1;
+                }
+                if self.failed.is_none() {
+                    self.failed = Some((self.appended + 1, error.into()));
+                }
             }
         }
     }

@@ -11,9 +11,10 @@ use quipu_sdk::{
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
+use super::error::{FileError, TableError};
 use crate::partitions::is_denied;
 
-/// The ids of a file are 0.
+/// The logs, topics and users of a cluster or of a file. In a file, all ids are 0.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Definitions {
     pub(super) logs: BTreeMap<LogName, (LogId, LogConfig)>,
@@ -37,7 +38,7 @@ struct File {
 impl Definitions {
     /// Reads the definitions of a cluster. `config_of` takes that of a log.
     pub(super) async fn of_cluster(client: &Client, config_of: fn(&LogSummary) -> LogConfig) -> Result<Self, Failure> {
-        // Listed first, so that the partitions of a new topic are not taken for logs.
+        // The logs are listed first, so that the partitions of a new topic are not taken for logs.
         let logs = client.list_logs().await?.into_iter().filter(|log| !log.name.is_audit());
         let mut found =
             Self { logs: logs.map(|log| (log.name.clone(), (log.id, config_of(&log)))).collect(), ..Self::default() };
@@ -67,8 +68,8 @@ impl Definitions {
         Ok(found)
     }
 
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let File { logs, topics, users } = toml::from_str(text).map_err(|error| error.to_string())?;
+    pub(super) fn parse(text: &str) -> Result<Self, FileError> {
+        let File { logs, topics, users } = toml::from_str(text)?;
         Ok(Self {
             logs: section("logs", logs, |table| Ok((LogId::default(), config(&table)?)))?,
             topics: section("topics", topics, |table| Ok((LogId::default(), topic(table)?)))?,
@@ -90,12 +91,16 @@ impl Definitions {
             }
         }
         for (name, (quotas, permissions)) in &self.users {
-            let set = Quota::ALL
-                .iter()
-                .filter_map(|quota| Some((quota.name().to_owned(), value(quota_text(quotas.get(*quota)?)))));
+            let mut table = Table::new();
+            for quota in Quota::ALL {
+                if let Some(limit) = quotas.get(*quota) {
+                    table.insert(quota.name().to_owned(), value(quota_text(limit)));
+                }
+            }
             let permissions: Vec<String> =
                 permissions.iter().map(|permission| format!("{} {}", permission.action, permission.pattern)).collect();
-            file.users.insert(name.to_string(), set.chain([("permissions".to_owned(), permissions.into())]).collect());
+            table.insert("permissions".to_owned(), permissions.into());
+            file.users.insert(name.to_string(), table);
         }
         toml::to_string(&file).expect("it consists of tables")
     }
@@ -105,77 +110,85 @@ pub(super) fn quota_text(limit: u64) -> String {
     if limit == Quotas::UNLIMITED { "unlimited".to_owned() } else { limit.to_string() }
 }
 
+/// Parses the name and the content of each of the `tables` in a `section` of the file.
 fn section<N: FromStr<Err = NameError> + Ord, T>(
-    kind: &str,
+    section: &'static str,
     tables: BTreeMap<String, Table>,
-    parse: fn(Table) -> Result<T, String>,
-) -> Result<BTreeMap<N, T>, String> {
-    let entry = |(name, table): (String, Table)| {
-        let entry = name.parse::<N>().map_err(|error| error.to_string()).and_then(|name| Ok((name, parse(table)?)));
-        entry.map_err(|reason| format!("[{kind}.{name:?}] {reason}"))
-    };
-    tables.into_iter().map(entry).collect()
+    parse: fn(Table) -> Result<T, TableError>,
+) -> Result<BTreeMap<N, T>, FileError> {
+    let mut definitions = BTreeMap::new();
+    for (name, table) in tables {
+        let invalid = |reason| FileError::Table { section, name: name.clone(), reason };
+        let parsed_name = name.parse::<N>().map_err(TableError::Name).map_err(invalid)?;
+        let definition = parse(table).map_err(invalid)?;
+        definitions.insert(parsed_name, definition);
+    }
+    Ok(definitions)
 }
 
-fn config(table: &Table) -> Result<LogConfig, String> {
+fn config(table: &Table) -> Result<LogConfig, TableError> {
     let mut config = LogConfig::default();
     for (key, value) in table {
-        let hint = if value.is_table() {
-            "put a name with a dot in quotes"
-        } else {
-            "expected a flag of quipu log create, with _ for -"
+        let setting = match LOG_SETTINGS.iter().find(|setting| setting.has_flag() && setting.name == key) {
+            Some(setting) => setting,
+            // TOML reads `[logs.a.b]` as a table `b` in the log `a`.
+            None if value.is_table() => return Err(TableError::NestedTable(key.clone())),
+            None => return Err(TableError::UnknownSetting(key.clone())),
         };
-        let setting = LOG_SETTINGS
-            .iter()
-            .find(|setting| setting.has_flag() && setting.name == key)
-            .ok_or_else(|| format!("unknown setting {key:?}: {hint}"))?;
-        setting.set(&mut config, setting.parse(&text(value)).map_err(|reason| format!("{key} = {value}: {reason}"))?);
+        let number = setting.parse(&text(value)).map_err(|reason| TableError::of_value(key, value, reason))?;
+        setting.set(&mut config, number);
     }
-    config.check().and_then(|()| config.check_relations()).map_err(|error| error.to_string())?;
+    config.check()?;
+    config.check_relations()?;
     Ok(config)
 }
 
-fn topic(mut table: Table) -> Result<TopicConfig, String> {
-    let most = TopicName::MAX_PARTITIONS;
-    let partitions =
-        table.remove("partitions").and_then(|count| count.try_into().ok()).filter(|count| (1..=most).contains(count));
-    let properties: Table = table
-        .remove("properties")
-        .map_or_else(|| Ok(Table::new()), Value::try_into)
-        .map_err(|error| format!("properties: {error}"))?;
-    Ok(TopicConfig::new(partitions.ok_or_else(|| format!("expected partitions from 1 to {most}"))?)
-        .config(config(&table)?)
-        .properties(properties.into_iter().map(|(key, value)| (key, text(&value))).collect()))
+fn topic(mut table: Table) -> Result<TopicConfig, TableError> {
+    let partitions: Option<u32> = table.remove("partitions").and_then(|count| count.try_into().ok());
+    let properties: Table = match table.remove("properties") {
+        Some(properties) => properties.try_into().map_err(|error| TableError::Properties(Box::new(error)))?,
+        None => Table::new(),
+    };
+    let properties = properties.into_iter().map(|(key, value)| (key, text(&value))).collect();
+    // All other keys are settings of the partitions.
+    let config = config(&table)?;
+    let Some(partitions @ 1..=TopicName::MAX_PARTITIONS) = partitions else { return Err(TableError::Partitions) };
+    Ok(TopicConfig::new(partitions).config(config).properties(properties))
 }
 
-fn user(mut table: Table) -> Result<(Quotas, Vec<Permission>), String> {
-    let listed: Vec<String> = table
-        .remove("permissions")
-        .and_then(|list| list.try_into().ok())
-        .ok_or(r#"expected permissions = ["ACTION PATTERN", …]"#)?;
-    let permission = |text: &String| {
-        let (action, pattern) = text.split_once(' ').unwrap_or((text, ""));
+fn user(mut table: Table) -> Result<(Quotas, Vec<Permission>), TableError> {
+    let listed: Option<Vec<String>> = table.remove("permissions").and_then(|list| list.try_into().ok());
+    let listed = listed.ok_or(TableError::NoPermissions)?;
+    // All other keys are quotas.
+    let quotas = quotas(&table)?;
+    let mut permissions = Vec::new();
+    for text in listed {
+        let (action, pattern) = text.split_once(' ').unwrap_or((&text, ""));
         let parts = quipu_protocol::v1::Permission { action: action.to_owned(), pattern: pattern.trim().to_owned() };
-        parts.parse().map_err(|error| format!("permission {text:?}: {error}"))
-    };
-    let mut quotas = Quotas::default();
-    for (key, value) in &table {
-        let names = || Quota::ALL.iter().map(|quota| quota.name()).collect::<Vec<_>>().join(", ");
-        let quota = Quota::ALL
-            .iter()
-            .find(|quota| quota.name() == key)
-            .ok_or_else(|| format!("unknown quota {key:?}: expected {}", names()))?;
-        let limit = if text(value) == "unlimited" {
-            Some(Quotas::UNLIMITED)
-        } else {
-            text(value).parse().ok().filter(|limit| *limit > 0)
-        };
-        quotas.set(
-            *quota,
-            Some(limit.ok_or_else(|| format!("{key} = {value}: expected a number from 1, or \"unlimited\""))?),
-        );
+        match parts.parse() {
+            Ok(permission) => permissions.push(permission),
+            Err(error) => return Err(TableError::Permission { text, reason: error.to_string() }),
+        }
     }
-    Ok((quotas, listed.iter().map(permission).collect::<Result<_, _>>()?))
+    Ok((quotas, permissions))
+}
+
+fn quotas(table: &Table) -> Result<Quotas, TableError> {
+    let mut quotas = Quotas::default();
+    for (key, value) in table {
+        let Some(quota) = Quota::ALL.iter().find(|quota| quota.name() == key) else {
+            let names: Vec<&str> = Quota::ALL.iter().map(|quota| quota.name()).collect();
+            return Err(TableError::UnknownQuota { key: key.clone(), expected: names.join(", ") });
+        };
+        let text = text(value);
+        let limit = match text.parse() {
+            Ok(limit @ 1..) => limit,
+            _ if text == "unlimited" => Quotas::UNLIMITED,
+            _ => return Err(TableError::of_value(key, value, "expected a number from 1, or \"unlimited\"")),
+        };
+        quotas.set(*quota, Some(limit));
+    }
+    Ok(quotas)
 }
 
 fn settings(config: &LogConfig) -> Table {

@@ -7,6 +7,7 @@
 //! ```
 
 mod definitions;
+mod error;
 mod plan;
 
 use std::io::Write as _;
@@ -18,6 +19,7 @@ use quipu_output::{self as output, counted};
 use quipu_sdk::{Client, LogRef};
 
 use self::definitions::Definitions;
+use self::error::FileError;
 use self::plan::{Operation, Step};
 
 /// Make logs, topics, users and permissions match a file.
@@ -56,10 +58,12 @@ impl ApplyArguments {
         let file = self.file.display();
         let text =
             std::fs::read_to_string(&self.file).map_err(|error| Failure::system(format!("read {file}"), &error))?;
-        let refused = |reason: String| Failure::Refused(format!("{file}: {}; nothing was changed", reason.trim_end()));
+        let refused = |error: FileError| {
+            Failure::Refused(format!("{file}: {}; nothing was changed", error.to_string().trim_end()))
+        };
         let wanted = Definitions::parse(&text).map_err(refused)?;
         if self.delete && wanted == Definitions::default() {
-            return Err(refused("it is empty, so that --delete would delete everything".to_owned()));
+            return Err(refused(FileError::WouldDeleteEverything));
         }
         let present = Definitions::of_cluster(client, |log| log.config).await?;
         let mut steps = plan::changes(&present, &wanted).map_err(refused)?;
@@ -82,7 +86,7 @@ impl ApplyArguments {
             let _ = writeln!(output, "{text}");
         }
         if is_refused {
-            return Err(refused("the settings marked \"keeps less\" need --shorten".to_owned()));
+            return Err(refused(FileError::KeepsLess));
         }
         Ok(writeln!(output, "{} {count}", if self.dry_run { "would make" } else { "made" })?)
     }
@@ -91,16 +95,32 @@ impl ApplyArguments {
 async fn execute(operation: Operation, client: &Client) -> Result<(), Failure> {
     let access = client.access();
     match operation {
-        Operation::CreateLog(name, config) => _ = client.create_log(&name, config).await?,
-        Operation::AlterLog(name, id, change) => _ = client.alter_log(LogRef::new(&name, id), change).await?,
-        Operation::DeleteLog(name, id) => _ = client.delete_log(LogRef::new(&name, id)).await?,
-        Operation::CreateTopic(name, config) => _ = client.create_topic(&name, config).await?,
-        Operation::AlterTopic(name, change) => _ = client.alter_topic(&name, change).await?,
+        Operation::CreateLog(name, config) => {
+            client.create_log(&name, config).await?;
+        }
+        Operation::AlterLog(name, id, change) => {
+            client.alter_log(LogRef::new(&name, id), change).await?;
+        }
+        Operation::DeleteLog(name, id) => {
+            client.delete_log(LogRef::new(&name, id)).await?;
+        }
+        Operation::CreateTopic(name, config) => {
+            client.create_topic(&name, config).await?;
+        }
+        Operation::AlterTopic(name, change) => {
+            client.alter_topic(&name, change).await?;
+        }
         Operation::DeleteTopic(name, id) => client.delete_topic(&name, id).await?,
         Operation::CreateUser(name, quotas) => access.create_user(&name, None, quotas).await?,
-        Operation::SetQuotas(name, quotas) => _ = access.set_quotas(&name, quotas).await?,
-        Operation::Grant(name, permission) => _ = access.grant(&name, &[permission]).await?,
-        Operation::Revoke(name, permission) => _ = access.revoke(&name, &[permission]).await?,
+        Operation::SetQuotas(name, quotas) => {
+            access.set_quotas(&name, quotas).await?;
+        }
+        Operation::Grant(name, permission) => {
+            access.grant(&name, &[permission]).await?;
+        }
+        Operation::Revoke(name, permission) => {
+            access.revoke(&name, &[permission]).await?;
+        }
         Operation::DeleteUser(name) => access.delete_user(&name).await?,
     }
     Ok(())

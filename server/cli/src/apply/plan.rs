@@ -2,13 +2,14 @@
 
 use quipu_admin::keeps_less;
 use quipu_sdk::{
-    LOG_SETTINGS, LogAlteration, LogConfig, LogId, LogName, Permission, Quota, Quotas, TopicAlteration, TopicConfig,
-    TopicName, UserName,
+    LOG_SETTINGS, LogAlteration, LogConfig, LogId, LogName, LogSetting, Permission, Quota, Quotas, TopicAlteration,
+    TopicConfig, TopicName, UserName,
 };
 
 use super::definitions::{Definitions, quota_text};
+use super::error::FileError;
 
-/// Their defaults depend on the cluster.
+/// Settings that keep their values if a file omits them, because their defaults depend on the cluster.
 const KEPT_IF_OMITTED: [&str; 2] = ["replicas", "max_batch_bytes"];
 
 pub(super) struct Step {
@@ -37,59 +38,88 @@ impl Operation {
     }
 }
 
-/// All steps but deletions.
-pub(super) fn changes(present: &Definitions, wanted: &Definitions) -> Result<Vec<Step>, String> {
-    let mut steps = Vec::new();
-    for (name, (_, config)) in &wanted.logs {
-        let topic = name.as_partition().map_or(name.as_str(), |(topic, _)| topic);
-        match present.logs.get(name) {
-            None if [present, wanted].iter().any(|definitions| definitions.topics.contains_key(topic)) => {
-                return Err(format!("log {name}: the name belongs to the topic {topic}"));
-            }
-            None => {
-                TopicName::check_not_reserved(name.as_str()).map_err(|error| error.to_string())?;
-                steps.push(Operation::CreateLog(name.clone(), *config).step(&format!("+ log {name}: {config}")));
-            }
-            Some((id, before)) => {
-                let difference = Difference::of(format!("log {name}"), before, config)?;
-                steps.extend(difference.step(Operation::AlterLog(name.clone(), *id, difference.change)));
-            }
-        }
-    }
-    for (name, (_, topic)) in &wanted.topics {
-        match present.topics.get(name) {
-            None if present.logs.contains_key(name.as_str()) => {
-                return Err(format!("topic {name}: the name belongs to a log"));
-            }
-            None => {
-                TopicName::check_not_reserved(name.as_str()).map_err(|error| error.to_string())?;
-                let line = format!("+ topic {name}: partitions {}, {}", topic.partitions, topic.config);
-                steps.push(Operation::CreateTopic(name.clone(), topic.clone()).step(&line));
-            }
-            Some((_, before)) => steps.extend(topic_change(name, before, topic)?),
-        }
-    }
+/// Returns all steps but deletions: first those of logs, then those of topics, then those of users.
+pub(super) fn changes(present: &Definitions, wanted: &Definitions) -> Result<Vec<Step>, FileError> {
+    let mut steps = log_changes(present, wanted)?;
+    steps.extend(topic_changes(present, wanted)?);
     if present.hides_users && !wanted.users.is_empty() {
-        return Err("users need a cluster with TLS, and an administrator".to_owned());
+        return Err(FileError::UsersAreHidden);
     }
     steps.extend(user_changes(present, wanted));
     Ok(steps)
 }
 
-pub(super) fn deletions(present: &Definitions, wanted: &Definitions) -> Vec<Step> {
-    let logs = present.logs.iter().filter(|(name, _)| !wanted.logs.contains_key(*name));
-    let topics = present.topics.iter().filter(|(name, _)| !wanted.topics.contains_key(*name));
-    let users = present.users.keys().filter(|name| !wanted.users.contains_key(*name));
-    logs.map(|(name, (id, _))| Operation::DeleteLog(name.clone(), *id).step(&format!("- log {name}")))
-        .chain(topics.map(|(name, (id, _))| Operation::DeleteTopic(name.clone(), *id).step(&format!("- topic {name}"))))
-        .chain(users.map(|name| Operation::DeleteUser(name.clone()).step(&format!("- user {name}"))))
-        .collect()
+fn log_changes(present: &Definitions, wanted: &Definitions) -> Result<Vec<Step>, FileError> {
+    let mut steps = Vec::new();
+    for (name, (_, config)) in &wanted.logs {
+        let topic = name.as_partition().map_or(name.as_str(), |(topic, _)| topic);
+        match present.logs.get(name) {
+            None if present.topics.contains_key(topic) || wanted.topics.contains_key(topic) => {
+                return Err(FileError::NameOfTopic { log: name.to_string(), topic: topic.to_owned() });
+            }
+            None => {
+                TopicName::check_not_reserved(name.as_str())?;
+                steps.push(Operation::CreateLog(name.clone(), *config).step(&format!("+ log {name}: {config}")));
+            }
+            Some((id, before)) => {
+                let difference = Difference::of(format!("log {name}"), before, config)?;
+                if let Some(step) = difference.step(Operation::AlterLog(name.clone(), *id, difference.change)) {
+                    steps.push(step);
+                }
+            }
+        }
+    }
+    Ok(steps)
 }
 
-fn topic_change(name: &TopicName, before: &TopicConfig, after: &TopicConfig) -> Result<Option<Step>, String> {
-    let (old, new) = (before.partitions, after.partitions);
+fn topic_changes(present: &Definitions, wanted: &Definitions) -> Result<Vec<Step>, FileError> {
+    let mut steps = Vec::new();
+    for (name, (_, topic)) in &wanted.topics {
+        match present.topics.get(name) {
+            None if present.logs.contains_key(name.as_str()) => {
+                return Err(FileError::NameOfLog(name.clone()));
+            }
+            None => {
+                TopicName::check_not_reserved(name.as_str())?;
+                let line = format!("+ topic {name}: partitions {}, {}", topic.partitions, topic.config);
+                steps.push(Operation::CreateTopic(name.clone(), topic.clone()).step(&line));
+            }
+            Some((_, before)) => {
+                if let Some(step) = topic_change(name, before, topic)? {
+                    steps.push(step);
+                }
+            }
+        }
+    }
+    Ok(steps)
+}
+
+/// Returns a step for each log, topic and user that is present, and not wanted.
+pub(super) fn deletions(present: &Definitions, wanted: &Definitions) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for (name, (id, _)) in &present.logs {
+        if !wanted.logs.contains_key(name) {
+            steps.push(Operation::DeleteLog(name.clone(), *id).step(&format!("- log {name}")));
+        }
+    }
+    for (name, (id, _)) in &present.topics {
+        if !wanted.topics.contains_key(name) {
+            steps.push(Operation::DeleteTopic(name.clone(), *id).step(&format!("- topic {name}")));
+        }
+    }
+    for name in present.users.keys() {
+        if !wanted.users.contains_key(name) {
+            steps.push(Operation::DeleteUser(name.clone()).step(&format!("- user {name}")));
+        }
+    }
+    steps
+}
+
+fn topic_change(name: &TopicName, before: &TopicConfig, after: &TopicConfig) -> Result<Option<Step>, FileError> {
+    let old = before.partitions;
+    let new = after.partitions;
     if new < old {
-        return Err(format!("topic {name} has {old} partitions, and cannot have {new}: their number only grows"));
+        return Err(FileError::FewerPartitions { topic: name.clone(), present: old, wanted: new });
     }
     let mut difference = Difference::of(format!("topic {name}"), &before.config, &after.config)?;
     let keys = before
@@ -105,13 +135,13 @@ fn topic_change(name: &TopicName, before: &TopicConfig, after: &TopicConfig) -> 
     if new > old {
         difference.parts.push(format!("partitions {old} -> {new} (keys move)"));
     }
-    difference.parts.extend(
-        change.properties.iter().map(|(key, value)| format!("{key} -> {}", value.as_deref().unwrap_or("default"))),
-    );
+    for (key, value) in &change.properties {
+        difference.parts.push(format!("{key} -> {}", value.as_deref().unwrap_or("default")));
+    }
     Ok(difference.step(Operation::AlterTopic(name.clone(), change)))
 }
 
-/// Revocations come last, so that no client is locked out in between.
+/// Returns the steps for users. Revocations come last, so that no client is locked out in between.
 fn user_changes(present: &Definitions, wanted: &Definitions) -> Vec<Step> {
     let mut steps = Vec::new();
     let mut revocations = Vec::new();
@@ -129,23 +159,22 @@ fn user_changes(present: &Definitions, wanted: &Definitions) -> Vec<Step> {
         let text = |sign, permission: &Permission| {
             format!("{sign} permission of {name}: {} {}", permission.action, permission.pattern)
         };
-        steps.extend(
-            permissions
-                .iter()
-                .filter(|permission| !granted.contains(permission))
-                .map(|permission| Operation::Grant(name.clone(), permission.clone()).step(&text('+', permission))),
-        );
-        revocations.extend(
-            granted
-                .iter()
-                .filter(|permission| !permissions.contains(permission))
-                .map(|permission| Operation::Revoke(name.clone(), permission.clone()).step(&text('-', permission))),
-        );
+        for permission in permissions {
+            if !granted.contains(permission) {
+                steps.push(Operation::Grant(name.clone(), permission.clone()).step(&text('+', permission)));
+            }
+        }
+        for permission in &granted {
+            if !permissions.contains(permission) {
+                revocations.push(Operation::Revoke(name.clone(), permission.clone()).step(&text('-', permission)));
+            }
+        }
     }
     steps.extend(revocations);
     steps
 }
 
+/// The settings in which a log or a topic differs from its definition.
 #[derive(Default)]
 struct Difference {
     subject: String,
@@ -155,27 +184,29 @@ struct Difference {
 }
 
 impl Difference {
-    fn of(subject: String, before: &LogConfig, after: &LogConfig) -> Result<Self, String> {
+    fn of(subject: String, before: &LogConfig, after: &LogConfig) -> Result<Self, FileError> {
         let mut difference = Self { subject, ..Self::default() };
         for setting in LOG_SETTINGS.iter().filter(|setting| setting.has_flag()) {
-            let [old, new] = [before, after].map(|config| setting.get(config).unwrap_or(setting.default));
-            if old == new || (setting.get(after).is_none() && KEPT_IF_OMITTED.contains(&setting.name)) {
+            let old = setting.get(before).unwrap_or(setting.default);
+            let new = setting.get(after).unwrap_or(setting.default);
+            let is_kept = setting.get(after).is_none() && KEPT_IF_OMITTED.contains(&setting.name);
+            if old == new || is_kept {
                 continue;
             }
-            let [from, to] = [old, new].map(|number| {
-                if number == 0 && setting.default == 0 { setting.default_text.to_owned() } else { setting.text(number) }
-            });
+            let from = value_text(setting, old);
+            let to = value_text(setting, new);
             if !setting.is_alterable() {
-                return Err(format!("{}: {} is {from}, and cannot change", difference.subject, setting.name));
+                return Err(FileError::FixedSetting {
+                    subject: difference.subject,
+                    setting: setting.name,
+                    value: from,
+                });
             }
             let is_less = keeps_less(setting, before, after);
             setting.alter(&mut difference.change, new);
             difference.keeps_less |= is_less;
-            difference.parts.push(format!(
-                "{} {from} -> {to}{}",
-                setting.name,
-                if is_less { " (keeps less)" } else { "" }
-            ));
+            let mark = if is_less { " (keeps less)" } else { "" };
+            difference.parts.push(format!("{} {from} -> {to}{mark}", setting.name));
         }
         Ok(difference)
     }
@@ -184,6 +215,10 @@ impl Difference {
         let text = format!("~ {}: {}", self.subject, self.parts.join(", "));
         (!self.parts.is_empty()).then_some(Step { text, keeps_less: self.keeps_less, operation })
     }
+}
+
+fn value_text(setting: &LogSetting, value: u64) -> String {
+    if value == 0 && setting.default == 0 { setting.default_text.to_owned() } else { setting.text(value) }
 }
 
 #[cfg(test)]
@@ -195,7 +230,7 @@ mod tests {
         let present = Definitions::parse("").expect("valid");
         for text in ["[logs.__consumer_offsets]", "[topics.__transaction_state]\npartitions = 1"] {
             let refusal = changes(&present, &Definitions::parse(text).expect("valid")).err();
-            assert!(refusal.is_some_and(|reason| reason.contains("is reserved")), "{text}");
+            assert!(refusal.is_some_and(|reason| reason.to_string().contains("is reserved")), "{text}");
         }
     }
 

@@ -17,7 +17,7 @@ use super::store::StoreArguments;
 /// Time between the starts of two backups that follow a cluster.
 const INTERVAL: Duration = Duration::from_secs(20);
 
-/// Of such backups, those of the last so much time stay, and one for each such time before.
+/// Length of the periods of such backups. Of each period before the last whole one, only the newest backup stays.
 const KEPT_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// Make a backup. It copies only what the last one lacks, and continues an interrupted one.
@@ -48,7 +48,16 @@ pub(super) struct CreateArguments {
     json: bool,
 }
 
+/// The ids of the backups that `--follow` has made in its last two periods, the oldest first.
+struct Thinning {
+    previous: Vec<String>,
+    present: Vec<String>,
+    /// Monotonic time at which the present period has begun.
+    began: Duration,
+}
+
 impl CreateArguments {
+    /// Makes one backup, or with `--follow` one after the other. It then outlasts failures of the store and the cluster.
     pub(super) async fn run(
         self,
         store: &StoreArguments,
@@ -60,21 +69,21 @@ impl CreateArguments {
         let is_fast = self.fast || self.follow;
         let mut options =
             CreateOptions { pattern: self.pattern, is_full: self.full, is_fast, max_pause_ms: self.max_pause_ms };
-        let mut older = Vec::new();
-        let mut recent = Vec::new();
-        let mut thinned_at = clock.monotonic();
+        let mut thinning = Thinning { previous: Vec::new(), present: Vec::new(), began: clock.monotonic() };
         let mut is_first = true;
         let mut has_succeeded = false;
         loop {
             let next = clock.monotonic() + INTERVAL;
-            // Opened for each backup: the key file may have changed.
-            let (backups, bar) = match store.open(is_first, cloud, environment) {
-                Err(failure) if !is_first => {
+            // The store is opened for each backup, because the key file may have changed.
+            let opened = if is_first { store.create(cloud, environment) } else { store.open(cloud, environment) };
+            let (backups, bar) = match opened {
+                Ok(opened) => opened,
+                Err(failure) if is_first => return Err(failure),
+                Err(failure) => {
                     crate::report(&format!("{}; retrying", failure.message().unwrap_or_default()));
                     clock.sleep(INTERVAL).await;
                     continue;
                 }
-                opened => opened?,
             };
             // The next backup would otherwise fill the disk below a share that is no longer mounted.
             if has_succeeded && let Err(error) = backups.check_is_in_use().await {
@@ -97,7 +106,7 @@ impl CreateArguments {
                 Ok(created) => {
                     print(&created, self.json)?;
                     report(&created.backup, &store.store, client).await;
-                    recent.push(created.backup.id);
+                    thinning.present.push(created.backup.id);
                     options.is_full = false;
                     has_succeeded = true;
                 }
@@ -109,13 +118,8 @@ impl CreateArguments {
             if !self.follow {
                 return Ok(());
             }
-            if clock.monotonic() >= thinned_at + KEPT_INTERVAL {
-                thinned_at = clock.monotonic();
-                if let Err(error) =
-                    keep_last(&backups, std::mem::replace(&mut older, std::mem::take(&mut recent))).await
-                {
-                    crate::report(&format!("cannot delete older backups: {}", with_causes(&error)));
-                }
+            if let Err(error) = thinning.end_period_if_due(&backups, clock.monotonic()).await {
+                crate::report(&format!("cannot delete older backups: {}", with_causes(&error)));
             }
             clock.sleep(next.saturating_sub(clock.monotonic())).await;
         }
@@ -145,7 +149,7 @@ fn reported_name(store: &str) -> String {
     std::fs::canonicalize(store).map_or_else(|_| store.to_owned(), |path| path.display().to_string())
 }
 
-/// Tells the cluster, for its console and its doctor. Only an administrator may.
+/// Reports a backup to the cluster, for its console and its doctor. Only an administrator may.
 async fn report(backup: &Backup, store: &str, client: &Client) {
     let Backup { id, created_at, pattern, logs, bytes, .. } = backup.clone();
     let store = reported_name(store);
@@ -156,17 +160,28 @@ async fn report(backup: &Backup, store: &str, client: &Client) {
         .created_at(created_at.get())
         .logs(logs)
         .bytes(bytes);
-    if let Some(error) = client.report_backup(report).await.err().filter(|error| !crate::is_denied(error)) {
+    if let Err(error) = client.report_backup(report).await
+        && !crate::is_denied(&error)
+    {
         crate::report(&format!("the backup is complete, but quipu doctor may not know of it: {error}"));
     }
 }
 
-async fn keep_last(backups: &Backups, mut ids: Vec<String>) -> Result<(), BackupError> {
-    ids.pop();
-    for id in &ids {
-        backups.forget(id).await?;
+impl Thinning {
+    /// Once the present period is over, deletes all backups of the previous one but its newest.
+    async fn end_period_if_due(&mut self, backups: &Backups, now: Duration) -> Result<(), BackupError> {
+        if now < self.began + KEPT_INTERVAL {
+            return Ok(());
+        }
+        self.began = now;
+        let ended = std::mem::take(&mut self.present);
+        let mut expired = std::mem::replace(&mut self.previous, ended);
+        expired.pop();
+        for id in &expired {
+            backups.forget(id).await?;
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 fn print(

@@ -71,7 +71,7 @@ pub(super) fn print_verified(entries: &[Entry]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Such as `3 logs, 12 MB`.
+/// Returns a text such as `3 logs, 12 MB`.
 pub(super) fn content(backup: &Backup) -> String {
     let mut parts = vec![counted(backup.logs, "log", "logs"), ByteCount(backup.bytes).to_string()];
     if backup.lost_offsets > 0 {

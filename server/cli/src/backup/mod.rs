@@ -69,20 +69,29 @@ impl BackupArguments {
         environment: &Environment,
         cloud: Cloud,
     ) -> Result<(), Failure> {
-        let open = || self.store.open(false, cloud, environment);
+        let open = || self.store.open(cloud, environment);
         match self.command {
             BackupCommand::Create(arguments) => {
                 arguments.run(&self.store, cloud, &connection.client(environment)?, environment).await
             }
-            BackupCommand::List { pattern, json } => inventory::list(&open()?.0, pattern.as_ref(), json).await,
-            BackupCommand::Show { id, json } => inventory::show(&open()?.0, id.as_deref(), json).await,
+            BackupCommand::List { pattern, json } => {
+                let (backups, _bar) = open()?;
+                inventory::list(&backups, pattern.as_ref(), json).await
+            }
+            BackupCommand::Show { id, json } => {
+                let (backups, _bar) = open()?;
+                inventory::show(&backups, id.as_deref(), json).await
+            }
             BackupCommand::Verify { id } => {
                 let (backups, bar) = open()?;
                 let entries = backups.verify(id.as_deref()).await;
                 bar.finish_and_clear();
                 inventory::print_verified(&entries?)
             }
-            BackupCommand::Prune(arguments) => arguments.run(&open()?.0, environment.clock.wall()).await,
+            BackupCommand::Prune(arguments) => {
+                let (backups, _bar) = open()?;
+                arguments.run(&backups, environment.clock.wall()).await
+            }
             BackupCommand::Rekey if self.store.key_file.is_none() => {
                 Err(Failure::Usage("rekey needs --key-file".to_owned()))
             }

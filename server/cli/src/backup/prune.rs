@@ -62,7 +62,8 @@ impl PruneArguments {
     }
 }
 
-/// The objects that stay for such a backup may have values that had to be erased.
+/// Fails if there are `ids` of unreadable backups. The objects that stay for such a backup may have values that had to
+/// be erased.
 fn check_none_is_unreadable(ids: &BTreeSet<String>) -> Result<(), Failure> {
     let explain = |id: &String| {
         format!(

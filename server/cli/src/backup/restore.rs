@@ -55,13 +55,16 @@ pub(crate) struct RestoreArguments {
 
 impl RestoreArguments {
     pub(crate) async fn run(self, client: &Client, environment: &Environment, cloud: Cloud) -> Result<(), Failure> {
-        let (backups, bar) = self.store.open(false, cloud, environment)?;
+        let (backups, bar) = self.store.open(cloud, environment)?;
         let id = match self.id {
             Some(id) => Some(id),
             None => newest(&backups).await?,
         };
-        let time = self.until_time.map(|time| Point::Time(time.timestamp(environment.clock.wall())));
-        let until = self.until_offset.map(|offset| Point::Offset(Offset::new(offset))).or(time).unwrap_or_default();
+        let until = match (self.until_offset, self.until_time) {
+            (Some(offset), _) => Point::Offset(Offset::new(offset)),
+            (None, Some(time)) => Point::Time(time.timestamp(environment.clock.wall())),
+            (None, None) => Point::End,
+        };
         let options = RestoreOptions {
             id,
             pattern: self.pattern,

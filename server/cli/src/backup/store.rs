@@ -22,29 +22,39 @@ pub(crate) struct StoreArguments {
 }
 
 impl StoreArguments {
-    /// Returns the backups, and the bar that shows their progress. A missing directory is created if `is_new`.
-    pub(crate) fn open(
-        &self,
-        is_new: bool,
-        cloud: Cloud,
-        environment: &Environment,
-    ) -> Result<(Backups, ProgressBar), Failure> {
-        let location = Location { address: self.store.clone(), key_file: self.key_file.clone() };
-        if let Some(directory) = location.directory().filter(|directory| !is_new && !directory.exists()) {
+    /// Opens an existing store. Returns its backups, and the bar that shows their progress.
+    pub(crate) fn open(&self, cloud: Cloud, environment: &Environment) -> Result<(Backups, ProgressBar), Failure> {
+        let location = self.location();
+        if let Some(directory) = location.directory()
+            && !directory.exists()
+        {
             return Err(Failure::Refused(format!("there is no store {}: check --store", directory.display())));
         }
-        let store = if is_new { location.create(cloud, environment) } else { location.open(cloud, environment) };
-        let store = store.map_err(|error| Failure::Usage(error.to_string()))?;
-        let bar = transfer_bar::measuring("listing", Some(1));
-        let shown = bar.clone();
-        let report = move |step| match step {
-            Progress::Phase(name, bytes) => {
-                shown.reset();
-                shown.set_length(bytes);
-                shown.set_prefix(name);
-            }
-            Progress::Bytes(bytes) => shown.inc(bytes),
-        };
-        Ok((Backups::new(store, environment.clone()).with_progress(report), bar))
+        let store = location.open(cloud, environment).map_err(|error| Failure::Usage(error.to_string()))?;
+        Ok(with_bar(Backups::new(store, environment.clone())))
     }
+
+    /// Opens the store like [`open`](Self::open), but creates a missing directory.
+    pub(super) fn create(&self, cloud: Cloud, environment: &Environment) -> Result<(Backups, ProgressBar), Failure> {
+        let store = self.location().create(cloud, environment).map_err(|error| Failure::Usage(error.to_string()))?;
+        Ok(with_bar(Backups::new(store, environment.clone())))
+    }
+
+    fn location(&self) -> Location {
+        Location { address: self.store.clone(), key_file: self.key_file.clone() }
+    }
+}
+
+fn with_bar(backups: Backups) -> (Backups, ProgressBar) {
+    let bar = transfer_bar::measuring("listing", Some(1));
+    let shown = bar.clone();
+    let report = move |step| match step {
+        Progress::Phase(name, bytes) => {
+            shown.reset();
+            shown.set_length(bytes);
+            shown.set_prefix(name);
+        }
+        Progress::Bytes(bytes) => shown.inc(bytes),
+    };
+    (backups.with_progress(report), bar)
 }

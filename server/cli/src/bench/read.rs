@@ -62,8 +62,8 @@ pub(crate) async fn run(arguments: &ReadArguments, client: &Client, environment:
     };
     let Counts { records, bytes } = counts;
     let elapsed = elapsed();
-    let remaining =
-        estimate.map(|(at, estimated)| [estimated, elapsed.saturating_sub(at)].map(|duration| duration.as_secs_f64()));
+    let estimated_seconds = estimate.map(|estimate| estimate.remaining.as_secs_f64());
+    let remaining_seconds = estimate.map(|estimate| elapsed.saturating_sub(estimate.made_after).as_secs_f64());
 
     let rate = per_second(records, elapsed);
     let megabytes = per_second(bytes, elapsed) / 1e6;
@@ -76,18 +76,26 @@ pub(crate) async fn run(arguments: &ReadArguments, client: &Client, environment:
             "seconds": rounded(elapsed.as_secs_f64()),
             "records_per_second": rounded(rate),
             "megabytes_per_second": rounded(megabytes),
-            "estimated_seconds": remaining.map(|[estimated, _]| rounded(estimated)),
-            "remaining_seconds": remaining.map(|[_, real]| rounded(real)),
+            "estimated_seconds": estimated_seconds.map(rounded),
+            "remaining_seconds": remaining_seconds.map(rounded),
         }))?;
         return Ok(());
     }
     let mut output = output::for_people();
     writeln!(output, "{} of {log} in {:.2} s", counted(records, "record", "records"), elapsed.as_secs_f64())?;
     writeln!(output, "  read   {} records/s  {megabytes:.1} MB/s", format!("{rate:.0}").bold())?;
-    if let Some([estimated, real]) = remaining {
+    if let (Some(estimated), Some(real)) = (estimated_seconds, remaining_seconds) {
         writeln!(output, "  after a tenth, {estimated:.2} s were estimated and {real:.2} s remained")?;
     }
     Ok(())
+}
+
+/// The time that a resync session has expected to need for the rest, once a tenth was done.
+#[derive(Clone, Copy)]
+struct Estimate {
+    /// Time from the start to that moment.
+    made_after: Duration,
+    remaining: Duration,
 }
 
 #[derive(Default)]
@@ -122,19 +130,22 @@ async fn read(
     Ok(())
 }
 
-/// Returns the time at which a tenth was done, and the estimate of that moment.
+/// Reads `log` in a resync session, and returns the estimate of that.
 async fn resync(
     client: &Client,
     log: &LogArgument,
     counts: &mut Counts,
     elapsed: impl Fn() -> Duration,
-) -> Result<Option<(Duration, Duration)>, Failure> {
+) -> Result<Option<Estimate>, Failure> {
     let mut session = client.resync(log, None, ResyncConfig::new("bench".parse()?).follow(false)).await?;
     let mut estimate = None;
     let mut observe = |session: &mut ResyncSession| {
-        let progress = estimate.is_none().then(|| session.progress());
-        if let Some(progress) = progress.filter(|progress| progress.done_bytes >= progress.total_bytes / 10) {
-            estimate = Some((elapsed(), progress.remaining_time));
+        if estimate.is_some() {
+            return;
+        }
+        let progress = session.progress();
+        if progress.done_bytes >= progress.total_bytes / 10 {
+            estimate = Some(Estimate { made_after: elapsed(), remaining: progress.remaining_time });
         }
     };
     while let Some(event) = session.next().await? {

@@ -29,20 +29,23 @@ impl Directory {
     pub(super) fn create(path: &Path) -> Result<Self, Failure> {
         let missing: Vec<&Path> =
             path.ancestors().take_while(|ancestor| !ancestor.as_os_str().is_empty() && !ancestor.exists()).collect();
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
-        let created = created.and_then(|()| missing.into_iter().try_for_each(sync_parent));
-        created.map_err(|error| Failure::system(format_args!("create {}", path.display()), &error))?;
+        let failed = |error: io::Error| Failure::system(format_args!("create {}", path.display()), &error);
+        DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed)?;
+        for created in missing {
+            sync_parent(created).map_err(failed)?;
+        }
         Self::open(path)
     }
 
     /// Locks the existing directory at `path`.
     pub(super) fn open(path: &Path) -> Result<Self, Failure> {
-        let handle = File::open(path).and_then(|handle| handle.lock().map(|()| handle));
-        let handle = handle.map_err(|error| Failure::system(format_args!("open {}", path.display()), &error))?;
+        let failed = |error: io::Error| Failure::system(format_args!("open {}", path.display()), &error);
+        let handle = File::open(path).map_err(failed)?;
+        handle.lock().map_err(failed)?;
         Ok(Self { path: path.to_owned(), handle })
     }
 
-    /// Same as [`create`](Self::create), for a node or a client. Refuses the directory of a CA.
+    /// Locks or creates the directory of a node or a client. Refuses the directory of a CA.
     pub(super) fn of_holder(path: &Path) -> Result<Self, Failure> {
         let directory = Self::create(path)?;
         if directory.has(AUTHORITY_KEY_FILE) && !directory.has(CERTIFICATE_FILE) {

@@ -138,7 +138,8 @@ impl IssueArguments {
             let ended = utc(ca_ends);
             return Err(Failure::Refused(format!("the CA expired at {ended}: run `quipu certs rotate-ca {path}`")));
         }
-        print_issued(&holder.issue(&ca, &self.out, validity)?, &self.out)?;
+        let certificate = holder.issue(&ca, &self.out, validity)?;
+        print_issued(&certificate, &self.out)?;
         if ca_ends < validity.until {
             report("the certificate ends early, with its CA: see `quipu certs rotate-ca`");
         }
@@ -165,7 +166,7 @@ impl TrustArguments {
 #[derive(Clone, Debug)]
 pub(super) struct Holder {
     pub(super) subject: Subject,
-    /// Empty: those of the former certificate.
+    /// Its host names. If there are none, it keeps those of its former certificate.
     pub(super) hosts: Vec<String>,
     pub(super) gets_ca_key: bool,
 }
@@ -182,7 +183,10 @@ impl Holder {
         if let Some(other) = former.as_ref().filter(|former| former.subject.as_ref() != Some(&self.subject)) {
             return Err(occupied(out, other));
         }
-        let hosts = former.as_ref().filter(|_| self.hosts.is_empty()).map_or(&self.hosts, |former| &former.hosts);
+        let hosts = match &former {
+            Some(former) if self.hosts.is_empty() => &former.hosts,
+            _ => &self.hosts,
+        };
         let issued = ca.authority.issue(&self.subject, hosts, validity).map_err(refused)?;
         let certificate = install(&directory, &ca.trusted_pem(), &issued)?;
         // A former key would issue certificates of a CA that is about to be retired.

@@ -125,12 +125,14 @@ impl TokensArguments {
             let key = key.unwrap_or_else(|| "-".to_owned());
             table.row([&token.id, &token.node, &hosts, &token.creator, &utc(token.ends_at), &key]);
         }
-        match (self.json, tokens.is_empty()) {
-            (true, _) => {}
-            (false, true) => report("there is no join token"),
-            (false, false) => table.write(&mut output::for_people(), "")?,
+        if self.json {
+            return Ok(());
         }
-        Ok(())
+        if tokens.is_empty() {
+            report("there is no join token");
+            return Ok(());
+        }
+        Ok(table.write(&mut output::for_people(), "")?)
     }
 }
 
@@ -142,8 +144,8 @@ impl RevokeTokenArguments {
         }
         let access = client.access();
         let id = self.id.to_lowercase();
-        let known =
-            access.join_tokens().await.map_err(Failure::from_access_query)?.into_iter().find(|token| token.id == id);
+        let tokens = access.join_tokens().await.map_err(Failure::from_access_query)?;
+        let known = tokens.into_iter().find(|token| token.id == id);
         if !access.revoke_join_token(&id).await? {
             return Err(Failure::Refused(format!("there is no join token {id}: see `quipu certs tokens`")));
         }

@@ -101,9 +101,12 @@ impl LocalCertificates {
     }
 
     fn holders(&self) -> Vec<(PathBuf, Holder)> {
-        let nodes = self.nodes.iter().enumerate().map(|(at, &node)| {
-            (self.node(node), Holder { subject: Subject::Node(node), hosts: self.hosts.clone(), gets_ca_key: at == 0 })
-        });
-        nodes.chain([(self.admin(), Holder::user(UserName::admin()))]).collect()
+        let mut holders = Vec::new();
+        for (position, &node) in self.nodes.iter().enumerate() {
+            let holder = Holder { subject: Subject::Node(node), hosts: self.hosts.clone(), gets_ca_key: position == 0 };
+            holders.push((self.node(node), holder));
+        }
+        holders.push((self.admin(), Holder::user(UserName::admin())));
+        holders
     }
 }

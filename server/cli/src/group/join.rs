@@ -152,9 +152,12 @@ async fn run_member(
     } else {
         member.commit_written(environment, stop).await;
     }
-    match (printed, leave(member.reader, environment, stop).await) {
-        (Err(Failure::OutputClosed), Err(failure)) => Err(failure),
-        (printed, left) => printed.and(left),
+    let left = leave(member.reader, environment, stop).await;
+    match printed {
+        // A closed output is no error, and must not hide one.
+        Err(Failure::OutputClosed) if left.is_err() => left,
+        Err(failure) => Err(failure),
+        Ok(()) => left,
     }
 }
 
@@ -307,11 +310,12 @@ impl Member {
     /// Starts a commit of the records in the first `bytes` of the output.
     fn commit(&mut self, bytes: u64) {
         let count = self.uncommitted.partition_point(|record| record.end <= bytes);
-        // One position for each log: that of its last record.
+        // The map keeps the position after the last record of each log.
         let positions: BTreeMap<LogId, Offset> =
             self.uncommitted.drain(..count).map(|record| (record.log, record.next)).collect();
         for (log, next) in positions {
-            report_lost(&self.reader.commit_in_background(log, next).lost);
+            let committed = self.reader.commit_in_background(log, next);
+            report_lost(&committed.lost);
         }
     }
 

@@ -104,7 +104,10 @@ async fn describe(arguments: &DescribeArguments, client: &Client) -> Result<(), 
             Err(GroupError::UnknownGroup { .. }) => {}
             Err(GroupError::Request(error)) if is_denied(&error) => {
                 // The user may have a permission for consumer groups only.
-                client.describe_consumer_group(&id).await.ok().flatten().ok_or(error)?;
+                let is_consumer_group = matches!(client.describe_consumer_group(&id).await, Ok(Some(_)));
+                if !is_consumer_group {
+                    return Err(error.into());
+                }
             }
             group => return describe_readers(group?, arguments, client).await,
         }
@@ -161,21 +164,42 @@ async fn delete(DeleteArguments { mut groups, owner }: DeleteArguments, client: 
         groups.extend(owned.map(|group| group.name.to_string()));
         groups.extend(consumers.into_iter().filter(|group| group.owner == owner.as_str()).map(|group| group.group));
     }
-    let (mut readers, mut consumers) = (0, 0);
+    let mut readers = 0;
+    let mut consumers = 0;
     for group in groups {
-        let (name, id) = names(&group)?;
-        let as_reader = match name {
-            Some(name) => client.delete_reader_group(&name).await,
-            None => Ok(false),
-        };
-        match as_reader {
-            Ok(true) => readers += 1,
-            Err(error) if !is_forbidden(&error) => return Err(error.into()),
-            _ => match (client.delete_consumer_group(&id).await, as_reader) {
-                (Ok(true), _) => consumers += 1,
-                (Err(error), _) | (_, Err(error)) => return Err(error.into()),
-                (Ok(false), Ok(_)) => crate::report(&unknown(&id)),
-            },
+        match delete_one(&group, client).await? {
+            Some(Kind::Reader) => readers += 1,
+            Some(Kind::Consumer) => consumers += 1,
+            None => {}
+        }
+
+        /// The kinds of groups that share one space of names.
+        enum Kind {
+            Reader,
+            Consumer,
+        }
+
+        /// Deletes the reader group or else the consumer group with this name. Returns its kind, or reports that there is none.
+        async fn delete_one(group: &str, client: &Client) -> Result<Option<Kind>, Failure> {
+            let (name, id) = names(group)?;
+            let mut denial = None;
+            if let Some(name) = name {
+                match client.delete_reader_group(&name).await {
+                    Ok(true) => return Ok(Some(Kind::Reader)),
+                    Ok(false) => {}
+                    // The user may have a permission for consumer groups only.
+                    Err(error) if is_forbidden(&error) => denial = Some(error),
+                    Err(error) => return Err(error.into()),
+                }
+            }
+            if client.delete_consumer_group(&id).await? {
+                return Ok(Some(Kind::Consumer));
+            }
+            if let Some(denial) = denial {
+                return Err(denial.into());
+            }
+            crate::report(&unknown(&id));
+            Ok(None)
         }
     }
     let mut deleted = Vec::new();
@@ -246,11 +270,12 @@ async fn all(client: &Client) -> Result<(Vec<GroupSummary>, Vec<ConsumerGroupSum
 async fn reader_lag(group: &ReaderGroupName, pattern: &str, client: &Client) -> Result<u64, Failure> {
     let logs = client.logs(Some(pattern.parse()?)).into_stream().map_err(Failure::from);
     let lags = logs.map_ok(|log| async move {
-        let cursor = client.group_cursor(group, &log.name).get().await?;
-        Ok(cursor
-            .and_then(|cursor| cursor.range.end().get().checked_sub(cursor.position?.max(cursor.range.start()).get())))
+        let Some(cursor) = client.group_cursor(group, &log.name).get().await? else { return Ok(0) };
+        let Some(position) = cursor.position else { return Ok(0) };
+        let next = position.max(cursor.range.start());
+        Ok(cursor.range.end().get().saturating_sub(next.get()))
     });
-    lags.try_buffered(CONCURRENT_LOGS).try_fold(0, |sum, lag| future::ok(sum + lag.unwrap_or(0))).await
+    lags.try_buffered(CONCURRENT_LOGS).try_fold(0, |sum, lag| future::ok(sum + lag)).await
 }
 
 /// Parses a name for both kinds. Reader groups allow fewer names.

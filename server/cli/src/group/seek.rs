@@ -54,8 +54,11 @@ pub(crate) struct SeekArguments {
 
 pub(super) async fn run(arguments: SeekArguments, client: &Client, environment: &Environment) -> Result<(), Failure> {
     let SeekArguments { group, topic, partition: only, to, since, .. } = &arguments;
-    let time = since.map(|since| ReadFrom::Time(since.timestamp(environment.clock.wall())));
-    let target = time.or(to.map(|to| to.0)).expect("one is required");
+    let target = match (since, to) {
+        (Some(since), _) => ReadFrom::Time(since.timestamp(environment.clock.wall())),
+        (None, Some(Position(position))) => *position,
+        (None, None) => unreachable!("clap requires --since or --to"),
+    };
     let described = client.describe_topic(topic).await?;
     let last = described.topic.partitions - 1;
     if let Some(only) = only.filter(|only| *only > last) {

@@ -60,9 +60,8 @@ fn print_local(arguments: &EndArguments, log: &LogArgument, local: LocalOffsets)
     let leader_end = staleness.leader_end.get();
     let age_ms = staleness.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
     if arguments.json {
-        let leader_end = Some(leader_end);
         let json = json!({ "name": log.name.as_str(), "end": end, "leader_end": leader_end, "age_ms": age_ms });
-        output::print_json(&output::without_nulls(json, &["leader_end", "age_ms"]))?;
+        output::print_json(&output::without_nulls(json, &["age_ms"]))?;
         return Ok(());
     }
     let age = age_ms.map_or("of unknown age".to_owned(), |age| format!("at most {age} ms old"));

@@ -50,6 +50,7 @@ pub(crate) struct LeadArguments {
     node: NodeId,
 }
 
+/// Begins or cancels the move of a replica, waits until the log has arrived, and prints its nodes.
 pub(super) async fn move_log(
     arguments: MoveArguments,
     client: &Client,
@@ -57,19 +58,29 @@ pub(super) async fn move_log(
 ) -> Result<(), Failure> {
     let log: LogArgument = arguments.name.parse()?;
     let name = &log.name;
+    // There is no route with --cancel.
     let route = arguments.from.zip(arguments.to);
     let before = client.placement().describe(Some(name)).await?;
     let id = LogRef::from(&log).id().or(before.log_id).unwrap_or_default();
     let moving = before.moves.iter().find(|moving| moving.group == id.get());
-    let is_moving = match (route, moving) {
-        (Some((from, to)), _) => {
-            client.placement().move_log(LogRef::new(name, id), from, to).await? || moving.is_some()
+    let is_moving = if let Some((from, to)) = route {
+        let has_begun = client.placement().move_log(LogRef::new(name, id), from, to).await?;
+        has_begun || moving.is_some()
+    } else {
+        let is_cancelled = match moving {
+            Some(moving) if moving.is_cancelled => true,
+            Some(moving) => client.placement().cancel(moving).await?,
+            None => false,
+        };
+        if !is_cancelled {
+            return Err(Failure::Refused(format!("{name} is not being moved: see quipu log describe {name}")));
         }
-        (None, Some(moving)) if moving.is_cancelled || client.placement().cancel(moving).await? => true,
-        (None, _) => return Err(Failure::Refused(format!("{name} is not being moved: see quipu log describe {name}"))),
+        true
     };
-    if let Some((from, to)) =
-        route.filter(|(from, to)| !before.nodes_of_log.contains(from) && before.nodes_of_log.contains(to) && !is_moving)
+    if let Some((from, to)) = route
+        && !is_moving
+        && !before.nodes_of_log.contains(&from)
+        && before.nodes_of_log.contains(&to)
     {
         return Ok(writeln!(
             std::io::stdout(),

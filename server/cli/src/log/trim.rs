@@ -61,9 +61,10 @@ pub(super) async fn run(arguments: TrimArguments, client: &Client) -> Result<(),
         );
     }
     if arguments.json {
-        let (start, end) = (range.start().get(), range.end().get());
-        let ended_holds = ended_holds.iter().map(|hold| hold.cursor.as_str()).collect();
-        let ended_holds: Option<Vec<&str>> = Some(ended_holds).filter(|holds: &Vec<_>| !holds.is_empty());
+        let start = range.start().get();
+        let end = range.end().get();
+        let cursors: Vec<&str> = ended_holds.iter().map(|hold| hold.cursor.as_str()).collect();
+        let ended_holds = if cursors.is_empty() { None } else { Some(cursors) };
         let json =
             serde_json::json!({ "name": log.name.as_str(), "start": start, "end": end, "ended_holds": ended_holds });
         output::print_json(&output::without_nulls(json, &["ended_holds"]))?;
@@ -74,7 +75,7 @@ pub(super) async fn run(arguments: TrimArguments, client: &Client) -> Result<(),
     Ok(())
 }
 
-/// A forced trim that deletes only checkpoints to which the user has agreed.
+/// Forces a trim, but deletes only checkpoints to which the user has agreed.
 async fn trim_after_asking(log: &LogArgument, to: Offset, client: &Client) -> Result<Trimmed, Failure> {
     let end = client.describe_log(log).await?.range.end();
     let mut lost = client.checkpoints(log).list().await?;

@@ -75,8 +75,11 @@ impl Directory {
 
     /// Saves a position, unless it is saved already.
     pub(super) fn save(&mut self, position: Option<ResyncPosition>) -> Result<(), Failure> {
-        let new = position.map(|position| Saved { position, checkpoint_offset: self.checkpoint_offset });
-        let Some(new) = new.filter(|new| self.saved != Some(*new)) else { return Ok(()) };
+        let Some(position) = position else { return Ok(()) };
+        let new = Saved { position, checkpoint_offset: self.checkpoint_offset };
+        if self.saved == Some(new) {
+            return Ok(());
+        }
         let line = serde_json::to_string(&new).map_err(std::io::Error::from);
         let written = line.and_then(|line| state_file::replace(&self.position, (line + "\n").as_bytes()));
         written.map_err(|error| Failure::system(format_args!("write {}", self.position.display()), &error))?;

@@ -141,45 +141,26 @@ struct Run {
 }
 
 impl Run {
+    /// Handles the events of the session until it ends. Draws the progress and saves the position meanwhile.
     async fn print_all(&mut self, environment: &Environment) -> Result<(), Failure> {
         let clock = &environment.clock;
         let mut drawn = Duration::ZERO;
         let mut saved = clock.monotonic();
         loop {
-            let event = match self.session.next().now_or_never() {
-                Some(event) => Some(event),
+            let next = match self.session.next().now_or_never() {
+                Some(next) => Some(next),
                 None => {
+                    // The wait has a limit, so that the bar and the position are updated even without events.
                     self.output.flush()?;
-                    clock
-                        .timeout(
-                            if self.bar.is_finished() { SAVE_INTERVAL } else { DRAW_INTERVAL },
-                            self.session.next(),
-                        )
-                        .await
-                        .ok()
+                    let limit = if self.bar.is_finished() { SAVE_INTERVAL } else { DRAW_INTERVAL };
+                    clock.timeout(limit, self.session.next()).await.ok()
                 }
             };
-            match event.transpose().map_err(|error| failure(error, &self.directory))? {
+            match next {
+                Some(Ok(Some(event))) => self.on_event(event).await?,
+                Some(Ok(None)) => return Ok(()),
+                Some(Err(error)) => return Err(failure(error, &self.directory)),
                 None => {}
-                Some(None) => return Ok(()),
-                Some(Some(ResyncEvent::Checkpoint(mut download))) => self.restore(&mut download).await?,
-                Some(Some(ResyncEvent::Record(record))) => {
-                    self.has_printed = true;
-                    let written = Format::Json.write(&mut self.output, &record);
-                    if written.is_err() {
-                        // The session has passed a record that was not printed.
-                        self.saves = false;
-                    }
-                    written?;
-                }
-                Some(Some(ResyncEvent::CaughtUp)) => {
-                    self.has_caught_up = true;
-                    self.save()?;
-                    self.bar.finish_and_clear();
-                    let next = self.session.plan().records.end();
-                    let received = self.session.progress().done_bytes;
-                    report(&format!("caught up at offset {next}; received {}", ByteCount(received)));
-                }
             }
             let now = clock.monotonic();
             if now >= drawn + DRAW_INTERVAL && !self.bar.is_finished() {
@@ -193,6 +174,30 @@ impl Run {
         }
     }
 
+    async fn on_event(&mut self, event: ResyncEvent) -> Result<(), Failure> {
+        match event {
+            ResyncEvent::Checkpoint(mut download) => self.restore(&mut download).await?,
+            ResyncEvent::Record(record) => {
+                self.has_printed = true;
+                if let Err(error) = Format::Json.write(&mut self.output, &record) {
+                    // The session has passed a record that was not printed.
+                    self.saves = false;
+                    return Err(error.into());
+                }
+            }
+            ResyncEvent::CaughtUp => {
+                self.has_caught_up = true;
+                self.save()?;
+                self.bar.finish_and_clear();
+                let next = self.session.plan().records.end();
+                let received = self.session.progress().done_bytes;
+                report(&format!("caught up at offset {next}; received {}", ByteCount(received)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces the checkpoint in the directory. If that one is gone, the session plans again.
     async fn restore(&mut self, download: &mut CheckpointDownload) -> Result<(), Failure> {
         if self.has_printed {
             let what = checkpoint::describe(download.checkpoint());

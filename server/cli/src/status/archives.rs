@@ -5,19 +5,23 @@ use quipu_sdk::{ArchiveStatus, ByteCount, NodeStatus};
 use serde_json::{Value, json};
 
 pub(super) fn problems(NodeStatus { id, archive, .. }: &NodeStatus) -> Vec<String> {
-    let lags =
-        [(archive.upload_lag_bytes, "uploads to the object store"), (archive.compaction_lag_bytes, "key compaction")];
-    let lags = lags.into_iter().filter(|(bytes, _)| *bytes > 0);
-    let mut lines: Vec<String> =
-        lags.map(|(bytes, work)| format!("node {id} is {} behind with {work}", ByteCount(bytes))).collect();
-    if archive.failing_logs > 0 {
-        let example =
-            (!archive.failure.is_empty()).then(|| escaped(&format!(". {}: {}", archive.failing_log, archive.failure)));
+    let mut lines = Vec::new();
+    if archive.upload_lag_bytes > 0 {
         lines.push(format!(
-            "node {id} cannot archive {}{}",
-            quipu_output::counted(archive.failing_logs, "log", "logs"),
-            example.unwrap_or_default()
+            "node {id} is {} behind with uploads to the object store",
+            ByteCount(archive.upload_lag_bytes)
         ));
+    }
+    if archive.compaction_lag_bytes > 0 {
+        lines.push(format!("node {id} is {} behind with key compaction", ByteCount(archive.compaction_lag_bytes)));
+    }
+    if archive.failing_logs > 0 {
+        let mut line =
+            format!("node {id} cannot archive {}", quipu_output::counted(archive.failing_logs, "log", "logs"));
+        if !archive.failure.is_empty() {
+            line += &escaped(&format!(". {}: {}", archive.failing_log, archive.failure));
+        }
+        lines.push(line);
     }
     if !archive.store_problem.is_empty() {
         lines.push(escaped(&format!("node {id} cannot use the object store: {}", archive.store_problem)));

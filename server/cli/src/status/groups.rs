@@ -53,9 +53,15 @@ fn listed(heading: String, problems: &GroupProblems) -> Vec<String> {
             None => reasons.push((reason, vec![name])),
         }
     }
-    let lines = reasons.into_iter().map(|(reason, names)| format!("  {}: {reason}", names.join(", ")));
+    let mut lines = vec![heading];
+    for (reason, names) in reasons {
+        lines.push(format!("  {}: {reason}", names.join(", ")));
+    }
     let more = problems.count.saturating_sub(named.len() as u64);
-    [heading].into_iter().chain(lines).chain((more > 0).then(|| format!("  and {more} more"))).collect()
+    if more > 0 {
+        lines.push(format!("  and {more} more"));
+    }
+    lines
 }
 
 pub(crate) fn to_json(problems: &GroupProblems) -> Value {

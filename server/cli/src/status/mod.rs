@@ -122,10 +122,12 @@ pub(crate) async fn run(
     } else {
         print(arguments, &status, environment)?;
     }
-    match groups::obstacle(&status).filter(|_| arguments.check) {
-        Some(obstacle) => Err(Failure::Refused(format!("{obstacle}: stop no other node"))),
-        None => Ok(()),
+    if arguments.check
+        && let Some(obstacle) = groups::obstacle(&status)
+    {
+        return Err(Failure::Refused(format!("{obstacle}: stop no other node")));
     }
+    Ok(())
 }
 
 fn print(arguments: &StatusArguments, status: &ClusterStatus, environment: &Environment) -> Result<(), Failure> {
@@ -135,10 +137,11 @@ fn print(arguments: &StatusArguments, status: &ClusterStatus, environment: &Envi
     for warning in status.nodes.iter().flat_map(|node| security::warnings(node, now)) {
         writeln!(output, "{warning}")?;
     }
-    for problem in
-        groups::problems(status).into_iter().chain(problems(status)).chain(status.moves.iter().map(crate::moves::line))
-    {
-        writeln!(output, "{problem}")?;
+    let mut lines = groups::problems(status);
+    lines.extend(problems(status));
+    lines.extend(status.moves.iter().map(crate::moves::line));
+    for line in lines {
+        writeln!(output, "{line}")?;
     }
     if arguments.disks {
         for line in status.nodes.iter().flat_map(disks::account) {
@@ -229,7 +232,7 @@ fn problems(status: &ClusterStatus) -> Vec<String> {
     }
     problems.extend(archive_mismatch(&status.nodes));
     problems.extend(archive_losses(&status.nodes).into_iter().map(|(_, loss)| loss));
-    // Each log once, even if several nodes report it.
+    // Each log is named once, even if several nodes report it.
     let is_large = |usage: &&DiskUsage| usage.hold.is_some() && usage.bytes >= LARGE_HOLD_BYTES;
     let large = status.nodes.iter().flat_map(|node| &node.largest_logs).filter(is_large);
     for usage in large {

@@ -8,17 +8,18 @@ use serde_json::{Value, json};
 
 /// Returns the dates in UTC on which a node's certificate and that of its CA expire.
 pub(super) fn expiry_dates(node: &NodeStatus) -> [String; 2] {
-    let date = |time: Timestamp| Some(utc(time)?.split_once('T')?.0.to_owned());
-    let ends = [
-        node.security.map(|security| security.certificate_expires_at),
-        node.security.map(|security| security.authority_expires_at),
-    ];
-    ends.map(|end| end.and_then(date).unwrap_or_else(|| "-".to_owned()))
+    let Some(security) = node.security else { return ["-", "-"].map(str::to_owned) };
+    let date = |time: Timestamp| match utc(time).as_deref().and_then(|text| text.split_once('T')) {
+        Some((date, _)) => date.to_owned(),
+        None => "-".to_owned(),
+    };
+    [date(security.certificate_expires_at), date(security.authority_expires_at)]
 }
 
 /// Returns one line for each certificate that ends soon, and one if the node accepts plaintext.
 pub(super) fn warnings(node: &NodeStatus, now: Timestamp) -> Vec<String> {
-    let (id, Some(security)) = (node.id, node.security) else { return Vec::new() };
+    let Some(security) = node.security else { return Vec::new() };
+    let id = node.id;
     let mut warnings = Vec::new();
     if let Some(end) = near_end(security.certificate_expires_at, now) {
         warnings.push(format!("warning: the certificate of node {id} {end}: renew it with quipu certs node {id}"));

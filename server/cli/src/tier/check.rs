@@ -61,9 +61,13 @@ pub(super) async fn check_all(
         }
     }
 
+    if errors.is_empty() {
+        return Ok((tiers, None));
+    }
     let message = format!("{} could not be checked", counted(errors.len() as u64, "log", "logs"));
-    let failure = if errors.iter().all(ReadError::is_retryable) { Failure::Unavailable } else { Failure::Refused };
-    Ok((tiers, (!errors.is_empty()).then(|| failure(message))))
+    let is_retryable = errors.iter().all(ReadError::is_retryable);
+    let failure = if is_retryable { Failure::Unavailable(message) } else { Failure::Refused(message) };
+    Ok((tiers, Some(failure)))
 }
 
 /// The logs that match `pattern`, and the partitions of the topics that do.
@@ -80,7 +84,7 @@ async fn matching(client: &Client, pattern: Option<LogPattern>) -> Result<Vec<Lo
     Ok(logs)
 }
 
-/// A node that lags behind may not know a new log.
+/// Asks the catalog if `log` is gone. The answer of a node is not enough: one that lags behind may not know a new log.
 async fn is_deleted(client: &Client, log: &LogSummary) -> Result<bool, Failure> {
     let present = client.logs(Some((&log.name).into())).next().await?;
     Ok(present.is_none_or(|present| present.id != log.id))
@@ -90,7 +94,9 @@ fn check_nothing_is_lost(tiers: &Tiers) -> Result<(), Failure> {
     let Some((log, range)) = tiers.iter().find_map(|(log, tier)| Some((log, *tier.lost_ranges().first()?))) else {
         return Ok(());
     };
-    let (name, start, end) = (&log.name, range.start(), range.end());
+    let name = &log.name;
+    let start = range.start();
+    let end = range.end();
     Err(Failure::Refused(format!(
         "the object store has lost records. Bring them back from a backup, or give up one range after the other:\n  \
          quipu tier refill --store BACKUPS\n  quipu tier accept-loss {name} --from {start} --to {end}"

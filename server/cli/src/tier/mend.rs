@@ -62,7 +62,7 @@ pub(crate) struct AdoptArguments {
 
 impl RefillArguments {
     pub(super) async fn run(self, client: &Client, environment: &Environment, cloud: Cloud) -> Result<(), Failure> {
-        let (backups, bar) = self.store.open(false, cloud, environment)?;
+        let (backups, bar) = self.store.open(cloud, environment)?;
         bar.finish_and_clear();
         let check = if self.quick { TierCheck::Presence } else { TierCheck::Content };
         let (mut tiers, failure) = check_all(client, self.pattern, check).await?;

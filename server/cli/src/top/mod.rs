@@ -93,7 +93,7 @@ async fn once(client: Client, environment: &Environment, interval: Duration, ui:
     history.add(sampler.sample(ui.filter()).await?);
     let now = environment.clock.monotonic();
     let view = View { history: &history, ui, now, interval, palette: Palette::Plain };
-    let width = crossterm::terminal::size().map_or(PLAIN_WIDTH, |(columns, _)| columns.max(view::MIN_SIZE.0));
+    let width = crossterm::terminal::size().map_or(PLAIN_WIDTH, |(columns, _)| columns.max(view::MIN_WIDTH));
     let width = if std::io::stdout().is_terminal() { width } else { PLAIN_WIDTH };
     let frame = plain(&view, width);
     let mut output = std::io::stdout().lock();

@@ -14,7 +14,7 @@ pub(super) fn bytes(number: f64) -> String {
 
 fn scaled(number: f64, step: f64, units: [&str; 6]) -> String {
     let mut scaled = number;
-    let mut units = units.into_iter().peekable();
+    let mut units = units.into_iter();
     let mut unit = units.next().unwrap_or_default();
     // 999.6 would be printed as 1000.
     while scaled >= step - 0.5
@@ -34,12 +34,17 @@ fn scaled(number: f64, step: f64, units: [&str; 6]) -> String {
 /// Formats a duration: `5s`, `1m20s`, `2h05m`, `3d04h`.
 pub(super) fn elapsed(time: Duration) -> String {
     let seconds = time.as_secs();
-    let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
-    match () {
-        () if days > 0 => format!("{days}d{:02}h", hours % 24),
-        () if hours > 0 => format!("{hours}h{:02}m", minutes % 60),
-        () if minutes > 0 => format!("{minutes}m{:02}s", seconds % 60),
-        () => format!("{seconds}s"),
+    let minutes = seconds / 60;
+    let hours = minutes / 60;
+    let days = hours / 24;
+    if days > 0 {
+        format!("{days}d{:02}h", hours % 24)
+    } else if hours > 0 {
+        format!("{hours}h{:02}m", minutes % 60)
+    } else if minutes > 0 {
+        format!("{minutes}m{:02}s", seconds % 60)
+    } else {
+        format!("{seconds}s")
     }
 }
 

@@ -105,10 +105,12 @@ impl Ui {
     pub(super) fn logs<'a>(&self, figures: &'a Figures) -> Vec<&'a LogFigures> {
         let fits = |log: &&LogFigures| log.log.log.name.as_str().contains(self.filter.as_str());
         let mut logs: Vec<&LogFigures> = figures.logs.iter().filter(fits).collect();
+        // A log with an unknown rate comes after an idle one.
+        let rate = |log: &LogFigures| log.records.unwrap_or(-1.0);
         // The sort is stable: equal logs stay in the order of their names.
         match self.sort {
             Sort::Name => {}
-            Sort::Rate => logs.sort_by(|a, b| b.records.unwrap_or(-1.0).total_cmp(&a.records.unwrap_or(-1.0))),
+            Sort::Rate => logs.sort_by(|one, other| rate(other).total_cmp(&rate(one))),
             Sort::Lag => logs.sort_by_key(|log| std::cmp::Reverse((log.lag, log.behind))),
             Sort::End => logs.sort_by_key(|log| std::cmp::Reverse(log.log.range.end())),
             Sort::Leader => logs.sort_by_key(|log| (log.log.leader, log.log.is_asleep())),
@@ -169,7 +171,9 @@ impl Ui {
                 return Action::Sample;
             }
             KeyCode::Esc => return self.clear_filter(),
-            KeyCode::Backspace => drop(self.filter.pop()),
+            KeyCode::Backspace => {
+                self.filter.pop();
+            }
             // Names of logs contain no other characters.
             KeyCode::Char(char) if char.is_ascii_graphic() && self.filter.len() < MAX_FILTER_CHARS => {
                 self.filter.push(char);

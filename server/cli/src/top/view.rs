@@ -24,8 +24,11 @@ use super::history::History;
 use super::numbers::{bytes, elapsed, short};
 use super::ui::{Focus, Ui};
 
-/// Smallest terminal that everything fits on, in columns and rows.
-pub(super) const MIN_SIZE: (u16, u16) = (60, 15);
+/// Columns of the smallest terminal that everything fits on.
+pub(super) const MIN_WIDTH: u16 = 60;
+
+/// Rows of that terminal.
+const MIN_HEIGHT: u16 = 15;
 /// Minimum height at which the selected log's replicas are shown.
 const MIN_HEIGHT_FOR_REPLICAS: u16 = 20;
 
@@ -86,8 +89,8 @@ struct Parts {
 
 impl Widget for &View<'_> {
     fn render(self, area: Rect, buffer: &mut Buffer) {
-        if area.width < MIN_SIZE.0 / 2 || area.height < MIN_SIZE.1 / 2 {
-            let say = format!("too small: needs {}×{}", MIN_SIZE.0, MIN_SIZE.1);
+        if area.width < MIN_WIDTH / 2 || area.height < MIN_HEIGHT / 2 {
+            let say = format!("too small: needs {MIN_WIDTH}×{MIN_HEIGHT}");
             return Paragraph::new(say).render(area, buffer);
         }
         let figures = self.history.figures();
@@ -111,10 +114,10 @@ impl Widget for &View<'_> {
 impl View<'_> {
     /// Returns the height of a frame that shows all rows.
     pub(super) fn full_height(&self) -> u16 {
-        let Some(figures) = self.history.figures() else { return MIN_SIZE.1 };
+        let Some(figures) = self.history.figures() else { return MIN_HEIGHT };
         let logs = self.ui.logs(figures);
         let replicas = logs.get(self.ui.log_row(&logs)).map_or(0, |log| log.log.replicas.len());
-        // Title, foot, three blanks, three headings, and the heading over logs.
+        // The title, the foot, the headings and the blank lines take 9 rows.
         let rows = figures.nodes.len() + logs.len() + replicas + 9;
         u16::try_from(rows).unwrap_or(u16::MAX).clamp(MIN_HEIGHT_FOR_REPLICAS, 2_000)
     }
@@ -132,7 +135,7 @@ impl View<'_> {
     fn parts(&self, area: Rect) -> Parts {
         let figures = self.history.figures();
         let rows = |count: usize| u16::try_from(count).unwrap_or(u16::MAX);
-        // At most a third for the nodes, and as many for the replicas.
+        // The nodes get at most a third of the height, and so do the replicas.
         let third = (area.height / 3).max(2);
         let nodes = figures.map_or(0, |figures| rows(figures.nodes.len()).saturating_add(1)).min(third);
         let selected = figures.and_then(|figures| {
@@ -245,26 +248,27 @@ impl View<'_> {
             selected: self.selected(Focus::Logs, row),
         };
         grid.draw(area, buffer);
+        if logs.is_empty() {
+            let hint = match self.ui.filter() {
+                "" => "no logs yet: quipu log create NAME".to_owned(),
+                filter => format!("no log's name contains {filter:?}"),
+            };
+            if area.height > 1 {
+                buffer.set_stringn(area.x, area.y + 1, hint, area.width.into(), Style::new());
+            }
+            return;
+        }
+
         let height = usize::from(area.height.saturating_sub(1));
         let first = page_start(row, height);
-        let nothing = match (logs.is_empty(), self.ui.filter()) {
-            (false, _) => {
-                let last = (first + height).min(logs.len());
-                let left_out = figures.matching_logs.saturating_sub(figures.logs.len());
-                if last - first < logs.len() || left_out > 0 {
-                    let more = if left_out > 0 { format!(", {left_out} more not shown") } else { String::new() };
-                    let place = format!("{}-{last} of {}{more}", first + 1, logs.len());
-                    let x = area.right().saturating_sub(u16::try_from(place.chars().count()).unwrap_or(area.width));
-                    // Above the table: the blank line.
-                    buffer.set_string(x, area.y.saturating_sub(1), place, Style::new());
-                }
-                return;
-            }
-            (true, "") => "no logs yet: quipu log create NAME".to_owned(),
-            (true, filter) => format!("no log's name contains {filter:?}"),
-        };
-        if area.height > 1 {
-            buffer.set_stringn(area.x, area.y + 1, nothing, area.width.into(), Style::new());
+        let last = (first + height).min(logs.len());
+        let left_out = figures.matching_logs.saturating_sub(figures.logs.len());
+        if last - first < logs.len() || left_out > 0 {
+            let more = if left_out > 0 { format!(", {left_out} more not shown") } else { String::new() };
+            let place = format!("{}-{last} of {}{more}", first + 1, logs.len());
+            let x = area.right().saturating_sub(u16::try_from(place.chars().count()).unwrap_or(area.width));
+            // The text takes the blank line above the table.
+            buffer.set_string(x, area.y.saturating_sub(1), place, Style::new());
         }
     }
 

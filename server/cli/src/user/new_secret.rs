@@ -34,20 +34,18 @@ struct Files {
 impl<'a> NewSecret<'a> {
     /// Writes the secret beside `file`, if there is one. Call it before the cluster is changed.
     pub(super) fn prepare(user: &'a UserName, secret: &'a Secret, file: Option<&Path>) -> Result<Self, Failure> {
-        let files = file.map(|file| {
-            let unwritable = |error: io::Error| Failure::system(format!("write {}", file.display()), &error);
-            let files = Files::of(file).map_err(unwritable)?;
-            match files.write_pending(secret) {
-                Ok(()) => Ok(files),
-                Err(error) if error.kind() == ErrorKind::AlreadyExists => Err(Failure::Refused(format!(
-                    "{} remains from an earlier command, and its secret may be valid. {}",
-                    files.pending.display(),
-                    files.advice(user)
-                ))),
-                Err(error) => Err(unwritable(error)),
-            }
-        });
-        Ok(Self { user, secret, files: files.transpose()? })
+        let Some(file) = file else { return Ok(Self { user, secret, files: None }) };
+        let unwritable = |error: io::Error| Failure::system(format!("write {}", file.display()), &error);
+        let files = Files::of(file).map_err(unwritable)?;
+        match files.write_pending(secret) {
+            Ok(()) => Ok(Self { user, secret, files: Some(files) }),
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => Err(Failure::Refused(format!(
+                "{} remains from an earlier command, and its secret may be valid. {}",
+                files.pending.display(),
+                files.advice(user)
+            ))),
+            Err(error) => Err(unwritable(error)),
+        }
     }
 
     /// Delivers or discards the secret, according to the `outcome` of the change. Returns that
@@ -59,11 +57,12 @@ impl<'a> NewSecret<'a> {
             format!("cannot print the new secret of {user}: {error}. Get another one with quipu user rotate {user}")
         };
         match (outcome, files) {
-            // Also a closed pipe is a failure here.
+            // A closed pipe is a failure here, because the secret is then lost.
             (Ok(()), None) => print().map_err(|error| Failure::Refused(lost(error))),
             (Ok(()), Some(Files { pending, target })) => {
                 fs::rename(&pending, &target).map_err(|error| {
-                    let (pending, target) = (pending.display(), target.display());
+                    let pending = pending.display();
+                    let target = target.display();
                     Failure::Refused(format!(
                         "the new secret of {user} is valid, and is in {pending}: cannot rename it to {target}: {error}"
                     ))
@@ -123,7 +122,8 @@ impl Files {
 
     /// Next step for a pending secret that may be valid.
     fn advice(&self, user: &UserName) -> String {
-        let (pending, target) = (self.pending.display(), self.target.display());
+        let pending = self.pending.display();
+        let target = self.target.display();
         format!(
             "Rename it to {target} if `quipu access list {user} --user {user} --secret-file {pending}` succeeds. If \
              the login is refused, remove it and repeat this command"

@@ -43,7 +43,8 @@ impl Cost {
                 let node = status.nodes.iter().find(|status| status.id == node)?;
                 Some((node.cpu, node.journal?))
             };
-            let ((cpu_before, before), (cpu_after, after)) = (of(before)?, of(after)?);
+            let (cpu_before, before) = of(before)?;
+            let (cpu_after, after) = of(after)?;
             cost.cpu += cpu_after.checked_sub(cpu_before)?;
             cost.fsyncs += after.fsyncs.checked_sub(before.fsyncs)?;
             cost.commits += after.commits.checked_sub(before.commits)?;
