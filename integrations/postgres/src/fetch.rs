@@ -38,15 +38,28 @@ pub enum FetchError {
 
 /// Writes the archive file `name` to `output`.
 pub async fn fetch(log: &WalLog, name: &str, output: &mut (impl AsyncWrite + Unpin)) -> Result<Fetched, FetchError> {
-    Ok(fetch_with_end(log, name, output).await?.0)
+    Ok(fetch_with_end(log, name, output).await?.fetched)
 }
 
-/// Same as [`fetch`]. If the log ends within the file, also returns the number of bytes before the added zeros.
+/// Outcome of [`fetch_with_end`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FetchedFile {
+    /// The outcome that [`fetch`] returns.
+    pub fetched: Fetched,
+    /// Number of bytes before the added zeros, if the log ends within the file.
+    pub bytes_before_log_end: Option<u64>,
+}
+
+impl FetchedFile {
+    const ABSENT: Self = Self { fetched: Fetched::Absent, bytes_before_log_end: None };
+}
+
+/// Writes a file like [`fetch`], and also reports where the log ends in it.
 pub async fn fetch_with_end(
     log: &WalLog,
     name: &str,
     output: &mut (impl AsyncWrite + Unpin),
-) -> Result<(Fetched, Option<u64>), FetchError> {
+) -> Result<FetchedFile, FetchError> {
     let (_, description) = log.describe().await?;
     let fetched = if let Some(segment) = description.segment_size.parse_file_name(name) {
         write_segment(log, &description, segment, output).await?
@@ -54,9 +67,9 @@ pub async fn fetch_with_end(
         TimelineId::of_history_file(name).and_then(|timeline| history_file(&description.history, timeline))
     {
         output.write_all(&file).await?;
-        (Fetched::Written, None)
+        FetchedFile { fetched: Fetched::Written, bytes_before_log_end: None }
     } else {
-        (Fetched::Absent, None)
+        FetchedFile::ABSENT
     };
     output.flush().await?;
     Ok(fetched)
@@ -72,16 +85,21 @@ pub fn history_file(history: &History, timeline: TimelineId) -> Option<Bytes> {
     exists.then(|| history.of(timeline).map_or(skipped, |history| history.content().clone()))
 }
 
+/// Writes the segment that begins at a position.
+///
+/// 1. Copy its WAL from the log, but hold back its last page.
+/// 2. If the log ends with the segment, and within a record, cut that record's part off the last page.
+/// 3. Write the rest of that page, and fill the segment with zeros.
 async fn write_segment(
     log: &WalLog,
     Description { history, segment_size, .. }: &Description,
     Position { timeline, lsn: start }: Position,
     output: &mut (impl AsyncWrite + Unpin),
-) -> Result<(Fetched, Option<u64>), FetchError> {
+) -> Result<FetchedFile, FetchError> {
     let end = segment_size.end_of(start);
     // A timeline has no files before the segment in which it begins.
     if history.of(timeline).is_none_or(|own| own.position(Lsn::new(end.get() - 1)).timeline != timeline) {
-        return Ok((Fetched::Absent, None));
+        return Ok(FetchedFile::ABSENT);
     }
     let mut reader = log.read(history, timeline, start, AtEnd::Stop)?;
     let mut written = start;
@@ -100,7 +118,7 @@ async fn write_segment(
         written = written.advance(bytes.len());
     }
     if written == start {
-        return Ok((Fetched::Absent, None));
+        return Ok(FetchedFile::ABSENT);
     }
     // A standby would wait for the next file with the rest of that record, even after a new timeline has abandoned
     // it. At an invalid page it starts the record again.
@@ -112,7 +130,8 @@ async fn write_segment(
     tokio::io::copy(&mut tokio::io::repeat(0).take(end.since(written)), output).await?;
     // WAL beyond the end of a timeline is abandoned, unlike WAL beyond the end of the log.
     let has_log_end = written < end && reader.timeline_end().is_none_or(|switch| written < switch.lsn);
-    Ok((Fetched::Written, has_log_end.then(|| written.since(start))))
+    let bytes_before_log_end = has_log_end.then(|| written.since(start));
+    Ok(FetchedFile { fetched: Fetched::Written, bytes_before_log_end })
 }
 
 #[cfg(test)]

@@ -64,10 +64,13 @@ impl StandbyNames {
     /// Returns the role of the standby with this `application_name`.
     pub fn synchrony(&self, standby: &str) -> Synchrony {
         let is_named = self.names.iter().any(|name| name.eq_ignore_ascii_case(standby));
-        match (is_named, self.names.iter().any(|name| name == "*")) {
-            (false, false) => Synchrony::Absent,
-            (true, false) if self.count >= self.names.len() => Synchrony::Required,
-            _ => Synchrony::Replaceable,
+        let has_wildcard = self.names.iter().any(|name| name == "*");
+        if !is_named && !has_wildcard {
+            Synchrony::Absent
+        } else if !has_wildcard && self.count >= self.names.len() {
+            Synchrony::Required
+        } else {
+            Synchrony::Replaceable
         }
     }
 

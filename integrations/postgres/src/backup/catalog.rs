@@ -49,11 +49,9 @@ pub async fn delete_before(log: &WalLog, time: Timestamp) -> Result<Vec<Checkpoi
     let mut deleted = Vec::new();
     for backup in &backups[..needed] {
         match delete(log, backup.id).await {
+            Ok(()) => deleted.push(backup.id),
             Err(error @ BackupError::InUse(_)) => tracing::warn!("{error}"),
-            outcome => {
-                outcome?;
-                deleted.push(backup.id);
-            }
+            Err(error) => return Err(error),
         }
     }
     Ok(deleted)
@@ -73,12 +71,21 @@ pub struct Trimmed {
 /// Deletes the WAL that neither a backup nor a hold needs.
 pub async fn trim(log: &WalLog) -> Result<Trimmed, BackupError> {
     let (checkpoint, oldest) = stored(log).await?.into_iter().next().ok_or(BackupError::NoBackup)?;
-    let holds = holds::active(log, "").await?.into_iter().filter_map(|cursor| Some((cursor.position?, cursor.name)));
-    let (held, held_by) = holds.filter(|(position, _)| *position < checkpoint.offset).min().unzip();
-    let range = log.client().trim(log.reference(), held.unwrap_or(checkpoint.offset)).await?;
+    let mut end_of_trim = checkpoint.offset;
+    let mut held_by = None;
+    let holds = holds::active(log, "").await?;
+    let oldest_hold = holds.into_iter().filter_map(|cursor| Some((cursor.position?, cursor.name))).min();
+    if let Some((position, name)) = oldest_hold
+        && position < end_of_trim
+    {
+        end_of_trim = position;
+        held_by = Some(name);
+    }
+    let range = log.client().trim(log.reference(), end_of_trim).await?;
     Ok(Trimmed { oldest, held_by, range })
 }
 
+/// Returns the readable backups with their checkpoints, in the order of their offsets.
 async fn stored(log: &WalLog) -> Result<Vec<(Checkpoint, BackupInfo)>, BackupError> {
     let all = log.client().checkpoints(log.reference());
     let mut checkpoints = all.list().await?;
@@ -90,7 +97,10 @@ async fn stored(log: &WalLog) -> Result<Vec<(Checkpoint, BackupInfo)>, BackupErr
                 Ok(None) => {}
                 // A new backup may have replaced it, and belongs into the result.
                 Err(error @ BackupError::Checkpoint(CheckpointError::Gone { .. })) => {
-                    checkpoints = Some(all.list().await?).filter(|now| !now.contains(&checkpoint)).ok_or(error)?;
+                    checkpoints = all.list().await?;
+                    if checkpoints.contains(&checkpoint) {
+                        return Err(error);
+                    }
                     continue 'listing;
                 }
                 // The other backups have to stay usable.

@@ -49,12 +49,13 @@ struct Summary {
 pub(super) async fn write_piece(upload: &mut CheckpointUpload, piece: &BackupPiece) -> Result<(), BackupError> {
     match piece {
         BackupPiece::Archive(of) => {
-            write_frame(upload, b'a', &of.as_ref().map_or(0, |tablespace| tablespace.oid).to_be_bytes()).await
+            let oid = of.as_ref().map_or(0, |tablespace| tablespace.oid);
+            write_frame(upload, b'a', &oid.to_be_bytes()).await?
         }
-        BackupPiece::Data(bytes) => write_frame(upload, b'd', bytes).await,
-        BackupPiece::Manifest(bytes) => write_frame(upload, b'm', bytes).await,
-    }
-    .map(drop)
+        BackupPiece::Data(bytes) => write_frame(upload, b'd', bytes).await?,
+        BackupPiece::Manifest(bytes) => write_frame(upload, b'm', bytes).await?,
+    };
+    Ok(())
 }
 
 /// Appends the summary and the footer.
@@ -78,8 +79,10 @@ pub(super) async fn write_summary(upload: &mut CheckpointUpload, info: &BackupIn
 
 /// Returns the encoded length of `body`.
 async fn write_frame(upload: &mut CheckpointUpload, kind: u8, body: &[u8]) -> Result<[u8; 4], BackupError> {
-    let length = u32::try_from(body.len()).ok().filter(|_| body.len() <= MAX_BODY_BYTES);
-    let length = length.ok_or(BackupError::Malformed { id: upload.id(), part: "length" })?.to_be_bytes();
+    let length = match u32::try_from(body.len()) {
+        Ok(length) if body.len() <= MAX_BODY_BYTES => length.to_be_bytes(),
+        _ => return Err(BackupError::Malformed { id: upload.id(), part: "length" }),
+    };
     upload.write(&[kind]).await?;
     upload.write(&length).await?;
     upload.write(body).await?;
@@ -90,16 +93,19 @@ async fn write_frame(upload: &mut CheckpointUpload, kind: u8, body: &[u8]) -> Re
 pub(super) async fn read_summary(all: &Checkpoints, checkpoint: Checkpoint) -> Result<Option<BackupInfo>, BackupError> {
     let malformed = |part| BackupError::Malformed { id: checkpoint.id, part };
     let mut last = tail(all, checkpoint, USUAL_TAIL_BYTES).await?;
-    let Some(mut footer) =
-        last.last_chunk::<FOOTER_BYTES>().map(|footer| &footer[..]).filter(|footer| footer[4..11] == *MAGIC)
-    else {
+    let Some(footer) = last.last_chunk::<FOOTER_BYTES>() else { return Ok(None) };
+    let [length_and_magic @ .., version] = *footer;
+    let (mut length, magic) = length_and_magic.split_at(4);
+    if magic != MAGIC {
         return Ok(None);
-    };
-    if footer[11] != VERSION {
+    }
+    if version != VERSION {
         return Err(malformed("version"));
     }
-    let length =
-        Some(footer.get_u32() as usize).filter(|&length| length <= MAX_BODY_BYTES).ok_or(malformed("length"))?;
+    let length = length.get_u32() as usize;
+    if length > MAX_BODY_BYTES {
+        return Err(malformed("length"));
+    }
     if last.len() < length + FOOTER_BYTES {
         last = tail(all, checkpoint, length + FOOTER_BYTES).await?;
     }

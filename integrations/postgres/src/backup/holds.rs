@@ -33,7 +33,8 @@ impl Download {
         let all = log.client().checkpoints(log.reference()).list().await?;
         let offset = all.iter().find(|checkpoint| checkpoint.id == id).ok_or(BackupError::Unknown(id))?.offset;
         let cursor = log.client().cursor(log.reference(), &unique(&download_prefix(id), environment));
-        Ok(Self { hold: cursor.hold_and_renew(offset, DOWNLOAD_HOLD).await?, cursor, offset })
+        let hold = cursor.hold_and_renew(offset, DOWNLOAD_HOLD).await?;
+        Ok(Self { cursor, offset, hold })
     }
 
     /// Holds the WAL for `duration` from now on, under `name`.
@@ -44,7 +45,8 @@ impl Download {
     /// Ends the hold of the download.
     pub async fn end(self) -> Result<(), BackupError> {
         self.hold.release().await?;
-        Ok(self.cursor.delete().await.map(drop)?)
+        self.cursor.delete().await?;
+        Ok(())
     }
 }
 
@@ -57,7 +59,8 @@ pub fn recovery_hold(environment: &Environment) -> CursorName {
 pub async fn release(log: &WalLog, name: &CursorName) -> Result<(), BackupError> {
     let cursor = log.client().cursor(log.reference(), name);
     cursor.release().await?;
-    Ok(cursor.delete().await.map(drop)?)
+    cursor.delete().await?;
+    Ok(())
 }
 
 /// Returns the active holds whose names begin with `prefix`.
@@ -79,13 +82,15 @@ pub(super) async fn await_downloads(log: &WalLog, environment: &Environment) -> 
     let all = log.client().checkpoints(log.reference()).list().await?;
     let clock = &environment.clock;
     let deadline = clock.monotonic() + DOWNLOAD_TIMEOUT;
-    for displaced in &all[..(all.len() + 1).saturating_sub(kept).min(all.len())] {
+    let displaced_count = (all.len() + 1).saturating_sub(kept);
+    for displaced in all.iter().take(displaced_count) {
         let mut is_reported = false;
         while let Err(error) = check_unused(log, displaced.id).await {
             if !matches!(error, BackupError::InUse(_)) || clock.monotonic() > deadline {
                 return Err(error);
             }
-            if !std::mem::replace(&mut is_reported, true) {
+            if !is_reported {
+                is_reported = true;
                 tracing::info!("waiting for a restore of backup {}, which this one displaces", displaced.id);
             }
             clock.sleep(POLL_INTERVAL).await;

@@ -48,9 +48,17 @@ impl Source {
             format!("BASE_BACKUP LABEL '{label}' FAST NOWAIT MANIFEST 'yes'")
         };
         connection.send(&command).await?;
-        let start = position(rows(&mut connection).await?.first().ok_or_else(|| invalid("no start"))?)?;
-        let archive = |row: &Row| row.optional(0)?.map(|oid| Ok(Tablespace { oid, location: row.get(1)? })).transpose();
-        let archives = rows(&mut connection).await?.iter().map(archive).collect::<Result<_, ConnectionError>>()?;
+        let start_rows = rows(&mut connection).await?;
+        let start = position(start_rows.first().ok_or_else(|| invalid("no start"))?)?;
+        let mut archives = Vec::new();
+        for row in rows(&mut connection).await? {
+            // The row of the data directory has no oid.
+            let archive = match row.optional(0)? {
+                Some(oid) => Some(Tablespace { oid, location: row.get(1)? }),
+                None => None,
+            };
+            archives.push(archive);
+        }
         Ok(Self { connection, has_one_copy, start, archives, begun: 0, is_in_manifest: false })
     }
 
@@ -98,7 +106,7 @@ impl Source {
                 self.is_in_manifest = true;
                 Ok(None)
             }
-            // Progress.
+            // This is a report of progress.
             b'p' => Ok(None),
             kind => Err(invalid(&format!("an unexpected message {:?}", char::from(kind)))),
         }

@@ -24,6 +24,12 @@ const RECEIVER_TIMEOUT: Duration = Duration::from_secs(30);
 const SERVER_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Stores a base backup of `server`. Deletes the oldest backups beyond the log's `keep_checkpoints`.
+///
+/// 1. Read the server's identity, history and settings, and check that the log can get its WAL.
+/// 2. Start `BASE_BACKUP`, and begin an upload that holds the WAL from its start on.
+/// 3. Copy its archives and its manifest into the upload.
+/// 4. Wait until the log has the WAL up to its end, and compare that with the server's.
+/// 5. Commit the upload. After any failure it is aborted instead.
 pub async fn take(
     log: &WalLog,
     environment: &Environment,
@@ -37,13 +43,7 @@ pub async fn take(
     let identity = in_time(environment, connection.identify_system()).await?;
     let history = in_time(environment, connection.history(identity.flushed.timeline)).await?;
     let server_version = in_time(environment, connection.query_row("SHOW server_version_num")).await?.get(0)?;
-    let mut settings = BTreeMap::new();
-    for name in BackupInfo::recorded_settings() {
-        settings.insert(
-            name.to_owned(),
-            in_time(environment, connection.query_row(&format!("SHOW {name}"))).await?.get(0)?,
-        );
-    }
+    let settings = recorded_settings(&mut connection, environment).await?;
     let attempt = Attempt { log, environment, system: identity.system, history };
     let (log_end, description) = log.describe().await?;
     attempt.check(&log_end, &description, identity.flushed)?;
@@ -52,12 +52,7 @@ pub async fn take(
     let mut source = in_time(environment, Source::begin(connection, label)).await?;
     let mut upload = attempt.begin_upload(source.start).await?;
     let stored = async {
-        let end = loop {
-            match in_time(environment, source.next()).await? {
-                Step::Piece(piece) => write_piece(&mut upload, &piece).await?,
-                Step::End(end) => break end,
-            }
-        };
+        let end = copy_pieces(&mut source, &mut upload, environment).await?;
         let info = BackupInfo {
             id: upload.id(),
             label: label.to_owned(),
@@ -78,12 +73,42 @@ pub async fn take(
         Ok(info)
     };
     match stored.await {
-        Ok(info) => Ok(BackupInfo { bytes: upload.finish().await?.checkpoint.bytes, ..info }),
+        Ok(info) => {
+            let uploaded = upload.finish().await?;
+            Ok(BackupInfo { bytes: uploaded.checkpoint.bytes, ..info })
+        }
         Err(error) => {
             if let Err(error) = upload.abort().await {
                 tracing::warn!("cannot abort the upload, which expires in 10 minutes: {error}");
             }
             Err(error)
+        }
+    }
+}
+
+/// Returns the server's values of [`BackupInfo::recorded_settings`].
+async fn recorded_settings(
+    connection: &mut Connection,
+    environment: &Environment,
+) -> Result<BTreeMap<String, String>, ConnectionError> {
+    let mut settings = BTreeMap::new();
+    for name in BackupInfo::recorded_settings() {
+        let row = in_time(environment, connection.query_row(&format!("SHOW {name}"))).await?;
+        settings.insert(name.to_owned(), row.get(0)?);
+    }
+    Ok(settings)
+}
+
+/// Writes all pieces of `source` to `upload`. Returns the position from which the backup is consistent.
+async fn copy_pieces(
+    source: &mut Source,
+    upload: &mut CheckpointUpload,
+    environment: &Environment,
+) -> Result<Position, BackupError> {
+    loop {
+        match in_time(environment, source.next()).await? {
+            Step::Piece(piece) => write_piece(upload, &piece).await?,
+            Step::End(end) => return Ok(end),
         }
     }
 }
@@ -112,7 +137,7 @@ impl Attempt<'_> {
     ///
     /// Two servers that were promoted at one LSN have equal histories. Only their WAL differs.
     async fn verify(&self, server: &Conninfo, log: &Description, backup: &BackupInfo) -> Result<(), BackupError> {
-        let (start, end) = (backup.start, backup.end);
+        let BackupInfo { start, end, .. } = *backup;
         let first = if start.timeline == end.timeline { start.lsn } else { log.segment_size.start_of(end.lsn) };
         let from = Lsn::new(end.lsn.get().saturating_sub(COMPARED_BYTES)).max(first);
         // The server is asked first, since a checkpoint may remove this WAL during the wait.
@@ -139,10 +164,13 @@ impl Attempt<'_> {
                 return Ok(description);
             }
             // WAL beyond the server's promotion is no progress, however long its old primary writes.
-            if self.history.switch_from(end.position.timeline).is_some_and(|switch| end.position.lsn > switch.lsn)
-                && clock.monotonic().saturating_sub(*passed_at.get_or_insert(clock.monotonic())) > RECEIVER_TIMEOUT
-            {
-                return Err(BackupError::Diverged { server: needed });
+            let own_switch = self.history.switch_from(end.position.timeline);
+            if own_switch.is_some_and(|switch| end.position.lsn > switch.lsn) {
+                let now = clock.monotonic();
+                let since = *passed_at.get_or_insert(now);
+                if now.saturating_sub(since) > RECEIVER_TIMEOUT {
+                    return Err(BackupError::Diverged { server: needed });
+                }
             }
             let from = ReadFrom::Offset(end.offset);
             let config = ReaderConfig::default().from(from).follow(true).max_records(1);

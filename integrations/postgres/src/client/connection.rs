@@ -188,7 +188,7 @@ impl Connection {
                 }
                 return Ok(None);
             }
-            // The key for cancellations, a notification, and the response to an empty query.
+            // These are the key for cancellations, a notification, and the response to an empty query.
             b'K' | b'A' | b'I' => return Ok(None),
             _ => return Err(WireError::Unexpected { kind, during: "a command" }.into()),
         }))

@@ -132,10 +132,16 @@ impl Conninfo {
     /// Parses `text`, with defaults from `variable`, which returns the value of an environment variable.
     pub fn parse(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Self, ConninfoError> {
         let mut values = BTreeMap::new();
-        values.extend(KEYWORDS.iter().filter_map(|&(keyword, name)| Some((keyword, variable(name)?))));
+        for &(keyword, name) in KEYWORDS {
+            if let Some(default) = variable(name) {
+                values.insert(keyword, default);
+            }
+        }
         for (keyword, value) in syntax::pairs(text)? {
-            let known = KEYWORDS.iter().find(|(known, _)| *known == keyword);
-            values.insert(known.ok_or(ConninfoError::Keyword(keyword))?.0, value);
+            let Some(&(known, _)) = KEYWORDS.iter().find(|(known, _)| *known == keyword) else {
+                return Err(ConninfoError::Keyword(keyword));
+            };
+            values.insert(known, value);
         }
         let get = |keyword: &str| values.get(keyword).filter(|value| !value.is_empty()).cloned();
         let or = |keyword, default: &str| get(keyword).unwrap_or_else(|| default.to_owned());

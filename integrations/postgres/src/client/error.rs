@@ -61,7 +61,7 @@ impl ConnectionError {
             Self::Connect { .. } | Self::Timeout(_) | Self::Wire(WireError::Io(_) | WireError::Closed) => true,
             // rustls reports rejected certificates and alerts as invalid data.
             Self::Tls(error) => error.kind() != io::ErrorKind::InvalidData,
-            // The classes for logins, unknown databases, and syntax or permissions.
+            // These are the classes for logins, unknown databases, and syntax or permissions.
             Self::Server(error) => !["28", "3D", "42"].iter().any(|class| error.code.starts_with(class)),
             Self::Wire(_) | Self::NoTls | Self::File { .. } | Self::Login(_) | Self::Result(_) => false,
         }

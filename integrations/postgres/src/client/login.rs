@@ -18,7 +18,10 @@ use crate::wire::{Fields, PROTOCOL_VERSION, ServerError, TLS_REQUEST, Wire, Wire
 /// Largest message from a server. WAL and base backups arrive in pieces of at most 128 KiB.
 const MAX_BODY_BYTES: usize = 16 << 20;
 
-// Codes of the authentication messages.
+/// SQLSTATE for a connection that `pg_hba.conf` does not admit. That may depend on the transport.
+const NO_MATCHING_HBA_LINE: &str = "28000";
+
+// These are the codes of the authentication messages.
 const OK: u32 = 0;
 const CLEARTEXT: u32 = 3;
 const MD5: u32 = 5;
@@ -47,16 +50,21 @@ pub(super) async fn open(info: &Conninfo, mode: Mode, environment: &Environment)
         SslMode::Prefer => (Transport::Tls, Some(Transport::Plain)),
         SslMode::Require | SslMode::VerifyCa | SslMode::VerifyFull => (Transport::Tls, None),
     };
-    match (login.attempt(first).await, second) {
-        // 28000: no line of pg_hba.conf matches, which may depend on the transport.
-        (Err(error), Some(second)) if matches!(error, ConnectionError::Tls(_)) || error.has_code("28000") => {
-            if matches!(error, ConnectionError::Tls(_)) {
-                let reason = with_sources(&error);
-                tracing::warn!("connecting to {info} without TLS, which sslmode=require would prevent: {reason}");
-            }
-            login.attempt(second).await.map_err(|later| if later.has_code("28000") { error } else { later })
-        }
-        (outcome, _) => outcome,
+    let error = match login.attempt(first).await {
+        Ok(wire) => return Ok(wire),
+        Err(error) => error,
+    };
+    let Some(second) = second else { return Err(error) };
+    if matches!(error, ConnectionError::Tls(_)) {
+        let reason = with_sources(&error);
+        tracing::warn!("connecting to {info} without TLS, which sslmode=require would prevent: {reason}");
+    } else if !error.has_code(NO_MATCHING_HBA_LINE) {
+        return Err(error);
+    }
+    match login.attempt(second).await {
+        // The first error says more than a rejection of the fallback.
+        Err(later) if later.has_code(NO_MATCHING_HBA_LINE) => Err(error),
+        outcome => outcome,
     }
 }
 
@@ -95,7 +103,10 @@ impl Login<'_> {
             }
         }
         self.queue_startup(&mut wire);
-        self.authenticate(&mut wire, binding.filter(|_| self.info.channel_binding != ChannelBinding::Disable)).await?;
+        if self.info.channel_binding == ChannelBinding::Disable {
+            binding = None;
+        }
+        self.authenticate(&mut wire, binding).await?;
         Ok(wire)
     }
 
@@ -174,9 +185,11 @@ impl Login<'_> {
             body.put_u32(u32::try_from(scram.message().len()).expect("the first SCRAM message is short"));
             body.put_slice(scram.message());
         });
-        scram.update(&expect(wire, SASL_CONTINUE).await?).map_err(failed)?;
+        let challenge = expect(wire, SASL_CONTINUE).await?;
+        scram.update(&challenge).map_err(failed)?;
         wire.queue(b'p', |body| body.put_slice(scram.message()));
-        scram.finish(&expect(wire, SASL_FINAL).await?).map_err(failed)
+        let signature = expect(wire, SASL_FINAL).await?;
+        scram.finish(&signature).map_err(failed)
     }
 
     fn allow_unbound(&self) -> Result<(), ConnectionError> {

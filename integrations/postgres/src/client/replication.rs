@@ -43,7 +43,7 @@ pub struct SlotName(String);
 #[error("invalid slot name {0:?}: expected 1 to 63 lowercase letters, digits and underscores")]
 pub struct InvalidSlotName(String);
 
-/// `quipu`.
+/// The default name is `quipu`.
 impl Default for SlotName {
     fn default() -> Self {
         Self("quipu".to_owned())
@@ -96,7 +96,8 @@ impl Connection {
         if is_new {
             tracing::info!("created the replication slot {name}");
         }
-        Ok(Slot { restart: self.read_slot(name).await?.and_then(|slot| slot.restart), is_new })
+        let slot = self.read_slot(name).await?;
+        Ok(Slot { restart: slot.and_then(|slot| slot.restart), is_new })
     }
 
     /// Runs `START_REPLICATION`. Each [`Response::CopyData`] then is a
@@ -137,7 +138,10 @@ impl Connection {
             return Ok(None);
         }
         let row = self.query_row(&format!("READ_REPLICATION_SLOT \"{name}\"")).await?;
-        row.bytes(0).map(|_| Ok(Slot { restart: row.optional(1)?, is_new: false })).transpose()
+        if row.bytes(0).is_none() {
+            return Ok(None);
+        }
+        Ok(Some(Slot { restart: row.optional(1)?, is_new: false }))
     }
 }
 

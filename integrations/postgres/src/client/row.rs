@@ -15,12 +15,16 @@ pub struct Row(Vec<Option<Bytes>>);
 impl Row {
     pub(super) fn decode(body: Bytes) -> Result<Self, WireError> {
         let mut fields = Fields::new(body);
-        let columns = (0..fields.u16()?).map(|_| match fields.u32()? {
-            u32::MAX => Ok(None),
-            // A slice would keep the whole message in memory.
-            length => fields.bytes(length as usize).map(|bytes| Some(Bytes::copy_from_slice(&bytes))),
-        });
-        columns.collect::<Result<_, _>>().map(Self)
+        let mut columns = Vec::new();
+        for _ in 0..fields.u16()? {
+            let column = match fields.u32()? {
+                u32::MAX => None,
+                // A slice would keep the whole message in memory.
+                length => Some(Bytes::copy_from_slice(&fields.bytes(length as usize)?)),
+            };
+            columns.push(column);
+        }
+        Ok(Self(columns))
     }
 
     /// Approximate size in memory.

@@ -23,22 +23,33 @@ fn keyword_pairs(mut text: &str) -> Result<Pairs, SyntaxError> {
         if !keyword.trim().bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'_') {
             return Err(SyntaxError("a keyword with other characters than letters and \"_\""));
         }
-        let quoted = rest.trim_start().strip_prefix('\'');
-        let mut characters = quoted.unwrap_or(rest.trim_start()).chars();
-        let mut value = String::new();
-        loop {
-            match (characters.next(), quoted) {
-                (None, Some(_)) => return Err(SyntaxError("a quote without its end")),
-                (None, None) | (Some('\''), Some(_)) => break,
-                (Some(character), None) if character.is_whitespace() => break,
-                (Some('\\'), _) => value.extend(characters.next()),
-                (Some(character), _) => value.push(character),
-            }
-        }
+        let (value, after_value) = split_value(rest.trim_start())?;
         pairs.push((keyword.trim().to_owned(), value));
-        text = characters.as_str();
+        text = after_value;
     }
     Ok(pairs)
+}
+
+/// Returns the value at the start of `text`, without its quotes and escapes, and the text after it.
+fn split_value(text: &str) -> Result<(String, &str), SyntaxError> {
+    let is_quoted = text.starts_with('\'');
+    let mut characters = text.strip_prefix('\'').unwrap_or(text).chars();
+    let mut value = String::new();
+    loop {
+        match characters.next() {
+            None if is_quoted => return Err(SyntaxError("a quote without its end")),
+            None => break,
+            Some('\'') if is_quoted => break,
+            Some(character) if character.is_whitespace() && !is_quoted => break,
+            Some('\\') => {
+                if let Some(escaped) = characters.next() {
+                    value.push(escaped);
+                }
+            }
+            Some(character) => value.push(character),
+        }
+    }
+    Ok((value, characters.as_str()))
 }
 
 fn uri_pairs(uri: &str) -> Result<Pairs, SyntaxError> {
@@ -78,19 +89,34 @@ fn percent_decoded(text: &str) -> Result<String, SyntaxError> {
 
 /// Returns the password of the first line of a password file that matches host, port, database and user.
 pub(super) fn password_in(file: &str, wanted: [&str; 4]) -> Option<String> {
-    file.lines().filter(|line| !line.starts_with('#')).find_map(|line| {
-        let mut fields = vec![String::new()];
-        let mut characters = line.chars();
-        while let Some(character) = characters.next() {
-            match character {
-                ':' => fields.push(String::new()),
-                '\\' => fields.last_mut()?.extend(characters.next()),
-                _ => fields.last_mut()?.push(character),
-            }
-        }
+    for line in file.lines().filter(|line| !line.starts_with('#')) {
+        let fields = fields_of(line);
         let is_match = fields.iter().zip(wanted).all(|(field, wanted)| field == "*" || field == wanted);
-        fields.into_iter().nth(4).filter(|_| is_match)
-    })
+        if is_match && let Some(password) = fields.get(wanted.len()) {
+            return Some(password.clone());
+        }
+    }
+    None
+}
+
+/// Splits a line of a password file at its colons. A backslash escapes the next character.
+fn fields_of(line: &str) -> Vec<String> {
+    let mut fields = Vec::new();
+    let mut field = String::new();
+    let mut characters = line.chars();
+    while let Some(character) = characters.next() {
+        match character {
+            ':' => fields.push(std::mem::take(&mut field)),
+            '\\' => {
+                if let Some(escaped) = characters.next() {
+                    field.push(escaped);
+                }
+            }
+            _ => field.push(character),
+        }
+    }
+    fields.push(field);
+    fields
 }
 
 #[cfg(test)]

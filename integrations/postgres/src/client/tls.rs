@@ -29,7 +29,8 @@ pub(super) async fn handshake(
     let name = ServerName::try_from(info.host.clone()).map_err(invalid)?;
     let connector = TlsConnector::from(Arc::new(configuration(info)?));
     let stream = connector.connect(name, stream).await.map_err(ConnectionError::Tls)?;
-    let binding = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).and_then(end_point_hash);
+    let (_, session) = stream.get_ref();
+    let binding = session.peer_certificates().and_then(<[_]>::first).and_then(end_point_hash);
     Ok((Box::new(stream), binding))
 }
 
@@ -68,7 +69,7 @@ fn unusable(path: &Path, error: impl Into<Box<dyn Error + Send + Sync>>) -> Conn
 /// Returns `tls-server-end-point` of RFC 5929: the certificate's hash, by the function of its signature.
 pub(crate) fn end_point_hash(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    // RSA and ECDSA. SHA-256 replaces SHA-1.
+    // These are the object ids of signatures with RSA and ECDSA. SHA-256 takes the place of SHA-1.
     let function = match parsed.signature_algorithm.algorithm.to_id_string().as_str() {
         "1.2.840.113549.1.1.5" | "1.2.840.113549.1.1.11" | "1.2.840.10045.4.1" | "1.2.840.10045.4.3.2" => {
             &digest::SHA256
@@ -118,9 +119,8 @@ impl ServerCertVerifier for Verifier {
         // A self-signed certificate, as in PostgreSQL's manual, is its own root. rustls rejects such a chain.
         if trusted.certificates.contains(certificate) {
             let validity = decoded(certificate)?.tbs_certificate.validity;
-            if !(validity.not_before.timestamp()..=validity.not_after.timestamp())
-                .contains(&now.as_secs().cast_signed())
-            {
+            let valid_seconds = validity.not_before.timestamp()..=validity.not_after.timestamp();
+            if !valid_seconds.contains(&now.as_secs().cast_signed()) {
                 return Err(CertificateError::Expired.into());
             }
         } else {

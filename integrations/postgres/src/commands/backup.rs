@@ -90,9 +90,8 @@ impl BackupArguments {
 async fn trim(log: &WalLog, keep: Option<Duration>, environment: &Environment) -> Result<(), Failure> {
     if let Some(keep) = keep {
         let millis = i64::try_from(keep.as_millis()).unwrap_or(i64::MAX);
-        for id in
-            backup::delete_before(log, Timestamp::new(environment.clock.wall().get().saturating_sub(millis))).await?
-        {
+        let earliest_target = Timestamp::new(environment.clock.wall().get().saturating_sub(millis));
+        for id in backup::delete_before(log, earliest_target).await? {
             tracing::info!("deleted backup {id}");
         }
     }

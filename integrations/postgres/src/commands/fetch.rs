@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt as _, BufWriter};
 
 use super::arguments::LogArgument;
 use super::exit::{Exit, Failure};
-use crate::fetch::{FetchError, Fetched, fetch_with_end};
+use crate::fetch::{FetchError, Fetched, FetchedFile, fetch_with_end};
 use crate::log::{WalLog, WalLogError};
 use crate::report::with_sources;
 use crate::wal::{Lsn, TimelineId};
@@ -77,12 +77,14 @@ impl FetchArguments {
     async fn fill(&self, log: &WalLog, file: File, path: &Path) -> Result<Fetched, FetchError> {
         let mut output = BufWriter::with_capacity(BUFFER_BYTES, file);
         let local = self.destination.with_file_name(&self.file_name);
-        match fetch_with_end(log, &self.file_name, &mut output).await? {
-            (_, Some(bytes)) if local != self.destination && begins_alike(&local, path, bytes).await? => {
-                Ok(Fetched::Absent)
-            }
-            (fetched, _) => Ok(fetched),
+        let FetchedFile { fetched, bytes_before_log_end } = fetch_with_end(log, &self.file_name, &mut output).await?;
+        if let Some(bytes) = bytes_before_log_end
+            && local != self.destination
+            && begins_alike(&local, path, bytes).await?
+        {
+            return Ok(Fetched::Absent);
         }
+        Ok(fetched)
     }
 
     /// Returns true if the server has the segment that begins at `start` in its own `pg_wal`. It asks the
@@ -110,9 +112,12 @@ async fn begins_alike(local: &Path, fetched: &Path, bytes: u64) -> io::Result<bo
     let mut actual = vec![0; BUFFER_BYTES];
     loop {
         let count = fetched.read(&mut expected).await?;
+        if count == 0 {
+            return Ok(true);
+        }
         local.read_exact(&mut actual[..count]).await?;
-        if count == 0 || actual[..count] != expected[..count] {
-            return Ok(count == 0);
+        if actual[..count] != expected[..count] {
+            return Ok(false);
         }
     }
 }

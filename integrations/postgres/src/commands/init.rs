@@ -31,7 +31,7 @@ impl InitArguments {
         let receive = format!("quipu-postgres receive --log {log} --slot {slot} --source CONNINFO");
         let steps = match Facts::read(&source, slot, environment).await {
             Ok(facts) => steps(&facts, &source, slot, &receive),
-            // The class of rejected logins.
+            // 28 is the class of rejected logins.
             Err(ConnectionError::Server(error)) if error.code.starts_with("28") => login_steps(&source, &error.message),
             Err(error) => return Err(error.into()),
         };

@@ -123,7 +123,7 @@ impl PostgresCommand {
         client: &'a Client,
         environment: &'a Environment,
     ) -> LocalBoxFuture<'a, ExitCode> {
-        // Boxed, so that the commands are compiled here, and not in the program.
+        // The future is boxed, so that the commands are compiled here, and not in the program.
         Box::pin(self.execute(connection, client, environment))
     }
 

@@ -80,10 +80,12 @@ impl StatusArguments {
             None => line("lag", format!("unknown: the server has system identifier {}", server.system))?,
         }
         let Some(slot) = &server.slot else { return line("slot", format!("{} is missing", self.slot)) };
-        let activity = match (slot.active, server.in_recovery) {
-            (true, _) => "active",
-            (false, false) => "inactive",
-            (false, true) => "left over on a standby (drop it)",
+        let activity = if slot.active {
+            "active"
+        } else if server.in_recovery {
+            "left over on a standby (drop it)"
+        } else {
+            "inactive"
         };
         let retained = slot.retained_bytes.unwrap_or(0);
         let state = slot.wal_status.as_deref().unwrap_or("none");

@@ -37,9 +37,8 @@ impl TakeoverArguments {
         let config = ReceiveConfig { force: self.force, ..self.receiver.config()? };
         // An address in use has to fail before the fence.
         let listener = self.receiver.listen(environment).await?;
-        let config =
-            takeover(client, environment, config, Limits { patience: self.wait, max_timeline: self.from_timeline })
-                .await?;
+        let limits = Limits { patience: self.wait, max_timeline: self.from_timeline };
+        let config = takeover(client, environment, config, limits).await?;
         if !self.no_receive {
             return super::receive::run(client, environment, config, listener).await;
         }

@@ -41,7 +41,10 @@ impl fmt::Display for Step {
         writeln!(f, "-- {:?}: {}", self.need, self.reason.replace(['\n', '\r'], " "))?;
         // Optional changes take effect only if the reader removes the comment signs.
         let prefix = |line: &str| if self.need == Need::Optional && !line.starts_with("--") { "-- " } else { "" };
-        self.lines.iter().try_for_each(|line| writeln!(f, "{}{line}", prefix(line)))
+        for line in &self.lines {
+            writeln!(f, "{}{line}", prefix(line))?;
+        }
+        Ok(())
     }
 }
 
@@ -79,7 +82,8 @@ impl Steps {
 
     fn version(&mut self, facts: &Facts) {
         let number = facts.number("server_version_num");
-        let (major, minor) = (number / 10_000, number % 10_000);
+        let major = number / 10_000;
+        let minor = number % 10_000;
         if let Some((_, fixed)) =
             FIXED_RELEASES.iter().find(|&&(fixed_major, fixed)| fixed_major == major && minor < fixed)
         {

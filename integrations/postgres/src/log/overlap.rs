@@ -77,7 +77,9 @@ impl Overlap {
     fn push(&mut self, wal: &[u8]) {
         let length = wal.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
         if length > 0 {
-            self.bytes.resize(self.bytes.len() + std::mem::take(&mut self.zeros).min(MAX_BYTES), 0);
+            // The zeros so far are no padding, since WAL follows them.
+            self.bytes.resize(self.bytes.len() + self.zeros.min(MAX_BYTES), 0);
+            self.zeros = 0;
             self.bytes.extend_from_slice(&wal[..length]);
             self.bytes.advance(self.bytes.len().saturating_sub(MAX_BYTES));
         }

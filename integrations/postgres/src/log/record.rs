@@ -95,18 +95,26 @@ impl Key {
     }
 
     fn decode(key: Bytes) -> Option<Self> {
-        let mut fields = Fields::new(Some(key).filter(|key| key.len() == KEY_BYTES)?);
-        let version = fields.u8().ok()?;
-        let kind = fields.u8().ok()?;
+        if key.len() != KEY_BYTES {
+            return None;
+        }
+        let mut fields = Fields::new(key);
+        if fields.u8().ok()? != VERSION {
+            return None;
+        }
+        let code = fields.u8().ok()?;
         let kinds = [Kind::Wal, Kind::CompressedWal, Kind::Description, Kind::Fence];
-        Some(Self {
-            kind: kinds.into_iter().find(|&known| version == VERSION && known as u8 == kind)?,
-            system: SystemId::new(fields.u64().ok()?),
-            start: Position { timeline: TimelineId::new(fields.u32().ok()?)?, lsn: Lsn::new(fields.u64().ok()?) },
-            wal_bytes: fields.u32().ok().filter(|&bytes| bytes as usize <= MAX_PIECE_BYTES)?,
-            min_timeline: TimelineId::new(fields.u32().ok()?)?,
-            description_distance: fields.u32().ok()?,
-        })
+        let kind = kinds.into_iter().find(|&kind| kind as u8 == code)?;
+        let system = SystemId::new(fields.u64().ok()?);
+        let timeline = TimelineId::new(fields.u32().ok()?)?;
+        let lsn = Lsn::new(fields.u64().ok()?);
+        let wal_bytes = fields.u32().ok()?;
+        if wal_bytes as usize > MAX_PIECE_BYTES {
+            return None;
+        }
+        let min_timeline = TimelineId::new(fields.u32().ok()?)?;
+        let description_distance = fields.u32().ok()?;
+        Some(Self { kind, system, start: Position { timeline, lsn }, wal_bytes, min_timeline, description_distance })
     }
 }
 

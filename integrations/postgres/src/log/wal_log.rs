@@ -126,7 +126,8 @@ impl WalLog {
     pub async fn start(&self) -> Result<Option<Position>, WalLogError> {
         let config = ReaderConfig::default().max_records(1).max_bytes(1);
         let first = self.client.reader(self.reference(), config)?.next().await?;
-        first.map(|record| Ok(Stored::decode(record)?.key.start)).transpose()
+        let Some(first) = first else { return Ok(None) };
+        Ok(Some(Stored::decode(first)?.key.start))
     }
 
     /// Returns the log's end and its newest description. Fails if it has no records.

@@ -75,7 +75,8 @@ impl WalWriter {
         if self.next.lsn == segment_end {
             self.description_distance = None;
         }
-        Ok(PendingAppend { append: self.producer.enqueue(records).await?, end: self.next.lsn })
+        let append = self.producer.enqueue(records).await?;
+        Ok(PendingAppend { append, end: self.next.lsn })
     }
 
     fn encode(&mut self, piece: Bytes) -> (Kind, Bytes) {
@@ -86,6 +87,7 @@ impl WalWriter {
         }
     }
 
+    /// Returns the next record, and advances the writer's position past it.
     fn record(&mut self, kind: Kind, wal_bytes: usize, value: Bytes) -> Record {
         let key = Key {
             kind,

@@ -34,8 +34,9 @@ use crate::wal::{Lsn, Position, TimelineId};
 use plan::Plan;
 use stream::{Source, Stream};
 
-/// Shortest and longest pause between attempts.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+/// First pause between two attempts. It doubles with each one that does not stream.
+const MIN_BACKOFF: Duration = Duration::from_millis(10);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// Separates the name from the slot in the holder of a writer epoch.
 const SLOT_MARK: &str = " slot=";
 const MAX_NAME_BYTES: usize = 128;
@@ -51,12 +52,12 @@ pub async fn receive(
     progress: &watch::Sender<Progress>,
 ) -> Result<Infallible, ReceiveError> {
     let mut receiver = Receiver { client, environment, config, progress, log: None, served: None };
-    let mut backoff = BACKOFF.0;
+    let mut backoff = MIN_BACKOFF;
     let mut last_message = String::new();
     loop {
         let outcome = receiver.attempt().await;
         if progress.borrow().phase == Phase::Streaming {
-            backoff = BACKOFF.0;
+            backoff = MIN_BACKOFF;
             receiver.config.force = false;
             last_message.clear();
         }
@@ -77,7 +78,7 @@ pub async fn receive(
             Err(error) => return Err(error),
         }
         environment.clock.sleep(environment.random.jittered(backoff)).await;
-        backoff = (backoff * 2).min(BACKOFF.1);
+        backoff = (backoff * 2).min(MAX_BACKOFF);
     }
 }
 
@@ -95,14 +96,13 @@ struct Receiver<'a> {
 impl Receiver<'_> {
     /// Returns `Ok` if the next attempt has to plan again: the timeline has ended, or the log has moved.
     async fn attempt(&mut self) -> Result<(), ReceiveError> {
-        let log = match &self.log {
-            Some(log) => log.clone(),
-            None => self.log.insert(WalLog::open_or_create(self.client, &self.config.log).await?).clone(),
-        };
+        let log = self.open_log().await?;
         // The log is read first: an active receiver could move it beyond an older LSN of the server.
         let seen = self.client.describe_writer(log.reference()).await?;
         let end = log.end_of(seen.range).await?;
-        if end.zip(self.served).is_some_and(|(end, served)| served < end.min_timeline) {
+        if let (Some(end), Some(served)) = (end, self.served)
+            && served < end.min_timeline
+        {
             return Err(ReceiveError::Fenced { holder: seen.holder });
         }
         let standby = Conninfo { application_name: self.config.slot.to_string(), ..self.config.source.clone() };
@@ -115,11 +115,7 @@ impl Receiver<'_> {
             Some(end) => Some(Plan::after(&log, end, identity, &server, self.config.force).await?),
             None => None,
         };
-        if let Some(end) = end.filter(|end| !end.is_fenced && end.min_timeline < identity.flushed.timeline)
-            && !self.config.force
-        {
-            return Err(Refusal::NotFenced { server: identity.flushed.timeline, log: end.min_timeline }.into());
-        }
+        self.check_is_fenced(end.as_ref(), identity)?;
         self.check_slot_of_writer(&seen, end.as_ref(), identity)?;
         let slot = self.in_time(connection.ensure_slot(&self.config.slot)).await?;
         // With the slot of another log, this receiver would acknowledge commits whenever that one's restarts.
@@ -132,7 +128,8 @@ impl Receiver<'_> {
         let source = match self.start(connection, &plan, &server, slot).await {
             Err(ReceiveError::SlotInUse(_)) if self.config.take_over => {
                 // The active receiver notices the new epoch, ends, and thereby releases the slot.
-                return self.acquire(&log, &seen).await.map(drop);
+                self.acquire(&log, &seen).await?;
+                return Ok(());
             }
             source => source?,
         };
@@ -156,6 +153,25 @@ impl Receiver<'_> {
         }
     }
 
+    async fn open_log(&mut self) -> Result<WalLog, ReceiveError> {
+        if let Some(log) = &self.log {
+            return Ok(log.clone());
+        }
+        let log = WalLog::open_or_create(self.client, &self.config.log).await?;
+        self.log = Some(log.clone());
+        Ok(log)
+    }
+
+    /// Fails if the server is on a later timeline than the log's last writer, and nobody has fenced that writer's.
+    fn check_is_fenced(&self, end: Option<&LogEnd>, server: Identity) -> Result<(), Refusal> {
+        let Some(end) = end else { return Ok(()) };
+        let is_promoted = end.min_timeline < server.flushed.timeline;
+        if is_promoted && !end.is_fenced && !self.config.force {
+            return Err(Refusal::NotFenced { server: server.flushed.timeline, log: end.min_timeline });
+        }
+        Ok(())
+    }
+
     /// Returns true if the server is a standby. PostgreSQL 13 reports that on an SQL connection only.
     async fn is_in_recovery(&self, connection: &mut Connection) -> Result<bool, ConnectionError> {
         if major_version(connection.server_version()) >= 14 {
@@ -164,7 +180,8 @@ impl Receiver<'_> {
         let query = async {
             let mut connection = Connection::connect(&self.config.source, Mode::SenderSql, self.environment).await?;
             let is_in_recovery = connection.query_row("SELECT pg_catalog.pg_is_in_recovery()").await?.flag(0)?;
-            connection.close().await.map(|()| is_in_recovery)
+            connection.close().await?;
+            Ok::<_, ConnectionError>(is_in_recovery)
         };
         match self.in_time(query).await {
             Err(error) if !error.is_retryable() => {
@@ -200,7 +217,9 @@ impl Receiver<'_> {
             Err(ReceiveError::WalRemoved(_)) if plan.request().lsn < server.segment_size.start_of(plan.start.lsn) => {
                 self.start_by_slot(source.into_session(), plan.start, slot).await
             }
-            is_complete => Ok(is_complete?.then_some(source)),
+            Ok(true) => Ok(Some(source)),
+            Ok(false) => Ok(None),
+            Err(error) => Err(error),
         }
     }
 

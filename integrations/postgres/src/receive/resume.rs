@@ -35,7 +35,7 @@ pub(super) fn decide(
     let log_history = log_history.unwrap_or(history).of(log.timeline).ok_or(diverged.clone())?;
     let common = log_history.common_timeline(history).ok_or(diverged.clone())?;
     let start = history.position(log.lsn);
-    // The first byte that the server has not from the common timeline or its ancestors.
+    // This is the first byte that the server does not have from the common timeline or its ancestors.
     let switch = history
         .timelines()
         .filter(|&timeline| timeline >= common)

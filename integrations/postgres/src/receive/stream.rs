@@ -29,8 +29,11 @@ use crate::wire::{SenderMessage, StandbyStatus, WireError, postgres_time};
 
 /// Size of `unsent` at which reading stops.
 const MAX_UNSENT_BYTES: usize = 4 << 20;
-/// Numbers of status intervals without an acknowledgement until the first warning, and between warnings.
-const WARNING_TICKS: (u64, u64) = (3, 30);
+/// Number of status intervals without an acknowledgement until the first warning.
+const TICKS_TO_WARNING: u64 = 3;
+
+/// Number of status intervals between two such warnings.
+const TICKS_BETWEEN_WARNINGS: u64 = 30;
 
 /// A replication stream, and its WAL that is not yet appended.
 pub(super) struct Source {
@@ -153,7 +156,8 @@ impl<'a> Stream<'a> {
                     self.silence = Duration::ZERO;
                 }
             }
-            if std::mem::take(&mut self.source.wants_status) {
+            if self.source.wants_status {
+                self.source.wants_status = false;
                 self.send_status().await?;
             }
             while self.may_append() {
@@ -194,15 +198,17 @@ impl<'a> Stream<'a> {
     }
 
     async fn append(&mut self) -> Result<(), AppendError> {
-        self.in_flight.push_back(self.writer.append(&mut self.source.unsent).await?);
+        let pending = self.writer.append(&mut self.source.unsent).await?;
+        self.in_flight.push_back(pending);
         Ok(())
     }
 
     fn on_flushed(&mut self, end: Lsn) -> Result<(), AppendError> {
         self.flushed = end;
-        if std::mem::take(&mut self.waited_ticks) >= WARNING_TICKS.0 {
+        if self.waited_ticks >= TICKS_TO_WARNING {
             tracing::info!("Quipu acknowledges WAL again");
         }
+        self.waited_ticks = 0;
         // Acknowledgements that arrived together share one status.
         while let Some(end) = acknowledged(&mut self.in_flight).now_or_never() {
             self.flushed = end?;
@@ -215,8 +221,10 @@ impl<'a> Stream<'a> {
         if self.source.is_readable() {
             self.silence += self.config.status_interval;
         }
-        self.waited_ticks += u64::from(!self.in_flight.is_empty());
-        if self.waited_ticks % WARNING_TICKS.1 == WARNING_TICKS.0 {
+        if !self.in_flight.is_empty() {
+            self.waited_ticks += 1;
+        }
+        if self.waited_ticks % TICKS_BETWEEN_WARNINGS == TICKS_TO_WARNING {
             let reason = self
                 .writer
                 .last_failure()

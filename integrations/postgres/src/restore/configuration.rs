@@ -28,7 +28,7 @@ const OF_THE_ORIGINAL: [&str; 11] = [
     "recovery_target",
     "stats_temp_directory",
 ];
-/// The same for settings that only a standby keeps: it is meant to replace the primary.
+/// Prefixes of the settings that only a standby keeps, since it is meant to replace the primary.
 const OF_THE_PRIMARY: [&str; 3] = ["archive_command", "archive_library", "archive_mode"];
 const LOCAL_ACCESS: &str = "\
 # Written by `restore`: the backup has no such file.
@@ -68,7 +68,8 @@ pub(super) async fn prepare(
     super::unpack::sync(data).await
 }
 
-/// Turns such lines into comments, in all configuration files. Returns false if a file is not in `data`.
+/// Turns the lines that refer to the original into comments, in all configuration files and those that they include.
+/// Returns false if one of these files is not in `data`.
 async fn disable_references(data: &Path, is_standby: bool) -> Result<bool, RestoreError> {
     let mut files = vec![data.join(AUTO_FILE), data.join(MAIN_FILE)];
     let mut seen = BTreeSet::new();
@@ -86,12 +87,9 @@ async fn disable_references(data: &Path, is_standby: bool) -> Result<bool, Resto
             let is_kept = if name.starts_with("include") {
                 let found = included(&path, &name, &value).await;
                 is_complete &= found.is_some() || value.ends_with(".signal");
-                if let Some(found) = found {
-                    files.extend(found);
-                    true
-                } else {
-                    false
-                }
+                let is_in_directory = found.is_some();
+                files.extend(found.unwrap_or_default());
+                is_in_directory
             } else {
                 let is_shared = name == "log_directory" && !is_inside(&value);
                 !(is_shared || is_in(&OF_THE_ORIGINAL) || (!is_standby && is_in(&OF_THE_PRIMARY)))
@@ -134,12 +132,13 @@ fn is_inside(path: &str) -> bool {
 /// Returns the name in a line, in lower case, and its value up to the first quote in it.
 fn parse(line: &str) -> (String, String) {
     let line = line.trim_start();
-    let (name, rest) = line.split_at(
-        line.find(|character: char| !character.is_alphanumeric() && !"_.".contains(character)).unwrap_or(line.len()),
-    );
+    let ends_name = |character: char| !character.is_alphanumeric() && !"_.".contains(character);
+    let (name, rest) = line.split_at(line.find(ends_name).unwrap_or(line.len()));
     let rest = rest.trim_start_matches([' ', '\t', '=']);
-    let value =
-        rest.strip_prefix('\'').map_or_else(|| rest.split_whitespace().next(), |quoted| quoted.split('\'').next());
+    let value = match rest.strip_prefix('\'') {
+        Some(quoted) => quoted.split('\'').next(),
+        None => rest.split_whitespace().next(),
+    };
     (name.to_ascii_lowercase(), value.unwrap_or_default().to_owned())
 }
 

@@ -9,6 +9,7 @@
 
 mod configuration;
 mod error;
+mod layout;
 mod replay;
 mod settings;
 mod target;
@@ -16,22 +17,19 @@ mod time;
 mod unpack;
 
 use std::collections::BTreeMap;
-use std::fs::Permissions;
-use std::io::ErrorKind;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::{self, Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use quipu_sdk::{CheckpointError, CheckpointId, Environment};
 use tokio::fs;
-use tokio::io::AsyncWriteExt as _;
 
-use crate::backup::{self, BackupError, BackupInfo, BackupPiece, BackupReader, Download, Tablespace};
+use crate::backup::{self, BackupError, BackupInfo, Download};
 use crate::log::{Description, WalLog, WalLogError};
 use crate::report::with_sources;
-use crate::wal::{Lsn, TimelineId};
+use crate::wal::TimelineId;
 pub use error::RestoreError;
 use error::at;
+use layout::Layout;
 use replay::Replay;
 pub use settings::Recovery;
 pub use target::Target;
@@ -86,14 +84,18 @@ pub async fn restore(
                 tracing::warn!("{error}: restoring backup {} instead", other.id);
                 backup = other;
             }
-            restored => return restored.map(|()| backup),
+            Err(error) => return Err(error),
+            Ok(()) => return Ok(backup),
         }
     }
 }
 
 /// Returns the log and its description as they were when `timeline` was the newest one.
 async fn view(log: &WalLog, timeline: Option<TimelineId>) -> Result<(WalLog, Description), WalLogError> {
-    let Some(timeline) = timeline else { return Ok((log.clone(), log.describe().await?.1)) };
+    let Some(timeline) = timeline else {
+        let (_, description) = log.describe().await?;
+        return Ok((log.clone(), description));
+    };
     let log = log.until(timeline).await?;
     let (_, description) = log.describe().await?;
     let history = description.history.of(timeline).ok_or(WalLogError::NoSuchTimeline(timeline))?;
@@ -101,7 +103,10 @@ async fn view(log: &WalLog, timeline: Option<TimelineId>) -> Result<(WalLog, Des
 }
 
 fn or_warn<T>(action: &str, outcome: Result<T, BackupError>) -> Option<T> {
-    outcome.inspect_err(|error| tracing::warn!("cannot {action}: {}", with_sources(error))).ok()
+    if let Err(error) = &outcome {
+        tracing::warn!("cannot {action}: {}", with_sources(error));
+    }
+    outcome.ok()
 }
 
 const fn is_backup_lost(error: &RestoreError) -> bool {
@@ -139,102 +144,4 @@ async fn restore_from(
     let control = layout.data.join(CONTROL_FILE);
     fs::rename(layout.data.join(PENDING_CONTROL_FILE), &control).await.map_err(at(&control))?;
     sync(&layout.data.join("global")).await
-}
-
-/// The absolute directories of a restore.
-struct Layout {
-    data: PathBuf,
-    /// Tablespaces by oid, except those that are directories in `pg_tblspc`.
-    linked: BTreeMap<u32, PathBuf>,
-    /// Directories of the tablespaces that recovery creates.
-    later: Vec<PathBuf>,
-}
-
-impl Layout {
-    fn new(
-        config: &RestoreConfig,
-        tablespaces: &[Tablespace],
-        later: &BTreeMap<String, Lsn>,
-    ) -> Result<Self, RestoreError> {
-        let is_confirmed =
-            |location: &String| config.tablespaces.get(location).is_some_and(|new| new == Path::new(location));
-        if let Some((location, lsn)) = later.iter().find(|(location, _)| !is_confirmed(location)) {
-            return Err(RestoreError::LaterTablespace { location: location.clone(), lsn: *lsn });
-        }
-        let absolute = |path: &Path| path::absolute(path).map_err(at(path));
-        let outside = || tablespaces.iter().filter(|tablespace| Path::new(&tablespace.location).is_absolute());
-        if let Some(old) = config
-            .tablespaces
-            .keys()
-            .find(|&old| !later.contains_key(old) && outside().all(|tablespace| tablespace.location != *old))
-        {
-            return Err(RestoreError::UnknownTablespace(old.clone()));
-        }
-        // There is no default: a path from a backup must not decide where files are written.
-        let linked = outside().map(|Tablespace { oid, location }| {
-            let directory = config.tablespaces.get(location).ok_or_else(|| RestoreError::Unmapped(location.clone()))?;
-            Ok((*oid, absolute(directory)?))
-        });
-        let linked = linked.collect::<Result<_, RestoreError>>()?;
-        Ok(Self { data: absolute(&config.data_directory)?, linked, later: later.keys().map(PathBuf::from).collect() })
-    }
-
-    fn link(&self, oid: u32) -> PathBuf {
-        self.data.join("pg_tblspc").join(oid.to_string())
-    }
-
-    /// Creates the directories, unless one of them has files.
-    async fn create(&self, unpacker: &mut Unpacker) -> Result<(), RestoreError> {
-        let directories = || self.linked.values().chain(&self.later).chain([&self.data]);
-        for directory in directories() {
-            let first = async { fs::read_dir(directory).await?.next_entry().await };
-            match first.await {
-                Ok(Some(_)) => return Err(RestoreError::NotEmpty(directory.clone())),
-                Err(error) if error.kind() != ErrorKind::NotFound => return Err(at(directory)(error)),
-                Ok(None) | Err(_) => {}
-            }
-        }
-        for directory in directories() {
-            unpacker.create_directory(directory).await?;
-            fs::set_permissions(directory, Permissions::from_mode(0o700)).await.map_err(at(directory))?;
-        }
-        Ok(())
-    }
-
-    /// Removes the files of an unfinished restore. [`create`](Self::create) has found no others.
-    async fn clear(&self) -> Result<(), RestoreError> {
-        for directory in self.linked.values().chain([&self.data]) {
-            let cleared = async {
-                let mut entries = fs::read_dir(directory).await?;
-                while let Some(entry) = entries.next_entry().await? {
-                    if entry.file_type().await?.is_dir() {
-                        fs::remove_dir_all(entry.path()).await?;
-                    } else {
-                        fs::remove_file(entry.path()).await?;
-                    }
-                }
-                Ok(())
-            };
-            cleared.await.map_err(at(directory))?;
-        }
-        Ok(())
-    }
-
-    async fn unpack(&self, mut reader: BackupReader, unpacker: &mut Unpacker) -> Result<(), RestoreError> {
-        let path = self.data.join("backup_manifest");
-        let mut manifest = unpacker.create(&path).await?;
-        while let Some(piece) = reader.next().await? {
-            match piece {
-                BackupPiece::Archive(None) => unpacker.begin(&self.data)?,
-                BackupPiece::Archive(Some(Tablespace { oid, .. })) => {
-                    let directory = self.linked.get(&oid).cloned().unwrap_or_else(|| self.link(oid));
-                    unpacker.create_directory(&directory).await?;
-                    unpacker.begin(&directory)?;
-                }
-                BackupPiece::Data(bytes) => unpacker.write(&bytes).await?,
-                BackupPiece::Manifest(bytes) => manifest.write_all(&bytes).await.map_err(at(&path))?,
-            }
-        }
-        manifest.flush().await.map_err(at(&path))
-    }
 }

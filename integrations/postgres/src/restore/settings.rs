@@ -52,13 +52,16 @@ impl Recovery {
             settings.push(("restore_command", self.command(&["fetch", &format!("--timeline={timeline}")]) + " %f %p"));
             settings.push(("recovery_target_timeline", timeline.to_string()));
         }
-        settings.extend(match &self.target {
-            Target::End => None,
-            // The server reads this setting before it knows abbreviations such as Z.
-            Target::Time(time) => Some(("recovery_target_time", time.rfc3339().replace('T', " ").replace('Z', "+00"))),
-            Target::Lsn(lsn) => Some(("recovery_target_lsn", lsn.to_string())),
-            Target::Name(name) => Some(("recovery_target_name", name.clone())),
-        });
+        match &self.target {
+            Target::End => {}
+            Target::Time(time) => {
+                // The server reads this setting before it knows abbreviations such as Z.
+                let time = time.rfc3339().replace('T', " ").replace('Z', "+00");
+                settings.push(("recovery_target_time", time));
+            }
+            Target::Lsn(lsn) => settings.push(("recovery_target_lsn", lsn.to_string())),
+            Target::Name(name) => settings.push(("recovery_target_name", name.clone())),
+        }
         lines(settings)
     }
 

@@ -32,13 +32,14 @@ impl Target {
         let fits = |backup: &BackupInfo| backup.is_on(history) && self.may_follow(backup);
         if let Some(id) = wanted {
             let backup = backups.into_iter().find(|backup| backup.id == id).ok_or(BackupError::Unknown(id))?;
-            return Some(backup).filter(fits).ok_or(RestoreError::Unfit(id));
+            return if fits(&backup) { Ok(backup) } else { Err(RestoreError::Unfit(id)) };
         }
         if backups.is_empty() {
             return Err(BackupError::NoBackup.into());
         }
         let mut fitting = backups.into_iter().filter(fits);
-        if matches!(self, Self::Name(_)) { fitting.next() } else { fitting.next_back() }.ok_or(RestoreError::NoneFits)
+        let chosen = if matches!(self, Self::Name(_)) { fitting.next() } else { fitting.next_back() };
+        chosen.ok_or(RestoreError::NoneFits)
     }
 
     fn may_follow(&self, backup: &BackupInfo) -> bool {

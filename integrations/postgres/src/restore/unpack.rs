@@ -135,9 +135,15 @@ pub(super) async fn sync(path: &Path) -> Result<(), RestoreError> {
 }
 
 fn relative(path: &Path) -> Result<PathBuf, RestoreError> {
-    let parts = path.components().filter(|part| *part != Component::CurDir);
-    let names = parts.map(|part| matches!(part, Component::Normal(_)).then_some(part));
-    names.collect::<Option<_>>().ok_or_else(|| invalid(&format!("the path {path:?}, which leaves its directory")))
+    let mut relative = PathBuf::new();
+    for part in path.components() {
+        match part {
+            Component::Normal(name) => relative.push(name),
+            Component::CurDir => {}
+            _ => return Err(invalid(&format!("the path {path:?}, which leaves its directory"))),
+        }
+    }
+    Ok(relative)
 }
 
 fn invalid(content: &str) -> RestoreError {

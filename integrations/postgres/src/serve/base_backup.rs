@@ -46,7 +46,8 @@ pub(super) async fn run(peer: &mut Peer, log: &WalLog, options: BackupOptions) -
             BackupPiece::Archive(tablespace) => output.begin_archive(tablespace.as_ref()),
             BackupPiece::Data(bytes) => output.archive_data(&bytes)?,
             BackupPiece::Manifest(bytes) if options.manifest => {
-                if !std::mem::replace(&mut has_manifest, true) {
+                if !has_manifest {
+                    has_manifest = true;
                     output.begin(b"m");
                 }
                 output.data(&bytes);

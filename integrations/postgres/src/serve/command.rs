@@ -132,8 +132,10 @@ impl Tokens {
                 }
                 tokens.push_back(Token::Quoted(content));
             } else if is_word(&first) {
-                let word: String =
-                    [first].into_iter().chain(std::iter::from_fn(|| characters.next_if(is_word))).collect();
+                let mut word = String::from(first);
+                while let Some(character) = characters.next_if(is_word) {
+                    word.push(character);
+                }
                 tokens.push_back(Token::Word(word.to_ascii_lowercase()));
             } else if !first.is_whitespace() {
                 tokens.push_back(Token::Mark(first));
@@ -142,12 +144,21 @@ impl Tokens {
         Ok(Self(tokens))
     }
 
+    /// Consumes the next token if it is this `keyword`, and returns true then.
     fn accept(&mut self, keyword: &str) -> bool {
-        matches!(self.0.front(), Some(Token::Word(word)) if word == keyword) && self.0.pop_front().is_some()
+        let is_next = matches!(self.0.front(), Some(Token::Word(word)) if word == keyword);
+        if is_next {
+            self.0.pop_front();
+        }
+        is_next
     }
 
     fn accept_mark(&mut self, mark: char) -> bool {
-        self.0.front() == Some(&Token::Mark(mark)) && self.0.pop_front().is_some()
+        let is_next = self.0.front() == Some(&Token::Mark(mark));
+        if is_next {
+            self.0.pop_front();
+        }
+        is_next
     }
 
     fn physical(&mut self) -> Result<(), CommandError> {

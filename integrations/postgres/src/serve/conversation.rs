@@ -42,7 +42,7 @@ impl<'a> Conversation<'a> {
                 }
             });
         }
-        // A positive process id, from which clients derive the name of a slot, and a key for cancellations.
+        // This is a positive process id, from which clients derive the name of a slot, and a key for cancellations.
         peer.wire.queue(b'K', |body| body.put_u64(environment.random.next() >> 1 | 1 << 32));
         Ok(Self { peer, config, log, description, slot: None })
     }
@@ -72,7 +72,7 @@ impl<'a> Conversation<'a> {
             match frame.kind {
                 b'Q' => return Ok(Some(Fields::new(frame.body).string()?)),
                 b'X' => return Ok(None),
-                // The client's side of a copy that an error has ended.
+                // These belong to the client's side of a copy that an error has ended.
                 b'd' | b'c' | b'f' => {}
                 _ => return Err(frame.unexpected("a replication connection").into()),
             }

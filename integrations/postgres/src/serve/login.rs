@@ -16,7 +16,7 @@ use crate::wire::{Fields, GSS_REQUEST, PROTOCOL_VERSION, TLS_REQUEST, Wire};
 const MAX_BODY_BYTES: usize = 8 << 10;
 const CANCEL_REQUEST: u32 = 80_877_102;
 
-// Codes of the authentication messages.
+// These are the codes of the authentication messages.
 const OK: u32 = 0;
 const SASL: u32 = 10;
 const SASL_CONTINUE: u32 = 11;
@@ -30,7 +30,8 @@ pub(super) async fn accept(
 ) -> Result<Option<Peer>, ServeError> {
     let mut wire = Wire::new(stream, MAX_BODY_BYTES);
     // Each kind of encryption may be requested once. A repetition counts as an unknown version.
-    let (mut asked_tls, mut asked_gss) = (false, false);
+    let mut asked_tls = false;
+    let mut asked_gss = false;
     let (version, parameters) = loop {
         let mut fields = Fields::new(wire.receive_startup().await?);
         match (fields.u32()?, &config.tls) {
@@ -76,7 +77,11 @@ fn negotiate(peer: &mut Peer, version: u32, mut parameters: Fields) -> Result<()
     }
     let mut is_replication = false;
     let mut extensions = Vec::new();
-    while let Some(name) = Some(parameters.string()?).filter(|name| !name.is_empty()) {
+    loop {
+        let name = parameters.string()?;
+        if name.is_empty() {
+            break;
+        }
         let value = parameters.string()?.to_ascii_lowercase();
         if name == "replication" {
             is_replication = ["true", "on", "yes", "1"].contains(&value.as_str());
@@ -102,8 +107,12 @@ async fn authenticate(
     binding: Option<&[u8]>,
     environment: &Environment,
 ) -> Result<(), ServeError> {
-    let offer = binding.map(|_| scram::BOUND).into_iter().chain([scram::UNBOUND, ""]);
-    queue_request(peer, SASL, &offer.flat_map(|name| [name, "\0"]).collect::<String>());
+    // Each mechanism ends with a zero byte, and so does their list.
+    let mut offer = format!("{}\0\0", scram::UNBOUND);
+    if binding.is_some() {
+        offer = format!("{}\0{offer}", scram::BOUND);
+    }
+    queue_request(peer, SASL, &offer);
     let mut initial = Fields::new(response(peer).await?);
     let mechanism = initial.string()?;
     let length = initial.u32()?;

@@ -53,7 +53,7 @@ impl Peer {
             body.put_u16(count);
             for (name, kind) in columns {
                 put_string(body, name);
-                // No table and no attribute; the type, its size and no modifier; text format.
+                // A column has no table and no attribute, then its type and size, no modifier, and the text format.
                 body.put_bytes(0, 6);
                 body.put_u32(kind as u32);
                 body.put_i16(match kind {

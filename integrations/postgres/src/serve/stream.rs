@@ -35,10 +35,12 @@ pub(super) async fn run(
         switch => {
             tracing::info!("streaming from {from}");
             let known_end = switch.map_or(end.position.lsn, |switch| switch.lsn.min(end.position.lsn));
-            Sender { peer, sent: lsn, known_end, silent_ticks: 0 }.copy(&mut reader).await? == Phase::Ended
+            let sender = Sender { peer, sent: lsn, known_end, silent_ticks: 0 };
+            let last_phase = sender.copy(&mut reader).await?;
+            last_phase == Phase::Ended
         }
     };
-    if let Some(Position { timeline, lsn }) = reader.timeline_end().filter(|_| has_reached_end) {
+    if has_reached_end && let Some(Position { timeline, lsn }) = reader.timeline_end() {
         let columns = [("next_tli", Int8), ("next_tli_startpos", Text)];
         peer.result("START_STREAMING", columns, &[[text(timeline), text(lsn)]]);
     } else {

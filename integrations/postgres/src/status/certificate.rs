@@ -20,7 +20,9 @@ pub(super) fn time_left(environment: &Environment) -> Option<Duration> {
 pub async fn warn_before_expiry(environment: &Environment) -> Infallible {
     loop {
         // Renewed files count, although the connections still use the old ones.
-        if let Some(Err(error)) = environment.tls.as_ref().map(|tls| tls.reload()) {
+        if let Some(tls) = &environment.tls
+            && let Err(error) = tls.reload()
+        {
             tracing::warn!("cannot read the certificates again: {error}");
         }
         if let Some(left) = time_left(environment).filter(|left| *left < WARNING_TIME) {

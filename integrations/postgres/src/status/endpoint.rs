@@ -95,13 +95,19 @@ impl Endpoint<'_> {
     async fn server(&self) -> Option<ServerStatus> {
         let _turn = self.turn.lock().await;
         let server = ServerStatus::read(&self.config.source, &self.config.slot, self.environment).await;
-        server.inspect_err(|error| tracing::debug!("no metrics of the server: {error}")).ok()
+        if let Err(error) = &server {
+            tracing::debug!("no metrics of the server: {error}");
+        }
+        server.ok()
     }
 
     async fn status(&self, server: Option<ServerStatus>) -> Option<Status> {
         let read =
             async { Status::read(&WalLog::open(self.client, &self.config.log).await?, server, self.environment).await };
         let status = self.environment.clock.timeout(LOG_TIMEOUT, read).await.ok()?;
-        status.inspect_err(|error| tracing::debug!("no metrics of the log: {error}")).ok()
+        if let Err(error) = &status {
+            tracing::debug!("no metrics of the log: {error}");
+        }
+        status.ok()
     }
 }

@@ -72,6 +72,22 @@ struct Takeover<'a> {
     progress: Option<(Position, Duration)>,
 }
 
+/// The end of the wait for the replay of a fenced log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Replay {
+    Complete,
+    /// The standby has stalled, and `force` gives up the commits that it lacks.
+    Abandoned,
+}
+
+/// The judgement of a standby before the fence.
+enum Readiness {
+    /// It will reach the log's end.
+    Follows,
+    /// It does not follow yet. If it stays so, the takeover fails with this error.
+    Waits(TakeoverError),
+}
+
 impl Takeover<'_> {
     /// Returns true if the receiver may abandon WAL of the log.
     async fn run(&mut self, end: &LogEnd, description: &Description) -> Result<bool, TakeoverError> {
@@ -79,14 +95,15 @@ impl Takeover<'_> {
         let mut force = self.config.force;
         if let Some(timeline) = self.check_standby(*end, description.clone()).await? {
             // The standby may have followed the winner of a race, which must not be fenced.
-            let newest = self.log.describe().await?.1.history.timeline();
+            let (_, present) = self.log.describe().await?;
+            let newest = present.history.timeline();
             if newest > description.history.timeline() || !self.may_fence(timeline) {
                 return Err(TakeoverError::Overtaken(newest.max(timeline)));
             }
             self.server.ensure_slot().await?;
             let end = self.fence(timeline).await?;
             // Without a loss of its own, a forced takeover must not displace the winner of a race.
-            force = !self.replay(timeline, &end).await?;
+            force = self.replay(timeline, &end).await? == Replay::Abandoned;
             self.promote(timeline).await?;
         }
         self.check_primary(force).await?;
@@ -110,37 +127,18 @@ impl Takeover<'_> {
             self.server.check_promotable().await?;
             let replayed = standby.replayed;
             let timeline = newest.max(replayed.timeline);
-            let mut obstacle = TakeoverError::NotFollowing { replayed, log: end.position };
-            let follows = match self.place(&end, &description, &standby).await? {
-                Lineage::Earlier => false,
-                Lineage::Same(lsn) => match self.log.seek(description.history.position(lsn)).await {
-                    Ok(_) => {
-                        let waiting = backlog.get_or_insert(standby.received).filter(|received| lsn < *received);
-                        if let Some(received) = waiting {
-                            obstacle = TakeoverError::Blocked { replayed, received };
-                        }
-                        (standby.has_source && waiting.is_none()) || self.is_complete(&end, &description, lsn).await?
-                    }
-                    // It may still pass the gap, with WAL that it has received already.
-                    Err(WalLogError::Missing { next, .. }) => {
-                        obstacle = TakeoverError::BeforeLog { replayed, start: next };
-                        false
-                    }
-                    Err(error) => return Err(error.into()),
-                },
-                Lineage::Later(switch)
-                    if self.config.force || self.is_complete(&end, &description, switch.lsn).await? =>
-                {
-                    true
-                }
-                Lineage::Later(switch) => return Err(Refusal::PromotedEarly { switch, log: end.position }.into()),
-            };
+            let readiness = self.judge(&end, &description, &standby, &mut backlog).await?;
             // A promotion chooses the number after the newest timeline that the standby has a history file of.
             let outnumbers = self.server.history(timeline).await?.is_some();
             if end.min_timeline > timeline.next() {
                 return Err(Refusal::Superseded { server: timeline, required: end.min_timeline }.into());
             }
-            if !(follows && outnumbers) {
+            let obstacle = match readiness {
+                Readiness::Follows if outnumbers => None,
+                Readiness::Follows => Some(TakeoverError::NotFollowing { replayed, log: end.position }),
+                Readiness::Waits(obstacle) => Some(obstacle),
+            };
+            if let Some(obstacle) = obstacle {
                 if self.pause(replayed).await {
                     continue;
                 }
@@ -160,21 +158,63 @@ impl Takeover<'_> {
         self.max_timeline.is_none_or(|max| timeline <= max)
     }
 
+    /// Judges whether `standby` will replay the log up to `end`. `backlog` keeps the end of the WAL that it had received
+    /// when it was first seen on the log's timeline.
+    async fn judge(
+        &mut self,
+        end: &LogEnd,
+        description: &Description,
+        standby: &Standby,
+        backlog: &mut Option<Option<Lsn>>,
+    ) -> Result<Readiness, TakeoverError> {
+        let replayed = standby.replayed;
+        let not_following = TakeoverError::NotFollowing { replayed, log: end.position };
+        let lsn = match self.place(end, description, standby).await? {
+            Lineage::Earlier => return Ok(Readiness::Waits(not_following)),
+            Lineage::Same(lsn) => lsn,
+            Lineage::Later(switch) => {
+                if self.config.force || self.is_complete(end, description, switch.lsn).await? {
+                    return Ok(Readiness::Follows);
+                }
+                return Err(Refusal::PromotedEarly { switch, log: end.position }.into());
+            }
+        };
+        match self.log.seek(description.history.position(lsn)).await {
+            Ok(_) => {}
+            // It may still pass the gap, with WAL that it has received already.
+            Err(WalLogError::Missing { next, .. }) => {
+                return Ok(Readiness::Waits(TakeoverError::BeforeLog { replayed, start: next }));
+            }
+            Err(error) => return Err(error.into()),
+        }
+
+        let first_received = *backlog.get_or_insert(standby.received);
+        let unreplayed = first_received.filter(|received| lsn < *received);
+        if (standby.has_source && unreplayed.is_none()) || self.is_complete(end, description, lsn).await? {
+            return Ok(Readiness::Follows);
+        }
+        match unreplayed {
+            Some(received) => Ok(Readiness::Waits(TakeoverError::Blocked { replayed, received })),
+            None => Ok(Readiness::Waits(not_following)),
+        }
+    }
+
     async fn fence(&self, timeline: TimelineId) -> Result<LogEnd, TakeoverError> {
         let end = self.log.fence(timeline, "takeover").await?;
         tracing::info!("timeline {timeline} is fenced, and the log ends at {}", end.position);
         Ok(end)
     }
 
-    /// Waits until the standby has replayed every whole record before `end`. Returns false if `force` has
-    /// ended the wait.
-    async fn replay(&mut self, fenced: TimelineId, end: &LogEnd) -> Result<bool, TakeoverError> {
+    /// Waits until the standby has replayed every whole record before `end`.
+    async fn replay(&mut self, fenced: TimelineId, end: &LogEnd) -> Result<Replay, TakeoverError> {
         let description = self.log.description_at(end).await?;
         let mut examined = None;
         self.progress = None;
         while let Some(standby) = self.server.standby().await? {
             check_not_overtaken(fenced, end)?;
-            if examined.replace(standby.replayed) != Some(standby.replayed)
+            let has_moved = examined != Some(standby.replayed);
+            examined = Some(standby.replayed);
+            if has_moved
                 && let Lineage::Same(lsn) | Lineage::Later(Position { lsn, .. }) =
                     self.place(end, &description, &standby).await?
                 && self.is_complete(end, &description, lsn).await?
@@ -185,10 +225,10 @@ impl Takeover<'_> {
                 self.check_still_fenced(fenced).await?;
                 let is_blocked = standby.received > Some(standby.replayed.lsn);
                 let stalled = TakeoverError::Stalled { replayed: standby.replayed, log: end.position, is_blocked };
-                return if self.config.force { Ok(false) } else { Err(stalled) };
+                return if self.config.force { Ok(Replay::Abandoned) } else { Err(stalled) };
             }
         }
-        Ok(true)
+        Ok(Replay::Complete)
     }
 
     async fn promote(&mut self, fenced: TimelineId) -> Result<(), TakeoverError> {
@@ -240,7 +280,8 @@ impl Takeover<'_> {
     }
 
     async fn check_still_fenced(&self, fenced: TimelineId) -> Result<(), TakeoverError> {
-        check_not_overtaken(fenced, &self.log.describe().await?.0)
+        let (end, _) = self.log.describe().await?;
+        check_not_overtaken(fenced, &end)
     }
 
     async fn place(&mut self, end: &LogEnd, log: &Description, standby: &Standby) -> Result<Lineage, TakeoverError> {
@@ -287,7 +328,10 @@ impl Takeover<'_> {
     /// Waits for the next poll. Returns false if the standby has been at `replayed` for too long.
     async fn pause(&mut self, replayed: Position) -> bool {
         let now = self.environment.clock.monotonic();
-        let since = self.progress.filter(|&(last, _)| last == replayed).map_or(now, |(_, since)| since);
+        let since = match self.progress {
+            Some((last, since)) if last == replayed => since,
+            _ => now,
+        };
         self.progress = Some((replayed, since));
         self.environment.clock.sleep(POLL_INTERVAL).await;
         now.saturating_sub(since) < self.patience

@@ -4,11 +4,11 @@
 //! PostgreSQL 13 to 18. Assumes a server with this machine's byte order.
 
 const HEADER_BYTES: usize = 24;
-// Resource managers.
+// These are ids of resource managers.
 const XLOG: u8 = 0;
 const TRANSACTION: u8 = 1;
 const TABLESPACE: u8 = 5;
-// Parts that precede a record's data.
+// These are ids of the parts that precede a record's data.
 const TOP_LEVEL_XID: u8 = 252;
 const ORIGIN: u8 = 253;
 const LONG_DATA: u8 = 254;
@@ -43,7 +43,7 @@ impl<'a> Event<'a> {
         let manager = *head.get(17)?;
         let text = |from: usize| data(head)?.get(from..)?.split(|&byte| byte == 0).next();
         match (manager, kind) {
-            // Also of prepared transactions. The highest bit is a flag.
+            // These are commits and aborts, including those of prepared transactions. The highest bit is a flag.
             (TRANSACTION, _) if matches!(kind & 0x70, 0x00 | 0x20 | 0x30 | 0x40) => {
                 Some(Self::TransactionEnd(i64::from_ne_bytes(*data(head)?.first_chunk()?)))
             }

@@ -55,11 +55,14 @@ impl History {
             let line = String::from_utf8_lossy(line);
             let mut fields = line.split_ascii_whitespace();
             let Some(first) = fields.next().filter(|field| !field.starts_with('#')) else { continue };
-            let entry = first.parse().ok().zip(fields.next().and_then(|end| end.parse().ok()));
-            let ancestor = entry.map(|(timeline, end)| Ancestor { timeline, end, line_start }).filter(|ancestor| {
-                ancestor.timeline < timeline && ancestors.last().is_none_or(|last| last.timeline < ancestor.timeline)
-            });
-            ancestors.push(ancestor.ok_or_else(|| HistoryError { timeline, line: line.trim_end().to_owned() })?);
+            let malformed = || HistoryError { timeline, line: line.trim_end().to_owned() };
+            let ancestor: TimelineId = first.parse().map_err(|_| malformed())?;
+            let end: Lsn = fields.next().and_then(|end| end.parse().ok()).ok_or_else(malformed)?;
+            let is_increasing = ancestors.last().is_none_or(|last| last.timeline < ancestor);
+            if !is_increasing || ancestor >= timeline {
+                return Err(malformed());
+            }
+            ancestors.push(Ancestor { timeline: ancestor, end, line_start });
         }
         Ok(Self { timeline, content, ancestors })
     }
@@ -102,7 +105,7 @@ impl History {
 
     /// Returns `lsn` with the timeline that has written the byte there.
     pub fn position(&self, lsn: Lsn) -> Position {
-        // Newest first, like PostgreSQL: a timeline may end before the point at which it began.
+        // The search begins at the newest one, like PostgreSQL's: a timeline may end before the point at which it began.
         let later = self.ancestors.iter().rev().take_while(|ancestor| lsn < ancestor.end);
         Position { timeline: later.last().map_or(self.timeline, |ancestor| ancestor.timeline), lsn }
     }

@@ -38,7 +38,7 @@ impl Lsn {
         self.0.saturating_sub(earlier.0)
     }
 
-    /// Same as [`since`](Self::since), but at most `limit`. Suits an index into a slice.
+    /// Returns the bytes from `earlier` to this LSN, but at most `limit`. Suits an index into a slice.
     pub fn since_at_most(self, earlier: Self, limit: usize) -> usize {
         usize::try_from(self.since(earlier)).map_or(limit, |bytes| bytes.min(limit))
     }

@@ -68,54 +68,73 @@ impl RecordEnds {
     /// Consumes the next bytes, and calls `on_record` with the start and the first bytes of each record that ends.
     pub fn walk(&mut self, mut bytes: &[u8], mut on_record: impl FnMut(Lsn, &[u8])) {
         while !bytes.is_empty() {
+            // A step ends with the present page header, length field or record, or else with its page or the input.
             let page = Lsn::new(self.next.get() & !(PAGE_BYTES as u64 - 1));
             let in_page = self.next.since_at_most(page, PAGE_BYTES);
-            let is_first = page == self.segment_size.start_of(page);
-            let header = if is_first { FIRST_PAGE_HEADER_BYTES } else { PAGE_HEADER_BYTES };
-            let wanted = match self.expected {
-                _ if in_page < header => header - in_page,
-                Expected::Unknown => PAGE_BYTES,
-                Expected::Record => ALIGNMENT - self.field.len(),
-                Expected::Rest(rest) => usize::try_from(rest).unwrap_or(PAGE_BYTES),
-            };
+            let header_left = self.header_bytes(page).saturating_sub(in_page);
+            let wanted = if header_left > 0 { header_left } else { self.bytes_wanted() };
             let (taken, later) = bytes.split_at(wanted.min(PAGE_BYTES - in_page).min(bytes.len()));
             bytes = later;
             self.next = self.next.advance(taken.len());
-            match self.expected {
-                Expected::Unknown if in_page >= header => {}
-                Expected::Rest(rest) if in_page >= header => {
-                    self.head.extend_from_slice(&taken[..taken.len().min(HEAD_BYTES - self.head.len())]);
-                    self.expected = Expected::Rest(rest - taken.len() as u64);
+
+            let is_field = header_left > 0 || matches!(self.expected, Expected::Record);
+            if is_field {
+                self.field.extend_from_slice(taken);
+                if taken.len() < wanted {
+                    continue;
                 }
-                _ => {
-                    self.field.extend_from_slice(taken);
-                    if taken.len() < wanted {
-                        continue;
-                    }
-                    let expected = if in_page < header { self.after_header(page) } else { self.after_length() };
-                    self.expected = expected.unwrap_or(Expected::Unknown);
-                    if in_page >= header {
-                        self.start = Some(Lsn::new(self.next.get() - ALIGNMENT as u64));
-                        self.head.clone_from(&self.field);
-                    }
-                    self.field.clear();
+                if header_left > 0 {
+                    self.expected = self.after_header(page).unwrap_or(Expected::Unknown);
+                } else {
+                    self.begin_record();
+                }
+                self.field.clear();
+            } else if let Expected::Rest(rest) = self.expected {
+                let room = HEAD_BYTES - self.head.len();
+                self.head.extend_from_slice(&taken[..taken.len().min(room)]);
+                self.expected = Expected::Rest(rest - taken.len() as u64);
+            }
+            self.finish_step(&mut on_record);
+        }
+    }
+
+    /// Size of the header of the page that begins at `page`. The first page of a segment has a longer one.
+    fn header_bytes(&self, page: Lsn) -> usize {
+        if page == self.segment_size.start_of(page) { FIRST_PAGE_HEADER_BYTES } else { PAGE_HEADER_BYTES }
+    }
+
+    /// Number of bytes that complete what is expected, outside of page headers.
+    fn bytes_wanted(&self) -> usize {
+        match self.expected {
+            Expected::Unknown => PAGE_BYTES,
+            Expected::Record => ALIGNMENT - self.field.len(),
+            Expected::Rest(rest) => usize::try_from(rest).unwrap_or(PAGE_BYTES),
+        }
+    }
+
+    /// Begins the record whose first word is in `field`.
+    fn begin_record(&mut self) {
+        self.expected = self.after_length().unwrap_or(Expected::Unknown);
+        self.start = Some(Lsn::new(self.next.get() - ALIGNMENT as u64));
+        self.head.clone_from(&self.field);
+    }
+
+    /// Moves the complete end, and reports a record that has ended with the last step.
+    fn finish_step(&mut self, on_record: &mut impl FnMut(Lsn, &[u8])) {
+        match self.expected {
+            Expected::Unknown => {
+                self.complete = self.next;
+                self.start = None;
+            }
+            Expected::Rest(0) => {
+                self.complete = self.next;
+                self.expected = Expected::Record;
+                if let Some(start) = self.start.take() {
+                    on_record(start, &self.head);
                 }
             }
-            match self.expected {
-                Expected::Unknown => {
-                    self.complete = self.next;
-                    self.start = None;
-                }
-                Expected::Rest(0) => {
-                    self.complete = self.next;
-                    self.expected = Expected::Record;
-                    if let Some(start) = self.start.take() {
-                        on_record(start, &self.head);
-                    }
-                }
-                Expected::Record => self.start = None,
-                Expected::Rest(_) => {}
-            }
+            Expected::Record => self.start = None,
+            Expected::Rest(_) => {}
         }
     }
 

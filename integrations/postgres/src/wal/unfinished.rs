@@ -36,7 +36,12 @@ impl UnfinishedRecord {
 
     /// Consumes the next bytes. Returns true if all bytes so far belong to one record that lacks its end.
     pub fn accepts(&mut self, bytes: &[u8]) -> bool {
-        self.is_unfinished = self.is_unfinished && bytes.iter().all(|&byte| self.accepts_byte(byte));
+        for &byte in bytes {
+            if !self.is_unfinished {
+                break;
+            }
+            self.is_unfinished = self.accepts_byte(byte);
+        }
         self.is_unfinished
     }
 
@@ -44,7 +49,8 @@ impl UnfinishedRecord {
         let in_segment = self.next.since(self.segment_size.start_of(self.next));
         let in_page = in_segment % PAGE_BYTES;
         self.next = self.next.advance(1);
-        if in_page < if in_segment < PAGE_BYTES { FIRST_PAGE_HEADER_BYTES } else { PAGE_HEADER_BYTES } {
+        let header_bytes = if in_segment < PAGE_BYTES { FIRST_PAGE_HEADER_BYTES } else { PAGE_HEADER_BYTES };
+        if in_page < header_bytes {
             // After a crash, a server abandons a partial record and writes others on the next page.
             return in_page != PAGE_FLAGS_INDEX || (byte & CONTINUES_RECORD != 0) == (self.seen > 0);
         }

@@ -10,8 +10,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// Largest body of a startup message, as in PostgreSQL.
 const MAX_STARTUP_BYTES: usize = 10_000;
-/// Free space of the input buffer before a read: at least the first, and the second after growing.
-const READ_BYTES: (usize, usize) = (16 << 10, 256 << 10);
+/// Least free space of the input buffer before a read.
+const MIN_READ_BYTES: usize = 16 << 10;
+
+/// Free space of the input buffer after it has grown.
+const GROWN_READ_BYTES: usize = 256 << 10;
 
 /// Error of a connection or of its messages.
 #[derive(Debug, thiserror::Error)]
@@ -126,7 +129,7 @@ impl Wire {
         self.queue_startup(write);
     }
 
-    /// Same as [`queue`](Self::queue), for a message without a kind.
+    /// Queues a message without a kind, like [`queue`](Self::queue).
     pub fn queue_startup(&mut self, write: impl FnOnce(&mut BytesMut)) {
         let start = self.output.len();
         self.output.put_u32(0);
@@ -161,8 +164,8 @@ impl Wire {
     }
 
     async fn fill(&mut self) -> Result<(), WireError> {
-        if self.input.capacity() - self.input.len() < READ_BYTES.0 {
-            self.input.reserve(READ_BYTES.1);
+        if self.input.capacity() - self.input.len() < MIN_READ_BYTES {
+            self.input.reserve(GROWN_READ_BYTES);
         }
         if self.stream.read_buf(&mut self.input).await? == 0 { Err(WireError::Closed) } else { Ok(()) }
     }
