@@ -118,18 +118,18 @@ impl Arguments {
             let hidden: Vec<clap::Arg> = hidden.iter().filter(|flag| !is_own(flag)).cloned().collect();
             command.args(hidden)
         };
-        let command = NO_CLIENTS.iter().fold(command, |command, name| command.mut_subcommand(name, hide));
-        let command = command.mut_subcommand("config", |config| {
-            ["check", "show"].iter().fold(hide(config), |config, name| config.mut_subcommand(name, hide))
-        });
-        let command = command.mut_subcommand("profile", |profile| {
-            ["list", "use", "delete"].iter().fold(profile, |profile, name| profile.mut_subcommand(name, hide))
-        });
-        let command = command.mut_subcommand("certs", |certs| {
-            let on_files = ["init", "node", "user", "trust", "show", "rotate-ca", "retire-ca"];
-            on_files.iter().fold(certs, |certs, name| certs.mut_subcommand(name, hide))
-        });
-        command.mut_subcommand("bench", |bench| bench.mut_subcommand("disk", hide))
+        let hide_in = |mut parent: clap::Command, names: &[&str]| {
+            for name in names {
+                parent = parent.mut_subcommand(name, hide);
+            }
+            parent
+        };
+        let certs_on_files = ["init", "node", "user", "trust", "show", "rotate-ca", "retire-ca"];
+        hide_in(command, &NO_CLIENTS)
+            .mut_subcommand("config", |config| hide_in(hide(config), &["check", "show"]))
+            .mut_subcommand("profile", |profile| hide_in(profile, &["list", "use", "delete"]))
+            .mut_subcommand("certs", |certs| hide_in(certs, &certs_on_files))
+            .mut_subcommand("bench", |bench| hide_in(bench, &["disk"]))
     }
 }
 

@@ -46,15 +46,17 @@ pub(crate) struct RecoverArguments {
 }
 
 pub(crate) async fn run(arguments: RecoverArguments) -> Result<(), Failure> {
-    let mode = match (arguments.dry_run, arguments.accept_data_loss, arguments.accept_incomplete) {
-        (true, ..) => RecoveryMode::DryRun,
-        (false, true, false) => RecoveryMode::IfComplete,
-        (false, true, true) => RecoveryMode::EvenIfIncomplete,
-        (false, false, _) => {
-            let message = "data that only other nodes have will be lost permanently: see what this directory has \
-                           with --dry-run, and confirm with --accept-data-loss";
-            return Err(Failure::Usage(message.to_owned()));
-        }
+    if !arguments.dry_run && !arguments.accept_data_loss {
+        let message = "data that only other nodes have will be lost permanently: see what this directory has \
+                       with --dry-run, and confirm with --accept-data-loss";
+        return Err(Failure::Usage(message.to_owned()));
+    }
+    let mode = if arguments.dry_run {
+        RecoveryMode::DryRun
+    } else if arguments.accept_incomplete {
+        RecoveryMode::EvenIfIncomplete
+    } else {
+        RecoveryMode::IfComplete
     };
     let refused = |error: ConfigError| Failure::Refused(error.to_string());
     let config = arguments.config.draft().and_then(Draft::validate).map_err(refused)?;
@@ -114,11 +116,17 @@ fn write_logs<'a>(logs: impl Iterator<Item = &'a LogCopy>, output: &mut impl Wri
     table.write(output, "")
 }
 
-/// `2 complete logs, 1 incomplete, 3 lost`
+/// Returns a text such as `2 complete logs, 1 incomplete, 3 lost`.
 fn summary(logs: &[LogCopy]) -> String {
     let complete = logs.iter().filter(|log| log.completeness == Completeness::Complete).count();
     let lost = logs.iter().filter(|log| log.survived.is_none()).count();
-    let others = [(logs.len() - complete - lost, "incomplete"), (lost, "lost")].into_iter();
-    let others = others.filter(|(count, _)| *count > 0).map(|(count, state)| format!(", {count} {state}"));
-    counted(complete as u64, "complete log", "complete logs") + &others.collect::<String>()
+    let incomplete = logs.len() - complete - lost;
+    let mut summary = counted(complete as u64, "complete log", "complete logs");
+    if incomplete > 0 {
+        summary += &format!(", {incomplete} incomplete");
+    }
+    if lost > 0 {
+        summary += &format!(", {lost} lost");
+    }
+    summary
 }

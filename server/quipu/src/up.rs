@@ -105,9 +105,11 @@ impl UpArguments {
         // The file overrides the defaults. The nodes report its errors.
         let file = self.config.as_ref().and_then(|file| Draft::new().file(file).ok()).unwrap_or_default().entries();
         let is_open = |key| file.iter().any(|entry| entry.key == key && matches!(entry.origin, Origin::Default));
-        arguments.extend(
-            DEFAULTS.into_iter().filter(|(key, _)| is_open(*key)).map(|(key, value)| format!("--set={key}={value}")),
-        );
+        for (key, value) in DEFAULTS {
+            if is_open(key) {
+                arguments.push(format!("--set={key}={value}"));
+            }
+        }
         arguments.extend(self.settings.iter().map(|setting| format!("--set={setting}")));
         let config = LocalClusterConfig {
             program,
@@ -122,14 +124,36 @@ impl UpArguments {
     }
 }
 
+/// The reason for which `quipu up` ends by itself.
+#[derive(Debug, thiserror::Error)]
+enum UpError {
+    #[error(transparent)]
+    Cluster(#[from] LocalClusterError),
+    #[error(transparent)]
+    Signals(std::io::Error),
+    #[error("{0}; if another cluster uses this port, choose another one with --base-port")]
+    PortInUse(LocalClusterError),
+    #[error("{0}: choose others with --kafka-port")]
+    KafkaPortInUse(LocalClusterError),
+    #[error("no node is left")]
+    NoNodeIsLeft,
+}
+
 pub(crate) async fn run(arguments: UpArguments) -> ExitCode {
+    match run_cluster(&arguments).await {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            report(&error.to_string());
+            ExitCode::from(REFUSED)
+        }
+    }
+}
+
+/// Runs the nodes until a signal comes or none is left, and then stops all of them.
+async fn run_cluster(arguments: &UpArguments) -> Result<(), UpError> {
     let environment = quipu_sdk::system::environment();
-    let started = arguments.cluster(environment.clone()).map_err(|error| error.to_string());
-    let (mut cluster, mut signals) = match (started, Signals::listen()) {
-        (Ok(cluster), Ok(signals)) => (cluster, signals),
-        (Err(error), _) => return fail(&error),
-        (_, Err(error)) => return fail(&error.to_string()),
-    };
+    let mut cluster = arguments.cluster(environment.clone())?;
+    let mut signals = Signals::listen().map_err(UpError::Signals)?;
     let certificates = cluster.certificates().cloned();
     let renewing = async {
         match &certificates {
@@ -141,14 +165,12 @@ pub(crate) async fn run(arguments: UpArguments) -> ExitCode {
     let outcome = tokio::select! {
         biased;
         _ = signals.next() => Ok(()),
-        outcome = supervise(&mut cluster, &environment, &arguments) => outcome,
+        outcome = supervise(&mut cluster, &environment, arguments) => outcome,
         () = renewing => Ok(()),
     };
     let stopped = cluster.stop(STOP_TIMEOUT).await;
-    match outcome.and(stopped.map_err(|error| error.to_string())) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => fail(&error),
-    }
+    outcome?;
+    Ok(stopped?)
 }
 
 /// Starts every node and keeps them running. Returns only when none is left.
@@ -156,13 +178,9 @@ async fn supervise(
     cluster: &mut LocalCluster,
     environment: &Environment,
     arguments: &UpArguments,
-) -> Result<(), String> {
-    let in_use = |error| format!("{error}; if another cluster uses this port, choose another one with --base-port");
-    cluster.addresses_are_free().await.map_err(in_use)?;
-    cluster
-        .enable_kafka(arguments.kafka_port)
-        .await
-        .map_err(|error| format!("{error}: choose others with --kafka-port"))?;
+) -> Result<(), UpError> {
+    cluster.addresses_are_free().await.map_err(UpError::PortInUse)?;
+    cluster.enable_kafka(arguments.kafka_port).await.map_err(UpError::KafkaPortInUse)?;
     let restart = arguments.restart;
     let kafka_hint = Some(kafka_hint(cluster));
     let awaited = BTreeMap::new();
@@ -226,42 +244,45 @@ struct Supervisor<'a> {
 }
 
 impl Supervisor<'_> {
-    async fn run(mut self) -> Result<(), String> {
+    async fn run(mut self) -> Result<(), UpError> {
         for node in self.cluster.nodes() {
             self.start(node);
         }
         loop {
             // If no node has ever served, a restart does not help: a setting is probably wrong.
             if !self.cluster.is_running() && (self.awaited.is_empty() || !self.has_served) {
-                return Err("no node is left".to_owned());
+                return Err(UpError::NoNodeIsLeft);
             }
-            // The lines come last, but do not wait for a node that cannot start.
-            if self.has_served
-                && self.awaited.keys().all(|node| self.failed_starts.contains_key(node))
-                && let Some(hint) = self.kafka_hint.take()
-            {
-                // The nodes say so too, but only in their files.
-                if let Some(warning) = quipu::this_build::speed_warning() {
-                    report(warning);
-                }
-                report(&hint);
-                if let Some(address) = self.cluster.console_address(NodeId::new(1)) {
-                    report(&format!("the console is at {address}"));
-                }
-                if let Some(exports) = self.exports.take() {
-                    print(&exports);
-                }
+            // The hints come last, but do not wait for a node that cannot start.
+            if self.has_served && self.awaited.keys().all(|node| self.failed_starts.contains_key(node)) {
+                self.print_hints_once();
             }
             tokio::select! {
                 biased;
                 ended = self.cluster.ended() => {
-                    let (node, status) = ended.map_err(|error| error.to_string())?;
+                    let (node, status) = ended?;
                     self.on_end(node, status);
                 }
                 (node, event) = next_event(&mut self.awaited) => {
-                    self.on_event(node, event.map_err(|error| error.to_string())?);
+                    self.on_event(node, event?);
                 }
             }
+        }
+    }
+
+    /// Prints how to reach the cluster, unless that has been done.
+    fn print_hints_once(&mut self) {
+        let Some(hint) = self.kafka_hint.take() else { return };
+        // The nodes say so too, but only in their files.
+        if let Some(warning) = quipu::this_build::speed_warning() {
+            report(warning);
+        }
+        report(&hint);
+        if let Some(address) = self.cluster.console_address(NodeId::new(1)) {
+            report(&format!("the console is at {address}"));
+        }
+        if let Some(exports) = self.exports.take() {
+            print(&exports);
         }
     }
 
@@ -338,11 +359,6 @@ async fn next_event<T>(awaited: &mut BTreeMap<NodeId, LocalBoxFuture<'static, T>
     let ((node, event), ..) = future::select_all(each).await;
     awaited.remove(&node);
     (node, event)
-}
-
-fn fail(error: &str) -> ExitCode {
-    report(error);
-    ExitCode::from(REFUSED)
 }
 
 #[cfg(test)]

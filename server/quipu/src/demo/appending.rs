@@ -88,7 +88,8 @@ impl<'a> Appending<'a> {
                 return Ok(());
             }
             self.sent += records.len() as u64;
-            self.in_flight.push_back(self.producer.enqueue(records).await?);
+            let append = self.producer.enqueue(records).await?;
+            self.in_flight.push_back(append);
         }
         Ok(())
     }

@@ -19,14 +19,18 @@ pub(super) struct Watcher<'a> {
     pub(super) environment: &'a Environment,
 }
 
+/// The result of one look at the log.
+enum Seen<T> {
+    Reached(T),
+    /// The wait goes on. Its time limit starts again whenever `progress` changes.
+    Waiting {
+        progress: u64,
+    },
+}
+
 impl Watcher<'_> {
-    /// Polls the log until `seen` returns `Ok`. `Err` contains the progress: the time limit starts
-    /// again whenever it changes.
-    async fn until<T>(
-        &self,
-        what: &str,
-        mut seen: impl FnMut(&LogDescription) -> Result<T, u64>,
-    ) -> Result<T, Failure> {
+    /// Polls the log until `seen` has reached its goal. `what` describes that goal, for an error.
+    async fn until<T>(&self, what: &str, mut seen: impl FnMut(&LogDescription) -> Seen<T>) -> Result<T, Failure> {
         let clock = &self.environment.clock;
         let mut progress = 0;
         let mut since = clock.monotonic();
@@ -34,12 +38,12 @@ impl Watcher<'_> {
             // Right after a crash, no node may respond.
             if let Ok(description) = self.client.describe_log(self.log).await {
                 match seen(&description) {
-                    Ok(found) => return Ok(found),
-                    Err(now) if now != progress => {
+                    Seen::Reached(found) => return Ok(found),
+                    Seen::Waiting { progress: now } if now != progress => {
                         progress = now;
                         since = clock.monotonic();
                     }
-                    Err(_) => {}
+                    Seen::Waiting { .. } => {}
                 }
             }
             if clock.monotonic().saturating_sub(since) > PROGRESS_TIMEOUT {
@@ -52,8 +56,8 @@ impl Watcher<'_> {
     /// Waits for a leader that is not on `lost`. Returns its node and term.
     pub(super) async fn leader_other_than(&self, lost: Option<NodeId>) -> Result<(NodeId, u64), Failure> {
         let seen = |description: &LogDescription| match description.leader {
-            Some(leader) if Some(leader) != lost => Ok((leader, description.term.get())),
-            _ => Err(0),
+            Some(leader) if Some(leader) != lost => Seen::Reached((leader, description.term.get())),
+            _ => Seen::Waiting { progress: 0 },
         };
         self.until("the log has a leader", seen).await
     }
@@ -76,15 +80,19 @@ impl Watcher<'_> {
 
     /// Returns the present replica on `node`.
     pub(super) async fn replica_on(&self, node: NodeId) -> Result<ReplicaId, Failure> {
-        let seen = |description: &LogDescription| on(description, node).map(|replica| replica.replica).ok_or(0);
+        let seen = |description: &LogDescription| match on(description, node) {
+            Some(replica) => Seen::Reached(replica.replica),
+            None => Seen::Waiting { progress: 0 },
+        };
         self.until("the node has a replica", seen).await
     }
 
     /// Waits until the replica on `node` has all records.
     pub(super) async fn caught_up(&self, node: NodeId) -> Result<(), Failure> {
-        let seen = |description: &LogDescription| {
-            let replica = on(description, node).ok_or(0_u64)?;
-            if votes(replica) && replica.end == description.range.end() { Ok(()) } else { Err(replica.end.get()) }
+        let seen = |description: &LogDescription| match on(description, node) {
+            Some(replica) if votes(replica) && replica.end == description.range.end() => Seen::Reached(()),
+            Some(replica) => Seen::Waiting { progress: replica.end.get() },
+            None => Seen::Waiting { progress: 0 },
         };
         self.until("the node has caught up", seen).await
     }
@@ -101,13 +109,14 @@ impl Watcher<'_> {
         let mut reported = None;
         let seen = |description: &LogDescription| {
             let Some(replica) = on(description, node).filter(|replica| replica.replica != lost) else {
-                return Err(0);
+                return Seen::Waiting { progress: 0 };
             };
-            let is_whole = replica.end == description.range.end();
-            let stage = match (is_whole, votes(replica)) {
-                (true, true) => Resync::Votes,
-                (true, false) => Resync::CaughtUp,
-                (false, _) => Resync::Learns,
+            let stage = if replica.end != description.range.end() {
+                Resync::Learns
+            } else if votes(replica) {
+                Resync::Votes
+            } else {
+                Resync::CaughtUp
             };
             bar.set_length(description.range.end().get());
             bar.set_position(replica.end.get());
@@ -116,7 +125,11 @@ impl Watcher<'_> {
                 on_stage(stage, replica.replica);
             }
             let lost_is_gone = description.replicas.iter().all(|replica| replica.replica != lost);
-            if stage == Resync::Votes && lost_is_gone { Ok(()) } else { Err(replica.end.get() + 1) }
+            if stage == Resync::Votes && lost_is_gone {
+                return Seen::Reached(());
+            }
+            // A new replica without records is progress too.
+            Seen::Waiting { progress: replica.end.get() + 1 }
         };
         self.until("the node has resynced", seen).await
     }

@@ -37,9 +37,10 @@ impl Control {
                 accepted = self.0.accept() => accepted.map_err(|error| Failure::system("accept a request", &error))?,
             };
             if let Ok(Ok(node)) = clock.timeout(Duration::from_secs(5), caller.read_u64()).await {
-                let reply = restart(cluster, NodeId::new(node))
-                    .await
-                    .map_or_else(|error| error.to_string(), |_| "ok".to_owned());
+                let reply = match restart(cluster, NodeId::new(node)).await {
+                    Ok(_) => "ok".to_owned(),
+                    Err(error) => error.to_string(),
+                };
                 // A caller that has left needs no reply.
                 let _ = caller.write_all(reply.as_bytes()).await;
             }

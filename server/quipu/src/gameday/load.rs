@@ -53,12 +53,18 @@ impl Ledger {
                     record.headers.iter().map(|header| &header.value).chain([&record.key, &record.value]).flatten();
                 bytes += parts.fold(BYTES_OF_AN_EMPTY_RECORD, |sum, part| sum + part.len());
                 number += 1;
-                place.send((environment.clock.monotonic(), producer.send(record.clone()).await, record));
+                let began = environment.clock.monotonic();
+                let delivery = producer.send(record.clone()).await;
+                place.send((began, delivery, record));
             }
         };
         let noting = async {
             while let Some((began, delivery, record)) = unanswered.recv().await {
-                match async { delivery.ok()?.await.ok() }.await {
+                let acknowledged_at = match delivery {
+                    Ok(delivery) => delivery.await.ok(),
+                    Err(_) => None,
+                };
+                match acknowledged_at {
                     Some(offset) => {
                         self.acknowledged.push((offset, ReadRecord::new(offset, record).digest()));
                     }
@@ -67,7 +73,8 @@ impl Ledger {
                 self.longest_wait = self.longest_wait.max(environment.clock.monotonic().saturating_sub(began));
             }
         };
-        tokio::join!(sending, noting, std::future::pending()).2
+        tokio::join!(sending, noting);
+        std::future::pending().await
     }
 
     /// Compares the log with the acknowledged records, and returns the summary.
@@ -77,7 +84,9 @@ impl Ledger {
         let all = self.acknowledged.len() as u64;
         let mut intact = 0;
         while let Some(record) = reader.next().await? {
-            intact += u64::from(self.acknowledged.binary_search(&(record.offset, record.digest())).is_ok());
+            if self.acknowledged.binary_search(&(record.offset, record.digest())).is_ok() {
+                intact += 1;
+            }
         }
         if intact < all {
             return Err(Failure::Refused(format!(

@@ -101,9 +101,10 @@ pub(crate) async fn run(
         Some(name) => Some(Playback::open(name, arguments.pace, connection.client(&environment)?, &environment).await?),
         None => None,
     };
-    let possible = Fault::value_variants().iter().filter(|fault| arguments.secure || !fault.needs_tls());
-    let fault =
-        arguments.fault.or(possible.copied().min_by_key(|_| environment.random.next())).expect("there are faults");
+    let mut possible = Fault::value_variants().to_vec();
+    possible.retain(|fault| arguments.secure || !fault.needs_tls());
+    let random_fault = possible.into_iter().min_by_key(|_| environment.random.next()).expect("there are faults");
+    let fault = arguments.fault.unwrap_or(random_fault);
     let mut signals = Signals::listen().map_err(|error| Failure::system("listen for signals", &error))?;
     let directory = Directory::new(arguments.data_dir.clone(), "gameday")?;
     let mut game = Game::start(&arguments, &directory.path, &environment).await?;
@@ -165,15 +166,16 @@ impl Game {
         Ok(game)
     }
 
-    /// Starts the nodes that do not run.
+    /// Starts the nodes that do not run, and continues those that are frozen.
     fn revive(&mut self) -> Result<(), Failure> {
         while let Some(ended) = futures_util::FutureExt::now_or_never(self.cluster.ended()) {
             ended?;
         }
         for node in self.cluster.nodes() {
-            match self.cluster.pid(node) {
-                Some(_) => self.cluster.signal(node, rustix::process::Signal::CONT)?,
-                None => drop(self.cluster.start(node)?),
+            if self.cluster.pid(node).is_some() {
+                self.cluster.signal(node, rustix::process::Signal::CONT)?;
+            } else {
+                self.cluster.start(node)?;
             }
         }
         Ok(())
@@ -202,6 +204,7 @@ impl Game {
         Ok(writeln!(output, "\nAll is calm. Look around. Ctrl-C gives up.")?)
     }
 
+    /// Waits for the time `calm`, causes `fault` on a random node, and returns once the doctor finds it mended.
     async fn play(&mut self, fault: Fault, calm: Duration) -> Result<(), Failure> {
         let environment = self.cluster.environment().clone();
         self.control.serve_during(&mut self.cluster, environment.clock.sleep(calm)).await?;
@@ -211,26 +214,27 @@ impl Game {
         self.broken = Some((environment.clock.monotonic(), story));
         let scope = Scope::new(Duration::from_secs(5));
         let until = async |is_reached: &dyn Fn(&[Finding]) -> bool| {
-            while !Survey::take(&self.client, &environment, &self.site, &scope)
-                .await
-                .is_ok_and(|survey| is_reached(&findings(&survey, &self.site)))
-            {
+            loop {
+                if let Ok(survey) = Survey::take(&self.client, &environment, &self.site, &scope).await
+                    && is_reached(&findings(&survey, &self.site))
+                {
+                    return;
+                }
                 environment.clock.sleep(LOOK_INTERVAL).await;
             }
         };
+        let is_noticed = |all: &[Finding]| all.iter().any(|finding| finding.check == fault.check());
+        let is_mended = |all: &[Finding]| {
+            let is_harmless = |finding: &Finding| {
+                finding.severity == Severity::Warning && ![fault.check(), "unchecked"].contains(&finding.check)
+            };
+            all.iter().all(is_harmless)
+        };
         let watching = async {
             // A quick operator may mend the fault before this process has seen it.
-            let _ = environment
-                .clock
-                .timeout(START_TIMEOUT, until(&|all| all.iter().any(|finding| finding.check == fault.check())))
-                .await;
+            let _ = environment.clock.timeout(START_TIMEOUT, until(&is_noticed)).await;
             writeln!(for_people(), "\nSomething is wrong. Find it, and mend it.")?;
-            until(&|all| {
-                all.iter().all(|finding| {
-                    finding.severity == Severity::Warning && ![fault.check(), "unchecked"].contains(&finding.check)
-                })
-            })
-            .await;
+            until(&is_mended).await;
             Ok(())
         };
         self.control.serve_during(&mut self.cluster, watching).await?

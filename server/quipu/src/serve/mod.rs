@@ -100,6 +100,12 @@ enum Certificates {
     MadeUnlessGiven,
 }
 
+/// Runs the node until it fails or a signal stops it.
+///
+/// 1. Validate the configuration, with the node's own certificates if it makes any.
+/// 2. Open the data directory and the object store.
+/// 3. Start the server, and mount the console.
+/// 4. Wait for a failure or a signal, and shut down.
 async fn serve(
     draft: Draft,
     source: Certificates,
