@@ -82,7 +82,9 @@ impl Service {
 
     /// Waits until `key` has a token above `after`. Values in between may be skipped.
     pub async fn watch(&self, key: &str, after: u64) -> Result<Answer, BoxError> {
-        Ok(self.state.clone().wait_for(|state| state.get(key).token > after).await?.get(key))
+        let mut states = self.state.clone();
+        let state = states.wait_for(|state| state.get(key).token > after).await?;
+        Ok(state.get(key))
     }
 
     /// A copy of this process's state, which may lack recent changes.
@@ -96,6 +98,7 @@ impl Service {
     }
 }
 
+/// Proposes the expiry of each lock whose last renewal this process has seen for its time to live. Never ends.
 async fn expire(replica: Replica<Machine>, state: watch::Receiver<State>, clock: Arc<dyn Clock>) {
     let mut deadlines = BTreeMap::new();
     loop {
