@@ -49,18 +49,22 @@ pub(super) struct Report {
 
 impl Report {
     pub(super) fn trace(&self) -> String {
-        self.events
-            .iter()
-            .map(|event| format!("{event}\n"))
-            .chain(self.violation.iter().map(|violation| format!("{violation}\n")))
-            .collect()
+        let mut trace = String::new();
+        for event in &self.events {
+            trace += &format!("{event}\n");
+        }
+        if let Some(violation) = &self.violation {
+            trace += &format!("{violation}\n");
+        }
+        trace
     }
 }
 
 impl Test {
     /// In a child, runs `program` and ends the process. `None` if the child is meant for a later simulation of this test.
     pub(super) fn enter(program: Arc<dyn Program>) -> anyhow::Result<Option<Self>> {
-        let ordinal = BEGUN.replace(BEGUN.get() + 1);
+        let ordinal = BEGUN.get();
+        BEGUN.set(ordinal + 1);
         let Some(exchange) = env::var_os(EXCHANGE).map(PathBuf::from) else {
             let name = thread::current().name().context("call it on the thread of the test")?.to_owned();
             return Ok(Some(Self { name: (name != "main").then_some(name), ordinal }));
@@ -69,8 +73,10 @@ impl Test {
         if ordinal != wanted {
             return Ok(None);
         }
+        // An empty report shows the parent that the child has reached this simulation, even if it then crashes.
         fs::write(exchange.join("report"), "")?;
-        fs::write(exchange.join("report"), serde_json::to_vec(&execute(scenario, program)?)?)?;
+        let report = execute(scenario, program)?;
+        fs::write(exchange.join("report"), serde_json::to_vec(&report)?)?;
         std::process::exit(0)
     }
 

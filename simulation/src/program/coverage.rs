@@ -1,11 +1,11 @@
-//! What the replicas of a program have done. A test that never reaches a checkpoint says nothing about `restore`.
+//! The paths that the replicas of a program have reached. A test that never reaches a checkpoint says nothing about `restore`.
 
 use quipu_protocol::environment::StateTotals;
 use serde::{Deserialize, Serialize};
 
 use crate::violation::Violation;
 
-/// Of one run, or of several.
+/// The paths that one run has reached, or any of several runs.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct Coverage {
     writes_checkpoints: bool,

@@ -131,6 +131,12 @@ impl Simulation {
         }
     }
 
+    /// Returns the failure with the shortest story, if any seed has one.
+    ///
+    /// 1. Run one seed after the other, until one breaks a promise.
+    /// 2. Run that seed again. If its trace differs, the program is not deterministic, and that is the failure.
+    /// 3. Shrink its scenario. While the story is long, go on with a few further seeds.
+    /// 4. If no seed has failed, check that some run has reached checkpoints and comparisons.
     fn search(&self, program: Arc<dyn Program>) -> anyhow::Result<Option<Failure>> {
         let Some(test) = Test::enter(program)? else { return Ok(None) };
         if let Ok(file) = env::var("QUIPU_SCENARIO") {
@@ -149,27 +155,21 @@ impl Simulation {
                 last_run = Some((scenario, report));
                 continue;
             };
-            if let Some(difference) = first_difference(&report.trace(), &test.run(&scenario)?.trace()) {
+            let repetition = test.run(&scenario)?;
+            if let Some(difference) = first_difference(&report.trace(), &repetition.trace()) {
                 let details = format!("{difference}\n{CAUSES}\nThe first run broke {broken}");
                 report.violation = Some(Violation::new("program-is-deterministic", details));
                 return describe(&test, &scenario, &report);
             }
             let runs_left = if report.events.is_empty() { 0 } else { self.shrink_runs };
             let mut shrinking = Shrinking { test: &test, best: scenario, report, broken, runs_left };
-            for _ in 0..2 {
-                shrinking.shrink_faults()?;
-                shrinking.shrink_steps()?;
-                shrinking.delay_last_step()?;
-            }
-            shrinking.shrink(&[Part::Chaos])?;
+            shrinking.shrink_all()?;
             if let Some(failure) = describe(&test, &shrinking.best, &shrinking.report)? {
                 failures.push(failure);
             }
             // A race may vanish with any change of its run. That of another seed often shrinks further.
-            if runs_left == 0
-                || failures.len() == MAX_SHRUNK_SEEDS
-                || failures.iter().any(|failure| failure.story.len() <= SHORT_STORY)
-            {
+            let has_short_story = failures.iter().any(|failure| failure.story.len() <= SHORT_STORY);
+            if has_short_story || runs_left == 0 || failures.len() == MAX_SHRUNK_SEEDS {
                 break;
             }
         }
@@ -196,6 +196,7 @@ impl Simulation {
     }
 }
 
+/// The search for a smaller scenario that breaks the same promise.
 struct Shrinking<'a> {
     test: &'a Test,
     best: Scenario,
@@ -205,7 +206,18 @@ struct Shrinking<'a> {
 }
 
 impl Shrinking<'_> {
-    /// Some steps are needed only because they let time pass before the last one.
+    /// Shrinks the faults and the steps twice, since fewer of one may need fewer of the other, and then the duration.
+    fn shrink_all(&mut self) -> anyhow::Result<()> {
+        for _ in 0..2 {
+            self.shrink_faults()?;
+            self.shrink_steps()?;
+            self.delay_last_step()?;
+        }
+        self.shrink(&[Part::Chaos])?;
+        Ok(())
+    }
+
+    /// Tries the last step a second later. Some steps are needed only because they let time pass before it.
     fn delay_last_step(&mut self) -> anyhow::Result<bool> {
         let mut later = self.best.clone();
         let Some(last_us) = later.steps_mut().flatten().max() else { return Ok(false) };

@@ -2,7 +2,7 @@
 
 use crate::event::{CallResult, Event, EventKind};
 
-/// The timeline has the earlier ones.
+/// Number of the last lines that a story keeps. The timeline has the earlier ones.
 const MAX_LINES: usize = 40;
 
 /// Lists faults, calls and notes, up to the answer to the last of the `wrong` calls.
