@@ -238,7 +238,7 @@ fn missing_cloud_client(draft: &Draft) -> Option<String> {
     if cfg!(feature = "cloud") || location.directory().is_some() {
         return None;
     }
-    quipu_objects::no_cloud(&location.address).err()
+    quipu_objects::no_cloud(&location.address).err().map(|error| error.to_string())
 }
 
 #[derive(Serialize)]

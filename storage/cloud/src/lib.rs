@@ -14,30 +14,30 @@ use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt as _, RetryConfig};
-use quipu_objects::{Bucket, MAX_OBJECT_BYTES, Pending};
+use quipu_objects::{Bucket, CloudError, MAX_OBJECT_BYTES, Pending};
 
 /// Opens `s3://`, `gs://` or `az://` with `BUCKET/PREFIX`. The variables of the process that begin with `AWS_`,
 /// `GOOGLE_` or `AZURE_` contain the credentials and the endpoint. See [`quipu_objects::Cloud`].
-pub fn open(url: &str) -> Result<Arc<dyn Bucket>, String> {
+pub fn open(url: &str) -> Result<Arc<dyn Bucket>, CloudError> {
     // Fails if the program has chosen one already.
     #[expect(deprecated, reason = "ring builds in seconds")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-    let prefix = Path::parse(prefix).map_err(|error| error.to_string())?;
+    let prefix = Path::parse(prefix).map_err(|error| CloudError::Client(error.into()))?;
     if bucket.is_empty()
         || !bucket.chars().all(|character| character.is_ascii_alphanumeric() || "._-".contains(character))
     {
-        return Err("expected the name of a bucket after the scheme, as in s3://bucket/prefix".to_owned());
+        return Err(CloudError::InvalidBucket);
     }
     let retry = RetryConfig { max_retries: 5, retry_timeout: Duration::from_secs(20), ..RetryConfig::default() };
     let store = match scheme {
         "s3" => AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry).build().map(boxed),
         "gs" => GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket).with_retry(retry).build().map(boxed),
         "az" => MicrosoftAzureBuilder::from_env().with_container_name(bucket).with_retry(retry).build().map(boxed),
-        _ => return Err("expected a directory, or a URL with s3://, gs:// or az://".to_owned()),
+        _ => return Err(CloudError::UnknownScheme),
     };
-    Ok(Arc::new(CloudBucket { store: store.map_err(|error| error.to_string())?, prefix }))
+    Ok(Arc::new(CloudBucket { store: store.map_err(|error| CloudError::Client(error.into()))?, prefix }))
 }
 
 fn boxed(store: impl ObjectStore) -> Box<dyn ObjectStore> {

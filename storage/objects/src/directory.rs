@@ -59,10 +59,15 @@ impl Bucket for Directory {
         self.run(name, move |root, path| {
             fs::create_dir_all(path.parent().unwrap_or(root))?;
             let mut file = OpenOptions::new().write(true).create_new(true).mode(0o640).open(&unfinished)?;
-            let written =
-                file.write_all(&data).and_then(|()| file.sync_all()).and_then(|()| fs::rename(&unfinished, path));
-            written.inspect_err(|_| drop(fs::remove_file(&unfinished)))?;
-            path.ancestors().skip(1).take_while(|ancestor| ancestor.starts_with(root)).try_for_each(sync)
+            if let Err(error) = write_and_rename(&mut file, &data, &unfinished, path) {
+                let _ = fs::remove_file(&unfinished);
+                return Err(error);
+            }
+            // Any directory between the root and the object may be new.
+            for directory in path.ancestors().skip(1).take_while(|ancestor| ancestor.starts_with(root)) {
+                sync(directory)?;
+            }
+            Ok(())
         })
     }
 
@@ -80,7 +85,10 @@ impl Bucket for Directory {
     fn delete(&self, name: String) -> Pending<'_, ()> {
         self.run(name, |root, path| {
             let removed = if path.is_dir() { fs::remove_dir(path) } else { fs::remove_file(path) };
-            unless_missing(removed.and_then(|()| sync(path.parent().unwrap_or(root)))).map(drop)
+            if unless_missing(removed)?.is_some() {
+                unless_missing(sync(path.parent().unwrap_or(root)))?;
+            }
+            Ok(())
         })
     }
 
@@ -92,10 +100,18 @@ impl Bucket for Directory {
     }
 }
 
+/// Gives `file` its content, and then moves it from `unfinished` to `path`.
+fn write_and_rename(file: &mut File, data: &[u8], unfinished: &Path, path: &Path) -> io::Result<()> {
+    file.write_all(data)?;
+    file.sync_all()?;
+    fs::rename(unfinished, path)
+}
+
 fn sync(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
+/// Turns the error for a missing file into `None`.
 fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),

@@ -17,12 +17,13 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use ring::{hkdf, hmac};
 
-use crate::error::StoreError;
+use crate::error::{KeyFileError, StoreError};
 
 const PLAIN: &[u8] = b"QPO1";
 const ENCRYPTED: &[u8] = b"QPE1";
 const SALT_AT: usize = 12;
 const DATA_AT: usize = SALT_AT + 32;
+const TAG_BYTES: usize = 16;
 
 /// Keys of a store. The first one encrypts, and each one decrypts. Without any, nothing is encrypted.
 #[derive(Clone, Default, derive_more::Debug)]
@@ -43,18 +44,21 @@ impl KeyId {
 
 /// Parses a key file: one key a line, as 32 bytes in Base64. `#` begins a comment line.
 impl FromStr for Keys {
-    type Err = String;
+    type Err = KeyFileError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        const EXPECTED: &str = "expected 32 bytes in Base64, as from `openssl rand -base64 32`";
-        let lines =
-            (1..).zip(text.lines().map(str::trim)).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
-        let key = |(number, line): (u32, &str)| {
-            let key = STANDARD.decode(line).ok().and_then(|bytes| bytes.try_into().ok());
-            key.map(Key).ok_or_else(|| format!("line {number} is no key: {EXPECTED}"))
-        };
-        let keys = lines.map(key).collect::<Result<Vec<_>, _>>()?;
-        if keys.is_empty() { Err(format!("it has no key: {EXPECTED}")) } else { Ok(Self(keys)) }
+    fn from_str(text: &str) -> Result<Self, KeyFileError> {
+        let mut keys = Vec::new();
+        for (number, line) in (1..).zip(text.lines().map(str::trim)) {
+            if line.is_empty() || line.starts_with('#') {
+                continue;
+            }
+            let bytes = STANDARD.decode(line).ok().and_then(|bytes| bytes.try_into().ok());
+            keys.push(Key(bytes.ok_or(KeyFileError::InvalidLine { number })?));
+        }
+        if keys.is_empty() {
+            return Err(KeyFileError::NoKey);
+        }
+        Ok(Self(keys))
     }
 }
 
@@ -72,25 +76,27 @@ impl Keys {
         id == KeyId::PLAIN || self.0.iter().any(|key| key.id() == id)
     }
 
-    /// The same keys, with `id` as the first one if it is among them.
+    /// Returns these keys, with `id` as the first one if it is among them.
     pub(crate) fn with_first(&self, id: KeyId) -> Self {
         let mut keys = self.0.clone();
         keys.sort_by_key(|key| key.id() != id);
         Self(keys)
     }
 
+    /// Encodes `data` as the object `name`, encrypted with the first key if there is one.
     pub(crate) fn seal(&self, name: &str, data: &[u8]) -> Result<Bytes, StoreError> {
         let Some(key) = self.0.first() else { return Ok([PLAIN, data].concat().into()) };
         let failed = |_| StoreError::Unavailable(format!("encrypt {name}"));
         let mut salt = [0; DATA_AT - SALT_AT];
         SystemRandom::new().fill(&mut salt).map_err(failed)?;
-        let mut object = [&key.header()[..], &salt, data, &[0; 16]].concat();
+        let mut object = [&key.header()[..], &salt, data, &[0; TAG_BYTES]].concat();
         let (content, end) = object[DATA_AT..].split_at_mut(data.len());
         let tag = key.derive(&salt).seal_in_place_separate_tag(nonce(), Aad::from(name), content).map_err(failed)?;
         end.copy_from_slice(tag.as_ref());
         Ok(object.into())
     }
 
+    /// Returns the data of `object`. Accepts a plain one, so that the caller has to check its hash or its protection.
     pub(crate) fn open(&self, name: &str, object: Bytes) -> Result<Bytes, StoreError> {
         if object.starts_with(PLAIN) {
             return Ok(object.slice(PLAIN.len()..));

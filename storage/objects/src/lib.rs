@@ -13,7 +13,7 @@ mod location;
 mod store;
 
 pub use bucket::{Bucket, MAX_OBJECT_BYTES, MemoryBucket, Pending};
-pub use error::StoreError;
+pub use error::{CloudError, KeyFileError, StoreError};
 pub use keys::{KeyId, Keys};
 pub use location::{Cloud, Location, no_cloud};
 pub use store::{READS_OF_DAMAGED, Store};

@@ -1,5 +1,6 @@
 //! A store as an operator names it.
 
+use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
@@ -9,18 +10,18 @@ use quipu_protocol::environment::Environment;
 
 use crate::bucket::Bucket;
 use crate::directory::Directory;
-use crate::error::StoreError;
+use crate::error::{CloudError, StoreError};
 use crate::keys::Keys;
 use crate::store::Store;
 
 const MAX_KEY_FILE_BYTES: u64 = 1 << 20;
 
-/// Opens the bucket at a URL. An error is the reason.
-pub type Cloud = fn(&str) -> Result<Arc<dyn Bucket>, String>;
+/// Opens the bucket at a URL.
+pub type Cloud = fn(&str) -> Result<Arc<dyn Bucket>, CloudError>;
 
 /// The [`Cloud`] of a program without cloud clients.
-pub fn no_cloud(_url: &str) -> Result<Arc<dyn Bucket>, String> {
-    Err("this program has no cloud clients: name a directory, or build it with `make install`".to_owned())
+pub fn no_cloud(_url: &str) -> Result<Arc<dyn Bucket>, CloudError> {
+    Err(CloudError::NoClients)
 }
 
 /// Address and keys of a store.
@@ -52,19 +53,27 @@ impl Location {
 
     /// Reads the keys, and opens the store without a request: it may be away.
     pub fn open(&self, cloud: Cloud, environment: &Environment) -> Result<Store, StoreError> {
-        let read = |path: &Path| {
-            let text = File::open(path).and_then(|file| io::read_to_string(file.take(MAX_KEY_FILE_BYTES)));
-            let keys = text.map_err(|error| error.to_string()).and_then(|text| text.parse::<Keys>());
-            keys.map_err(|reason| StoreError::Config(format!("cannot use the key file {}: {reason}", path.display())))
+        let keys = match &self.key_file {
+            Some(path) => read_keys(path)?,
+            None => Keys::default(),
         };
-        let keys = self.key_file.as_deref().map(read).transpose()?.unwrap_or_default();
-        let bucket = match self.directory().map(std::path::absolute) {
-            Some(Ok(root)) => Ok(Arc::new(Directory::new(root, environment.clone())) as Arc<dyn Bucket>),
-            Some(Err(error)) => Err(error.to_string()),
-            None => cloud(&self.address),
-        };
-        let bucket = bucket
-            .map_err(|reason| StoreError::Config(format!("cannot use the store {:?}: {reason}", self.address)))?;
+        let bucket = self.open_bucket(cloud, environment)?;
         Ok(Store::new(bucket, keys, environment.clone()))
     }
+
+    fn open_bucket(&self, cloud: Cloud, environment: &Environment) -> Result<Arc<dyn Bucket>, StoreError> {
+        let unusable =
+            |reason: &dyn Display| StoreError::Config(format!("cannot use the store {:?}: {reason}", self.address));
+        let Some(directory) = self.directory() else { return cloud(&self.address).map_err(|error| unusable(&error)) };
+        let root = std::path::absolute(directory).map_err(|error| unusable(&error))?;
+        Ok(Arc::new(Directory::new(root, environment.clone())))
+    }
+}
+
+fn read_keys(path: &Path) -> Result<Keys, StoreError> {
+    let unusable =
+        |reason: &dyn Display| StoreError::Config(format!("cannot use the key file {}: {reason}", path.display()));
+    let file = File::open(path).map_err(|error| unusable(&error))?;
+    let text = io::read_to_string(file.take(MAX_KEY_FILE_BYTES)).map_err(|error| unusable(&error))?;
+    text.parse::<Keys>().map_err(|error| unusable(&error))
 }

@@ -1,4 +1,4 @@
-//! A bucket that is not trusted.
+//! An object store: a bucket with time limits, hashes and encryption. No byte from the bucket is trusted.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -42,7 +42,7 @@ impl Store {
         self.keys.first()
     }
 
-    /// All its keys, beginning with that one. Empty if it does not encrypt.
+    /// All its keys, beginning with the one that encrypts. Empty if it does not encrypt.
     pub fn keys(&self) -> Vec<KeyId> {
         self.keys.ids()
     }
@@ -52,7 +52,7 @@ impl Store {
         self.keys.has(id)
     }
 
-    /// The same store, which encrypts with the key `id` if it has that one.
+    /// Returns a handle to this store that encrypts with the key `id` if it has that one.
     #[must_use]
     pub fn encrypting_with(&self, id: KeyId) -> Self {
         Self { keys: Arc::new(self.keys.with_first(id)), ..self.clone() }
@@ -62,24 +62,30 @@ impl Store {
     pub async fn put(&self, name: &str, data: Bytes) -> Result<Digest, StoreError> {
         let (hash, object) =
             self.compute(name, move |keys, name| Ok((Digest::of(&data), keys.seal(&name, &data)?))).await?;
-        self.request("write", name, TIMEOUT, self.bucket.put(name.to_owned(), object)).await.map(|()| hash)
+        self.request("write", name, TIMEOUT, self.bucket.put(name.to_owned(), object)).await?;
+        Ok(hash)
     }
 
     /// Reads an object whose data have this `hash`.
     pub async fn get(&self, name: &str, hash: Digest) -> Result<Bytes, StoreError> {
         let object = self.download(name).await?;
         let check = move |keys: &Keys, name: String| {
-            Some(keys.open(&name, object)?).filter(|data| Digest::of(data) == hash).ok_or(StoreError::Damaged(name))
+            let data = keys.open(&name, object)?;
+            if Digest::of(&data) != hash {
+                return Err(StoreError::Damaged(name));
+            }
+            Ok(data)
         };
         self.compute(name, check).await
     }
 
     /// Reads an object whose hash is unknown. With keys, it is authentic. Without, the caller has to check it.
     pub async fn get_unknown(&self, name: &str) -> Result<Bytes, StoreError> {
-        match self.download(name).await? {
-            object if self.keys.is_unprotected(&object) => Err(StoreError::NotEncrypted(name.to_owned())),
-            object => self.compute(name, move |keys, name| keys.open(&name, object)).await,
+        let object = self.download(name).await?;
+        if self.keys.is_unprotected(&object) {
+            return Err(StoreError::NotEncrypted(name.to_owned()));
         }
+        self.compute(name, move |keys, name| keys.open(&name, object)).await
     }
 
     /// Encrypts an object with the first key. Returns false if it was so already, or does not exist.
@@ -89,33 +95,35 @@ impl Store {
             Ok(object) if self.keys.is_current(&object) => return Ok(false),
             object => object?,
         };
-        // Nothing else keeps a wrong read of a plain object from replacing it.
+        // A plain object has no tag that would expose a wrong read. So it is read twice before it is replaced.
         if self.keys.is_unprotected(&object) && self.download(name).await? != object {
             return Err(StoreError::Damaged(name.to_owned()));
         }
         let data = self.compute(name, move |keys, name| keys.open(&name, object)).await?;
-        self.put(name, data).await.map(|_| true)
+        self.put(name, data).await?;
+        Ok(true)
     }
 
     /// Returns true if an object exists, and is not encrypted with the first key.
     pub async fn needs_rekey(&self, name: &str) -> Result<bool, StoreError> {
         match self.download(name).await {
+            Ok(object) => Ok(!self.keys.is_current(&object)),
             Err(StoreError::Missing(_)) => Ok(false),
-            object => Ok(!self.keys.is_current(&object?)),
+            Err(error) => Err(error),
         }
     }
 
-    /// See [`Bucket::has`].
+    /// Returns true if an object exists.
     pub async fn has(&self, name: &str) -> Result<bool, StoreError> {
         self.request("find", name, TIMEOUT, self.bucket.has(name.to_owned())).await
     }
 
-    /// See [`Bucket::delete`].
+    /// Deletes an object. Succeeds if there is none.
     pub async fn delete(&self, name: &str) -> Result<(), StoreError> {
         self.request("delete", name, TIMEOUT, self.bucket.delete(name.to_owned())).await
     }
 
-    /// See [`Bucket::list`].
+    /// Returns the next part of all names that begin with `directory` and a slash.
     pub async fn list(&self, directory: &str) -> Result<BTreeSet<String>, StoreError> {
         self.request("list", directory, LIST_TIMEOUT, self.bucket.list(directory.to_owned())).await
     }
