@@ -28,10 +28,20 @@ pub(super) struct Cache<T> {
     turns: Arc<Semaphore>,
 }
 
+/// The outcome of a load, for all callers that wait for it.
+type Load<T> = Shared<oneshot::Receiver<Result<T, ArchiveError>>>;
+
+struct Cached<T> {
+    value: T,
+    bytes: u64,
+    /// Its key in [`Values::by_use`].
+    last_use: u64,
+}
+
 struct Values<T> {
-    loads: BTreeMap<Key, Shared<oneshot::Receiver<Result<T, ArchiveError>>>>,
-    /// Each with its size and the number of its last use.
-    values: BTreeMap<Key, (T, u64, u64)>,
+    loads: BTreeMap<Key, Load<T>>,
+    values: BTreeMap<Key, Cached<T>>,
+    /// The keys of the values, from the least recently used one on.
     by_use: BTreeMap<u64, Key>,
     bytes: u64,
     max_bytes: u64,
@@ -58,52 +68,89 @@ impl<T: Clone + Send + Sync + 'static> Cache<T> {
     ) -> Result<T, ArchiveError> {
         let loaded = {
             let mut state = self.state.lock();
-            if let Some((value, bytes)) = state.remove(key) {
-                state.insert(key, value.clone(), bytes);
+            if let Some(value) = state.get(key) {
                 return Ok(value);
             }
             if !state.loads.contains_key(&key) {
                 if state.loads.len() >= MAX_LOADS {
                     return Err(ReadError::Overloaded { bound: "max_archive_loads", limit: MAX_LOADS as u64 }.into());
                 }
-                let (sender, loaded) = oneshot::channel();
-                state.loads.insert(key, loaded.shared());
-                let state = Arc::clone(&self.state);
-                let turns = Arc::clone(&self.turns);
-                context.spawn("archive-load", async move {
-                    let _turn = turns.acquire().await;
-                    let loaded = load.await;
-                    let mut state = state.lock();
-                    state.loads.remove(&key);
-                    if let Ok((value, bytes)) = &loaded {
-                        state.insert(key, value.clone(), bytes + OVERHEAD_BYTES);
-                    }
-                    let _ = sender.send(loaded.map(|(value, _)| value));
-                });
+                state.loads.insert(key, self.start_load(context, key, load));
             }
             state.loads[&key].clone()
         };
         loaded.await.unwrap_or(Err(ArchiveError::Overtaken))
     }
+
+    /// Starts a task that waits for its turn, runs `load`, and caches its value.
+    fn start_load(
+        &self,
+        context: &NodeContext,
+        key: Key,
+        load: impl Future<Output = Result<(T, u64), ArchiveError>> + Send + 'static,
+    ) -> Load<T> {
+        let (sender, receiver) = oneshot::channel();
+        let state = Arc::clone(&self.state);
+        let turns = Arc::clone(&self.turns);
+        context.spawn("archive-load", async move {
+            let _turn = turns.acquire().await;
+            let loaded = load.await;
+            let mut state = state.lock();
+            state.loads.remove(&key);
+            if let Ok((value, bytes)) = &loaded {
+                state.insert(key, value.clone(), bytes + OVERHEAD_BYTES);
+            }
+            let _ = sender.send(loaded.map(|(value, _)| value));
+        });
+        receiver.shared()
+    }
 }
 
-impl<T> Values<T> {
+impl<T: Clone> Values<T> {
+    /// Returns the value of `key`, and makes it the most recently used one.
+    fn get(&mut self, key: Key) -> Option<T> {
+        let Cached { value, bytes, .. } = self.remove(key)?;
+        self.insert(key, value.clone(), bytes);
+        Some(value)
+    }
+
     fn insert(&mut self, key: Key, value: T, bytes: u64) {
         while self.bytes + bytes > self.max_bytes
             && let Some((_, &oldest)) = self.by_use.first_key_value()
         {
             self.remove(oldest);
         }
-        let number = self.by_use.last_key_value().map_or(0, |(last, _)| last + 1);
-        self.by_use.insert(number, key);
-        self.values.insert(key, (value, bytes, number));
+        let last_use = self.by_use.last_key_value().map_or(0, |(last, _)| last + 1);
+        self.by_use.insert(last_use, key);
+        self.values.insert(key, Cached { value, bytes, last_use });
         self.bytes += bytes;
+        assert_eq!(self.values.len(), self.by_use.len(), "every value is in the order of uses once");
     }
 
-    fn remove(&mut self, key: Key) -> Option<(T, u64)> {
-        let (value, bytes, number) = self.values.remove(&key)?;
-        self.by_use.remove(&number);
-        self.bytes -= bytes;
-        Some((value, bytes))
+    fn remove(&mut self, key: Key) -> Option<Cached<T>> {
+        let cached = self.values.remove(&key)?;
+        self.by_use.remove(&cached.last_use);
+        self.bytes -= cached.bytes;
+        Some(cached)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn least_recently_used_values_are_dropped_but_never_the_newest_one() {
+        let key = |number| (LogId::new(number), Digest::of(b""));
+        let cache = Cache::new(30);
+        let mut values = cache.state.lock();
+        for number in 1..=3 {
+            values.insert(key(number), number, 10);
+        }
+        assert_eq!(values.get(key(1)), Some(1));
+        values.insert(key(4), 4, 10);
+        assert_eq!([1, 2, 3, 4].map(|number| values.get(key(number))), [Some(1), None, Some(3), Some(4)]);
+        values.insert(key(5), 5, 100);
+        assert_eq!([4, 5].map(|number| values.get(key(number))), [None, Some(5)]);
     }
 }

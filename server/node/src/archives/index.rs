@@ -4,7 +4,8 @@
 //!   root ─▶ lists ─▶ page, page, …, chunks of the extents that are on the replicas
 //! ```
 //!
-//! Pages and lists end where their hashes say so. A change at either end of an archive changes few of them.
+//! A *page* is a chunk with the descriptions of some extents. Pages and lists end where their hashes say so. So a change
+//! at either end of an archive changes few of them, and the replicas have the others already.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -31,13 +32,50 @@ pub(crate) struct Extent {
     pub(super) span: Span,
     /// Hashes of its chunks, or the one of its object. Not empty. All chunks but the last have the average size, rounded up.
     pub(super) hashes: Vec<Digest>,
+    /// Name of its object; `None` if it is stored as chunks.
     pub(super) object: Option<String>,
 }
 
+impl Extent {
+    /// Its chunks with their sizes; none if it is an object.
+    fn chunks(&self) -> Vec<ChunkRef> {
+        if self.object.is_some() {
+            return Vec::new();
+        }
+        let average = self.span.bytes.div_ceil(self.hashes.len() as u64);
+        let mut left = self.span.bytes;
+        let mut chunks = Vec::new();
+        for &hash in &self.hashes {
+            let bytes = left.min(average);
+            chunks.push(ChunkRef { hash, bytes });
+            left -= bytes;
+        }
+        chunks
+    }
+
+    fn encode(&self) -> stored::Extent {
+        stored::Extent {
+            span: Some(self.span),
+            hashes: self.hashes.iter().map(|hash| hash.to_bytes()).collect(),
+            object: self.object.clone().unwrap_or_default(),
+        }
+    }
+
+    fn decode(stored::Extent { span, hashes, object }: stored::Extent) -> Result<Self, ArchiveError> {
+        let hashes: Result<Vec<Digest>, _> = hashes.iter().map(|hash| hash[..].try_into()).collect();
+        let hashes = match hashes {
+            Ok(hashes) if !hashes.is_empty() => hashes,
+            _ => return Err(ArchiveError::invalid("an extent has no hash")),
+        };
+        Ok(Self { span: span.unwrap_or_default(), hashes, object: (!object.is_empty()).then_some(object) })
+    }
+}
+
+/// The decoded index of one archive.
 #[derive(Default)]
 pub(crate) struct Index {
     pub(crate) extents: Vec<Extent>,
-    /// Its root, lists and pages.
+    /// Hashes of its root, its lists and its pages.
     pub(super) chunks: BTreeSet<Digest>,
 }
 
@@ -50,18 +88,19 @@ impl Index {
         let mut index = Self::default();
         let Some(root) = archive.root() else { return Ok(index) };
         let lists = ChunkList::decode(&chunk(root.hash).await?, Level::Root, root.bytes);
-        let mut left = archive.pages as usize;
+        // The lists name the pages first, and then the chunks of the extents.
+        let mut pages_left = archive.pages as usize;
         index.chunks.insert(root.hash);
         for list in lists.map_err(ArchiveError::invalid)?.entries {
             index.chunks.insert(list.hash);
-            if left == 0 {
+            if pages_left == 0 {
                 continue;
             }
             let chunks = ChunkList::decode(&chunk(list.hash).await?, Level::List, list.bytes);
-            for page in chunks.map_err(ArchiveError::invalid)?.entries.into_iter().take(left) {
+            for page in chunks.map_err(ArchiveError::invalid)?.entries.into_iter().take(pages_left) {
                 index.add_page(chunk(page.hash).await?)?;
                 index.chunks.insert(page.hash);
-                left -= 1;
+                pages_left -= 1;
             }
         }
         Ok(index)
@@ -80,98 +119,104 @@ impl Index {
     }
 
     fn add_page(&mut self, page: Bytes) -> Result<(), ArchiveError> {
-        for stored::Extent { span, hashes, object } in
-            stored::ArchivePage::decode(page).map_err(ArchiveError::invalid)?.extents
-        {
-            let hashes: Result<Vec<Digest>, _> = hashes.iter().map(|hash| hash[..].try_into()).collect();
-            let hashes = hashes
-                .ok()
-                .filter(|hashes| !hashes.is_empty())
-                .ok_or_else(|| ArchiveError::invalid("an extent has no hash"))?;
-            self.extents.push(Extent {
-                span: span.unwrap_or_default(),
-                hashes,
-                object: Some(object).filter(|name| !name.is_empty()),
-            });
+        let page = stored::ArchivePage::decode(page).map_err(ArchiveError::invalid)?;
+        for extent in page.extents {
+            self.extents.push(Extent::decode(extent)?);
         }
         Ok(())
     }
 }
 
 /// Returns an archive with the fields that follow from its `extents`, and the chunks of its index.
+///
+/// 1. The extents are described in pages.
+/// 2. Lists name the pages, and the chunks of the extents that are on the replicas. A replica needs to understand only
+///    the lists to keep all chunks of the archive, as it does for a checkpoint.
+/// 3. The root names the lists.
 pub(super) fn encode(extents: &[Extent]) -> (stored::Archive, Vec<(Digest, Bytes)>) {
     let mut chunks = Vec::new();
-    let mut add = |chunk: Bytes, bytes: u64| {
-        let hash = Digest::of(&chunk);
-        chunks.push((hash, chunk));
-        ChunkRef { hash, bytes }
-    };
-    let mut entries: Vec<ChunkRef> =
-        pages(extents).into_iter().map(|page| add(page.clone(), page.len() as u64)).collect();
-    let pages = u32::try_from(entries.len()).unwrap_or(u32::MAX);
-    for extent in extents.iter().filter(|extent| extent.object.is_none()) {
-        let size = extent.span.bytes.div_ceil(extent.hashes.len() as u64);
-        let sizes = (0..).map(|number| extent.span.bytes.saturating_sub(number * size).min(size));
-        entries.extend(extent.hashes.iter().zip(sizes).map(|(&hash, bytes)| ChunkRef { hash, bytes }));
+    let mut entries = Vec::new();
+    for page in pages(extents) {
+        let bytes = page.len() as u64;
+        entries.push(ChunkRef { hash: add_chunk(&mut chunks, page), bytes });
     }
-    let [mut root, mut list] = [Level::Root, Level::List].map(|level| ChunkList::new(level, ChunkSize::default()));
+    let pages = u32::try_from(entries.len()).unwrap_or(u32::MAX);
+    entries.extend(extents.iter().flat_map(Extent::chunks));
+
+    let mut root = ChunkList::new(Level::Root, ChunkSize::default());
+    let mut list = ChunkList::new(Level::List, ChunkSize::default());
     for (count, entry) in (1..).zip(&entries) {
         list.entries.push(*entry);
         if list.is_at_boundary() || count == entries.len() {
-            root.entries.push(add(list.encode(), list.bytes()));
+            root.entries.push(ChunkRef { hash: add_chunk(&mut chunks, list.encode()), bytes: list.bytes() });
             list.entries.clear();
         }
     }
-    let archive = stored::Archive {
-        root: if extents.is_empty() { Bytes::new() } else { add(root.encode(), 0).hash.to_bytes() },
-        root_bytes: root.bytes(),
-        pages,
-        end: extents.last().map_or(0, |extent| extent.span.end),
-        stored_end: extents
-            .iter()
-            .take_while(|extent| extent.object.is_some())
-            .last()
-            .map_or(0, |extent| extent.span.end),
-        stored_bytes: extents.iter().filter(|extent| extent.object.is_some()).map(|extent| extent.span.bytes).sum(),
-        outline: outline(extents),
-        ..Default::default()
-    };
+
+    let mut archive = stored::Archive { root_bytes: root.bytes(), pages, ..summary(extents) };
+    if !extents.is_empty() {
+        archive.root = add_chunk(&mut chunks, root.encode()).to_bytes();
+    }
     (archive, chunks)
+}
+
+/// Adds `chunk` to `chunks`, and returns its hash.
+fn add_chunk(chunks: &mut Vec<(Digest, Bytes)>, chunk: Bytes) -> Digest {
+    let hash = Digest::of(&chunk);
+    chunks.push((hash, chunk));
+    hash
 }
 
 fn pages(extents: &[Extent]) -> Vec<Bytes> {
     let mut pages = Vec::new();
     let mut page = Vec::new();
-    for (count, Extent { span, hashes, object }) in (1..).zip(extents) {
-        let extent = stored::Extent {
-            span: Some(*span),
-            hashes: hashes.iter().map(|hash| hash.to_bytes()).collect(),
-            object: object.clone().unwrap_or_default(),
-        };
+    for (count, extent) in (1..).zip(extents) {
+        assert!(!extent.hashes.is_empty(), "the extent at offset {} has no hash", extent.span.start);
         // Encoded messages that follow each other are one message.
-        page.extend(stored::ArchivePage { extents: vec![extent] }.encode_to_vec());
-        if hashes[0].as_bytes()[0] == 0 || page.len() >= PAGE_BYTES || count == extents.len() {
+        page.extend(stored::ArchivePage { extents: vec![extent.encode()] }.encode_to_vec());
+        // One in 256 extents ends its page, wherever it stands in the archive.
+        let is_boundary = extent.hashes[0].as_bytes()[0] == 0;
+        if is_boundary || page.len() >= PAGE_BYTES || count == extents.len() {
             pages.push(std::mem::take(&mut page).into());
         }
     }
     pages
 }
 
-/// Exact where a retention limit is about to act: at the start, and at the first extent on the replicas.
-fn outline(extents: &[Extent]) -> Vec<Span> {
+/// The facts about `extents` that the state machine needs without their index.
+fn summary(extents: &[Extent]) -> stored::Archive {
+    let end_of = |extents: &[Extent]| extents.last().map_or(0, |last| last.span.end);
+    let first_local = extents.iter().take_while(|extent| extent.object.is_some()).count();
+    let (in_store, later) = extents.split_at(first_local);
+    let objects = extents.iter().filter(|extent| extent.object.is_some());
+    stored::Archive {
+        end: end_of(extents),
+        stored_end: end_of(in_store),
+        stored_bytes: objects.map(|extent| extent.span.bytes).sum(),
+        // Retention acts at the start, and tiering at the first extent on the replicas. The outline is exact at both.
+        outline: [outline(in_store), outline(later)].concat(),
+        ..Default::default()
+    }
+}
+
+/// Merges `extents` into a few spans: the first ones are single extents, and later ones have more and more.
+fn outline(mut extents: &[Extent]) -> Vec<Span> {
     let mut spans = Vec::new();
-    let stored = extents.iter().take_while(|extent| extent.object.is_some()).count();
-    for mut rest in [&extents[..stored], &extents[stored..]] {
-        let before = spans.len();
-        while !rest.is_empty() {
-            let (some, later) = rest.split_at(rest.len().min(1 << ((spans.len() - before) / SPANS_PER_SIZE)));
-            spans.extend(some.iter().map(|extent| extent.span).reduce(joined));
-            rest = later;
-        }
+    while !extents.is_empty() {
+        let size = 1 << (spans.len() / SPANS_PER_SIZE);
+        let (merged, later) = extents.split_at(extents.len().min(size));
+        spans.push(span_of(merged).expect("at least one extent is merged"));
+        extents = later;
     }
     spans
 }
 
+/// One span for consecutive `extents`; `None` if there are none.
+pub(super) fn span_of(extents: &[Extent]) -> Option<Span> {
+    extents.iter().map(|extent| extent.span).reduce(joined)
+}
+
+/// One span for `first` and the `next` one.
 pub(super) fn joined(first: Span, next: Span) -> Span {
     Span {
         start: first.start,
@@ -185,20 +230,62 @@ pub(super) fn joined(first: Span, next: Span) -> Span {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::archives::samples::{local_extent, stored_extent};
 
     #[test]
     fn large_index_is_read_back_and_changes_little_at_its_ends() {
-        let extent = |start: u64| Extent {
-            span: Span { start, end: start + 1, bytes: 100, ..Span::default() },
-            hashes: vec![Digest::of(&start.to_le_bytes())],
-            object: Some(start.to_string()),
-        };
-        let extents: Vec<Extent> = (0..50_000).map(extent).collect();
+        let extents: Vec<Extent> = (0..50_000).map(|at| stored_extent(at..at + 1, &at.to_string())).collect();
         let (archive, chunks) = encode(&extents[..49_990]);
         let mut index = Index::default();
-        chunks[..archive.pages as usize].iter().for_each(|(_, page)| index.add_page(page.clone()).expect("a page"));
+        for (_, page) in &chunks[..archive.pages as usize] {
+            index.add_page(page.clone()).expect("a page");
+        }
         assert!(index.extents == extents[..49_990] && archive.outline.len() < 64);
         assert_eq!(archive.outline.iter().map(|span| span.bytes).sum::<u64>(), archive.stored_bytes);
-        assert!(encode(&extents[10..]).1.iter().filter(|chunk| !chunks.contains(chunk)).count() <= 5);
+        let (_, shifted) = encode(&extents[10..]);
+        assert!(shifted.iter().filter(|chunk| !chunks.contains(chunk)).count() <= 5);
+    }
+
+    #[test]
+    fn lists_name_the_pages_and_the_chunks_of_local_extents_with_their_sizes() {
+        let hashes = [b"a", b"b", b"c"].map(|data| Digest::of(data));
+        let local = Extent { hashes: hashes.to_vec(), ..local_extent(5..9) };
+        let (archive, chunks) = encode(&[stored_extent(0..5, "object"), local]);
+        let chunk = |hash: Digest| &chunks.iter().find(|(stored, _)| *stored == hash).expect("is in the index").1;
+        let root = chunk(archive.root[..].try_into().unwrap());
+        let mut named = Vec::new();
+        for list in ChunkList::decode(root, Level::Root, archive.root_bytes).unwrap().entries {
+            named.extend(ChunkList::decode(chunk(list.hash), Level::List, list.bytes).unwrap().entries);
+        }
+        let data: Vec<_> = named[archive.pages as usize..].iter().map(|entry| (entry.hash, entry.bytes)).collect();
+        assert_eq!(data, [(hashes[0], 34), (hashes[1], 34), (hashes[2], 32)]);
+    }
+
+    #[test]
+    fn outline_is_exact_at_the_start_and_at_the_first_local_extent() {
+        let in_store = (0..8).map(|at| stored_extent(at..at + 1, "object"));
+        let extents: Vec<Extent> = in_store.chain((8..14).map(|at| local_extent(at..at + 1))).collect();
+        let archive = summary(&extents);
+        assert_eq!((archive.stored_end, archive.stored_bytes, archive.end), (8, 800, 14));
+        let ends: Vec<u64> = archive.outline.iter().map(|span| span.end).collect();
+        assert_eq!(ends, [1, 2, 3, 4, 6, 8, 9, 10, 11, 12, 14]);
+    }
+
+    #[test]
+    fn archive_without_extents_has_no_chunks() {
+        assert_eq!(encode(&[]), (stored::Archive::default(), Vec::new()));
+    }
+
+    #[test]
+    fn extent_belongs_to_the_offsets_that_contain_its_last_record() {
+        let index = Index { extents: [0..4, 6..8, 8..12].map(local_extent).to_vec(), ..Index::default() };
+        let starts = |start, end| -> Vec<u64> {
+            let extents = index.extents_ending_in(Offset::new(start)..Offset::new(end));
+            extents.iter().map(|extent| extent.span.start).collect()
+        };
+        assert_eq!(starts(3, 8), [0, 6]);
+        assert_eq!(starts(4, 11), [6]);
+        assert_eq!(starts(12, 8), [0; 0]);
+        assert_eq!(index.extents_from(Offset::new(5))[0].span.start, 6, "an offset in a gap finds the next extent");
     }
 }

@@ -14,7 +14,7 @@ use quipu_state::log::LogReplica;
 
 use super::Archives;
 use super::error::ArchiveError;
-use super::index::{self, Index};
+use super::index::{self, Extent, Index};
 use super::store::{StoredObject, Witnesses, find_missing, find_unreadable, objects_from};
 use super::writer::ArchiveWriter;
 
@@ -31,7 +31,7 @@ impl Archives {
         let _awake = log.activity().keep_awake();
         let mut writer = ArchiveWriter::begin_in_store(self, log).await?;
         let outcome = self.replace_with_markers(log, &mut writer, offsets).await;
-        // Does nothing after a commit. The next rewrite deletes the damaged objects.
+        // The abort does nothing after a commit. The next rewrite deletes the damaged objects.
         writer.abort().await;
         outcome
     }
@@ -49,17 +49,31 @@ impl Archives {
             pieces.push(piece);
         }
         let mut writer = ArchiveWriter::begin_in_store(self, log).await?;
-        let replace = async {
-            let old = self.load_index(log.key().group, &writer.before).await?;
-            let position = old.extents.iter().position(|extent| extent.object.as_deref() == Some(name));
-            let position = position.ok_or(ArchiveError::Overtaken)?;
-            replace_extents(&mut writer, &old, position..position + 1, &pieces, old.extents[position].span).await
-        };
-        let outcome = replace.await;
+        let outcome = self.replace_with_batches(log, &mut writer, name, &pieces).await;
+        // The abort does nothing after a commit.
         writer.abort().await;
         outcome
     }
 
+    async fn replace_with_batches(
+        &self,
+        log: &LogReplica,
+        writer: &mut ArchiveWriter<'_>,
+        name: &str,
+        batches: &[Bytes],
+    ) -> Result<(), ArchiveError> {
+        let old = self.load_index(log.key().group, &writer.before).await?;
+        let position = old.extents.iter().position(|extent| extent.object.as_deref() == Some(name));
+        let position = position.ok_or(ArchiveError::Overtaken)?;
+        replace_extents(writer, &old, position..position + 1, batches, old.extents[position].span).await
+    }
+
+    /// Gives up the records at `offsets`.
+    ///
+    /// 1. Find the objects that have exactly these offsets.
+    /// 2. Succeed at once if an earlier call has replaced them with markers.
+    /// 3. Check that nothing needs their records, and that each of them is lost.
+    /// 4. Commit an archive with markers in their place.
     async fn replace_with_markers(
         &self,
         log: &LogReplica,
@@ -67,13 +81,8 @@ impl Archives {
         offsets: Range<u64>,
     ) -> Result<(), ArchiveError> {
         let old = self.load_index(log.key().group, &writer.before).await?;
-        let first = old.extents.partition_point(|extent| extent.span.end <= offsets.start);
-        let count = old.extents[first..].partition_point(|extent| extent.span.start < offsets.end);
-        let replaced = &old.extents[first..][..count];
-        let objects = objects_from(replaced, log.range().start());
-        let covered = objects.first().zip(objects.last()).map(|(first, last)| first.kept_from..last.offsets.end);
-        let span = replaced.iter().map(|extent| extent.span).reduce(index::joined);
-        let (Some(span), true) = (span, covered.as_ref() == Some(&offsets) && objects.len() == count) else {
+        let Some(Replaced { positions, objects, span }) = objects_with(&old.extents, &offsets, log.range().start())
+        else {
             let Range { start, end } = offsets;
             return Err(ArchiveError::Refused(format!(
                 "no objects have exactly the offsets {start}..{end}: `quipu tier check` names the lost ones"
@@ -81,14 +90,15 @@ impl Archives {
         };
 
         let markers = markers_for(span);
-        let is_repeated = objects.len() == 1 && objects[0].hash == Digest::of(&markers.concat());
-        if is_repeated && find_unreadable(self.store()?, self.known_store().await?, objects.clone()).await?.is_empty() {
+        let has_markers = objects.len() == 1 && objects[0].hash == Digest::of(&markers.concat());
+        if has_markers && find_unreadable(self.store()?, self.known_store().await?, objects.clone()).await?.is_empty() {
             return Ok(());
         }
+
         check_is_unneeded(log, offsets.end)?;
         self.check_are_lost(log, objects).await?;
 
-        replace_extents(writer, &old, first..first + count, &markers, span).await?;
+        replace_extents(writer, &old, positions, &markers, span).await?;
         let name = self.catalog.log_name(log.key().group);
         tracing::warn!(log = name, start = offsets.start, end = offsets.end, "lost records were given up");
         Ok(())
@@ -102,13 +112,36 @@ impl Archives {
         let missing: Vec<String> = missing.into_iter().map(|lost| lost.object.name).collect();
         let is_missing = BTreeSet::from_iter(&missing);
         for object in objects.into_iter().filter(|object| !is_missing.contains(&object.name)) {
-            let (start, end) = (object.kept_from, object.offsets.end);
+            let start = object.kept_from;
+            let end = object.offsets.end;
             if find_unreadable(store, id, vec![object]).await?.is_empty() {
                 return Err(ArchiveError::Refused(format!("the records at offsets {start}..{end} are not lost")));
             }
         }
         self.confirm_absent(&Witnesses::of(&log.membership()), id, &missing).await
     }
+}
+
+/// Consecutive objects of an archive that are to be replaced.
+struct Replaced {
+    /// Their positions among the extents.
+    positions: Range<usize>,
+    objects: Vec<StoredObject>,
+    span: Span,
+}
+
+/// Finds the objects that have exactly `offsets`, in a log that begins at `log_start`.
+fn objects_with(extents: &[Extent], offsets: &Range<u64>, log_start: Offset) -> Option<Replaced> {
+    let first = extents.partition_point(|extent| extent.span.end <= offsets.start);
+    let count = extents[first..].partition_point(|extent| extent.span.start < offsets.end);
+    let positions = first..first + count;
+    let overlapping = &extents[positions.clone()];
+    let objects = objects_from(overlapping, log_start);
+    let covered = objects.first()?.kept_from..objects.last()?.offsets.end;
+    if covered != *offsets || objects.len() != count {
+        return None;
+    }
+    Some(Replaced { positions, objects, span: index::span_of(overlapping)? })
 }
 
 /// Commits an archive that has `batches`, with the times of `span`, in place of the extents of `old` at `positions`.
@@ -140,10 +173,44 @@ fn check_is_unneeded(log: &LogReplica, end: u64) -> Result<(), ArchiveError> {
     )))
 }
 
+/// Markers that take all offsets of `span`.
 fn markers_for(span: Span) -> Vec<Bytes> {
     let marker = |start: u64| {
         let count = u32::try_from(span.end - start).unwrap_or(u32::MAX).min(MAX_MARKER_SPAN);
         Marker::for_loss(Offset::new(start), count, Timestamp::new(span.newest))
     };
     (span.start..span.end).step_by(MAX_MARKER_SPAN as usize).map(marker).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_protocol::batch::BatchHeader;
+
+    use super::*;
+    use crate::archives::samples::{local_extent, stored_extent};
+
+    #[test]
+    fn only_whole_objects_can_be_given_up() {
+        let extents =
+            [stored_extent(0..4, "a"), stored_extent(4..8, "b"), local_extent(8..9), stored_extent(9..12, "c")];
+        let positions =
+            |offsets, start| objects_with(&extents, &offsets, Offset::new(start)).map(|found| found.positions);
+        assert_eq!(positions(0..8, 0), Some(0..2));
+        assert_eq!(positions(2..4, 2), Some(0..1), "the records before the start are trimmed");
+        for inexact in [2..4, 4..7, 4..9, 4..12, 12..13] {
+            assert_eq!(positions(inexact.clone(), 0), None, "{inexact:?}");
+        }
+    }
+
+    #[test]
+    fn markers_take_every_lost_offset() {
+        let end = 5 + u64::from(MAX_MARKER_SPAN) + 3;
+        let mut next = 5;
+        for marker in markers_for(Span { start: 5, end, ..Span::default() }) {
+            let header = BatchHeader::parse_sparse(&marker).unwrap();
+            assert!(Marker::is_loss(&marker) && header.base_offset.get() == next);
+            next = header.end().get();
+        }
+        assert_eq!(next, end);
+    }
 }

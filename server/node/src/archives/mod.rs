@@ -20,6 +20,7 @@
 //! - An extent that cannot be read is an error, never a gap.
 
 mod cache;
+mod cutting;
 mod error;
 mod import;
 mod index;
@@ -28,6 +29,8 @@ mod losses;
 mod pace;
 mod read;
 mod rewrite;
+#[cfg(test)]
+mod samples;
 mod schedule;
 mod status;
 mod store;
@@ -74,11 +77,13 @@ pub struct Archives {
     catalog: Arc<CatalogClient>,
     table: Arc<ReplicaTable>,
     chunk_replication: Arc<ChunkReplication>,
+    /// The logs whose last rewrite has failed.
     #[new(default)]
     failures: Mutex<BTreeMap<LogId, schedule::Failure>>,
     /// Time until which the rewrites of each log wait for a backup.
     #[new(default)]
     delayed: Mutex<BTreeMap<LogId, Duration>>,
+    /// Limits the bytes that all rewrites and backups read while the node is busy.
     #[new(default)]
     pace: Mutex<quipu_raft::RateLimiter>,
     #[new(default)]
@@ -111,6 +116,7 @@ impl Archives {
         self.options().store.as_ref().ok_or(ArchiveError::NoStore(self.context.config().node))
     }
 
+    /// Runs `job`, which needs much processor time, outside of the tasks that answer requests.
     pub(crate) async fn compute<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> T + Send + 'static,

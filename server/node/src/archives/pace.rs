@@ -24,6 +24,13 @@ impl GrowthCredit {
         Self { used: Self::earned(log) }
     }
 
+    /// Uses the credit for up to `bytes`. Returns the bytes that it has covered.
+    fn spend(&mut self, log: &LogView, bytes: u64) -> u64 {
+        let covered = Self::earned(log).saturating_sub(self.used).min(bytes);
+        self.used += covered;
+        covered
+    }
+
     fn earned(log: &LogView) -> u64 {
         log.appended_bytes().saturating_mul(CREDIT_PER_APPENDED_BYTE)
     }
@@ -32,15 +39,15 @@ impl GrowthCredit {
 impl Archives {
     /// Returns the pause after `bytes` of `log` were read.
     pub fn pause_for(&self, log: &LogView, credit: &mut GrowthCredit, bytes: u64) -> Duration {
-        let free = GrowthCredit::earned(log).saturating_sub(credit.used).min(bytes);
-        credit.used += free;
+        let charged = bytes - credit.spend(log, bytes);
         let now = self.context.clock().monotonic();
-        if free == bytes || !self.context.peers().copy_pace().is_busy(now) {
+        if charged == 0 || !self.context.peers().copy_pace().is_busy(now) {
             return Duration::ZERO;
         }
         let mut pace = self.pace.lock();
+        // The debt stops growing once it exceeds the longest pause, since no caller would wait for it.
         if pace.wait(now, MAX_PAUSE).is_zero() {
-            pace.charge(now, bytes - free, self.options().busy_bytes_per_second);
+            pace.charge(now, charged, self.options().busy_bytes_per_second);
         }
         pace.wait(now, Duration::ZERO).min(MAX_PAUSE)
     }

@@ -26,7 +26,7 @@ const READ_AHEAD: usize = 3;
 /// Memory of an extent in an index.
 const INDEX_BYTES_PER_EXTENT: u64 = 200;
 
-/// Separate, so that a store that hangs delays no other read.
+/// Each kind of value has its own cache, so that a store that hangs delays no other read.
 pub(super) struct Caches {
     indexes: Cache<Arc<Index>>,
     chunks: Cache<Bytes>,
@@ -52,18 +52,10 @@ impl ExtentSource for Archives {
         since: Option<Timestamp>,
     ) -> BoxFuture<'static, Result<Option<Bytes>, ReadError>> {
         Box::pin(async move {
-            match self.context.clock().timeout(READ_TIMEOUT, self.find(key.group, &archive, from, since)).await {
-                Ok(Ok(found)) => Ok(found),
-                Ok(Err(ArchiveError::Read(error))) => Err(error),
-                Ok(Err(ArchiveError::Store(
-                    ref error @ (StoreError::Missing(ref name)
-                    | StoreError::Damaged(ref name)
-                    | StoreError::WrongKey(ref name)),
-                ))) => Err(self.explain(key.group, name, error)),
-                Ok(Err(error)) if error.is_missing() && self.is_newest(key, &archive).await => Err(ReadError::storage(
-                    ArchiveError::Invalid(format!("records from offset {from} on are lost: {error}")),
-                )),
-                Ok(Err(error)) => Err(ReadError::Unavailable(Arc::new(error))),
+            let found = self.context.clock().timeout(READ_TIMEOUT, self.find(key.group, &archive, from, since)).await;
+            match found {
+                Ok(Ok(batches)) => Ok(batches),
+                Ok(Err(error)) => Err(self.error_for_reader(key, &archive, from, error).await),
                 Err(_) => Err(ReadError::unavailable(format!(
                     "the object store or a disk has not delivered offset {from} yet"
                 ))),
@@ -73,6 +65,7 @@ impl ExtentSource for Archives {
 }
 
 impl Archives {
+    /// Loads the first extent that ends after `from` and has a record of the time `since` or later.
     async fn find(
         self: &Arc<Self>,
         log: LogId,
@@ -81,7 +74,7 @@ impl Archives {
         since: Option<Timestamp>,
     ) -> Result<Option<Bytes>, ArchiveError> {
         let index = self.cached_index(log, archive).await?;
-        let mut later = index.extents[index.extents.partition_point(|extent| extent.span.end <= from.get())..].iter();
+        let mut later = index.extents_from(from).iter();
         let Some(extent) = later.find(|extent| since.is_none_or(|since| extent.span.newest >= since.get())) else {
             return Ok(None);
         };
@@ -90,6 +83,7 @@ impl Archives {
         if since.is_none() && from.get() <= extent.span.start {
             for next in later.take(READ_AHEAD) {
                 if self.caches.of(next).has_capacity() {
+                    // One poll starts the load, which continues without its caller.
                     self.cached(log, next).now_or_never();
                 }
             }
@@ -119,8 +113,33 @@ impl Archives {
         self.caches.indexes.get(&self.context, (log, root.hash), load).await
     }
 
-    /// Converts the `error` of the object `name`. Only the watch of the tiers calls an object lost.
-    fn explain(&self, log: LogId, name: &str, error: &StoreError) -> ReadError {
+    /// Converts the `error` of a read at `from`. Records are reported as lost only if that is certain.
+    async fn error_for_reader(
+        &self,
+        key: ReplicaKey,
+        archive: &Archive,
+        from: Offset,
+        error: ArchiveError,
+    ) -> ReadError {
+        if let ArchiveError::Read(error) = error {
+            return error;
+        }
+        if let ArchiveError::Store(error) = &error
+            && let StoreError::Missing(name) | StoreError::Damaged(name) | StoreError::WrongKey(name) = error
+        {
+            return self.report_unreadable_object(key.group, name, error);
+        }
+        if error.is_missing() && self.is_newest(key, archive).await {
+            return ReadError::storage(ArchiveError::Invalid(format!(
+                "records from offset {from} on are lost: {error}"
+            )));
+        }
+        ReadError::Unavailable(Arc::new(error))
+    }
+
+    /// Asks the [watch of the tiers](crate::tiers) to examine the object `name`, unless that has found it lost already.
+    /// Returns the error for the reader.
+    fn report_unreadable_object(&self, log: LogId, name: &str, error: &StoreError) -> ReadError {
         if let Some(offsets) = self.findings.lost_around(log, name) {
             return ReadError::Lost { offsets };
         }
@@ -138,6 +157,7 @@ impl Archives {
         self.caches.of(extent).get(&self.context, (log, hash), load).await
     }
 
+    /// Reads the batches of `extent`, past the cache.
     pub(super) async fn load(&self, log: LogId, extent: &Extent) -> Result<Bytes, ArchiveError> {
         if let Some(name) = &extent.object {
             point!("object-read");

@@ -136,14 +136,14 @@ async fn read_entries(log: &LogReplica, offsets: &Range<Offset>) -> Result<Porti
         read.batches.pop();
         read.next = base;
     }
-    let (first_time, _) = log.times_of(Some(offsets.start))?;
-    let (time, clock) = log.times_of(Some(Offset::new(read.next.get() - 1)))?;
+    let first = log.times_of(Some(offsets.start))?;
+    let last = log.times_of(Some(Offset::new(read.next.get() - 1)))?;
     let span = Span {
         end: read.next.get(),
         bytes: read.batches.iter().map(|batch| batch.len() as u64).sum(),
-        first_time: first_time.get(),
-        time: time.get(),
-        clock: clock.get(),
+        first_time: first.log.get(),
+        time: last.log.get(),
+        clock: last.clock.get(),
         ..Span::default()
     };
     Ok(Portion { batches: read.batches.into_iter().map(PlacedBatch::into_bytes).collect(), span, extent: None })

@@ -15,9 +15,41 @@ use super::rewrite::Rewrite;
 use super::writer::ArchiveWriter;
 use super::{Archives, CHECK_INTERVAL, MAX_RETRY_DELAY, key_compaction, tiering};
 
-/// Time for which the rewrites of a log wait for a backup, and the time after it in which no backup delays them.
+/// Time for which the rewrites of a log wait for a backup.
 const BACKUP_DELAY: Duration = Duration::from_secs(10);
+
+/// Time after such a delay in which no backup delays them again, so that backups cannot starve them.
 const UNDELAYED: Duration = Duration::from_secs(5);
+
+/// Rewrites that run beside each other, and share a limit.
+#[derive(Clone, Copy, PartialEq)]
+enum RewriteLane {
+    KeyCompaction,
+    Others,
+}
+
+impl RewriteLane {
+    fn of(work: &Work) -> Self {
+        match work {
+            Work::CompactKeys { .. } => Self::KeyCompaction,
+            Work::MoveToStore { .. } | Work::Tidy => Self::Others,
+        }
+    }
+
+    fn logs_at_once(self) -> usize {
+        match self {
+            // The key map needs much memory.
+            Self::KeyCompaction => 1,
+            Self::Others => 4,
+        }
+    }
+}
+
+/// A log whose leader has to rewrite its archive now.
+pub(super) struct DueRewrite {
+    log: LogReplica,
+    pub(super) work: Work,
+}
 
 /// The last rewrite of a log has failed.
 pub(super) struct Failure {
@@ -27,10 +59,9 @@ pub(super) struct Failure {
 }
 
 impl Archives {
-    /// Makes the rewrites that are due: one key compaction at a time, for its memory, and four others.
+    /// Runs the rewrites that are due, and deletes the objects of deleted logs. Never completes.
     pub(crate) async fn run(self: Arc<Self>) {
-        let compacts = |work: &Work| matches!(work, Work::CompactKeys { .. });
-        join3(self.run_rewrites(1, compacts), self.run_rewrites(4, |work| !compacts(work)), self.sweep_deleted_logs())
+        join3(self.run_lane(RewriteLane::KeyCompaction), self.run_lane(RewriteLane::Others), self.sweep_deleted_logs())
             .await;
     }
 
@@ -39,57 +70,77 @@ impl Archives {
         self.delayed.lock().entry(log).or_insert(self.context.clock().monotonic() + BACKUP_DELAY);
     }
 
-    pub(super) fn due(&self) -> BTreeMap<LogId, (LogReplica, Work)> {
-        let running: Vec<_> =
+    /// The rewrites that are due in the logs that this node leads.
+    pub(super) fn due(&self) -> BTreeMap<LogId, DueRewrite> {
+        let running: Vec<LogReplica> =
             self.table.lock().active().values().filter_map(|here| here.state.log().cloned()).collect();
-        let with_work = |log: LogReplica| match log.next_rewrite(&log.settings()) {
-            Ok(Due::Now(work)) => Some((log.key().group, (log, work))),
-            _ => None,
-        };
-        running.into_iter().filter(|log| log.group().leads()).filter_map(with_work).collect()
+        let mut due = BTreeMap::new();
+        for log in running {
+            if log.group().leads()
+                && let Ok(Due::Now(work)) = log.next_rewrite(&log.settings())
+            {
+                due.insert(log.key().group, DueRewrite { log, work });
+            }
+        }
+        due
     }
 
-    async fn run_rewrites(self: &Arc<Self>, at_once: usize, is_ours: impl Fn(&Work) -> bool) {
+    async fn run_lane(&self, lane: RewriteLane) {
         loop {
             self.context.clock().sleep(CHECK_INTERVAL).await;
-            let mut due = self.due();
-            let now = self.context.clock().monotonic();
-            self.failures.lock().retain(|id, _| due.contains_key(id));
-            self.delayed.lock().retain(|_, until| now < *until + UNDELAYED);
-            due.retain(|id, _| self.delayed.lock().get(id).is_none_or(|until| *until <= now));
-            due.retain(|id, (_, work)| {
-                is_ours(work) && self.failures.lock().get(id).is_none_or(|failure| failure.retry_at <= now)
-            });
-            let logs: Vec<LogReplica> = due.into_values().map(|(log, _)| log).collect();
-            stream::iter(logs).for_each_concurrent(at_once, |log| self.attempt(log)).await;
+            let logs = self.ready_logs(lane);
+            stream::iter(logs).for_each_concurrent(lane.logs_at_once(), |log| self.attempt(log)).await;
         }
     }
 
-    async fn attempt(self: &Arc<Self>, log: LogReplica) {
+    /// The logs with work for `lane` that wait neither for a backup nor after a failure. Forgets outdated waits.
+    fn ready_logs(&self, lane: RewriteLane) -> Vec<LogReplica> {
+        let due = self.due();
+        let now = self.context.clock().monotonic();
+        let mut failures = self.failures.lock();
+        let mut delayed = self.delayed.lock();
+        failures.retain(|id, _| due.contains_key(id));
+        delayed.retain(|_, until| now < *until + UNDELAYED);
+
+        let mut ready = Vec::new();
+        for (id, DueRewrite { log, work }) in due {
+            let waits_for_backup = delayed.get(&id).is_some_and(|until| now < *until);
+            let waits_for_retry = failures.get(&id).is_some_and(|failure| now < failure.retry_at);
+            if RewriteLane::of(&work) == lane && !waits_for_backup && !waits_for_retry {
+                ready.push(log);
+            }
+        }
+        ready
+    }
+
+    /// Rewrites the archive of `log`. After a failure, the next attempt waits twice as long as the last one.
+    async fn attempt(&self, log: LogReplica) {
         let id = log.key().group;
-        // The kind of its work can change during a rewrite.
+        // The kind of its work can change during a rewrite, so that the other lane chooses the log too.
         let Some(_only) = log.lock_for_rewrite() else { return };
         let outcome = tokio::select! {
             biased;
             outcome = Box::pin(self.rewrite(&log)) => outcome,
             () = self.loses_majority(&log) => Err(ArchiveError::Overtaken),
         };
-        let before = self.failures.lock().remove(&id);
+        let last_failure = self.failures.lock().remove(&id);
         let Err(error) = outcome else { return };
         if matches!(error, ArchiveError::Overtaken) || !log.group().leads() {
             return;
         }
-        let delay = before.as_ref().map_or(CHECK_INTERVAL, |failure| MAX_RETRY_DELAY.min(failure.delay * 2));
-        if before.is_none() {
-            tracing::warn!(log = self.catalog.log_name(id), %error, "cannot compact or upload a log; retrying");
-        }
-        self.failures.lock().insert(
-            id,
-            Failure { reason: error.to_string(), delay, retry_at: self.context.clock().monotonic() + delay },
-        );
+        let delay = match last_failure {
+            Some(failure) => MAX_RETRY_DELAY.min(failure.delay * 2),
+            None => {
+                tracing::warn!(log = self.catalog.log_name(id), %error, "cannot compact or upload a log; retrying");
+                CHECK_INTERVAL
+            }
+        };
+        let retry_at = self.context.clock().monotonic() + delay;
+        self.failures.lock().insert(id, Failure { reason: error.to_string(), delay, retry_at });
     }
 
-    /// Completes once the proposals of `log` may wait for ever, and other logs with them.
+    /// Completes once `log` has lost its leadership or its majority. Its proposals could then wait for ever, and would
+    /// block the other logs of its lane.
     async fn loses_majority(&self, log: &LogReplica) {
         let group = log.group();
         while !group.is_stopped()

@@ -31,14 +31,15 @@ impl Archives {
         }
         let needs_store =
             |catalog: &Catalog| catalog.store().is_some() && catalog.logs().values().any(|log| log.may_have_objects());
-        self.catalog
-            .view(needs_store)?
-            .then(|| "it has no archive.store, and logs may have records in a store".to_owned())
+        if self.catalog.view(needs_store) == Some(true) {
+            return Some("it has no archive.store, and logs may have records in a store".to_owned());
+        }
+        None
     }
 
     fn add_rewrites(&self, status: &mut v1::ArchiveStatus) {
-        for (id, (_, work)) in self.due() {
-            match work {
+        for (id, due) in self.due() {
+            match due.work {
                 Work::CompactKeys { bytes, .. } => status.compaction_lag_bytes += bytes,
                 Work::MoveToStore { bytes, .. } => status.upload_lag_bytes += bytes,
                 Work::Tidy => {}
@@ -57,8 +58,8 @@ impl Archives {
             for range in ranges {
                 status.lost_offsets = status.lost_offsets.saturating_add(range.count());
                 if status.lost.len() < MAX_REPORTED_RANGES {
-                    let (start, end) = (range.start().get(), range.end().get());
-                    status.lost.push(v1::LostRecords { log: self.catalog.log_name(log), start, end });
+                    let log = self.catalog.log_name(log);
+                    status.lost.push(v1::LostRecords { log, start: range.start().get(), end: range.end().get() });
                 }
             }
         }

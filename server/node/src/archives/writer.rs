@@ -1,11 +1,16 @@
 //! Writes and commits the next archive of a log.
+//!
+//! 1. [`begin`](ArchiveWriter::begin) gets an id from the log, under which the replicas pin the new chunks.
+//! 2. The caller [keeps](ArchiveWriter::keep) old extents and [adds](ArchiveWriter::add) batches, in the order of their
+//!    offsets. Each full extent is stored at once: as chunks on a majority, or as an object.
+//! 3. [`finish`](ArchiveWriter::finish) waits for the objects, has a majority look for them, and stores the index.
+//! 4. [`commit`](ArchiveWriter::commit) proposes the archive. After an error, the caller [aborts](ArchiveWriter::abort).
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quipu_formats::stored::{self, Span};
 use quipu_objects::StoreError;
-use quipu_protocol::batch::BatchHeader;
 use quipu_protocol::chunk_list::MAX_CHUNK_BYTES;
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::{Digest, LogConfig, point};
@@ -13,6 +18,7 @@ use quipu_raft::types::RewriteId;
 use quipu_state::catalog::StoreId;
 use quipu_state::log::{Archive, LogReplica};
 
+use super::cutting::{ExtentCutter, ExtentData, cut_into_chunks};
 use super::error::ArchiveError;
 use super::index::{self, Extent, Index};
 use super::store::Witnesses;
@@ -25,57 +31,77 @@ const MAX_UNCONFIRMED: usize = 4;
 /// Number of times that a chunk waits for slow replicas, before the rewrite is given up.
 const MAX_WAITS: u32 = 20;
 
-/// Retention deletes whole extents. One covers at most this fraction of the retention time.
-const EXTENTS_PER_RETENTION: u64 = 8;
+/// Number of chunks of the index that are stored with one call to the replicas.
+const INDEX_CHUNKS_PER_CALL: usize = 8;
 
-/// Size of the chunks of a rewrite that yields to appends. Their fsyncs wait for the disk behind that of a chunk.
+/// Size of the chunks of a rewrite that yields to appends. The fsync of an append may wait for that of one chunk.
 const PACED_CHUNK_BYTES: usize = 128 << 10;
 
-type Upload = BoxFuture<'static, Option<Result<Digest, StoreError>>>;
+/// An object that the store has not confirmed yet.
+struct PendingObject {
+    /// Position of its extent in the new archive.
+    position: usize,
+    /// Yields its hash; `None` if the node is ending.
+    written: BoxFuture<'static, Option<Result<Digest, StoreError>>>,
+}
+
+/// The place of new extents.
+#[derive(Clone, Copy, PartialEq)]
+enum Destination {
+    Replicas,
+    Store,
+}
 
 /// A rewrite that has begun. Until it ends, no other one changes the archive.
 pub(super) struct ArchiveWriter<'a> {
     owner: &'a Archives,
     log: &'a LogReplica,
+    /// Configuration of the log at the beginning. A change ends the rewrite.
     pub(super) config: LogConfig,
     pub(super) id: RewriteId,
+    /// The archive that this rewrite replaces.
     pub(super) before: Archive,
+    /// The extents of the new archive so far.
     pub(super) extents: Vec<Extent>,
     /// True while the rewrite yields to appends.
     pub(super) is_paced: bool,
-    /// True if new extents become objects.
-    uses_store: bool,
+    destination: Destination,
     /// Set before the first object is written.
     store: Option<StoreId>,
     /// Names of the objects of this rewrite.
     objects: Vec<String>,
-    /// The batches of the next extent.
-    open: Option<(Span, Vec<u8>)>,
-    /// Each with the position of its extent.
-    unconfirmed: VecDeque<(usize, Upload)>,
+    cutter: ExtentCutter,
+    unconfirmed: VecDeque<PendingObject>,
 }
 
 impl<'a> ArchiveWriter<'a> {
     pub(super) async fn begin(owner: &'a Archives, log: &'a LogReplica) -> Result<Self, ArchiveError> {
         let config = log.settings();
-        Self::begin_with(owner, log, config, config.is_tiered()).await
+        let destination = if config.is_tiered() { Destination::Store } else { Destination::Replicas };
+        Self::begin_with(owner, log, config, destination).await
     }
 
     /// Begins a rewrite that writes objects, even if the log has no local retention any more.
     pub(super) async fn begin_in_store(owner: &'a Archives, log: &'a LogReplica) -> Result<Self, ArchiveError> {
-        Self::begin_with(owner, log, log.settings(), true).await
+        Self::begin_with(owner, log, log.settings(), Destination::Store).await
     }
 
     async fn begin_with(
         owner: &'a Archives,
         log: &'a LogReplica,
         config: LogConfig,
-        uses_store: bool,
+        destination: Destination,
     ) -> Result<Self, ArchiveError> {
-        if uses_store {
+        let may_write_objects = destination == Destination::Store;
+        if may_write_objects {
+            // A node without a store fails here, before it proposes anything.
             owner.store()?;
         }
-        let id = log.begin_rewrite(stored::BeginRewrite { may_write_objects: uses_store }).await?;
+        let extent_bytes = match destination {
+            Destination::Store => owner.options().step_bytes,
+            Destination::Replicas => owner.options().step_bytes.min(MAX_CHUNK_BYTES as u64),
+        };
+        let id = log.begin_rewrite(stored::BeginRewrite { may_write_objects }).await?;
         point!("rewrite-begun");
         Ok(Self {
             owner,
@@ -85,49 +111,32 @@ impl<'a> ArchiveWriter<'a> {
             before: log.archive(),
             extents: Vec::new(),
             is_paced: false,
-            uses_store,
+            destination,
             store: None,
             objects: Vec::new(),
-            open: None,
+            cutter: ExtentCutter::new(extent_bytes, config.retention_ms),
             unconfirmed: VecDeque::new(),
         })
     }
 
     /// Size of a new extent, unless one batch is larger.
     pub(super) fn extent_bytes(&self) -> u64 {
-        let bytes = self.owner.options().step_bytes;
-        if self.uses_store { bytes } else { bytes.min(MAX_CHUNK_BYTES as u64) }
+        self.cutter.max_bytes()
     }
 
-    /// Adds an extent of the last archive.
+    /// Adds an extent of the old archive, without copying its batches.
     pub(super) async fn keep(&mut self, extent: &Extent) -> Result<(), ArchiveError> {
         self.close_extent().await?;
-        self.extents.push(extent.clone());
+        self.push_extent(extent.clone());
         Ok(())
     }
 
     /// Adds batches that were appended at the `times` of that span.
     pub(super) async fn add(&mut self, batches: &[Bytes], times: Span) -> Result<(), ArchiveError> {
-        let longest = self.config.retention_ms.map_or(u64::MAX, |ms| ms / EXTENTS_PER_RETENTION);
         for batch in batches {
-            let header = BatchHeader::parse_sparse(batch)?;
-            let next = Span {
-                start: header.base_offset.get(),
-                end: header.end().get(),
-                bytes: batch.len() as u64,
-                newest: header.max_timestamp.get(),
-                ..times
-            };
-            let is_full = |(span, _): &(Span, _)| {
-                span.bytes + next.bytes > self.extent_bytes()
-                    || (next.time > span.time && next.time.abs_diff(span.first_time) > longest)
-            };
-            if self.open.as_ref().is_some_and(is_full) {
-                self.close_extent().await?;
+            if let Some(full) = self.cutter.push(batch, times)? {
+                self.store_extent(full).await?;
             }
-            let (span, data) = self.open.get_or_insert_with(|| (Span { bytes: 0, ..next }, Vec::new()));
-            *span = index::joined(*span, next);
-            data.extend_from_slice(batch);
         }
         Ok(())
     }
@@ -142,8 +151,8 @@ impl<'a> ArchiveWriter<'a> {
         let extents = self.extents.clone();
         let (archive, mut chunks) = self.owner.compute(move || index::encode(&extents)).await?;
         chunks.retain(|(hash, _)| !old.chunks.contains(hash));
-        for some in chunks.chunks(8) {
-            self.store_chunks(some, Room::Reserve).await?;
+        for call in chunks.chunks(INDEX_CHUNKS_PER_CALL) {
+            self.store_chunks(call, Room::Reserve).await?;
         }
         Ok(stored::Archive {
             rewrite: self.id.get(),
@@ -154,9 +163,11 @@ impl<'a> ArchiveWriter<'a> {
         })
     }
 
+    /// Replaces the archive of the log. No voter is added meanwhile, since it could lack the new chunks.
     pub(super) async fn commit(&mut self, commit: stored::CommitRewrite) -> Result<(), ArchiveError> {
         let _same_voters = self.log.voters_lock().read_owned().await;
         self.check_is_wanted()?;
+        assert!(self.unconfirmed.is_empty(), "the store has confirmed all objects of an archive before its commit");
         point!("archive-written");
         self.log.commit_rewrite(commit).await??;
         point!("archive-committed");
@@ -169,66 +180,92 @@ impl<'a> ArchiveWriter<'a> {
         let _ = self.log.abort_rewrite(self.id).await;
     }
 
+    /// Fails if the log's configuration has changed, or if this rewrite has ended.
     pub(super) fn check_is_wanted(&self) -> Result<(), ArchiveError> {
-        let is_wanted = self.log.settings() == self.config && self.log.running_rewrite() == Some(self.id);
-        is_wanted.then_some(()).ok_or(ArchiveError::Overtaken)
-    }
-
-    async fn close_extent(&mut self) -> Result<(), ArchiveError> {
-        let Some((span, data)) = self.open.take() else { return Ok(()) };
-        let data = Bytes::from(data);
-        if self.uses_store {
-            return self.begin_upload(span, data).await;
+        if self.log.settings() != self.config || self.log.running_rewrite() != Some(self.id) {
+            return Err(ArchiveError::Overtaken);
         }
-        let count = data.len().div_ceil(if self.is_paced { PACED_CHUNK_BYTES } else { MAX_CHUNK_BYTES });
-        let cut = move || {
-            data.chunks(data.len().div_ceil(count)).map(|chunk| (Digest::of(chunk), data.slice_ref(chunk))).collect()
-        };
-        let chunks: Vec<(Digest, Bytes)> = self.owner.compute(cut).await?;
-        for one in chunks.chunks(1) {
-            self.store_chunks(one, Room::Spare).await?;
-        }
-        self.extents.push(Extent { span, hashes: chunks.into_iter().map(|(hash, _)| hash).collect(), object: None });
         Ok(())
     }
 
-    async fn begin_upload(&mut self, span: Span, data: Bytes) -> Result<(), ArchiveError> {
+    async fn close_extent(&mut self) -> Result<(), ArchiveError> {
+        match self.cutter.close() {
+            Some(extent) => self.store_extent(extent).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn store_extent(&mut self, ExtentData { span, data }: ExtentData) -> Result<(), ArchiveError> {
+        match self.destination {
+            Destination::Replicas => self.store_as_chunks(span, data.into()).await,
+            Destination::Store => self.begin_object(span, data.into()).await,
+        }
+    }
+
+    async fn store_as_chunks(&mut self, span: Span, data: Bytes) -> Result<(), ArchiveError> {
+        let max_bytes = if self.is_paced { PACED_CHUNK_BYTES } else { MAX_CHUNK_BYTES };
+        let chunks = self.owner.compute(move || cut_into_chunks(&data, max_bytes)).await?;
+        let mut hashes = Vec::new();
+        for (hash, chunk) in chunks {
+            self.store_chunks(&[(hash, chunk)], Room::Spare).await?;
+            hashes.push(hash);
+        }
+        self.push_extent(Extent { span, hashes, object: None });
+        Ok(())
+    }
+
+    /// Starts to write an object. Its extent gets its hash when the store has confirmed it.
+    async fn begin_object(&mut self, span: Span, data: Bytes) -> Result<(), ArchiveError> {
         if self.store.is_none() {
             self.store = Some(self.owner.prepare_writes(&self.witnesses()).await?);
         }
         self.confirm_all_but(MAX_UNCONFIRMED - 1).await?;
 
-        let name = format!("{}/{}-{}", self.owner.directory_of(self.log.key().group), self.id, span.start);
-        self.extents.push(Extent { span, hashes: Vec::new(), object: Some(name.clone()) });
+        let name = self.owner.object_name(self.log.key().group, self.id, span.start);
+        self.push_extent(Extent { span, hashes: Vec::new(), object: Some(name.clone()) });
         self.objects.push(name.clone());
         let store = self.owner.store()?.clone();
         let tasks = &self.owner.context.environment().tasks;
-        let upload = tasks.start("archive-upload", async move { store.put(&name, data).await });
-        self.unconfirmed.push_back((self.extents.len() - 1, upload));
+        let written = tasks.start("archive-upload", async move { store.put(&name, data).await });
+        self.unconfirmed.push_back(PendingObject { position: self.extents.len() - 1, written });
         Ok(())
+    }
+
+    fn push_extent(&mut self, extent: Extent) {
+        let Span { start, end, .. } = extent.span;
+        let previous_end = self.extents.last().map_or(0, |previous| previous.span.end);
+        assert!(
+            previous_end <= start && start < end,
+            "the extent {start}..{end} does not follow offset {previous_end}"
+        );
+        self.extents.push(extent);
     }
 
     fn witnesses(&self) -> Witnesses {
         Witnesses::of(&self.log.membership())
     }
 
+    /// Waits for the oldest objects, until only `count` are unconfirmed.
     async fn confirm_all_but(&mut self, count: usize) -> Result<(), ArchiveError> {
         while self.unconfirmed.len() > count
-            && let Some((position, upload)) = self.unconfirmed.pop_front()
+            && let Some(PendingObject { position, written }) = self.unconfirmed.pop_front()
         {
-            self.extents[position].hashes = vec![upload.await.ok_or(ArchiveError::Overtaken)??];
+            let hash = written.await.ok_or(ArchiveError::Overtaken)??;
+            self.extents[position].hashes = vec![hash];
         }
         Ok(())
     }
 
+    /// Stores `chunks` on a majority. Tries again while the replicas are slow.
     async fn store_chunks(&mut self, chunks: &[(Digest, Bytes)], room: Room) -> Result<(), ArchiveError> {
         let chunks: Vec<_> = chunks.iter().map(|(hash, data)| (*hash, Some(data.clone()))).collect();
         let mut waits = 0;
         loop {
             self.check_is_wanted()?;
             match self.owner.chunk_replication.store_on_majority(self.log, self.id.into(), chunks.clone(), room).await {
+                Ok(_) => return Ok(()),
                 Err(ChunkError::Unavailable(_)) if waits < MAX_WAITS => waits += 1,
-                stored => return Ok(stored.map(drop)?),
+                Err(error) => return Err(error.into()),
             }
             self.owner.context.clock().sleep(CHECK_INTERVAL).await;
         }

@@ -17,6 +17,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Fetcher<'a> {
     pub(super) owner: &'a ChunkReplication,
     pub(super) log: LogId,
+    /// The peer that had the last chunk.
     pub(super) source: Option<NodeId>,
 }
 
@@ -51,17 +52,18 @@ impl Fetcher<'_> {
         }
     }
 
-    /// Gets a chunk from a peer.
+    /// Gets a chunk from a peer. Reports it as missing only if every peer has answered that it lacks it.
     pub(crate) async fn fetch(&mut self, hash: Digest) -> Result<Bytes, ChunkError> {
         let Self { owner, log, .. } = *self;
         let ask = |peer| async move { (peer, owner.context.peers().fetch_chunk(peer, log, hash, FETCH_TIMEOUT).await) };
         let replicas = owner.catalog.log(log).ok_or(ChunkError::UnknownLog)?.wanted;
         let first = self.source.take();
-        let others =
-            replicas.iter().map(|place| place.node).filter(|peer| !owner.context.is_me(*peer) && Some(*peer) != first);
-        let answers =
-            futures_util::stream::iter(first).then(ask).chain(others.map(ask).collect::<FuturesUnordered<_>>());
-        let mut answers = std::pin::pin!(answers);
+        let nodes = replicas.iter().map(|place| place.node);
+        let others = nodes.filter(|peer| !owner.context.is_me(*peer) && Some(*peer) != first);
+        let answer_of_first = futures_util::stream::iter(first).then(ask);
+        // These calls begin only after the first peer has answered.
+        let answers_of_others: FuturesUnordered<_> = others.map(ask).collect();
+        let mut answers = std::pin::pin!(answer_of_first.chain(answers_of_others));
         let mut failure = ChunkError::Missing(hash);
         while let Some((peer, answer)) = answers.next().await {
             match answer {

@@ -1,11 +1,11 @@
 //! Replication of chunks, which checkpoints and archives consist of.
 //!
 //! ```text
-//!   upload or rewrite ─ chunks ─▶ leader ─ hashes ─▶ follower      `majority`, `secure`
+//!   upload or rewrite ─ chunks ─▶ leader ─ hashes ─▶ follower      `majority`, `voters`, `secure`
 //!                                   ▲                   │
 //!                                   └───── fetch ───────┘          `fetch`
 //!
-//!   each replica, after each change of its state:  fetch missing chunks, remove unused ones      `maintenance`
+//!   each replica, after each change of its state:  fetch missing chunks, remove unused ones      `check`
 //! ```
 //!
 //! Chunks travel beside the log, and only by their hash: any copy that matches it is the right one. To *secure* a chunk
@@ -21,11 +21,15 @@
 //! - A chunk is removed only if the replica's own applied state knows every pin for which it has confirmed chunks,
 //!   and no root or pin names it.
 
+mod check;
+mod error;
 mod fetch;
 mod maintenance;
 mod majority;
 mod presence;
+mod schedule;
 mod secure;
+mod voters;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -34,13 +38,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use quipu_formats::peer;
-use quipu_formats::peer::refusal::Reason;
-use quipu_protocol::chunk_list::{ChunkListError, MAX_CHUNK_BYTES};
-use quipu_protocol::{ByteCount, Digest, DigestError, LogId, NodeId};
+use quipu_protocol::chunk_list::MAX_CHUNK_BYTES;
+use quipu_protocol::{Digest, LogId, NodeId};
 use quipu_raft::gauge::Gauge;
-use quipu_raft::group::BarrierError;
-use quipu_raft::peers::refusal;
 use quipu_storage::chunks::{ChunkStore, PinId};
 use quipu_storage::journal::LowSpace;
 use quipu_storage::{Disk, Lane, Operation};
@@ -50,6 +50,8 @@ use crate::catalog_client::CatalogClient;
 use crate::context::NodeContext;
 use crate::table::ReplicaTable;
 
+pub use error::ChunkError;
+
 /// Maximum number of operations that wait on the disk's lane. Further callers wait for their turn.
 const MAX_SUBMITTED: usize = 16;
 /// Maximum number of calls at a time in which one peer secures chunks. They outlast their request if a
@@ -57,29 +59,6 @@ const MAX_SUBMITTED: usize = 16;
 const MAX_CALLS_TO_A_PEER: usize = 16;
 /// Maximum number of such calls that this node works on, from all nodes. Further ones wait.
 const MAX_SERVED_CALLS: usize = 1_024;
-
-/// Error of an operation on chunks.
-#[derive(Debug, thiserror::Error)]
-pub enum ChunkError {
-    /// This node's copy of the catalog lacks the log, so that its other replicas are unknown.
-    #[error("the log was deleted")]
-    UnknownLog,
-    /// A hash, a chunk or a list is not what the caller says.
-    #[error("{0}")]
-    Invalid(String),
-    /// Every replica has answered, and none has an intact copy of this chunk.
-    #[error("no replica has an intact copy of chunk {0}")]
-    Missing(Digest),
-    /// A disk that is needed for a majority has no space for the chunks.
-    #[error("a disk has {} free, and checkpoints need {} (storage.low_space_bytes)", ByteCount(.0.free), ByteCount(.0.bound))]
-    NoSpace(LowSpace),
-    /// A disk has failed, or too few replicas have answered. A repetition may succeed.
-    #[error("{0}")]
-    Unavailable(String),
-    /// This replica has failed to confirm that it leads.
-    #[error(transparent)]
-    Barrier(#[from] BarrierError),
-}
 
 /// Counts of chunks since the start of a node, and its present state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -119,29 +98,32 @@ impl ChunkReplication {
 
     /// Counts of the chunks of this node.
     pub(crate) fn counters(&self) -> ChunkCounters {
-        let chunks = &self.chunks;
-        let (missing, unchecked_logs) = chunks.backlog();
-        let [fetched_bytes, removed] =
-            [&chunks.fetched_bytes, &chunks.removed].map(|counter| counter.load(Ordering::Relaxed));
-        ChunkCounters { fetched_bytes, removed, missing, unchecked_logs }
+        let backlog = self.chunks.backlog();
+        ChunkCounters {
+            fetched_bytes: self.chunks.fetched_bytes.load(Ordering::Relaxed),
+            removed: self.chunks.removed.load(Ordering::Relaxed),
+            missing: backlog.missing_chunks as u64,
+            unchecked_logs: backlog.logs as u64,
+        }
     }
 }
 
 /// Part of a disk that a chunk may use.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Room {
+    /// The space above the disk's reserve.
     Spare,
-    /// Also most of the reserve. A disk that has filled while the object store was away needs it to get empty again.
+    /// Most of the reserve too. A disk that has filled while the object store was away needs it to get empty again.
     Reserve,
 }
 
 impl Room {
-    fn of(frees_space: bool) -> Self {
-        if frees_space { Self::Reserve } else { Self::Spare }
-    }
-
+    /// The bytes that have to stay free, on a disk with a reserve of `min_free_bytes`.
     fn bound(self, min_free_bytes: u64) -> u64 {
-        if self == Self::Reserve { min_free_bytes / 16 } else { min_free_bytes }
+        match self {
+            Self::Spare => min_free_bytes,
+            Self::Reserve => min_free_bytes / 16,
+        }
     }
 }
 
@@ -154,12 +136,13 @@ pub(crate) struct Chunks {
     sizes: Arc<Mutex<BTreeMap<LogId, u64>>>,
     /// Locked on the disk's lane only.
     store: Arc<Mutex<ChunkStore>>,
+    /// A permit for each operation on the disk's lane.
     turns: Arc<Semaphore>,
     /// One permit for each call to a peer.
     calls: Mutex<BTreeMap<NodeId, Arc<Semaphore>>>,
     /// A permit for each call in which this node secures chunks.
     securing: Semaphore,
-    schedule: Mutex<maintenance::Schedule>,
+    schedule: Mutex<schedule::Schedule>,
     is_due: Notify,
     fetched_bytes: AtomicU64,
     removed: AtomicU64,
@@ -244,7 +227,10 @@ impl Chunks {
     async fn check_space(&self, room: Room) -> Result<(), ChunkError> {
         let disk = Arc::clone(&self.disk);
         let bound = room.bound(self.min_free_bytes);
-        self.on_disk(move |_| check_space(&*disk, bound)).await?
+        match self.on_disk(move |_| shortage(&*disk, bound)).await? {
+            Some(low) => Err(ChunkError::NoSpace(low)),
+            None => Ok(()),
+        }
     }
 
     /// Pins a chunk for `pin` and returns its size. If it is missing or damaged, stores `data`, or
@@ -260,66 +246,47 @@ impl Chunks {
         let disk = Arc::clone(&self.disk);
         let bound = room.bound(self.min_free_bytes);
         let sizes = Arc::clone(&self.sizes);
-        let pinned = self.on_disk(move |store| match data {
-            Some(data) if data.is_empty() || data.len() > MAX_CHUNK_BYTES || Digest::of(&data) != hash => {
-                let expected = format!("1 to {MAX_CHUNK_BYTES} bytes with that BLAKE3 hash");
-                Ok(Err(ChunkError::Invalid(format!("the {} bytes of chunk {hash} are not {expected}", data.len()))))
+        let pinned = self.on_disk(move |store| {
+            let Some(data) = data else { return store.pin(log, pin, hash).map(Ok) };
+            if let Err(invalid) = check_content(hash, &data) {
+                return Ok(Err(invalid));
             }
-            Some(data) => {
-                let bytes = data.len() as u64;
-                if store.pin(log, pin, hash)?.is_none() {
-                    if let Err(shortage) = check_space(&*disk, bound)? {
-                        return Ok(Err(shortage));
-                    }
-                    match store.store(log, pin, hash, &data) {
-                        // A file system that reports no size, or a quota.
-                        Err(error)
-                            if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
-                        {
-                            return Ok(Err(ChunkError::NoSpace(LowSpace { free: 0, bound })));
-                        }
-                        stored => stored?,
-                    }
-                    *sizes.lock().entry(log).or_default() += bytes;
+            let bytes = data.len() as u64;
+            if store.pin(log, pin, hash)?.is_none() {
+                if let Some(low) = shortage(&*disk, bound)? {
+                    return Ok(Err(ChunkError::NoSpace(low)));
                 }
-                Ok(Ok(Some(bytes)))
+                match store.store(log, pin, hash, &data) {
+                    Ok(()) => *sizes.lock().entry(log).or_default() += bytes,
+                    // The file system reports no size, or it has a quota.
+                    Err(error) if is_full(&error) => return Ok(Err(ChunkError::NoSpace(LowSpace { free: 0, bound }))),
+                    Err(error) => return Err(error),
+                }
             }
-            None => store.pin(log, pin, hash).map(Ok),
+            Ok(Ok(Some(bytes)))
         });
-        // Also if the caller stops waiting.
+        // The operation runs even if the caller stops waiting. This guard has a late pin removed in that case too.
         let _pinning = self.begin_pin(log, pin);
         pinned.await?
     }
 }
 
-/// Reads the free space for each chunk: uploads fill a disk faster than the node checks it.
-fn check_space(disk: &dyn Disk, bound: u64) -> io::Result<Result<(), ChunkError>> {
+fn check_content(hash: Digest, data: &[u8]) -> Result<(), ChunkError> {
+    let bytes = data.len();
+    if (1..=MAX_CHUNK_BYTES).contains(&bytes) && Digest::of(data) == hash {
+        return Ok(());
+    }
+    let expected = format!("1 to {MAX_CHUNK_BYTES} bytes with that BLAKE3 hash");
+    Err(ChunkError::Invalid(format!("the {bytes} bytes of chunk {hash} are not {expected}")))
+}
+
+/// Returns the shortage if `disk` has less than `bound` bytes free. Each chunk needs its own reading, because uploads fill
+/// a disk faster than the node checks it.
+fn shortage(disk: &dyn Disk, bound: u64) -> io::Result<Option<LowSpace>> {
     let free = disk.free_bytes()?;
-    Ok(if free < bound { Err(ChunkError::NoSpace(LowSpace { free, bound })) } else { Ok(()) })
+    Ok((free < bound).then_some(LowSpace { free, bound }))
 }
 
-impl From<io::Error> for ChunkError {
-    fn from(error: io::Error) -> Self {
-        tracing::warn!(%error, "an operation on chunks has failed");
-        Self::Unavailable(error.to_string())
-    }
-}
-
-impl From<DigestError> for ChunkError {
-    fn from(error: DigestError) -> Self {
-        Self::Invalid(error.to_string())
-    }
-}
-
-impl From<ChunkListError> for ChunkError {
-    fn from(error: ChunkListError) -> Self {
-        Self::Invalid(error.to_string())
-    }
-}
-
-impl From<ChunkError> for peer::Refusal {
-    fn from(error: ChunkError) -> Self {
-        let is_malformed = matches!(error, ChunkError::Invalid(_));
-        refusal(if is_malformed { Reason::Malformed } else { Reason::NotNow }, error.to_string())
-    }
+fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

@@ -32,12 +32,11 @@ impl ChunkReplication {
         let _permit = self.chunks.securing.acquire().await;
         let log = key.group;
         let deadline = self.context.clock().monotonic() + WORK_TIME;
-        let work = |pin| Work {
-            fetcher: Fetcher { owner: self, log, source },
-            pin: PinId::new(pin),
-            deadline,
-            room: Room::of(matches!(chunks, Chunks::Part(part) if part.frees_space)),
+        let room = match chunks {
+            Chunks::Part(part) if part.frees_space => Room::Reserve,
+            _ => Room::Spare,
         };
+        let work = |pin| Work { fetcher: Fetcher { owner: self, log, source }, pin: PinId::new(pin), deadline, room };
         let is_complete = match chunks {
             Chunks::Part(part) => work(part.pin).pin_part(part).await?,
             Chunks::Whole(whole) => work(whole.pin).pin_whole(whole).await?,
@@ -77,6 +76,13 @@ impl ChunkReplication {
     }
 }
 
+/// A chunk to pin.
+struct Wanted {
+    hash: Digest,
+    /// Its size, if a list states one.
+    bytes: Option<u64>,
+}
+
 /// One call for one pin.
 struct Work<'a> {
     fetcher: Fetcher<'a>,
@@ -91,10 +97,14 @@ impl Work<'_> {
             let count = part.hashes.len();
             return Err(ChunkError::Invalid(format!("{count} chunks: the limit is {MAX_CHUNKS_PER_CALL}")));
         }
-        let hashes = part.hashes.iter().map(|hash| Ok((hash[..].try_into()?, None)));
-        self.pin_all(hashes.collect::<Result<_, ChunkError>>()?).await
+        let mut wanted = VecDeque::new();
+        for hash in &part.hashes {
+            wanted.push_back(Wanted { hash: hash[..].try_into()?, bytes: None });
+        }
+        self.pin_all(wanted).await
     }
 
+    /// Pins the root, and list by list all chunks below it. Skips the lists that earlier calls have completed.
     async fn pin_whole(mut self, whole: &Whole) -> Result<bool, ChunkError> {
         let chunks = &self.fetcher.owner.chunks;
         let log = self.fetcher.log;
@@ -103,11 +113,13 @@ impl Work<'_> {
             self.pin_list(ChunkRef { hash: whole.root[..].try_into()?, bytes: whole.bytes }, Level::Root).await?;
         let done = chunks.on_disk(move |store| store.pinned_lists(log, pin).cloned()).await?;
         for (count, list) in root.entries.into_iter().filter(|list| !done.contains(list)).enumerate() {
+            // Each call works on at least one list, so that a slow replica makes progress.
             if count > 0 && self.is_late() {
                 return Ok(false);
             }
             let entries = self.pin_list(list, Level::List).await?.entries;
-            if !self.pin_all(entries.into_iter().map(|entry| (entry.hash, Some(entry.bytes))).collect()).await? {
+            let wanted = entries.into_iter().map(|entry| Wanted { hash: entry.hash, bytes: Some(entry.bytes) });
+            if !self.pin_all(wanted.collect()).await? {
                 return Ok(false);
             }
             chunks.on_disk(move |store| Ok(store.pinned_lists(log, pin)?.insert(list))).await?;
@@ -123,20 +135,22 @@ impl Work<'_> {
     }
 
     /// Pins chunks, and checks their sizes where these are given. Returns false if the time is over.
-    async fn pin_all(&mut self, mut wanted: VecDeque<(Digest, Option<u64>)>) -> Result<bool, ChunkError> {
+    async fn pin_all(&mut self, mut wanted: VecDeque<Wanted>) -> Result<bool, ChunkError> {
         let chunks = &self.fetcher.owner.chunks;
         let log = self.fetcher.log;
         let pin = self.pin;
         // One operation skips all that earlier calls have pinned.
         wanted = chunks
             .on_disk(move |store| {
-                wanted.retain(|(hash, size)| {
-                    store.pinned(log, pin, *hash).is_none_or(|pinned_size| size.is_some_and(|size| size != pinned_size))
+                wanted.retain(|chunk| match store.pinned(log, pin, chunk.hash) {
+                    // A chunk of another size stays, so that the loop below reports it.
+                    Some(pinned_bytes) => chunk.bytes.is_some_and(|bytes| bytes != pinned_bytes),
+                    None => true,
                 });
                 Ok(wanted)
             })
             .await?;
-        while let Some((hash, expected)) = wanted.pop_front() {
+        while let Some(Wanted { hash, bytes: expected }) = wanted.pop_front() {
             let size = self.pin(hash).await?;
             if let Some(expected) = expected.filter(|expected| *expected != size) {
                 return Err(ChunkError::Invalid(format!("chunk {hash} has {size} bytes: its list says {expected}")));

@@ -173,7 +173,7 @@ fn content(log: &LogView, prefix: &str, most: usize) -> v1::LogContent {
         });
         inspected.take(most).collect()
     });
-    let time_of = |offset| log.times_of(offset).ok().map(|(log_time, _)| log_time.get());
+    let time_of = |offset| log.times_of(offset).ok().map(|time| time.log.get());
     let age = || u64::try_from(time_of(None)?.saturating_sub(time_of(Some(range.start()))?)).ok();
     v1::LogContent {
         applied_index: index(log.applied()),

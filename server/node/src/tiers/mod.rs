@@ -5,18 +5,17 @@
 //! Invariant: An object is called lost only if the store has the cluster's identity, and the log's newest archive names
 //! the object after it was missed. If it is missing, a majority of the log's voters lacks it too.
 
+mod rekey;
 mod watch;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quipu_formats::peer::StoreClaim;
-use quipu_objects::{KeyId, StoreError};
+use quipu_objects::StoreError;
 use quipu_protocol::{Digest, LogId, NodeId, v1};
 use quipu_raft::group::BarrierError;
-use quipu_state::catalog::StoreId;
 use quipu_state::log::LogReplica;
 
 use crate::archives::{
@@ -26,12 +25,11 @@ use crate::catalog_client::CatalogClient;
 use crate::context::NodeContext;
 use crate::replicas::{LogReader, Replicas};
 
-/// Number of objects that one call reads, and that one call looks for.
+/// Number of objects that one call reads.
 const READ_PER_CALL: usize = 16;
-const LISTED_PER_CALL: usize = 50_000;
 
-/// Number of objects that are encrypted again at a time.
-const REKEYED_AT_ONCE: usize = 4;
+/// Number of objects that one call looks for in listings.
+const LISTED_PER_CALL: usize = 50_000;
 
 /// Checks and mends the tiers of logs.
 #[derive(derive_new::new)]
@@ -40,6 +38,13 @@ pub struct Tiers {
     context: Arc<NodeContext>,
     catalog: Arc<CatalogClient>,
     replicas: Arc<Replicas>,
+}
+
+/// The objects that one call handles.
+struct Page {
+    objects: Vec<StoredObject>,
+    /// The offset from which the next call continues; `None` after the last object.
+    next: Option<u64>,
 }
 
 impl Tiers {
@@ -53,7 +58,8 @@ impl Tiers {
         from: u64,
         reads: bool,
     ) -> Result<v1::CheckTierResponse, ArchiveError> {
-        let (objects, next) = self.page(log, from, if reads { READ_PER_CALL } else { LISTED_PER_CALL }).await?;
+        let count = if reads { READ_PER_CALL } else { LISTED_PER_CALL };
+        let Page { objects, next } = self.page(log, from, count).await?;
         let bytes = objects.iter().map(|object| object.bytes).sum();
         let mut response = v1::CheckTierResponse { next, objects: objects.len() as u64, bytes, ..Default::default() };
         if objects.is_empty() {
@@ -65,7 +71,7 @@ impl Tiers {
         check_identity(store, id).await?;
         let found =
             if reads { find_unreadable(store, id, objects).await? } else { find_missing(store, id, objects).await? };
-        for LostObject { object, is_damaged } in self.really_lost(log, found).await? {
+        for LostObject { object, is_damaged } in self.confirm_lost(log, found).await? {
             self.archives().findings().suspect(log.view().key().group, &object.name);
             let StoredObject { offsets, kept_from, .. } = object;
             response.lost.push(v1::LostObject { start: offsets.start, kept_from, end: offsets.end, is_damaged });
@@ -73,44 +79,12 @@ impl Tiers {
         Ok(response)
     }
 
-    /// Like a [`check`](Self::check) that reads, but encrypts the objects with the first key before.
-    ///
-    /// # Errors
-    /// Unless all nodes have the same first key. The call may be repeated.
-    pub async fn rekey(&self, log: &mut LogReader, from: u64) -> Result<v1::CheckTierResponse, ArchiveError> {
-        let (objects, next) = self.page(log, from, READ_PER_CALL).await?;
-        if objects.is_empty() {
-            return Ok(v1::CheckTierResponse::default());
-        }
-        self.prepare_rekey().await?;
-
-        let store = self.archives().store()?;
-        let rekey = |object: StoredObject| async move {
-            if !self.archives().is_own(&object.name) {
-                return self.check_has_first_key(&object).await.map(|()| 0);
-            }
-            match store.rekey(&object.name).await {
-                Ok(is_changed) => Ok(u64::from(is_changed)),
-                // If it is intact after all, it must not keep the former key unnoticed.
-                Err(StoreError::Damaged(name)) => match store.get(&name, object.hash).await {
-                    Err(StoreError::Damaged(_)) => Ok(0),
-                    _ => Err(StoreError::Unavailable(format!("return {name} reliably")).into()),
-                },
-                Err(error) => Err(error.into()),
-            }
-        };
-        let changed: Vec<u64> =
-            stream::iter(objects).map(rekey).buffer_unordered(REKEYED_AT_ONCE).try_collect().await?;
-        let checked = self.check(log, from, true).await?;
-        Ok(v1::CheckTierResponse { next, rekeyed: changed.into_iter().sum(), ..checked })
-    }
-
     /// Writes the object of `log` that begins at `start` again. Returns false unless `batches` are exactly its content.
     ///
     /// # Errors
     /// If this replica does not lead, or if this node or a majority cannot use the store. The call may be repeated.
     pub async fn refill(&self, log: &LogReplica, start: u64, batches: Bytes) -> Result<bool, ArchiveError> {
-        // Otherwise the loss could be accepted at the same time.
+        // Without the lock, the loss could be accepted at the same time.
         let _only = log.lock_for_rewrite().ok_or(ArchiveError::Overtaken)?;
         let _awake = log.activity().keep_awake();
         log.group().barrier().await.map_err(|_| ArchiveError::Overtaken)?;
@@ -123,7 +97,8 @@ impl Tiers {
             return Ok(false);
         }
 
-        // The cluster from which this one was recovered may still run, with other keys.
+        // An object of the cluster from which this one was recovered is never overwritten. That cluster may still run,
+        // with other keys.
         if !archives.is_own(&object.name) {
             Box::pin(archives.replace_object(log, &object.name, batches)).await?;
             archives.findings().suspect(log.key().group, &object.name);
@@ -135,7 +110,7 @@ impl Tiers {
         archives.store()?.put(&object.name, batches).await?;
         archives.findings().suspect(log.key().group, &object.name);
         archives.confirm_present(&witnesses, id, &[object.name]).await?;
-        // A new leader has its own lock.
+        // The lock does not exclude a new leader, which may have accepted the loss meanwhile.
         log.group().barrier().await.map_err(|_| ArchiveError::Overtaken)?;
         Ok(true)
     }
@@ -143,8 +118,8 @@ impl Tiers {
     /// Declares this node's store to be that of the cluster, unless it is that already.
     ///
     /// # Errors
-    /// If the store has the identity under a key that this node lacks. Also unless a majority of the nodes shares the
-    /// store, and has this node's key.
+    /// If the store has the identity under a key that this node lacks, or if no majority of the nodes shares the store and
+    /// has this node's key.
     pub async fn adopt_store(&self) -> Result<(), ArchiveError> {
         let archives = self.archives();
         let former = archives.newest_store_id().await?;
@@ -163,55 +138,20 @@ impl Tiers {
         Ok(())
     }
 
-    /// Gives the store a new identity under the first key, if it has one. That is the last step of a change of the key:
-    /// it shows that no node has encrypted an outdated copy of the store instead.
-    ///
-    /// # Errors
-    /// Unless all nodes have the same first key, and share the store.
-    pub async fn rekey_identity(&self) -> Result<(), ArchiveError> {
-        if self.archives().newest_store_id().await?.is_none() {
-            return Ok(());
-        }
-        let former = self.prepare_rekey().await?;
-        self.archives().establish_identity(&Witnesses::All(self.nodes()), Some(former)).await.map(drop)
-    }
-
-    /// Checks that all nodes can read the store, and have the same first key.
-    async fn prepare_rekey(&self) -> Result<StoreId, ArchiveError> {
-        if self.archives().store()?.key() == KeyId::PLAIN {
-            return Err(ArchiveError::Refused("there is no key: set archive.key_file on all nodes".to_owned()));
-        }
-        self.archives().prepare_writes(&Witnesses::All(self.nodes())).await
-    }
-
-    /// Fails if an object of the cluster from which this one was recovered has another key. That cluster may still run.
-    async fn check_has_first_key(&self, object: &StoredObject) -> Result<(), ArchiveError> {
-        if !self.archives().store()?.needs_rekey(&object.name).await? {
-            return Ok(());
-        }
-        Err(ArchiveError::Refused(format!(
-            "{} belongs to the cluster from which this one was recovered, and keeps its key. Keep that key until these \
-             records are trimmed, or restore the log from a backup",
-            object.name
-        )))
-    }
-
-    /// At most `count` objects of `log` that end after `from`, and the `from` of those after them.
-    async fn page(
-        &self,
-        log: &LogReader,
-        from: u64,
-        count: usize,
-    ) -> Result<(Vec<StoredObject>, Option<u64>), ArchiveError> {
+    /// At most `count` objects of `log` that end after `from`.
+    async fn page(&self, log: &LogReader, from: u64, count: usize) -> Result<Page, ArchiveError> {
         let mut objects = self.archives().objects_of(log.view()).await?;
         objects.retain(|object| object.offsets.end > from);
         let next = (objects.len() > count).then(|| objects[count - 1].offsets.end);
         objects.truncate(count);
-        Ok((objects, next))
+        Ok(Page { objects, next })
     }
 
-    /// Keeps those of the objects that were just `found` which no rewrite has replaced. Fails if other nodes have one.
-    async fn really_lost(
+    /// Returns those of the objects that a search has just `found` which are really lost.
+    ///
+    /// 1. Objects that the newest archive does not name are dropped: a rewrite has deleted them.
+    /// 2. A majority of the voters has to lack the missing ones too. Otherwise this node has a wrong store, and fails.
+    async fn confirm_lost(
         &self,
         log: &mut LogReader,
         mut found: Vec<LostObject>,
@@ -260,7 +200,10 @@ impl Tiers {
         let mut log = opened.map_err(|_| ArchiveError::Overtaken)?;
         log.confirm_newest().await.map_err(|_| ArchiveError::Overtaken)?;
         let names = self.names_in(&mut log).await?;
-        if claim.named.iter().all(|name| names.contains(name)) { Ok(()) } else { Err(ArchiveError::Overtaken) }
+        if claim.named.iter().any(|name| !names.contains(name)) {
+            return Err(ArchiveError::Overtaken);
+        }
+        Ok(())
     }
 
     fn nodes(&self) -> BTreeSet<NodeId> {

@@ -14,7 +14,7 @@ use quipu_protocol::{LogId, point};
 use quipu_state::catalog::{Catalog, StoreId};
 
 use super::Tiers;
-use crate::archives::{ArchiveError, LostObject, Obstacle, find_missing, find_unreadable, ranges_of};
+use crate::archives::{ArchiveError, LostObject, Obstacle, StoredObject, find_missing, find_unreadable, ranges_of};
 use crate::replicas::LogReader;
 
 /// Time between two searches of all logs.
@@ -37,11 +37,14 @@ struct Schedule {
     due: BTreeSet<LogId>,
     /// Identity of the store at the last search of all logs.
     store: Option<StoreId>,
+    /// Time of the next search of all logs.
     next_of_all: Duration,
+    /// Time of the next search of the logs with known losses or obstacles.
     next_of_known: Duration,
 }
 
 impl Tiers {
+    /// Runs one round after the other. A new suspect ends the pause between them.
     pub(crate) async fn watch(self) {
         let clock = self.context.clock();
         let findings = self.archives().findings();
@@ -50,20 +53,22 @@ impl Tiers {
             clock.sleep(MIN_PAUSE).await;
             let is_in_use = self.archives().store_id().is_some();
             if is_in_use {
-                let problem = Box::pin(self.round(&mut schedule)).await.err().map(|error| error.to_string());
-                if findings.set_store_problem(problem.clone())
-                    && let Some(problem) = problem
-                {
+                let outcome = Box::pin(self.round(&mut schedule)).await;
+                let problem = outcome.err().map(|error| error.to_string());
+                let was_usable = findings.set_store_problem(problem.clone());
+                if was_usable && let Some(problem) = problem {
                     tracing::warn!(problem, "cannot use the object store");
                 }
             }
             let has_problem = findings.store_problem().is_some() || !findings.lost_ranges().is_empty();
             let is_quiet = is_in_use && !has_problem && schedule.due.is_empty();
-            let _ = clock.timeout(if is_quiet { QUIET_INTERVAL } else { ALERT_INTERVAL }, findings.suspicion()).await;
+            let pause = if is_quiet { QUIET_INTERVAL } else { ALERT_INTERVAL };
+            let _ = clock.timeout(pause, findings.suspicion()).await;
         }
     }
 
-    /// Fails if the store cannot be used.
+    /// Searches the logs with new suspects, those with known problems, and those that are due. Fails if the store cannot be
+    /// used.
     async fn round(&self, schedule: &mut Schedule) -> Result<(), ArchiveError> {
         let clock = self.context.clock();
         let findings = self.archives().findings();
@@ -90,7 +95,7 @@ impl Tiers {
             if self.try_search(log, &BTreeSet::new()).await {
                 schedule.due.remove(&log);
             }
-            // Readers wait for these.
+            // New suspects do not wait for the remaining logs, because readers wait for them.
             self.search_suspects().await;
         }
         Ok(())
@@ -118,7 +123,7 @@ impl Tiers {
         }
     }
 
-    /// Lists the objects of a log, reads the `suspects` and the first damaged one, and records which are lost.
+    /// Records which objects of a log are lost. A new loss is confirmed by other nodes first.
     async fn search(&self, id: LogId, suspects: &BTreeSet<String>) -> Result<(), ArchiveError> {
         let archives = self.archives();
         let findings = self.archives().findings();
@@ -130,31 +135,11 @@ impl Tiers {
         let mut log = LogReader::open(&self.replicas, id).await.map_err(|_| ArchiveError::Overtaken)?;
         let objects = archives.objects_of(log.view()).await?;
         let known = findings.lost_objects(id);
+        let mut lost = self.find_lost(objects, &known, suspects).await?;
+
         let known_names: BTreeSet<&String> = known.iter().map(|lost| &lost.object.name).collect();
-        let damaged: BTreeSet<&String> =
-            known.iter().filter(|lost| lost.is_damaged).map(|lost| &lost.object.name).collect();
-
-        let store = archives.store()?;
-        let store_id = archives.known_store().await?;
-        let mut lost = find_missing(store, store_id, objects.clone()).await?;
-        let missing: BTreeSet<String> = lost.iter().map(|lost| lost.object.name.clone()).collect();
-        // The other damaged objects stay lost until the first one is mended, so that a search reads little.
-        let mut is_one_confirmed = false;
-        for object in objects.into_iter().filter(|object| !missing.contains(&object.name)) {
-            let is_damaged = damaged.contains(&object.name);
-            let is_suspected = suspects.contains(&object.name);
-            if is_damaged && is_one_confirmed && !is_suspected {
-                lost.push(LostObject { object, is_damaged });
-            } else if is_damaged || is_suspected {
-                let unreadable = find_unreadable(store, store_id, vec![object]).await?;
-                is_one_confirmed |= !unreadable.is_empty();
-                lost.extend(unreadable);
-            }
-        }
-        lost.sort_by_key(|lost| lost.object.offsets.start);
-
         if lost.iter().any(|lost| !known_names.contains(&lost.object.name)) {
-            lost = self.really_lost(&mut log, lost).await?;
+            lost = self.confirm_lost(&mut log, lost).await?;
             for offsets in ranges_of(&lost) {
                 point!("object-found-lost");
                 tracing::error!(log = self.catalog.log_name(id), %offsets, "the object store has lost records");
@@ -162,6 +147,39 @@ impl Tiers {
         }
         findings.set_lost_objects(id, lost);
         Ok(())
+    }
+
+    /// Returns those of `objects` that are missing or damaged, sorted by offset. The last search has found the `known` ones.
+    ///
+    /// A listing finds the missing objects. Only `suspects` and objects that were damaged are read. Once one of them is
+    /// unreadable, the other damaged ones count as damaged without a read, so that a search reads little.
+    async fn find_lost(
+        &self,
+        objects: Vec<StoredObject>,
+        known: &[LostObject],
+        suspects: &BTreeSet<String>,
+    ) -> Result<Vec<LostObject>, ArchiveError> {
+        let store = self.archives().store()?;
+        let store_id = self.archives().known_store().await?;
+        let mut lost = find_missing(store, store_id, objects.clone()).await?;
+        let missing: BTreeSet<String> = lost.iter().map(|lost| lost.object.name.clone()).collect();
+        let damaged: BTreeSet<&String> =
+            known.iter().filter(|lost| lost.is_damaged).map(|lost| &lost.object.name).collect();
+
+        let mut is_one_unreadable = false;
+        for object in objects.into_iter().filter(|object| !missing.contains(&object.name)) {
+            let was_damaged = damaged.contains(&object.name);
+            let needs_read = suspects.contains(&object.name) || (was_damaged && !is_one_unreadable);
+            if needs_read {
+                let unreadable = find_unreadable(store, store_id, vec![object]).await?;
+                is_one_unreadable |= !unreadable.is_empty();
+                lost.extend(unreadable);
+            } else if was_damaged {
+                lost.push(LostObject { object, is_damaged: true });
+            }
+        }
+        lost.sort_by_key(|lost| lost.object.offsets.start);
+        Ok(lost)
     }
 }
 

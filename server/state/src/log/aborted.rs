@@ -23,7 +23,7 @@ const PAGE: usize = 64;
 pub(super) struct Aborted {
     /// Offset of the last marker; 0 for none.
     pub(super) last: u64,
-    /// With the index of their entries. Not part of the state.
+    /// Rows that are not in Kv yet, each with the index of its entry. Not part of the state.
     unsaved: Vec<(Index, AbortedRow)>,
 }
 
@@ -41,7 +41,8 @@ impl Aborted {
     }
 
     pub(super) fn push(&mut self, entry: Index, row: AbortedRow) {
-        self.unsaved.push((entry, AbortedRow { previous: std::mem::replace(&mut self.last, row.marker), ..row }));
+        self.unsaved.push((entry, AbortedRow { previous: self.last, ..row }));
+        self.last = row.marker;
     }
 
     pub(super) fn unsaved(&self) -> impl Iterator<Item = Row> {
@@ -56,6 +57,7 @@ impl Aborted {
         self.unsaved.retain(|(entry, _)| *entry > applied);
     }
 
+    /// Begins a search for the aborted transactions that may have records among `offsets`, with the rows in memory.
     pub(super) fn search(&self, offsets: Range<Offset>) -> Search {
         let offsets = offsets.start.get()..offsets.end.get();
         let later = &self.unsaved[self.unsaved.partition_point(|(_, row)| row.marker <= offsets.start)..];
@@ -65,12 +67,14 @@ impl Aborted {
 }
 
 impl Search {
+    /// Adds the rows from Kv. Each has to name a predecessor at or before the last one that was read.
     pub(super) fn finish(mut self, kv: &dyn Kv, key: ReplicaKey) -> Result<Vec<AbortedRow>, RowsError> {
         let missing =
             |after| MachineError::new("the aborted transactions", format!("a row after offset {after} is missing"));
         let mut after = self.offsets.start;
         while after < self.last_saved {
-            let [start, end] = [after, self.last_saved].map(|marker| row_key(key, key_of(marker + 1)));
+            let start = row_key(key, key_of(after + 1));
+            let end = row_key(key, key_of(self.last_saved + 1));
             let page = kv.scan(Space::Offsets, &start, &end, PAGE)?;
             if page.is_empty() {
                 return Err(missing(after).into());

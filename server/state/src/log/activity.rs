@@ -90,12 +90,17 @@ impl Activity {
     /// Succeeds only once.
     pub fn close_if_idle(&self, limit: Duration) -> bool {
         let mut usage = self.usage.lock();
-        self.time_left(&usage, limit).is_zero() && !std::mem::replace(&mut usage.is_closed, true)
+        if !self.time_left(&usage, limit).is_zero() || usage.is_closed {
+            return false;
+        }
+        usage.is_closed = true;
+        true
     }
 
     /// Returns true the first time. A second campaign would disturb the first one.
     pub fn claim_campaign(&self) -> bool {
-        !std::mem::replace(&mut self.usage.lock().has_campaigned, true)
+        let had_campaigned = std::mem::replace(&mut self.usage.lock().has_campaigned, true);
+        !had_campaigned
     }
 
     fn time_left(&self, usage: &Usage, limit: Duration) -> Duration {

@@ -7,6 +7,9 @@
 //!                             gaps end
 //! ```
 //!
+//! The *outline* merges the extents into a few spans with their sizes and times. Retention and the plan of rewrites need
+//! nothing else, so that the state stays small. The full index is in the chunks below the root.
+//!
 //! An archive never changes. The leader writes the next one in a *rewrite*, for key compaction or for tiering. One command
 //! commits it, so that all replicas stay equal.
 //!
@@ -39,19 +42,26 @@ impl Default for Archive {
 }
 
 impl Archive {
+    /// Checks an archive from a command or a snapshot.
     pub(super) fn checked(archive: stored::Archive) -> Result<Self, MachineError> {
         let archive = Self(Arc::new(archive));
         let KeyCompaction { gaps_end, compacted_end, tombstones_from } = archive.compaction();
-        let spans = || archive.outline.iter();
-        let is_valid = [tombstones_from, compacted_end, gaps_end, archive.end, MAX_OFFSET].is_sorted()
-            && archive.stored_end <= archive.end
-            && spans().all(|span| span.start < span.end)
-            && spans().flat_map(|span| [span.start, span.end]).chain([archive.end]).is_sorted()
-            && spans().map(|span| u128::from(span.bytes)).sum::<u128>() <= MAX_APPENDED_BYTES.into()
-            && archive.root().is_some() != archive.outline.is_empty();
-        is_valid
-            .then_some(archive)
-            .ok_or_else(|| MachineError::new("a log's archive", "its numbers contradict each other"))
+        let are_ends_ordered = [tombstones_from, compacted_end, gaps_end, archive.end, MAX_OFFSET].is_sorted()
+            && archive.stored_end <= archive.end;
+        let has_root_for_records = archive.root().is_some() != archive.outline.is_empty();
+        if !are_ends_ordered || !has_root_for_records || !archive.has_valid_outline() {
+            return Err(MachineError::new("a log's archive", "its numbers contradict each other"));
+        }
+        Ok(archive)
+    }
+
+    /// Returns true if the spans are not empty, follow each other up to the archive's end, and have a possible size.
+    fn has_valid_outline(&self) -> bool {
+        let bounds = self.outline.iter().flat_map(|span| [span.start, span.end]);
+        let bytes: u128 = self.outline.iter().map(|span| u128::from(span.bytes)).sum();
+        self.outline.iter().all(|span| span.start < span.end)
+            && bounds.chain([self.end]).is_sorted()
+            && bytes <= MAX_APPENDED_BYTES.into()
     }
 
     /// Id of the rewrite that has written it; 0 before the first one.
@@ -75,14 +85,14 @@ impl Archive {
         self.compaction.unwrap_or_default()
     }
 
-    /// Size of the batches from `offset` on. An estimate inside a span.
+    /// Size of the batches from `offset` on. Inside a span, this assumes that all offsets have the same size.
     pub(crate) fn bytes_from(&self, offset: Offset) -> u64 {
-        let part = |span: &Span| {
-            let later = span.end.saturating_sub(offset.get().max(span.start));
-            u64::try_from(u128::from(span.bytes) * u128::from(later) / u128::from(span.end - span.start))
-                .unwrap_or(span.bytes)
+        let bytes_in = |span: &Span| {
+            let later_offsets = span.end.saturating_sub(offset.get().max(span.start));
+            let bytes = u128::from(span.bytes) * u128::from(later_offsets) / u128::from(span.end - span.start);
+            u64::try_from(bytes).unwrap_or(span.bytes)
         };
-        self.outline.iter().map(part).sum()
+        self.outline.iter().map(bytes_in).sum()
     }
 
     /// The archive's end, its local and stored sizes in bytes, and its key compaction; `None` if it has no records.

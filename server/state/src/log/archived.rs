@@ -46,21 +46,24 @@ pub(super) struct Archived<'a> {
 }
 
 impl Archived<'_> {
+    /// Reads about `max_bytes` of one extent, from the first batch that ends after `from`.
     pub(super) async fn read(&self, from: Offset, max_bytes: u64) -> Result<ReadResult, ReadError> {
         let mut read =
             ReadResult { batches: Vec::new(), next: from, range: self.range, compaction: self.archive.compaction };
         let mut bytes = 0;
-        for batch in batch::split(self.extent(from, None).await?.unwrap_or_default()) {
+        let extent = self.extent(from, None).await?.unwrap_or_default();
+        for batch in batch::split(extent) {
             let (header, batch) = batch.map_err(ReadError::storage)?;
             if header.end() <= from {
                 continue;
             }
             bytes += batch.len() as u64;
+            // Only key compaction leaves gaps. A read never skips any other one.
             let follows = header.base_offset.get() <= read.next.get().max(self.archive.compaction().gaps_end);
             if !follows || (bytes > max_bytes && !read.batches.is_empty()) {
                 break;
             }
-            // A copy: a slow reader would keep the whole extent in memory.
+            // The batch is copied, because a slow reader would otherwise keep the whole extent in memory.
             read.batches.push(PlacedBatch::from(Bytes::copy_from_slice(&batch)));
             read.next = header.end();
         }
@@ -70,6 +73,7 @@ impl Archived<'_> {
         Ok(read)
     }
 
+    /// Finds the first archived record at or after the time `at`.
     pub(super) async fn seek(
         &self,
         at: Timestamp,
@@ -93,12 +97,9 @@ impl Archived<'_> {
     }
 
     async fn extent(&self, from: Offset, since: Option<Timestamp>) -> Result<Option<Bytes>, ReadError> {
-        let source = self
-            .access
-            .source
-            .as_ref()
-            .and_then(Weak::upgrade)
-            .ok_or_else(|| ReadError::unavailable("the node has ended"))?;
+        let Some(source) = self.access.source.as_ref().and_then(Weak::upgrade) else {
+            return Err(ReadError::unavailable("the node has ended"));
+        };
         source.extent(self.key, self.archive.clone(), from, since).await
     }
 }

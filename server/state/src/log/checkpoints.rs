@@ -20,7 +20,7 @@ use quipu_protocol::{
 use quipu_raft::machine::{GroupTime, MachineError};
 use quipu_raft::types::{CheckpointAnswer, CheckpointRefusal, Hold};
 
-use super::chunk_owners::PinSequence;
+use super::pins::PinSequence;
 
 /// Maximum number of running uploads of a log. A further one ends the one that expires first.
 const MAX_UPLOADS: usize = 8;
@@ -124,13 +124,7 @@ impl LogCheckpoints {
         let until = Timestamp::new(time.now().get().saturating_add(UPLOAD_MS));
         Ok(match action {
             Action::Begin(begin) => self.begin(*begin, range, until, pins).map(CheckpointAnswer::Running),
-            Action::Renew(id) => {
-                let upload = self.uploads.iter_mut().find(|upload| upload.id.get() == *id);
-                upload.ok_or(CheckpointRefusal::Gone).map(|upload| {
-                    upload.until = until;
-                    CheckpointAnswer::Running(upload.id)
-                })
-            }
+            Action::Renew(id) => self.renew(CheckpointId::new(*id), until).map(CheckpointAnswer::Running),
             Action::Commit(commit) => {
                 let root = Digest::try_from(&commit.root[..]);
                 let root = root.map_err(|error| MachineError::new("the commit of a checkpoint", error.to_string()))?;
@@ -184,6 +178,13 @@ impl LogCheckpoints {
         Ok(())
     }
 
+    fn renew(&mut self, id: CheckpointId, until: Timestamp) -> Result<CheckpointId, CheckpointRefusal> {
+        let upload = self.uploads.iter_mut().find(|upload| upload.id == id).ok_or(CheckpointRefusal::Gone)?;
+        upload.until = until;
+        Ok(id)
+    }
+
+    /// Turns an upload into a checkpoint, and deletes the oldest ones beyond `commit.keep`.
     fn commit(
         &mut self,
         commit: &stored::CommitCheckpoint,
@@ -192,11 +193,12 @@ impl LogCheckpoints {
     ) -> Result<Checkpoint, CheckpointRefusal> {
         let id = CheckpointId::new(commit.upload);
         let keep = commit.keep.clamp(1, MAX_KEPT_CHECKPOINTS);
-        let Some(upload) = self.uploads.iter().position(|upload| upload.id == id) else {
+        let Some(position) = self.uploads.iter().position(|upload| upload.id == id) else {
+            // A repeated commit gets the first answer.
             return self.get(id).filter(|repeated| repeated.root == root).ok_or(CheckpointRefusal::Gone);
         };
-        let checkpoint =
-            Checkpoint { id, offset: self.uploads.remove(upload).offset, bytes: commit.bytes, root, created_at };
+        let upload = self.uploads.remove(position);
+        let checkpoint = Checkpoint { id, offset: upload.offset, bytes: commit.bytes, root, created_at };
         let place = self.kept.partition_point(|other| (other.offset, other.id) < (checkpoint.offset, id));
         if self.kept.len() - place >= keep as usize {
             return Err(CheckpointRefusal::Superseded { keep });
@@ -252,11 +254,9 @@ impl LogCheckpoints {
             return Err(refuse(format!("{} checkpoints and {} uploads up to {last_id}", kept.len(), uploads.len())));
         }
         let mut ids = BTreeSet::new();
-        for (id, offset) in kept
-            .iter()
-            .map(|checkpoint| (checkpoint.id, checkpoint.offset))
-            .chain(uploads.iter().map(|upload| (upload.id, upload.offset)))
-        {
+        let of_checkpoints = kept.iter().map(|checkpoint| (checkpoint.id, checkpoint.offset));
+        let of_uploads = uploads.iter().map(|upload| (upload.id, upload.offset));
+        for (id, offset) in of_checkpoints.chain(of_uploads) {
             if !(1..=last_id).contains(&id) || !ids.insert(id) || !(state.start..=state.end).contains(&offset) {
                 return Err(refuse(format!("there cannot be one with the id {id} at offset {offset}")));
             }

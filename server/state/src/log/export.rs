@@ -15,7 +15,7 @@ use crate::cut::{self, AtCut};
 /// Size of the batches in one answer.
 const PAGE_BYTES: u64 = 1 << 20;
 
-/// Number of rows that one request for times examines, about.
+/// Number of rows after which a request for times returns.
 const PAGE_ROWS: usize = 4_096;
 
 impl LogView {
@@ -81,7 +81,7 @@ impl LogView {
         read: &mut ReadResult,
         cut: &TransactionCut,
     ) -> Result<bool, ReadError> {
-        // In this order: a transaction that is not open any more is among the aborted ones, or is committed.
+        // The open transactions are read before the aborted ones. So one that is in neither set is committed.
         let open = self.state.view(|log| log.transactions().open().clone());
         read::hide_aborted(&self.state, &*self.kv, from, read)?;
         let transactions = self.transactions_in(from..read.next).await?;
@@ -138,13 +138,15 @@ impl LogView {
             for row in rows {
                 let time = row.clock.get();
                 offsets.start = row.end();
-                match spans.last_mut().filter(|last| (last.earliest, last.latest) == (time, time)) {
-                    Some(last) => last.end = row.end().get(),
-                    None => spans.push(AppendTimes { end: row.end().get(), earliest: time, latest: time }),
+                match spans.last_mut() {
+                    Some(last) if last.earliest == time && last.latest == time => last.end = row.end().get(),
+                    _ => spans.push(AppendTimes { end: row.end().get(), earliest: time, latest: time }),
                 }
             }
         }
-        spans.truncate(spans.partition_point(|span| span.end < offsets.end.get()) + 1);
+        // The last span is the one that reaches the end of the offsets, cut to that end.
+        let before_end = spans.partition_point(|span| span.end < offsets.end.get());
+        spans.truncate(before_end + 1);
         if let Some(last) = spans.last_mut() {
             last.end = last.end.min(offsets.end.get());
         }

@@ -60,7 +60,8 @@ impl LogView {
 
         let mut from = self.state.view(LogMachine::journal_start);
         for _ in 0..MAX_READS {
-            let Some(candidate) = self.next_candidate(from, header).await?.filter(|offset| *offset < end) else {
+            let candidate = self.next_candidate(from, header).await?;
+            let Some(candidate) = candidate.filter(|offset| *offset < end) else {
                 from = end;
                 break;
             };
@@ -91,8 +92,8 @@ impl LogView {
         if start == Offset::ZERO {
             return Ok(true);
         }
-        let (_, start_appended_at) = self.times_of(Some(start))?;
-        let (_, now) = self.times_of(None)?;
+        let start_appended_at = self.times_of(Some(start))?.clock;
+        let now = self.times_of(None)?.clock;
         let oldest_retry = allocated_at(id).get().max(now.get().saturating_sub(PRODUCER_EXPIRY_MS));
         Ok(start_appended_at.get().saturating_add(MAX_SKEW_MS) < oldest_retry)
     }

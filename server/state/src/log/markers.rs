@@ -23,6 +23,7 @@ impl LogReplica {
         match self.append_for(marker.clone(), conditions, None).await {
             Ok(_) | Err(AppendError::TransactionNotOpen) => Ok(()),
             Err(AppendError::Command(CommandError::NoSpace { .. })) => {
+                // The queue refuses appends on a full disk. But no trim passes an open transaction, so the marker bypasses it.
                 let conditions =
                     vec![stored::AppendConditions { transaction: Some(key.clone()), ..Default::default() }];
                 let alone = stored::AppendBatches { batches: vec![marker], conditions, ..Default::default() };

@@ -13,9 +13,11 @@ mod aborted;
 mod activity;
 mod archive;
 mod archived;
+mod checkpoint_requests;
 mod checkpoints;
 mod chunk_owners;
 mod commands;
+mod cursor_requests;
 mod cursors;
 mod errors;
 mod export;
@@ -24,6 +26,7 @@ mod isolation;
 mod machine;
 mod markers;
 mod offsets;
+mod pins;
 mod producers;
 mod queue;
 mod read;
@@ -33,6 +36,7 @@ mod seek;
 mod settings;
 mod times;
 mod view;
+mod waits;
 mod writer;
 mod writer_requests;
 
@@ -47,14 +51,12 @@ use quipu_formats::stored::log_command::Command as LogCommand;
 use quipu_protocol::batch::Producer;
 use quipu_protocol::environment::{Environment, Task};
 use quipu_protocol::trace::TraceContext;
-use quipu_protocol::{Checkpoint, CheckpointId, LogConfig, Offset, OffsetRange, Resolution, Timestamp};
+use quipu_protocol::{LogConfig, Offset, OffsetRange, Resolution, Timestamp};
 use quipu_raft::clocks::NodeClock;
-use quipu_raft::group::{
-    BarrierError, Group, ProposeError, Resources, Role, Staleness, StartError, StopReason, Transport,
-};
+use quipu_raft::group::{BarrierError, Group, ProposeError, Resources, Staleness, StartError, Transport};
 use quipu_raft::machine::GroupTime;
 use quipu_raft::traces::Traces;
-use quipu_raft::types::{CheckpointAnswer, CheckpointRefusal, CursorAnswer, Outcome, Trimmed};
+use quipu_raft::types::{ImportRefusal, Trimmed};
 use tokio::sync::{Notify, RwLock};
 
 use self::commands::Commands;
@@ -89,7 +91,7 @@ pub use queue::{AppendConditions, LogOptions};
 pub use read::ReadResult;
 pub use seek::SeekResult;
 pub use settings::{BatchRefusal, check_batch, limits_timestamps};
-pub use view::LogView;
+pub use view::{AppendTime, LogView};
 pub use writer::{MAX_HOLDER_BYTES, REQUEST_ID_BYTES, WriterLease, WriterStatus};
 
 /// An acknowledged append. A majority of the replicas has it on stable storage.
@@ -105,32 +107,35 @@ pub struct Appended {
 pub type CursorAction = stored::cursor_command::Action;
 
 /// Read access to a log's cursors.
-pub struct CursorView<'a>(&'a cursors::Cursors, GroupTime);
+pub struct CursorView<'a> {
+    cursors: &'a cursors::Cursors,
+    time: GroupTime,
+}
 
 impl<'a> CursorView<'a> {
     /// The cursors of `log`.
     fn of(log: &'a LogMachine) -> Self {
-        Self(log.cursors(), log.log_time())
+        Self { cursors: log.cursors(), time: log.log_time() }
     }
 
     /// Time of the cursor's last commit or claim, by the clock of the log's leader.
     pub fn committed_at(&self, cursor: &Cursor) -> Timestamp {
-        self.1.by_clock(cursor.committed_at)
+        self.time.by_clock(cursor.committed_at)
     }
 
     /// The cursor of that name.
     pub fn get(&self, name: &str) -> Option<&'a Cursor> {
-        self.0.get(name)
+        self.cursors.get(name)
     }
 
     /// Cursors whose names begin with `prefix` and come after `after`, by name.
     pub fn named(&self, prefix: &str, after: &str) -> impl Iterator<Item = (&'a str, &'a Cursor)> + use<'a> {
-        self.0.named(prefix, after)
+        self.cursors.named(prefix, after)
     }
 
     /// Number and size of the cursors.
     pub fn totals(&self) -> CursorTotals {
-        self.0.totals()
+        self.cursors.totals()
     }
 }
 
@@ -146,9 +151,6 @@ pub enum HoldPolicy {
     /// Like [`End`](Self::End), but refused if it would delete other checkpoints than those with these ids.
     EndWithCheckpoints(Vec<u64>),
 }
-
-/// Time within which a client retries a request that found no leader or no space. The SDK waits up to 500 ms.
-const RETRY_WAIT: Duration = Duration::from_secs(2);
 
 /// A running replica of a log; clones are handles to the same one.
 #[derive(Clone)]
@@ -192,8 +194,9 @@ struct Inner {
     retention: Mutex<Option<Task>>,
     /// Makes that task check the log at once.
     retention_due: Arc<Notify>,
-    /// See [`LogReplica::voters_lock`].
+    /// Keeps voters from being added while chunks are confirmed.
     voters_lock: Arc<RwLock<()>>,
+    /// Held by the task that rewrites the archive.
     rewrite_lock: tokio::sync::Mutex<()>,
     /// Cloned by each reader that waits for the end of a transaction.
     held_up: Arc<()>,
@@ -207,11 +210,10 @@ impl LogReplica {
     /// # Errors
     /// See [`Group::start`].
     pub async fn start<N: Transport>(resources: Resources<N>, log: LogOptions) -> Result<Self, StartError> {
-        let Resources { key, journal, kv, environment, .. } = &resources;
-        let key = *key;
-        let journal = journal.clone();
-        let kv = Arc::clone(kv);
-        let environment = &environment.clone();
+        let key = resources.key;
+        let journal = resources.journal.clone();
+        let kv = Arc::clone(&resources.kv);
+        let environment = &resources.environment.clone();
         let clock = log.clock.clone().unwrap_or_else(|| NodeClock::alone(Arc::clone(&environment.clock)));
         let machine = LogMachine::with_exclusive(log.exclusive);
         let group = Group::start(resources, machine).await?;
@@ -259,9 +261,15 @@ impl LogReplica {
         let Inner { group, queue, view, environment, commands, retention, retention_due, .. } = &*self.inner;
         let mut retention = retention.lock();
         if retention.is_none() && Retention::of(&queue.settings().borrow()).is_some() {
-            let trimming = (Arc::clone(&environment.clock), commands.clone(), Arc::clone(retention_due));
-            let kept = retention::enforce(queue.settings().subscribe(), group.clone(), Arc::clone(&view.kv), trimming);
-            *retention = Some(environment.tasks.spawn("log-retention", Box::pin(kept)));
+            let task = retention::RetentionTask {
+                settings: queue.settings().subscribe(),
+                group: group.clone(),
+                kv: Arc::clone(&view.kv),
+                clock: Arc::clone(&environment.clock),
+                commands: commands.clone(),
+                is_due: Arc::clone(retention_due),
+            };
+            *retention = Some(environment.tasks.spawn("log-retention", Box::pin(task.run())));
         }
     }
 
@@ -282,8 +290,11 @@ impl LogReplica {
 
     /// Returns true if this leader has something to propose. A trim that is due begins now.
     pub fn has_proposals(&self) -> bool {
-        // Unreadable rows are being restored.
-        let must_trim = self.until_retention(&self.settings()).map_or(true, |left| left == Some(Duration::ZERO));
+        let must_trim = match self.until_retention(&self.settings()) {
+            Ok(left) => left == Some(Duration::ZERO),
+            // Unreadable rows are being restored, and a trim may be due then.
+            Err(_) => true,
+        };
         if must_trim {
             self.inner.retention_due.notify_one();
         }
@@ -355,56 +366,18 @@ impl LogReplica {
         }
     }
 
-    /// Ends the active hold of `cursor` if it has this number, or if that is 0. Returns true if it did.
-    /// Proposed at once, even if the disk is nearly full.
-    ///
-    /// # Errors
-    /// Releasing the same number again is harmless, whatever the outcome of the first attempt.
-    pub async fn release_hold(&self, cursor: String, number: u64) -> Result<bool, ProposeError> {
-        let command = self.inner.commands.now(LogCommand::ReleaseHold(stored::ReleaseHold { cursor, number }));
-        self.inner.group.outcome_of(command).await
-    }
-
-    /// Proposes a command to a checkpoint or an upload at once. Each may be repeated.
-    pub async fn run_checkpoint<T: Outcome<CheckpointAnswer>>(
-        &self,
-        action: stored::checkpoint_command::Action,
-    ) -> Result<Result<T, CheckpointRefusal>, ProposeError> {
-        let command = LogCommand::Checkpoint(stored::CheckpointCommand { action: Some(action) });
-        let answer: Result<CheckpointAnswer, _> = self.inner.group.outcome_of(self.inner.commands.now(command)).await?;
-        Ok(answer.map(T::of))
-    }
-
     /// Ends a restore. The inner error says why the state of the backup is invalid.
     ///
     /// # Errors
     /// The call may be repeated, whatever the outcome of the first attempt.
-    pub async fn import(
-        &self,
-        import: stored::ImportLog,
-    ) -> Result<Result<(), quipu_raft::types::ImportRefusal>, ProposeError> {
+    pub async fn import(&self, import: stored::ImportLog) -> Result<Result<(), ImportRefusal>, ProposeError> {
         self.inner.group.outcome_of(self.inner.commands.now(LogCommand::Import(import))).await
     }
 
-    /// True if `upload` is running here, and was renewed within the last tenth of its time.
-    pub fn is_upload_fresh(&self, upload: CheckpointId) -> bool {
-        let stamp = self.inner.commands.clock().stamp();
-        let (until, now) = self.inner.group.view(|log| (log.checkpoints().expiry(upload), log.log_time().at(stamp)));
-        until.is_some_and(|until| until.get().saturating_sub(now.get()) > checkpoints::UPLOAD_MS / 10 * 9)
-    }
-
-    /// Locked for reading while a checkpoint is committed, and for writing while a voter is added. So
-    /// a checkpoint is on a majority of the old voters and on the new one, or on a majority of the
-    /// new voters.
+    /// Locked for reading while chunks are confirmed or committed, and for writing while a voter is added. So the chunks
+    /// are on a majority of the old voters and on the new one, or on a majority of the new voters.
     pub fn voters_lock(&self) -> Arc<RwLock<()>> {
         Arc::clone(&self.inner.voters_lock)
-    }
-
-    /// The log's checkpoints from the lowest offset to the highest, and its range. Both include
-    /// everything that was acknowledged before the call. Only the leader can answer.
-    pub async fn checkpoints(&self) -> Result<(Vec<Checkpoint>, OffsetRange), BarrierError> {
-        self.barrier().await?;
-        Ok(self.inner.group.view(|log| (log.checkpoints().kept().to_vec(), log.range())))
     }
 
     /// Settles the outcome of the append that begins with `append`'s sequence: if it was not
@@ -421,57 +394,6 @@ impl LogReplica {
         resolved.map_err(|error| AppendError::Command(error.into()))
     }
 
-    /// Executes a cursor command. Waiting commands are combined with the next append, or into one
-    /// entry per second if there is none. A commit that begins a hold or moves one backward does not wait.
-    ///
-    /// # Errors
-    /// A refused command changes nothing. A commit with a request id, a claim and a deletion can
-    /// be repeated, whatever the outcome of the first attempt.
-    pub async fn run_cursor(
-        &self,
-        name: String,
-        action: CursorAction,
-        user: String,
-    ) -> Result<CursorAnswer, CursorError> {
-        let status = self.inner.group.status();
-        if status.role != Role::Leader {
-            // Fails now, instead of when the command would be proposed.
-            return Err(CommandError::NotLeader { leader: status.leader }.into());
-        }
-        let now = self.inner.environment.clock.monotonic();
-        let due = self.longest_wait(&name, &action).map(|wait| now.saturating_add(wait));
-        let command = stored::CursorCommand { cursor: name, action: Some(action), user };
-        match self.inner.queue.push_command(command, now, due).await?? {
-            CursorAnswer::Claimed(cursor) => {
-                let committed_at = self.local_cursors(|cursors| cursors.committed_at(&cursor));
-                Ok(CursorAnswer::Claimed(Cursor { committed_at, ..cursor }))
-            }
-            answer => Ok(answer),
-        }
-    }
-
-    /// Longest time for which `action` may wait to share an entry; `None` unless it concerns a hold.
-    /// A renewal may wait for half of the time that the hold has left.
-    fn longest_wait(&self, cursor: &str, action: &CursorAction) -> Option<Duration> {
-        let stamp = self.inner.commands.clock().stamp();
-        let (hold, now) = self.inner.group.view(|log| (log.cursors().hold_of(cursor), log.log_time().at(stamp)));
-        let begins_or_extends = |commit: &stored::CommitCursor| {
-            commit.hold_ms > 0 || hold.as_ref().is_some_and(|hold| commit.position < hold.offset.get())
-        };
-        if matches!(action, CursorAction::Commit(commit) if begins_or_extends(commit)) {
-            return Some(Duration::ZERO);
-        }
-        let left = hold?.until.get().saturating_sub(now.get());
-        Some(Duration::from_millis(u64::try_from(left).unwrap_or_default()) / 2)
-    }
-
-    /// Calls `look` with the log's cursors, and returns its result with the log's range. Both
-    /// include everything that was acknowledged before the call. Only the leader can answer.
-    pub async fn cursors<T>(&self, look: impl FnOnce(CursorView<'_>) -> T) -> Result<(T, OffsetRange), BarrierError> {
-        self.barrier().await?;
-        Ok(self.inner.group.view(|log| (look(CursorView::of(log)), log.range())))
-    }
-
     /// Maximum size of a batch in bytes.
     pub fn max_batch_bytes(&self) -> u64 {
         self.inner.queue.max_batch_bytes()
@@ -484,7 +406,9 @@ impl LogReplica {
 
     /// Uses `config` from now on.
     pub fn follow(&self, config: LogConfig) {
-        if self.inner.queue.settings().send_if_modified(|held| std::mem::replace(held, config) != config) {
+        let has_changed =
+            self.inner.queue.settings().send_if_modified(|held| std::mem::replace(held, config) != config);
+        if has_changed {
             self.start_retention();
         }
     }
@@ -502,7 +426,7 @@ impl LogReplica {
         Ok(self.range())
     }
 
-    /// See [`Group::barrier`]. The log does not fall asleep meanwhile.
+    /// Confirms the leadership with a majority, by a [`Group::barrier`]. The log does not fall asleep meanwhile.
     async fn barrier(&self) -> Result<(), BarrierError> {
         let _awake = self.inner.activity.keep_awake();
         let _round = self.barrier_round().await;
@@ -519,58 +443,6 @@ impl LogReplica {
         };
         *shared = Arc::downgrade(&round);
         Some(round)
-    }
-
-    /// Holds a request during an election, for at most 250 ms. The log stays awake for the request,
-    /// or for its retry: otherwise each retry would meet another election.
-    pub async fn wait_for_leader(&self) {
-        let Inner { group, activity, .. } = &*self.inner;
-        let _awake = activity.keep_awake();
-        let has_leader = group.wait_for_leader().await;
-        // On a full disk, an election for each retry would use up the room for garbage collection.
-        let is_served = has_leader && self.space_shortage().is_none();
-        activity.expect_request(if is_served { Duration::ZERO } else { RETRY_WAIT });
-    }
-
-    /// Holds a request until the election after a wake-up has ended, at most until `limit` after that wake-up.
-    pub async fn wait_for_first_leader(&self, limit: Duration) {
-        let Inner { group, activity, environment, .. } = &*self.inner;
-        if let Some(left) = (activity.started() + limit).checked_sub(environment.clock.monotonic()) {
-            let _awake = activity.keep_awake();
-            let _ = environment.clock.timeout(left, group.leader_known()).await;
-        }
-    }
-
-    /// Waits until the record at `offset` can be read here. Fails once this replica has stopped.
-    pub async fn wait_past(&self, offset: Offset) -> Result<(), StopReason> {
-        self.wait_for(Awaited { offset, isolation: Isolation::Committed, known_range: None }).await
-    }
-
-    /// Number of readers that wait here for records behind an open transaction.
-    pub fn held_up_readers(&self) -> usize {
-        Arc::strong_count(&self.inner.held_up) - 1
-    }
-
-    /// Waits until the `awaited` record can be read here, or the log's range differs from a known one. Fails once this
-    /// replica has stopped.
-    pub async fn wait_for(&self, awaited: Awaited) -> Result<(), StopReason> {
-        let _reader = self.inner.group.readers().wait();
-        let mut applied = self.inner.group.applied();
-        let stopped = self.inner.group.stopped();
-        let mut stopped = std::pin::pin!(stopped);
-        loop {
-            applied.mark_unchanged();
-            let range = self.log_range();
-            if awaited.is_met_by(range) {
-                return Ok(());
-            }
-            let _held_up = (range.end() > awaited.offset).then(|| Arc::clone(&self.inner.held_up));
-            tokio::select! {
-                biased;
-                reason = &mut stopped => return Err(reason),
-                changed = applied.changed() => changed.map_err(|_| StopReason::Panicked)?,
-            }
-        }
     }
 
     /// Refuses further appends, stops the replica and saves its state.

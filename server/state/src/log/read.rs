@@ -43,6 +43,14 @@ pub struct ReadResult {
     pub compaction: Option<KeyCompaction>,
 }
 
+/// A batch of an entry that has got offsets. Its bytes do not contain them.
+pub(super) struct AppendedBatch {
+    pub(super) base: Offset,
+    /// Number of its records.
+    pub(super) count: u64,
+    pub(super) batch: Bytes,
+}
+
 pub(super) async fn read(
     state: &Shared<LogMachine>,
     journal: &Journal,
@@ -73,7 +81,11 @@ pub(super) fn hide_aborted(
     let aborted = match state.view(|log| log.aborted().search(from..read.next)).finish(kv, state.key()) {
         Ok(aborted) => aborted,
         Err(_) if state.lacks_rows() => return Err(RowsError::Kv(KvError::Lost).into()),
-        Err(error) => return state.view(|log| check_is_kept(log, from)).and(Err(error.into())),
+        Err(error) => {
+            // The rows may have been deleted with their records.
+            state.view(|log| check_is_kept(log, from))?;
+            return Err(error.into());
+        }
     };
     let markers: BTreeMap<_, _> = aborted.iter().map(|row| ((row.producer, row.first_offset), row.marker)).collect();
     for batch in transactional {
@@ -81,13 +93,20 @@ pub(super) fn hide_aborted(
         let header = BatchHeader { base_offset, ..BatchHeader::parse(batch.shared()).map_err(ReadError::storage)? };
         let producer = header.producer.map_or(0, |producer| producer.id.get());
         let base = base_offset.get();
-        if markers.range((producer, 0)..=(producer, base)).next_back().is_some_and(|(_, marker)| base < *marker) {
+        // A producer has one transaction at a time. Only its last aborted one that began by this batch can contain it.
+        let last_aborted = markers.range((producer, 0)..=(producer, base)).next_back();
+        if last_aborted.is_some_and(|(_, marker)| base < *marker) {
             *batch = Marker::in_place_of(&header).into();
         }
     }
     Ok(())
 }
 
+/// Reads batches as they are stored, including aborted ones.
+///
+/// 1. The rows from `from` on name the entries with the records.
+/// 2. The journal returns these entries, and those between them.
+/// 3. The batches of each entry get their offsets from its row, until `max_bytes` are reached.
 async fn read_stored(
     state: &Shared<LogMachine>,
     journal: &Journal,
@@ -99,8 +118,8 @@ async fn read_stored(
     let (range, mut rows) = rows_from(state, kv, from)?;
     let until = range.end_for(isolation);
     rows.retain(|row| row.base.max(from) < until);
-    let mut chunk = ReadResult { batches: Vec::new(), next: from, range, compaction: None };
-    let (Some(first), Some(last)) = (rows.first(), rows.last()) else { return Ok(chunk) };
+    let mut read = ReadResult { batches: Vec::new(), next: from, range, compaction: None };
+    let (Some(first), Some(last)) = (rows.first(), rows.last()) else { return Ok(read) };
     let indexes = first.entry.index.get()..last.entry.index.next().get();
     let entries = match log_store::read_for_client(journal, state.key(), indexes, max_bytes).await {
         Ok(entries) => entries,
@@ -120,20 +139,20 @@ async fn read_stored(
             return Err(ReadError::storage(MachineError::new("the journal", reason)));
         }
         let command = entry::command_of(entry).map_err(ReadError::storage)?.unwrap_or_default();
-        for (base, count, batch) in place(row, command).map_err(ReadError::storage)? {
+        for AppendedBatch { base, count, batch } in place(row, command).map_err(ReadError::storage)? {
             let end = base.advance(count);
             if end <= from {
                 continue;
             }
-            if base >= until || (!chunk.batches.is_empty() && bytes + batch.len() as u64 > max_bytes) {
-                return Ok(chunk);
+            if base >= until || (!read.batches.is_empty() && bytes + batch.len() as u64 > max_bytes) {
+                return Ok(read);
             }
             bytes += batch.len() as u64;
-            chunk.batches.push(PlacedBatch::new(batch, base, leader_epoch(row.entry.term)));
-            chunk.next = end;
+            read.batches.push(PlacedBatch::new(batch, base, leader_epoch(row.entry.term)));
+            read.next = end;
         }
     }
-    if chunk.batches.is_empty() { Err(missing(from)) } else { Ok(chunk) }
+    if read.batches.is_empty() { Err(missing(from)) } else { Ok(read) }
 }
 
 /// Readable range, and rows starting with the one that contains `from`. There are no rows at the
@@ -144,10 +163,11 @@ pub(super) fn rows_from(
     from: Offset,
 ) -> Result<(LogRange, Vec<OffsetRow>), ReadError> {
     let look = |log: &LogMachine| {
+        check_is_kept(log, from)?;
         let recent = log.recent_rows();
-        check_is_kept(log, from).map(|()| (log.log_range(), recent.from(from, MAX_ROWS), recent.first()))
+        Ok::<_, ReadError>((log.log_range(), recent.from(from, MAX_ROWS), recent.first()))
     };
-    let (range, rows, recent) = state.view(look)?;
+    let (range, rows, first_in_memory) = state.view(look)?;
     if from == range.end() {
         return Ok((range, Vec::new()));
     }
@@ -157,12 +177,13 @@ pub(super) fn rows_from(
     let rows = match rows {
         Some(rows) => Ok(rows),
         // Rows leave memory only after they have reached Kv.
-        None => saved_from(kv, state.key(), from, recent.unwrap_or(range.end()), MAX_ROWS),
+        None => saved_from(kv, state.key(), from, first_in_memory.unwrap_or(range.end()), MAX_ROWS),
     };
     match rows {
         Ok(rows) if rows.first().is_some_and(|first| first.base <= from && from < first.end()) => Ok((range, rows)),
         _ if state.view(LogMachine::journal_start) > from => {
-            state.view(|log| check_is_kept(log, from)).and(Err(missing(from)))
+            state.view(|log| check_is_kept(log, from))?;
+            Err(missing(from))
         }
         _ if state.lacks_rows() => Err(RowsError::Kv(KvError::Lost).into()),
         Ok(_) => Err(missing(from)),
@@ -172,20 +193,23 @@ pub(super) fn rows_from(
 
 /// Fails if the journal has no entry for `from` any more.
 fn check_is_kept(log: &LogMachine, from: Offset) -> Result<(), ReadError> {
-    match log.range() {
-        range if from < range.start() => Err(ReadError::OutOfRange { range }),
-        // Only a later entry says if the record was trimmed or archived.
-        _ if from < log.journal_start() => Err(ReadError::unavailable("this replica is catching up")),
-        _ => Ok(()),
+    let range = log.range();
+    if from < range.start() {
+        return Err(ReadError::OutOfRange { range });
     }
+    // Only a later entry says if the record was trimmed or archived.
+    if from < log.journal_start() {
+        return Err(ReadError::unavailable("this replica is catching up"));
+    }
+    Ok(())
 }
 
-/// Appended batches of `row`'s entry: base offset, number of records, bytes.
+/// The appended batches of `row`'s entry.
 pub(super) async fn batches_of(
     journal: &Journal,
     key: ReplicaKey,
     row: &OffsetRow,
-) -> Result<Vec<(Offset, u64, Bytes)>, ReadError> {
+) -> Result<Vec<AppendedBatch>, ReadError> {
     place(row, command_of(journal, key, row).await?).map_err(ReadError::storage)
 }
 
@@ -201,7 +225,8 @@ pub(super) async fn transactions_of(
         conditions.into_iter().map(|conditions| (conditions.ordinal, conditions.transaction)).collect();
     let appended_ordinals = (0_u32..).filter(|ordinal| row.skipped.binary_search(ordinal).is_err());
     let mut transactions = Vec::new();
-    for ((base, ..), ordinal) in place(row, command).map_err(ReadError::storage)?.into_iter().zip(appended_ordinals) {
+    let batches = place(row, command).map_err(ReadError::storage)?;
+    for (AppendedBatch { base, .. }, ordinal) in batches.into_iter().zip(appended_ordinals) {
         if let Some(transaction) = by_ordinal.remove(&ordinal).flatten() {
             transactions.push((base, transaction));
         }
@@ -224,8 +249,8 @@ fn append_in(command: Bytes) -> Result<stored::AppendBatches, MachineError> {
     }
 }
 
-/// Appended batches in the `command` of a row's entry: base offset, number of records, bytes.
-fn place(row: &OffsetRow, command: Bytes) -> Result<Vec<(Offset, u64, Bytes)>, MachineError> {
+/// Appended batches in the `command` of a row's entry, with their offsets.
+fn place(row: &OffsetRow, command: Bytes) -> Result<Vec<AppendedBatch>, MachineError> {
     let refuse = |reason: String| MachineError::new("an entry of the log", reason);
     let append = append_in(command)?;
     let mut base = row.base;
@@ -235,7 +260,7 @@ fn place(row: &OffsetRow, command: Bytes) -> Result<Vec<(Offset, u64, Bytes)>, M
             continue;
         }
         let header = BatchHeader::parse(&batch).map_err(|error| refuse(error.to_string()))?;
-        placed.push((base, header.count.into(), batch));
+        placed.push(AppendedBatch { base, count: header.count.into(), batch });
         base = base.advance(header.count.into());
     }
     if base != row.end() {

@@ -16,40 +16,51 @@ use super::machine::retention::CHECK_INTERVAL;
 use crate::log::commands::Commands;
 use crate::log::{Hold, LogMachine};
 
-/// Trims the log while this replica leads it, until the group stops. Pauses while no limit is
-/// configured.
-pub(super) async fn enforce(
-    mut settings: watch::Receiver<LogConfig>,
-    group: Group<LogMachine>,
-    kv: Arc<dyn Kv>,
-    (clock, commands, is_due): (Arc<dyn Clock>, Commands, Arc<Notify>),
-) {
-    let stopped = group.stopped();
-    let mut roles = group.watch_roles();
-    let mut stopped = std::pin::pin!(stopped);
-    loop {
-        let due = async {
-            if settings.wait_for(|config| Retention::of(config).is_some()).await.is_err() {
-                // The settings cannot change any more.
-                std::future::pending::<()>().await;
+/// Trims one log while its replica leads.
+pub(super) struct RetentionTask {
+    pub(super) settings: watch::Receiver<LogConfig>,
+    pub(super) group: Group<LogMachine>,
+    pub(super) kv: Arc<dyn Kv>,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) commands: Commands,
+    /// Ends the pause before the next check.
+    pub(super) is_due: Arc<Notify>,
+}
+
+impl RetentionTask {
+    /// Runs until the group stops. Pauses while no limit is configured.
+    pub(super) async fn run(mut self) {
+        let group = self.group.clone();
+        let mut stopped = std::pin::pin!(group.stopped());
+        let mut roles = group.watch_roles();
+        loop {
+            let due = async {
+                if self.settings.wait_for(|config| Retention::of(config).is_some()).await.is_err() {
+                    // The settings cannot change any more.
+                    std::future::pending::<()>().await;
+                }
+                while !group.leads() && roles.changed().await {}
+                let _ = self.clock.timeout(CHECK_INTERVAL, self.is_due.notified()).await;
+            };
+            tokio::select! {
+                biased;
+                _ = &mut stopped => return,
+                () = due => {}
             }
-            while !group.leads() && roles.changed().await {}
-            let _ = clock.timeout(CHECK_INTERVAL, is_due.notified()).await;
-        };
-        tokio::select! {
-            biased;
-            _ = &mut stopped => return,
-            () = due => {}
+            if group.leads() {
+                self.trim_if_due().await;
+            }
         }
-        if !group.leads() {
-            continue;
-        }
-        let config = *settings.borrow();
-        match group.view(|log| log.next_trim(&config, commands.clock(), &*kv, group.key())) {
+    }
+
+    async fn trim_if_due(&self) {
+        let Self { group, kv, commands, .. } = self;
+        let config = *self.settings.borrow();
+        match group.view(|log| log.next_trim(&config, commands.clock(), &**kv, group.key())) {
             Ok(None) => {}
             Ok(Some((stamp, trim))) => {
-                // Ignores the outcome: the next check trims what is left.
                 let trim = commands.at(stamp, Command::Trim(trim), Bytes::new());
+                // A failure needs no handling, because the next check trims what is left.
                 if let Ok(LogReply::Trim(Trimmed { ended, .. })) = group.propose(trim).await {
                     for Hold { cursor, offset, .. } in ended {
                         tracing::warn!(key = %group.key(), cursor, %offset, "a hold ended because it kept more than max_hold_bytes");

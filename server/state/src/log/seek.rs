@@ -40,33 +40,28 @@ pub(super) async fn seek(
     max_decompressed_bytes: usize,
 ) -> Result<SeekResult, ReadError> {
     loop {
-        let (range, block) = state.view(|log| {
-            from = from.max(log.range().start());
-            (log.range(), log.block_with(from, at))
-        });
+        let (range, block) = state.view(|log| (log.range(), log.block_with(from.max(log.range().start()), at)));
         let Some(block) = block else { return Ok(SeekResult { record: None, range }) };
         from = block.start;
         while from < block.end {
             let rows = match read::rows_from(state, kv, from) {
                 Ok((_, rows)) => rows,
-                // Trimmed meanwhile: continue at the new start.
+                // The log was trimmed meanwhile. The search continues at its new start.
                 Err(ReadError::OutOfRange { .. }) => break,
                 Err(error) => return Err(error),
             };
             let last = rows.last().map_or(block.end, OffsetRow::end);
             for row in rows.iter().filter(|row| row.newest >= at && row.base < block.end) {
-                match read::batches_of(journal, state.key(), row).await {
-                    Ok(batches) => {
-                        let found = batches.iter().find_map(|(base, count, batch)| {
-                            first_in(batch, *base, *count, from, at, max_decompressed_bytes)
-                        });
-                        if found.is_some() {
-                            return Ok(SeekResult { record: found, range });
-                        }
-                    }
-                    // Trimmed meanwhile: continue with the next row.
-                    Err(_) if row.end() <= state.view(LogMachine::range).start() => {}
+                let batches = match read::batches_of(journal, state.key(), row).await {
+                    Ok(batches) => batches,
+                    // The row was trimmed meanwhile.
+                    Err(_) if row.end() <= state.view(LogMachine::range).start() => continue,
                     Err(error) => return Err(error),
+                };
+                for read::AppendedBatch { base, count, batch } in batches {
+                    if let Some(record) = first_in(&batch, base, count, from, at, max_decompressed_bytes) {
+                        return Ok(SeekResult { record: Some(record), range });
+                    }
                 }
             }
             from = last;

@@ -27,11 +27,14 @@ pub fn check_batch(
         return Err(BatchRefusal::Codec { codec: header.compression, codecs: config.codecs });
     }
     let newest = header.max_timestamp;
-    let (before, after) = (config.max_timestamp_before_ms, config.max_timestamp_after_ms);
-    if let Some(bound) = before.map(Duration::from_millis).filter(|bound| is_further(now, oldest, *bound)) {
+    if let Some(bound) = config.max_timestamp_before_ms.map(Duration::from_millis)
+        && is_further(now, oldest, bound)
+    {
         return Err(BatchRefusal::TooOld { timestamp: oldest, now, bound });
     }
-    if let Some(bound) = after.map(Duration::from_millis).filter(|bound| is_further(newest, now, *bound)) {
+    if let Some(bound) = config.max_timestamp_after_ms.map(Duration::from_millis)
+        && is_further(newest, now, bound)
+    {
         return Err(BatchRefusal::TooNew { timestamp: newest, now, bound });
     }
     Ok(())

@@ -39,6 +39,15 @@ pub struct LogView {
     pub(super) archives: ArchiveAccess,
 }
 
+/// The time of an append.
+#[derive(Clone, Copy, Debug)]
+pub struct AppendTime {
+    /// In log time.
+    pub log: Timestamp,
+    /// Time that the leader's clock showed.
+    pub clock: Timestamp,
+}
+
 impl LogView {
     /// Loads the view of a replica that does not run.
     pub async fn load(
@@ -97,7 +106,8 @@ impl LogView {
             Due::After(wait) => Some(wait),
             Due::Never => None,
         };
-        Ok(self.uploads().into_iter().map(|(_, left)| left).chain(trim).chain(rewrite).min())
+        let upload_expiry = self.uploads().into_iter().map(|(_, left)| left).min();
+        Ok([trim, rewrite, upload_expiry].into_iter().flatten().min())
     }
 
     /// The next rewrite of the archive that a leader has to make under `config`, or the time until one may be due.
@@ -135,13 +145,18 @@ impl LogView {
         self.state.on_archived(end.get());
     }
 
-    /// Log time and leader's clock at which the record at `offset` was appended; without one, the present ones.
-    pub fn times_of(&self, offset: Option<Offset>) -> Result<(Timestamp, Timestamp), ReadError> {
+    /// Time at which the record at `offset` was appended, or the first record if that one is trimmed. Without an offset, or
+    /// without such a record, returns the present time.
+    pub fn times_of(&self, offset: Option<Offset>) -> Result<AppendTime, ReadError> {
         let stamp = self.clock.stamp();
         self.view_rows(|log| {
-            match offset.map(|offset| offset.max(log.range().start())).filter(|offset| log.range().contains(*offset)) {
-                Some(offset) => log.row(offset, &*self.kv, self.key()).map(|row| (row.time, row.clock)),
-                None => Ok((log.log_time().at(stamp), stamp.at)),
+            let range = log.range();
+            match offset.map(|offset| offset.max(range.start())) {
+                Some(offset) if range.contains(offset) => {
+                    let row = log.row(offset, &*self.kv, self.key())?;
+                    Ok(AppendTime { log: row.time, clock: row.clock })
+                }
+                _ => Ok(AppendTime { log: log.log_time().at(stamp), clock: stamp.at }),
             }
         })
     }
@@ -189,7 +204,7 @@ impl LogView {
             } else {
                 read::read(state, journal, &**kv, from, max_bytes, isolation).await
             };
-            // A rewrite may have moved the records meanwhile.
+            // A failed read is repeated if a rewrite has moved the records meanwhile.
             if read.is_ok() || self.archive().rewrite() == archived.archive.rewrite() {
                 return read.map(|read| ReadResult { compaction: archived.archive.compaction, ..read });
             }
@@ -207,7 +222,8 @@ impl LogView {
             let archived = self.archived();
             let found = match Box::pin(archived.seek(at, max_decompressed_bytes)).await {
                 Ok(None) => seek::seek(state, journal, &**kv, archived.archive.end(), at, max_decompressed_bytes).await,
-                record => record.map(|record| SeekResult { record, range: *archived.range }),
+                Ok(record) => Ok(SeekResult { record, range: *archived.range }),
+                Err(error) => Err(error),
             };
             if found.is_ok() || self.archive().rewrite() == archived.archive.rewrite() {
                 return found;
@@ -316,7 +332,9 @@ impl LogView {
         let Self { state, kv, clock, .. } = self;
         let now = clock.stamp();
         let (bytes, hold) = self.view_rows(|log| log.disk_usage(log.log_time().at(now), &**kv, state.key()))?;
-        Ok((bytes, hold.map(|hold| self.by_clock(hold)).map(|Hold { cursor, until, .. }| DiskHold { cursor, until })))
+        let Some(hold) = hold else { return Ok((bytes, None)) };
+        let Hold { cursor, until, .. } = self.by_clock(hold);
+        Ok((bytes, Some(DiskHold { cursor, until })))
     }
 
     /// Set while records are past their retention age by this node's clock, but are kept because

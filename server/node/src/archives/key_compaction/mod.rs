@@ -15,6 +15,8 @@
 
 mod key_map;
 mod survivors;
+#[cfg(test)]
+mod tests;
 mod tombstones;
 
 use std::ops::Range;
@@ -23,7 +25,7 @@ use quipu_formats::stored;
 use quipu_protocol::Offset;
 
 use self::key_map::KeyMap;
-use self::survivors::{Outcome, SurvivorFilter};
+use self::survivors::{CompactionOutcome, SurvivorFilter};
 use super::error::ArchiveError;
 use super::index::Extent;
 use super::rewrite::{Portion, Rewrite};
@@ -64,7 +66,11 @@ async fn map_newest_offsets(rewrite: &mut Rewrite<'_, '_>, new: Range<Offset>) -
     Ok(keys)
 }
 
-async fn copy_survivors(rewrite: &mut Rewrite<'_, '_>, keys: KeyMap, expired: Offset) -> Result<Outcome, ArchiveError> {
+async fn copy_survivors(
+    rewrite: &mut Rewrite<'_, '_>,
+    keys: KeyMap,
+    expired: Offset,
+) -> Result<CompactionOutcome, ArchiveError> {
     let archives = rewrite.archives;
     let max_batch_bytes = rewrite.writer.config.max_batch_bytes.unwrap_or_default() as usize;
     let mut unread = Offset::ZERO..keys.end();
@@ -96,9 +102,9 @@ fn is_worth_keeping(extent: &Extent, extent_bytes: u64) -> bool {
     extent.object.is_none() && extent.span.bytes >= extent_bytes / 2
 }
 
-async fn commit(mut rewrite: Rewrite<'_, '_>, outcome: &Outcome) -> Result<(), ArchiveError> {
+async fn commit(mut rewrite: Rewrite<'_, '_>, outcome: &CompactionOutcome) -> Result<(), ArchiveError> {
     let mut archive = rewrite.finish().await?;
-    let (now, _) = rewrite.log.times_of(None)?;
+    let now = rewrite.log.times_of(None)?.log;
     outcome.record_in(&mut archive, now);
     rewrite.writer.commit(stored::CommitRewrite { archive: Some(archive), compacts: true, imported_start: None }).await
 }

@@ -28,7 +28,7 @@ pub(super) struct Survivors {
 }
 
 /// The facts about a key compaction that its archive records.
-pub(super) struct Outcome {
+pub(super) struct CompactionOutcome {
     compacted_end: Offset,
     tombstones: Tombstones,
 }
@@ -58,8 +58,8 @@ impl SurvivorFilter {
         Survivors { is_unchanged: survivors == batches, batches: survivors }
     }
 
-    pub(super) fn into_outcome(self) -> Outcome {
-        Outcome { compacted_end: self.keys.end(), tombstones: self.tombstones }
+    pub(super) fn into_outcome(self) -> CompactionOutcome {
+        CompactionOutcome { compacted_end: self.keys.end(), tombstones: self.tombstones }
     }
 
     /// Returns true for a marker of a transaction before the last offset. The archive has no aborted records, so no reader
@@ -85,7 +85,7 @@ impl SurvivorFilter {
     }
 }
 
-impl Outcome {
+impl CompactionOutcome {
     /// Adds these facts to the `archive` that is proposed at the log time `now`.
     pub(super) fn record_in(&self, archive: &mut stored::Archive, now: Timestamp) {
         let end = self.compacted_end.get();

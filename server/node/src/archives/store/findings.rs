@@ -27,7 +27,7 @@ struct Found {
     obstacles: BTreeMap<LogId, Obstacle>,
 }
 
-/// Why this node cannot read objects of a log that are not lost: it lacks their key, or has an outdated copy of the store.
+/// A reason why this node cannot read objects that are not lost: it lacks their key, or has an outdated copy of the store.
 #[derive(Clone)]
 pub(crate) struct Obstacle {
     pub(crate) reason: String,
@@ -56,7 +56,8 @@ impl Findings {
 
     /// Returns true if the store has had no problem before.
     pub(crate) fn set_store_problem(&self, problem: Option<String>) -> bool {
-        std::mem::replace(&mut self.state.lock().store_problem, problem).is_none()
+        let before = std::mem::replace(&mut self.state.lock().store_problem, problem);
+        before.is_none()
     }
 
     pub(crate) fn lost_objects(&self, log: LogId) -> Vec<LostObject> {

@@ -10,6 +10,8 @@
 //! An identity is never changed or deleted, since a recovered cluster shares it with its original. A new key or an
 //! adoption gives the store a further one. That also tells the store from all copies that were made of it before.
 //!
+//! A node states its view of the store as a *claim*. Its [`Witnesses`] check the claim with their own access and keys.
+//!
 //! Invariants:
 //! - No record is uploaded before a majority of its log's voters has read the identity, and has the uploader's key.
 //! - No object replaces the local copies before a majority of these voters has found it in the store.
@@ -25,9 +27,9 @@ use quipu_formats::stored::SetStore;
 use quipu_formats::stored::catalog_command::Command;
 use quipu_objects::{KeyId, Store, StoreError};
 use quipu_protocol::{Digest, LogId, NodeId, point};
-use quipu_raft::group::Membership;
 use quipu_state::catalog::{Catalog, StoreId};
 
+use super::witnesses::Witnesses;
 use crate::archives::Archives;
 use crate::archives::error::ArchiveError;
 
@@ -40,40 +42,6 @@ const LOOKUPS_AT_ONCE: usize = 8;
 /// Longest time in which a node checks a claim, and the longest wait for its answer.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The nodes that have to confirm a claim, in addition to this one.
-pub(crate) enum Witnesses {
-    /// A majority of each of these sets.
-    Majorities(Vec<BTreeSet<NodeId>>),
-    /// All of these. They also have to encrypt with the same key as this node.
-    All(BTreeSet<NodeId>),
-}
-
-impl Witnesses {
-    /// A majority of the voters of a log.
-    pub(crate) fn of(membership: &Membership) -> Self {
-        let nodes =
-            |voters: &BTreeSet<_>| voters.iter().filter_map(|voter| membership.replicas.get(voter)).copied().collect();
-        Self::Majorities(membership.voters.iter().map(nodes).collect())
-    }
-
-    fn nodes(&self) -> BTreeSet<NodeId> {
-        match self {
-            Self::Majorities(sets) => sets.iter().flatten().copied().collect(),
-            Self::All(nodes) => nodes.clone(),
-        }
-    }
-
-    fn are_among(&self, nodes: &BTreeSet<NodeId>) -> bool {
-        match self {
-            Self::Majorities(sets) => {
-                let has_majority = |set: &BTreeSet<NodeId>| set.intersection(nodes).count() > set.len() / 2;
-                !sets.is_empty() && sets.iter().all(has_majority)
-            }
-            Self::All(all) => all.is_subset(nodes),
-        }
-    }
-}
 
 /// Succeeds if `store` is the one with this `id`, and its keys can read it.
 pub(crate) async fn check_identity(store: &Store, id: StoreId) -> Result<(), ArchiveError> {
@@ -146,8 +114,8 @@ impl Archives {
         id: StoreId,
         objects: &[String],
     ) -> Result<(), ArchiveError> {
-        for some in objects.chunks(MAX_CLAIMED_OBJECTS) {
-            self.confirm(witnesses, StoreClaim { store: id.get(), present: some.to_vec(), ..StoreClaim::default() })
+        for part in objects.chunks(MAX_CLAIMED_OBJECTS) {
+            self.confirm(witnesses, StoreClaim { store: id.get(), present: part.to_vec(), ..StoreClaim::default() })
                 .await?;
         }
         Ok(())
@@ -172,8 +140,8 @@ impl Archives {
         objects: &[String],
     ) -> Result<(), ArchiveError> {
         let witnesses = Witnesses::Majorities(vec![BTreeSet::from([leader])]);
-        for some in objects.chunks(MAX_CLAIMED_OBJECTS) {
-            self.confirm(&witnesses, StoreClaim { log: log.get(), named: some.to_vec(), ..StoreClaim::default() })
+        for part in objects.chunks(MAX_CLAIMED_OBJECTS) {
+            self.confirm(&witnesses, StoreClaim { log: log.get(), named: part.to_vec(), ..StoreClaim::default() })
                 .await?;
         }
         Ok(())
@@ -197,7 +165,10 @@ impl Archives {
         // After an error the candidate may be recorded all the same, so that its object has to stay.
         let change = SetStore { id: candidate.get(), former: former.map_or(0, StoreId::get) };
         self.catalog.change_and_wait(Command::SetStore(change)).await?;
-        self.store_id().filter(|id| *id == candidate).ok_or(ArchiveError::Overtaken)
+        if self.store_id() != Some(candidate) {
+            return Err(ArchiveError::Overtaken);
+        }
+        Ok(candidate)
     }
 
     /// Returns true if this node has a key, and the identity `id` is not encrypted.
@@ -245,7 +216,10 @@ impl Archives {
         }
         check_key(&store.keys(), claim)?;
         let checked = self.context.clock().timeout(CHECK_TIMEOUT, Box::pin(check_objects(store, claim))).await;
-        checked.unwrap_or_else(|_| Err(StoreError::Unavailable(format!("answer within {CHECK_TIMEOUT:?}")).into()))
+        match checked {
+            Ok(outcome) => outcome,
+            Err(_) => Err(StoreError::Unavailable(format!("answer within {CHECK_TIMEOUT:?}")).into()),
+        }
     }
 }
 
@@ -295,13 +269,5 @@ mod tests {
         assert!(confirms(&[], 0, true) && confirms(&[1, 2], 2, false) && confirms(&[1, 2], 1, true));
         assert!(!confirms(&[], 1, false) && !confirms(&[1], 0, false));
         assert!(!confirms(&[1], 2, false) && !confirms(&[1, 2], 2, true));
-    }
-
-    #[test]
-    fn witnesses_of_a_joint_membership_are_two_majorities() {
-        let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId::new).collect();
-        let witnesses = Witnesses::Majorities(vec![nodes(&[1, 2, 3]), nodes(&[1, 3, 4])]);
-        assert!(witnesses.are_among(&nodes(&[1, 3])));
-        assert!(!witnesses.are_among(&nodes(&[1, 2])));
     }
 }

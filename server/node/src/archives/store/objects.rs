@@ -81,12 +81,14 @@ pub(crate) async fn find_unreadable(
     let mut lost = Vec::new();
     while let Some(outcome) = reads.try_next().await? {
         match outcome {
-            Some(damaged) if damaged.is_damaged => lost.push(damaged),
-            Some(unfound) => missing.push(unfound.object),
-            None => {}
+            ReadOutcome::Intact => {}
+            ReadOutcome::Damaged(object) => lost.push(LostObject { object, is_damaged: true }),
+            ReadOutcome::Missing(object) => missing.push(object),
         }
     }
-    lost.extend(find_missing(store, id, missing).await?);
+    // One failed read does not prove that an object is missing.
+    let missing = find_missing(store, id, missing).await?;
+    lost.extend(missing);
     lost.sort_by_key(|lost| lost.object.offsets.start);
     Ok(lost)
 }
@@ -95,23 +97,30 @@ pub(crate) async fn find_unreadable(
 pub(crate) fn ranges_of(lost: &[LostObject]) -> Vec<OffsetRange> {
     let mut ranges = Vec::new();
     for run in lost.chunk_by(|earlier, later| earlier.object.offsets.end == later.object.offsets.start) {
-        let (first, last) = (&run[0].object, &run[run.len() - 1].object);
+        let first = &run[0].object;
+        let last = &run[run.len() - 1].object;
         ranges.push(OffsetRange::new(Offset::new(first.kept_from), Offset::new(last.offsets.end)));
     }
     ranges
 }
 
-/// Returns `None` if the object is intact.
-async fn read(store: &Store, object: StoredObject) -> Result<Option<LostObject>, StoreError> {
+enum ReadOutcome {
+    Intact,
+    Damaged(StoredObject),
+    Missing(StoredObject),
+}
+
+/// Reads an object. It counts as damaged only after several reads, since a store may return wrong bytes for an intact one.
+async fn read(store: &Store, object: StoredObject) -> Result<ReadOutcome, StoreError> {
     for _ in 0..READS_OF_DAMAGED {
         match store.get(&object.name, object.hash).await {
-            Ok(_) => return Ok(None),
-            Err(StoreError::Missing(_)) => return Ok(Some(LostObject { object, is_damaged: false })),
+            Ok(_) => return Ok(ReadOutcome::Intact),
+            Err(StoreError::Missing(_)) => return Ok(ReadOutcome::Missing(object)),
             Err(StoreError::Damaged(_)) => {}
             Err(error) => return Err(error),
         }
     }
-    Ok(Some(LostObject { object, is_damaged: true }))
+    Ok(ReadOutcome::Damaged(object))
 }
 
 /// The full names of everything in the directories of `objects`.

@@ -1,4 +1,4 @@
-//! Deletes unused objects.
+//! Names new objects, and deletes unused ones.
 //!
 //! ```text
 //!   logs/CLUSTER/LOG/REWRITE-OFFSET
@@ -30,7 +30,12 @@ const MAX_SEARCH_INTERVAL: Duration = Duration::from_secs(3_600);
 const DELETIONS_AT_ONCE: usize = 8;
 
 impl Archives {
-    pub(in crate::archives) fn directory_of(&self, log: LogId) -> String {
+    /// Name of the object that `rewrite` writes for the extent at the offset `start`.
+    pub(in crate::archives) fn object_name(&self, log: LogId, rewrite: RewriteId, start: u64) -> String {
+        format!("{}/{rewrite}-{start}", self.directory_of(log))
+    }
+
+    fn directory_of(&self, log: LogId) -> String {
         format!("{}/{log}", self.directory())
     }
 
@@ -43,8 +48,12 @@ impl Archives {
         format!("logs/{}", self.context.peers().cluster().unwrap_or_default())
     }
 
-    /// Deletes the objects that are unused since `rewrite` has committed the extents `new` instead of `old`,
-    /// which may be unknown.
+    /// Deletes the objects that are unused since `rewrite` has committed the extents `new` instead of `old`, which may be
+    /// unknown.
+    ///
+    /// 1. The candidates are the objects of the old archive. If a rewrite may have left others, the store is listed.
+    /// 2. Those that the new archive lacks are deleted, unless a later rewrite has written them.
+    /// 3. The log records that it needs no further sweep.
     pub(in crate::archives) async fn sweep(
         &self,
         log: &LogReplica,
@@ -52,26 +61,23 @@ impl Archives {
         old: Option<&[Extent]>,
         new: &[Extent],
     ) -> Result<(), ArchiveError> {
-        let Some(since) = log.unswept_since() else { return Ok(()) };
+        let Some(unswept_since) = log.unswept_since() else { return Ok(()) };
         let directory = self.directory_of(log.key().group);
-        let own =
-            |extent: &Extent| Some(extent.object.as_ref()?.strip_prefix(&directory)?.strip_prefix('/')?.to_owned());
-        let needs_listing = since < rewrite || new.is_empty() || rewrite.get().is_multiple_of(REWRITES_PER_LISTING);
-        let mut unused: BTreeSet<String> = match old.filter(|_| !needs_listing) {
-            Some(old) => old.iter().filter_map(own).collect(),
-            None => self.store()?.list(&directory).await?,
+        let needs_listing =
+            unswept_since < rewrite || new.is_empty() || rewrite.get().is_multiple_of(REWRITES_PER_LISTING);
+        let candidates = match old {
+            Some(old) if !needs_listing => names_in(&directory, old),
+            _ => self.store()?.list(&directory).await?,
         };
-        let used: BTreeSet<String> = new.iter().filter_map(own).collect();
-        let has_ended = |name: &str| {
-            name.split_once('-').and_then(|(id, _)| id.parse().ok()).is_some_and(|id: u64| id <= rewrite.get())
-        };
-        unused.retain(|name| has_ended(name) && !used.contains(name));
-        let has_looked = needs_listing || !unused.is_empty();
+
+        let unused = unused_after(rewrite, candidates, &names_in(&directory, new));
+        let has_used_store = needs_listing || !unused.is_empty();
         self.delete(&directory, unused).await?;
-        if has_looked {
-            // Otherwise the objects would stay in the right store for ever.
+        if has_used_store {
+            // A listing or a deletion also succeeds in a wrong store. The objects would then stay in the right one for ever.
             self.check_store().await?;
         }
+
         log.mark_swept(rewrite).await?;
         Ok(())
     }
@@ -85,17 +91,22 @@ impl Archives {
         while self.has_store() {
             clock.sleep(CHECK_INTERVAL).await;
             let deletions = self.catalog.replica().filter(Group::leads).map(|replica| replica.view(Catalog::deletions));
-            if std::mem::replace(&mut seen, deletions) != deletions {
+            if deletions != seen {
+                seen = deletions;
                 pause = CHECK_INTERVAL;
                 due = Duration::ZERO;
             }
             if deletions.is_none_or(|count| count == 0) || clock.monotonic() < due {
                 continue;
             }
-            let swept = self.delete_deleted_logs().await;
-            let swept = swept
-                .inspect_err(|error| tracing::warn!(%error, "cannot delete the objects of deleted logs; retrying"));
-            pause = (pause * 2).min(if swept.is_ok() { MAX_SEARCH_INTERVAL } else { MAX_RETRY_DELAY });
+            let longest_pause = match self.delete_deleted_logs().await {
+                Ok(()) => MAX_SEARCH_INTERVAL,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot delete the objects of deleted logs; retrying");
+                    MAX_RETRY_DELAY
+                }
+            };
+            pause = longest_pause.min(pause * 2);
             due = clock.monotonic() + pause;
         }
     }
@@ -121,5 +132,52 @@ impl Archives {
             Ok(self.store()?.delete(&format!("{directory}/{name}")).await?)
         };
         stream::iter(names).map(delete).buffer_unordered(DELETIONS_AT_ONCE).try_collect().await
+    }
+}
+
+/// The names of those objects of `extents` that are in `directory`, as a listing returns them.
+fn names_in(directory: &str, extents: &[Extent]) -> BTreeSet<String> {
+    let objects = extents.iter().filter_map(|extent| extent.object.as_deref());
+    let names = objects.filter_map(|object| object.strip_prefix(directory)?.strip_prefix('/'));
+    names.map(str::to_owned).collect()
+}
+
+/// The `candidates` that no archive will name again, since `rewrite` has committed one with the `used` objects.
+fn unused_after(rewrite: RewriteId, mut candidates: BTreeSet<String>, used: &BTreeSet<String>) -> BTreeSet<String> {
+    candidates.retain(|name| writer_of(name).is_some_and(|writer| writer <= rewrite) && !used.contains(name));
+    candidates
+}
+
+/// The rewrite that has written the object `name`; `None` if that is not the name of an extent.
+fn writer_of(name: &str) -> Option<RewriteId> {
+    let (id, _) = name.split_once('-')?;
+    id.parse().ok().map(RewriteId::new)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::archives::samples::{local_extent, stored_extent};
+
+    fn names(names: &[&str]) -> BTreeSet<String> {
+        names.iter().copied().map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn sweep_spares_used_objects_and_those_of_later_rewrites() {
+        let listed = names(&["3-0", "4-0", "9-10", "9-20~interrupted", "10-20", "README"]);
+        let unused = unused_after(RewriteId::new(9), listed, &names(&["4-0", "9-10"]));
+        assert_eq!(unused, names(&["3-0", "9-20~interrupted"]));
+    }
+
+    #[test]
+    fn sweep_never_considers_objects_of_other_clusters_or_logs() {
+        let extents = [
+            stored_extent(0..1, "logs/original/7/1-0"),
+            stored_extent(1..2, "logs/own/77/1-1"),
+            stored_extent(2..3, "logs/own/7/2-2"),
+            local_extent(3..4),
+        ];
+        assert_eq!(names_in("logs/own/7", &extents), names(&["2-2"]));
     }
 }

@@ -17,8 +17,6 @@
 //! # Invariant
 //! `start <= position <= end` in the cursor's own log while its hold is active.
 
-use std::ops::RangeInclusive;
-
 use quipu_formats::stored;
 use quipu_protocol::{CursorRefusal, Offset, Timestamp, point};
 use quipu_raft::types::{Cursor, CursorHold, Hold, HoldState};
@@ -28,9 +26,6 @@ use crate::share;
 
 /// Maximum number of active holds of a log.
 pub const MAX_HOLDS: usize = 100;
-
-/// Upper bound of the number of a hold. Larger values are corrupt.
-const MAX_NUMBER: u64 = 1 << 62;
 
 /// Log time at which the hold of `cursor` expires, if it is active.
 pub(super) fn expiry(cursor: &Cursor) -> Option<Timestamp> {
@@ -102,14 +97,20 @@ impl Cursors {
         commit.hold_ms > 0 && !self.is_holding(name)
     }
 
-    pub(super) fn has_room_for_holds(&self, user: &str, fresh: usize) -> Result<(), CursorRefusal> {
-        let own = || count_owned(self.holding.iter().filter_map(|(_, name)| self.get(name)), user);
-        let fits = fresh == 0 || share::has_room(MAX_HOLDS, self.holding.len(), own(), fresh);
-        fits.then_some(()).ok_or(CursorRefusal::TooManyHolds { limit: MAX_HOLDS as u64 })
+    /// Fails if `added` further holds exceed the log's limit, or the share of `user`.
+    pub(super) fn check_room_for_holds(&self, user: &str, added: usize) -> Result<(), CursorRefusal> {
+        if added == 0 {
+            return Ok(());
+        }
+        let own = count_owned(self.holding.iter().filter_map(|(_, name)| self.get(name)), user);
+        if !share::has_room(MAX_HOLDS, self.holding.len(), own, added) {
+            return Err(CursorRefusal::TooManyHolds { limit: MAX_HOLDS as u64 });
+        }
+        Ok(())
     }
 
     /// Checks the position of a commit after which the cursor would hold it.
-    pub(super) fn refuses_hold(
+    pub(super) fn check_hold(
         &self,
         name: &str,
         commit: &stored::CommitCursor,
@@ -124,20 +125,5 @@ impl Cursors {
         } else {
             Ok(())
         }
-    }
-
-    /// Checks the holds of a snapshot whose log has these `positions`. An error is the reason.
-    pub(super) fn check_holds(&self, positions: RangeInclusive<u64>) -> Result<(), String> {
-        if self.holding.len() > MAX_HOLDS || self.last_hold > MAX_NUMBER {
-            return Err(format!("{} holds, the last one with the number {}", self.holding.len(), self.last_hold));
-        }
-        for (name, cursor) in self.named("", "") {
-            let is_numbered = cursor.hold.is_none_or(|hold| (1..=self.last_hold).contains(&hold.number));
-            let is_inside = cursor.of.is_none() && cursor.position.is_some_and(|at| positions.contains(&at.get()));
-            if !is_numbered || (expiry(cursor).is_some() && !is_inside) {
-                return Err(format!("{name:?} cannot have the hold {:?} at {:?}", cursor.hold, cursor.position));
-            }
-        }
-        Ok(())
     }
 }

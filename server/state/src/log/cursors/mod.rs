@@ -29,6 +29,7 @@
 //! replica would create cursors that its peers refuse: changing a bound changes the format.
 
 mod holds;
+mod snapshot;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -37,8 +38,7 @@ use quipu_formats::stored;
 use quipu_formats::stored::commit_cursor::Expected;
 use quipu_formats::stored::cursor_command::Action;
 use quipu_protocol::{CursorName, CursorRefusal, LogId, Offset, OffsetRange, Timestamp};
-use quipu_raft::machine::MachineError;
-use quipu_raft::types::{Cursor, CursorAnswer, CursorHold, HoldState};
+use quipu_raft::types::{Cursor, CursorAnswer};
 
 use crate::share;
 
@@ -63,16 +63,13 @@ pub const REMEMBERED_COMMITS: usize = 8;
 /// Size of a cursor in the state without its name, its metadata and its owner, in bytes.
 const FIXED_BYTES: u64 = 64;
 
-/// Upper bound of the size of a log's cursor commands. Larger values are corrupt.
-const MAX_WRITTEN_BYTES: u64 = 1 << 62;
-
 /// The cursors of one log.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Cursors {
     known: BTreeMap<String, Known>,
-    /// The same cursors by the log time of their last commit.
+    /// The names of all cursors, by the log time of their last commit.
     by_time: BTreeSet<(Timestamp, String)>,
-    /// Those with an active hold, by the log time at which it expires.
+    /// The names of the cursors with an active hold, by the log time at which it expires.
     holding: BTreeSet<(Timestamp, String)>,
     /// Number of the last hold.
     last_hold: u64,
@@ -156,9 +153,9 @@ impl Cursors {
                 if self.repeats(&name, &commit) {
                     return Ok(CursorAnswer::Committed);
                 }
-                self.refuses(&name, &commit, range)?;
-                self.has_room_for_holds(user, self.adds_hold(&name, &commit).into())?;
-                self.has_room_for(user, usize::from(!self.known.contains_key(&name)))?;
+                self.check_commit(&name, &commit, range)?;
+                self.check_room_for_holds(user, self.adds_hold(&name, &commit).into())?;
+                self.check_room_for_cursors(user, usize::from(!self.known.contains_key(&name)))?;
                 self.set(name, commit, user, now);
                 Ok(CursorAnswer::Committed)
             }
@@ -167,12 +164,15 @@ impl Cursors {
                 if generation < current {
                     return Err(CursorRefusal::Fenced { generation: current });
                 }
-                self.has_room_for(user, usize::from(!self.known.contains_key(&name)))?;
+                self.check_room_for_cursors(user, usize::from(!self.known.contains_key(&name)))?;
                 let claimed = self.change(name, user, now, |known| known.cursor.generation = generation);
                 Ok(CursorAnswer::Claimed(claimed))
             }
             Action::Delete(_) if self.is_holding(&name) => Err(CursorRefusal::Holds),
-            Action::Delete(_) => Ok(CursorAnswer::Deleted { existed: self.remove(&name).is_some() }),
+            Action::Delete(_) => {
+                let removed = self.remove(&name);
+                Ok(CursorAnswer::Deleted { existed: removed.is_some() })
+            }
         }
     }
 
@@ -184,14 +184,19 @@ impl Cursors {
         user: &str,
         range: OffsetRange,
     ) -> Option<(String, CursorRefusal)> {
-        let mut fresh = 0;
-        let mut fresh_holds = 0;
+        let mut added_cursors = 0;
+        let mut added_holds = 0;
         for stored::CarriedCommit { cursor, commit } in carried {
-            fresh += usize::from(!self.known.contains_key(cursor));
-            fresh_holds += usize::from(commit.as_ref().is_some_and(|commit| self.adds_hold(cursor, commit)));
-            let refused = commit.as_ref().map_or(Ok(()), |commit| self.refuses(cursor, commit, range));
-            let refused = refused.and_then(|()| self.has_room_for_holds(user, fresh_holds));
-            if let Err(refusal) = refused.and_then(|()| self.has_room_for(user, fresh)) {
+            added_cursors += usize::from(!self.known.contains_key(cursor));
+            added_holds += usize::from(commit.as_ref().is_some_and(|commit| self.adds_hold(cursor, commit)));
+            let check = || {
+                if let Some(commit) = commit {
+                    self.check_commit(cursor, commit, range)?;
+                }
+                self.check_room_for_holds(user, added_holds)?;
+                self.check_room_for_cursors(user, added_cursors)
+            };
+            if let Err(refusal) = check() {
                 return Some((cursor.clone(), refusal));
             }
         }
@@ -221,14 +226,16 @@ impl Cursors {
         repeats
     }
 
-    fn refuses(&self, name: &str, commit: &stored::CommitCursor, range: OffsetRange) -> Result<(), CursorRefusal> {
+    /// Checks the generation of a commit, its expected position, and its new position.
+    fn check_commit(&self, name: &str, commit: &stored::CommitCursor, range: OffsetRange) -> Result<(), CursorRefusal> {
         let current = self.known.get(name).map(|known| &known.cursor);
         let generation = current.map_or(0, |cursor| cursor.generation);
         if commit.generation < generation {
             quipu_protocol::point!("cursor-fenced");
             return Err(CursorRefusal::Fenced { generation });
         }
-        let (position, of) = current.map_or((None, None), |cursor| (cursor.position, cursor.of));
+        let position = current.and_then(|cursor| cursor.position);
+        let of = current.and_then(|cursor| cursor.of);
         let is_there = match commit.expected {
             None => true,
             Some(Expected::PositionIs(expected)) => position == Some(Offset::new(expected)) && of == log(commit.of),
@@ -240,18 +247,24 @@ impl Cursors {
         if commit.of == 0 && commit.position > range.end().get() {
             return Err(CursorRefusal::BeyondEnd { end: range.end() });
         }
-        self.refuses_hold(name, commit, range.start())
+        self.check_hold(name, commit, range.start())
     }
 
-    fn has_room_for(&self, user: &str, fresh: usize) -> Result<(), CursorRefusal> {
-        let own = || count_owned(self.known.values().map(|known| &known.cursor), user);
-        let fits = fresh == 0 || share::has_room(MAX_CURSORS, self.known.len(), own(), fresh);
-        fits.then_some(()).ok_or(CursorRefusal::TooMany { limit: MAX_CURSORS as u64 })
+    /// Fails if `added` further cursors exceed the log's limit, or the share of `user`.
+    fn check_room_for_cursors(&self, user: &str, added: usize) -> Result<(), CursorRefusal> {
+        if added == 0 {
+            return Ok(());
+        }
+        let own = count_owned(self.known.values().map(|known| &known.cursor), user);
+        if !share::has_room(MAX_CURSORS, self.known.len(), own, added) {
+            return Err(CursorRefusal::TooMany { limit: MAX_CURSORS as u64 });
+        }
+        Ok(())
     }
 
     fn set(&mut self, name: String, commit: stored::CommitCursor, user: &str, now: Timestamp) {
         quipu_protocol::point!("cursor-committed");
-        let hold = (commit.hold_ms > 0).then(|| self.new_hold(commit.hold_ms));
+        let hold = if commit.hold_ms > 0 { Some(self.new_hold(commit.hold_ms)) } else { None };
         self.change(name, user, now, |known| {
             let cursor = &mut known.cursor;
             cursor.hold = hold.or(cursor.hold);
@@ -320,72 +333,6 @@ impl Cursors {
 
     pub(crate) fn totals(&self) -> CursorTotals {
         CursorTotals { count: self.known.len() as u64, bytes: self.bytes, entry_bytes: self.written }
-    }
-
-    /// Writes the cursors into a snapshot, by name.
-    pub(crate) fn snapshot(&self, snapshot: &mut stored::LogState) {
-        let cursor = |(name, Known { cursor, recent, is_carried }): (&String, &Known)| stored::Cursor {
-            name: name.clone(),
-            position: cursor.position.map(Offset::get),
-            of: cursor.of.map_or(0, LogId::get),
-            generation: cursor.generation,
-            metadata: cursor.metadata.clone(),
-            committed_at: cursor.committed_at.get(),
-            recent: recent.iter().copied().collect(),
-            owner: cursor.owner.clone(),
-            is_carried: *is_carried,
-            hold: cursor.hold.map(|CursorHold { number, ms, state, is_shared }| stored::CursorHold {
-                number,
-                ms,
-                state: state.into(),
-                is_shared,
-            }),
-        };
-        snapshot.cursors = self.known.iter().map(cursor).collect();
-        snapshot.cursor_bytes = self.written;
-        snapshot.last_hold = self.last_hold;
-    }
-
-    /// Takes the cursors out of a snapshot that contains the log's start and end.
-    pub(crate) fn from_snapshot(state: &mut stored::LogState) -> Result<Self, MachineError> {
-        let refuse = |reason: String| MachineError::new("the cursors of a log's snapshot", reason);
-        let snapshot = std::mem::take(&mut state.cursors);
-        let written = state.cursor_bytes;
-        if snapshot.len() > MAX_CURSORS {
-            return Err(refuse(format!("{} cursors", snapshot.len())));
-        }
-        if written > MAX_WRITTEN_BYTES {
-            return Err(refuse(format!("{written} bytes of commands are more than there can be")));
-        }
-        let mut cursors = Self { written, last_hold: state.last_hold, ..Self::default() };
-        for cursor in snapshot {
-            if cursors.known.last_key_value().is_some_and(|(last, _)| *last >= cursor.name) {
-                return Err(refuse(format!("{:?} is not in its place", cursor.name)));
-            }
-            if cursor.recent.len() > REMEMBERED_COMMITS {
-                return Err(refuse(format!("{:?} has {} commits", cursor.name, cursor.recent.len())));
-            }
-            let decode = |hold: stored::CursorHold| match HoldState::try_from(hold.state) {
-                Ok(state) => Ok(CursorHold { number: hold.number, ms: hold.ms, state, is_shared: hold.is_shared }),
-                Err(error) => Err(refuse(format!("the hold of {:?}: {error}", cursor.name))),
-            };
-            let known = Known {
-                cursor: Cursor {
-                    hold: cursor.hold.map(decode).transpose()?,
-                    position: cursor.position.map(Offset::new),
-                    of: log(cursor.of),
-                    generation: cursor.generation,
-                    metadata: cursor.metadata,
-                    committed_at: Timestamp::new(cursor.committed_at),
-                    owner: cursor.owner,
-                },
-                recent: cursor.recent.into(),
-                is_carried: cursor.is_carried,
-            };
-            cursors.insert(cursor.name, known);
-        }
-        cursors.check_holds(state.start..=state.end).map_err(refuse)?;
-        Ok(cursors)
     }
 }
 

@@ -29,14 +29,15 @@ use crate::log::offsets::{MAX_OFFSET, OffsetRow};
 use crate::log::producers::{MAX_SKEW_MS, Newcomers, PRODUCER_EXPIRY_MS, may_repeat_forgotten};
 
 impl LogMachine {
+    /// Applies the `batches` of the entry `id`, and adds one row for those that have got offsets.
     pub(super) fn append(
         &mut self,
         id: EntryId,
         batches: &[Bytes],
         conditions: Vec<stored::AppendConditions>,
     ) -> Result<Vec<BatchOutcome>, MachineError> {
-        let carried = conditions.iter().flat_map(|conditions| &conditions.cursors);
-        if carried.clone().any(|one| one.commit.is_none()) {
+        let mut carried = conditions.iter().flat_map(|conditions| &conditions.cursors);
+        if carried.any(|one| one.commit.is_none()) {
             return Err(unknown("a commit that an append carries"));
         }
         let mut conditions = conditions.into_iter().peekable();
@@ -84,6 +85,7 @@ impl LogMachine {
         }
     }
 
+    /// Checks a batch with records. If it is accepted, applies its effects on producers, cursors and transactions.
     fn append_batch(&mut self, header: &BatchHeader, conditions: stored::AppendConditions) -> BatchOutcome {
         // Without conditions, the check of the sequence finds repetitions.
         let has_conditions = self.exclusive
@@ -93,10 +95,10 @@ impl LogMachine {
             || conditions.expected_end.is_some()
             || !conditions.cursors.is_empty()
             || self.needs_search(header, &conditions);
-        if let Some(answer) = has_conditions.then(|| self.answer_by_conditions(header, &conditions)).flatten() {
+        if has_conditions && let Some(answer) = self.answer_by_conditions(header, &conditions) {
             return answer;
         }
-        // Possible only if a snapshot contains such an end.
+        // Only a snapshot can give a log such an end.
         if self.end.get() > MAX_OFFSET - u64::from(header.count) {
             return BatchOutcome::Malformed;
         }
@@ -145,16 +147,15 @@ impl LogMachine {
         if let Some(refusal) = self.refuses_transaction(header, conditions) {
             return Some(refusal);
         }
-        let claimed = conditions.writer_epoch.map(WriterEpoch::new);
-        let is_elsewhere = conditions.expected_end.is_some_and(|expected| expected != self.end.get());
-        self.writer
-            .refuses(claimed, self.exclusive)
-            .or(is_elsewhere.then_some(BatchOutcome::OffsetMismatch { end: self.end }))
-            .or_else(|| {
-                let after = OffsetRange::new(self.start, self.end.advance(header.count.into()));
-                let refused = self.cursors.refuses_carried(&conditions.cursors, &conditions.user, after);
-                refused.map(|(cursor, refusal)| BatchOutcome::CursorRefused { cursor, refusal })
-            })
+        if let Some(refusal) = self.writer.refuses(conditions.writer_epoch.map(WriterEpoch::new), self.exclusive) {
+            return Some(refusal);
+        }
+        if conditions.expected_end.is_some_and(|expected| expected != self.end.get()) {
+            return Some(BatchOutcome::OffsetMismatch { end: self.end });
+        }
+        let after = OffsetRange::new(self.start, self.end.advance(header.count.into()));
+        let (cursor, refusal) = self.cursors.refuses_carried(&conditions.cursors, &conditions.user, after)?;
+        Some(BatchOutcome::CursorRefused { cursor, refusal })
     }
 
     /// Records a stored batch whose timestamps are in the future.

@@ -75,11 +75,13 @@ impl LogMachine {
         self.rows = RecentRows::default();
     }
 
-    /// The span with `offset` as a row. It has the age and the position of its last byte, so that no limit deletes it early.
+    /// Returns the span of the archive's outline that contains `offset`, as a row. The row has the age and the position of
+    /// the span's last byte, so that no retention limit deletes the span early.
     pub(super) fn archived_row(&self, offset: Offset, kv: &dyn Kv, key: ReplicaKey) -> Result<OffsetRow, MachineError> {
         let span = self.archive().outline.iter().find(|span| span.end > offset.get());
         let span = span.ok_or_else(|| MachineError::new("the archive", format!("it lacks offset {offset}")))?;
         let base = offset.min(Offset::new(span.start));
+        let later_bytes = self.bytes_from(Offset::new(span.end), kv, key)?;
         Ok(OffsetRow {
             entry: EntryId { term: Term::new(0), index: Index::new(0) },
             base,
@@ -87,7 +89,7 @@ impl LogMachine {
             skipped: Vec::new(),
             time: Timestamp::new(span.time),
             clock: Timestamp::new(span.clock),
-            position: self.bytes.saturating_sub(self.bytes_from(Offset::new(span.end), kv, key)? + 1),
+            position: self.bytes.saturating_sub(later_bytes + 1),
             newest: Timestamp::new(span.newest),
         })
     }

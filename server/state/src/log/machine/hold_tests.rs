@@ -1,7 +1,7 @@
 //! Holds together with the rest of a log: trims, time and snapshots.
 
 use quipu_protocol::CursorRefusal;
-use quipu_raft::types::BatchOutcome;
+use quipu_raft::types::{BatchOutcome, HoldState, Trimmed};
 use stored::OnHolds;
 use stored::cursor_command::Action;
 use stored::log_command::Command;
@@ -26,8 +26,12 @@ pub(super) struct Story {
 impl Story {
     pub(super) fn new() -> Self {
         let mut story = Self { log: LogMachine::new(), index: 0, now: NOW };
-        story.run(Command::Append(stored::AppendBatches { batches: vec![batch(10, None)], ..Default::default() }));
+        story.append(10);
         story
+    }
+
+    pub(super) fn append(&mut self, records: usize) {
+        self.run(Command::Append(stored::AppendBatches { batches: vec![batch(records, None)], ..Default::default() }));
     }
 
     pub(super) fn run(&mut self, command: Command) -> LogReply {

@@ -4,14 +4,20 @@
 //! - Offsets are contiguous: every accepted batch starts at the end.
 //! - Time is the log's own ([`GroupTime`]), made of the stamps that leaders put into
 //!   commands. No clock is read.
+//!
+//! [`apply`](Machine::apply) passes each command to the module of its name: `append`, `trim`, `checkpoints`, `archive` or
+//! `restore`. `retention` and `rewrite_plan` change nothing: a leader uses them to decide which commands to propose.
 
 mod append;
 mod archive;
+mod checkpoints;
 mod restore;
 mod retained;
 pub(super) mod retention;
 mod rewrite_plan;
+mod snapshot;
 mod transactions;
+mod trim;
 
 pub use retained::{HoldUsage, Retained};
 pub use retention::Retention;
@@ -26,16 +32,17 @@ use quipu_protocol::batch::{BatchKind, LogChecksum, Producer};
 use quipu_protocol::{CheckpointId, Offset, OffsetRange, ProducerEpoch, ProducerId, Sequence, Timestamp};
 use quipu_raft::clocks::Stamp;
 use quipu_raft::machine::{CompactionPoint, GroupTime, Machine, MachineError, Purgeable, Row, check_rules};
-use quipu_raft::types::{CommandOutcome, Hold, HoldState, LogReply, Trimmed};
+use quipu_raft::types::{CommandOutcome, Hold, ImportRefusal, LogReply};
 use quipu_storage::Kv;
 use quipu_storage::journal::{EntryId, ReplicaKey};
 
 use super::aborted::{self, Aborted};
 use super::archive::{Archive, ArchiveState};
 use super::checkpoints::LogCheckpoints;
-use super::chunk_owners::{ChunkOwners, PinSequence};
+use super::chunk_owners::ChunkOwners;
 use super::cursors::Cursors;
-use super::offsets::{MAX_APPENDED_BYTES, MAX_OFFSET, OffsetRow, RecentRows, saved_from};
+use super::offsets::{OffsetRow, RecentRows, saved_from};
+use super::pins::PinSequence;
 use super::producers::Producers;
 use super::times::TimeIndex;
 use super::writer::{Writer, WriterStatus};
@@ -55,7 +62,7 @@ pub struct LogMachine {
     checkpoints: LogCheckpoints,
     archive: ArchiveState,
     pins: PinSequence,
-    /// Uploads get higher ids, since the cluster was recovered.
+    /// New uploads get ids above this number, which a recovery or a restore has set.
     numbered_after: u64,
     /// Id of the restore that has filled the log; 0 for none.
     restored_by: u64,
@@ -112,7 +119,7 @@ impl PartialEq for LogMachine {
 /// Facts about the log's past that a backup needs. The times are by the leader's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct History {
-    /// Of all batches that were ever appended.
+    /// Checksum of all batches that were ever appended.
     checksum: LogChecksum,
     appended_at: Timestamp,
     trimmed_at: Timestamp,
@@ -126,6 +133,9 @@ struct LocalStart {
     /// Size of all batches before `offset`, in bytes.
     bytes: u64,
 }
+
+/// Name of a command in errors.
+const COMMAND: &str = "a log's command";
 
 /// Upper bound of the number with which a recovered log continues. Larger values are corrupt.
 const MAX_RECOVERED_NUMBER: u64 = 1 << 61;
@@ -209,75 +219,6 @@ impl LogMachine {
         self.times.find(from, at, self.end)
     }
 
-    /// Moves the log's start forward. If cursors hold records before `trim.to`, the command
-    /// decides: nothing is trimmed, or only the records before the first hold are, or these holds end.
-    fn trim(&mut self, trim: &stored::Trim) -> LogReply {
-        let mut to = Offset::new(trim.to).min(self.stable_end());
-        let past_before = Offset::new(trim.past_before);
-        let mut holds = self.holds();
-        let is_abandoned = |hold: &Hold| !hold.is_shared && trim.deleted_users.contains(&hold.owner);
-        let has_lapsed = |hold: &Hold| hold.offset < past_before || is_abandoned(hold);
-        let is_in_the_way = |hold: &&Hold| hold.offset < to && (hold.is_checkpoint || !has_lapsed(hold));
-        let in_the_way: Vec<Hold> = holds.iter().filter(is_in_the_way).cloned().collect();
-        if let Some(deletable) = &trim.deletable {
-            let spared =
-                self.checkpoints.holds_except(&deletable.ids).filter(|hold| hold.offset < to).collect::<Vec<_>>();
-            if !spared.is_empty() {
-                return LogReply::Held(spared);
-            }
-        }
-        match trim.on_holds() {
-            stored::OnHolds::Refuse if !in_the_way.is_empty() => return LogReply::Held(in_the_way),
-            stored::OnHolds::Stop => to = in_the_way.iter().map(|hold| hold.offset).fold(to, Offset::min),
-            stored::OnHolds::Refuse | stored::OnHolds::End => {}
-        }
-        let passes_hold = in_the_way.iter().any(|hold| hold.offset < to);
-        assert!(!passes_hold || trim.on_holds() == stored::OnHolds::End, "only a forced trim passes a hold");
-        let passes_checkpoint = holds.iter().any(|hold| hold.is_checkpoint && hold.offset < to);
-        assert!(!passes_checkpoint || trim.on_holds() == stored::OnHolds::End, "only a forced trim ends a checkpoint");
-        if to > self.start {
-            self.history.trimmed_at = self.time.by_clock(self.time.now());
-        }
-        self.start = self.start.max(to);
-        assert!(self.start <= self.end, "the start {} has passed the end {}", self.start, self.end);
-        self.times.trim(self.start, self.end);
-        self.checkpoints.trim(self.start);
-        holds.retain(|hold| hold.offset < self.start);
-        for Hold { cursor, offset, .. } in holds.iter().filter(|hold| !hold.is_checkpoint) {
-            let state = if *offset < past_before { HoldState::TooManyBytes } else { HoldState::Trimmed };
-            self.cursors.end_hold(cursor, state);
-        }
-        LogReply::Trim(Trimmed { range: self.range(), ended: holds })
-    }
-
-    fn run_checkpoint_command(&mut self, command: stored::CheckpointCommand) -> Result<LogReply, MachineError> {
-        let action = command.action.ok_or_else(|| unknown("a command to a checkpoint"))?;
-        // Only now: nodes look for the chunks of every log that ever had an id of an upload.
-        if matches!(action, stored::checkpoint_command::Action::Begin(_)) {
-            self.pins.skip_to(self.numbered_after);
-        }
-        // Two equal restores may run at once. The second copy of a checkpoint must not displace an older one.
-        let is_second_copy = self.restored_by != 0 && self.checkpoints.remove_first_copy(&action);
-        let answer = self.checkpoints.run(&action, self.range_without_gaps(), self.time, &mut self.pins)?;
-        if let (stored::checkpoint_command::Action::Commit(commit), Ok(_)) = (action, answer)
-            && !is_second_copy
-            && let Some(oldest) = self.checkpoints.kept().first().filter(|_| commit.trim)
-        {
-            self.trim(&stored::Trim {
-                to: oldest.offset.get(),
-                on_holds: stored::OnHolds::Stop.into(),
-                ..stored::Trim::default()
-            });
-        }
-        Ok(LogReply::Checkpoint(answer))
-    }
-
-    /// The offsets after the gaps of key compaction. A checkpoint of a state among the gaps could lack keys.
-    fn range_without_gaps(&self) -> OffsetRange {
-        let gaps_end = Offset::new(self.archive().compaction().gaps_end);
-        OffsetRange::new(gaps_end.clamp(self.start, self.end), self.end)
-    }
-
     /// Holds that are active at the current log time, by cursor.
     pub fn holds(&self) -> Vec<Hold> {
         let mut holds: Vec<Hold> = self.cursors.holds().chain(self.checkpoints.holds()).collect();
@@ -351,12 +292,28 @@ impl LogMachine {
 
     /// Executes the commands that an entry contains besides its batches.
     fn run_commands(&mut self, commands: Vec<stored::CursorCommand>) -> Result<Vec<CommandOutcome>, MachineError> {
-        let run = |command: stored::CursorCommand| {
+        let mut outcomes = Vec::with_capacity(commands.len());
+        for command in commands {
             self.cursors.count(command.encoded_len());
             let action = command.action.ok_or_else(|| unknown("a command to a cursor"))?;
-            Ok(self.cursors.run(command.cursor, action, &command.user, self.range(), self.time.now()))
+            let outcome = self.cursors.run(command.cursor, action, &command.user, self.range(), self.time.now());
+            outcomes.push(outcome);
+        }
+        Ok(outcomes)
+    }
+
+    /// Settles the outcome of an append: if it was not applied, it never will be.
+    fn resolve(&mut self, append: &stored::Resolve) -> Result<LogReply, MachineError> {
+        let epoch = i16::try_from(append.producer_epoch).map_err(|error| MachineError::new(COMMAND, error))?;
+        if append.producer_id <= 0 || append.sequence < 0 || epoch < 0 {
+            return Err(MachineError::new(COMMAND, "no producer has such an append"));
+        }
+        let producer = Producer {
+            id: ProducerId::new(append.producer_id),
+            epoch: ProducerEpoch::new(epoch),
+            sequence: Sequence::new(append.sequence),
         };
-        commands.into_iter().map(run).collect()
+        Ok(LogReply::Resolved(self.producers.resolve(producer, self.time.now(), &append.user)))
     }
 }
 
@@ -377,10 +334,10 @@ fn decode(command: Bytes) -> Result<stored::LogCommand, prost::DecodeError> {
 
 /// Refuses a number of a recovery from which counting on could overflow.
 fn check_number(number: u64) -> Result<u64, MachineError> {
-    match number {
-        0..=MAX_RECOVERED_NUMBER => Ok(number),
-        _ => Err(MachineError::new("a log's recovery", format!("{number} is above {MAX_RECOVERED_NUMBER}"))),
+    if number > MAX_RECOVERED_NUMBER {
+        return Err(MachineError::new("a log's recovery", format!("{number} is above {MAX_RECOVERED_NUMBER}")));
     }
+    Ok(number)
 }
 
 /// Error for a command of a kind that this version does not support.
@@ -399,15 +356,14 @@ impl Machine for LogMachine {
 
     fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<LogReply, MachineError> {
         use stored::log_command::Command;
-        let refuse = |reason: &dyn ToString| MachineError::new("a log's command", reason.to_string());
         self.since_compaction += command.len() as u64;
-        let command = decode(command.clone()).map_err(|error| refuse(&error))?;
-        check_rules("a log's command", command.rules)?;
+        let command = decode(command.clone()).map_err(|error| MachineError::new(COMMAND, error))?;
+        check_rules(COMMAND, command.rules)?;
         self.begin_entry(&command);
         match command.command {
             Some(Command::Append(append)) => {
                 self.expire_cursors(&append);
-                // Before the batches, because they have waited longer.
+                // The commands to cursors come before the batches, because they have waited longer.
                 let commands = self.run_commands(append.commands)?;
                 let outcomes = self.append(id, &append.batches, append.conditions)?;
                 Ok(LogReply::Append(outcomes, commands))
@@ -416,10 +372,9 @@ impl Machine for LogMachine {
             Some(Command::Checkpoint(command)) => self.run_checkpoint_command(command),
             Some(Command::Archive(command)) => self.run_archive_command(command),
             Some(Command::Import(import)) => {
-                let imported = self.import(&import);
-                Ok(LogReply::Imported(
-                    imported.map_err(|error| quipu_raft::types::ImportRefusal { reason: error.to_string() }),
-                ))
+                // A client has sent the state of the backup. If that is invalid, only this command fails.
+                let outcome = self.import(&import).map_err(|error| ImportRefusal { reason: error.to_string() });
+                Ok(LogReply::Imported(outcome))
             }
             Some(Command::Recover(recovery)) => self.recover(&recovery),
             Some(Command::ReleaseHold(release)) => {
@@ -428,108 +383,26 @@ impl Machine for LogMachine {
             }
             Some(Command::AcquireWriter(request)) => {
                 let now = self.time.by_clock(self.time.now());
-                Ok(self.writer.acquire(request, self.end, now).map_or_else(LogReply::EpochMismatch, LogReply::Acquired))
+                match self.writer.acquire(request, self.end, now) {
+                    Ok(acquired) => Ok(LogReply::Acquired(acquired)),
+                    Err(mismatch) => Ok(LogReply::EpochMismatch(mismatch)),
+                }
             }
             Some(Command::ReleaseWriter(stored::ReleaseWriter { request_id })) => {
                 self.writer.release(&request_id);
                 Ok(LogReply::None)
             }
-            Some(Command::Resolve(append)) => {
-                let epoch = i16::try_from(append.producer_epoch).map_err(|error| refuse(&error))?;
-                if append.producer_id <= 0 || append.sequence < 0 || epoch < 0 {
-                    return Err(refuse(&"no producer has such an append"));
-                }
-                let id = ProducerId::new(append.producer_id);
-                let sequence = Sequence::new(append.sequence);
-                let producer = Producer { id, epoch: ProducerEpoch::new(epoch), sequence };
-                Ok(LogReply::Resolved(self.producers.resolve(producer, self.time.now(), &append.user)))
-            }
-            None => Err(refuse(&"its kind is unknown to this version: upgrade this node")),
+            Some(Command::Resolve(append)) => self.resolve(&append),
+            None => Err(unknown(COMMAND)),
         }
     }
 
     fn snapshot(&self) -> Bytes {
-        let (time, last_stamp) = self.time.snapshot();
-        let mut snapshot = stored::LogState {
-            start: self.start.get(),
-            end: self.end.get(),
-            time,
-            last_stamp,
-            producers: self.producers.snapshot(),
-            writer: self.writer.snapshot(),
-            forgotten_producer: self.producers.forgotten().get(),
-            crowded_out: self.producers.crowded_out(),
-            ahead: self.producers.ahead(),
-            bytes: self.bytes,
-            times: Some(self.times.snapshot()),
-            checkpoints: self.checkpoints.snapshot(),
-            archive: self.archive.snapshot(),
-            last_pin: self.pins.last().get(),
-            numbered_after: self.numbered_after,
-            restored_by: self.restored_by,
-            checksum: self.history.checksum.0,
-            appended_at: self.history.appended_at.get(),
-            trimmed_at: self.history.trimmed_at.get(),
-            restored_at: self.history.restored_at.get(),
-            transactions: self.transactions.snapshot(),
-            last_abort: self.aborted.last,
-            ..stored::LogState::default()
-        };
-        snapshot.next_producer = self.producers.next().get();
-        self.cursors.snapshot(&mut snapshot);
-        snapshot.encode_to_vec().into()
+        self.to_state().encode_to_vec().into()
     }
 
     fn install(&mut self, snapshot: &Bytes) -> Result<(), MachineError> {
-        let refuse = |reason: String| MachineError::new("a log's snapshot", reason);
-        let mut state = stored::LogState::decode(snapshot.clone()).map_err(|error| refuse(error.to_string()))?;
-        if state.start > state.end {
-            return Err(refuse(format!("start {} is past end {}", state.start, state.end)));
-        }
-        if state.end > MAX_OFFSET {
-            return Err(refuse(format!("end {} is past the last offset there can be", state.end)));
-        }
-        if state.bytes > MAX_APPENDED_BYTES {
-            return Err(refuse(format!("{} bytes are more than there can be", state.bytes)));
-        }
-        let transactions = Participant::from_snapshot(state.transactions.take());
-        if state.last_abort > state.end
-            || transactions.open().values().any(|open| !(state.start..state.end).contains(&open.first_offset))
-        {
-            return Err(refuse("a transaction is outside of the log".to_owned()));
-        }
-        let cursors = Cursors::from_snapshot(&mut state)?;
-        let pins = PinSequence::from_snapshot(&state)?;
-        let checkpoints = LogCheckpoints::from_snapshot(&mut state)?;
-        let archive = ArchiveState::from_snapshot(&mut state)?;
-        *self = Self {
-            start: Offset::new(state.start),
-            end: Offset::new(state.end),
-            time: GroupTime::from_snapshot(state.time, state.last_stamp),
-            producers: Producers::from_snapshot(&state)?,
-            writer: Writer::from_snapshot(state.writer, Offset::new(state.end))?,
-            cursors,
-            checkpoints,
-            archive,
-            pins,
-            numbered_after: check_number(state.numbered_after)?,
-            restored_by: state.restored_by,
-            transactions,
-            aborted: Aborted::ending_at(state.last_abort),
-            exclusive: self.exclusive,
-            bytes: state.bytes,
-            history: History {
-                checksum: LogChecksum(state.checksum),
-                appended_at: Timestamp::new(state.appended_at),
-                trimmed_at: Timestamp::new(state.trimmed_at),
-                restored_at: Timestamp::new(state.restored_at),
-            },
-            times: TimeIndex::from_snapshot(state.times, Offset::new(state.end))?,
-            rows: RecentRows::default(),
-            local_start: LocalStart::default(),
-            since_compaction: 0,
-        };
-        self.producers.begin_entry(ProducerId::new(state.next_producer), None);
+        *self = Self { exclusive: self.exclusive, ..Self::from_state(snapshot::decode(snapshot)?)? };
         Ok(())
     }
 
@@ -591,8 +464,7 @@ impl Machine for LogMachine {
     }
 
     fn compacted(&mut self, snapshot: &Bytes) -> Result<Vec<Range<[u8; 8]>>, MachineError> {
-        let state = stored::LogState::decode(snapshot.clone())
-            .map_err(|error| MachineError::new("a log's snapshot", error.to_string()))?;
+        let state = snapshot::decode(snapshot)?;
         let compacted = LocalStart { offset: Offset::new(state.end), bytes: state.bytes };
         // A newer snapshot may have been installed meanwhile.
         if compacted.offset < self.local_start.offset {
@@ -600,11 +472,17 @@ impl Machine for LogMachine {
         }
         self.local_start = compacted;
         self.since_compaction = 0;
-        let aborted = (state.last_abort > 0).then(|| aborted::key_of(0)..aborted::key_of(state.end));
-        Ok(std::iter::once(0_u64.to_be_bytes()..state.end.to_be_bytes()).chain(aborted).collect())
+        let offset_rows = 0_u64.to_be_bytes()..state.end.to_be_bytes();
+        let mut obsolete_rows = vec![offset_rows];
+        if state.last_abort > 0 {
+            obsolete_rows.push(aborted::key_of(0)..aborted::key_of(state.end));
+        }
+        Ok(obsolete_rows)
     }
 }
 
+#[cfg(test)]
+mod archive_tests;
 #[cfg(test)]
 mod checkpoint_tests;
 #[cfg(test)]

@@ -86,23 +86,9 @@ impl LogMachine {
         let omitted: BTreeSet<&String> = import.omitted_cursors.iter().collect();
         state.cursors.retain(|cursor| !omitted.contains(&cursor.name));
         for cursor in &mut state.cursors {
-            let end = match import.cursor_logs.iter().find(|log| log.original_id == cursor.of) {
-                _ if cursor.of == 0 => state.end,
-                Some(log) => {
-                    cursor.of = log.id;
-                    log.end
-                }
-                None => u64::MAX,
-            };
-            cursor.position = cursor.position.map(|position| position.min(end));
-            if cursor.of == 0 && cursor.hold.is_some_and(|hold| hold.state() == HoldState::Active) {
-                cursor.position = cursor.position.map(|position| position.max(state.start));
-            }
-            cursor.committed_at = self.time.now().get();
-            // This cluster may not have the original's users, and their holds must not count as those of deleted ones.
-            cursor.owner.clear();
+            self.adopt_cursor(cursor, import);
         }
-        // Room for the counters to grow.
+        // The counters need room to grow.
         check_number(state.cursor_bytes.max(state.last_hold))?;
         let cursors = Cursors::from_snapshot(&mut state)?;
         let writer = Writer::from_snapshot(state.writer, Offset::ZERO)?;
@@ -111,7 +97,27 @@ impl LogMachine {
         self.writer = writer;
         self.restored_by = import.restored_by;
         self.history.restored_at = self.time.by_clock(self.time.now());
-        self.recover(&stored::RecoverLog { numbered_after, ..Default::default() }).map(drop)
+        self.recover(&stored::RecoverLog { numbered_after, ..Default::default() })?;
+        Ok(())
+    }
+
+    /// Fits a cursor of a backup to the restored logs: it gets the new id of its log, and a position that exists there.
+    fn adopt_cursor(&self, cursor: &mut stored::Cursor, import: &stored::ImportLog) {
+        let end = if cursor.of == 0 {
+            self.end.get()
+        } else if let Some(log) = import.cursor_logs.iter().find(|log| log.original_id == cursor.of) {
+            cursor.of = log.id;
+            log.end
+        } else {
+            u64::MAX
+        };
+        cursor.position = cursor.position.map(|position| position.min(end));
+        if cursor.of == 0 && cursor.hold.is_some_and(|hold| hold.state() == HoldState::Active) {
+            cursor.position = cursor.position.map(|position| position.max(self.start.get()));
+        }
+        cursor.committed_at = self.time.now().get();
+        // This cluster may not have the original's users, and their holds must not count as those of deleted ones.
+        cursor.owner.clear();
     }
 }
 

@@ -47,7 +47,8 @@ impl LogMachine {
         self.holds().into_iter().filter(|hold| hold.until > now).map(usage).collect()
     }
 
-    /// See [`LogView::disk_usage`](super::LogView::disk_usage).
+    /// Size of the batches in the journal, or the hold that keeps most of them with its size. Serves
+    /// [`LogView::disk_usage`](crate::log::LogView::disk_usage).
     pub(in crate::log) fn disk_usage(
         &self,
         now: Timestamp,

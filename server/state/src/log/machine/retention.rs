@@ -61,10 +61,13 @@ impl Retention {
         self.bytes.is_some() || self.age.is_some()
     }
 
-    /// Returns true if `row` exceeds a limit. `bytes` is the size of all batches ever appended.
-    pub(super) fn is_exceeded_by(&self, row: &OffsetRow, is_last: bool, bytes: u64, now: Now) -> bool {
-        let too_many = self.bytes.is_some_and(|most| !is_last && bytes.saturating_sub(row.position) > most);
-        too_many || self.age.is_some_and(|most| now.age(row) > most)
+    /// Returns true if this `row` of `log` exceeds a limit.
+    pub(super) fn is_exceeded_by(&self, row: &OffsetRow, log: &LogMachine, now: Now) -> bool {
+        let is_last = row.end() == log.end;
+        let bytes_to_end = log.bytes().saturating_sub(row.position);
+        let is_beyond_bytes = !is_last && self.bytes.is_some_and(|max_bytes| bytes_to_end > max_bytes);
+        let is_too_old = self.age.is_some_and(|max_age| now.age(row) > max_age);
+        is_beyond_bytes || is_too_old
     }
 }
 
@@ -119,7 +122,7 @@ impl LogMachine {
                 break;
             }
             let row = self.row(start, kv, key)?;
-            if !retention.is_exceeded_by(&row, row.end() == range.end(), self.bytes(), now) {
+            if !retention.is_exceeded_by(&row, self, now) {
                 break;
             }
             start = row.end();
@@ -144,13 +147,17 @@ impl LogMachine {
         } else {
             clock.stamp()
         };
-        let trim = self.due_trim((retention, config.max_hold_bytes), stamp, kv, key)?;
-        // A trim that deletes nothing records the time.
-        let trim = trim.or_else(|| self.is_time_due(retention.age, stamp).then(stored::Trim::default));
-        Ok(trim.map(|trim| (stamp, trim)))
+        if let Some(trim) = self.due_trim(retention, config.max_hold_bytes, stamp, kv, key)? {
+            return Ok(Some((stamp, trim)));
+        }
+        if self.is_time_due(retention.age, stamp) {
+            // A trim that deletes nothing records the time.
+            return Ok(Some((stamp, stored::Trim::default())));
+        }
+        Ok(None)
     }
 
-    /// See [`LogView::until_retention`](super::LogView::until_retention).
+    /// Time until a leader may have to propose a trim, for [`LogView::until_retention`](crate::log::LogView::until_retention).
     pub(in crate::log) fn until_retention(
         &self,
         config: &LogConfig,
@@ -170,9 +177,8 @@ impl LogMachine {
         let oldest = self.row(start, kv, key)?;
         let hold_end = self.holds().iter().filter(|hold| hold.offset <= start).map(|hold| hold.until).max();
         let held = hold_end.map(|end| milliseconds(end.get().saturating_sub(now.log.get())));
-        let expires = if retention.is_exceeded_by(&oldest, oldest.end() == self.local_range().end(), self.bytes(), now)
-        {
-            // Kept by a hold, or because the clock may be wrong.
+        let expires = if retention.is_exceeded_by(&oldest, self, now) {
+            // The row is kept by a hold, or because the clock may be wrong.
             Some(held.unwrap_or_default())
         } else {
             retention.age.map(|most| most.saturating_sub(now.age(&oldest)))
@@ -183,46 +189,46 @@ impl LogMachine {
     }
 
     /// Trim that is due; `None` if it would delete nothing. It stops at holds that keep at
-    /// most `most` bytes. `stamp` is the time with which it would be applied.
+    /// most `max_hold_bytes`. `stamp` is the time with which it would be applied.
     fn due_trim(
         &self,
-        (retention, most): (Retention, Option<u64>),
+        retention: Retention,
+        max_hold_bytes: Option<u64>,
         stamp: Stamp,
         kv: &dyn Kv,
         key: ReplicaKey,
     ) -> Result<Option<stored::Trim>, MachineError> {
         let now = Now::of(self.log_time(), stamp);
-        let (start, end) = (self.local_range().start(), self.local_range().end());
-        // Checked before any other row is read: the answer is the same as long as the hold is
-        // active.
-        let first: Vec<Hold> =
+        let start = self.local_range().start();
+        // A hold at the start prevents any trim while it is active. So no other row has to be read.
+        let at_start: Vec<Hold> =
             self.holds().into_iter().filter(|hold| hold.offset <= start && hold.until > now.log).collect();
-        if start < end && !first.is_empty() {
-            let has_no_limit = first.iter().any(|hold| hold.is_checkpoint);
-            if has_no_limit || !self.is_over(&self.row(start, kv, key)?, retention.bytes, most) {
+        if start < self.end && !at_start.is_empty() {
+            let has_no_limit = at_start.iter().any(|hold| hold.is_checkpoint);
+            if has_no_limit || !self.is_over(&self.row(start, kv, key)?, retention.bytes, max_hold_bytes) {
                 return Ok(None);
             }
         }
         let Some(to) = self.start_within(retention, now, kv, key)? else { return Ok(None) };
-        let past_before = self.over_before(to, retention.bytes, most, kv, key)?;
+        let past_before = self.over_before(to, retention.bytes, max_hold_bytes, kv, key)?;
         let on_holds = stored::OnHolds::Stop.into();
         Ok(Some(stored::Trim { to: to.get(), on_holds, past_before: past_before.get(), ..stored::Trim::default() }))
     }
 
-    /// Returns true if an entry has to record the log's time, where `most` is the retention age.
+    /// Returns true if an entry has to record the log's time, in a log with the retention age `max_age`.
     /// That is the case if much time has passed since the last entry, or if log time stands still
     /// because the clock was set back.
-    fn is_time_due(&self, most: Option<Duration>, stamp: Stamp) -> bool {
+    fn is_time_due(&self, max_age: Option<Duration>, stamp: Stamp) -> bool {
         let passed = milliseconds(self.log_time().at(stamp).get().saturating_sub(self.time().get()));
-        let is_much = most.is_some_and(|most| passed >= time_step(most));
+        let is_much = max_age.is_some_and(|age| passed >= time_step(age));
         !self.local_range().is_empty() && (is_much || self.log_time().is_put_back(stamp))
     }
 
-    /// Set while the oldest records are older than `most` by the leader's clock, but are kept
+    /// Set while the oldest records are older than `max_age` by the leader's clock, but are kept
     /// because part of that time does not count.
     pub(in crate::log) fn retention_delay(
         &self,
-        most: Duration,
+        max_age: Duration,
         stamp: Stamp,
         kv: &dyn Kv,
         key: ReplicaKey,
@@ -235,10 +241,10 @@ impl LogMachine {
         let row = self.row(range.start(), kv, key)?;
         let age = now.age(&row);
         let by_clock = now.age_by_clock(&row);
-        if age > most || by_clock <= most {
+        if age > max_age || by_clock <= max_age {
             return Ok(None);
         }
-        let left = i64::try_from((most - age).as_millis()).unwrap_or(i64::MAX);
+        let left = i64::try_from((max_age - age).as_millis()).unwrap_or(i64::MAX);
         let until = Timestamp::new(now.clock.get().saturating_add(left));
         Ok(Some(RetentionDelay { uncounted: by_clock - age, until }))
     }
@@ -248,30 +254,31 @@ impl LogMachine {
     pub(in crate::log) fn over_before(
         &self,
         to: Offset,
-        kept: Option<u64>,
-        most: Option<u64>,
+        retention_bytes: Option<u64>,
+        max_hold_bytes: Option<u64>,
         kv: &dyn Kv,
         key: ReplicaKey,
     ) -> Result<Offset, MachineError> {
         let mut before = Offset::ZERO;
-        if most.is_none() {
+        if max_hold_bytes.is_none() {
             return Ok(before);
         }
         let start = self.local_range().start();
         for hold in self.holds().into_iter().filter(|hold| hold.offset < to.min(self.local_range().end())) {
             let row = self.row(hold.offset.max(start), kv, key)?;
-            if self.is_over(&row, kept, most) {
+            if self.is_over(&row, retention_bytes, max_hold_bytes) {
                 before = before.max(row.end());
             }
         }
         Ok(before)
     }
 
-    /// Returns true if a hold of an offset in `row` keeps too many bytes up to the log's end:
-    /// more than `most + kept`, where `kept` is the size that retention keeps anyway.
-    fn is_over(&self, row: &OffsetRow, kept: Option<u64>, most: Option<u64>) -> bool {
-        let most = most.map(|most| most.saturating_add(kept.unwrap_or(0)));
-        most.is_some_and(|most| self.bytes().saturating_sub(row.position) > most)
+    /// Returns true if a hold of an offset in `row` keeps more than `max_hold_bytes`, beyond the `retention_bytes` that the
+    /// log keeps anyway.
+    fn is_over(&self, row: &OffsetRow, retention_bytes: Option<u64>, max_hold_bytes: Option<u64>) -> bool {
+        let Some(max_hold_bytes) = max_hold_bytes else { return false };
+        let held_bytes = self.bytes().saturating_sub(row.position);
+        held_bytes > max_hold_bytes.saturating_add(retention_bytes.unwrap_or(0))
     }
 }
 
@@ -365,7 +372,7 @@ mod tests {
         apply(&mut log, 11, 10_000, hold("a", 0, 1_000));
         let retention = Retention { bytes: Some(3 * bytes), age: None };
         let due = |most, stamp| {
-            let trim = log.due_trim((retention, most), steady(stamp), &MemoryKv::new(), KEY).unwrap();
+            let trim = log.due_trim(retention, most, steady(stamp), &MemoryKv::new(), KEY).unwrap();
             trim.map(|trim| (trim.to, trim.past_before))
         };
         assert_eq!(due(None, 10_999), None);
@@ -390,8 +397,8 @@ mod tests {
             next(&mut log, command(Action::Commit(commit)));
         }
         // Retention keeps the records from offset 7 on, and a hold may keep one byte more.
-        let limits = (Retention { bytes: Some(3 * bytes), age: None }, Some(1));
-        let due = |log: &LogMachine| log.due_trim(limits, steady(10_000), &MemoryKv::new(), KEY).unwrap();
+        let retention = Retention { bytes: Some(3 * bytes), age: None };
+        let due = |log: &LogMachine| log.due_trim(retention, Some(1), steady(10_000), &MemoryKv::new(), KEY).unwrap();
         for (oldest, offset) in [(1, 2), (2, 5)] {
             let trim = due(&log).expect("there are records before the checkpoint");
             next(&mut log, Command::Trim(trim));

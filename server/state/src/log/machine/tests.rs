@@ -3,6 +3,7 @@ use quipu_protocol::{Index, Resolution, Term, WriterEpoch};
 use quipu_raft::types::{self, BatchOutcome};
 
 use super::*;
+use crate::log::offsets::MAX_OFFSET;
 
 pub(super) const NOW: i64 = 1_700_000_000_000;
 const KEY: ReplicaKey = ReplicaKey { group: quipu_protocol::LogId::new(1), replica: quipu_protocol::ReplicaId::new(1) };

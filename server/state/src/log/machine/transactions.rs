@@ -16,7 +16,7 @@ use crate::log::producers::ProducerState;
 use crate::participant::Participant;
 
 impl LogMachine {
-    /// See [`LogRange::stable_end`].
+    /// The last stable offset: the first one of the oldest open transaction, or else the end.
     pub fn stable_end(&self) -> Offset {
         self.first_open().unwrap_or(self.end)
     }
@@ -39,18 +39,16 @@ impl LogMachine {
     }
 
     pub(in crate::log) fn producer_states(&self) -> Vec<ProducerState> {
+        let open = self.transactions.open();
         let complete = |producer: ProducerState| ProducerState {
             last_append: self.time.by_clock(producer.last_append),
-            transaction_start: self
-                .transactions
-                .open()
-                .get(&producer.id.get())
-                .map(|open| Offset::new(open.first_offset)),
+            transaction_start: open.get(&producer.id.get()).map(|open| Offset::new(open.first_offset)),
             ..producer
         };
         self.producers.states().map(complete).collect()
     }
 
+    /// Returns the refusal for a batch whose transaction cannot write here, or whose kind does not fit its conditions.
     pub(super) fn refuses_transaction(
         &self,
         header: &BatchHeader,
@@ -78,7 +76,7 @@ impl LogMachine {
         open.is_none_or(|open| earlier.get() < open.first_offset)
     }
 
-    /// A marker takes an offset only if its transaction has records here.
+    /// Ends a transaction. Its marker takes an offset only if the transaction has records here.
     pub(super) fn append_marker(
         &mut self,
         entry: Index,

@@ -42,7 +42,7 @@ impl Account {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Accounts {
     total: usize,
-    /// Without those that have no slot.
+    /// The slots of each account that has any.
     slots: BTreeMap<Account, usize>,
 }
 
@@ -53,7 +53,7 @@ impl Accounts {
 
     /// Returns true if `account` may add a producer with one append.
     pub(super) fn has_room_for_producer(&self, account: Account) -> bool {
-        // Also without access control, a fifth of the slots remains for known producers.
+        // Even without access control, a fifth of the slots remains for known producers.
         let reserved = self.own(account).max(self.total / 4);
         share::has_room(MAX_PRODUCER_SLOTS, self.total, reserved, PRODUCER_SLOTS + 1)
     }

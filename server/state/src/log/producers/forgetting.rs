@@ -1,4 +1,4 @@
-//! When a log forgets a producer: after a day, or after five minutes if the log is crowded.
+//! A log forgets a producer after a day, or after five minutes if the log is crowded.
 //!
 //! A crowded log notes whose producers it has forgotten early, and until when they wrote. A leader needs that to find
 //! out whether a batch of an unknown producer is a retry.
@@ -73,7 +73,7 @@ impl Producers {
         let mut known = self.remove(id);
         let mut batches = AheadBatches { from: until, until };
         if known.last_append > now {
-            // Earlier batches have kept it.
+            // Earlier batches from the future keep the producer already. The span includes them.
             let oldest = Timestamp::new(known.last_append.get().saturating_sub(known.ahead_span_ms.into()));
             batches.from = oldest.max(now).min(until);
             batches.until = known.last_append.max(until);
@@ -127,7 +127,7 @@ impl Producers {
     }
 }
 
-/// A log forgets a transactional producer only between its transactions, when it has nothing to retry.
+/// Returns false for a transactional batch. A log forgets its producer only between transactions, when that has nothing to retry.
 pub(in crate::log) fn may_repeat_forgotten(header: &BatchHeader) -> bool {
     header.kind == BatchKind::Plain
 }

@@ -7,6 +7,7 @@ use quipu_raft::types;
 
 use super::accounts::{Account, PRODUCER_SLOTS};
 
+/// A producer that the log remembers.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Known {
     pub(super) account: Account,
@@ -31,6 +32,7 @@ pub(super) struct EndedEpoch {
     pub(super) appends: VecDeque<Remembered>,
 }
 
+/// An append: the sequences of its first and last record, and its first offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Remembered {
     pub(super) first: Sequence,
@@ -48,7 +50,7 @@ impl Known {
         PRODUCER_SLOTS + self.appends.len() + self.ended.as_ref().map_or(0, |ended| ended.appends.len())
     }
 
-    /// See [`Producers::resolve`](super::Producers::resolve).
+    /// Settles the outcome of the append that begins with `sequence`. If it was not applied, `epoch` ends.
     pub(super) fn resolve(&mut self, epoch: ProducerEpoch, sequence: Sequence) -> Resolution {
         if let Some(ended) = self.ended.as_ref().filter(|ended| ended.epoch == epoch) {
             return resolved_of(&ended.appends, ended.next, sequence);

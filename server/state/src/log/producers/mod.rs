@@ -101,9 +101,9 @@ pub struct ProducerState {
 #[derive(Debug, Default)]
 pub(crate) struct Producers {
     known: BTreeMap<ProducerId, Known>,
-    /// The same producers by the log time of their last append.
+    /// The ids of the known producers, by the log time of their last append.
     by_time: BTreeSet<(Timestamp, ProducerId)>,
-    /// Derived from `known`.
+    /// The slots of each user. They follow from `known`.
     accounts: Accounts,
     /// For each account, the log time of the last append of any producer that was forgotten before its expiry.
     crowded_out: BTreeMap<Account, Timestamp>,
@@ -286,7 +286,10 @@ impl Producers {
         let known = self.known.get(&producer.id)?;
         let last = producer.sequence.advance(count.checked_sub(1)?);
         let append = Remembered { first: producer.sequence, last, base: Offset::ZERO };
-        if known.epoch == producer.epoch && !known.is_over(producer.epoch) { known.repeats(append) } else { None }
+        if known.epoch != producer.epoch || known.is_over(producer.epoch) {
+            return None;
+        }
+        known.repeats(append)
     }
 
     /// Settles the outcome of the append of `producer` that begins with its sequence, at log time

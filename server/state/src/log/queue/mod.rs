@@ -86,15 +86,15 @@ pub struct LogOptions {
     pub peer_space: Option<PeerSpace>,
 }
 
-/// Defaults, also of the settings of a node.
+/// The settings of a node have the same defaults.
 impl LogOptions {
-    /// See [`append_queue_bytes`](Self::append_queue_bytes).
+    /// Default of [`append_queue_bytes`](Self::append_queue_bytes).
     pub const APPEND_QUEUE_BYTES: u64 = 128 << 20;
-    /// See [`max_batch_bytes`](Self::max_batch_bytes).
+    /// Default of [`max_batch_bytes`](Self::max_batch_bytes).
     pub const MAX_BATCH_BYTES: u64 = 64 << 20;
-    /// See [`staged_bytes`](Self::staged_bytes).
+    /// Default of [`staged_bytes`](Self::staged_bytes).
     pub const STAGED_BYTES: u64 = 256 << 20;
-    /// See [`cursor_commit_interval`](Self::cursor_commit_interval).
+    /// Default of [`cursor_commit_interval`](Self::cursor_commit_interval).
     pub const CURSOR_COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 }
 
@@ -202,7 +202,7 @@ pub struct QueueFootprint {
 
 impl AppendQueue {
     pub(super) fn new(options: LogOptions) -> Self {
-        let settings = watch::channel(options.settings).0;
+        let settings = watch::Sender::new(options.settings);
         Self { options, settings, queue: Mutex::default(), arrived: Notify::new(), in_flight: AtomicUsize::new(0) }
     }
 
@@ -292,7 +292,9 @@ impl AppendQueue {
         while self.in_flight.load(Ordering::Relaxed) > 0 && !self.fills_an_entry() && !budget.allows_pipelining() {
             self.arrived.notified().await;
         }
-        Some(budget.begin(Purpose::Entry).await).filter(|_| !group.lacks_majority())
+        let round = budget.begin(Purpose::Entry).await;
+        // An entry without a majority would keep its round from the other logs of the node.
+        if group.lacks_majority() { None } else { Some(round) }
     }
 
     fn fills_an_entry(&self) -> bool {
@@ -303,16 +305,18 @@ impl AppendQueue {
     /// due at `turn`.
     async fn arrival(&self, clock: &dyn Clock, turn: Duration) {
         loop {
-            let (batches, commands_at) = {
+            let (has_batches, commands_at) = {
                 let queue = self.lock();
                 (!queue.waiting.is_empty(), queue.commands_at(turn))
             };
             let left = commands_at.map(|at| at.saturating_sub(clock.monotonic()));
-            if batches || left.is_some_and(|left| left.is_zero()) {
+            if has_batches || left.is_some_and(|left| left.is_zero()) {
                 return;
             }
             match left {
-                Some(left) => drop(clock.timeout(left, self.arrived.notified()).await),
+                Some(left) => {
+                    let _ = clock.timeout(left, self.arrived.notified()).await;
+                }
                 None => self.arrived.notified().await,
             }
         }
@@ -330,7 +334,7 @@ impl AppendQueue {
                 break;
             }
             let waiting = queue.pop();
-            // The append was not proposed and no caller waits: drop it.
+            // An append without a waiting caller is dropped. It was never proposed.
             if !waiting.answer.is_closed() {
                 bytes += size;
                 taken.push(waiting);

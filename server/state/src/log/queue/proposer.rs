@@ -23,7 +23,7 @@ use crate::log::{AppendError, Appended, CommandError, LogMachine};
 use crate::participant::MAX_OPEN_TRANSACTIONS;
 use crate::rounds::Round;
 
-/// See the module.
+/// The task that proposes the entries of one log, in the order of its queue.
 pub(in crate::log) struct Proposer {
     pub(in crate::log) queue: Arc<AppendQueue>,
     pub(in crate::log) group: Group<LogMachine>,
@@ -34,7 +34,12 @@ pub(in crate::log) struct Proposer {
 }
 
 impl Proposer {
-    /// Proposes until the group stops.
+    /// Proposes until the group stops. The loop reacts to four events, in this order:
+    ///
+    /// 1. An entry in flight is answered, which makes room for another one.
+    /// 2. The group stops. All waiting callers get an error.
+    /// 3. Something waits, there is room, and it is the log's turn on its node. The next entry is proposed.
+    /// 4. Entries get no answer for a long time. Callers that have waited as long get an error.
     pub(in crate::log) async fn run(self) {
         let Self { queue, group, journal, clock, .. } = &self;
         let options = queue.options();
@@ -47,7 +52,7 @@ impl Proposer {
         let mut turn = clock.monotonic();
         loop {
             queue.in_flight.store(in_flight.len(), Ordering::Relaxed);
-            let full = in_flight.len() >= options.entries_in_flight || bytes_in_flight >= window;
+            let is_full = in_flight.len() >= options.entries_in_flight || bytes_in_flight >= window;
             tokio::select! {
                 biased;
                 Some(bytes) = in_flight.any() => bytes_in_flight -= bytes,
@@ -55,7 +60,7 @@ impl Proposer {
                     queue.close(reason);
                     break;
                 }
-                round = queue.next_round(group, &**clock, turn), if !full => {
+                round = queue.next_round(group, &**clock, turn), if !is_full => {
                     let taken = self.take_accepted(window).await;
                     let bytes: u64 = taken.iter().map(QueuedAppend::bytes).sum();
                     if let Some(answered) = self.propose(taken, round, &mut turn).await {
@@ -63,13 +68,13 @@ impl Proposer {
                         in_flight.push(Box::pin(answered.map(move |()| bytes)));
                     }
                 }
-                () = &mut patience, if full || (!in_flight.is_empty() && group.lacks_majority()) => {
+                () = &mut patience, if is_full || (!in_flight.is_empty() && group.lacks_majority()) => {
                     queue.expire(clock.monotonic().saturating_sub(options.patience));
                     patience = clock.sleep(options.patience);
                 }
             }
         }
-        // Waits for the answers to the entries in flight.
+        // The callers of the entries in flight still get their answers.
         while in_flight.any().await.is_some() {}
     }
 
@@ -87,7 +92,8 @@ impl Proposer {
         taken
     }
 
-    /// Proposes `taken` and the waiting commands. Returns the future that answers them; `None` if there is no entry.
+    /// Proposes `taken` and the waiting commands. Returns the future that answers them; `None` if there is no entry. An entry
+    /// with commands postpones `turn`, the time at which commands may get an entry of their own.
     async fn propose<'a>(
         &'a self,
         taken: Vec<QueuedAppend>,
@@ -170,22 +176,30 @@ pub(in crate::log) fn space_shortage(
 ) -> Option<CommandError> {
     let own = journal.low_space();
     let peers = options.peer_space.as_ref().filter(|space| space.is_any_low());
-    let status =
-        (own.is_some() || peers.is_some()).then(|| group.status()).filter(|status| status.role == Role::Leader)?;
-    let shortage = own.map(CommandError::from).or_else(|| {
-        let (node, low) = peers?.needed_follower(&status.membership, group.key().replica, |_| true)?;
-        Some(CommandError::NoSpace { follower: Some(node), free: low.free, bound: low.bound })
-    });
-    if shortage.is_some() {
-        quipu_protocol::point!("low-space-refused");
+    if own.is_none() && peers.is_none() {
+        return None;
     }
-    shortage
+    let status = group.status();
+    if status.role != Role::Leader {
+        return None;
+    }
+    let shortage = match own {
+        Some(low) => CommandError::from(low),
+        None => {
+            let (node, low) = peers?.needed_follower(&status.membership, group.key().replica, |_| true)?;
+            CommandError::NoSpace { follower: Some(node), free: low.free, bound: low.bound }
+        }
+    };
+    quipu_protocol::point!("low-space-refused");
+    Some(shortage)
 }
 
 /// The shortage of a follower that a majority needs because those with space do not catch up.
 async fn shortage_by_lag(group: &Group<LogMachine>, journal: &Journal, options: &LogOptions) -> Option<CommandError> {
-    let space = options.peer_space.as_ref().filter(|space| space.is_any_low());
-    let space = space.filter(|_| space_shortage(group, journal, options).is_none())?;
+    let space = options.peer_space.as_ref().filter(|space| space.is_any_low())?;
+    if space_shortage(group, journal, options).is_some() {
+        return None;
+    }
     let (node, low) = Box::pin(group.wait_for_voters_with_space(space)).await?;
     Some(CommandError::NoSpace { follower: Some(node), free: low.free, bound: low.bound })
 }

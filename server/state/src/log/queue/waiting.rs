@@ -1,6 +1,6 @@
 //! Cursor commands that wait to be proposed, and their answers.
 //!
-//! Part of the [queue](super). A log gets at most one entry for these commands per
+//! They wait in the log's [queue](super). A log gets at most one entry for these commands per
 //! `cursor_commit_interval`, unless an entry with appends includes them or one of them has an
 //! earlier deadline. They are proposed in the order of the calls: of several changes of the same
 //! thing, the last one wins.
@@ -89,8 +89,9 @@ impl AppendQueue {
             if !taken.is_empty() && bytes > ENTRY_BYTES {
                 break;
             }
-            // The command was not proposed and no caller waits: drop it.
-            if let Some(waiting) = queue.commands.pop_front().filter(|waiting| !waiting.answer.is_closed()) {
+            let waiting = queue.commands.pop_front().expect("the queue has a first command");
+            // A command without a waiting caller is dropped. It was never proposed.
+            if !waiting.answer.is_closed() {
                 taken.push(waiting);
             }
         }
@@ -128,8 +129,10 @@ impl Queue {
     /// Time at which the waiting commands are due; `None` if there are none. Commands without a
     /// deadline are due at `turn`.
     pub(in crate::log) fn commands_at(&self, turn: Duration) -> Option<Duration> {
-        let is_one = !self.commands.is_empty();
-        is_one.then(|| self.commands_due.map_or(turn, |due| due.min(turn)))
+        if self.commands.is_empty() {
+            return None;
+        }
+        earlier(self.commands_due, Some(turn))
     }
 }
 

@@ -1,0 +1,198 @@
+//! One check of a log: makes its chunks on this node equal to those that its checkpoints and its archive name.
+//!
+//! A check wakes no log.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quipu_protocol::chunk_list::{ChunkList, ChunkRef, Level};
+use quipu_protocol::{Digest, LogId, Offset, point};
+use quipu_state::log::ChunkOwners;
+
+use super::fetch::Fetcher;
+use super::{ChunkError, ChunkReplication, Room};
+
+/// Time for which a check fetches chunks. Then other logs have their turn, and the next check has a newer state.
+const FETCH_TIME: Duration = Duration::from_secs(10);
+
+/// Number of chunks that one operation of the disk removes.
+const REMOVALS_AT_ONCE: usize = 256;
+
+/// Number of chunks that a rewrite of a tiered log usually changes at most.
+const INDEX_CHUNKS: usize = 8;
+
+impl ChunkReplication {
+    /// Checks the chunks of `log`, and updates their size even if that fails.
+    pub(super) async fn check(&self, log: LogId, state: &ChunkOwners) -> Result<(), ChunkError> {
+        let is_deleted = self.catalog.view(|catalog| catalog.is_deleted(log)) == Some(true);
+        let outcome = if is_deleted || self.catalog.is_elsewhere(log) {
+            self.remove_all(log).await
+        } else {
+            self.complete(log, state).await
+        };
+        self.chunks.measure(log).await?;
+        outcome
+    }
+
+    async fn remove_all(&self, log: LogId) -> Result<(), ChunkError> {
+        // The log may be moved back.
+        self.chunks.update(log, |tracked| {
+            tracked.checked = Vec::new();
+            tracked.archived_end = Offset::ZERO;
+        });
+        while !self.chunks.on_disk(move |store| store.remove_log(log)).await? {}
+        self.chunks.schedule.lock().forget(log);
+        Ok(())
+    }
+
+    /// Makes the chunks of `log` those that `state` needs.
+    ///
+    /// 1. Drop the pins of the uploads and rewrites that have ended.
+    /// 2. Read the roots and their lists, to learn which chunks they name.
+    /// 3. Remove the other chunks, unless they are pinned or the state is too old to decide that.
+    /// 4. Fetch the named chunks that are missing or damaged, and fsync them.
+    /// 5. Record the result. It lets the replica become a voter, and purge the entries of its archive.
+    async fn complete(&self, log: LogId, state: &ChunkOwners) -> Result<(), ChunkError> {
+        let chunks = &self.chunks;
+        let last = state.last_pin();
+        let running = state.running().to_vec();
+        let newest = state.root_ids().into_iter().max().unwrap_or_default();
+        let may_remove = chunks.on_disk(move |store| store.begin_collection(log, last, &running, newest)).await?;
+
+        let mut check = Check { fetcher: self.fetcher(log), named: BTreeSet::new(), lost: Vec::new() };
+        check.read_lists(state).await?;
+        let (stored, damaged) = chunks.on_disk(move |store| Ok((store.list(log)?, store.damaged(log)))).await?;
+
+        // A list that is lost may name any chunk.
+        if may_remove && check.lost.is_empty() {
+            check.remove_others(&stored).await?;
+        }
+
+        let is_missing = |hash: &Digest| stored.binary_search(hash).is_err() || damaged.contains(hash);
+        let missing: Vec<Digest> = check.named.iter().copied().filter(is_missing).collect();
+        // With the new index of a tiered log, this replica can purge the entries that are in the store.
+        let frees_space = state.archive().stored_bytes > 0 && missing.len() <= INDEX_CHUNKS;
+        let room = if frees_space { Room::Reserve } else { Room::Spare };
+        let is_done = check.restore_for_a_while(&missing, room).await?;
+        if !is_done {
+            return Ok(());
+        }
+        chunks.on_disk(move |store| store.sync(log)).await?;
+
+        check.record_result(state)
+    }
+}
+
+/// The work of one check.
+struct Check<'a> {
+    fetcher: Fetcher<'a>,
+    /// Chunks that the roots name, as far as their lists were read.
+    named: BTreeSet<Digest>,
+    /// Chunks that no replica has.
+    lost: Vec<Digest>,
+}
+
+impl Check<'_> {
+    async fn read_lists(&mut self, state: &ChunkOwners) -> Result<(), ChunkError> {
+        let mut lists = BTreeSet::new();
+        for &(_, root) in state.roots() {
+            let entries = self.entries(root, Level::Root).await?;
+            lists.extend(entries);
+        }
+        for list in lists {
+            let entries = self.entries(list, Level::List).await?;
+            self.named.extend(entries.iter().map(|entry| entry.hash));
+        }
+        Ok(())
+    }
+
+    /// The entries of a list; none if it is lost.
+    async fn entries(&mut self, list: ChunkRef, level: Level) -> Result<Vec<ChunkRef>, ChunkError> {
+        let chunk = match self.fetcher.read_quietly(list.hash).await? {
+            // The list is not stored yet, because a full disk needs the lists to find the chunks that it may remove.
+            None => self.fetch(list.hash).await?,
+            found => found,
+        };
+        let Some(chunk) = chunk else { return Ok(Vec::new()) };
+        self.named.insert(list.hash);
+        Ok(ChunkList::decode(&chunk, level, list.bytes)?.entries)
+    }
+
+    /// Fetches a chunk; `None` if it is lost.
+    async fn fetch(&mut self, hash: Digest) -> Result<Option<Bytes>, ChunkError> {
+        let data = match self.fetcher.fetch(hash).await {
+            // The only copy may be this one, and its last read may have been wrong.
+            Err(ChunkError::Missing(_)) => self.fetcher.read_quietly(hash).await?,
+            fetched => Some(fetched?),
+        };
+        if data.is_none() {
+            self.lost.push(hash);
+        }
+        let context = &self.fetcher.owner.context;
+        let bytes = data.as_ref().map_or(0, Bytes::len) as u64;
+        context.peers().copy_pace().admit(&*context.environment().clock, bytes, || Some(false)).await;
+        Ok(data)
+    }
+
+    /// Restores the `missing` chunks. Returns false, and schedules another check, if that takes too long.
+    async fn restore_for_a_while(&mut self, missing: &[Digest], room: Room) -> Result<bool, ChunkError> {
+        let Fetcher { owner, log, .. } = self.fetcher;
+        let deadline = owner.context.clock().monotonic() + FETCH_TIME;
+        for (done, hash) in missing.iter().enumerate() {
+            owner.chunks.update(log, |tracked| tracked.missing = missing.len() - done + self.lost.len());
+            let now = owner.context.clock().monotonic();
+            if now >= deadline {
+                owner.chunks.schedule.lock().add(log, now);
+                return Ok(false);
+            }
+            self.restore(*hash, room).await?;
+        }
+        Ok(true)
+    }
+
+    /// Records that this node has fsynced all chunks of `state` that exist. Fails if some are lost.
+    fn record_result(&self, state: &ChunkOwners) -> Result<(), ChunkError> {
+        let Fetcher { owner, log, .. } = self.fetcher;
+        owner.chunks.update(log, |tracked| {
+            tracked.checked = state.root_ids();
+            tracked.missing = self.lost.len();
+            tracked.named = self.named.len();
+        });
+        if let Some(hash) = self.lost.first() {
+            return Err(ChunkError::Missing(*hash));
+        }
+        if state.archive().root().is_some() {
+            owner.chunks.update(log, |tracked| tracked.archived_end = state.archive().end());
+            // A sleeping replica may have entries to purge now.
+            owner.table.lock().schedule_check(log, owner.context.clock().monotonic());
+        }
+        Ok(())
+    }
+
+    /// Fetches and stores a chunk, unless it is lost.
+    async fn restore(&mut self, hash: Digest, room: Room) -> Result<(), ChunkError> {
+        let Fetcher { owner, log, .. } = self.fetcher;
+        owner.chunks.check_space(room).await?;
+        if let Some(data) = self.fetch(hash).await? {
+            owner.chunks.on_disk(move |store| store.restore(log, hash, &data)).await?;
+            point!("chunk-restored");
+        }
+        Ok(())
+    }
+
+    /// Removes the `stored` chunks that no root names, apart from pinned ones.
+    async fn remove_others(&self, stored: &[Digest]) -> Result<(), ChunkError> {
+        let Fetcher { owner, log, .. } = self.fetcher;
+        let others: Vec<Digest> = stored.iter().copied().filter(|hash| !self.named.contains(hash)).collect();
+        for part in others.chunks(REMOVALS_AT_ONCE).map(<[Digest]>::to_vec) {
+            let removed = owner.chunks.on_disk(move |store| store.remove(log, &part)).await?;
+            if removed > 0 {
+                point!("chunks-removed");
+            }
+            owner.chunks.removed.fetch_add(removed as u64, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,35 @@
+//! Requests to a log's leader about the log's [checkpoints](super::checkpoints).
+
+use quipu_formats::stored;
+use quipu_formats::stored::log_command::Command as LogCommand;
+use quipu_protocol::{Checkpoint, CheckpointId, OffsetRange};
+use quipu_raft::group::{BarrierError, ProposeError};
+use quipu_raft::types::{CheckpointAnswer, CheckpointRefusal, Outcome};
+
+use super::{LogReplica, checkpoints};
+
+impl LogReplica {
+    /// Proposes a command to a checkpoint or an upload at once. Each may be repeated.
+    pub async fn run_checkpoint<T: Outcome<CheckpointAnswer>>(
+        &self,
+        action: stored::checkpoint_command::Action,
+    ) -> Result<Result<T, CheckpointRefusal>, ProposeError> {
+        let command = LogCommand::Checkpoint(stored::CheckpointCommand { action: Some(action) });
+        let answer: Result<CheckpointAnswer, _> = self.inner.group.outcome_of(self.inner.commands.now(command)).await?;
+        Ok(answer.map(T::of))
+    }
+
+    /// The log's checkpoints from the lowest offset to the highest, and its range. Both include
+    /// everything that was acknowledged before the call. Only the leader can answer.
+    pub async fn checkpoints(&self) -> Result<(Vec<Checkpoint>, OffsetRange), BarrierError> {
+        self.barrier().await?;
+        Ok(self.inner.group.view(|log| (log.checkpoints().kept().to_vec(), log.range())))
+    }
+
+    /// True if `upload` is running here, and was renewed within the last tenth of its time.
+    pub fn is_upload_fresh(&self, upload: CheckpointId) -> bool {
+        let stamp = self.inner.commands.clock().stamp();
+        let (until, now) = self.inner.group.view(|log| (log.checkpoints().expiry(upload), log.log_time().at(stamp)));
+        until.is_some_and(|until| until.get().saturating_sub(now.get()) > checkpoints::UPLOAD_MS / 10 * 9)
+    }
+}
