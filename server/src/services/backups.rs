@@ -73,7 +73,7 @@ pub(super) async fn export_log(
     let earlier = request.earlier_state.map(decode_state).transpose()?;
     let mut log = open_local(permit, request.log_id).await?;
     let id = log.view().key().group;
-    if request.delays_passes && log.view().has_transactions() {
+    if request.delays_rewrites && log.view().has_transactions() {
         node.archives().delay_rewrites(id);
     }
     let name = permit.log(request.log_id).name;

@@ -6936,7 +6936,7 @@ pub struct ExportLogRequest {
     /// Keeps the newest transactions of the log out of its archive for some seconds, if possible. ExportRecords cannot
     /// tell which archived transactions belong to a cut.
     #[prost(bool, tag = "4")]
-    pub delays_passes: bool,
+    pub delays_rewrites: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExportLogResponse {

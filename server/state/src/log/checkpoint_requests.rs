@@ -1,4 +1,4 @@
-//! Requests to a log's leader about the log's [checkpoints](super::checkpoints).
+//! Requests to a log's leader about the log's [checkpoints].
 
 use quipu_formats::stored;
 use quipu_formats::stored::log_command::Command as LogCommand;

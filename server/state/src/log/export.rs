@@ -1,4 +1,4 @@
-//! The reads of a backup: a log's state, its newest records as of a [cut](crate::cut), and the times of its appends.
+//! The reads of a backup: a log's state, its newest records as of a [cut], and the times of its appends.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

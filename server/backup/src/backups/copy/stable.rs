@@ -18,7 +18,7 @@ impl Copier<'_> {
     /// Exports the present state of `log`. Returns an estimate of the bytes that its copy lacks, or `None` if the log was
     /// deleted.
     pub(in crate::backups) async fn export(&self, log: &LogSummary) -> Result<Option<u64>, BackupError> {
-        let request = v1::ExportLogRequest { delays_passes: true, ..Default::default() };
+        let request = v1::ExportLogRequest { delays_rewrites: true, ..Default::default() };
         let Some(state) = self.state_of(log, request).await? else { return Ok(None) };
         let lacking_bytes = self.with_copy(log, |saved| {
             saved.name = log.name.to_string();
