@@ -84,7 +84,10 @@ pub(crate) async fn check_caller(context: &NodeContext, caller: &Introduction) {
     let peers = context.peers();
     let by = NodeId::new(caller.node);
     let Some(own) = peers.cluster().filter(|own| caller.recovered_from.contains(&own.get())) else { return };
-    let Some(address) = peers.address(by).filter(|_| by != peers.node()) else { return };
+    if by == peers.node() {
+        return;
+    }
+    let Some(address) = peers.address(by) else { return };
     if let Ok(answer) = peers.hello(by, &address, ANSWER_TIMEOUT).await
         && let Err(fatal) = check_not_recovered(own, by, &answer)
     {
@@ -103,21 +106,36 @@ fn check_not_recovered(own: ClusterId, by: NodeId, answer: &Introduction) -> Res
 /// Answers for which a round waits.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Wait {
-    /// The first one from a node of the same cluster.
+    /// The round ends with the first answer from a node of the same cluster.
     UntilSame,
-    /// All of them.
+    /// The round ends when every peer has answered or timed out.
     ForAll,
 }
 
+/// A cluster to which most peers seem to belong, in place of this node's.
+#[derive(Clone, Copy)]
+struct Suspicion {
+    cluster: ClusterId,
+    since: Duration,
+}
+
+/// Asks the peers in rounds, until their answers are `enough`.
+///
+/// 1. The node ends if a peer was recovered from its cluster.
+/// 2. Peers of a cluster from which this one was recovered are reported, and do not count.
+/// 3. Peers of other clusters are reported.
+/// 4. The node ends if most peers have had one other cluster for [`DECISION_DELAY`].
 async fn ask_until(context: &NodeContext, wait: Wait, enough: impl Fn(&PeerClusters) -> bool) -> Result<(), Fatal> {
     let clock = context.clock();
     let own = context.peers().cluster().unwrap_or_default();
     let origins = context.peers().me().recovered_from;
     let mut reported = BTreeMap::new();
-    let mut suspected: Option<(ClusterId, Duration)> = None;
+    let mut suspicion: Option<Suspicion> = None;
     while !context.peers().others().is_empty() {
         let mut answers = ask(context, own, wait).await;
-        answers.iter().try_for_each(|(by, answer)| check_not_recovered(own, *by, answer))?;
+        for (by, answer) in &answers {
+            check_not_recovered(own, *by, answer)?;
+        }
         let mut former = foreign(own, &answers);
         former.retain(|_, cluster| origins.contains(&cluster.get()));
         answers.retain(|other, _| !former.contains_key(other));
@@ -134,7 +152,9 @@ async fn ask_until(context: &NodeContext, wait: Wait, enough: impl Fn(&PeerClust
         let report = report(own, &foreign(own, &answers));
         if clusters == PeerClusters::Same {
             context.progress().report_foreign_peers(None);
-            if let Some(report) = report.filter(|_| wait == Wait::ForAll) {
+            if wait == Wait::ForAll
+                && let Some(report) = report
+            {
                 tracing::error!(node = context.config().node.get(), "{report}");
             }
         } else {
@@ -143,14 +163,17 @@ async fn ask_until(context: &NodeContext, wait: Wait, enough: impl Fn(&PeerClust
         if enough(&clusters) {
             return Ok(());
         }
-        suspected = match clusters {
+        suspicion = match clusters {
             PeerClusters::Other { cluster, nodes } => {
                 let now = clock.monotonic();
-                let since = suspected.filter(|(before, _)| *before == cluster).map_or(now, |(_, since)| since);
+                let since = match suspicion {
+                    Some(earlier) if earlier.cluster == cluster => earlier.since,
+                    _ => now,
+                };
                 if now.saturating_sub(since) >= DECISION_DELAY {
                     return Err(Fatal::OtherCluster { own, theirs: cluster, nodes });
                 }
-                Some((cluster, since))
+                Some(Suspicion { cluster, since })
             }
             PeerClusters::Same | PeerClusters::Undecided => None,
         };
@@ -192,12 +215,14 @@ fn foreign(own: ClusterId, answers: &BTreeMap<NodeId, Introduction>) -> BTreeMap
 
 /// Names the peers that belong to other clusters than `own`, if there are any.
 fn report(own: ClusterId, foreign: &BTreeMap<NodeId, ClusterId>) -> Option<String> {
+    if foreign.is_empty() {
+        return None;
+    }
     let named = list(foreign.iter().map(|(node, cluster)| (*node, *cluster)));
-    let report = || format!("this node belongs to cluster {own}, but listed peers to others: {named}. {MERGE}");
-    (!foreign.is_empty()).then(report)
+    Some(format!("this node belongs to cluster {own}, but listed peers to others: {named}. {MERGE}"))
 }
 
-/// `node 2 to 00000000000000aa, node 3 to 00000000000000bb`
+/// Lists nodes with their clusters, as in `node 2 to 00000000000000aa, node 3 to 00000000000000bb`.
 pub(crate) fn list(members: impl Iterator<Item = (NodeId, ClusterId)>) -> String {
     members.map(|(node, cluster)| format!("node {node} to {cluster}")).collect::<Vec<_>>().join(", ")
 }
@@ -214,8 +239,12 @@ fn classify(own: ClusterId, others: usize, answers: &BTreeMap<NodeId, Introducti
     for (node, cluster) in foreign(own, answers) {
         strangers.entry(cluster).or_default().push(node);
     }
-    let most = strangers.into_iter().find(|(_, nodes)| nodes.len() * 2 > others);
-    most.map_or(PeerClusters::Undecided, |(cluster, nodes)| PeerClusters::Other { cluster, nodes })
+    for (cluster, nodes) in strangers {
+        if nodes.len() * 2 > others {
+            return PeerClusters::Other { cluster, nodes };
+        }
+    }
+    PeerClusters::Undecided
 }
 
 #[cfg(test)]

@@ -77,6 +77,13 @@ enum Decision {
     Divided { reason: String },
 }
 
+/// Result of one round of questions.
+struct Inquiry {
+    decision: Decision,
+    /// Errors of the calls to silent peers, for the operator.
+    failures: Vec<String>,
+}
+
 /// Returns once the node has a cluster, and its IDENTITY file names it.
 pub(crate) async fn find_cluster(context: &NodeContext) -> Result<(), Fatal> {
     create_or_join(context).await?;
@@ -85,6 +92,11 @@ pub(crate) async fn find_cluster(context: &NodeContext) -> Result<(), Fatal> {
     Ok(())
 }
 
+/// Repeats these steps until the node has a cluster:
+///
+/// 1. It asks the node to join, or all listed peers, and decides by their answers.
+/// 2. It creates the cluster, or asks to be added to it.
+/// 3. If neither is possible yet, it reports the reason and pauses.
 async fn create_or_join(context: &NodeContext) -> Result<(), Fatal> {
     let members = context.config().members();
     let clock = context.clock();
@@ -93,16 +105,9 @@ async fn create_or_join(context: &NodeContext) -> Result<(), Fatal> {
     let mut in_use_since = None;
     let mut round: u64 = 0;
     while context.peers().cluster().is_none() {
-        let (decision, silent) = match seed {
-            Some(seed) => (ask_seed(context, seed).await, Vec::new()),
-            None => {
-                let (answers, silent) = ask(context, &members).await;
-                let are_all_new = answers.values().flatten().all(|answer| answer.cluster_id == 0);
-                match (decide(&context.peers().me(), &answers), permit::why_not_found(context)) {
-                    (Decision::Create { .. }, Some(reason)) if are_all_new => (wait(reason), silent),
-                    (decision, _) => (decision, silent),
-                }
-            }
+        let Inquiry { decision, failures } = match seed {
+            Some(seed) => Inquiry { decision: ask_seed(context, seed).await, failures: Vec::new() },
+            None => ask_listed_peers(context, &members).await,
         };
         context.progress().report_foreign_peers(foreign_peers(&decision));
         let reason = match decision {
@@ -112,22 +117,25 @@ async fn create_or_join(context: &NodeContext) -> Result<(), Fatal> {
                 }
                 return create_cluster(context, cluster, &founders);
             }
-            Decision::Join { via } => match join(context, via, seed.unwrap_or_else(|| &members[&via])).await? {
-                JoinOutcome::Joined(joined) => return joined_as(context, joined),
-                JoinOutcome::NotNow(reason) => format!("node {via} cannot add this node yet: {reason}"),
-                JoinOutcome::DiskInUse(reason) => {
-                    // A process that is about to end still answers.
-                    let since = *in_use_since.get_or_insert_with(|| clock.monotonic());
-                    if clock.monotonic().saturating_sub(since) >= IN_USE_TIMEOUT {
-                        return Err(Fatal::Refused { by: via, reason });
+            Decision::Join { via } => {
+                let address = seed.unwrap_or_else(|| &members[&via]);
+                match join(context, via, address).await? {
+                    JoinOutcome::Joined(joined) => return joined_as(context, joined),
+                    JoinOutcome::NotNow(reason) => format!("node {via} cannot add this node yet: {reason}"),
+                    JoinOutcome::DiskInUse(reason) => {
+                        // A process that is about to end still answers.
+                        let since = *in_use_since.get_or_insert_with(|| clock.monotonic());
+                        if clock.monotonic().saturating_sub(since) >= IN_USE_TIMEOUT {
+                            return Err(Fatal::Refused { by: via, reason });
+                        }
+                        reason
                     }
-                    reason
                 }
-            },
+            }
             Decision::Wait { reason } | Decision::Divided { reason } => reason,
         };
         if round.is_multiple_of(ROUNDS_PER_MESSAGE) {
-            let silent = silent.join("; ");
+            let silent = failures.join("; ");
             tracing::info!(node = context.config().node.get(), %reason, silent, "waiting for a cluster");
         }
         context.progress().report_no_cluster(Some(reason));
@@ -160,20 +168,30 @@ async fn wait_for_callers(context: &NodeContext) -> Result<(), Fatal> {
     }
 }
 
-/// Asks every other node for its introduction; `None` if it did not answer. Also returns the
-/// errors, for the operator.
-async fn ask(
-    context: &NodeContext,
-    members: &BTreeMap<NodeId, String>,
-) -> (BTreeMap<NodeId, Option<Introduction>>, Vec<String>) {
-    let others = members.iter().filter(|(node, _)| **node != context.config().node);
-    let answers = others.map(|(node, address)| async move {
+/// Asks every other listed node for its introduction, and decides by the answers.
+async fn ask_listed_peers(context: &NodeContext, members: &BTreeMap<NodeId, String>) -> Inquiry {
+    let others = members.iter().filter(|(node, _)| !context.is_me(**node));
+    let calls = others.map(|(node, address)| async move {
         let answer = context.peers().hello(*node, address, HELLO_TIMEOUT).await;
-        (*node, answer.map_err(|error| format!("node {node} at {address}: {error}")))
+        (*node, address, answer)
     });
-    let answers = futures_util::future::join_all(answers).await;
-    let silent = answers.iter().filter_map(|(_, answer)| answer.as_ref().err().cloned()).collect();
-    (answers.into_iter().map(|(node, answer)| (node, answer.ok())).collect(), silent)
+    let mut answers = BTreeMap::new();
+    let mut failures = Vec::new();
+    for (node, address, answer) in futures_util::future::join_all(calls).await {
+        if let Err(error) = &answer {
+            failures.push(format!("node {node} at {address}: {error}"));
+        }
+        answers.insert(node, answer.ok());
+    }
+    let are_all_new = answers.values().flatten().all(|answer| answer.cluster_id == 0);
+    let mut decision = decide(&context.peers().me(), &answers);
+    // A founder of a cluster that exists already needs no permit.
+    let is_new_cluster = are_all_new && matches!(decision, Decision::Create { .. });
+    let missing_permit = permit::why_not_found(context);
+    if is_new_cluster && let Some(reason) = missing_permit {
+        decision = wait(reason);
+    }
+    Inquiry { decision, failures }
 }
 
 fn foreign_peers(decision: &Decision) -> Option<String> {
@@ -184,40 +202,44 @@ fn foreign_peers(decision: &Decision) -> Option<String> {
 }
 
 /// Decides on the basis of the other nodes' answers, each under the number by which the node is
-/// listed.
+/// listed. A silent node has `None`.
+///
+/// 1. The node waits if an address belongs to another node than is listed, or the peers have several clusters.
+/// 2. If the peers have one cluster, the node takes part in it: as a founder if they name this disk as one.
+/// 3. Otherwise it creates a cluster, once all peers have answered and list the same nodes.
 fn decide(me: &Introduction, answers: &BTreeMap<NodeId, Option<Introduction>>) -> Decision {
     for (node, answer) in answers {
         if let Some(answer) = answer.as_ref().filter(|answer| answer.node != node.get()) {
             return wait(format!("node {node} is listed with the address of node {}", answer.node));
         }
     }
-    let said = || answers.iter().filter_map(|(node, answer)| Some((*node, answer.as_ref()?)));
-    let clusters: BTreeMap<u64, NodeId> =
-        said().filter(|(_, answer)| answer.cluster_id != 0).map(|(node, answer)| (answer.cluster_id, node)).collect();
+    let answered = || answers.iter().filter_map(|(node, answer)| Some((*node, answer.as_ref()?)));
+    let members = || answered().filter(|(_, answer)| answer.cluster_id != 0);
+    let clusters: BTreeMap<u64, NodeId> = members().map(|(node, answer)| (answer.cluster_id, node)).collect();
     if clusters.len() > 1 {
-        let members = said().filter(|(_, answer)| answer.cluster_id != 0);
-        let members = members.map(|(node, answer)| (node, ClusterId::new(answer.cluster_id)));
-        let reason =
-            format!("the listed peers belong to different clusters: {}. {MERGE}", cluster_check::list(members));
+        let named = cluster_check::list(members().map(|(node, answer)| (node, ClusterId::new(answer.cluster_id))));
+        let reason = format!("the listed peers belong to different clusters: {named}. {MERGE}");
         return Decision::Divided { reason };
     }
     if let Some((cluster, via)) = clusters.into_iter().next() {
-        let mine = |founder: &Founder| founder.node == me.node && founder.incarnation == me.incarnation;
-        return match said().find(|(_, answer)| answer.cluster_id == cluster && answer.founders.iter().any(mine)) {
-            Some((_, answer)) => {
-                Decision::Create { cluster: ClusterId::new(cluster), founders: founders_of(&answer.founders) }
+        let is_this_disk = |founder: &Founder| founder.node == me.node && founder.incarnation == me.incarnation;
+        for (_, answer) in members() {
+            if answer.founders.iter().any(is_this_disk) {
+                return Decision::Create { cluster: ClusterId::new(cluster), founders: founders_of(&answer.founders) };
             }
-            None => Decision::Join { via },
-        };
+        }
+        return Decision::Join { via };
     }
     if let Some((silent, _)) = answers.iter().find(|(_, answer)| answer.is_none()) {
         return wait(format!("node {silent} does not answer"));
     }
-    if let Some((other, _)) = said().find(|(_, answer)| answer.configured != me.configured) {
+    if let Some((other, _)) = answered().find(|(_, answer)| answer.configured != me.configured) {
         return wait(format!("node {other} lists other nodes for the new cluster"));
     }
-    let mut founders: Founders =
-        said().map(|(node, answer)| (node, (Incarnation::new(answer.incarnation), answer.address.clone()))).collect();
+    let mut founders = Founders::new();
+    for (node, answer) in answered() {
+        founders.insert(node, (Incarnation::new(answer.incarnation), answer.address.clone()));
+    }
     founders.insert(NodeId::new(me.node), (Incarnation::new(me.incarnation), me.address.clone()));
     Decision::Create { cluster: cluster_id(&founders), founders }
 }
@@ -266,7 +288,7 @@ fn create_cluster(context: &NodeContext, cluster: ClusterId, founders: &Founders
 #[derive(Debug)]
 enum JoinOutcome {
     Joined(Joined),
-    /// Ask again, for this reason.
+    /// The node asks again later, for this reason.
     NotNow(String),
     /// The node's former disk answers.
     DiskInUse(String),

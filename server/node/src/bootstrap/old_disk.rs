@@ -36,12 +36,13 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Pause before a silent peer is asked again. Doubled each time, up to [`MAX_PAUSE`].
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
-/// See [`FIRST_PAUSE`].
+/// Longest pause before a silent peer is asked again.
 const MAX_PAUSE: Duration = Duration::from_secs(30);
 
 /// Asks the peers if this node's disk is an old copy, before any replica votes.
 pub(crate) async fn check_disk(context: &Arc<NodeContext>) -> Result<(), Fatal> {
     let (silent, original) = match context.identity().boot_count {
+        // A disk that is started for the first time has no older copy.
         0 | 1 => (Vec::new(), None),
         _ => join(ask_peers(context), find_original(context)).await,
     };
@@ -82,7 +83,7 @@ pub(crate) async fn watch_for_removal(context: &NodeContext, is_silent: impl Fn(
 /// Makes a peer's refusal of this disk permanent. Returns it.
 fn keep_refusal(context: &NodeContext, by: NodeId, refusal: Refusal) -> Fatal {
     if refusal.reason() == Reason::Removed {
-        // The catalog keeps this one.
+        // The catalog records a removal, so no file is needed.
         return Fatal::Removed { node: context.config().node };
     }
     let reason = refusal.message;
@@ -105,7 +106,8 @@ pub(crate) fn check_not_refused(context: &NodeContext) -> Result<(), Fatal> {
 pub(crate) fn forget_refusal(context: &NodeContext) -> io::Result<()> {
     match context.disk().remove(REFUSAL_FILE) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.and_then(|()| context.disk().sync_directory("")),
+        Err(error) => Err(error),
+        Ok(()) => context.disk().sync_directory(""),
     }
 }
 
@@ -140,10 +142,12 @@ async fn ask_silent_peers(context: &NodeContext, mut silent: Vec<NodeId>) {
     }
 }
 
+/// Asks each of `peers` once. Returns those that did not answer.
 async fn ask(context: &NodeContext, peers: Vec<NodeId>) -> Vec<NodeId> {
     let asked = peers.into_iter().map(|peer| async move {
         let address = context.peers().address(peer)?;
-        context.peers().hello(peer, &address, ANSWER_TIMEOUT).await.err().map(|_| peer)
+        let answer = context.peers().hello(peer, &address, ANSWER_TIMEOUT).await;
+        answer.is_err().then_some(peer)
     });
     futures_util::future::join_all(asked).await.into_iter().flatten().collect()
 }

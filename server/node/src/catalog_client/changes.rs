@@ -21,10 +21,10 @@ use quipu_formats::stored;
 use quipu_formats::stored::catalog_command::Command;
 use quipu_protocol::NodeId;
 use quipu_protocol::environment::BoxFuture;
-use quipu_raft::group::{BarrierError, Group, ProposeError, Role};
+use quipu_raft::group::{Group, Role};
 use quipu_state::catalog;
 
-use super::CatalogClient;
+use super::{AttemptError, CatalogClient};
 use crate::errors::CatalogError;
 
 /// Longest time for one attempt to reach the catalog's leader.
@@ -39,15 +39,6 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Proposes a command on this node, as the catalog's leader.
 type LocalProposer<'a> = dyn Fn(Option<Command>) -> BoxFuture<'a, Result<CatalogReply, AttemptError>> + Sync + 'a;
-
-/// Reason for a failed attempt.
-pub(crate) enum AttemptError {
-    /// The node that was asked does not lead. Names the leader, if known; that may be this
-    /// node.
-    NotLeader(Option<NodeId>),
-    /// Any other error.
-    Failed(String),
-}
 
 impl CatalogClient {
     /// Changes the catalog and returns its reply. The local copy has the change by then, unless
@@ -111,6 +102,10 @@ impl CatalogClient {
     }
 
     /// Sends a command to the leader until it answers, for at most `limit`. Calls `here` if this node leads.
+    ///
+    /// 1. The first attempt goes to the leader that this node knows.
+    /// 2. If the asked node names another leader, that one is asked at once, up to [`MAX_HOPS`] times.
+    /// 3. After any other failure and a pause, the other nodes are asked in turn.
     pub(crate) async fn call_leader_with(
         &self,
         command: Option<Command>,
@@ -121,14 +116,14 @@ impl CatalogClient {
         let deadline = clock.monotonic() + limit;
         let mut hint = None;
         let mut hops = 0;
-        // The other nodes in turn, and after them the leader that this node knows by then.
-        let mut strangers = self.context.peers().others().into_iter().map(Some).chain([None]).cycle();
-        let mut reason = "this node has no cluster yet".to_owned();
+        // `None` stands for the leader that this node knows once all other nodes have been asked.
+        let mut rotation = self.context.peers().others().into_iter().map(Some).chain([None]).cycle();
+        let mut last_failure = AttemptError::NoCluster;
         let mut last_leader = self.catalog_leader();
         loop {
             let left = deadline.saturating_sub(clock.monotonic());
             if left.is_zero() {
-                return Err(CatalogError::Unavailable { reason });
+                return Err(unavailable(last_failure.to_string()));
             }
             let asked = hint.take();
             let tried = async {
@@ -151,13 +146,14 @@ impl CatalogClient {
                     hops += 1;
                 }
                 Ok(Err(AttemptError::NotLeader(leader))) => {
-                    "the catalog has no leader".clone_into(&mut reason);
+                    last_failure = AttemptError::NotLeader(leader);
                     clock.sleep(RETRY_DELAY).await;
-                    // Without a hint this node is asked, which the other one has named.
-                    hint = if leader.is_some() { None } else { strangers.next().flatten() };
+                    // A named leader is this node here. Without a hint, the local replica says whom to ask.
+                    hint = if leader.is_some() { None } else { rotation.next().flatten() };
                     continue;
                 }
-                Ok(Err(AttemptError::Failed(why))) => reason = why,
+                Ok(Err(failure)) => last_failure = failure,
+                // The deadline has passed, so the next round reports the last failure.
                 Err(_) => {}
             }
             if hint.is_none() || hops >= MAX_HOPS {
@@ -165,7 +161,7 @@ impl CatalogClient {
                 clock.sleep(RETRY_DELAY).await;
                 // The leader that this node knows may never come back, and the present one may
                 // not know this node.
-                hint = strangers.next().flatten();
+                hint = rotation.next().flatten();
             }
         }
     }
@@ -179,10 +175,11 @@ impl CatalogClient {
     async fn next_leader(&self, last_leader: &mut Option<NodeId>, asked: Option<NodeId>) -> NodeId {
         let asked = asked.or_else(|| self.catalog_leader());
         loop {
-            // A leader that has handed over may still answer.
-            let leader = self.catalog_leader().filter(|leader| ![*last_leader, asked].contains(&Some(*leader)));
+            let leader = self.catalog_leader();
+            let is_new = leader != *last_leader && leader != asked;
+            // A leader that has handed over may still answer, so the pause follows the check.
             self.context.clock().sleep(RETRY_DELAY * 2).await;
-            if let Some(leader) = leader {
+            if is_new && let Some(leader) = leader {
                 *last_leader = Some(leader);
                 return leader;
             }
@@ -196,17 +193,16 @@ impl CatalogClient {
         limit: Duration,
         here: &LocalProposer<'_>,
     ) -> Result<CatalogReply, AttemptError> {
-        let catalog = self.replica().ok_or_else(|| AttemptError::Failed("this node has no cluster yet".to_owned()))?;
+        let catalog = self.replica().ok_or(AttemptError::NoCluster)?;
         let status = catalog.status();
-        let leader = hint.or(status.leader.map(|(_, node)| node));
-        match leader {
-            Some(node) if self.context.is_me(node) || (hint.is_none() && status.role == Role::Leader) => {
-                let timely = self.context.clock().timeout(limit, here(command)).await;
-                timely.unwrap_or_else(|_| Err(AttemptError::Failed("no majority of the catalog answers".to_owned())))
-            }
-            Some(node) => self.propose_to(node, command, limit).await,
-            None => Err(AttemptError::NotLeader(None)),
+        let known_leader = status.leader.map(|(_, node)| node);
+        let Some(node) = hint.or(known_leader) else { return Err(AttemptError::NotLeader(None)) };
+        let proposes_here = self.context.is_me(node) || (hint.is_none() && status.role == Role::Leader);
+        if !proposes_here {
+            return self.propose_to(node, command, limit).await;
         }
+        let timely = self.context.clock().timeout(limit, here(command)).await;
+        timely.unwrap_or(Err(AttemptError::NoMajority))
     }
 
     /// Proposes a command as the catalog's leader. Without a command, confirms that the local
@@ -219,12 +215,13 @@ impl CatalogClient {
         let is_founded = catalog.view(catalog::Catalog::cluster).is_some();
         if !is_founded && !matches!(command, Some(Command::BootstrapCluster(_))) {
             // An empty catalog would refuse any other command permanently, and describe a cluster without nodes.
-            return Err(AttemptError::Failed("the cluster is being founded".to_owned()));
+            return Err(AttemptError::NotFounded);
         }
         let Some(command) = command else {
             return Ok(CatalogReply { version: catalog.view(catalog::Catalog::version), outcome: None });
         };
-        propose(&catalog, catalog::encode(self.context.peers().clock().stamp().at, command)).await
+        let now = self.context.peers().clock().stamp().at;
+        propose(&catalog, catalog::encode(now, command)).await
     }
 
     async fn propose_to(
@@ -240,29 +237,29 @@ impl CatalogClient {
             None => Bytes::new(),
         };
         let answer = self.context.peers().propose(node, command, limit).await;
-        let ProposeReply { outcome } = answer.map_err(|error| AttemptError::Failed(format!("node {node}: {error}")))?;
-        match outcome {
-            Some(propose_reply::Outcome::Reply(reply)) => Ok(reply),
-            Some(propose_reply::Outcome::Refusal(refusal)) if refusal.reason() == refused::Reason::NotLeader => {
-                Err(AttemptError::NotLeader((refusal.leader != 0).then_some(NodeId::new(refusal.leader))))
+        let ProposeReply { outcome } = answer.map_err(|error| AttemptError::CallFailed { node, error })?;
+        let refusal = match outcome {
+            Some(propose_reply::Outcome::Reply(reply)) => return Ok(reply),
+            Some(propose_reply::Outcome::Refusal(refusal)) => refusal,
+            Some(propose_reply::Outcome::Unknown(_)) | None => return Err(AttemptError::OutcomeUnknown { node }),
+        };
+        match refusal.reason() {
+            refused::Reason::NotLeader => {
+                let leader = (refusal.leader != 0).then_some(NodeId::new(refusal.leader));
+                Err(AttemptError::NotLeader(leader))
             }
-            // A retry cannot help, so this is the result.
-            Some(propose_reply::Outcome::Refusal(refusal))
-                if matches!(refusal.reason(), refused::Reason::OlderDisk | refused::Reason::OtherCluster) =>
-            {
+            // A retry cannot help, so the refusal is the result.
+            refused::Reason::OlderDisk | refused::Reason::OtherCluster => {
                 Ok(CatalogReply { version: 0, outcome: Some(Outcome::Refusal(refusal)) })
             }
-            Some(propose_reply::Outcome::Refusal(refusal)) => Err(AttemptError::Failed(refusal.message)),
-            Some(propose_reply::Outcome::Unknown(_)) | None => {
-                Err(AttemptError::Failed(format!("node {node} does not know the outcome")))
-            }
+            _ => Err(AttemptError::Refused { message: refusal.message }),
         }
     }
 
     async fn wait_for_copy(&self, version: u64) {
         let Some(catalog) = self.replica() else { return };
         let mut applied = catalog.applied();
-        let there = async {
+        let caught_up = async {
             while catalog.view(catalog::Catalog::version) < version {
                 if applied.changed().await.is_err() {
                     return;
@@ -270,18 +267,14 @@ impl CatalogClient {
             }
         };
         // A copy that lags further behind is used as it is.
-        let _ = self.context.clock().timeout(COPY_TIMEOUT, there).await;
+        let _ = self.context.clock().timeout(COPY_TIMEOUT, caught_up).await;
     }
 }
 
 /// Confirms that this node leads the catalog, and waits until its copy has everything that is
 /// committed by now.
 pub(crate) async fn catch_up(catalog: &Group<catalog::Catalog>) -> Result<(), AttemptError> {
-    match catalog.barrier().await {
-        Ok(()) => Ok(()),
-        Err(BarrierError::NotLeader { leader }) => Err(AttemptError::NotLeader(leader.map(|(_, node)| node))),
-        Err(error) => Err(AttemptError::Failed(error.to_string())),
-    }
+    Ok(catalog.barrier().await?)
 }
 
 pub(crate) fn outcome(reply: CatalogReply) -> Result<Outcome, CatalogError> {
@@ -303,8 +296,5 @@ pub(crate) fn unexpected(outcome: &Outcome) -> CatalogError {
 
 /// Proposes an encoded command.
 pub(crate) async fn propose(catalog: &Group<catalog::Catalog>, command: Bytes) -> Result<CatalogReply, AttemptError> {
-    catalog.propose(command.into()).await.map_err(|error| match error {
-        ProposeError::NotLeader { leader } => AttemptError::NotLeader(leader.map(|(_, node)| node)),
-        error => AttemptError::Failed(error.to_string()),
-    })
+    Ok(catalog.propose(command.into()).await?)
 }

@@ -10,35 +10,44 @@ use super::CatalogClient;
 use super::changes::unavailable;
 use crate::errors::{ChangeLogError, LogLookupError};
 
+/// A log as the catalog lists it.
+pub(crate) struct ListedLog {
+    pub(crate) id: LogId,
+    pub(crate) log: CatalogLog,
+    /// The nodes with a replica.
+    pub(crate) replicas: Vec<NodeAddress>,
+}
+
 impl CatalogClient {
     /// Finds the log `name` in the catalog, and the nodes with a replica of it. If an `id` is
     /// given, only the log with that id counts.
-    pub(crate) async fn look_up(
-        &self,
-        name: &LogName,
-        id: Option<LogId>,
-    ) -> Result<(LogId, CatalogLog, Vec<NodeAddress>), LogLookupError> {
-        let look = || {
-            let listed = self.view(|catalog| {
-                let (id, log) = catalog.log_named(name)?;
-                Some((id, log.clone(), catalog.peers_of(log)))
-            });
-            listed.flatten().map(|(id, log, replicas)| (id, log, self.context.located(replicas)))
-        };
-        let is_meant = |listed: LogId| id.is_none_or(|id| id == listed);
-        match look() {
-            Some(listed) if is_meant(listed.0) => return Ok(listed),
+    pub(crate) async fn look_up(&self, name: &LogName, id: Option<LogId>) -> Result<ListedLog, LogLookupError> {
+        let is_meant = |listed: &ListedLog| id.is_none_or(|id| id == listed.id);
+        match self.find_in_copy(name) {
+            Some(listed) if is_meant(&listed) => return Ok(listed),
             // A newer log has its name now: ids only grow.
-            Some((listed, ..)) if id.is_some_and(|id| id < listed) => return Err(unknown(name)),
-            // It may have been created through another node just now.
+            Some(listed) if id.is_some_and(|id| id < listed.id) => return Err(unknown(name)),
+            // The log may have been created through another node just now.
             _ => {}
         }
         let refreshed = self.refresh().await;
-        match (look(), refreshed) {
-            (Some(listed), _) if is_meant(listed.0) => Ok(listed),
-            (_, Ok(())) => Err(unknown(name)),
-            (_, Err(error)) => Err(LogLookupError::Starting { reason: error.to_string(), replicas: Vec::new() }),
+        if let Some(listed) = self.find_in_copy(name).filter(is_meant) {
+            return Ok(listed);
         }
+        match refreshed {
+            Ok(()) => Err(unknown(name)),
+            Err(error) => Err(LogLookupError::Starting { reason: error.to_string(), replicas: Vec::new() }),
+        }
+    }
+
+    fn find_in_copy(&self, name: &LogName) -> Option<ListedLog> {
+        let listed = self.view(|catalog| {
+            let (id, log) = catalog.log_named(name)?;
+            Some(ListedLog { id, log: log.clone(), replicas: catalog.peers_of(log) })
+        });
+        let mut listed = listed.flatten()?;
+        listed.replicas = self.context.located(listed.replicas);
+        Some(listed)
     }
 
     /// Like [`look_up`](Self::look_up), but only for a log with a replica on this node.
@@ -47,7 +56,7 @@ impl CatalogClient {
         name: &LogName,
         id: Option<LogId>,
     ) -> Result<(LogId, Vec<NodeAddress>), LogLookupError> {
-        let (id, log, replicas) = self.look_up(name, id).await?;
+        let ListedLog { id, log, replicas } = self.look_up(name, id).await?;
         match log.replica_on(self.context.config().node) {
             Some(_) => Ok((id, replicas)),
             None => Err(LogLookupError::NoReplicaHere { replicas }),
@@ -65,15 +74,16 @@ impl CatalogClient {
         let mut tried = None;
         loop {
             let id = match self.look_up(name, id).await {
-                Ok((id, ..)) => id,
+                Ok(listed) => listed.id,
                 Err(LogLookupError::Unknown { name }) => return Err(ChangeLogError::Unknown { name }),
                 Err(other) => return Err(unavailable(other.to_string()).into()),
             };
             match self.change_log_as(name, command(id)).await {
+                Ok(outcome) => return Ok((id, outcome)),
                 // The local copy was out of date: the name belongs to another log now, or to
                 // none. Ids only grow, so this loop ends.
-                Err(ChangeLogError::Unknown { .. }) if tried.replace(id) != Some(id) => {}
-                outcome => return outcome.map(|outcome| (id, outcome)),
+                Err(ChangeLogError::Unknown { .. }) if tried != Some(id) => tried = Some(id),
+                Err(error) => return Err(error),
             }
         }
     }

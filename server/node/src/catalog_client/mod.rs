@@ -1,6 +1,7 @@
 //! This node's copy of the catalog. [`changes`] sends commands to the catalog's leader, and [`lookup`]
 //! finds logs by name.
 
+mod attempt_error;
 mod changes;
 mod lookup;
 
@@ -14,7 +15,8 @@ use quipu_storage::journal::ReplicaKey;
 
 use crate::context::NodeContext;
 
-pub(crate) use changes::{ATTEMPT_TIMEOUT, AttemptError, catch_up, outcome, propose, unexpected};
+pub(crate) use attempt_error::AttemptError;
+pub(crate) use changes::{ATTEMPT_TIMEOUT, catch_up, outcome, propose, unexpected};
 
 /// Reads and changes the catalog.
 #[derive(derive_new::new)]
@@ -70,7 +72,11 @@ impl CatalogClient {
 
     /// The leader of the replica's term, if there was one.
     pub(crate) fn last_leader(&self, key: ReplicaKey, log: &CatalogLog) -> Option<Place> {
-        let leader = self.context.journal().replica(key)?.vote.filter(|vote| vote.committed)?.voted_for?;
+        let vote = self.context.journal().replica(key)?.vote?;
+        if !vote.committed {
+            return None;
+        }
+        let leader = vote.voted_for?;
         log.wanted.iter().copied().find(|place| place.replica == leader)
     }
 

@@ -46,6 +46,11 @@ pub(crate) struct NodeContext {
 
 impl NodeContext {
     /// Opens the data directory.
+    ///
+    /// 1. The identity is read, or created for an empty directory.
+    /// 2. The metadata store and the journal are opened.
+    /// 3. This start is recorded in the identity, so that peers can recognize an old copy of the directory.
+    /// 4. The connections to the peers are prepared.
     pub(crate) fn open(
         config: NodeConfig,
         environment: Environment,
@@ -99,10 +104,7 @@ impl NodeContext {
         identity.journal_commit = recovered.last_commit;
         // In messages, 0 means unknown.
         let boot = environment.random.next().max(1);
-        let start = stored::DiskStart { boot_count: identity.boot_count, boot, journal_commit: recovered.last_commit };
-        identity.starts.push(start);
-        let surplus = identity.starts.len().saturating_sub(REMEMBERED_STARTS);
-        identity.starts.drain(..surplus);
+        record_start(&mut identity, boot);
         identity::write(&*disk, &identity)?;
         let peers = Peers::new(
             environment.clone(),
@@ -114,13 +116,11 @@ impl NodeContext {
             config.bootstrap.relays_connections,
         );
         peers.restore(journal.peer_commits());
+        let mut damages = recovered.damage.iter().map(|(_, damage)| *damage);
+        let unattributed_damage = damages.find(|damage| damage.part == DamagedPart::Unattributed);
         Ok(Arc::new(Self {
             progress: Progress::new(config.node),
-            unattributed_damage: recovered
-                .damage
-                .iter()
-                .map(|(_, damage)| *damage)
-                .find(|damage| damage.part == DamagedPart::Unattributed),
+            unattributed_damage,
             activity: Arc::new(JournalActivity::new(Arc::clone(&environment.clock))),
             config,
             environment,
@@ -294,6 +294,14 @@ impl NodeContext {
             options: self.config.group.clone(),
         }
     }
+}
+
+/// Adds the start `boot` to `identity`, which keeps the last [`REMEMBERED_STARTS`].
+fn record_start(identity: &mut stored::Identity, boot: u64) {
+    let start = stored::DiskStart { boot_count: identity.boot_count, boot, journal_commit: identity.journal_commit };
+    identity.starts.push(start);
+    let surplus = identity.starts.len().saturating_sub(REMEMBERED_STARTS);
+    identity.starts.drain(..surplus);
 }
 
 fn has_journal(disk: &dyn Disk) -> bool {

@@ -10,7 +10,7 @@ use super::RaftNode;
 use crate::catalog_client;
 use crate::errors::{CatalogError, CreateLogError};
 
-/// Size of the users in one entry of the catalog, about.
+/// Approximate size of the users in one entry of the catalog.
 const USERS_BYTES_PER_ENTRY: usize = 1 << 20;
 
 impl RaftNode {
@@ -34,10 +34,9 @@ impl RaftNode {
     ) -> Result<(), CreateLogError> {
         let environment = self.parts.context.environment();
         let known = import.numbered_after.max(u64::try_from(created_at.get()).unwrap_or(0).saturating_mul(1_000));
-        let number = self
-            .parts
-            .catalog
-            .view(|catalog| catalog.unissued_number_after(known, environment.clock.wall(), &*environment.random));
+        let unissued =
+            |catalog: &Catalog| catalog.unissued_number_after(known, environment.clock.wall(), &*environment.random);
+        let number = self.parts.catalog.view(unissued);
         import.numbered_after = number.unwrap_or(known);
         for piece in in_pieces(import) {
             match self.parts.catalog.change(Command::ImportCluster(piece)).await? {
@@ -60,7 +59,8 @@ impl RaftNode {
     /// If the catalog's leader does not answer. The call may be repeated.
     pub async fn set_owner(&self, log: LogId, owner: &UserName) -> Result<(), CatalogError> {
         let change = stored::SetOwner { log: log.get(), owner: owner.to_string() };
-        self.parts.catalog.change(Command::SetOwner(change)).await.map(drop)
+        self.parts.catalog.change(Command::SetOwner(change)).await?;
+        Ok(())
     }
 
     /// Records that a backup is complete.
@@ -68,7 +68,8 @@ impl RaftNode {
     /// # Errors
     /// If the catalog's leader does not answer. The call may be repeated.
     pub async fn report_backup(&self, report: v1::BackupReport) -> Result<(), CatalogError> {
-        self.parts.catalog.change(Command::ReportBackup(report)).await.map(drop)
+        self.parts.catalog.change(Command::ReportBackup(report)).await?;
+        Ok(())
     }
 
     /// The reported backups, by the local copy of the catalog.
@@ -78,9 +79,10 @@ impl RaftNode {
 
     /// Id of the restore that is filling `log`, and the number after which its epochs continue.
     pub fn restore_of(&self, log: LogId) -> Option<(u64, u64)> {
-        self.parts
-            .catalog
-            .view(|catalog| Some((catalog.logs().get(&log)?.config.restoring?, catalog.numbered_after())))?
+        self.parts.catalog.view(|catalog| {
+            let restore = catalog.logs().get(&log)?.config.restoring?;
+            Some((restore, catalog.numbered_after()))
+        })?
     }
 }
 

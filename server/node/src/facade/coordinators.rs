@@ -8,6 +8,7 @@ use quipu_state::shard::number_of;
 
 use super::RaftNode;
 use crate::catalog_client;
+use crate::errors::CatalogError;
 use crate::table::RunState;
 
 /// This node has no usable replica of the coordinator that stores a reader group.
@@ -83,18 +84,18 @@ impl RaftNode {
     /// Name the nodes with a replica, if they are known.
     pub async fn coordinator_for_shard(&self, shard: u64) -> Result<CoordinatorReplica, CoordinatorLookupError> {
         let coordinators = self.parts.catalog.view(Catalog::coordinators).unwrap_or_default();
-        let asked = if coordinators.is_empty() {
-            let reachable = self.parts.reports.reachable_nodes().await;
-            let created = self.parts.catalog.change_and_wait(catalog::create_coordinators(reachable)).await;
-            created.and_then(|outcome| match outcome {
-                Outcome::Done(_) => Ok(()),
-                other => Err(catalog_client::unexpected(&other)),
-            })
-        } else {
-            self.parts.catalog.refresh().await
-        };
-        asked.map_err(|error| starting(error.to_string()))?;
+        let updated =
+            if coordinators.is_empty() { self.create_coordinators().await } else { self.parts.catalog.refresh().await };
+        updated.map_err(|error| starting(error.to_string()))?;
         self.coordinator_of_shard(shard).await
+    }
+
+    async fn create_coordinators(&self) -> Result<(), CatalogError> {
+        let reachable = self.parts.reports.reachable_nodes().await;
+        match self.parts.catalog.change_and_wait(catalog::create_coordinators(reachable)).await? {
+            Outcome::Done(_) => Ok(()),
+            other => Err(catalog_client::unexpected(&other)),
+        }
     }
 
     /// This node's replica of the coordinator with this number, from 0 on, and the number of

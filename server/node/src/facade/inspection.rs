@@ -222,7 +222,10 @@ fn state_of<M: Machine>(group: &Group<M>) -> Option<(EntryId, Bytes)> {
     let before = *group.applied().borrow();
     let snapshot = group.view(Machine::snapshot);
     let after = *group.applied().borrow();
-    before.filter(|_| before == after).map(|applied| (applied, snapshot))
+    if before != after {
+        return None;
+    }
+    Some((before?, snapshot))
 }
 
 fn snapshot_loss<M: Machine + PartialEq + std::fmt::Debug>(state: &M) -> Option<String> {

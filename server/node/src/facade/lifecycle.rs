@@ -47,12 +47,28 @@ impl Components {
         });
     }
 
+    /// Runs the node until it ends.
+    ///
+    /// 1. It finds its cluster, and checks that its peers and its disk belong to it.
+    /// 2. It starts its replica of the catalog.
+    /// 3. It starts the tasks that need the catalog.
+    /// 4. It runs the reconciler, which starts all other replicas.
     async fn run(self: &Arc<Self>) -> Result<(), Fatal> {
         bootstrap::check_not_refused(&self.context)?;
         bootstrap::find_cluster(&self.context).await?;
         bootstrap::check_peer_clusters(&self.context).await?;
         bootstrap::check_disk(&self.context).await?;
         self.start_catalog().await?;
+        self.spawn_cluster_tasks();
+        let Self { context, catalog, table, chunk_replication, leadership, replicas, .. } = &**self;
+        Reconciler::new(context, replicas.reconcile_queue(), catalog, table, chunk_replication, leadership, replicas)
+            .run()
+            .await;
+        Ok(())
+    }
+
+    /// Starts the tasks that need a cluster and a running catalog.
+    fn spawn_cluster_tasks(self: &Arc<Self>) {
         // Peers that have not answered yet may still belong to another cluster.
         let context = Arc::clone(&self.context);
         self.context.spawn("meeting", async move {
@@ -73,8 +89,9 @@ impl Components {
         }
         self.context.spawn("transactions", Arc::clone(&self.transactions).run());
         // Kafka's clients ask about the peers, and with TLS the audit log needs a route to each of them.
-        if !self.context.config().bootstrap.kafka_address.is_empty() || self.context.peers().environment().tls.is_some()
-        {
+        let serves_kafka = !self.context.config().bootstrap.kafka_address.is_empty();
+        let uses_tls = self.context.peers().environment().tls.is_some();
+        if serves_kafka || uses_tls {
             let leaders = Arc::clone(&self.leaders);
             self.context.spawn("contacts", async move { leaders.watch_peers().await });
         }
@@ -92,11 +109,6 @@ impl Components {
             let absences = join3(readiness.watch_contact(), readiness.watch_progress(), readiness.watch_returning());
             join3(absences, parts.topology.members.find_lost_groups(), removal).await;
         });
-        let Self { context, catalog, table, chunk_replication, leadership, replicas, .. } = &**self;
-        Reconciler::new(context, replicas.reconcile_queue(), catalog, table, chunk_replication, leadership, replicas)
-            .run()
-            .await;
-        Ok(())
     }
 
     /// Saves the commits that peers report, so that an old copy of a peer's disk is noticed
@@ -110,6 +122,7 @@ impl Components {
         }
     }
 
+    /// Starts this node's replica of the catalog. The node ends if that replica is damaged, or stops by itself later.
     async fn start_catalog(self: &Arc<Self>) -> Result<(), Fatal> {
         let fatal = |error: &StartError| Fatal::Catalog { reason: errors::chain(error) };
         // A replica without frames would start empty, under an id that has voted.
@@ -141,7 +154,9 @@ impl Components {
         let context = Arc::downgrade(&self.context);
         self.context.spawn("catalog-watch", async move {
             let reason = stopped.await;
-            if let Some(context) = context.upgrade().filter(|_| reason != StopReason::Shutdown) {
+            if reason != StopReason::Shutdown
+                && let Some(context) = context.upgrade()
+            {
                 context.progress().fail(Fatal::Catalog { reason: reason.to_string() });
             }
         });

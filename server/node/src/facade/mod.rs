@@ -177,7 +177,7 @@ impl Components {
         Checkpoints::new(self.context.clone(), self.table.clone(), self.chunk_replication.clone())
     }
 
-    /// It has no state of its own: its findings are with the archives.
+    /// Tiers have no state of their own: the archives keep their findings.
     fn tiers(&self) -> Tiers {
         Tiers::new(self.context.clone(), self.catalog.clone(), self.replicas.clone())
     }
@@ -319,7 +319,10 @@ impl RaftNode {
     pub async fn local_log(&self, name: &LogName, id: Option<LogId>) -> Result<LogReader, LogLookupError> {
         let (id, replicas) = self.parts.catalog.look_up_local(name, id).await?;
         match LogReader::open(&self.parts.replicas, id).await {
-            Ok(reader) => self.parts.readiness.check_received(reader.view(), replicas).map(|()| reader),
+            Ok(reader) => {
+                self.parts.readiness.check_received(reader.view(), replicas)?;
+                Ok(reader)
+            }
             Err(state) => Err(unusable(state, replicas)),
         }
     }
@@ -403,7 +406,8 @@ impl RaftNode {
         id: Option<LogId>,
         change: LogAlteration,
     ) -> Result<v1::AlterLogResponse, ChangeLogError> {
-        match self.parts.catalog.change_log(name, id, |log| catalog::alter_log(log, change)).await?.1 {
+        let (_, outcome) = self.parts.catalog.change_log(name, id, |log| catalog::alter_log(log, change)).await?;
+        match outcome {
             Outcome::LogAltered(altered) => Ok(altered),
             other => Err(catalog_client::unexpected(&other).into()),
         }
@@ -452,8 +456,8 @@ impl RaftNode {
         name: &LogName,
         id: Option<LogId>,
     ) -> Result<v1::DescribeLogResponse, LogLookupError> {
-        let (id, log, replicas) = self.parts.catalog.look_up(name, id).await?;
-        Ok(self.parts.reports.describe(id, &log, &replicas).await)
+        let listed = self.parts.catalog.look_up(name, id).await?;
+        Ok(self.parts.reports.describe(listed.id, &listed.log, &listed.replicas).await)
     }
 
     /// Addresses of the cluster's nodes, as known here. Sends no requests.

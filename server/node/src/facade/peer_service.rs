@@ -72,11 +72,14 @@ fn certified<T>(request: &Request<T>) -> Option<NodeId> {
 fn of_its_sender<T>(request: Request<T>, from: fn(&T) -> &Option<peer::Introduction>) -> Result<T, Status> {
     let nobody = peer::Introduction::default();
     let from = from(request.get_ref()).as_ref();
-    let checked = stream::check_certificate(certified(&request), from.unwrap_or(&nobody));
-    checked.and_then(|()| from.map_or(Ok(()), check_format)).map_err(|refusal| {
+    let checked = match stream::check_certificate(certified(&request), from.unwrap_or(&nobody)) {
+        Ok(()) => from.map_or(Ok(()), check_format),
+        Err(refusal) => Err(refusal),
+    };
+    if let Err(refusal) = checked {
         tracing::warn!(reason = %refusal.message, "peer refused");
-        Status::permission_denied(refusal.message)
-    })?;
+        return Err(Status::permission_denied(refusal.message));
+    }
     Ok(request.into_inner())
 }
 
@@ -153,12 +156,17 @@ impl PeersRpc for PeersService {
 
     async fn compare(&self, request: Request<CompareRequest>) -> Result<Response<CompareReply>, Status> {
         let request = of_its_sender(request, |message| &message.from)?;
-        let compared = self.admit(request.from.as_ref(), request.to).and_then(|()| {
-            self.peers().resume_links(NodeId::new(request.from.map_or(0, |from| from.node)));
-            self.parts.replicas.comparisons().compare_for_peer(&request.replicas)
-        });
-        let refused = |refusal| CompareReply { refusal: Some(refusal), ..CompareReply::default() };
-        Ok(Response::new(compared.unwrap_or_else(refused)))
+        let compared = match self.admit(request.from.as_ref(), request.to) {
+            Ok(()) => {
+                self.peers().resume_links(NodeId::new(request.from.map_or(0, |from| from.node)));
+                self.parts.replicas.comparisons().compare_for_peer(&request.replicas)
+            }
+            Err(refusal) => Err(refusal),
+        };
+        Ok(Response::new(match compared {
+            Ok(reply) => reply,
+            Err(refusal) => CompareReply { refusal: Some(refusal), ..CompareReply::default() },
+        }))
     }
 
     async fn locate(&self, request: Request<LocateRequest>) -> Result<Response<LocateReply>, Status> {

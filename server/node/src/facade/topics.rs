@@ -29,7 +29,7 @@ impl RaftNode {
         self.parts.catalog.view(Catalog::topics).unwrap_or_default()
     }
 
-    /// See [`Catalog::topic_defaults`].
+    /// The [defaults of topics](Catalog::topic_defaults) in this node's copy of the catalog.
     pub fn topic_defaults(&self) -> BTreeMap<String, String> {
         self.parts.catalog.view(|catalog| catalog.topic_defaults().clone()).unwrap_or_default()
     }
@@ -46,11 +46,15 @@ impl RaftNode {
         self.parts.catalog.refresh().await?;
         let id = id.or(self.log_id(name)).ok_or_else(|| ChangeLogError::Unknown { name: name.to_string() })?;
         let refusal = self.parts.catalog.view(|catalog| {
+            // A log of which the last recovery found no replica is lost without further proof.
             let was_left_behind = catalog
                 .origins()
                 .last()
                 .is_some_and(|origin| id.get() <= origin.numbered_after && !origin.logs.contains_key(&id));
-            catalog.check_no_partition(id, "delete").err().filter(|_| !was_left_behind)
+            if was_left_behind {
+                return None;
+            }
+            catalog.check_no_partition(id, "delete").err()
         });
         let Some(refusal) = refusal.flatten() else { return Ok(Some(id)) };
         let replicas = self.describe_log(name, Some(id)).await.map(|log| log.replicas).unwrap_or_default();

@@ -30,7 +30,9 @@ impl Leadership {
                     reported = Some((term, leader));
                     let Some(leadership) = leadership.upgrade() else { return };
                     leadership.on_leader(id, leader, term, last_leader);
-                    last_leader.take_if(|_| term > first_term);
+                    if term > first_term {
+                        last_leader = None;
+                    }
                 }
                 if !roles.changed().await {
                     return;

@@ -23,25 +23,33 @@ impl Leadership {
         let clock = self.context.clock();
         let mut was_stalled = false;
         loop {
-            let stalled = self.context.journal().check_progress(clock.monotonic());
-            if stalled.is_some() != was_stalled {
-                was_stalled = stalled.is_some();
-                self.stand_for_elections(!was_stalled);
-                self.is_stalled.send_replace(was_stalled);
-                if was_stalled {
-                    point!("disk-stalled");
-                    tracing::error!(
-                        node = self.context.config().node.get(),
-                        "the disk completes no writes; other nodes lead until it does"
-                    );
-                    let leader = Arc::clone(&self);
-                    self.context.spawn("disk-hand-over", async move { leader.hand_over().await });
-                } else {
-                    tracing::info!(node = self.context.config().node.get(), "the disk completes writes again");
-                }
+            let is_stalled = self.context.journal().check_progress(clock.monotonic()).is_some();
+            if is_stalled && !was_stalled {
+                self.on_disk_stalled();
+            } else if !is_stalled && was_stalled {
+                self.on_disk_resumed();
             }
+            was_stalled = is_stalled;
             clock.sleep(CHECK_PROGRESS_EVERY).await;
         }
+    }
+
+    fn on_disk_stalled(self: &Arc<Self>) {
+        self.stand_for_elections(false);
+        self.is_stalled.send_replace(true);
+        point!("disk-stalled");
+        tracing::error!(
+            node = self.context.config().node.get(),
+            "the disk completes no writes; other nodes lead until it does"
+        );
+        let leadership = Arc::clone(self);
+        self.context.spawn("disk-hand-over", async move { leadership.hand_over().await });
+    }
+
+    fn on_disk_resumed(&self) {
+        self.stand_for_elections(true);
+        self.is_stalled.send_replace(false);
+        tracing::info!(node = self.context.config().node.get(), "the disk completes writes again");
     }
 
     /// Completes once the disk is stalled, and still is half a second later. Requests that have not

@@ -49,6 +49,11 @@ impl Leadership {
         }
     }
 
+    /// Replaces the leaders on the node `down`.
+    ///
+    /// 1. This node checks that the process has ended.
+    /// 2. The local replicas that follow it learn that their leader is lost.
+    /// 3. Their groups elect new leaders, [`MAX_ELECTIONS`] at a time.
     async fn fail_over(&self, down: NodeId) {
         if !self.has_lost(down).await {
             return;
@@ -88,6 +93,10 @@ impl Leadership {
         let _ = self.context.clock().timeout(self.context.config().group.election_max, join_all(campaigns)).await;
     }
 
+    /// Makes `follower` campaign if the `answers` of the other voters show that it is the successor.
+    ///
+    /// 1. It collects answers until they make it the successor, and gives up if they never do.
+    /// 2. It waits one heartbeat for the remaining answers, which may show a better successor.
     async fn campaign_if_successor(&self, follower: &Follower, mut answers: FuturesUnordered<PendingAnswer<'_>>) {
         let Follower { group, local: LocalReplica { replica, endpoint }, status } = follower;
         let Ok(own) = endpoint.election_state().await else { return };
@@ -125,11 +134,20 @@ impl Leadership {
     async fn ask(&self, node: NodeId, down: NodeId, groups: Vec<u64>) -> Arc<NodeReplicas> {
         let answer =
             self.context.peers().confirm_down(node, down, groups, self.context.config().group.election_min).await;
-        let answer = answer.inspect_err(|error| tracing::debug!(peer = node.get(), %error, "no confirmation"));
-        let replicas = answer.unwrap_or_default().into_iter().filter_map(|sent| {
-            Some((LogId::new(sent.group), (ReplicaId::new(sent.replica), convert::receive_election_state(sent).ok()?)))
-        });
-        Arc::new(replicas.collect())
+        let mut replicas = NodeReplicas::new();
+        match answer {
+            Ok(states) => {
+                for sent in states {
+                    let group = LogId::new(sent.group);
+                    let replica = ReplicaId::new(sent.replica);
+                    if let Ok(state) = convert::receive_election_state(sent) {
+                        replicas.insert(group, (replica, state));
+                    }
+                }
+            }
+            Err(error) => tracing::debug!(peer = node.get(), %error, "no confirmation"),
+        }
+        Arc::new(replicas)
     }
 
     /// Answers a peer that has lost `down`: with the states of the local replicas of `groups` if
@@ -151,8 +169,11 @@ impl Leadership {
         let states = groups.iter().copied().map(LogId::new).map(|group| async move {
             let LocalReplica { replica, endpoint } = self.context.peers().registry().get(group)?;
             // A slow replica must not delay the other groups for long.
-            let state = self.context.clock().timeout(self.context.config().group.heartbeat, endpoint.election_state());
-            Some(convert::send_election_state(ReplicaKey { group, replica }, &state.await.ok()?.ok()?))
+            let limit = self.context.config().group.heartbeat;
+            let Ok(Ok(state)) = self.context.clock().timeout(limit, endpoint.election_state()).await else {
+                return None;
+            };
+            Some(convert::send_election_state(ReplicaKey { group, replica }, &state))
         });
         Ok(join_all(states).await.into_iter().flatten().collect())
     }

@@ -129,9 +129,11 @@ impl Leadership {
         if self.context.is_me(node) {
             return Ok(false);
         }
-        let to = self.catalog.log(log).and_then(|log| log.staying().find(|place| place.node == node));
-        let to = to.map(|place| place.replica).filter(|to| status.membership.is_settled_voter(*to));
-        let to = to.ok_or(TransferError::NoVoter(node))?;
+        let place = self.catalog.log(log).and_then(|log| log.staying().find(|place| place.node == node));
+        let to = match place {
+            Some(place) if status.membership.is_settled_voter(place.replica) => place.replica,
+            _ => return Err(TransferError::NoVoter(node)),
+        };
         // The leader accepts no appends during a transfer.
         let is_fit = self.following(&local).contains(&to) && self.context.peers().space().low_space(node).is_none();
         if !is_fit || !self.transfer(log, &local, to).await {

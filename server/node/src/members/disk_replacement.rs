@@ -84,11 +84,15 @@ impl SilentNodes {
 
 impl Members {
     /// Checks a registration that would replace a node's disk.
+    ///
+    /// 1. The former disk must not answer.
+    /// 2. It must have been silent for long enough.
+    /// 3. Unless an operator has confirmed the loss, the replacement must not endanger a log.
     pub(super) async fn check_replacement(&self, new: &stored::RegisterNode) -> Result<(), Refusal> {
         let node = NodeId::new(new.id);
         let Some(former) = self.catalog.view(|catalog| replaced_by(catalog, new)).flatten() else { return Ok(()) };
         let began = self.context.clock().monotonic();
-        if let Some(address) = self.answers(node, &former).await {
+        if let Some(address) = self.answering_address(node, &former).await {
             let message = format!(
                 "node {node} is running with another data directory, at {address}; stop it first, or give this node a \
                  number of its own"
@@ -103,8 +107,21 @@ impl Members {
             );
             return Err(refusal(refused::Reason::NotNow, message));
         }
-        // A mistyped number looks like this, while the real node restarts.
-        let is_doubtful = !new.replaces_disk && !former.lacks_disk() && former.address != new.address;
+        if new.replaces_disk {
+            return Ok(());
+        }
+        self.check_no_log_is_endangered(new, &former).await
+    }
+
+    /// Refuses a replacement that may be a mistake and would lose a log, or that follows another one too soon.
+    async fn check_no_log_is_endangered(
+        &self,
+        new: &stored::RegisterNode,
+        former: &CatalogNode,
+    ) -> Result<(), Refusal> {
+        let node = NodeId::new(new.id);
+        // Another address may mean that a node was started with a mistyped number while the real node restarts.
+        let is_doubtful = !former.lacks_disk() && former.address != new.address;
         if is_doubtful && let Some(log) = self.catalog.view(|catalog| log_lost_without(catalog, node)).flatten() {
             let message = format!(
                 "node {node} was at {}, and {log} is lost without its data directory there; give this node a number \
@@ -114,17 +131,17 @@ impl Members {
             return Err(refusal(refused::Reason::NotNow, message));
         }
         let last = self.catalog.view(|catalog| last_replaced(catalog, node)).flatten();
-        match last {
-            Some(other) if !new.replaces_disk && !self.votes_again(other).await => {
-                let message = format!(
-                    "the replicas of node {other}, whose disk was replaced last, do not vote yet, and replacing node \
-                     {node}'s as well could leave logs without a majority; wait for node {other}, or confirm with \
-                     storage.replaces_lost_disk = true that node {node}'s former disk is lost"
-                );
-                Err(refusal(refused::Reason::NotNow, message))
-            }
-            _ => Ok(()),
+        if let Some(other) = last
+            && !self.votes_again(other).await
+        {
+            let message = format!(
+                "the replicas of node {other}, whose disk was replaced last, do not vote yet, and replacing node \
+                 {node}'s as well could leave logs without a majority; wait for node {other}, or confirm with \
+                 storage.replaces_lost_disk = true that node {node}'s former disk is lost"
+            );
+            return Err(refusal(refused::Reason::NotNow, message));
         }
+        Ok(())
     }
 
     /// True if `new` would replace a node's disk.
@@ -133,7 +150,7 @@ impl Members {
     }
 
     /// Address at which the process on the disk `former` answers, if it does.
-    async fn answers(&self, node: NodeId, former: &CatalogNode) -> Option<String> {
+    async fn answering_address(&self, node: NodeId, former: &CatalogNode) -> Option<String> {
         // The node may not reach its own address, and it sends itself no heartbeats.
         if self.context.is_me(node) && self.context.disk_incarnation() == former.incarnation {
             return Some(former.address.clone());
@@ -150,7 +167,8 @@ impl Members {
             let is_copy = self.context.peers().cluster().is_some_and(|own| answer.recovered_from.contains(&own.get()));
             (Incarnation::new(answer.incarnation) == former.incarnation && !is_copy).then_some(address)
         });
-        if let Some(address) = futures_util::future::join_all(asked).await.into_iter().flatten().next() {
+        let answers = futures_util::future::join_all(asked).await;
+        if let Some(address) = answers.into_iter().flatten().next() {
             return Some(address);
         }
         // The address may lead to the new process by now. But the catalog's leader sends
@@ -185,9 +203,8 @@ fn replaced_by(catalog: &Catalog, new: &stored::RegisterNode) -> Option<CatalogN
 /// Name of a log that has no majority without the disk of `node`.
 fn log_lost_without(catalog: &Catalog, node: NodeId) -> Option<String> {
     let mut small = catalog.logs().iter().filter(|(_, log)| log.established().count() <= 2);
-    small
-        .find(|(_, log)| log.established().any(|established| established == node))
-        .map(|(id, _)| catalog.group_name(*id))
+    let (id, _) = small.find(|(_, log)| log.established().any(|established| established == node))?;
+    Some(catalog.group_name(*id))
 }
 
 /// The node whose disk was replaced last, unless that is `node`. A new disk gets a new replica

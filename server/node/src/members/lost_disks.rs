@@ -27,7 +27,7 @@ pub(super) struct LostDisks {
 }
 
 impl LostDisks {
-    /// Returns the nodes. There are none once the catalog has another entry than then: this
+    /// Returns the nodes. There are none if the catalog has applied another entry since they asked: this
     /// proves that a majority has its disks.
     fn as_of(&mut self, applied: Option<EntryId>) -> &mut BTreeSet<NodeId> {
         if self.applied != applied {
@@ -44,9 +44,8 @@ impl Members {
     pub(super) fn could_not_join(&self, from: &Introduction) -> Option<String> {
         let node = NodeId::new(from.node);
         let disk = Incarnation::new(from.incarnation);
-        if self.catalog.view(|catalog| catalog.nodes().contains_key(&node) && !catalog.has_disk(node, disk))
-            != Some(true)
-        {
+        let has_new_disk = |catalog: &Catalog| catalog.nodes().contains_key(&node) && !catalog.has_disk(node, disk);
+        if self.catalog.view(has_new_disk) != Some(true) {
             return None;
         }
         let now = self.context.clock().monotonic();

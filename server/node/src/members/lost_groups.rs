@@ -31,7 +31,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Longest wait for an answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The first of `groups`. Moves `after` behind them, or back to the beginning after the last page.
+/// Returns the [`PAGE`] lowest of `groups`. Moves `after` behind them, or back to the beginning after the last page.
 fn next_page<'a>(groups: impl Iterator<Item = &'a LogId>, after: &mut LogId) -> Vec<LogId> {
     let page: Vec<LogId> = groups.copied().collect::<BTreeSet<_>>().into_iter().take(PAGE).collect();
     *after = page.get(PAGE - 1).copied().unwrap_or(LogId::CATALOG);
@@ -52,7 +52,8 @@ impl Members {
                 let absent = logs.joining.range(later).take(PAGE).chain(logs.returning.range(later).take(PAGE));
                 next_page(absent, &mut after_absent)
             };
-            if !self.check_lost(&page).await {
+            let has_found = self.check_lost(&page).await;
+            if !has_found {
                 clock.sleep(CHECK_INTERVAL).await;
             }
             if clock.monotonic() >= rechecked + RECHECK_INTERVAL {
@@ -82,15 +83,9 @@ impl Members {
                 }
             }
         }
-        let lacks_disk =
-            |node: &NodeId| self.catalog.view(|catalog| catalog.nodes().get(node).is_some_and(CatalogNode::lacks_disk));
-        let diskless: BTreeSet<NodeId> =
-            questions.keys().copied().filter(|node| lacks_disk(node) == Some(true)).collect();
-        let asked = questions.iter().filter(|(node, _)| !diskless.contains(*node));
-        let asked = asked.map(|(node, groups)| self.reports.report_of(*node, groups, ANSWER_TIMEOUT));
-        let reports = join_all(asked).await.into_iter().flatten().flat_map(|report| report.replicas);
-        let reports: BTreeMap<u64, ReplicaReport> =
-            reports.filter_map(|report| Some((report.replica.as_ref()?.replica, report))).collect();
+        let diskless: BTreeSet<NodeId> = questions.keys().copied().filter(|node| self.lacks_disk(*node)).collect();
+        questions.retain(|node, _| !diskless.contains(node));
+        let reports = self.replica_reports(&questions).await;
         let mut has_found = false;
         for (group, log) in logs {
             let standing = |place: &Place| match reports.get(&place.replica.get()) {
@@ -99,15 +94,36 @@ impl Members {
                 Some(report) if report.beyond_repair => Some(Standing::BeyondRepair),
                 Some(report) => report.electorate.clone().map(Standing::Intact),
             };
+            // A group with a silent replica cannot be judged.
             let Some(standings) = log.wanted.iter().map(standing).collect::<Option<Vec<_>>>() else { continue };
             if !is_lost(&log, &standings) {
                 self.table.lock().unmark_lost(group);
-            } else if self.table.lock().mark_lost(group) {
+                continue;
+            }
+            let is_new = self.table.lock().mark_lost(group);
+            if is_new {
                 tracing::error!(log = %log.name, "a log can never have a leader again: a majority of its replicas is lost");
                 has_found = true;
             }
         }
         has_found
+    }
+
+    fn lacks_disk(&self, node: NodeId) -> bool {
+        self.catalog.view(|catalog| catalog.nodes().get(&node).is_some_and(CatalogNode::lacks_disk)) == Some(true)
+    }
+
+    /// Asks each node about its replicas of the groups in `questions`. Returns the reports by replica id.
+    async fn replica_reports(&self, questions: &BTreeMap<NodeId, Vec<u64>>) -> BTreeMap<u64, ReplicaReport> {
+        let requests = questions.iter().map(|(node, groups)| self.reports.report_of(*node, groups, ANSWER_TIMEOUT));
+        let node_reports = join_all(requests).await;
+        let mut by_replica = BTreeMap::new();
+        for report in node_reports.into_iter().flatten().flat_map(|node_report| node_report.replicas) {
+            if let Some(described) = &report.replica {
+                by_replica.insert(described.replica, report);
+            }
+        }
+        by_replica
     }
 }
 
@@ -128,13 +144,15 @@ fn is_lost(log: &CatalogLog, standings: &[Standing]) -> bool {
             || replicas().any(|(id, standing)| id == **voter && matches!(standing, Standing::Intact(_)))
     };
     let founders = [VoterSet { replicas: log.founders.iter().map(|place| place.replica.get()).collect() }];
-    !replicas().any(|(id, standing)| {
+    let has_majority = |set: &VoterSet| 2 * set.replicas.iter().filter(may_vote).count() > set.replicas.len();
+    let can_win = |(id, standing): (u64, &Standing)| {
         let Standing::Intact(Electorate { sets }) = standing else { return false };
         // A founder writes the first membership when it first runs.
         let sets = if sets.is_empty() { &founders[..] } else { &sets[..] };
-        sets.iter().any(|set| set.replicas.contains(&id))
-            && sets.iter().all(|set| 2 * set.replicas.iter().filter(may_vote).count() > set.replicas.len())
-    })
+        let is_voter = sets.iter().any(|set| set.replicas.contains(&id));
+        is_voter && sets.iter().all(has_majority)
+    };
+    !replicas().any(can_win)
 }
 
 #[cfg(test)]

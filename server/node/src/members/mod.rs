@@ -68,10 +68,9 @@ impl Members {
                 Ok(Outcome::Joined(_)) => return,
                 Ok(Outcome::Refusal(refusal)) if refusal.reason() == Reason::OlderDisk => {
                     quipu_protocol::point!("old-disk-refused");
-                    return self
-                        .context
-                        .progress()
-                        .fail(Fatal::OldDisk { by: self.context.config().node, reason: refusal.message });
+                    let fatal = Fatal::OldDisk { by: self.context.config().node, reason: refusal.message };
+                    self.context.progress().fail(fatal);
+                    return;
                 }
                 // The cluster does not exist in the catalog yet, or the catalog has no leader.
                 Ok(_) | Err(_) => self.context.clock().sleep(REGISTER_RETRY_DELAY).await,
@@ -119,7 +118,7 @@ impl Members {
         let (task, reply) = holding(replacing, async move { propose(&catalog, encoded).await });
         self.context.spawn("replacement", task);
         // The task is dropped when the node ends.
-        reply.await.unwrap_or_else(|_| Err(AttemptError::Failed(ProposeError::OutcomeUnknown.to_string())))
+        reply.await.unwrap_or(Err(AttemptError::Proposal(ProposeError::OutcomeUnknown)))
     }
 
     /// Handles a command from the peer `from`, which regards this node as the catalog's leader.
@@ -144,14 +143,16 @@ impl Members {
             }
             self.propose_checked(command).await
         };
-        let here = self.context.clock().timeout(ATTEMPT_TIMEOUT, here);
-        match here.await.unwrap_or_else(|_| Err(AttemptError::Failed(String::new()))) {
+        let Ok(proposed) = self.context.clock().timeout(ATTEMPT_TIMEOUT, here).await else {
+            return propose_reply::Outcome::Unknown(true);
+        };
+        match proposed {
             Ok(reply) => propose_reply::Outcome::Reply(reply),
             Err(AttemptError::NotLeader(leader)) => propose_reply::Outcome::Refusal(Refusal {
                 leader: leader.map_or(0, NodeId::get),
                 ..refusal(Reason::NotLeader, "this node does not lead the catalog")
             }),
-            Err(AttemptError::Failed(_)) => propose_reply::Outcome::Unknown(true),
+            Err(_) => propose_reply::Outcome::Unknown(true),
         }
     }
 
@@ -169,10 +170,13 @@ impl Members {
         }
         // A new leader may not have applied the registration yet.
         catch_up(&catalog).await?;
+        if catalog.view(is_known) {
+            return Ok(None);
+        }
         let message = format!(
             "the cluster does not know node {node}'s data directory: the other nodes were restored from older ones"
         );
-        Ok((!catalog.view(is_known)).then(|| refusal(Reason::OlderDisk, message)))
+        Ok(Some(refusal(Reason::OlderDisk, message)))
     }
 
     /// Adds a node to the cluster, through the catalog's leader.

@@ -50,17 +50,16 @@ impl Members {
         clock.sleep(self.context.config().group.heartbeat * 2).await;
         let since_asked = clock.monotonic().saturating_sub(asked);
         let groups = [group.get()];
-        let reports = log.wanted.iter().map(|place| self.reports.report_of(place.node, &groups, REPORT_TIMEOUT));
-        let led = join_all(reports).await.into_iter().flatten().flat_map(|report| report.voters);
+        let requests = log.wanted.iter().map(|place| self.reports.report_of(place.node, &groups, REPORT_TIMEOUT));
+        let reports = join_all(requests).await;
+        let led_groups = reports.into_iter().flatten().flat_map(|report| report.voters);
         // A replaced leader may not know yet that it was replaced.
-        let leader = led.filter(|voters| voters.group == group.get()).max_by_key(|voters| voters.term);
-        match obstacle(&log, replica, leader.as_ref(), since_asked) {
-            None => Ok(()),
-            Some(why) => {
-                let message = format!("replica {replica} cannot be replaced yet: {why}");
-                Err(refusal(refused::Reason::NotNow, message))
-            }
+        let leader = led_groups.filter(|voters| voters.group == group.get()).max_by_key(|voters| voters.term);
+        if let Some(why) = obstacle(&log, replica, leader.as_ref(), since_asked) {
+            let message = format!("replica {replica} cannot be replaced yet: {why}");
+            return Err(refusal(refused::Reason::NotNow, message));
         }
+        Ok(())
     }
 }
 
@@ -96,11 +95,12 @@ fn obstacle(
     // A voter that does not answer needs no check, because a majority follows without it.
     // Otherwise two damaged replicas would wait for each other.
     let is_back = voter.is_some_and(|voter| !follows(&voter) || voter.lag <= CAUGHT_UP_ENTRIES);
-    (!is_back).then(|| {
-        let replica = last.replica;
-        let node = last.node;
-        format!("replica {replica} on node {node}, which was replaced last, does not vote yet or lacks entries")
-    })
+    if is_back {
+        return None;
+    }
+    let replica = last.replica;
+    let node = last.node;
+    Some(format!("replica {replica} on node {node}, which was replaced last, does not vote yet or lacks entries"))
 }
 
 #[cfg(test)]

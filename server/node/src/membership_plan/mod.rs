@@ -30,7 +30,13 @@ pub(crate) struct WantedMembership {
 }
 
 /// Next change for the leader with this `status`. `None` if there is nothing to do, or nothing
-/// yet.
+/// yet. The first of these changes that applies is chosen:
+///
+/// 1. A joint membership is completed.
+/// 2. A wanted replica that is no member becomes a learner.
+/// 3. Learners that have caught up become voters, in place of their nodes' former replicas.
+/// 4. Unwanted voters are dropped, once all wanted ones vote.
+/// 5. Unwanted learners are removed.
 pub(crate) fn next_change(wanted: &WantedMembership, status: &GroupStatus) -> Option<MembershipChange> {
     let membership = &status.membership;
     let voters = membership.voters.last()?;
@@ -45,24 +51,36 @@ pub(crate) fn next_change(wanted: &WantedMembership, status: &GroupStatus) -> Op
     if let Some((replica, node)) = missing {
         return Some(MembershipChange::AddLearner { replica: *replica, node: *node });
     }
-    // Two voters need both disks, so a group skips that number if it can.
-    let at_once = if voters.len() == 1 && wanted.voters.len() >= 3 { 2 } else { 1 };
-    let ready = wanted.voters.iter().filter(|(id, _)| !voters.contains(id) && caught_up(status, **id));
-    let (replicas, nodes): (Vec<ReplicaId>, Vec<NodeId>) = ready.take(at_once).unzip();
-    if replicas.len() == at_once {
-        let is_on_their_nodes = |id| membership.replicas.get(id).is_some_and(|node| nodes.contains(node));
-        let staying = voters.iter().filter(|id| wanted.voters.contains_key(id) || !is_on_their_nodes(*id));
-        let voters = staying.copied().chain(replicas).collect();
+    if let Some(voters) = voters_after_promotion(wanted, status, voters) {
         return Some(MembershipChange::SetVoters { voters });
     }
-    let unwanted_voter = voters.iter().any(|id| !wanted.voters.contains_key(id));
-    if unwanted_voter && !wanted.voters.is_empty() && wanted.voters.keys().all(|id| voters.contains(id)) {
+    let has_unwanted_voter = voters.iter().any(|id| !wanted.voters.contains_key(id));
+    let all_wanted_vote = !wanted.voters.is_empty() && wanted.voters.keys().all(|id| voters.contains(id));
+    if has_unwanted_voter && all_wanted_vote {
         return Some(MembershipChange::SetVoters { voters: wanted.voters.keys().copied().collect() });
     }
     let unwanted =
         |id: &&ReplicaId| !voters.contains(id) && !wanted.voters.contains_key(id) && !wanted.learners.contains_key(id);
     let learners: BTreeSet<ReplicaId> = membership.replicas.keys().filter(unwanted).copied().collect();
     (!learners.is_empty()).then_some(MembershipChange::RemoveLearners { learners })
+}
+
+/// Returns the voters after the next learners were promoted; `None` if too few have caught up.
+fn voters_after_promotion(
+    wanted: &WantedMembership,
+    status: &GroupStatus,
+    voters: &BTreeSet<ReplicaId>,
+) -> Option<BTreeSet<ReplicaId>> {
+    // Two voters need both disks, so a group skips that number if it can.
+    let at_once = if voters.len() == 1 && wanted.voters.len() >= 3 { 2 } else { 1 };
+    let ready = wanted.voters.iter().filter(|(id, _)| !voters.contains(id) && caught_up(status, **id));
+    let (promoted, their_nodes): (Vec<ReplicaId>, Vec<NodeId>) = ready.take(at_once).unzip();
+    if promoted.len() < at_once {
+        return None;
+    }
+    let is_on_their_nodes = |id| status.membership.replicas.get(id).is_some_and(|node| their_nodes.contains(node));
+    let staying = voters.iter().filter(|id| wanted.voters.contains_key(id) || !is_on_their_nodes(*id));
+    Some(staying.copied().chain(promoted).collect())
 }
 
 /// Step of a group's leader.
@@ -75,7 +93,12 @@ pub(crate) enum Step {
 }
 
 /// Like [`next_change`], but waits while the change would stop the group, or leave it with fewer copies.
-/// `following` has the leader, and the replicas that have answered it lately.
+/// `following` has the leader, and the replicas that have answered it lately. A new set of voters passes four checks:
+///
+/// 1. A majority of them follows the leader.
+/// 2. If the group has a single voter so far, all of them follow.
+/// 3. If the change only drops voters, the replica that a move has added has the present membership.
+/// 4. The leader is one of them. Otherwise it hands over first.
 pub(crate) fn next_step(
     wanted: &WantedMembership,
     log: Option<&CatalogLog>,
@@ -93,7 +116,8 @@ pub(crate) fn next_step(
         return None;
     }
     // Three voters of which one is dead are as fragile as two.
-    if membership.voters.iter().all(|before| before.len() == 1) && !voters.is_subset(following) {
+    let has_single_voter = membership.voters.iter().all(|before| before.len() == 1);
+    if has_single_voter && !voters.is_subset(following) {
         return None;
     }
     let arriving = log.and_then(|log| {
@@ -109,8 +133,9 @@ pub(crate) fn next_step(
     }
     if status.leader.is_some_and(|(leader, _)| !voters.contains(&leader)) {
         let successors = voters.intersection(following).filter(|id| membership.is_voter(**id));
-        // The new replica first, so that the leaders stay spread as they were.
-        return successors.max_by_key(|id| (Some(**id) == arriving, matched(id))).copied().map(Step::HandOver);
+        // The new replica is preferred, so that the leaders stay spread as they were.
+        let successor = successors.max_by_key(|id| (Some(**id) == arriving, matched(id)))?;
+        return Some(Step::HandOver(*successor));
     }
     Some(Step::Change(change))
 }
@@ -122,7 +147,9 @@ pub(crate) fn depends_on_plan(change: &MembershipChange, membership: &Membership
     let leaving: Vec<_> = before.difference(voters).collect();
     let arriving: Vec<_> = voters.difference(before).collect();
     let node = |replica| membership.replicas.get(replica);
-    !matches!((&leaving[..], &arriving[..]), ([old], [new]) if old < new && node(*old) == node(*new))
+    let ([old], [new]) = (&leaving[..], &arriving[..]) else { return true };
+    let replaces_former_replica = old < new && node(*old) == node(*new);
+    !replaces_former_replica
 }
 
 /// True if the group has its wanted membership. No change follows until something else changes.
@@ -133,13 +160,10 @@ pub(crate) fn is_settled(wanted: &WantedMembership, status: &GroupStatus) -> boo
 
 fn caught_up(status: &GroupStatus, replica: ReplicaId) -> bool {
     let last = status.last.map_or(0, |id| id.index.get());
-    match status.matched.get(&replica) {
-        // A few entries can be large, so it needs all from before it became a member.
-        Some(Some(matched)) => {
-            Some(*matched) >= status.membership.set_at && last.saturating_sub(matched.index.get()) <= CAUGHT_UP_ENTRIES
-        }
-        _ => false,
-    }
+    let Some(Some(matched)) = status.matched.get(&replica) else { return false };
+    // A few entries can be large, so the replica needs all from before it became a member.
+    let has_membership = Some(*matched) >= status.membership.set_at;
+    has_membership && last.saturating_sub(matched.index.get()) <= CAUGHT_UP_ENTRIES
 }
 
 /// True if the leader with this `status` can change the membership of `log` now, or is doing so.
@@ -160,11 +184,15 @@ pub(crate) fn wanted_in_log(log: &CatalogLog, nodes: &BTreeMap<NodeId, CatalogNo
 }
 
 pub(crate) fn wanted_in_catalog(nodes: &BTreeMap<NodeId, CatalogNode>) -> WantedMembership {
-    let replicas = |voter: bool| -> BTreeMap<ReplicaId, NodeId> {
-        let chosen = nodes.iter().filter(|(_, node)| (node.catalog_voter && !node.lacks_disk()) == voter);
-        chosen.map(|(id, node)| (node.catalog_replica, *id)).collect()
-    };
-    WantedMembership { voters: replicas(true), learners: replicas(false) }
+    let mut wanted = WantedMembership::default();
+    for (id, node) in nodes {
+        if node.catalog_voter && !node.lacks_disk() {
+            wanted.voters.insert(node.catalog_replica, *id);
+        } else {
+            wanted.learners.insert(node.catalog_replica, *id);
+        }
+    }
+    wanted
 }
 
 #[cfg(test)]

@@ -56,6 +56,11 @@ impl Readiness {
         }
     }
 
+    /// Checks one page of returning replicas.
+    ///
+    /// 1. A replica whose leader has recently confirmed its age needs no comparison.
+    /// 2. For the rest, each other node is asked once which of its replicas have newer entries.
+    /// 3. A replica that lacks no entries stops returning, once it has applied them.
     async fn check_returning(&self, groups: &[LogId], targets: &mut Targets) {
         let mut questions: BTreeMap<NodeId, Vec<LastEntry>> = BTreeMap::new();
         let mut asked: Vec<(ReplicaKey, Vec<NodeId>)> = Vec::new();
@@ -82,25 +87,37 @@ impl Readiness {
             }
             asked.push((key, others));
         }
+        let newer = self.groups_with_newer_entries(questions).await;
+        for (key, others) in asked {
+            let answer = |node: &NodeId| newer.get(node).map(|groups| groups.contains(&key.group.get()));
+            let is_newer: Vec<Option<bool>> = others.iter().map(answer).collect();
+            if has_caught_up(&is_newer) {
+                let last_index = self.context.last_entry(key).map_or(0, |last| last.index.get());
+                self.note_caught_up(key, targets, last_index);
+            }
+        }
+    }
+
+    /// Sends each node the last entries of local replicas. Returns, for each node that answers, the groups in which it
+    /// has newer ones.
+    async fn groups_with_newer_entries(
+        &self,
+        questions: BTreeMap<NodeId, Vec<LastEntry>>,
+    ) -> BTreeMap<NodeId, BTreeSet<u64>> {
         let answers = questions.into_iter().map(|(node, entries)| async move {
             let reply = self.context.peers().compare(node, entries, ANSWER_TIMEOUT).await.ok()?;
             Some((node, BTreeSet::from_iter(reply.newer)))
         });
-        let newer: BTreeMap<NodeId, BTreeSet<u64>> = join_all(answers).await.into_iter().flatten().collect();
-        for (key, others) in asked {
-            let answer = |node: &NodeId| newer.get(node).map(|groups| groups.contains(&key.group.get()));
-            if has_caught_up(&others.iter().map(answer).collect::<Vec<_>>()) {
-                self.note_caught_up(key, targets, self.context.last_entry(key).map_or(0, |last| last.index.get()));
-            }
-        }
+        join_all(answers).await.into_iter().flatten().collect()
     }
 
     /// Returns true if the replica has applied its target. A new target is at least `least`.
     fn has_applied(&self, key: ReplicaKey, targets: &mut Targets, least: u64) -> bool {
         let mut reaches = |commit: u64, status: GroupStatus| {
-            let target = targets.entry(key.group).or_insert(u64::MAX);
-            // An uncommitted entry may have been replaced.
-            *target = commit.max(least).max(last_proposed(&status)).min(*target);
+            let known = commit.max(least).max(last_proposed(&status));
+            let target = targets.entry(key.group).or_insert(known);
+            // The target may fall, because an uncommitted entry may have been replaced. It never rises.
+            *target = known.min(*target);
             status.applied.map_or(0, |id| id.index.get()) >= *target
         };
         let state = self.table.state(key);

@@ -98,5 +98,8 @@ impl Readiness {
 
 /// Index of the last entry of a leader; 0 for other replicas.
 pub(super) fn last_proposed(status: &GroupStatus) -> u64 {
-    status.last.filter(|_| status.role == Role::Leader).map_or(0, |id| id.index.get())
+    match status.last {
+        Some(last) if status.role == Role::Leader => last.index.get(),
+        _ => 0,
+    }
 }

@@ -170,7 +170,8 @@ impl Reconciler {
             self.context.progress().note_catalog_caught_up();
         }
         // The first logs of a cluster are placed by the zones of its founders.
-        if self.context.config().bootstrap.zone.is_empty() || self.nodes.get(&here).is_some_and(|node| node.boot != 0) {
+        let has_registered = self.nodes.get(&here).is_some_and(|node| node.boot != 0);
+        if self.context.config().bootstrap.zone.is_empty() || has_registered {
             self.context.progress().become_ready();
         }
         self.memberships.advance(&scope);

@@ -176,13 +176,11 @@ impl Recovery {
     async fn running_peer(&self) -> Option<(NodeId, String)> {
         let cluster = self.context.peers().cluster();
         let has_moved = self.context.identity().peers.iter().all(|peer| peer.address != self.context.config().address);
-        let others = self
-            .context
-            .peers()
-            .others()
-            .into_iter()
-            .filter(|node| !has_moved || self.context.config().bootstrap.peers.contains_key(node));
-        let asked = others.map(|node| async move {
+        let mut others = self.context.peers().others();
+        if has_moved {
+            others.retain(|node| self.context.config().bootstrap.peers.contains_key(node));
+        }
+        let asked = others.into_iter().map(|node| async move {
             let address = self.context.peers().address(node)?;
             let answer = self.context.peers().hello(node, &address, ANSWER_TIMEOUT).await.ok()?;
             // Nodes that lost their disks wait for the cluster, and may run.
@@ -191,7 +189,8 @@ impl Recovery {
         join_all(asked).await.into_iter().flatten().next()
     }
 
-    /// Takes the steps in the header of this module.
+    /// Surveys the directory. If `mode` allows it, then leaves the cluster, and recovers the catalog, the coordinators and
+    /// the logs, in this order.
     async fn recover(&self, mode: RecoveryMode) -> Result<Recovered, RecoveryError> {
         let here = self.context.config().node;
         let identity = self.context.identity();
@@ -204,8 +203,11 @@ impl Recovery {
         if !catalog.has_disk(here, self.context.disk_incarnation()) {
             return Err(RecoveryError::NoCatalog);
         }
-        let interrupted = identity.recovered_from.last().filter(|_| identity.is_recovering);
-        let from = ClusterId::new(interrupted.copied().unwrap_or(identity.cluster_id));
+        let from = match identity.recovered_from.last() {
+            // An interrupted recovery has replaced the cluster's id already.
+            Some(former) if identity.is_recovering => ClusterId::new(*former),
+            _ => ClusterId::new(identity.cluster_id),
+        };
         let logs = self.examine_logs(&catalog).await?;
         let incomplete: Vec<_> =
             logs.iter().filter(|log| log.completeness != Completeness::Complete).cloned().collect();
@@ -219,19 +221,17 @@ impl Recovery {
 
         let cluster = self.leave_cluster(&catalog)?;
         let now = self.context.clock().wall();
-        let random = &*self.context.environment().random;
         let origin = match catalog.origins().last() {
+            // An interrupted recovery has stored the new catalog already.
             Some(origin) if catalog.cluster() == Some(cluster) => origin.clone(),
             _ => {
                 let origin = Origin {
                     cluster: from,
                     recovered_at: now,
-                    numbered_after: catalog.unissued_number(now, random),
+                    numbered_after: catalog.unissued_number(now, &*self.context.environment().random),
                     logs: logs.iter().filter_map(|log| Some((log.id, log.survived?))).collect(),
                 };
-                let address = NodeAddress { node: here, address: self.context.config().address.clone() };
-                catalog.recover(cluster, origin.clone(), address, random);
-                Shared::replace_state(&catalog, self.context.journal(), key, here).await?;
+                self.recover_catalog(&mut catalog, key, cluster, origin.clone()).await?;
                 origin
             }
         };
@@ -265,17 +265,27 @@ impl Recovery {
         Ok(ClusterId::new(self.context.identity().cluster_id))
     }
 
+    /// Makes `catalog` that of the new `cluster`, and stores it as the state of the replica `key`.
+    async fn recover_catalog(
+        &self,
+        catalog: &mut Catalog,
+        key: ReplicaKey,
+        cluster: ClusterId,
+        origin: Origin,
+    ) -> io::Result<()> {
+        let here = self.context.config().node;
+        let address = NodeAddress { node: here, address: self.context.config().address.clone() };
+        catalog.recover(cluster, origin, address, &*self.context.environment().random);
+        Shared::replace_state(&*catalog, self.context.journal(), key, here).await
+    }
+
     /// Gives each coordinator a new state, with the offsets and outcomes of this node's former replica if that is intact.
     async fn recover_coordinators(&self, catalog: &Catalog, origin: &Origin) -> io::Result<()> {
         for group in catalog.coordinators() {
             let Some(key) = self.replica_here(catalog, group) else { continue };
             let mut state = GroupCoordinator::numbered_after(origin.numbered_after);
-            let former = self
-                .context
-                .journal()
-                .replicas_of(group)
-                .into_iter()
-                .rfind(|other| *other != key && self.is_intact(*other));
+            let replicas = self.context.journal().replicas_of(group);
+            let former = replicas.into_iter().rfind(|other| *other != key && self.is_intact(*other));
             if let Some(former) = former {
                 let former = Shared::last_state(GroupCoordinator::default(), self.context.journal(), former).await?;
                 state.inherit(former, |log| origin.survived(log).end);
@@ -286,17 +296,15 @@ impl Recovery {
         Ok(())
     }
 
+    /// Makes the local replica of each surviving log its only voter, and appends the command that records the recovery.
     async fn recover_logs(&self, catalog: &Catalog, origin: &Origin, logs: &[LogCopy]) -> io::Result<()> {
-        let recover = |log: &LogCopy| {
-            let key = log.survived.and_then(|_| self.replica_here(catalog, log.id))?;
-            let end = |other: &LogId| Some(stored::LogEnd { log: other.get(), end: origin.logs.get(other)?.end.get() });
-            let ends = log.cursors_of.iter().filter_map(end).collect();
-            let start = if let Completeness::LacksRecords { before } = log.completeness { before.get() } else { 0 };
-            let recovery = stored::RecoverLog { numbered_after: origin.numbered_after, ends, start };
-            Some(self.vote_alone(key, Some(recovery_command(origin.recovered_at, recovery))))
-        };
-        for some in logs.chunks(AT_ONCE) {
-            try_join_all(some.iter().filter_map(recover)).await?;
+        for batch in logs.chunks(AT_ONCE) {
+            let mut writes = Vec::new();
+            for log in batch.iter().filter(|log| log.survived.is_some()) {
+                let Some(key) = self.replica_here(catalog, log.id) else { continue };
+                writes.push(self.vote_alone(key, Some(command_for(log, origin))));
+            }
+            try_join_all(writes).await?;
         }
         Ok(())
     }
@@ -331,6 +339,19 @@ impl Recovery {
         let first = EntryId { term, index: last.index.next() };
         group::restart_alone(self.context.journal(), key, self.context.config().node, first, command).await
     }
+}
+
+/// Returns the command that records the recovery in `log`.
+fn command_for(log: &LogCopy, origin: &Origin) -> types::Command {
+    let mut ends = Vec::new();
+    for other in &log.cursors_of {
+        if let Some(survived) = origin.logs.get(other) {
+            ends.push(stored::LogEnd { log: other.get(), end: survived.end.get() });
+        }
+    }
+    let start = if let Completeness::LacksRecords { before } = log.completeness { before.get() } else { 0 };
+    let recovery = stored::RecoverLog { numbered_after: origin.numbered_after, ends, start };
+    recovery_command(origin.recovered_at, recovery)
 }
 
 #[cfg(test)]

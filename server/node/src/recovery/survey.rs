@@ -82,6 +82,11 @@ impl Recovery {
         Ok(logs)
     }
 
+    /// Examines this node's replica of one log. The first finding is reported.
+    ///
+    /// 1. The replica has to exist, and all its entries have to be readable.
+    /// 2. Its entries are replayed. The state has to have all records, and the replica has to be a voter.
+    /// 3. The chunks that the state names have to be on the disk, and its objects in the store.
     async fn examine(&self, id: LogId, log: &CatalogLog, store: Option<StoreId>) -> io::Result<LogCopy> {
         let copy = |completeness, survived| LogCopy {
             name: log.name.clone(),
@@ -109,11 +114,12 @@ impl Recovery {
         }
         let machine = LogMachine::with_exclusive(log.config.writers == Writers::Exclusive);
         let end = |state: &LogMachine| Offset::new(state.reach());
-        let (committed_end, state, membership) =
-            match Shared::replay_all(machine, self.context.journal(), Arc::clone(self.context.kv()), key, end).await {
-                Err(_) if self.context.journal().damage(key).is_some() => return Ok(copy(Completeness::Damaged, None)),
-                replayed => replayed?,
-            };
+        let kv = Arc::clone(self.context.kv());
+        let replayed = Shared::replay_all(machine, self.context.journal(), kv, key, end).await;
+        if replayed.is_err() && self.context.journal().damage(key).is_some() {
+            return Ok(copy(Completeness::Damaged, None));
+        }
+        let (committed_end, state, membership) = replayed?;
         let completeness = if state.local_range() != state.range() {
             Completeness::LacksRecords { before: state.local_range().start() }
         } else if !Membership::of(&membership).is_voter(replica) {
@@ -152,10 +158,9 @@ impl Recovery {
                 return Completeness::StoreUnusable;
             }
         };
+        let Some(first) = ranges.first() else { return Completeness::Complete };
         let count = ranges.iter().map(|range| range.count()).sum();
-        ranges
-            .first()
-            .map_or(Completeness::Complete, |first| Completeness::LacksObjects { first: first.start(), count })
+        Completeness::LacksObjects { first: first.start(), count }
     }
 
     /// The replica of `group` that `catalog` assigns to this node.

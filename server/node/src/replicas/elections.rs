@@ -79,7 +79,7 @@ pub(super) struct Elections {
     places: BTreeMap<LogId, Place>,
 }
 
-/// Ordered by priority.
+/// Place of a log in the queue. The smaller of two places has priority.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Place {
     Admitted { since: u64 },
@@ -92,6 +92,9 @@ impl Elections {
     }
 
     /// Chooses among all logs that need an election at this `beat`.
+    ///
+    /// 1. A log keeps its admission until its turn is over, and then joins the end of the queue.
+    /// 2. Free places go to the waiting logs: those with clients first, then those that have waited longest.
     pub(crate) fn admit(&mut self, beat: u64, contenders: Vec<Contender>) {
         let place = |Contender { log, is_used }| match self.places.get(&log) {
             Some(Place::Admitted { since }) if beat - since < self.turn => (Place::Admitted { since: *since }, log),
@@ -101,7 +104,9 @@ impl Elections {
         let mut queue: Vec<(Place, LogId)> = contenders.into_iter().map(place).collect();
         queue.sort_unstable();
         for (place, _) in queue.iter_mut().take(MAX_ELECTIONS) {
-            *place = (*place).min(Place::Admitted { since: beat });
+            if matches!(place, Place::Waiting { .. }) {
+                *place = Place::Admitted { since: beat };
+            }
         }
         self.places = queue.into_iter().map(|(place, log)| (log, place)).collect();
     }

@@ -33,8 +33,13 @@ impl Replicas {
         let journal = self.context.journal().clone();
         let kv = Arc::clone(self.context.kv());
         let clock = self.context.peers().clock().clone();
-        let loaded = LogView::load(key, &log.config, journal, kv, clock, self.archives.access()).await;
-        loaded.inspect_err(|error| tracing::debug!(%key, %error, "cannot load the state of a sleeping replica")).ok()
+        match LogView::load(key, &log.config, journal, kv, clock, self.archives.access()).await {
+            Ok(view) => Some(view),
+            Err(error) => {
+                tracing::debug!(%key, %error, "cannot load the state of a sleeping replica");
+                None
+            }
+        }
     }
 
     /// Like [`load_view`](Self::load_view), but shared by all readers. Also `None` if `sleep` has
@@ -101,7 +106,11 @@ impl LogReader {
                 }
             }
         };
-        let source = replicas.context.clock().timeout(START_TIMEOUT, source).await.map_err(|_| None)??;
+        let source = match replicas.context.clock().timeout(START_TIMEOUT, source).await {
+            Ok(Ok(source)) => source,
+            Ok(Err(state)) => return Err(Some(state)),
+            Err(_) => return Err(None),
+        };
         Ok(Self { replicas: Arc::clone(replicas), source, awake: None, isolation: Isolation::Committed })
     }
 
@@ -147,7 +156,7 @@ impl LogReader {
         true
     }
 
-    /// See [`LogView::read`].
+    /// Reads like [`LogView::read`], and tries again if the replica has fallen asleep or woken up.
     ///
     /// # Errors
     /// If the offset is out of range, or the records cannot be read.
@@ -164,7 +173,7 @@ impl LogReader {
         }
     }
 
-    /// See [`LogView::seek`].
+    /// Seeks like [`LogView::seek`], and tries again if the replica has fallen asleep or woken up.
     ///
     /// # Errors
     /// If the records cannot be read.
@@ -234,8 +243,10 @@ impl LogReader {
     }
 
     async fn wake(&mut self) -> Option<LogReplica> {
-        self.replicas.table.state(self.view().key())?;
-        self.replicas.awake(self.view().key().group, None).await.ok()??;
+        let key = self.view().key();
+        // A replica that was removed cannot wake up.
+        self.replicas.table.state(key)?;
+        let Ok(Some(_)) = self.replicas.awake(key.group, None).await else { return None };
         self.renew().await;
         match &self.source {
             Source::Running(replica) => Some(replica.clone()),

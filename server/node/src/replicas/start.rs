@@ -22,20 +22,18 @@ const MAX_AWAKE_FOR_NEW_LOGS: usize = 64;
 
 impl Replicas {
     /// Adds a replica that the catalog assigns to this node. Most replicas begin asleep.
+    ///
+    /// 1. The replica is marked as absent if it joins its group, or may have missed entries.
+    /// 2. A damaged replica fails at once.
+    /// 3. A replica starts if it never sleeps, or if it is to elect the first leader of a new log.
     pub(crate) fn add(self: &Arc<Self>, key: ReplicaKey) {
         let Some(log) = self.catalog.log(key.group) else { return };
         let stored_log = self.context.journal().replica(key);
         let damage = self.context.journal().damage(key);
         let founder = log.founders.iter().position(|place| place.replica == key.replica);
         let is_new = founder == Some(0) && stored_log.is_none() && self.context.progress().is_ready();
-        // Partitions come in numbers, and many are never used.
-        let is_partition = || {
-            self.catalog
-                .view(|catalog| catalog.topic_of(key.group))
-                .flatten()
-                .is_some_and(|(topic, _)| !topic.is_plain_log)
-        };
-        let is_new = is_new && !is_partition();
+        // A topic can have many partitions, and many are never used.
+        let elects_first_leader = is_new && !self.is_partition(key.group);
         let may_have_missed = !self.context.progress().has_caught_up();
         let mut logs = self.table.lock();
         if logs.get(key.group).is_some() {
@@ -53,7 +51,7 @@ impl Replicas {
         }
         let cause = if log.kind == GroupKind::Coordinator || self.context.config().sleep.after.is_none() {
             Cause::NeverSleeps
-        } else if is_new && logs.active().len() < MAX_AWAKE_FOR_NEW_LOGS {
+        } else if elects_first_leader && logs.active().len() < MAX_AWAKE_FOR_NEW_LOGS {
             Cause::Request { permit: None }
         } else {
             // Replicas that were interrupted in their work come first.
@@ -65,6 +63,12 @@ impl Replicas {
         logs.set(key, RunState::Starting);
         drop(logs);
         self.context.spawn("replica", Arc::clone(self).run_replica(key, cause, None));
+    }
+
+    /// True if `log` belongs to a topic that is more than a plain log.
+    fn is_partition(&self, log: LogId) -> bool {
+        let topic = self.catalog.view(|catalog| catalog.topic_of(log)).flatten();
+        topic.is_some_and(|(topic, _)| !topic.is_plain_log)
     }
 
     /// Starts a sleeping replica, unless `sleep` has ended.
@@ -111,6 +115,11 @@ impl Replicas {
         }
     }
 
+    /// Runs a replica, and returns the reason for which it has stopped.
+    ///
+    /// 1. A founder writes its group's first entry.
+    /// 2. The group is started, and published to peers and clients.
+    /// 3. A replica that never sleeps takes its first role. Any other one runs until it is idle.
     async fn run_until_stopped(
         self: &Arc<Self>,
         catalog: &Group<Catalog>,
@@ -197,11 +206,11 @@ impl Replicas {
         };
         let mut resources = self.context.resources(key);
         resources.network.set_newest(log.wanted.iter().map(|place| (place.node, place.replica)));
-        LogReplica::start(resources, options).await.inspect(|replica| {
-            if replica.archive().root().is_some() {
-                self.chunks.follow(replica);
-            }
-        })
+        let replica = LogReplica::start(resources, options).await?;
+        if replica.archive().root().is_some() {
+            self.chunks.follow(&replica);
+        }
+        Ok(replica)
     }
 
     /// Cancels the work that is left for the replica of `log`, which was removed from the table.

@@ -29,17 +29,20 @@ impl Replicas {
     ) -> Result<Option<RunState>, QueueTimeout> {
         loop {
             let settled = self.table.wait_for(group, |here| {
-                here.filter(|here| match &here.state {
+                let here = here?;
+                let is_settled = match &here.state {
                     RunState::Starting | RunState::Stopping => false,
                     RunState::Running(running) => running.activity().touch(),
                     RunState::Asleep(_) | RunState::Coordinator(_) | RunState::Failed { .. } => true,
-                })
+                };
+                is_settled.then_some(here)
             });
             match self.context.clock().timeout(START_TIMEOUT, settled).await {
                 Ok(AssignedReplica { replica, state: RunState::Asleep(sleep) }) => {
                     Box::pin(self.wake_in_turn(ReplicaKey { group, replica }, sleep, lane)).await?;
                 }
-                settled => return Ok(settled.ok().map(|here| here.state)),
+                Ok(here) => return Ok(Some(here.state)),
+                Err(_) => return Ok(None),
             }
         }
     }
@@ -84,12 +87,16 @@ impl Replicas {
         let before = progress();
         let patience = self.context.config().group.election_min / 2;
         let mut candidates = self.catalog.candidates(key);
-        candidates.sort_by_key(|place| should_lead && place.replica != key.replica);
+        if should_lead {
+            // This replica comes first, and the others keep their order.
+            candidates.sort_by_key(|place| place.replica != key.replica);
+        }
         for candidate in candidates {
             if progress() != before {
                 return;
             }
-            if clock.timeout(patience, self.ask_to_campaign(key, candidate)).await == Ok(true) {
+            let has_accepted = clock.timeout(patience, self.ask_to_campaign(key, candidate)).await == Ok(true);
+            if has_accepted {
                 clock.sleep(patience).await;
             }
         }

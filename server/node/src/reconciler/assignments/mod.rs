@@ -75,14 +75,11 @@ impl Assignments {
     fn apply_settings(&self, catalog: &Group<Catalog>, key: ReplicaKey) {
         let entry = |catalog: &Catalog| catalog.logs().get(&key.group).map(|log| (log.config, log.moving.is_some()));
         let Some((config, is_moving)) = catalog.view(entry) else { return };
+        let has_background_work =
+            config.is_compacted() || config.is_tiered() || Retention::of(&config) != Retention::default();
         match self.table.state(key) {
             Some(RunState::Running(replica)) => replica.follow(config),
-            Some(RunState::Asleep(_))
-                if is_moving
-                    || config.is_compacted()
-                    || config.is_tiered()
-                    || Retention::of(&config) != Retention::default() =>
-            {
+            Some(RunState::Asleep(_)) if is_moving || has_background_work => {
                 self.table.lock().schedule_check(key.group, self.context.clock().monotonic());
             }
             Some(RunState::Starting) => self.reconcile_queue.push_for_next_pass(key.group),

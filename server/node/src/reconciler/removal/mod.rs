@@ -89,7 +89,8 @@ impl Removals {
         });
     }
 
-    /// Removes what is left here of obsolete replicas of the groups in `scope`.
+    /// Removes the remains of obsolete replicas of the groups in `scope`. The candidates are the replicas whose removal
+    /// has failed, those in the journal and, once after a start, those with rows.
     pub(super) fn sweep(&mut self, catalog: &Group<Catalog>, scope: &Scope) {
         let mut candidates = std::mem::take(&mut self.keys.lock().failed);
         match scope {
@@ -110,10 +111,11 @@ impl Removals {
         let here = self.context.config().node;
         let disk = self.context.disk_incarnation();
         catalog.view(|catalog| candidates.retain(|key| is_obsolete(catalog, here, disk, *key)));
-        let runs = |key: &ReplicaKey| self.table.state(*key).is_some();
-        // The next pass stops replicas that still run, and removes them then.
-        for key in candidates.into_iter().filter(|key| !runs(key)) {
-            self.remove(catalog, key, None);
+        for key in candidates {
+            // The next pass stops replicas that still run, and removes them then.
+            if self.table.state(key).is_none() {
+                self.remove(catalog, key, None);
+            }
         }
     }
 }
