@@ -1,5 +1,5 @@
-//! Checks the language of comments, messages and names of tests. "Style" in CONTRIBUTING.md has the
-//! rules.
+//! Checks the language of comments and messages, and the names of tests and parameters. "Style" in
+//! CONTRIBUTING.md has the rules.
 //!
 //! A comment is a run of lines that contain nothing else and begin with the same marker:
 //! `//`, `///` or `//!`. Its opening is the first word of its first line. Comments behind
@@ -129,6 +129,29 @@ fn names_of_tests_begin_with_a_subject() {
 }
 
 #[test]
+fn closures_name_their_parameters() {
+    let mut found = Vec::new();
+    for (path, source) in sources().iter().filter(|(path, _)| *path != Path::new(HERE)) {
+        for (number, line) in (1..).zip(source.lines()) {
+            if has_unnamed_parameter(line) {
+                found.push(format!("{}:{number}: {}", path.display(), line.trim()));
+            }
+        }
+    }
+    assert!(found.is_empty(), "name these parameters for what they are:\n{}", found.join("\n"));
+}
+
+#[test]
+fn unnamed_parameters_are_recognized() {
+    for unnamed in ["logs.map(|it| it.id)", "any(|&it| it > 1)", "|(name, it)| name", "|mut it: Log| it.id"] {
+        assert!(has_unnamed_parameter(unnamed), "{unnamed}");
+    }
+    for named in ["logs.map(|item| item.id)", "a || say(\"it fails\") || b", "/// | a log | it sleeps |"] {
+        assert!(!has_unnamed_parameter(named), "{named}");
+    }
+}
+
+#[test]
 fn openings_and_phrases_are_recognized() {
     let opens = |line| comment(line).is_some_and(|(marker, text)| opens_with_a_clause(marker, text));
     assert!(opens("    /// What is left."), "a documentation comment");
@@ -149,6 +172,15 @@ fn comment(line: &str) -> Option<(&str, &str)> {
     let line = line.trim();
     let marker = ["///", "//!", "//"].into_iter().find(|marker| line.starts_with(marker))?;
     Some((marker, line[marker.len()..].trim_start()))
+}
+
+/// Returns true if a closure in the line calls a parameter `it`.
+fn has_unnamed_parameter(line: &str) -> bool {
+    let mut between_bars = line.split('|').skip(1).step_by(2);
+    between_bars.any(|parameters| {
+        let mut names = parameters.split([',', ':', '(', ')', '&']).map(str::trim);
+        names.any(|name| name == "it" || name == "mut it")
+    })
 }
 
 /// Name of the function that a line defines.

@@ -41,7 +41,7 @@ pub(super) fn seed(sources: &Sources, bugs: &[Bug]) -> anyhow::Result<Sources> {
 fn splices_of<'a>(bug: &Bug, sources: &Sources, dense: &'a Sources) -> anyhow::Result<Vec<(&'a Path, Splice)>> {
     let is_on = format!(
         "{{ static ON: std::sync::OnceLock<bool> = std::sync::OnceLock::new(); \
-         *ON.get_or_init(|| std::env::var({BUG_VARIABLE:?}).is_ok_and(|it| it == {:?})) }}",
+         *ON.get_or_init(|| std::env::var({BUG_VARIABLE:?}).is_ok_and(|name| name == {:?})) }}",
         bug.name
     );
     let mut splices = Vec::new();
