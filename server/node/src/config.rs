@@ -90,7 +90,7 @@ pub struct StorageOptions {
     pub journal: JournalConfig,
     /// Bytes of sealed segments that are read per second to find corruption; 0 disables this.
     pub scrub_bytes_per_second: u64,
-    /// Shortest time between the starts of two passes over all sealed segments.
+    /// Shortest time between the starts of two scrubs of all sealed segments.
     pub scrub_interval: Duration,
     /// Interval between two checks of the disk's free space. At each check, the node also
     /// restarts failed replicas that are due.

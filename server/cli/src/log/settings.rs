@@ -140,7 +140,7 @@ fn flag(setting: &'static LogSetting) -> Arg {
         .value_name(value_name)
         .help(setting.description())
         .value_parser(move |text: &str| setting.parse(text));
-    // `--compression` is the former name of that flag.
+    // Users of Kafka know this setting as the compression.
     if setting.unit == LogUnit::Codecs { flag.visible_alias("compression") } else { flag }
 }
 

@@ -27,7 +27,7 @@ pub(crate) fn run(
         }
         loop {
             let began = clock.monotonic();
-            pass(&journal, &*clock, rate).await;
+            scrub_once(&journal, &*clock, rate).await;
             let due = began + interval.max(MIN_SCRUB_INTERVAL);
             clock.sleep(due.saturating_sub(clock.monotonic())).await;
         }
@@ -35,7 +35,7 @@ pub(crate) fn run(
 }
 
 /// Reads all sealed segments once.
-async fn pass(journal: &Journal, clock: &dyn Clock, rate: u64) {
+async fn scrub_once(journal: &Journal, clock: &dyn Clock, rate: u64) {
     let portion = (rate / PORTIONS_PER_SECOND).clamp(1, MAX_PORTION_BYTES);
     let mut from = None;
     let mut limiter = RateLimiter::default();
