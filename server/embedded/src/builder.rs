@@ -12,10 +12,11 @@ use quipu_storage::disk::OpenDiskError;
 use crate::network::Shortcut;
 use crate::node::Node;
 
-/// A node reserves about three segments of its journal. A program's own state is mostly small.
+/// Default size of a journal segment. It is small, because a node reserves about three segments, and the state of an
+/// embedding program is mostly small.
 const SEGMENT_BYTES: u64 = 32 << 20;
 
-/// The engine of the metadata, if it is not the one in Rust.
+/// Opens RocksDB as the metadata store. `None` without the cargo feature `rocksdb`.
 #[cfg(feature = "rocksdb")]
 const ROCKSDB: Option<quipu_storage::OpenKv> = quipu_rocksdb::OPEN;
 #[cfg(not(feature = "rocksdb"))]
@@ -26,6 +27,7 @@ const ROCKSDB: Option<quipu_storage::OpenKv> = None;
 pub struct Builder {
     id: u64,
     directory: PathBuf,
+    /// The configuration so far, or the first error in it, which `start` returns.
     draft: Result<Draft, ConfigError>,
     client: ClientConfig,
     client_certificates: Option<PathBuf>,
@@ -126,7 +128,8 @@ impl Builder {
         self.with(|draft| Ok(draft.kafka(address)))
     }
 
-    /// Turns on TLS, with the directories of the node's certificate and of that of a user, as whom [`Node::client`] acts.
+    /// Turns on TLS. `node` is the directory of the node's certificate. `user` is the directory of the user certificate
+    /// with which [`Node::client`] authenticates.
     pub fn certificates(self, node: impl Into<PathBuf>, user: impl Into<PathBuf>) -> Self {
         Self { client_certificates: Some(user.into()), ..self }.with(|draft| Ok(draft.certs_directory(node)))
     }
@@ -161,9 +164,11 @@ impl Builder {
             None => quipu_sdk::system::environment(),
         };
         let network = Arc::new(Shortcut::new(Arc::clone(&environment.network), &config));
+        // The client tries this node first, then the other known nodes, and then the addresses that the caller has added.
         let others = config.peers().values().map(String::as_str).chain(config.join());
-        let known = [config.advertised()].into_iter().chain(others.filter(|address| *address != config.advertised()));
-        self.client.bootstrap.splice(..0, known.map(ToOwned::to_owned));
+        let others = others.filter(|address| *address != config.advertised());
+        let node_addresses = [config.advertised()].into_iter().chain(others);
+        self.client.bootstrap.splice(..0, node_addresses.map(ToOwned::to_owned));
         let environment = Environment { network: network.clone(), ..environment };
         let client = Client::new(self.client.clone(), environment.clone())?;
 
@@ -171,9 +176,11 @@ impl Builder {
         outside.environment.network = network;
         outside.environment.states = Arc::clone(&environment.states);
         let disk = Arc::clone(&outside.disk);
-        Ok(Node::new(Server::start(config, outside).await?, client, self.client, environment, disk))
+        let server = Server::start(config, outside).await?;
+        Ok(Node::new(server, client, self.client, environment, disk))
     }
 
+    /// Applies `change` to the configuration, unless an earlier change has failed.
     fn with(self, change: impl FnOnce(Draft) -> Result<Draft, ConfigError>) -> Self {
         Self { draft: self.draft.and_then(change), ..self }
     }

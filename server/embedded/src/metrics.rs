@@ -1,4 +1,5 @@
-//! A node's metrics in the registry of its host. A registry cannot wait, so that a task gathers them.
+//! Exports a node's metrics through the registry of the embedding program. A registry collects synchronously, but the
+//! node's metrics are asynchronous. So a task takes a snapshot at intervals, and the registry reads the latest one.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,10 +14,11 @@ use tokio::sync::watch;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// The last metrics of a node; none after its end.
+/// Collector of the latest snapshot of a node's metrics. It yields no metrics after the node has ended.
 #[derive(Debug)]
 pub(crate) struct Gathered(watch::Receiver<MetricsSnapshot>);
 
+/// Takes a first snapshot, and starts the task that renews it until the collector is dropped.
 pub(crate) async fn gather(server: Arc<Server>, environment: &Environment) -> (Gathered, Task) {
     let (sender, last) = watch::channel(server.metrics().await);
     let clock = Arc::clone(&environment.clock);
@@ -30,6 +32,10 @@ pub(crate) async fn gather(server: Arc<Server>, environment: &Environment) -> (G
 
 impl Collector for Gathered {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        self.0.has_changed().map_or(Ok(()), |_| self.0.borrow().encode(encoder))
+        let has_node_ended = self.0.has_changed().is_err();
+        if has_node_ended {
+            return Ok(());
+        }
+        self.0.borrow().encode(encoder)
     }
 }

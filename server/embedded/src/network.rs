@@ -15,11 +15,15 @@ const PIPE_BYTES: usize = 256 << 10;
 /// Number of connections that wait to be accepted.
 const BACKLOG: usize = 16;
 
+/// Wraps the real network. A connection to the node's own advertised address becomes a pipe in memory.
 pub(crate) struct Shortcut {
+    /// The real network, for all other addresses.
     outer: Arc<dyn Network>,
     advertised: String,
     listen: String,
+    /// Passes the node's end of each new pipe to its listener.
     connecting: mpsc::Sender<DuplexStream>,
+    /// Receiving end of `connecting`. The listener on the address `listen` takes it.
     arriving: Mutex<Option<mpsc::Receiver<DuplexStream>>>,
 }
 
@@ -55,6 +59,7 @@ impl Network for Shortcut {
     }
 }
 
+/// A listener that accepts both pipes from this process and connections from the real network.
 struct Merged {
     outer: Box<dyn Listener>,
     own: mpsc::Receiver<DuplexStream>,

@@ -15,8 +15,10 @@ use tokio::sync::SetOnce;
 
 use crate::metrics;
 
-/// Interval and limit of the wait for the last tasks that use the data directory. Libraries own some of them.
+/// Pause between two checks whether the last tasks have released the data directory. Libraries own some of these tasks,
+/// so they cannot be awaited.
 const RELEASE_INTERVAL: Duration = Duration::from_millis(1);
+/// Longest time that a shutdown waits for the release of the data directory.
 const RELEASE_LIMIT: Duration = Duration::from_secs(10);
 
 const SHUT_DOWN: &str = "the node was shut down";
@@ -38,6 +40,7 @@ pub struct Node {
 struct Running {
     server: Arc<Server>,
     disk: Arc<dyn Disk>,
+    /// The tasks that gather metrics for the program's registries.
     collectors: Vec<Task>,
 }
 
@@ -94,8 +97,9 @@ impl Node {
         quipu_storage::disk::write_whole_file(&*disk, quipu_storage::identity::FOUNDING_PERMIT_FILE, b"\n")
     }
 
-    /// Says what the node waits for, or else what keeps a replica or a database of this program from serving. These are
-    /// the ones that use its [`client`](Self::client) or its [`environment`](Self::environment).
+    /// Returns the reason why the node is not ready. If the node itself is ready, returns the reason why a state
+    /// replica or a database of this program does not serve. Only those count that use the node's
+    /// [`client`](Self::client) or its [`environment`](Self::environment).
     ///
     /// `None` once all of them serve and have caught up: only then restart the next process.
     pub fn why_not_ready(&self) -> Option<String> {
@@ -108,12 +112,12 @@ impl Node {
         self.client.clone()
     }
 
-    /// Configuration of that client.
+    /// Configuration of [`client`](Self::client).
     pub fn client_config(&self) -> ClientConfig {
         self.client_config.clone()
     }
 
-    /// Environment of that client, for further ones such as that of `quipu-sqlite`.
+    /// Environment of [`client`](Self::client). Pass it to further clients, such as the one of `quipu-sqlite`.
     pub fn environment(&self) -> Environment {
         self.environment.clone()
     }
@@ -152,9 +156,9 @@ impl Node {
     /// Hands leaderships over, lets requests finish, and releases the ports and the data directory. Any number of tasks may
     /// call it, and all return after the end.
     pub async fn shutdown(&self) {
-        let _only = self.shutting_down.lock().await;
+        let _shutdown_lock = self.shutting_down.lock().await;
         let Some(Running { server, disk, collectors }) = self.running.lock().take() else { return };
-        // Calls that wait for the node release it.
+        // This ends the calls in `until_shutdown`, which then drop their references to the server.
         let _ = self.has_shut_down.set(());
         server.shutdown().await;
         drop((server, collectors));
@@ -173,6 +177,7 @@ impl Node {
         self.running.lock().as_ref().map(|running| Arc::clone(&running.server))
     }
 
+    /// Runs `call` with the server. Fails if the node is shut down before the call completes.
     async fn until_shutdown<T>(&self, call: impl AsyncFnOnce(Arc<Server>) -> T) -> Result<T, Failure> {
         let shut_down = || Failure { reason: SHUT_DOWN.to_owned(), is_removed: false };
         let server = self.server().ok_or_else(shut_down)?;

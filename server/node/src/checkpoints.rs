@@ -4,7 +4,8 @@
 //!   begin ─▶ put chunks, … ─▶ commit: a majority pins and fsyncs all chunks below the root ─▶ command in the log
 //! ```
 //!
-//! The [chunks](crate::chunks) of a checkpoint travel beside the log. Only its root is in a command.
+//! The [chunks](crate::chunks) of a checkpoint are copied outside of Raft. The log's command contains only the hash of
+//! the root chunk.
 //!
 //! Invariant: A checkpoint is proposed only after a majority of the voters has fsynced all its chunks.
 
@@ -70,8 +71,8 @@ impl Checkpoints {
         Ok(log.run_checkpoint(Action::Begin(request)).await??)
     }
 
-    /// Stores chunks of `upload` on a majority, and pins them. Returns the positions of those that
-    /// have no data and are missing here.
+    /// Stores chunks of `upload` on a majority, and pins them. A chunk without data is only pinned. Returns the
+    /// positions in `chunks` of the chunks without data that this node lacks, so that the client can send them.
     ///
     /// # Errors
     /// The call may be repeated, unless the upload has ended for lack of space.
@@ -86,8 +87,8 @@ impl Checkpoints {
         handle_chunk_error(log, upload, stored).await
     }
 
-    /// Turns `upload` into a checkpoint with this `root` and so many `bytes`. Returns `None` while
-    /// replicas are still copying or checking chunks: the caller repeats the call.
+    /// Turns `upload` into a checkpoint with this `root` and a size of `bytes`. Returns `None` while replicas are still
+    /// copying or checking chunks: the caller repeats the call.
     ///
     /// # Errors
     /// The call may be repeated, whatever the outcome of the first attempt.
@@ -159,7 +160,8 @@ impl Checkpoints {
         Ok(fetcher.fetch_or_read_again(hash).await?)
     }
 
-    /// Ends the uploads that only take space, in the logs that this node leads.
+    /// Aborts expired uploads in the logs that this node leads, and all uploads of a log that lacks space. Never
+    /// completes.
     pub(crate) async fn expire_uploads(self) {
         let clock = self.context.clock();
         loop {
@@ -184,14 +186,15 @@ fn commit_command(config: &LogConfig, upload: CheckpointId, root: Digest, bytes:
     stored::CommitCheckpoint { upload: upload.get(), bytes, root: root.to_bytes(), keep, trim }
 }
 
-/// Returns the `outcome` of an operation on the chunks of `upload`, after it has dealt with two errors.
+/// Returns the `outcome` of an operation on the chunks of `upload`. If a chunk is missing because the upload has ended,
+/// reports that end instead. If a disk has no space, aborts the upload.
 async fn handle_chunk_error<T>(
     log: &LogReplica,
     upload: CheckpointId,
     outcome: Result<T, ChunkError>,
 ) -> Result<T, CheckpointError> {
     match outcome {
-        // The chunks of an upload that has ended are removed. The caller has to learn of the end instead.
+        // A chunk may be missing because its upload has ended. `renew` then fails with the more helpful error.
         Err(ChunkError::Missing(_)) => {
             log.linearizable_range().await?;
             renew(log, upload).await?;
@@ -213,14 +216,15 @@ async fn end_futile_uploads(log: &LogReplica) {
         return;
     }
     let lacks_space = log.space_shortage().is_some();
-    for (upload, _) in uploads.into_iter().filter(|(_, left)| lacks_space || left.is_zero()) {
+    for (upload, _) in uploads.into_iter().filter(|(_, time_left)| lacks_space || time_left.is_zero()) {
         if log.run_checkpoint::<bool>(Action::Abort(upload.get())).await.is_err() {
             return;
         }
     }
 }
 
-/// Checks that this replica leads and that `upload` is running. Renews it now and then.
+/// Fails if `upload` has ended. Proposes a renewal unless this replica leads and the upload was renewed recently. On a
+/// follower, that proposal fails with the leader's name.
 async fn renew(log: &LogReplica, upload: CheckpointId) -> Result<(), CheckpointError> {
     if log.has_upload_ended(upload) {
         return Err(CheckpointRefusal::Gone.into());

@@ -16,21 +16,21 @@ pub(crate) const MIN_SCRUB_INTERVAL: Duration = Duration::from_secs(1);
 /// Configuration of a node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// Its number.
+    /// Id of the node.
     pub node: NodeId,
     /// Address at which peers and clients reach the node, `host:port`.
     pub address: String,
-    /// Options for finding and reaching its cluster.
+    /// Options for finding and reaching the cluster.
     pub bootstrap: BootstrapOptions,
-    /// Timing and limits of its groups.
+    /// Timing and limits of Raft groups.
     pub group: GroupOptions,
-    /// Limits of its logs.
+    /// Limits of logs.
     pub log: LogOptions,
     /// Limits of sleeping and waking logs.
     pub sleep: SleepOptions,
-    /// Layout and checks of its disk.
+    /// Layout and checks of the disk.
     pub storage: StorageOptions,
-    /// Its object store, and the limits of key compaction.
+    /// The object store, and the limits of key compaction.
     pub archive: ArchiveOptions,
     /// Largest accepted difference between this node's clock and the median of its peers'
     /// clocks. While the difference may be larger, the node trims nothing by age, and stamps
@@ -41,7 +41,7 @@ pub struct NodeConfig {
     /// Longest time for a change of the catalog. After that, the caller gets an error that the
     /// catalog is unavailable.
     pub catalog_deadline: Duration,
-    /// Sources of the parts of its status that lie outside this crate.
+    /// Sources of the facts in the node's status that this crate does not know.
     pub process: ProcessInfo,
 }
 
@@ -78,15 +78,14 @@ pub struct SleepOptions {
     pub background_wake_ups: usize,
     /// Largest number of logs that the node wakes at a time for clients.
     pub concurrent_wake_ups: usize,
-    /// Number of awake replicas from which on only logs in constant use stay awake, and further
-    /// wake-ups wait.
+    /// Limit on awake replicas. At this number, only logs in constant use stay awake, and further wake-ups wait.
     pub max_awake_logs: usize,
 }
 
 /// Layout and checks of a node's disk.
 #[derive(Clone, Copy, Debug)]
 pub struct StorageOptions {
-    /// Layout of its journal.
+    /// Layout of the journal.
     pub journal: JournalConfig,
     /// Bytes of sealed segments that are read per second to find corruption; 0 disables this.
     pub scrub_bytes_per_second: u64,
@@ -104,7 +103,7 @@ pub struct ArchiveOptions {
     pub store: Option<quipu_objects::Store>,
     /// Memory for indexes and extents that were read, in bytes.
     pub cache_bytes: u64,
-    /// Size of an object, and of new records that are worth a rewrite, in bytes.
+    /// Target size of an object, in bytes. Also the amount of new records that is worth a rewrite.
     pub step_bytes: u64,
     /// Maximum number of new keys in one key compaction.
     pub max_keys: usize,
@@ -113,13 +112,13 @@ pub struct ArchiveOptions {
 }
 
 impl ArchiveOptions {
-    /// See [`cache_bytes`](Self::cache_bytes).
+    /// Default memory for cached indexes and extents.
     pub const CACHE_BYTES: u64 = 256 << 20;
-    /// See [`step_bytes`](Self::step_bytes).
+    /// Default size of an object.
     pub const STEP_BYTES: u64 = 4 << 20;
-    /// See [`max_keys`](Self::max_keys). So many fill a hash table of 50 MiB.
+    /// Default number of new keys in one key compaction. These keys fill a hash table of 50 MiB.
     pub const MAX_KEYS: usize = 1_835_000;
-    /// See [`busy_bytes_per_second`](Self::busy_bytes_per_second).
+    /// Default read rate of rewrites on a busy node.
     pub const BUSY_BYTES_PER_SECOND: u64 = 2 << 20;
 }
 
@@ -138,21 +137,21 @@ pub struct ProcessInfo {
 }
 
 impl NodeConfig {
-    /// See [`SleepOptions::after`].
+    /// Default time without requests after which a log sleeps.
     pub const SLEEP_AFTER: Duration = Duration::from_secs(30);
-    /// See [`SleepOptions::background_wake_ups`].
+    /// Default number of logs that are woken at a time for resyncs and retention.
     pub const BACKGROUND_WAKE_UPS: usize = 64;
-    /// See [`SleepOptions::concurrent_wake_ups`].
+    /// Default number of logs that are woken at a time for clients.
     pub const CONCURRENT_WAKE_UPS: usize = 16;
-    /// See [`SleepOptions::max_awake_logs`].
+    /// Default limit on awake replicas.
     pub const MAX_AWAKE_LOGS: usize = 4_096;
-    /// See [`StorageOptions::scrub_bytes_per_second`].
+    /// Default rate at which sealed segments are read to find corruption.
     pub const SCRUB_BYTES_PER_SECOND: u64 = 8 << 20;
-    /// See [`StorageOptions::scrub_interval`].
+    /// Default time between the starts of two scrubs.
     pub const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-    /// See [`max_clock_skew`](Self::max_clock_skew).
+    /// Default limit on the difference between this node's clock and the clocks of its peers.
     pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(10);
-    /// See [`default_batch_bytes`](Self::default_batch_bytes).
+    /// Default size limit of a batch, for a log that sets none.
     pub const DEFAULT_BATCH_BYTES: u32 = 1 << 20;
     /// Default of `founding_delay`: longer than a peer's pause between two attempts to connect.
     pub const FOUNDING_DELAY: Duration = Duration::from_millis(1_500);
@@ -212,6 +211,7 @@ impl NodeConfig {
         members
     }
 
+    /// Checks the node ids, this node's address among the peers, and the timing of groups.
     pub(crate) fn validate(&self) -> Result<(), ConfigError> {
         for node in self.members().into_keys() {
             if node.get() == 0 || node.get() >= FIRST_ALLOTTED_REPLICA {

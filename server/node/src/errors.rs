@@ -10,7 +10,7 @@ use super::config::ConfigError;
 /// A node could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeStartError {
-    /// Its configuration contradicts itself.
+    /// The node's configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The identity file of the data directory cannot be read.
@@ -108,7 +108,7 @@ pub enum Fatal {
     /// The node was removed from its cluster. Its data is left unchanged.
     #[error("node {node} was removed from its cluster, and leaves its data directory as it is")]
     Removed {
-        /// Its number.
+        /// Id of the node.
         node: NodeId,
     },
     /// The data directory belongs to one cluster, and the peers to another. Nothing was changed
@@ -245,7 +245,7 @@ pub enum LogLookupError {
     /// The log sleeps, and has waited too long for its turn to wake up.
     #[error("the log sleeps, and {limit} others are being woken")]
     WakeUpsExhausted {
-        /// See [`SleepOptions::concurrent_wake_ups`](super::SleepOptions::concurrent_wake_ups).
+        /// The configured number of [concurrent wake-ups](super::SleepOptions::concurrent_wake_ups).
         limit: u64,
     },
     /// This node's replica is not running yet, or not any more.
@@ -258,7 +258,7 @@ pub enum LogLookupError {
     },
 }
 
-/// `node 2 belongs` or `nodes 2, 3 belong`.
+/// Formats the subject and verb of an error message: `node 2 belongs` or `nodes 2, 3 belong`.
 fn subject(nodes: &[NodeId]) -> String {
     let named: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     match named.len() {

@@ -1,4 +1,5 @@
-//! Groups that the [reconciler](super::reconciler) has to check again. Components below it add them.
+//! Groups that the [reconciler](super::reconciler) has to check again. Components that cannot call the reconciler,
+//! because it depends on them, add groups here.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,7 @@ pub(crate) struct ReconcileQueue {
 }
 
 impl ReconcileQueue {
-    /// Makes the reconciler check now that this node has its part in `group`, as assigned by the catalog.
+    /// Makes the reconciler check now that this node's replica of `group` is as the catalog assigns it.
     pub(crate) fn push(&self, group: LogId) {
         self.push_for_next_pass(group);
         self.request_pass();
@@ -25,10 +26,12 @@ impl ReconcileQueue {
         self.groups.lock().insert(group);
     }
 
+    /// Makes the reconciler begin its next pass without waiting for its timer.
     pub(crate) fn request_pass(&self) {
         self.pass_requested.notify_one();
     }
 
+    /// Completes once a pass has been requested.
     pub(crate) async fn pass_is_requested(&self) {
         self.pass_requested.notified().await;
     }

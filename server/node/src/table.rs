@@ -24,7 +24,7 @@ use quipu_storage::KvError;
 use quipu_storage::journal::ReplicaKey;
 use tokio::sync::Notify;
 
-/// Number of notifications that all logs share. One for each log would cost memory.
+/// Number of notifiers for changes of state. Logs share them by their ids, because one for each log would cost memory.
 const SIGNALS: usize = 1024;
 
 /// Largest number of sleeping replicas whose views are kept for further reads.
@@ -104,7 +104,7 @@ impl RunState {
     }
 }
 
-/// One sleep of one replica. Its entries and its vote do not change during a sleep.
+/// Identifies one sleep of one replica. The replica's entries and its vote do not change during a sleep.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SleepId(u64);
 
@@ -113,7 +113,7 @@ pub(crate) struct SleepId(u64);
 pub(crate) struct Sleeper {
     replica: ReplicaId,
     sleep: SleepId,
-    /// Time at which it stopped; `None` if it has not run since the node started.
+    /// Monotonic time at which the replica stopped; `None` if it has not run since the node started.
     pub(crate) since: Option<Duration>,
     /// Term whose leader has put the log to sleep, if that is known.
     pub(crate) ended_term: Option<Term>,
@@ -121,16 +121,17 @@ pub(crate) struct Sleeper {
     pub(crate) is_behind: bool,
     /// True if a trim is due, and another replica was given time to propose it.
     pub(crate) is_trim_overdue: bool,
-    /// True once a check has found that its saved state covers all its entries.
+    /// True once a check has found that the replica's saved state covers all its entries.
     pub(crate) is_applied: bool,
-    /// See [`LogView::record_bytes`]. Known after the first check.
+    /// Size of the replica's readable batches in the journal. Known after the first check.
     pub(crate) record_bytes: u64,
-    /// Known after the first check, or the first read.
+    /// The replica's range. Known after the first check, or the first read.
     pub(crate) range: Option<SleepingRange>,
     /// Time of the next check.
     check_at: Option<Duration>,
-    /// See [`LogView::disk_usage`]. Known after the first check.
+    /// The size that [`LogView::disk_usage`] reports. Known after the first check.
     bytes: u64,
+    /// The hold that keeps most of these bytes, if any.
     hold: Option<Box<DiskHold>>,
 }
 
@@ -152,13 +153,14 @@ pub(crate) enum NextCheck {
 /// Repairs of one replica since the node started.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RepairStatus {
-    /// Time at which its present damage was found.
+    /// Time at which the replica's present damage was found; `None` if it is intact.
     pub(crate) since: Option<Timestamp>,
-    /// Number of entries that were fetched for it.
+    /// Number of entries that were fetched from peers to repair the replica.
     pub(crate) refetched: u64,
-    /// Number of times that it stopped, was found intact and started again.
+    /// Number of times that the replica was restarted after a failure or a repair, or fell asleep without saving its
+    /// state.
     pub(crate) restarts: u64,
-    /// True if no peer had a copy of its damaged entries when all last answered.
+    /// True if no peer had a copy of the damaged entries, when all peers last answered.
     pub(crate) is_beyond_repair: bool,
 }
 
@@ -195,7 +197,7 @@ impl Default for Signals {
 }
 
 impl Signals {
-    fn of(&self, log: LogId) -> &Notify {
+    fn for_log(&self, log: LogId) -> &Notify {
         &self.states[usize::try_from(log.get() % SIGNALS as u64).unwrap_or_default()]
     }
 }
@@ -203,6 +205,7 @@ impl Signals {
 /// Content of a [`ReplicaTable`].
 #[derive(Default)]
 pub(crate) struct LocalReplicas {
+    /// The replicas that do not sleep, including failed ones.
     active: BTreeMap<LogId, AssignedReplica>,
     asleep: BTreeMap<LogId, Sleeper>,
     /// Sleeping replicas by the time of their next check.
@@ -211,14 +214,18 @@ pub(crate) struct LocalReplicas {
     sizes: BTreeSet<(u64, LogId)>,
     /// Sleeping replicas whose cursors this node reports in its metrics.
     pub(crate) with_cursors: BTreeSet<LogId>,
+    /// Cached views of sleeping replicas, at most [`CACHED_VIEWS`].
     views: BTreeMap<LogId, LogView>,
     /// Replicas that are no founders, and are not known to vote yet. See [`readiness`](super::readiness).
     pub(crate) joining: BTreeSet<LogId>,
     /// Replicas that are not known to have caught up since they failed, or since the node started or lost its cluster.
     pub(crate) returning: BTreeSet<LogId>,
-    /// Replicas of lost groups, which are in neither set. True for those that were joining.
+    /// Replicas of lost groups, which are in neither `joining` nor `returning`. The value is true if the replica was
+    /// joining.
     pub(crate) lost: BTreeMap<LogId, bool>,
+    /// Number of sleeps so far, from which the next [`SleepId`] is made.
     sleeps: u64,
+    /// True once the node has ended. No replica is added any more.
     is_closed: bool,
     signals: Arc<Signals>,
 }
@@ -246,7 +253,7 @@ impl ReplicaTable {
     ) -> T {
         loop {
             // The future receives notifications from here on, so that no change after the look is missed.
-            let changed = self.signals.of(log).notified();
+            let changed = self.signals.for_log(log).notified();
             let here = self.lock().get(log);
             if let Some(value) = look(here) {
                 return value;
@@ -325,10 +332,11 @@ impl LocalReplicas {
         self.asleep.get(&log).is_some_and(|sleeper| sleeper.sleep == sleep)
     }
 
-    /// Gives `key` a state other than [`RunState::Asleep`].
+    /// Gives `key` a state other than [`RunState::Asleep`], in place of any replica of its log. A failed replica
+    /// becomes returning. Adds nothing after the node has ended.
     pub(crate) fn set(&mut self, key: ReplicaKey, state: RunState) {
         assert!(!matches!(state, RunState::Asleep(_)), "each sleep gets a new id");
-        self.take(key.group);
+        self.clear_row(key.group);
         if !self.is_closed {
             if matches!(state, RunState::Failed { .. }) {
                 self.mark_returning(key.group);
@@ -343,7 +351,7 @@ impl LocalReplicas {
 
     /// Begins a sleep of `key`, with a check at the given time. Returns `None` if the node has ended.
     pub(crate) fn set_asleep(&mut self, key: ReplicaKey, check_at: Duration) -> Option<&mut Sleeper> {
-        self.take(key.group);
+        self.clear_row(key.group);
         if !self.is_closed {
             self.sleeps += 1;
             let sleep = SleepId(self.sleeps);
@@ -360,15 +368,16 @@ impl LocalReplicas {
         sleeper.is_behind = true;
         self.schedule_check(log, now);
         // Readers that wait for these entries wake the replica before its turn.
-        self.signals.of(log).notify_waiters();
+        self.signals.for_log(log).notify_waiters();
         true
     }
 
-    /// Removes the replica of `log`. If it was absent, so is the one that is added next.
+    /// Removes the replica of `log`. Its absence is kept, and applies to the replica that is added next.
     pub(crate) fn remove(&mut self, log: LogId) {
-        self.take(log);
+        self.clear_row(log);
     }
 
+    /// Marks the replica of `log` as joining. For a lost group, that takes effect once it is no longer lost.
     pub(crate) fn mark_joining(&mut self, log: LogId) {
         match self.lost.get_mut(&log) {
             Some(was_joining) => *was_joining = true,
@@ -378,13 +387,15 @@ impl LocalReplicas {
         }
     }
 
+    /// Marks the replica of `log` as returning, unless its group is lost.
     pub(crate) fn mark_returning(&mut self, log: LogId) {
         if !self.lost.contains_key(&log) {
             self.returning.insert(log);
         }
     }
 
-    /// Returns false if the replica of `log` was not joining or returning.
+    /// Marks the group of an absent replica as lost. Returns false and changes nothing if the replica is neither
+    /// joining nor returning, which includes a group that is marked already.
     pub(crate) fn mark_lost(&mut self, log: LogId) -> bool {
         let was_joining = self.joining.remove(&log);
         let was_returning = self.returning.remove(&log);
@@ -394,6 +405,7 @@ impl LocalReplicas {
         was_joining || was_returning
     }
 
+    /// Makes the replica of a group that was marked as lost absent again, and schedules a check of it.
     pub(crate) fn unmark_lost(&mut self, log: LogId) {
         let Some(was_joining) = self.lost.remove(&log) else { return };
         self.returning.insert(log);
@@ -410,12 +422,13 @@ impl LocalReplicas {
         self.lost.remove(&log);
     }
 
-    /// True unless the replica of `log` is known to be a voter.
+    /// Returns true if the replica of `log` is new, and not known to be a voter yet, even if its group is lost.
     pub(crate) fn is_joining(&self, log: LogId) -> bool {
         self.joining.contains(&log) || self.lost.get(&log) == Some(&true)
     }
 
-    fn take(&mut self, log: LogId) {
+    /// Removes the replica of `log` with its scheduled check and cached data, and notifies the tasks that wait for it.
+    fn clear_row(&mut self, log: LogId) {
         self.active.remove(&log);
         if let Some(sleeper) = self.asleep.remove(&log) {
             self.checks.remove(&(sleeper.check_at.unwrap_or_default(), log));
@@ -423,7 +436,7 @@ impl LocalReplicas {
             self.with_cursors.remove(&log);
             self.views.remove(&log);
         }
-        self.signals.of(log).notify_waiters();
+        self.signals.for_log(log).notify_waiters();
     }
 
     /// Removes all replicas for good, and returns the active ones.
@@ -501,7 +514,7 @@ impl LocalReplicas {
     /// Keeps the view of a sleeping replica until it wakes up, or until there are too many.
     pub(crate) fn cache_view(&mut self, view: LogView) {
         if self.views.len() >= CACHED_VIEWS {
-            // Metrics read the oldest logs again and again.
+            // The newest log is evicted, because metrics read the oldest logs again and again.
             self.views.pop_last();
         }
         self.views.insert(view.key().group, view);

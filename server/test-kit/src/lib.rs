@@ -32,7 +32,8 @@ use quipu_sdk::{Client, Environment, LogName};
 
 pub use crate::node::Node;
 
-/// Founders repeat their first requests after pauses up to this long, which only a real network needs.
+/// Longest sleep while the cluster is founded. The founders' usual pauses between retries are needed only on a real
+/// network.
 const FOUNDING_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Starts a cluster with the nodes `1..=nodes`, and returns once all of them serve.

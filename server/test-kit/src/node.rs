@@ -18,8 +18,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 const SETTINGS: [(&str, u64); 3] =
     [("journal.segment_bytes", 1 << 20), ("raft.founding_delay_ms", 0), ("server.reflection", 0)];
 
-/// Interval and limit of a wait for a state of the node.
+/// Pause between two looks at a node for which a test waits.
 const INTERVAL: Duration = Duration::from_millis(10);
+/// Longest such wait. After it, the test fails.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A machine with a disk, on which a node runs unless it was stopped.
@@ -30,10 +31,13 @@ pub struct Node {
     machine: Mutex<Machine>,
 }
 
+/// The state of a machine that outlives its node's process.
 struct Machine {
     disk: Arc<MemoryDisk>,
     kv: Arc<MemoryKv>,
+    /// Size limit of the disk, which is applied again after a crash.
     disk_limit: Option<u64>,
+    /// The running node, and a guard that ends all its tasks when it is dropped.
     process: Option<(Arc<Server>, DropGuard)>,
 }
 
@@ -75,7 +79,8 @@ impl Node {
         self.config.node()
     }
 
-    /// A new client on this machine, like that of an embedded node. It is [cut off](Self::cut_off) with it.
+    /// Creates a client on this machine, like the client of an embedded node. [`cut_off`](Self::cut_off) affects it
+    /// too.
     pub fn client(&self) -> Client {
         Client::new(self.client_config(), self.environment()).expect("the defaults are valid")
     }
@@ -111,7 +116,7 @@ impl Node {
         };
         let ended = CancellationToken::new();
         let tasks = Arc::new(ProcessTasks { outer: Arc::clone(&self.environment.tasks), ended: ended.clone() });
-        // The replicas of the test are no part of the node's readiness.
+        // The node gets its own list of states, so that the test's state replicas do not count for its readiness.
         let outside = NodeEnvironment {
             environment: Environment { tasks, states: Arc::default(), ..self.environment() },
             disk,
@@ -155,6 +160,7 @@ impl Node {
         self.wait_while(|server| server.node().journal().low_space().map(|_| "it lacks space".to_owned())).await;
     }
 
+    /// Waits until the node takes part in its cluster.
     pub(crate) async fn serving(&self) {
         self.server().ready().await.unwrap_or_else(|error| panic!("node {} has failed: {error}", self.id()));
     }
@@ -174,6 +180,7 @@ impl Node {
         server.unwrap_or_else(|| panic!("node {} does not run: start it first", self.id()))
     }
 
+    /// Polls until `obstacle` returns `None`. Panics with the last obstacle after [`PATIENCE`].
     async fn wait_while(&self, obstacle: impl Fn(&Server) -> Option<String>) {
         let mut waited = Duration::ZERO;
         while let Some(obstacle) = obstacle(&self.server()) {

@@ -1,4 +1,5 @@
-//! Values that take long to load. Each is loaded once, by a task of its own, for all callers.
+//! A cache for values that take long to load, such as extents. Concurrent callers share one load, which runs in its own
+//! task.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,18 +14,20 @@ use tokio::sync::{Semaphore, oneshot};
 use super::error::ArchiveError;
 use crate::context::NodeContext;
 
-/// Maximum numbers of loads that run, and of those that run or wait.
+/// Maximum number of loads that run at the same time.
 const MAX_RUNNING: usize = 8;
+/// Maximum number of loads that run or wait. Further ones are refused.
 const MAX_LOADS: usize = 256;
 
-/// Size that is counted for a value beside its own.
+/// Bytes that are added to the size of each value, for the cache's bookkeeping.
 const OVERHEAD_BYTES: u64 = 256;
 
 type Key = (LogId, Digest);
 
-/// Drops the least recently used values beyond its size, but never the newest one.
+/// Evicts the least recently used values when it exceeds its size. The newest value stays even if it is too large.
 pub(super) struct Cache<T> {
     state: Arc<Mutex<Values<T>>>,
+    /// One permit for each load that may run.
     turns: Arc<Semaphore>,
 }
 
@@ -34,11 +37,12 @@ type Load<T> = Shared<oneshot::Receiver<Result<T, ArchiveError>>>;
 struct Cached<T> {
     value: T,
     bytes: u64,
-    /// Its key in [`Values::by_use`].
+    /// Key of this value in [`Values::by_use`]. A higher number means a more recent use.
     last_use: u64,
 }
 
 struct Values<T> {
+    /// The loads that run or wait.
     loads: BTreeMap<Key, Load<T>>,
     values: BTreeMap<Key, Cached<T>>,
     /// The keys of the values, from the least recently used one on.
@@ -79,6 +83,7 @@ impl<T: Clone + Send + Sync + 'static> Cache<T> {
             }
             state.loads[&key].clone()
         };
+        // The load's task sends no result only if it was dropped, which happens when the node ends.
         loaded.await.unwrap_or(Err(ArchiveError::Overtaken))
     }
 

@@ -35,7 +35,8 @@ impl ExtentCutter {
         self.max_bytes
     }
 
-    /// Adds a batch that was appended at the `times` of that span. If it begins a new extent, returns the previous one.
+    /// Adds a batch. Only the append times are taken from `times`. If the batch begins a new extent, returns the
+    /// previous one.
     pub(super) fn push(&mut self, batch: &[u8], times: Span) -> Result<Option<ExtentData>, BatchError> {
         let header = BatchHeader::parse_sparse(batch)?;
         let span = Span {

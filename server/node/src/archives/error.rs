@@ -12,7 +12,7 @@ use quipu_state::log::ReadError;
 use crate::chunks::ChunkError;
 use crate::errors::CatalogError;
 
-/// Error of an operation on an archive. Each may be repeated.
+/// Error of an operation on an archive. The operation may be repeated after any of these errors.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ArchiveError {
     /// The log, its leader or its configuration has changed meanwhile.
@@ -21,7 +21,7 @@ pub enum ArchiveError {
     /// The node has no object store.
     #[error("node {0} has no object store: set archive.store on all nodes")]
     NoStore(NodeId),
-    /// The store lacks the object with this name, which identifies it.
+    /// The store lacks the identity object with this name, so it is not the cluster's store.
     #[error(
         "the object store is not that of the cluster, since it lacks {0}: check that it is mounted, and that archive.store \
          is right. If it was lost as a whole, see `quipu tier adopt`"
@@ -64,7 +64,8 @@ impl ArchiveError {
         Self::Invalid(reason.to_string())
     }
 
-    /// Returns true if chunks do not exist. That is a loss only if the newest archive names them.
+    /// Returns true if chunks are missing or data is malformed. Records are lost only if this concerns the log's newest
+    /// archive, since the chunks of a replaced archive are deleted.
     pub(super) fn is_missing(&self) -> bool {
         match self {
             Self::Chunks(error) => matches!(**error, ChunkError::Missing(_)),

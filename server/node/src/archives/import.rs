@@ -27,14 +27,15 @@ pub struct ImportedRecords {
 }
 
 impl Archives {
-    /// Adds the batches of `records` if `log` ends where it expects. Returns the log's end.
+    /// Adds the batches of `records` if `log` ends at [`ImportedRecords::expected_end`], and otherwise adds nothing.
+    /// Returns the log's end in both cases.
     ///
     /// # Errors
     /// The call may be repeated, whatever the outcome of the first attempt.
     pub async fn import(&self, log: &LogReplica, records: ImportedRecords) -> Result<Offset, ArchiveError> {
         let ImportedRecords { expected_end, start, gaps_end, .. } = records;
         let batches = self.compute(move || split_and_check(records)).await??;
-        let _only = log.lock_for_rewrite().ok_or(ArchiveError::Overtaken)?;
+        let _rewrite_lock = log.lock_for_rewrite().ok_or(ArchiveError::Overtaken)?;
         let _awake = log.activity().keep_awake();
         let mut writer = ArchiveWriter::begin(self, log).await?;
         if writer.before.end != expected_end {
@@ -85,7 +86,10 @@ fn split_and_check(records: ImportedRecords) -> Result<Vec<Bytes>, ArchiveError>
         // The first batch may begin before the log's start, since a trim does not cut batches.
         let next = end.max(start);
         let has_gap = has_gap_after(&batch, next.max(gaps_end))?;
-        if base < end || header.end().get() <= next || base > next.max(gaps_end) || has_gap {
+        let overlaps_previous = base < end;
+        let has_no_new_record = header.end().get() <= next;
+        let begins_after_gap = base > next.max(gaps_end);
+        if overlaps_previous || has_no_new_record || begins_after_gap || has_gap {
             return Err(ArchiveError::Invalid(format!("the batch at offset {base} does not continue at {next}")));
         }
         end = header.end().get();

@@ -4,8 +4,9 @@
 //!   root ─▶ lists ─▶ page, page, …, chunks of the extents that are on the replicas
 //! ```
 //!
-//! A *page* is a chunk with the descriptions of some extents. Pages and lists end where their hashes say so. So a change
-//! at either end of an archive changes few of them, and the replicas have the others already.
+//! A *page* is a chunk with the descriptions of some extents. A *list* is a chunk that names other chunks. The
+//! boundaries of pages and lists depend on the hashes of their entries, not on their positions. So a change at either
+//! end of an archive changes few pages and lists, and the replicas have the others already.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -23,21 +24,23 @@ use crate::chunks::ChunkError;
 /// Size at which a page ends at the latest.
 const PAGE_BYTES: usize = 128 << 10;
 
-/// Number of spans of each size in an outline. The first ones are single extents, and then the size doubles.
+/// Number of spans of each size in an *outline*: the coarse list of spans that the state machine keeps in place of the
+/// index. The first spans are single extents, and then their size doubles.
 const SPANS_PER_SIZE: usize = 4;
 
 /// Batches that are stored and read together.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Extent {
     pub(super) span: Span,
-    /// Hashes of its chunks, or the one of its object. Not empty. All chunks but the last have the average size, rounded up.
+    /// Hashes of the extent's chunks, or the single hash of its object. Empty only while the writer uploads the object.
+    /// All chunks but the last have the average size, rounded up.
     pub(super) hashes: Vec<Digest>,
     /// Name of its object; `None` if it is stored as chunks.
     pub(super) object: Option<String>,
 }
 
 impl Extent {
-    /// Its chunks with their sizes; none if it is an object.
+    /// Returns the extent's chunks with their sizes. An extent that is stored as an object has none.
     fn chunks(&self) -> Vec<ChunkRef> {
         if self.object.is_some() {
             return Vec::new();
@@ -75,7 +78,7 @@ impl Extent {
 #[derive(Default)]
 pub(crate) struct Index {
     pub(crate) extents: Vec<Extent>,
-    /// Hashes of its root, its lists and its pages.
+    /// Hashes of the chunks that store the index itself: the root, the lists and the pages.
     pub(super) chunks: BTreeSet<Digest>,
 }
 
@@ -114,8 +117,8 @@ impl Index {
 
     /// The extents whose last offset is among `offsets`.
     pub(super) fn extents_ending_in(&self, offsets: Range<Offset>) -> &[Extent] {
-        let later = self.extents_from(offsets.start);
-        &later[..later.partition_point(|extent| extent.span.end <= offsets.end.get())]
+        let remaining = self.extents_from(offsets.start);
+        &remaining[..remaining.partition_point(|extent| extent.span.end <= offsets.end.get())]
     }
 
     fn add_page(&mut self, page: Bytes) -> Result<(), ArchiveError> {
@@ -172,7 +175,7 @@ fn pages(extents: &[Extent]) -> Vec<Bytes> {
     let mut page = Vec::new();
     for (count, extent) in (1..).zip(extents) {
         assert!(!extent.hashes.is_empty(), "the extent at offset {} has no hash", extent.span.start);
-        // Encoded messages that follow each other are one message.
+        // Protobuf merges concatenated messages, so appending a page with one extent adds that extent to the page.
         page.extend(stored::ArchivePage { extents: vec![extent.encode()] }.encode_to_vec());
         // One in 256 extents ends its page, wherever it stands in the archive.
         let is_boundary = extent.hashes[0].as_bytes()[0] == 0;
@@ -187,14 +190,14 @@ fn pages(extents: &[Extent]) -> Vec<Bytes> {
 fn summary(extents: &[Extent]) -> stored::Archive {
     let end_of = |extents: &[Extent]| extents.last().map_or(0, |last| last.span.end);
     let first_local = extents.iter().take_while(|extent| extent.object.is_some()).count();
-    let (in_store, later) = extents.split_at(first_local);
+    let (in_store, rest) = extents.split_at(first_local);
     let objects = extents.iter().filter(|extent| extent.object.is_some());
     stored::Archive {
         end: end_of(extents),
         stored_end: end_of(in_store),
         stored_bytes: objects.map(|extent| extent.span.bytes).sum(),
         // Retention acts at the start, and tiering at the first extent on the replicas. The outline is exact at both.
-        outline: [outline(in_store), outline(later)].concat(),
+        outline: [outline(in_store), outline(rest)].concat(),
         ..Default::default()
     }
 }
@@ -204,9 +207,9 @@ fn outline(mut extents: &[Extent]) -> Vec<Span> {
     let mut spans = Vec::new();
     while !extents.is_empty() {
         let size = 1 << (spans.len() / SPANS_PER_SIZE);
-        let (merged, later) = extents.split_at(extents.len().min(size));
+        let (merged, rest) = extents.split_at(extents.len().min(size));
         spans.push(span_of(merged).expect("at least one extent is merged"));
-        extents = later;
+        extents = rest;
     }
     spans
 }

@@ -27,7 +27,7 @@ impl Archives {
     /// # Errors
     /// If any of these records can be read, or a hold or a checkpoint needs them. The call may be repeated.
     pub async fn accept_loss(&self, log: &LogReplica, offsets: Range<u64>) -> Result<(), ArchiveError> {
-        let _only = log.lock_for_rewrite().ok_or(ArchiveError::Overtaken)?;
+        let _rewrite_lock = log.lock_for_rewrite().ok_or(ArchiveError::Overtaken)?;
         let _awake = log.activity().keep_awake();
         let mut writer = ArchiveWriter::begin_in_store(self, log).await?;
         let outcome = self.replace_with_markers(log, &mut writer, offsets).await;
@@ -110,8 +110,8 @@ impl Archives {
         let id = self.known_store().await?;
         let missing = find_missing(store, id, objects.clone()).await?;
         let missing: Vec<String> = missing.into_iter().map(|lost| lost.object.name).collect();
-        let is_missing = BTreeSet::from_iter(&missing);
-        for object in objects.into_iter().filter(|object| !is_missing.contains(&object.name)) {
+        let missing_names = BTreeSet::from_iter(&missing);
+        for object in objects.into_iter().filter(|object| !missing_names.contains(&object.name)) {
             let start = object.kept_from;
             let end = object.offsets.end;
             if find_unreadable(store, id, vec![object]).await?.is_empty() {
@@ -163,7 +163,8 @@ async fn replace_extents(
     writer.commit(stored::CommitRewrite { archive: Some(archive), compacts: false, imported_start: None }).await
 }
 
-/// Fails if a hold or a checkpoint is before `end`. Its state could never catch up.
+/// Fails if a hold or a checkpoint needs records before `end`. The state that is built from those records could never
+/// catch up.
 fn check_is_unneeded(log: &LogReplica, end: u64) -> Result<(), ArchiveError> {
     let holds = log.hold_usages()?.into_iter().map(|usage| usage.hold);
     let Some(hold) = holds.filter(|hold| hold.offset.get() < end).min_by_key(|hold| hold.offset) else { return Ok(()) };
@@ -173,7 +174,7 @@ fn check_is_unneeded(log: &LogReplica, end: u64) -> Result<(), ArchiveError> {
     )))
 }
 
-/// Markers that take all offsets of `span`.
+/// Returns loss markers that together cover all offsets of `span`.
 fn markers_for(span: Span) -> Vec<Bytes> {
     let marker = |start: u64| {
         let count = u32::try_from(span.end - start).unwrap_or(u32::MAX).min(MAX_MARKER_SPAN);

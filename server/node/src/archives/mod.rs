@@ -12,7 +12,8 @@
 //! | [`losses`] | replaces objects that the store has lost |
 //!
 //! [`schedule`] starts the first two when they are due. They read through a [`rewrite::Rewrite`], and all four write
-//! through a [`writer::ArchiveWriter`]. [`read`] serves the readers of a log.
+//! through a [`writer::ArchiveWriter`]. [`read`] loads extents for the readers of a log. A log's configuration may ask
+//! for key compaction or for tiering, but not for both.
 //!
 //! Invariants:
 //! - An archive is proposed only after a majority has fsynced its chunks, and has found its objects in the store.
@@ -61,7 +62,7 @@ pub(crate) use store::{
     objects_from, ranges_of,
 };
 
-/// Pause between two looks at the logs that this node leads.
+/// Pause between two checks for due rewrites in the logs that this node leads.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Longest pause after a failed rewrite. The first one is [`CHECK_INTERVAL`], and each is twice as long as the last.
@@ -86,6 +87,7 @@ pub struct Archives {
     /// Limits the bytes that all rewrites and backups read while the node is busy.
     #[new(default)]
     pace: Mutex<quipu_raft::RateLimiter>,
+    /// The lost objects and other problems that this node has found in the object store.
     #[new(default)]
     findings: Findings,
 }
@@ -95,6 +97,7 @@ impl Archives {
         Arc::clone(self.chunk_replication.chunks())
     }
 
+    /// Returns the handle through which a log's replica reads its archive.
     pub(crate) fn access(self: &Arc<Self>) -> ArchiveAccess {
         ArchiveAccess { source: Some(Arc::<Self>::downgrade(self)), step_bytes: self.options().step_bytes }
     }

@@ -6,7 +6,8 @@ use quipu_state::log::LogView;
 
 use super::Archives;
 
-/// Work on a log reads so many times the bytes that the log gains, beyond the rate. So it keeps up with any appends.
+/// For each byte that is appended to a log, a rewrite or backup of that log may read this many bytes on top of the
+/// rate. So it keeps up with any rate of appends.
 const CREDIT_PER_APPENDED_BYTE: u64 = 4;
 
 /// Longest pause. A client would take a longer one for a failure.
@@ -15,6 +16,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// The bytes that one rewrite or backup may read without a pause, because its log has grown since it began.
 #[derive(Debug)]
 pub struct GrowthCredit {
+    /// The part of [`earned`](Self::earned) that is spent, or that was earned before the work began.
     used: u64,
 }
 
@@ -37,7 +39,8 @@ impl GrowthCredit {
 }
 
 impl Archives {
-    /// Returns the pause after `bytes` of `log` were read.
+    /// Charges `bytes` that were read from `log`, and returns the time for which the caller has to pause. That is zero
+    /// if `credit` covers the bytes, or if the node is not busy.
     pub fn pause_for(&self, log: &LogView, credit: &mut GrowthCredit, bytes: u64) -> Duration {
         let charged = bytes - credit.spend(log, bytes);
         let now = self.context.clock().monotonic();

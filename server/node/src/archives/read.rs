@@ -17,13 +17,14 @@ use super::error::ArchiveError;
 use super::index::{Extent, Index};
 use super::store::{StoredObject, objects_from};
 
-/// Longest wait of a reader, whose other logs may wait too. The load continues for its next attempt.
+/// Longest time that a reader waits for an extent, since it may read other logs on the same stream. The load continues,
+/// so that the reader's next attempt can find the extent in the cache.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Number of extents that are loaded before a reader needs them.
 const READ_AHEAD: usize = 3;
 
-/// Memory of an extent in an index.
+/// Estimated memory that one extent needs in a decoded index.
 const INDEX_BYTES_PER_EXTENT: u64 = 200;
 
 /// Each kind of value has its own cache, so that a store that hangs delays no other read.
@@ -38,7 +39,7 @@ impl Caches {
         Self { indexes: Cache::new(bytes / 4), chunks: Cache::new(bytes / 8), objects: Cache::new(bytes / 8 * 5) }
     }
 
-    fn of(&self, extent: &Extent) -> &Cache<Bytes> {
+    fn for_extent(&self, extent: &Extent) -> &Cache<Bytes> {
         if extent.object.is_some() { &self.objects } else { &self.chunks }
     }
 }
@@ -74,17 +75,17 @@ impl Archives {
         since: Option<Timestamp>,
     ) -> Result<Option<Bytes>, ArchiveError> {
         let index = self.cached_index(log, archive).await?;
-        let mut later = index.extents_from(from).iter();
-        let Some(extent) = later.find(|extent| since.is_none_or(|since| extent.span.newest >= since.get())) else {
+        let mut remaining = index.extents_from(from).iter();
+        let Some(extent) = remaining.find(|extent| since.is_none_or(|since| extent.span.newest >= since.get())) else {
             return Ok(None);
         };
-        let batches = self.cached(log, extent).await?;
+        let batches = self.cached_extent(log, extent).await?;
         // A reader that arrives at the first batch probably reads on.
         if since.is_none() && from.get() <= extent.span.start {
-            for next in later.take(READ_AHEAD) {
-                if self.caches.of(next).has_capacity() {
+            for next in remaining.take(READ_AHEAD) {
+                if self.caches.for_extent(next).has_capacity() {
                     // One poll starts the load, which continues without its caller.
-                    self.cached(log, next).now_or_never();
+                    self.cached_extent(log, next).now_or_never();
                 }
             }
         }
@@ -148,16 +149,17 @@ impl Archives {
         ReadError::unavailable(problem.unwrap_or_else(|| format!("{error}, and this node is looking for the cause")))
     }
 
-    async fn cached(self: &Arc<Self>, log: LogId, extent: &Extent) -> Result<Bytes, ArchiveError> {
+    /// Returns the batches of `extent` from the cache, and loads them if they are not there.
+    async fn cached_extent(self: &Arc<Self>, log: LogId, extent: &Extent) -> Result<Bytes, ArchiveError> {
         let archives = Arc::clone(self);
         let owned = extent.clone();
         let load = async move { Ok((archives.load(log, &owned).await?, owned.span.bytes)) };
         // Extents of different archives may begin with the same chunk.
         let hash = quipu_protocol::Digest::of_fields(extent.hashes.iter().map(|hash| Some(&hash.as_bytes()[..])));
-        self.caches.of(extent).get(&self.context, (log, hash), load).await
+        self.caches.for_extent(extent).get(&self.context, (log, hash), load).await
     }
 
-    /// Reads the batches of `extent`, past the cache.
+    /// Reads the batches of `extent` without using the cache.
     pub(super) async fn load(&self, log: LogId, extent: &Extent) -> Result<Bytes, ArchiveError> {
         if let Some(name) = &extent.object {
             point!("object-read");
@@ -179,6 +181,7 @@ impl Archives {
         let Some(log) = self.table.state(key).and_then(|state| state.log().cloned()) else { return false };
         let rewrite = archive.rewrite();
         let confirmed = async move { log.group().barrier().await.is_ok() && log.archive().rewrite() == rewrite };
-        self.context.environment().tasks.start("archive-load", confirmed).await == Some(true)
+        let outcome = self.context.environment().tasks.start("archive-load", confirmed).await;
+        outcome == Some(true)
     }
 }

@@ -129,6 +129,8 @@ async fn read_extent<'a>(archives: &Archives, log: LogId, extent: &'a Extent) ->
 
 /// Reads the first batches that begin before the end of `offsets` from the journal.
 async fn read_entries(log: &LogReplica, offsets: &Range<Offset>) -> Result<Portion<'static>, ReadError> {
+    // `read` returns only committed records. Key compaction relies on that: an aborted record must not supersede any
+    // other.
     let mut read = log.read(offsets.start, PORTION_BYTES).await?;
     while let Some(Ok(base)) = read.batches.last().map(PlacedBatch::base_offset)
         && base >= offsets.end

@@ -1,4 +1,7 @@
 //! Starts the rewrites that are due in the logs that this node leads, and repeats those that fail.
+//!
+//! Only logs that are awake are visited. The [checks of sleeping replicas](crate::replicas) wake a log when its next
+//! rewrite is due.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +24,7 @@ const BACKUP_DELAY: Duration = Duration::from_secs(10);
 /// Time after such a delay in which no backup delays them again, so that backups cannot starve them.
 const UNDELAYED: Duration = Duration::from_secs(5);
 
-/// Rewrites that run beside each other, and share a limit.
+/// A class of rewrites. Each lane has its own loop, and its own limit on the rewrites that run at a time.
 #[derive(Clone, Copy, PartialEq)]
 enum RewriteLane {
     KeyCompaction,
@@ -29,7 +32,7 @@ enum RewriteLane {
 }
 
 impl RewriteLane {
-    fn of(work: &Work) -> Self {
+    fn for_work(work: &Work) -> Self {
         match work {
             Work::CompactKeys { .. } => Self::KeyCompaction,
             Work::MoveToStore { .. } | Work::Tidy => Self::Others,
@@ -54,7 +57,9 @@ pub(super) struct DueRewrite {
 /// The last rewrite of a log has failed.
 pub(super) struct Failure {
     pub(super) reason: String,
+    /// Length of the current pause. It doubles with each further failure.
     delay: Duration,
+    /// Monotonic time at which that pause ends.
     retry_at: Duration,
 }
 
@@ -65,7 +70,8 @@ impl Archives {
             .await;
     }
 
-    /// Begins no rewrite of `log` for some seconds, unless that has just been done.
+    /// Begins no rewrite of `log` for some seconds, so that a backup can read its archive. Has no effect during such a
+    /// delay, or shortly after one.
     pub fn delay_rewrites(&self, log: LogId) {
         self.delayed.lock().entry(log).or_insert(self.context.clock().monotonic() + BACKUP_DELAY);
     }
@@ -106,7 +112,7 @@ impl Archives {
         for (id, DueRewrite { log, work }) in due {
             let waits_for_backup = delayed.get(&id).is_some_and(|until| now < *until);
             let waits_for_retry = failures.get(&id).is_some_and(|failure| now < failure.retry_at);
-            if RewriteLane::of(&work) == lane && !waits_for_backup && !waits_for_retry {
+            if RewriteLane::for_work(&work) == lane && !waits_for_backup && !waits_for_retry {
                 ready.push(log);
             }
         }
@@ -116,8 +122,8 @@ impl Archives {
     /// Rewrites the archive of `log`. After a failure, the next attempt waits twice as long as the last one.
     async fn attempt(&self, log: LogReplica) {
         let id = log.key().group;
-        // The kind of its work can change during a rewrite, so that the other lane chooses the log too.
-        let Some(_only) = log.lock_for_rewrite() else { return };
+        // The other lane may be rewriting this log already, since the kind of its due work can change during a rewrite.
+        let Some(_rewrite_lock) = log.lock_for_rewrite() else { return };
         let outcome = tokio::select! {
             biased;
             outcome = Box::pin(self.rewrite(&log)) => outcome,
@@ -174,7 +180,8 @@ impl Archives {
     ) -> Result<Option<Index>, ArchiveError> {
         let old = match self.load_index(log.key().group, &writer.before).await {
             Ok(index) => Some(index),
-            // All its records are trimmed. A lost index would otherwise stay forever, and new replicas would wait for it.
+            // The index is unreadable, but all records of the archive are trimmed, so the rewrite can do without it. A
+            // lost index would otherwise stay forever, and new replicas would wait for it.
             Err(_) if writer.before.end() <= log.range().start() => None,
             Err(error) => return Err(error),
         };
@@ -184,6 +191,8 @@ impl Archives {
         match log.next_rewrite(&rewrite.writer.config)? {
             Due::Now(Work::CompactKeys { new, expired, .. }) => key_compaction::compact(rewrite, new, expired).await?,
             Due::Now(Work::MoveToStore { offsets, .. }) => tiering::move_to_store(rewrite, offsets).await?,
+            // Even if nothing is due any more, the rewrite has begun and has to end. It commits the untrimmed extents
+            // as they are.
             Due::Now(Work::Tidy) | Due::After(_) | Due::Never => {
                 rewrite.keep_extents_from(Offset::ZERO).await?;
                 rewrite.commit().await?;

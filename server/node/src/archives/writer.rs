@@ -28,7 +28,7 @@ use crate::chunks::{ChunkError, Room};
 /// Maximum number of objects of a rewrite that the store has not confirmed yet.
 const MAX_UNCONFIRMED: usize = 4;
 
-/// Number of times that a chunk waits for slow replicas, before the rewrite is given up.
+/// Number of times that storing a chunk is retried while the replicas are unavailable, before the rewrite fails.
 const MAX_WAITS: u32 = 20;
 
 /// Number of chunks of the index that are stored with one call to the replicas.
@@ -66,15 +66,18 @@ pub(super) struct ArchiveWriter<'a> {
     /// True while the rewrite yields to appends.
     pub(super) is_paced: bool,
     destination: Destination,
-    /// Set before the first object is written.
+    /// Id of the object store. It is set before the first object is written, and stays `None` if there is no such
+    /// object.
     store: Option<StoreId>,
     /// Names of the objects of this rewrite.
     objects: Vec<String>,
     cutter: ExtentCutter,
+    /// The uploads that have not been awaited yet, oldest first.
     unconfirmed: VecDeque<PendingObject>,
 }
 
 impl<'a> ArchiveWriter<'a> {
+    /// Begins a rewrite. New extents go to the object store if the log is tiered, and otherwise to the replicas.
     pub(super) async fn begin(owner: &'a Archives, log: &'a LogReplica) -> Result<Self, ArchiveError> {
         let config = log.settings();
         let destination = if config.is_tiered() { Destination::Store } else { Destination::Replicas };
@@ -131,7 +134,7 @@ impl<'a> ArchiveWriter<'a> {
         Ok(())
     }
 
-    /// Adds batches that were appended at the `times` of that span.
+    /// Adds batches, and stores each extent that fills up. Only the append times are taken from `times`.
     pub(super) async fn add(&mut self, batches: &[Bytes], times: Span) -> Result<(), ArchiveError> {
         for batch in batches {
             if let Some(full) = self.cutter.push(batch, times)? {
@@ -141,7 +144,8 @@ impl<'a> ArchiveWriter<'a> {
         Ok(())
     }
 
-    /// Stores the rest, and the chunks of the index that the `old` one lacks. Returns the archive to commit.
+    /// Stores the open extent, waits for all uploads, and stores the chunks of the index that the `old` index lacks.
+    /// Returns the archive to commit.
     pub(super) async fn finish(&mut self, old: &Index) -> Result<stored::Archive, ArchiveError> {
         self.close_extent().await?;
         self.confirm_all_but(0).await?;
@@ -174,7 +178,8 @@ impl<'a> ArchiveWriter<'a> {
         Ok(())
     }
 
-    /// Ends a rewrite that has failed, so that the replicas remove its chunks. Otherwise the next rewrite does.
+    /// Ends a rewrite that has failed, so that the replicas remove its chunks. An error is ignored, because the next
+    /// rewrite also ends this one.
     pub(super) async fn abort(self) {
         drop(self.unconfirmed);
         let _ = self.log.abort_rewrite(self.id).await;

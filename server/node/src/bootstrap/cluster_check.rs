@@ -82,23 +82,23 @@ pub(crate) async fn wait_for_peer(context: &NodeContext) -> Result<(), Fatal> {
 /// Ends this node if `caller` was recovered from its cluster, and answers at a peer's address.
 pub(crate) async fn check_caller(context: &NodeContext, caller: &Introduction) {
     let peers = context.peers();
-    let by = NodeId::new(caller.node);
+    let caller_id = NodeId::new(caller.node);
     let Some(own) = peers.cluster().filter(|own| caller.recovered_from.contains(&own.get())) else { return };
-    if by == peers.node() {
+    if caller_id == peers.node() {
         return;
     }
-    let Some(address) = peers.address(by) else { return };
-    if let Ok(answer) = peers.hello(by, &address, ANSWER_TIMEOUT).await
-        && let Err(fatal) = check_not_recovered(own, by, &answer)
+    let Some(address) = peers.address(caller_id) else { return };
+    if let Ok(answer) = peers.hello(caller_id, &address, ANSWER_TIMEOUT).await
+        && let Err(fatal) = check_not_recovered(own, caller_id, &answer)
     {
         context.progress().fail(fatal);
     }
 }
 
-/// Fails if the `answer` at the address of the peer `by` comes from a cluster that was recovered from `own`.
-fn check_not_recovered(own: ClusterId, by: NodeId, answer: &Introduction) -> Result<(), Fatal> {
-    if answer.node == by.get() && answer.recovered_from.contains(&own.get()) {
-        return Err(Fatal::Recovered { own, theirs: ClusterId::new(answer.cluster_id), by });
+/// Fails if `answer`, which was received at the address of `peer`, comes from a cluster that was recovered from `own`.
+fn check_not_recovered(own: ClusterId, peer: NodeId, answer: &Introduction) -> Result<(), Fatal> {
+    if answer.node == peer.get() && answer.recovered_from.contains(&own.get()) {
+        return Err(Fatal::Recovered { own, theirs: ClusterId::new(answer.cluster_id), by: peer });
     }
     Ok(())
 }
@@ -115,6 +115,7 @@ enum Wait {
 /// A cluster to which most peers seem to belong, in place of this node's.
 #[derive(Clone, Copy)]
 struct Suspicion {
+    /// Monotonic time of the first round in which this cluster had the majority.
     cluster: ClusterId,
     since: Duration,
 }
@@ -133,23 +134,23 @@ async fn ask_until(context: &NodeContext, wait: Wait, enough: impl Fn(&PeerClust
     let mut suspicion: Option<Suspicion> = None;
     while !context.peers().others().is_empty() {
         let mut answers = ask(context, own, wait).await;
-        for (by, answer) in &answers {
-            check_not_recovered(own, *by, answer)?;
+        for (peer, answer) in &answers {
+            check_not_recovered(own, *peer, answer)?;
         }
-        let mut former = foreign(own, &answers);
-        former.retain(|_, cluster| origins.contains(&cluster.get()));
-        answers.retain(|other, _| !former.contains_key(other));
-        if wait == Wait::ForAll && !former.is_empty() && former != reported {
-            let named = list(former.iter().map(|(other, cluster)| (*other, *cluster)));
+        let mut in_former_cluster = foreign_peers(own, &answers);
+        in_former_cluster.retain(|_, cluster| origins.contains(&cluster.get()));
+        answers.retain(|other, _| !in_former_cluster.contains_key(other));
+        if wait == Wait::ForAll && !in_former_cluster.is_empty() && in_former_cluster != reported {
+            let named = list(in_former_cluster.iter().map(|(other, cluster)| (*other, *cluster)));
             tracing::error!(
                 node = context.config().node.get(),
                 "cluster {own} was recovered, but listed peers still belong to its former cluster: {named}. Records \
                  that they accept do not reach this cluster. Stop them, and start them with empty data directories"
             );
-            reported = former;
+            reported = in_former_cluster;
         }
         let clusters = classify(own, context.peers().others().len(), &answers);
-        let report = report(own, &foreign(own, &answers));
+        let report = describe_foreign_peers(own, &foreign_peers(own, &answers));
         if clusters == PeerClusters::Same {
             context.progress().report_foreign_peers(None);
             if wait == Wait::ForAll
@@ -187,13 +188,13 @@ async fn ask_until(context: &NodeContext, wait: Wait, enough: impl Fn(&PeerClust
 async fn ask(context: &NodeContext, own: ClusterId, wait: Wait) -> BTreeMap<NodeId, Introduction> {
     let peers = context.peers();
     let others = peers.others();
-    let mut asked: FuturesUnordered<_> = others
+    let mut calls: FuturesUnordered<_> = others
         .iter()
         .filter_map(|other| Some((*other, peers.address(*other)?)))
         .map(|(other, address)| async move { (other, peers.hello(other, &address, ANSWER_TIMEOUT).await.ok()) })
         .collect();
     let mut answers = BTreeMap::new();
-    while let Some((other, answer)) = asked.next().await {
+    while let Some((other, answer)) = calls.next().await {
         if let Some(answer) = answer {
             answers.insert(other, answer);
         }
@@ -205,7 +206,8 @@ async fn ask(context: &NodeContext, own: ClusterId, wait: Wait) -> BTreeMap<Node
 }
 
 /// The peers that belong to another cluster.
-fn foreign(own: ClusterId, answers: &BTreeMap<NodeId, Introduction>) -> BTreeMap<NodeId, ClusterId> {
+fn foreign_peers(own: ClusterId, answers: &BTreeMap<NodeId, Introduction>) -> BTreeMap<NodeId, ClusterId> {
+    // A `cluster_id` of 0 means that the node has no cluster yet.
     let members = answers.iter().filter(|(node, answer)| answer.node == node.get() && answer.cluster_id != 0);
     members
         .map(|(node, answer)| (*node, ClusterId::new(answer.cluster_id)))
@@ -214,7 +216,7 @@ fn foreign(own: ClusterId, answers: &BTreeMap<NodeId, Introduction>) -> BTreeMap
 }
 
 /// Names the peers that belong to other clusters than `own`, if there are any.
-fn report(own: ClusterId, foreign: &BTreeMap<NodeId, ClusterId>) -> Option<String> {
+fn describe_foreign_peers(own: ClusterId, foreign: &BTreeMap<NodeId, ClusterId>) -> Option<String> {
     if foreign.is_empty() {
         return None;
     }
@@ -227,8 +229,8 @@ pub(crate) fn list(members: impl Iterator<Item = (NodeId, ClusterId)>) -> String
     members.map(|(node, cluster)| format!("node {node} to {cluster}")).collect::<Vec<_>>().join(", ")
 }
 
-/// Evaluates the answers of some of the `others`, each under the number at whose address it was
-/// received.
+/// Compares the clusters of the peers with `own`. `others` is the number of other known nodes, including silent ones.
+/// The key of an answer is the node whose address was called.
 fn classify(own: ClusterId, others: usize, answers: &BTreeMap<NodeId, Introduction>) -> PeerClusters {
     // Answers under another number are ignored: one node with two addresses would count twice.
     // A node without a cluster may still become a peer.
@@ -236,7 +238,7 @@ fn classify(own: ClusterId, others: usize, answers: &BTreeMap<NodeId, Introducti
         return PeerClusters::Same;
     }
     let mut strangers: BTreeMap<ClusterId, Vec<NodeId>> = BTreeMap::new();
-    for (node, cluster) in foreign(own, answers) {
+    for (node, cluster) in foreign_peers(own, answers) {
         strangers.entry(cluster).or_default().push(node);
     }
     for (cluster, nodes) in strangers {
@@ -290,11 +292,11 @@ mod tests {
             |node, cluster: ClusterId| Introduction { node, cluster_id: cluster.get(), ..Introduction::default() };
         let answers = [member(2, OTHER), member(3, THIRD), member(4, OWN), member(5, NONE)];
         let answers = answers.map(|answer| (NodeId::new(answer.node), answer)).into();
-        let report = report(OWN, &foreign(OWN, &answers)).expect("two are of other clusters");
+        let report = describe_foreign_peers(OWN, &foreign_peers(OWN, &answers)).expect("two are of other clusters");
         assert!(report.contains(&OWN.to_string()), "{report}");
         assert!(report.contains(&format!("node 2 to {OTHER}, node 3 to {THIRD}. ")), "{report}");
         assert!(report.contains("remove their data directories"), "{report}");
-        assert_eq!(super::report(OWN, &foreign(OWN, &[(NodeId::new(4), member(4, OWN))].into())), None);
+        assert_eq!(describe_foreign_peers(OWN, &foreign_peers(OWN, &[(NodeId::new(4), member(4, OWN))].into())), None);
     }
 
     #[test]

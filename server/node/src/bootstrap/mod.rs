@@ -61,7 +61,7 @@ const IN_USE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of rounds between two log messages about the wait.
 const ROUNDS_PER_MESSAGE: u64 = 50;
 
-/// Disks and addresses of the nodes that create a cluster.
+/// Incarnation and address of each node that creates the cluster.
 type Founders = BTreeMap<NodeId, (Incarnation, String)>;
 
 /// Next step of a node without a cluster.
@@ -120,7 +120,7 @@ async fn create_or_join(context: &NodeContext) -> Result<(), Fatal> {
             Decision::Join { via } => {
                 let address = seed.unwrap_or_else(|| &members[&via]);
                 match join(context, via, address).await? {
-                    JoinOutcome::Joined(joined) => return joined_as(context, joined),
+                    JoinOutcome::Joined(joined) => return record_join(context, joined),
                     JoinOutcome::NotNow(reason) => format!("node {via} cannot add this node yet: {reason}"),
                     JoinOutcome::DiskInUse(reason) => {
                         // A process that is about to end still answers.
@@ -145,7 +145,7 @@ async fn create_or_join(context: &NodeContext) -> Result<(), Fatal> {
     Ok(())
 }
 
-/// Decides by the answer of the node at the address to join.
+/// Asks the *seed*, which is the node at the address given with `--join`, and decides by its answer.
 async fn ask_seed(context: &NodeContext, address: &str) -> Decision {
     match context.peers().hello(None, address, HELLO_TIMEOUT).await {
         Ok(answer) if answer.cluster_id != 0 => Decision::Join { via: NodeId::new(answer.node) },
@@ -154,7 +154,8 @@ async fn ask_seed(context: &NodeContext, address: &str) -> Decision {
     }
 }
 
-/// Fails if a member of a cluster calls this node within the founding delay.
+/// Waits for the founding delay, and fails if a member of a cluster calls meanwhile. That shows that this node has lost
+/// its disk, and must not create a second cluster.
 async fn wait_for_callers(context: &NodeContext) -> Result<(), Fatal> {
     let delay = context.config().bootstrap.founding_delay;
     if delay.is_zero() {
@@ -194,6 +195,7 @@ async fn ask_listed_peers(context: &NodeContext, members: &BTreeMap<NodeId, Stri
     Inquiry { decision, failures }
 }
 
+/// Returns the message for the operator if the peers belong to several clusters.
 fn foreign_peers(decision: &Decision) -> Option<String> {
     match decision {
         Decision::Divided { reason } => Some(reason.clone()),
@@ -268,9 +270,11 @@ fn cluster_id(founders: &Founders) -> ClusterId {
         add(&node.get().to_le_bytes());
         add(&incarnation.get().to_le_bytes());
     }
+    // The id 0 is reserved: in an introduction it means "no cluster".
     ClusterId::new(hash.max(1))
 }
 
+/// Records durably that this node is a founder of `cluster`.
 fn create_cluster(context: &NodeContext, cluster: ClusterId, founders: &Founders) -> Result<(), Fatal> {
     quipu_protocol::point!("cluster-bootstrapped");
     let nodes = bootstrap_nodes(founders);
@@ -306,7 +310,7 @@ async fn join(context: &NodeContext, via: NodeId, address: &str) -> Result<JoinO
     }
 }
 
-/// Fails if the refusal that `node` has received `by` another one is final.
+/// Interprets the `refusal` with which the node `by` has answered the join request of `node`. Fails if it is final.
 fn classify_refusal(node: NodeId, by: NodeId, refusal: Refusal) -> Result<JoinOutcome, Fatal> {
     match refusal.reason() {
         Reason::OlderDisk | Reason::OtherCluster | Reason::Malformed => {
@@ -321,7 +325,8 @@ fn classify_refusal(node: NodeId, by: NodeId, refusal: Refusal) -> Result<JoinOu
     }
 }
 
-fn joined_as(context: &NodeContext, joined: Joined) -> Result<(), Fatal> {
+/// Records durably that this node has joined a cluster.
+fn record_join(context: &NodeContext, joined: Joined) -> Result<(), Fatal> {
     quipu_protocol::point!("cluster-joined");
     tracing::info!(
         cluster = %ClusterId::new(joined.cluster_id),

@@ -10,8 +10,8 @@
 //! its last commit (`peers/disk_history`). Their answers set
 //! [`Peers::disk_refused`](quipu_raft::peers::Peers), as later refusals do.
 //!
-//! A refusal is kept in the directory. The evidence is in the node's last starts, so a supervisor
-//! that repeats the start would otherwise erase it.
+//! A refusal is stored in the data directory. The peers' evidence concerns only the node's last few starts, so a
+//! supervisor that restarts the node repeatedly would otherwise erase it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -59,18 +59,19 @@ pub(crate) async fn check_disk(context: &Arc<NodeContext>) -> Result<(), Fatal> 
         quipu_protocol::point!("old-disk-refused");
         return Err(keep_refusal(context, by, refusal));
     }
-    let of_task = Arc::clone(context);
-    context.spawn("silent-peers", async move { ask_silent_peers(&of_task, silent).await });
-    let of_task = Arc::clone(context);
+    let task_context = Arc::clone(context);
+    context.spawn("silent-peers", async move { ask_silent_peers(&task_context, silent).await });
+    let task_context = Arc::clone(context);
     context.spawn("disk-refused", async move {
-        let (by, refusal) = of_task.peers().disk_refused().await;
-        of_task.progress().fail(keep_refusal(&of_task, by, refusal));
+        let (by, refusal) = task_context.peers().disk_refused().await;
+        task_context.progress().fail(keep_refusal(&task_context, by, refusal));
     });
     Ok(())
 }
 
-/// Asks the peers while the catalog's leader `is_silent`, until the node ends. No leader sends anything to
-/// a removed node, so it may never receive the entry that has removed it.
+/// Runs until the node ends, and asks all peers whenever `is_silent` reports that the catalog's leader is silent. Their
+/// answers reveal if this node was removed. No leader sends anything to a removed node, so it may never receive the
+/// entry that has removed it.
 pub(crate) async fn watch_for_removal(context: &NodeContext, is_silent: impl Fn() -> bool) {
     loop {
         context.clock().sleep(context.election_limit()).await;
@@ -80,7 +81,7 @@ pub(crate) async fn watch_for_removal(context: &NodeContext, is_silent: impl Fn(
     }
 }
 
-/// Makes a peer's refusal of this disk permanent. Returns it.
+/// Stores a peer's refusal of this disk, so that later starts fail too. Returns the error with which the node ends.
 fn keep_refusal(context: &NodeContext, by: NodeId, refusal: Refusal) -> Fatal {
     if refusal.reason() == Reason::Removed {
         // The catalog records a removal, so no file is needed.
@@ -116,20 +117,20 @@ async fn ask_peers(context: &NodeContext) -> Vec<NodeId> {
     ask(context, context.peers().others()).await
 }
 
-/// Address of another process that runs on this disk, or on one of which this disk is a copy.
-/// The peers cannot tell the copy of an idle node's disk from the original.
+/// Returns the address of another process that runs on this disk, or on the disk of which this one is a copy. The node
+/// has to check this itself: its peers cannot distinguish the copy of an idle node's disk from the original.
 async fn find_original(context: &NodeContext) -> Option<String> {
     let me = &context.peers().me();
     let own_addresses =
         context.identity().peers.into_iter().filter(|peer| peer.node == me.node).map(|peer| peer.address);
     let addresses: BTreeSet<String> = own_addresses.chain([me.address.clone()]).collect();
-    let asked = addresses.into_iter().map(|address| async move {
+    let calls = addresses.into_iter().map(|address| async move {
         let answer = context.peers().hello(context.peers().node(), &address, ANSWER_TIMEOUT).await.ok()?;
         // Usually this process itself answers.
         let is_same_disk = (answer.cluster_id, answer.incarnation) == (me.cluster_id, me.incarnation);
         (is_same_disk && answer.boot != me.boot).then_some(address)
     });
-    futures_util::future::join_all(asked).await.into_iter().flatten().next()
+    futures_util::future::join_all(calls).await.into_iter().flatten().next()
 }
 
 /// Asks `silent` peers until each has answered.
@@ -142,12 +143,12 @@ async fn ask_silent_peers(context: &NodeContext, mut silent: Vec<NodeId>) {
     }
 }
 
-/// Asks each of `peers` once. Returns those that did not answer.
+/// Asks each of `peers` whose address is known once. Returns those that were asked and did not answer.
 async fn ask(context: &NodeContext, peers: Vec<NodeId>) -> Vec<NodeId> {
-    let asked = peers.into_iter().map(|peer| async move {
+    let calls = peers.into_iter().map(|peer| async move {
         let address = context.peers().address(peer)?;
         let answer = context.peers().hello(peer, &address, ANSWER_TIMEOUT).await;
         answer.is_err().then_some(peer)
     });
-    futures_util::future::join_all(asked).await.into_iter().flatten().collect()
+    futures_util::future::join_all(calls).await.into_iter().flatten().collect()
 }

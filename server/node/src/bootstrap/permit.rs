@@ -1,4 +1,5 @@
-//! Explicit founding. An empty node cannot tell its first start from the loss of its disk, so an operator has to.
+//! Explicit founding: an empty node creates a cluster only with an operator's *permit*. The node itself cannot
+//! distinguish its first start from a start after the loss of its disk.
 //!
 //! The permit is a file in the data directory. It is lost with that directory, and deleted once the node has a cluster.
 
@@ -12,7 +13,7 @@ use quipu_storage::identity::FOUNDING_PERMIT_FILE;
 
 use crate::context::NodeContext;
 
-/// Returns the reason for which this node must not create a cluster now.
+/// Returns the reason why this node must not found a cluster now; `None` if it has a permit or needs none.
 pub(super) fn why_not_found(context: &NodeContext) -> Option<String> {
     if !context.config().bootstrap.needs_permit || has_permit(context) {
         return None;

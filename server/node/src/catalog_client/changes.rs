@@ -31,13 +31,14 @@ use crate::errors::CatalogError;
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before the leader is looked up again.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// Largest number of nodes that are asked without a pause, each because the one before named it
-/// as the leader.
+/// Maximum number of redirects that are followed without a pause. In a redirect, the asked node names another node as
+/// the leader.
 const MAX_HOPS: u32 = 3;
 /// Longest wait until the local copy of the catalog has caught up.
 const COPY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Proposes a command on this node, as the catalog's leader.
+/// Proposes a command on this node, as the catalog's leader. With `None`, it only reports the catalog's current
+/// version.
 type LocalProposer<'a> = dyn Fn(Option<Command>) -> BoxFuture<'a, Result<CatalogReply, AttemptError>> + Sync + 'a;
 
 impl CatalogClient {
@@ -51,21 +52,22 @@ impl CatalogClient {
     /// Like [`change`](Self::change), but also checks that the local copy has the change.
     ///
     /// # Errors
-    /// If the copy lags. The change was made all the same.
+    /// Also if the local copy lags. The catalog has made the change in that case.
     pub(crate) async fn change_and_wait(&self, command: Command) -> Result<Outcome, CatalogError> {
         let reply = self.call_leader(Some(command)).await?;
-        self.has_version(reply.version)?;
+        self.check_has_version(reply.version)?;
         outcome(reply)
     }
 
-    /// Like [`change_and_wait`](Self::change_and_wait), for a client that can ask any node. A node that has lost touch
-    /// with the catalog's leader gives up early.
+    /// Like [`change_and_wait`](Self::change_and_wait), for a client that can ask any node. If the local copy has not
+    /// been confirmed for two election timeouts, the call fails after one more, so that the client tries another node.
     pub(crate) async fn change_unless_cut_off(&self, command: Command) -> Result<Outcome, CatalogError> {
         let clock = self.context.clock();
         let timeout = self.context.config().group.election_max;
         let as_of = self.replica().and_then(|catalog| catalog.staleness().as_of);
         let changed = self.change_and_wait(command);
-        if as_of.is_none_or(|as_of| clock.monotonic() < as_of + 2 * timeout) {
+        let may_be_in_touch = as_of.is_none_or(|as_of| clock.monotonic() < as_of + 2 * timeout);
+        if may_be_in_touch {
             return changed.await;
         }
         let changed = clock.timeout(timeout, Box::pin(changed)).await;
@@ -81,10 +83,11 @@ impl CatalogClient {
         if let Some(Outcome::Refusal(refusal)) = reply.outcome {
             return Err(unavailable(refusal.message));
         }
-        self.has_version(reply.version)
+        self.check_has_version(reply.version)
     }
 
-    fn has_version(&self, wanted: u64) -> Result<(), CatalogError> {
+    /// Fails unless the local copy of the catalog has reached the version `wanted`.
+    fn check_has_version(&self, wanted: u64) -> Result<(), CatalogError> {
         if self.view(catalog::Catalog::version).is_some_and(|version| version >= wanted) {
             return Ok(());
         }
@@ -92,16 +95,18 @@ impl CatalogClient {
         Err(unavailable("this node's copy of the catalog lags behind its leader's"))
     }
 
+    /// Sends `command` to the catalog's leader, within the configured deadline. `None` only asks for the current
+    /// version.
     async fn call_leader(&self, command: Option<Command>) -> Result<CatalogReply, CatalogError> {
-        let is_checked = matches!(command, Some(Command::RegisterNode(_) | Command::ReplaceReplica(_)));
-        assert!(!is_checked, "disks and replicas are replaced through the node's members");
+        let needs_member_checks = matches!(command, Some(Command::RegisterNode(_) | Command::ReplaceReplica(_)));
+        assert!(!needs_member_checks, "disks and replicas are replaced through the node's members");
         self.call_leader_with(command, self.context.config().catalog_deadline, &|command| {
             self.propose_here(command).boxed()
         })
         .await
     }
 
-    /// Sends a command to the leader until it answers, for at most `limit`. Calls `here` if this node leads.
+    /// Sends a command to the leader until it answers, for at most `limit`. Calls `propose_here` if this node leads.
     ///
     /// 1. The first attempt goes to the leader that this node knows.
     /// 2. If the asked node names another leader, that one is asked at once, up to [`MAX_HOPS`] times.
@@ -110,13 +115,14 @@ impl CatalogClient {
         &self,
         command: Option<Command>,
         limit: Duration,
-        here: &LocalProposer<'_>,
+        propose_here: &LocalProposer<'_>,
     ) -> Result<CatalogReply, CatalogError> {
         let clock = self.context.clock();
         let deadline = clock.monotonic() + limit;
         let mut hint = None;
         let mut hops = 0;
-        // `None` stands for the leader that this node knows once all other nodes have been asked.
+        // The nodes to ask after failures: each other node in turn, and then `None`, which stands for the leader that
+        // the local replica knows at that time.
         let mut rotation = self.context.peers().others().into_iter().map(Some).chain([None]).cycle();
         let mut last_failure = AttemptError::NoCluster;
         let mut last_leader = self.catalog_leader();
@@ -125,17 +131,17 @@ impl CatalogClient {
             if left.is_zero() {
                 return Err(unavailable(last_failure.to_string()));
             }
-            let asked = hint.take();
-            let tried = async {
+            let target = hint.take();
+            let attempt = async {
                 tokio::select! {
                     biased;
-                    tried = self.try_leader(command.clone(), asked, left.min(ATTEMPT_TIMEOUT), here) => tried,
-                    leader = self.next_leader(&mut last_leader, asked) => Err(AttemptError::NotLeader(Some(leader))),
+                    attempt = self.try_leader(command.clone(), target, left.min(ATTEMPT_TIMEOUT), propose_here) => attempt,
+                    leader = self.next_leader(&mut last_leader, target) => Err(AttemptError::NotLeader(Some(leader))),
                 }
             };
             // Without the box, everything down to the network would be part of each caller's future.
-            let tried: BoxFuture<'_, _> = Box::pin(tried);
-            match clock.timeout(left, tried).await {
+            let attempt: BoxFuture<'_, _> = Box::pin(attempt);
+            match clock.timeout(left, attempt).await {
                 Ok(Ok(reply)) => {
                     self.wait_for_copy(reply.version).await;
                     return Ok(reply);
@@ -148,7 +154,8 @@ impl CatalogClient {
                 Ok(Err(AttemptError::NotLeader(leader))) => {
                     last_failure = AttemptError::NotLeader(leader);
                     clock.sleep(RETRY_DELAY).await;
-                    // A named leader is this node here. Without a hint, the local replica says whom to ask.
+                    // If a leader was named, it is this node. The next attempt then needs no hint, and asks the local
+                    // replica.
                     hint = if leader.is_some() { None } else { rotation.next().flatten() };
                     continue;
                 }
@@ -170,13 +177,13 @@ impl CatalogClient {
         self.replica()?.status().leader.map(|(_, node)| node)
     }
 
-    /// Completes once the catalog has another leader than the `last_leader`, unless that is the `asked`
-    /// node. A silent node would otherwise hold the request until its timeout.
-    async fn next_leader(&self, last_leader: &mut Option<NodeId>, asked: Option<NodeId>) -> NodeId {
-        let asked = asked.or_else(|| self.catalog_leader());
+    /// Completes when the local replica learns of a leader other than `last_leader` and `target`, the node that is
+    /// being asked. This ends a request to a silent node before its timeout.
+    async fn next_leader(&self, last_leader: &mut Option<NodeId>, target: Option<NodeId>) -> NodeId {
+        let target = target.or_else(|| self.catalog_leader());
         loop {
             let leader = self.catalog_leader();
-            let is_new = leader != *last_leader && leader != asked;
+            let is_new = leader != *last_leader && leader != target;
             // A leader that has handed over may still answer, so the pause follows the check.
             self.context.clock().sleep(RETRY_DELAY * 2).await;
             if is_new && let Some(leader) = leader {
@@ -186,12 +193,13 @@ impl CatalogClient {
         }
     }
 
+    /// Makes one attempt, at the node `hint` or else at the leader that the local replica knows.
     async fn try_leader(
         &self,
         command: Option<Command>,
         hint: Option<NodeId>,
         limit: Duration,
-        here: &LocalProposer<'_>,
+        propose_here: &LocalProposer<'_>,
     ) -> Result<CatalogReply, AttemptError> {
         let catalog = self.replica().ok_or(AttemptError::NoCluster)?;
         let status = catalog.status();
@@ -201,8 +209,8 @@ impl CatalogClient {
         if !proposes_here {
             return self.propose_to(node, command, limit).await;
         }
-        let timely = self.context.clock().timeout(limit, here(command)).await;
-        timely.unwrap_or(Err(AttemptError::NoMajority))
+        let proposed = self.context.clock().timeout(limit, propose_here(command)).await;
+        proposed.unwrap_or(Err(AttemptError::NoMajority))
     }
 
     /// Proposes a command as the catalog's leader. Without a command, confirms that the local
@@ -224,6 +232,7 @@ impl CatalogClient {
         propose(&catalog, catalog::encode(now, command)).await
     }
 
+    /// Sends `command` to `node`. An empty command asks only for the catalog's version.
     async fn propose_to(
         &self,
         node: NodeId,
@@ -256,6 +265,7 @@ impl CatalogClient {
         }
     }
 
+    /// Waits up to [`COPY_TIMEOUT`] until the local copy of the catalog has reached `version`.
     async fn wait_for_copy(&self, version: u64) {
         let Some(catalog) = self.replica() else { return };
         let mut applied = catalog.applied();
@@ -277,6 +287,7 @@ pub(crate) async fn catch_up(catalog: &Group<catalog::Catalog>) -> Result<(), At
     Ok(catalog.barrier().await?)
 }
 
+/// Extracts the outcome of a command from its reply.
 pub(crate) fn outcome(reply: CatalogReply) -> Result<Outcome, CatalogError> {
     reply.outcome.ok_or_else(|| unavailable("the catalog's reply is empty"))
 }

@@ -22,16 +22,16 @@ impl CatalogClient {
     /// Finds the log `name` in the catalog, and the nodes with a replica of it. If an `id` is
     /// given, only the log with that id counts.
     pub(crate) async fn look_up(&self, name: &LogName, id: Option<LogId>) -> Result<ListedLog, LogLookupError> {
-        let is_meant = |listed: &ListedLog| id.is_none_or(|id| id == listed.id);
+        let has_requested_id = |listed: &ListedLog| id.is_none_or(|id| id == listed.id);
         match self.find_in_copy(name) {
-            Some(listed) if is_meant(&listed) => return Ok(listed),
+            Some(listed) if has_requested_id(&listed) => return Ok(listed),
             // A newer log has its name now: ids only grow.
             Some(listed) if id.is_some_and(|id| id < listed.id) => return Err(unknown(name)),
             // The log may have been created through another node just now.
             _ => {}
         }
         let refreshed = self.refresh().await;
-        if let Some(listed) = self.find_in_copy(name).filter(is_meant) {
+        if let Some(listed) = self.find_in_copy(name).filter(has_requested_id) {
             return Ok(listed);
         }
         match refreshed {
@@ -71,7 +71,7 @@ impl CatalogClient {
         id: Option<LogId>,
         command: impl Fn(LogId) -> Command,
     ) -> Result<(LogId, Outcome), ChangeLogError> {
-        let mut tried = None;
+        let mut last_tried_id = None;
         loop {
             let id = match self.look_up(name, id).await {
                 Ok(listed) => listed.id,
@@ -82,13 +82,14 @@ impl CatalogClient {
                 Ok(outcome) => return Ok((id, outcome)),
                 // The local copy was out of date: the name belongs to another log now, or to
                 // none. Ids only grow, so this loop ends.
-                Err(ChangeLogError::Unknown { .. }) if tried != Some(id) => tried = Some(id),
+                Err(ChangeLogError::Unknown { .. }) if last_tried_id != Some(id) => last_tried_id = Some(id),
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Changes the log `name`. `command` contains its id.
+    /// Sends `command`, which contains the id of the log already. `name` is used only for the error if that log is
+    /// unknown.
     pub(crate) async fn change_log_as(&self, name: &LogName, command: Command) -> Result<Outcome, ChangeLogError> {
         match self.change(command).await? {
             Outcome::Error(v1::Error { kind: Some(Kind::UnknownLog(_)), .. }) => {

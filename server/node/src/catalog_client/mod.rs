@@ -37,7 +37,8 @@ impl CatalogClient {
         self.replica.lock().clone()
     }
 
-    /// Reads the local copy of the catalog; `None` before there is one.
+    /// Reads the local copy of the catalog. Returns `None` while the catalog's replica does not run: before its start,
+    /// and after the node's shutdown.
     pub(crate) fn view<T>(&self, look: impl FnOnce(&Catalog) -> T) -> Option<T> {
         Some(self.replica()?.view(look))
     }
@@ -62,6 +63,7 @@ impl CatalogClient {
         is_unwanted == Some(true) && self.context.journal().replicas_of(log).is_empty()
     }
 
+    /// Returns the other nodes to which the catalog assigns a replica of `log`. Empty if the local copy lacks the log.
     pub(crate) fn other_nodes_of(&self, log: LogId) -> Vec<NodeId> {
         let others = self.view(|catalog| {
             let places = catalog.logs().get(&log).into_iter().flat_map(|log| &log.wanted);
@@ -70,7 +72,8 @@ impl CatalogClient {
         others.unwrap_or_default()
     }
 
-    /// The leader of the replica's term, if there was one.
+    /// Returns the leader of the local replica's current term, according to its stored vote. `None` if that term has
+    /// had no leader, or if the leader's replica has left the log.
     pub(crate) fn last_leader(&self, key: ReplicaKey, log: &CatalogLog) -> Option<Place> {
         let vote = self.context.journal().replica(key)?.vote?;
         if !vote.committed {
@@ -80,7 +83,8 @@ impl CatalogClient {
         log.wanted.iter().copied().find(|place| place.replica == leader)
     }
 
-    /// The replicas of the log in the order in which they should campaign.
+    /// Returns the replicas of the log in the order in which they should campaign: the catalog's order, rotated so that
+    /// the last leader comes first.
     pub(crate) fn candidates(&self, key: ReplicaKey) -> Vec<Place> {
         let Some(mut log) = self.log(key.group) else { return Vec::new() };
         let last_leader = self.last_leader(key, &log);

@@ -1,4 +1,5 @@
-//! One check of a log: makes its chunks on this node equal to those that its checkpoints and its archive name.
+//! One *check* of a log: makes its chunks on this node equal to those that its checkpoints and its archive name. Each
+//! of these has a *root* chunk, which names *lists*, which name the chunks with the data.
 //!
 //! A check wakes no log.
 
@@ -20,7 +21,7 @@ const FETCH_TIME: Duration = Duration::from_secs(10);
 /// Number of chunks that one operation of the disk removes.
 const REMOVALS_AT_ONCE: usize = 256;
 
-/// Number of chunks that a rewrite of a tiered log usually changes at most.
+/// Number of chunks up to which a change of a tiered log counts as a new index. A rewrite usually changes no more.
 const INDEX_CHUNKS: usize = 8;
 
 impl ChunkReplication {
@@ -37,7 +38,7 @@ impl ChunkReplication {
     }
 
     async fn remove_all(&self, log: LogId) -> Result<(), ChunkError> {
-        // The log may be moved back.
+        // The results of earlier checks are reset, because the log may be moved back to this node.
         self.chunks.update(log, |tracked| {
             tracked.checked = Vec::new();
             tracked.archived_end = Offset::ZERO;
@@ -67,7 +68,7 @@ impl ChunkReplication {
 
         // A list that is lost may name any chunk.
         if may_remove && check.lost.is_empty() {
-            check.remove_others(&stored).await?;
+            check.remove_unnamed(&stored).await?;
         }
 
         let is_missing = |hash: &Digest| stored.binary_search(hash).is_err() || damaged.contains(hash);
@@ -88,13 +89,14 @@ impl ChunkReplication {
 /// The work of one check.
 struct Check<'a> {
     fetcher: Fetcher<'a>,
-    /// Chunks that the roots name, as far as their lists were read.
+    /// The chunks that the roots name, including the roots and lists themselves. Chunks below a lost list are unknown.
     named: BTreeSet<Digest>,
     /// Chunks that no replica has.
     lost: Vec<Digest>,
 }
 
 impl Check<'_> {
+    /// Reads all roots and lists of `state`, and adds the chunks that they name to [`named`](Self::named).
     async fn read_lists(&mut self, state: &ChunkOwners) -> Result<(), ChunkError> {
         let mut lists = BTreeSet::new();
         for &(_, root) in state.roots() {
@@ -110,8 +112,9 @@ impl Check<'_> {
 
     /// The entries of a list; none if it is lost.
     async fn entries(&mut self, list: ChunkRef, level: Level) -> Result<Vec<ChunkRef>, ChunkError> {
-        let chunk = match self.fetcher.read_quietly(list.hash).await? {
-            // The list is not stored yet, because a full disk needs the lists to find the chunks that it may remove.
+        let chunk = match self.fetcher.read_without_check(list.hash).await? {
+            // The fetched list is only kept in memory for now. A full disk could not store it, and needs it to find the
+            // chunks that it may remove.
             None => self.fetch(list.hash).await?,
             found => found,
         };
@@ -124,7 +127,7 @@ impl Check<'_> {
     async fn fetch(&mut self, hash: Digest) -> Result<Option<Bytes>, ChunkError> {
         let data = match self.fetcher.fetch(hash).await {
             // The only copy may be this one, and its last read may have been wrong.
-            Err(ChunkError::Missing(_)) => self.fetcher.read_quietly(hash).await?,
+            Err(ChunkError::Missing(_)) => self.fetcher.read_without_check(hash).await?,
             fetched => Some(fetched?),
         };
         if data.is_none() {
@@ -183,10 +186,10 @@ impl Check<'_> {
     }
 
     /// Removes the `stored` chunks that no root names, apart from pinned ones.
-    async fn remove_others(&self, stored: &[Digest]) -> Result<(), ChunkError> {
+    async fn remove_unnamed(&self, stored: &[Digest]) -> Result<(), ChunkError> {
         let Fetcher { owner, log, .. } = self.fetcher;
-        let others: Vec<Digest> = stored.iter().copied().filter(|hash| !self.named.contains(hash)).collect();
-        for part in others.chunks(REMOVALS_AT_ONCE).map(<[Digest]>::to_vec) {
+        let unnamed: Vec<Digest> = stored.iter().copied().filter(|hash| !self.named.contains(hash)).collect();
+        for part in unnamed.chunks(REMOVALS_AT_ONCE).map(<[Digest]>::to_vec) {
             let removed = owner.chunks.on_disk(move |store| store.remove(log, &part)).await?;
             if removed > 0 {
                 point!("chunks-removed");

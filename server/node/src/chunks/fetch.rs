@@ -22,7 +22,8 @@ pub(crate) struct Fetcher<'a> {
 }
 
 impl Fetcher<'_> {
-    /// Reads a chunk from this node's disk. New damage schedules a check, which replaces it.
+    /// Reads a chunk from this node's disk; `None` if it is missing or damaged. Newly found damage schedules a check,
+    /// which replaces the chunk.
     pub(crate) async fn read_here(&self, hash: Digest) -> Result<Option<Bytes>, ChunkError> {
         let log = self.log;
         let read = self.owner.chunks.on_disk(move |store| {
@@ -37,13 +38,15 @@ impl Fetcher<'_> {
         Ok(data)
     }
 
-    /// Reads a chunk from this node's disk, for a caller that replaces it if it is damaged.
-    pub(super) async fn read_quietly(&self, hash: Digest) -> Result<Option<Bytes>, ChunkError> {
+    /// Reads a chunk from this node's disk, and schedules no check if it is damaged. The caller replaces a damaged
+    /// chunk itself.
+    pub(super) async fn read_without_check(&self, hash: Digest) -> Result<Option<Bytes>, ChunkError> {
         let log = self.log;
         Ok(self.owner.chunks.on_disk(move |store| store.read(log, hash)).await?)
     }
 
-    /// Gets a chunk that [`read_here`](Self::read_here) has not found.
+    /// Fetches a chunk that [`read_here`](Self::read_here) has not found. If no peer has it, tries the local disk
+    /// again.
     pub(crate) async fn fetch_or_read_again(&mut self, hash: Digest) -> Result<Bytes, ChunkError> {
         // This node may have stored it meanwhile, and the peers may have lost it.
         match self.fetch(hash).await {

@@ -19,19 +19,21 @@ use crate::config::MIN_SCRUB_INTERVAL;
 /// Interval at which the running replicas are examined for changes of their checkpoints and archives.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Shortest and longest pause before a failed check is repeated. It doubles with each failure.
+/// Pause before a failed check is repeated. It doubles with each further failure, up to [`MAX_RETRY_DELAY`].
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(500);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Pause between two counts of the files of all logs.
 const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Pause after the count of one log, and its increase for each file.
+/// Pause after the files of one log were counted.
 const DELAY_PER_LOG: Duration = Duration::from_millis(50);
+/// Increase of that pause for each file.
 const DELAY_PER_FILE: Duration = Duration::from_micros(100);
 
 impl ChunkReplication {
-    /// Follows the states of the running replicas. The node follows a sleeping one whenever it examines it.
+    /// Passes the state of each running replica to [`Chunks::follow`](super::Chunks::follow) at intervals. A sleeping
+    /// replica is passed there when the node examines it.
     pub(crate) async fn watch(self: Arc<Self>) {
         loop {
             self.context.clock().sleep(WATCH_INTERVAL).await;
@@ -70,6 +72,7 @@ impl ChunkReplication {
         }
     }
 
+    /// Schedules another check of `log` after `error`, with exponential backoff.
     fn retry_later(&self, log: LogId, error: &ChunkError) {
         let mut delay = Duration::ZERO;
         self.chunks.update(log, |tracked| {
@@ -95,6 +98,7 @@ impl ChunkReplication {
                 if expected(log) == 0 {
                     continue;
                 }
+                // A directory that cannot be listed counts as empty, so that a check looks into it.
                 let files = chunks.on_disk(move |store| store.list(log)).await.map_or(0, |files| files.len());
                 if files < expected(log) {
                     chunks.check_soon(log);
@@ -114,6 +118,7 @@ impl ChunkReplication {
         let mut limiter = RateLimiter::default();
         loop {
             let due = clock.monotonic() + self.context.config().storage.scrub_interval.max(MIN_SCRUB_INTERVAL);
+            // The scrub skips a directory that cannot be listed, and tries it again in the next round.
             for log in self.chunks.on_disk(|store| store.logs()).await.unwrap_or_default() {
                 let fetcher = self.fetcher(log);
                 for hash in self.chunks.on_disk(move |store| store.list(log)).await.unwrap_or_default() {

@@ -25,7 +25,8 @@ const SECURE_TIMEOUT: Duration = Duration::from_secs(4);
 pub(super) const MAJORITY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ChunkReplication {
-    /// Stores `chunks` on a majority, and pins them. Returns the positions of those that have no data and are missing here.
+    /// Stores `chunks` on a majority, and pins them. A chunk without data is only pinned. Returns the positions in
+    /// `chunks` of the chunks without data that this node lacks.
     pub(crate) async fn store_on_majority(
         &self,
         log: &LogReplica,
@@ -92,8 +93,9 @@ impl ChunkReplication {
         self.context.clock().timeout(MAJORITY_TIMEOUT, gather).await.unwrap_or(Ok(false))
     }
 
-    /// Makes the replica `key` on `node` secure `chunks`. A call that has begun continues without its caller. A
-    /// replica whose call has not begun gets the chunks with the commit, or by its own checks after it.
+    /// Makes the replica `key` on `node` secure `chunks`. Once the call has been sent, it continues even if this future
+    /// is dropped. If the future is dropped earlier, the replica gets the chunks during the commit, or by its own
+    /// checks after it.
     async fn secure_on_peer(&self, node: NodeId, key: ReplicaKey, chunks: Chunks) -> SecureAnswer {
         let permit = self.chunks.permit_to_call(node).await;
         let peers = Arc::clone(self.context.peers());
@@ -126,11 +128,13 @@ enum SecureAnswer {
 /// The answers of the replicas so far.
 struct Tally<'a> {
     membership: &'a Membership,
+    /// The replicas that have secured all chunks.
     complete: BTreeSet<ReplicaId>,
     /// The replicas that are complete, or will be after further calls.
     working: BTreeSet<ReplicaId>,
     /// The replicas that have not reported a full disk.
     with_space: BTreeSet<ReplicaId>,
+    /// The last error of a peer, for the message if no majority is possible.
     last_failure: String,
 }
 
@@ -182,6 +186,7 @@ impl<'a> Tally<'a> {
     }
 }
 
+/// Returns true if `replicas` include a majority of each set of voters. There are two sets during a membership change.
 fn has_majority(membership: &Membership, replicas: &BTreeSet<ReplicaId>) -> bool {
     let is_majority = |voters: &BTreeSet<ReplicaId>| voters.intersection(replicas).count() > voters.len() / 2;
     !membership.voters.is_empty() && membership.voters.iter().all(is_majority)

@@ -8,11 +8,12 @@
 //!   each replica, after each change of its state:  fetch missing chunks, remove unused ones      `check`
 //! ```
 //!
-//! Chunks travel beside the log, and only by their hash: any copy that matches it is the right one. To *secure* a chunk
-//! is to pin it, to fetch it if it is missing, and to fsync it.
+//! Chunks are copied outside of Raft, and are identified by their hash: any copy that matches it is the right one. A
+//! *pin* keeps a chunk from being removed while its upload or rewrite runs. To *secure* a chunk is to pin it, to fetch
+//! it if it is missing, and to fsync it.
 //!
-//! The [state](quipu_state::log::ChunkOwners) of the log decides which chunks are needed, and the
-//! [store](quipu_storage::chunks) keeps that safe while a replica's state is behind.
+//! The [state](quipu_state::log::ChunkOwners) of the log decides which chunks are needed. A replica's state may be
+//! behind, so the [store](quipu_storage::chunks) refuses removals that are based on an outdated state.
 //!
 //! Invariants:
 //! - A checkpoint or an archive is proposed only after a majority of the voters has fsynced all its chunks. A learner
@@ -54,20 +55,20 @@ pub use error::ChunkError;
 
 /// Maximum number of operations that wait on the disk's lane. Further callers wait for their turn.
 const MAX_SUBMITTED: usize = 16;
-/// Maximum number of calls at a time in which one peer secures chunks. They outlast their request if a
-/// majority answers sooner, so that a slow or silent peer would otherwise collect them without a limit.
+/// Maximum number of concurrent calls that ask one peer to secure chunks. A call continues after a majority has
+/// answered, so calls to a slow or silent peer would otherwise pile up.
 const MAX_CALLS_TO_A_PEER: usize = 16;
-/// Maximum number of such calls that this node works on, from all nodes. Further ones wait.
+/// Maximum number of calls from all nodes for which this node secures chunks at a time. Further calls wait.
 const MAX_SERVED_CALLS: usize = 1_024;
 
 /// Counts of chunks since the start of a node, and its present state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ChunkCounters {
-    /// Bytes of the chunks that it has fetched from peers.
+    /// Bytes of the chunks that the node has fetched from peers.
     pub fetched_bytes: u64,
-    /// Number of chunks that it has removed.
+    /// Number of chunks that the node has removed.
     pub removed: u64,
-    /// Number of needed chunks that it lacks or has found damaged, and will fetch.
+    /// Number of needed chunks that the node lacks or has found damaged, and will fetch.
     pub missing: u64,
     /// Number of logs whose chunks have to be checked.
     pub unchecked_logs: u64,
@@ -113,7 +114,8 @@ impl ChunkReplication {
 pub(crate) enum Room {
     /// The space above the disk's reserve.
     Spare,
-    /// Most of the reserve too. A disk that has filled while the object store was away needs it to get empty again.
+    /// Most of the reserve too. This is for the index of a tiered log: a disk that has filled while the object store
+    /// was unavailable has to store the new index before it can purge entries.
     Reserve,
 }
 
@@ -138,13 +140,16 @@ pub(crate) struct Chunks {
     store: Arc<Mutex<ChunkStore>>,
     /// A permit for each operation on the disk's lane.
     turns: Arc<Semaphore>,
-    /// One permit for each call to a peer.
+    /// For each peer, the permits for calls that ask it to secure chunks.
     calls: Mutex<BTreeMap<NodeId, Arc<Semaphore>>>,
     /// A permit for each call in which this node secures chunks.
     securing: Semaphore,
     schedule: Mutex<schedule::Schedule>,
+    /// Notified when a check becomes due.
     is_due: Notify,
+    /// Total for [`ChunkCounters::fetched_bytes`].
     fetched_bytes: AtomicU64,
+    /// Total for [`ChunkCounters::removed`].
     removed: AtomicU64,
 }
 
@@ -233,8 +238,8 @@ impl Chunks {
         }
     }
 
-    /// Pins a chunk for `pin` and returns its size. If it is missing or damaged, stores `data`, or
-    /// returns `None` without them.
+    /// Pins a chunk for `pin` and returns its size. If the chunk is missing or damaged, stores `data` as that chunk. If
+    /// there are no `data` either, returns `None`.
     async fn pin(
         &self,
         log: LogId,
@@ -265,7 +270,8 @@ impl Chunks {
             }
             Ok(Ok(Some(bytes)))
         });
-        // The operation runs even if the caller stops waiting. This guard has a late pin removed in that case too.
+        // The operation runs even if the caller stops waiting, and may pin the chunk after its upload has ended. The
+        // guard then schedules a check, which removes that pin.
         let _pinning = self.begin_pin(log, pin);
         pinned.await?
     }

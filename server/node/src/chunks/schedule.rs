@@ -20,7 +20,8 @@ pub(super) struct Schedule {
     due: BTreeSet<(Duration, LogId)>,
     /// The log whose check is running.
     current: Option<LogId>,
-    /// Time at which the last check began. New checks come after those that were due by then.
+    /// Time of the last call of [`next`](Self::next). New checks are scheduled for this time, so that they run after
+    /// the checks that were overdue by then.
     now: Duration,
 }
 
@@ -37,7 +38,9 @@ pub(super) struct Tracked {
     pub(super) named: usize,
     /// End of the last archive of which this node has fsynced every chunk.
     pub(super) archived_end: Offset,
+    /// Time of this log's entry in [`Schedule::due`], if it has one.
     due_at: Option<Duration>,
+    /// Pause after the last failed check; zero after a success.
     pub(super) retry_delay: Duration,
 }
 
@@ -97,7 +100,8 @@ impl Schedule {
         self.logs.keys().copied().collect()
     }
 
-    /// Number of files that `log` needs; 0 while its check is due, since that has its own delay between retries.
+    /// Number of chunk files that `log` should have. Returns 0 while a check is scheduled, so that the count of files
+    /// does not cut that check's retry delay short.
     pub(super) fn expected_files(&self, log: LogId) -> usize {
         match self.logs.get(&log) {
             Some(tracked) if tracked.due_at.is_none() => tracked.named,
@@ -106,7 +110,8 @@ impl Schedule {
     }
 }
 
-/// Schedules a check when it is dropped, if its upload or rewrite has ended by then. The check drops the pin.
+/// A guard around the pinning of a chunk. If the pin's upload or rewrite has ended when the guard is dropped, it
+/// schedules a check, which removes the pin.
 pub(super) struct Pinning<'a> {
     chunks: &'a Chunks,
     log: LogId,
@@ -125,8 +130,8 @@ impl Drop for Pinning<'_> {
 }
 
 impl Chunks {
-    /// Schedules a check if the owners of the chunks of `view` have changed. Also permits the replica to purge the entries
-    /// of an archive that an earlier check has found complete.
+    /// Records the current state of `view`, and schedules a check if its checkpoints, archive or pins have changed.
+    /// Also permits the replica to purge the entries of an archive that an earlier check has found complete.
     pub(crate) fn follow(&self, view: &LogView) {
         let log = view.key().group;
         let state = view.newest_chunk_owners();
@@ -163,7 +168,8 @@ impl Chunks {
         roots.iter().all(|id| tracked.checked.contains(&PinId::new(*id)))
     }
 
-    /// Like [`has_checked`](Self::has_checked), for all roots that were [followed](Self::follow).
+    /// Like [`has_checked`](Self::has_checked), for all roots of the state that [`follow`](Self::follow) has last
+    /// recorded.
     pub(crate) fn has_checked_all(&self, log: LogId) -> bool {
         let is_checked = |tracked: &Tracked| tracked.state.roots().iter().all(|(id, _)| tracked.checked.contains(id));
         self.schedule.lock().logs.get(&log).is_none_or(is_checked)

@@ -1,6 +1,7 @@
 //! Makes one replica pin, fetch and fsync chunks.
 //!
-//! One call works for a limited time. The pins are its progress: the next call continues there.
+//! One call works for a limited time. The next call skips the chunks that are pinned already, and so continues the
+//! work.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -57,8 +58,8 @@ impl ChunkReplication {
     /// Makes a future voter secure the chunks that the replica `key` has confirmed for a pin.
     async fn share(&self, key: ReplicaKey, Shared { pin, node, replica }: Shared) -> Result<bool, ChunkError> {
         let node = NodeId::new(node);
-        let to = ReplicaKey { replica: ReplicaId::new(replica), ..key };
-        if to == key {
+        let future_voter = ReplicaKey { replica: ReplicaId::new(replica), ..key };
+        if future_voter == key {
             return Ok(true);
         }
         let hashes = self.chunks.on_disk(move |store| store.confirmed_for(key.group, PinId::new(pin))).await?;
@@ -68,7 +69,7 @@ impl ChunkReplication {
                 hashes: hashes.iter().map(|hash| hash.to_bytes()).collect(),
                 frees_space: false,
             });
-            if self.context.peers().secure_chunks(node, to, part, 2 * WORK_TIME).await != Ok(Ok(true)) {
+            if self.context.peers().secure_chunks(node, future_voter, part, 2 * WORK_TIME).await != Ok(Ok(true)) {
                 return Ok(false);
             }
         }
@@ -87,11 +88,13 @@ struct Wanted {
 struct Work<'a> {
     fetcher: Fetcher<'a>,
     pin: PinId,
+    /// Monotonic time after which no work on another chunk begins.
     deadline: Duration,
     room: Room,
 }
 
 impl Work<'_> {
+    /// Pins the chunks that `part` lists. Returns false if the time is over before all are pinned.
     async fn pin_part(mut self, part: &Part) -> Result<bool, ChunkError> {
         if part.hashes.len() > MAX_CHUNKS_PER_CALL {
             let count = part.hashes.len();
@@ -127,6 +130,7 @@ impl Work<'_> {
         Ok(true)
     }
 
+    /// Pins the root or list chunk `list`, and returns its decoded content.
     async fn pin_list(&mut self, list: ChunkRef, level: Level) -> Result<ChunkList, ChunkError> {
         self.pin(list.hash).await?;
         let unreadable = || ChunkError::Unavailable(format!("chunk {} has become unreadable", list.hash));

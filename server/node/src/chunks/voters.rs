@@ -15,8 +15,9 @@ use super::majority::MAJORITY_TIMEOUT;
 pub(crate) struct NotReady;
 
 impl ChunkReplication {
-    /// Checks that the voters which `step` adds to `group` have all chunks. No further chunks are confirmed while the
-    /// caller has the result.
+    /// Checks that the voters which `step` adds to `group` have all chunks. Returns a lock that keeps further chunks
+    /// from being confirmed, which the caller holds until the step is done. Returns `None` if `step` sets no voters, or
+    /// `group` is no running log.
     ///
     /// 1. Wait until all proposed entries are applied, since one may commit a checkpoint or an archive.
     /// 2. For each running upload or rewrite, have a majority send its confirmed chunks to the new voter.
@@ -50,6 +51,7 @@ impl ChunkReplication {
         Ok(Some(lock))
     }
 
+    /// Makes a majority send the confirmed chunks of all running uploads and rewrites to `replica` on `node`.
     async fn share_pinned_chunks(
         &self,
         log: &LogReplica,
@@ -68,6 +70,7 @@ impl ChunkReplication {
         Ok(())
     }
 
+    /// Fails unless the replica `key` on `node` has checked that it has the chunks below `roots`.
     async fn check_has_roots(&self, node: NodeId, key: ReplicaKey, roots: &[PinId]) -> Result<(), NotReady> {
         let kept = Chunks::Kept(Kept { roots: roots.iter().copied().map(PinId::get).collect() });
         let answer = self.context.peers().secure_chunks(node, key, kept, MAJORITY_TIMEOUT).await;

@@ -91,9 +91,10 @@ impl Comparisons {
         });
     }
 
-    /// Compares all logs that wait for `peer`, a page at a time. Those without a result wait for the next round.
+    /// Compares all logs that wait for `peer`, a page at a time. Logs without a result wait for the next round.
     async fn compare_with(&self, peer: NodeId) {
-        if self.catalog.view(|catalog| catalog.nodes().contains_key(&peer)) == Some(false) {
+        let is_member = self.catalog.view(|catalog| catalog.nodes().contains_key(&peer));
+        if is_member == Some(false) {
             return self.uncompared.send_modify(|peers| drop(peers.remove(&peer)));
         }
         // A peer that is down costs one empty request, however many logs wait for it.
@@ -106,27 +107,28 @@ impl Comparisons {
             return;
         }
         let mut logs = Vec::new();
-        let mut again = Vec::new();
+        let mut to_retry = Vec::new();
         self.uncompared.send_modify(|peers| logs.extend(peers.remove(&peer).unwrap_or_default().logs));
         let mut pages = logs.chunks(MAX_LOGS);
         for page in pages.by_ref() {
             // Logs that are awake are compared when they fall asleep, if necessary.
             let replicas = page.iter().filter_map(|log| self.sleeping_entry(*log)).collect();
             let Ok(reply) = self.context.peers().compare(peer, replicas, ANSWER_TIMEOUT).await else {
-                again.extend(page);
+                to_retry.extend(page);
                 break;
             };
-            let asked = |logs: Vec<u64>| logs.into_iter().map(LogId::new).filter(|log| page.binary_search(log).is_ok());
-            for log in asked(reply.newer) {
+            let in_page =
+                |logs: Vec<u64>| logs.into_iter().map(LogId::new).filter(|log| page.binary_search(log).is_ok());
+            for log in in_page(reply.newer) {
                 if !self.mark_behind(log) {
-                    again.push(log);
+                    to_retry.push(log);
                 }
             }
-            again.extend(asked(reply.undecided));
+            to_retry.extend(in_page(reply.undecided));
         }
-        again.extend(pages.flatten());
-        if !again.is_empty() {
-            self.uncompared.send_modify(|peers| peers.entry(peer).or_default().logs.extend(again));
+        to_retry.extend(pages.flatten());
+        if !to_retry.is_empty() {
+            self.uncompared.send_modify(|peers| peers.entry(peer).or_default().logs.extend(to_retry));
         }
     }
 
@@ -169,6 +171,7 @@ impl Comparisons {
         is_placed == Some(true) && is_intact && !logs.is_joining(log)
     }
 
+    /// Returns the last entry of the local replica of `group`; `None` unless that replica sleeps.
     fn sleeping_entry(&self, group: LogId) -> Option<LastEntry> {
         let AssignedReplica { replica, state: RunState::Asleep(_) } = self.table.lock().get(group)? else {
             return None;
@@ -186,8 +189,8 @@ impl Comparisons {
         sleeps
     }
 
-    /// True if so many nodes of `log` fail to answer comparisons that it can have no leader, neither before
-    /// nor after its move.
+    /// Returns true if `log` can have no leader, because too many of its nodes fail to answer comparisons. For a moving
+    /// log, this has to hold for its nodes both before and after the move.
     pub(crate) fn lacks_majority(&self, log: LogId) -> bool {
         let electorates = self.catalog.view(|catalog| {
             let log = catalog.logs().get(&log)?;
@@ -200,7 +203,7 @@ impl Comparisons {
         });
         let uncompared = self.uncompared.borrow();
         let is_silent = |node: &&NodeId| uncompared.get(node).is_some_and(|pending| pending.is_silent);
-        let is_short = |nodes: &Vec<NodeId>| 2 * nodes.iter().filter(is_silent).count() >= nodes.len();
-        electorates.flatten().is_some_and(|electorates| electorates.iter().all(is_short))
+        let has_no_majority = |nodes: &Vec<NodeId>| 2 * nodes.iter().filter(is_silent).count() >= nodes.len();
+        electorates.flatten().is_some_and(|electorates| electorates.iter().all(has_no_majority))
     }
 }

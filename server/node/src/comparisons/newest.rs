@@ -1,7 +1,7 @@
 //! Checks for waiting readers that a sleeping replica misses nothing, without a wake-up.
 //!
-//! Each such reader asks every few seconds. The questions of one heartbeat interval share one request
-//! to each peer, so that 10,000 readers cost a few requests a second.
+//! Each waiting reader asks every few seconds. The questions of one heartbeat interval share one request to each peer,
+//! so that 10,000 readers cost a few requests a second.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,12 +23,16 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
 /// Questions that were not sent yet. Each belongs to a reader that waits.
 #[derive(Default)]
 pub(super) struct NewestChecks {
+    /// The waiting readers of each log. A sent `()` confirms that the replica misses nothing.
     questions: Mutex<BTreeMap<LogId, Vec<oneshot::Sender<()>>>>,
+    /// Notified when a question is added.
     asked: Notify,
+    /// Notified to end the pause between two rounds early.
     hurried: Notify,
 }
 
-/// A question in flight. Dropping it answers with no.
+/// The question about one log, while peers are being asked. Dropping it reports to its readers that nothing is
+/// confirmed.
 struct Question {
     /// Number of further peers that have to confirm.
     missing: usize,
@@ -52,8 +56,7 @@ impl Comparisons {
         }
     }
 
-    /// Returns true if a majority of the log's nodes has no newer entries than this one, where the
-    /// log sleeps.
+    /// Returns true if the local replica sleeps, and a majority of the log's nodes has no newer entries than this node.
     pub(crate) async fn has_newest_entries(&self, view: &LogView) -> bool {
         let log = view.key().group;
         // The nodes come from the catalog, whose copy may lag behind a move that the replica knows of.
@@ -87,6 +90,7 @@ impl Comparisons {
         for (log, readers) in page {
             let Some(own) = self.sleeping_entry(log) else { continue };
             let others = self.catalog.other_nodes_of(log);
+            // This node counts for itself, so half of the other nodes, rounded up, complete a majority.
             questions.insert(log.get(), Question { missing: others.len().div_ceil(2), readers });
             for peer in others {
                 requests.entry(peer).or_default().push(own);
@@ -109,8 +113,8 @@ impl Comparisons {
             let Some((replicas, reply)) = answers.next().await else { return };
             let Ok(reply) = reply else { continue };
             let unconfirmed: BTreeSet<u64> = reply.newer.into_iter().chain(reply.without_vote).collect();
-            for asked in replicas.iter().filter(|asked| !unconfirmed.contains(&asked.group)) {
-                if let Some(question) = questions.get_mut(&asked.group) {
+            for entry in replicas.iter().filter(|entry| !unconfirmed.contains(&entry.group)) {
+                if let Some(question) = questions.get_mut(&entry.group) {
                     question.missing -= 1;
                 }
             }

@@ -10,10 +10,12 @@ use tokio::sync::Notify;
 /// Time without a commit after which the journal is idle.
 const IDLE: Duration = Duration::from_millis(10);
 
-/// Time of the journal's last commit. A busy journal wakes no task: the time is checked once in [`IDLE`].
+/// Time of the journal's last commit. A busy journal does not wake a task for each commit: the waiting task looks at
+/// this time about once per [`IDLE`].
 pub(crate) struct JournalActivity {
     clock: Arc<dyn Clock>,
     last_write: Mutex<Duration>,
+    /// Notified at each commit.
     written: Notify,
 }
 

@@ -39,8 +39,10 @@ pub(crate) struct NodeContext {
     unattributed_damage: Option<Damage>,
     activity: Arc<JournalActivity>,
     peers: Arc<Peers>,
+    /// The content of the data directory's identity file.
     identity: Mutex<stored::Identity>,
     progress: Progress,
+    /// The tasks that were started with [`spawn`](Self::spawn). Dropping a task cancels it.
     tasks: Mutex<Vec<Task>>,
 }
 
@@ -65,11 +67,13 @@ impl NodeContext {
         if identity.cluster_id != 0 && !has_journal(&*disk) {
             return Err(NodeStartError::JournalGone);
         }
+        // The journal of a recovered directory keeps the id of its former cluster. Otherwise that field is 0.
+        let journal_cluster = match identity.journal_cluster_id {
+            0 => identity.cluster_id,
+            before_recovery => before_recovery,
+        };
         let owner = Owner {
-            cluster: ClusterId::new(match identity.journal_cluster_id {
-                0 => identity.cluster_id,
-                before_recovery => before_recovery,
-            }),
+            cluster: ClusterId::new(journal_cluster),
             node: config.node,
             incarnation: Incarnation::new(identity.incarnation),
         };
@@ -102,7 +106,7 @@ impl NodeContext {
             "journal open"
         );
         identity.journal_commit = recovered.last_commit;
-        // In messages, 0 means unknown.
+        // A random id for this start. It is never 0, which means "unknown" in messages.
         let boot = environment.random.next().max(1);
         record_start(&mut identity, boot);
         identity::write(&*disk, &identity)?;
@@ -165,7 +169,8 @@ impl NodeContext {
         &self.journal
     }
 
-    /// Damage of the journal that may have taken votes or entries of any replica, even all frames of one.
+    /// Damage of the journal that cannot be attributed to one replica. It may have destroyed votes or entries of any
+    /// replica, or even everything that one replica has written.
     pub(crate) fn unattributed_damage(&self) -> Option<Damage> {
         self.unattributed_damage
     }
@@ -174,10 +179,11 @@ impl NodeContext {
         &self.kv
     }
 
-    /// Replaces the catalog's addresses of `nodes` by those that this node uses. Clients get only these:
-    /// a copy of a data directory that is started with other addresses must not send them to its original.
+    /// Replaces the catalog's addresses of `nodes` by the addresses that this node uses. Clients get only the latter:
+    /// if a copy of a data directory is started with other addresses, it must not send clients to the original cluster.
     pub(crate) fn located(&self, mut nodes: Vec<NodeAddress>) -> Vec<NodeAddress> {
-        // A node that has not joined since a recovery may still run in the former cluster.
+        // An empty address stays empty. It belongs to a node that has not joined since a recovery, and may still run in
+        // the former cluster.
         for listed in nodes.iter_mut().filter(|listed| !listed.address.is_empty()) {
             if let Some(address) = self.peers.address(listed.node) {
                 listed.address = address;
@@ -200,8 +206,8 @@ impl NodeContext {
         let task = self.environment.tasks.spawn(name, Box::pin(future));
         let mut tasks = self.tasks.lock();
         if tasks.len() == tasks.capacity() {
-            // With this much spare capacity, each task is checked a constant number of times on
-            // average.
+            // Finished tasks are removed only when the vector is full. Doubling its capacity then keeps the average
+            // cost of a spawn constant.
             tasks.retain(|task| !task.is_finished());
             let running = tasks.len();
             tasks.reserve(running + 1);
@@ -327,7 +333,7 @@ fn introduction(config: &NodeConfig, identity: &stored::Identity, boot: u64) -> 
         address: config.address.clone(),
         configured: configured.map(|(node, address)| peer::NodeAddress { node: node.get(), address }).collect(),
         founders: identity.founders.iter().map(founder).collect(),
-        starts: identity.starts.iter().map(start).collect(),
+        starts: identity.starts.iter().map(start_message).collect(),
         replaces_disk: config.bootstrap.replaces_disk,
         zone: config.bootstrap.zone.clone(),
         kafka_address: config.bootstrap.kafka_address.clone(),
@@ -336,7 +342,7 @@ fn introduction(config: &NodeConfig, identity: &stored::Identity, boot: u64) -> 
     }
 }
 
-fn start(start: &stored::DiskStart) -> DiskStart {
+fn start_message(start: &stored::DiskStart) -> DiskStart {
     let stored::DiskStart { boot_count, boot, journal_commit } = *start;
     DiskStart { boot_count, boot, journal_commit }
 }

@@ -19,9 +19,11 @@ pub(crate) struct Progress {
 /// Stage of a node's life.
 #[derive(Clone, Debug, Default)]
 struct Stage {
+    /// True once the node takes part in its cluster.
     ready: bool,
     /// True once the node has all replicas that the catalog assigned to it before its start.
     has_caught_up: bool,
+    /// The first error that ends the node.
     fatal: Option<Fatal>,
 }
 
@@ -51,16 +53,18 @@ impl Progress {
         self.no_cluster.borrow().clone()
     }
 
+    /// Records why the node still waits for a cluster, or with `None` that it has one.
     pub(crate) fn report_no_cluster(&self, reason: Option<String>) {
         self.no_cluster.send_replace(reason);
     }
 
+    /// Logs `fatal`, and records it as the reason for the node's end unless there is an earlier one.
     pub(crate) fn fail(&self, fatal: Fatal) {
         tracing::error!(node = self.node.get(), reason = %fatal, "node cannot go on");
         self.stage.send_if_modified(|stage| {
-            let first = stage.fatal.is_none();
+            let is_first = stage.fatal.is_none();
             stage.fatal.get_or_insert(fatal);
-            first
+            is_first
         });
     }
 
@@ -82,6 +86,7 @@ impl Progress {
         self.stage.send_if_modified(|stage| !std::mem::replace(&mut stage.ready, true));
     }
 
+    /// Waits until the node is ready. Fails once the node has a fatal error, even if it was ready before.
     pub(crate) async fn ready(&self) -> Result<(), Fatal> {
         let mut stage = self.stage.subscribe();
         let reached = stage.wait_for(|stage| stage.ready || stage.fatal.is_some()).await;
@@ -93,6 +98,7 @@ impl Progress {
         Ok(())
     }
 
+    /// Waits for the node's first fatal error.
     pub(crate) async fn failed(&self) -> Fatal {
         let mut stage = self.stage.subscribe();
         loop {
@@ -105,7 +111,8 @@ impl Progress {
         }
     }
 
-    /// Records that the replicas which the node has now include all that it got while it was down.
+    /// Records that the node has applied the catalog's changes from its downtime, and so knows all replicas that are
+    /// assigned to it.
     pub(crate) fn note_catalog_caught_up(&self) {
         self.stage.send_if_modified(|stage| !std::mem::replace(&mut stage.has_caught_up, true));
     }

@@ -17,8 +17,8 @@ use crate::errors::CatalogError;
 pub struct LocalAccessRules {
     /// The rules.
     pub rules: Arc<AccessRules>,
-    /// They contain every change that was acknowledged before this moment of the node's monotonic
-    /// clock. `None` if no such moment is known.
+    /// The rules contain every change that was acknowledged before this time of the node's monotonic clock. `None` if
+    /// no such time is known.
     pub as_of: Option<Duration>,
 }
 
@@ -31,7 +31,7 @@ impl RaftNode {
     /// Returns the local copy of the access rules; `None` before the node has a catalog.
     pub fn access_rules(&self) -> Option<LocalAccessRules> {
         let catalog = self.parts.catalog.replica()?;
-        // Determined before the rules, which can only be newer then.
+        // The time is read before the rules. The rules are then at least as new as it claims.
         let as_of = catalog.staleness().as_of;
         Some(LocalAccessRules { rules: catalog.view(|catalog| Arc::clone(catalog.access())), as_of })
     }

@@ -23,7 +23,7 @@ impl RaftNode {
         Ok(self.parts.catalog.view(Catalog::export).unwrap_or_default())
     }
 
-    /// Begins the restore of a backup that was `created_at` that time.
+    /// Begins a restore: imports the users and settings of a backup that was created at `created_at`.
     ///
     /// # Errors
     /// If `import` is invalid. The call may be repeated.
@@ -33,12 +33,15 @@ impl RaftNode {
         created_at: Timestamp,
     ) -> Result<(), CreateLogError> {
         let environment = self.parts.context.environment();
-        let known = import.numbered_after.max(u64::try_from(created_at.get()).unwrap_or(0).saturating_mul(1_000));
-        let unissued =
-            |catalog: &Catalog| catalog.unissued_number_after(known, environment.clock.wall(), &*environment.random);
+        // New ids and epochs have to exceed all that the original cluster has issued. They are bounded below by the
+        // backup's own number, and by its time in microseconds.
+        let lower_bound = import.numbered_after.max(u64::try_from(created_at.get()).unwrap_or(0).saturating_mul(1_000));
+        let unissued = |catalog: &Catalog| {
+            catalog.unissued_number_after(lower_bound, environment.clock.wall(), &*environment.random)
+        };
         let number = self.parts.catalog.view(unissued);
-        import.numbered_after = number.unwrap_or(known);
-        for piece in in_pieces(import) {
+        import.numbered_after = number.unwrap_or(lower_bound);
+        for piece in split_by_users(import) {
             match self.parts.catalog.change(Command::ImportCluster(piece)).await? {
                 Outcome::Done(_) => {}
                 Outcome::Error(error) => return Err(CreateLogError::Refused(error)),
@@ -87,7 +90,7 @@ impl RaftNode {
 }
 
 /// Splits `import` by its users. The first piece has everything else: a key must be revoked before its user exists.
-fn in_pieces(mut import: stored::ImportCluster) -> Vec<stored::ImportCluster> {
+fn split_by_users(mut import: stored::ImportCluster) -> Vec<stored::ImportCluster> {
     let users = import.access.as_mut().map(|rules| std::mem::take(&mut rules.users)).unwrap_or_default();
     let mut pieces = Vec::new();
     let mut piece = import;

@@ -38,7 +38,7 @@ impl RaftNode {
     /// group need not exist.
     ///
     /// # Errors
-    /// Name the nodes with a replica, if they are known.
+    /// If this node has no running replica of the coordinator. The error names the nodes with one, if they are known.
     pub async fn coordinator_of(&self, group: &ReaderGroupName) -> Result<CoordinatorReplica, CoordinatorLookupError> {
         self.coordinator_of_shard(group.stable_hash()).await
     }
@@ -46,7 +46,7 @@ impl RaftNode {
     /// This node's replica of the coordinator that `shard` selects.
     ///
     /// # Errors
-    /// Name the nodes with a replica, if they are known.
+    /// If this node has no running replica of the coordinator. The error names the nodes with one, if they are known.
     pub async fn coordinator_of_shard(&self, shard: u64) -> Result<CoordinatorReplica, CoordinatorLookupError> {
         let coordinators = self.coordinators().await?;
         self.coordinator(&coordinators, number_of(shard, &coordinators)).await
@@ -54,12 +54,13 @@ impl RaftNode {
 
     /// Id of the coordinator that `shard` selects. Creates the coordinators if there are none.
     pub async fn coordinator_id(&self, shard: u64) -> Option<LogId> {
-        let known = || self.parts.catalog.view(Catalog::coordinators).unwrap_or_default();
-        if known().is_empty() {
-            // This node need not get a replica.
+        let known_ids = || self.parts.catalog.view(Catalog::coordinators).unwrap_or_default();
+        if known_ids().is_empty() {
+            // The call only serves to create the coordinators. It fails if this node gets no replica, which does not
+            // matter here.
             let _ = Box::pin(self.coordinator_for_shard(shard)).await;
         }
-        let coordinators = known();
+        let coordinators = known_ids();
         coordinators.get(number_of(shard, &coordinators)).copied()
     }
 
@@ -73,7 +74,7 @@ impl RaftNode {
     /// there are none. The coordinator then knows every log that was created before the call.
     ///
     /// # Errors
-    /// Name the nodes with a replica, if they are known.
+    /// If this node has no running replica of the coordinator. The error names the nodes with one, if they are known.
     pub async fn coordinator_for(&self, group: &ReaderGroupName) -> Result<CoordinatorReplica, CoordinatorLookupError> {
         self.coordinator_for_shard(group.stable_hash()).await
     }
@@ -81,7 +82,7 @@ impl RaftNode {
     /// Like [`coordinator_for`](Self::coordinator_for), for the coordinator that `shard` selects.
     ///
     /// # Errors
-    /// Name the nodes with a replica, if they are known.
+    /// If this node has no running replica of the coordinator. The error names the nodes with one, if they are known.
     pub async fn coordinator_for_shard(&self, shard: u64) -> Result<CoordinatorReplica, CoordinatorLookupError> {
         let coordinators = self.parts.catalog.view(Catalog::coordinators).unwrap_or_default();
         let updated =
@@ -102,8 +103,8 @@ impl RaftNode {
     /// coordinators.
     ///
     /// # Errors
-    /// Name the nodes with a replica, if they are known. [`CoordinatorLookupError::None`] also
-    /// means that the number is too high.
+    /// If this node has no running replica of the coordinator. The error names the nodes with one, if they are known.
+    /// [`CoordinatorLookupError::None`] also means that the number is too high.
     pub async fn coordinator_numbered(
         &self,
         number: usize,
@@ -112,6 +113,7 @@ impl RaftNode {
         Ok((self.coordinator(&coordinators, number).await?, coordinators.len()))
     }
 
+    /// Returns this node's replica of `coordinators[number]`, and wakes it if it sleeps.
     async fn coordinator(
         &self,
         coordinators: &[LogId],
@@ -122,9 +124,9 @@ impl RaftNode {
             let log = catalog.logs().get(&id)?;
             Some((log.replica_on(self.parts.context.config().node), catalog.peers_of(log)))
         });
-        let (here, replicas) = listed.flatten().ok_or_else(|| starting("it is not known here".to_owned()))?;
+        let (local_replica, replicas) = listed.flatten().ok_or_else(|| starting("it is not known here".to_owned()))?;
         let replicas = self.parts.context.located(replicas);
-        if here.is_none() {
+        if local_replica.is_none() {
             return Err(CoordinatorLookupError::NoReplicaHere { replicas });
         }
         match self.parts.replicas.awake(id, None).await.unwrap_or_default() {
@@ -143,14 +145,14 @@ impl RaftNode {
 
     /// Ids of the coordinators, in order; at least one.
     async fn coordinators(&self) -> Result<Vec<LogId>, CoordinatorLookupError> {
-        let look = || self.parts.catalog.view(Catalog::coordinators).unwrap_or_default();
-        let listed = look();
+        let known_ids = || self.parts.catalog.view(Catalog::coordinators).unwrap_or_default();
+        let listed = known_ids();
         if !listed.is_empty() {
             return Ok(listed);
         }
         // They may have been created through another node just now.
         self.parts.catalog.refresh().await.map_err(|error| starting(error.to_string()))?;
-        let listed = look();
+        let listed = known_ids();
         if listed.is_empty() { Err(CoordinatorLookupError::None) } else { Ok(listed) }
     }
 }

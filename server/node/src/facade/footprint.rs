@@ -18,8 +18,8 @@ use super::RaftNode;
 const INTERNAL_READS_OF_GROUP: u64 = 16;
 
 impl RaftNode {
-    /// Current use of the node's limits. If there are several of a kind, such as logs or links,
-    /// the one closest to its limit.
+    /// Current use of each of the node's limits. If a limit applies to each log or each link, reports the one that is
+    /// closest to it.
     pub fn footprint(&self) -> Vec<Gauge> {
         let (logs, groups): (Vec<LogReplica>, usize) = {
             let here = self.parts.table.lock();
@@ -27,17 +27,19 @@ impl RaftNode {
             (here.values().filter_map(|here| here.state.log().cloned()).collect(), here.len())
         };
         let queues: Vec<(QueueFootprint, &LogOptions)> = logs.iter().map(LogReplica::footprint).collect();
-        let of = |name, measure: fn(&QueueFootprint, &LogOptions) -> (u64, u64)| {
+        let worst_queue = |name, measure: fn(&QueueFootprint, &LogOptions) -> (u64, u64)| {
             Gauge::worst(name, queues.iter().map(|(queue, options)| measure(queue, options)))
         };
         let queued = [
-            of("append-queue-batches", |queue, options| (queue.batches, options.append_queue_batches as u64)),
+            worst_queue("append-queue-batches", |queue, options| (queue.batches, options.append_queue_batches as u64)),
             // A single batch is always accepted.
-            of("append-queue-bytes", |queue, options| {
+            worst_queue("append-queue-bytes", |queue, options| {
                 (queue.bytes, options.append_queue_bytes.max(options.max_batch_bytes + MAX_CARRIED_BYTES))
             }),
-            of("entries-in-flight", |queue, options| (queue.entries_in_flight, options.entries_in_flight as u64)),
-            of("waiting-commands", |queue, options| (queue.commands, options.waiting_commands as u64)),
+            worst_queue("entries-in-flight", |queue, options| {
+                (queue.entries_in_flight, options.entries_in_flight as u64)
+            }),
+            worst_queue("waiting-commands", |queue, options| (queue.commands, options.waiting_commands as u64)),
             Gauge::worst("cursors", logs.iter().map(|log| (cursors(log), MAX_CURSORS as u64))),
             Gauge::worst("producers", logs.iter().map(|log| (producers(log), MAX_PRODUCER_SLOTS as u64))),
         ];
@@ -52,42 +54,43 @@ impl RaftNode {
         gauges
     }
 
-    /// Empty until there is a reader group.
+    /// Use of the coordinators' limits. Empty if no coordinator runs on this node.
     fn coordinator_gauges(&self) -> Vec<Gauge> {
         let here = self.parts.table.lock().active().clone();
         let usage: Vec<CoordinatorFootprint> =
             here.values().filter_map(|here| here.state.coordinator().map(CoordinatorReplica::held)).collect();
-        let of = |name, bound: usize, measure: fn(&CoordinatorFootprint) -> usize| {
+        let worst_coordinator = |name, bound: usize, measure: fn(&CoordinatorFootprint) -> usize| {
             Gauge::worst(name, usage.iter().map(|usage| (measure(usage) as u64, bound as u64)))
         };
         let gauges = [
-            of("reader-groups", coordinator::MAX_GROUPS, |usage| usage.groups),
-            of("reader-members", coordinator::MAX_MEMBERS_IN_ALL, |usage| usage.members),
-            of("reader-logs", coordinator::MAX_LOGS_IN_ALL, |usage| usage.logs),
-            of("writer-sessions", coordinator::MAX_WRITER_SESSIONS, |usage| usage.writer_sessions),
-            of("transactional-ids", coordinator::MAX_TRANSACTIONAL_IDS, |usage| usage.transactional_ids),
-            of("consumer-groups", coordinator::MAX_GROUPS, |usage| usage.consumers.groups),
-            of("consumers", coordinator::MAX_MEMBERS_IN_ALL, |usage| usage.consumers.members),
-            of("committed-offsets", coordinator::MAX_OFFSETS, |usage| usage.consumers.offsets),
-            of("consumer-bytes", coordinator::MAX_CONSUMER_BYTES, |usage| usage.consumers.bytes),
+            worst_coordinator("reader-groups", coordinator::MAX_GROUPS, |usage| usage.groups),
+            worst_coordinator("reader-members", coordinator::MAX_MEMBERS_IN_ALL, |usage| usage.members),
+            worst_coordinator("reader-logs", coordinator::MAX_LOGS_IN_ALL, |usage| usage.logs),
+            worst_coordinator("writer-sessions", coordinator::MAX_WRITER_SESSIONS, |usage| usage.writer_sessions),
+            worst_coordinator("transactional-ids", coordinator::MAX_TRANSACTIONAL_IDS, |usage| usage.transactional_ids),
+            worst_coordinator("consumer-groups", coordinator::MAX_GROUPS, |usage| usage.consumers.groups),
+            worst_coordinator("consumers", coordinator::MAX_MEMBERS_IN_ALL, |usage| usage.consumers.members),
+            worst_coordinator("committed-offsets", coordinator::MAX_OFFSETS, |usage| usage.consumers.offsets),
+            worst_coordinator("consumer-bytes", coordinator::MAX_CONSUMER_BYTES, |usage| usage.consumers.bytes),
         ];
         gauges.into_iter().flatten().collect()
     }
 
+    /// Use of the journal's limits, on a node with this number of awake `groups`, not counting the catalog.
     fn journal_gauges(&self, groups: u64) -> [Gauge; 4] {
         let usage = self.parts.context.journal().footprint();
         let reads = self.parts.context.journal().waiting_reads();
         let options = &self.parts.context.config().log;
-        // A leader checks the limit before it proposes, and a follower accepts everything that
-        // its leader may have in flight. Both add this many bytes for each log, each coordinator
-        // and the catalog.
-        let entry = options.entry_bytes.max(options.max_batch_bytes);
-        let more = (MAX_APPEND_BYTES_IN_FLIGHT as u64).max(entry * options.entries_in_flight as u64);
+        // The staged bytes may exceed their limit: a leader checks the limit before it proposes, and a follower accepts
+        // everything that its leader has in flight. This is the largest excess for one group.
+        let max_entry_bytes = options.entry_bytes.max(options.max_batch_bytes);
+        let excess_per_group =
+            (MAX_APPEND_BYTES_IN_FLIGHT as u64).max(max_entry_bytes * options.entries_in_flight as u64);
         [
             Gauge {
                 name: "staged-bytes",
                 value: usage.staged_bytes,
-                bound: options.staged_bytes.saturating_add(more.saturating_mul(groups + 1)),
+                bound: options.staged_bytes.saturating_add(excess_per_group.saturating_mul(groups + 1)),
             },
             Gauge {
                 name: "tail-cache-bytes",

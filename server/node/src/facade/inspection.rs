@@ -34,7 +34,7 @@ pub struct SleepingReplica {
     pub key: ReplicaKey,
     /// Its last entry; `None` if it has never run.
     pub last: Option<EntryId>,
-    /// True if it is known to be a voter.
+    /// True if the replica is known to be a voter.
     pub votes: bool,
 }
 
@@ -62,8 +62,8 @@ impl RaftNode {
         Some((replica.applied()?.index, replica.local_checkpoints().kept().to_vec()))
     }
 
-    /// The last applied entry of the replica of `log`, and its archive as a checkpoint at its end, if it runs and has one.
-    /// The result includes the offset before which it may purge archived entries.
+    /// Returns the last applied entry of the replica of `log`, its archive in the form of a checkpoint, and the offset
+    /// before which it may purge archived entries. `None` unless the replica runs and has an archive.
     pub fn applied_archive(&self, log: LogId) -> Option<(Index, Checkpoint, u64)> {
         let replica = self.parts.table.lock().get(log)?.state.log()?.clone();
         let archive = replica.archive();
@@ -167,8 +167,8 @@ impl RaftNode {
         self.parts.table.repair_status(key).restarts
     }
 
-    /// State of every group with a replica here, and the entry as of which it is. Replicas have
-    /// equal states at the same entry.
+    /// Returns the id, the last applied entry and a snapshot of each group that runs here, except groups whose state is
+    /// just changing. Replicas have equal states at the same entry.
     pub fn states(&self) -> Vec<(LogId, EntryId, Bytes)> {
         let catalog = self.parts.catalog.replica().and_then(|group| Some((LogId::CATALOG, state_of(&group)?)));
         let logs = self.parts.table.lock().active().clone();
@@ -180,15 +180,16 @@ impl RaftNode {
         catalog.into_iter().chain(logs).map(|(log, (applied, snapshot))| (log, applied, snapshot)).collect()
     }
 
-    /// Describes a state of a replica here that its own snapshot does not restore, if there is one.
+    /// Checks that each running replica's state survives a snapshot and its installation. Describes the first state
+    /// that does not.
     pub fn lossy_snapshot(&self) -> Option<String> {
         let logs = self.parts.table.lock().active().clone();
-        let of_logs = logs.into_values().find_map(|here| match here.state {
+        let loss_in_logs = logs.into_values().find_map(|here| match here.state {
             RunState::Running(replica) => replica.group().view(snapshot_loss),
             RunState::Coordinator(replica) => replica.group().view(snapshot_loss),
             _ => None,
         });
-        of_logs.or_else(|| self.parts.catalog.view(snapshot_loss)?)
+        loss_in_logs.or_else(|| self.parts.catalog.view(snapshot_loss)?)
     }
 
     /// Numbers and names of all logs and coordinators that this node knows.
@@ -216,8 +217,8 @@ impl RaftNode {
     }
 }
 
-/// State of a group, and the entry as of which it is. `None` while the state changes, or before
-/// anything was applied.
+/// Returns the last applied entry of a group, and a snapshot as of that entry. `None` while the state changes, or
+/// before anything was applied.
 fn state_of<M: Machine>(group: &Group<M>) -> Option<(EntryId, Bytes)> {
     let before = *group.applied().borrow();
     let snapshot = group.view(Machine::snapshot);
@@ -228,6 +229,7 @@ fn state_of<M: Machine>(group: &Group<M>) -> Option<(EntryId, Bytes)> {
     Some((before?, snapshot))
 }
 
+/// Installs a snapshot of `state` in a blank machine, and describes the difference or the error, if any.
 fn snapshot_loss<M: Machine + PartialEq + std::fmt::Debug>(state: &M) -> Option<String> {
     let mut restored = state.blank();
     match restored.install(&state.snapshot()) {

@@ -125,7 +125,8 @@ impl Components {
     /// Starts this node's replica of the catalog. The node ends if that replica is damaged, or stops by itself later.
     async fn start_catalog(self: &Arc<Self>) -> Result<(), Fatal> {
         let fatal = |error: &StartError| Fatal::Catalog { reason: errors::chain(error) };
-        // A replica without frames would start empty, under an id that has voted.
+        // The damage may have destroyed everything that the catalog's replica has written. It would then start empty
+        // under an id that has voted before, and could vote twice.
         if let Some(damage) = self.context.unattributed_damage() {
             return Err(fatal(&StartError::Damaged(damage)));
         }
@@ -193,7 +194,7 @@ impl Components {
         }));
     }
 
-    /// Saves the state of every machine, as far as its entries are durable in the journal.
+    /// Saves the states of the running replicas in the metadata store. The journal calls this when it seals a segment.
     fn save_states(&self) {
         let catalog = self.catalog.replica().map(|catalog| (LogId::CATALOG, catalog.save_state_if_worthwhile()));
         let logs = self.table.lock().active().clone();
@@ -205,6 +206,7 @@ impl Components {
         }
     }
 
+    /// Stops all tasks and replicas in order, and closes the storage.
     pub(crate) async fn shutdown(&self) {
         // Requests and tasks could start replicas again, so that is prevented first.
         let logs = self.table.lock().close();

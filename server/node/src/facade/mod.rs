@@ -78,7 +78,7 @@ impl Drop for AbortOnDrop {
     }
 }
 
-/// The components of a node. Each uses only those before it.
+/// The components of a node. Each uses only components that are listed before it.
 struct Components {
     context: Arc<NodeContext>,
     catalog: Arc<CatalogClient>,
@@ -172,12 +172,12 @@ impl Components {
         }
     }
 
-    /// Checkpoints have no state outside of their logs.
+    /// Creates a handle for checkpoints. It is not stored, since checkpoints have no state outside of their logs.
     fn checkpoints(&self) -> Checkpoints {
         Checkpoints::new(self.context.clone(), self.table.clone(), self.chunk_replication.clone())
     }
 
-    /// Tiers have no state of their own: the archives keep their findings.
+    /// Creates a handle for tiers. It is not stored, since its findings are kept in [`Archives`].
     fn tiers(&self) -> Tiers {
         Tiers::new(self.context.clone(), self.catalog.clone(), self.replicas.clone())
     }
@@ -278,7 +278,7 @@ impl RaftNode {
     /// here. Wakes the log if it sleeps, and keeps it awake for [`SleepOptions::after`](super::SleepOptions::after).
     ///
     /// # Errors
-    /// Name the nodes with a replica, if they are known.
+    /// If this node has no usable replica of the log. The error names the nodes with one, if they are known.
     pub async fn log(&self, name: &LogName) -> Result<LogReplica, LogLookupError> {
         self.log_as(name, None).await
     }
@@ -286,16 +286,17 @@ impl RaftNode {
     /// Like [`log`](Self::log). If an `id` is given, only the log with that id counts.
     ///
     /// # Errors
-    /// Name the nodes with a replica, if they are known. A deleted log is unknown, even if
-    /// another one has its name.
+    /// If this node has no usable replica of the log. The error names the nodes with one, if they are known. A deleted
+    /// log is unknown, even if another one has its name.
     pub async fn log_as(&self, name: &LogName, id: Option<LogId>) -> Result<LogReplica, LogLookupError> {
         self.log_in_lane(name, id, None).await
     }
 
-    /// Like [`log_as`](Self::log_as). A wake-up waits in `lane`, or in the lane of all other requests.
+    /// Like [`log_as`](Self::log_as). Wake-ups wait in queues called lanes. `lane` selects the caller's own queue, and
+    /// `None` the queue that all other requests share.
     ///
     /// # Errors
-    /// See [`log_as`](Self::log_as). Also if other wake-ups have taken too long.
+    /// If this node has no usable replica of the log, or if the wake-up has waited too long for its turn.
     pub async fn log_in_lane(
         &self,
         name: &LogName,
@@ -305,7 +306,7 @@ impl RaftNode {
         let (id, replicas) = self.parts.catalog.look_up_local(name, id).await?;
         match self.parts.replicas.awake(id, lane).await {
             Ok(Some(RunState::Running(replica))) => Ok(replica),
-            Ok(other) => Err(unusable(other, replicas)),
+            Ok(other) => Err(unusable_replica_error(other, replicas)),
             Err(QueueTimeout) => Err(LogLookupError::WakeUpsExhausted {
                 limit: self.parts.context.config().sleep.concurrent_wake_ups as u64,
             }),
@@ -315,7 +316,7 @@ impl RaftNode {
     /// Like [`log_as`](Self::log_as), but for local reads. Does not wake the log.
     ///
     /// # Errors
-    /// See [`log_as`](Self::log_as). Also if the replica has not received its log.
+    /// If this node has no usable replica of the log, or if a new replica has not received the log's records yet.
     pub async fn local_log(&self, name: &LogName, id: Option<LogId>) -> Result<LogReader, LogLookupError> {
         let (id, replicas) = self.parts.catalog.look_up_local(name, id).await?;
         match LogReader::open(&self.parts.replicas, id).await {
@@ -323,7 +324,7 @@ impl RaftNode {
                 self.parts.readiness.check_received(reader.view(), replicas)?;
                 Ok(reader)
             }
-            Err(state) => Err(unusable(state, replicas)),
+            Err(state) => Err(unusable_replica_error(state, replicas)),
         }
     }
 
@@ -369,7 +370,7 @@ impl RaftNode {
     /// Creates a log. Missing values in `config` get their defaults.
     ///
     /// # Errors
-    /// Name the bound or the reason.
+    /// If the catalog refuses the request, or its leader does not answer.
     pub async fn create_log(&self, name: &LogName, config: LogConfig) -> Result<v1::CreateLogResponse, CreateLogError> {
         self.create_log_of(None, name, config).await
     }
@@ -377,7 +378,7 @@ impl RaftNode {
     /// Like [`create_log`](Self::create_log). The log counts against the quota of `owner`.
     ///
     /// # Errors
-    /// Name the bound or the reason.
+    /// If the catalog refuses the request, or its leader does not answer.
     pub async fn create_log_of(
         &self,
         owner: Option<&UserName>,
@@ -399,7 +400,7 @@ impl RaftNode {
     /// given. Each replica applies the change once its node has received it.
     ///
     /// # Errors
-    /// Name the bound or the reason.
+    /// If the log is unknown, the catalog refuses the change, or its leader does not answer.
     pub async fn alter_log(
         &self,
         name: &LogName,
@@ -417,7 +418,8 @@ impl RaftNode {
     /// given. Returns its id, and false if it was deleted before. The name is free at once.
     ///
     /// # Errors
-    /// If there never was such a log, or it is a partition that is not lost. A lost one is replaced by an empty log.
+    /// If there never was such a log. Also if it is a topic's partition, unless its records are lost: a lost partition
+    /// is replaced by an empty log.
     pub async fn delete_log(&self, name: &LogName, id: Option<LogId>) -> Result<(LogId, bool), ChangeLogError> {
         let id = Box::pin(self.check_partition_is_lost(name, id)).await?;
         let (id, outcome) = match id {
@@ -521,7 +523,7 @@ impl RaftNode {
 }
 
 /// Error for a local replica that cannot be used in this `state`.
-fn unusable(state: Option<RunState>, replicas: Vec<NodeAddress>) -> LogLookupError {
+fn unusable_replica_error(state: Option<RunState>, replicas: Vec<NodeAddress>) -> LogLookupError {
     match state {
         Some(RunState::Failed { reason, damaged: true }) => LogLookupError::Damaged { reason, replicas },
         Some(RunState::Failed { reason, .. }) => LogLookupError::Starting { reason, replicas },

@@ -40,8 +40,9 @@ impl PeersService {
         self.parts.context.peers()
     }
 
+    /// Starts the task that serves a peer's stream, and returns the frames that go back to the peer.
     fn stream(&self, stream_kind: StreamKind, request: Request<Streaming<Frame>>) -> Response<Frames> {
-        let certified = certified(&request);
+        let certified = certified_node(&request);
         let inbound = request.into_inner();
         let (outbound, frames) = bundles::channel();
         let inbound_stream = stream::serve(Arc::clone(self.peers()), stream_kind, certified, inbound, outbound);
@@ -63,16 +64,16 @@ impl PeersService {
 }
 
 /// The node in the caller's certificate; `None` without TLS.
-fn certified<T>(request: &Request<T>) -> Option<NodeId> {
+fn certified_node<T>(request: &Request<T>) -> Option<NodeId> {
     request.extensions().get::<CertifiedNode>().map(|certified| certified.0)
 }
 
-/// Returns the message of a unary call, unless it claims another sender than the caller's certificate,
-/// or comes from another build.
-fn of_its_sender<T>(request: Request<T>, from: fn(&T) -> &Option<peer::Introduction>) -> Result<T, Status> {
-    let nobody = peer::Introduction::default();
+/// Returns the message of a unary call. Fails if the sender that the message names differs from the caller's
+/// certificate, or uses another format version. `from` extracts the sender's introduction.
+fn authenticate<T>(request: Request<T>, from: fn(&T) -> &Option<peer::Introduction>) -> Result<T, Status> {
+    let anonymous = peer::Introduction::default();
     let from = from(request.get_ref()).as_ref();
-    let checked = match stream::check_certificate(certified(&request), from.unwrap_or(&nobody)) {
+    let checked = match stream::check_certificate(certified_node(&request), from.unwrap_or(&anonymous)) {
         Ok(()) => from.map_or(Ok(()), check_format),
         Err(refusal) => Err(refusal),
     };
@@ -89,14 +90,14 @@ impl PeersRpc for PeersService {
     type RelayStream = Pin<Box<dyn Stream<Item = Result<RelayMessage, Status>> + Send>>;
 
     async fn hello(&self, request: Request<HelloRequest>) -> Result<Response<HelloReply>, Status> {
-        let from = of_its_sender(request, |message| &message.from)?.from.unwrap_or_default();
+        let from = authenticate(request, |message| &message.from)?.from.unwrap_or_default();
         bootstrap::check_caller(&self.parts.context, &from).await;
         let refusal = self.peers().check_disk(&from).err();
         Ok(Response::new(HelloReply { from: Some(self.peers().me()), refusal }))
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
-        let outcome = match of_its_sender(request, |message| &message.from)?.from {
+        let outcome = match authenticate(request, |message| &message.from)?.from {
             Some(from) => self.parts.topology.members.add_node(from).await,
             None => Err(refusal(refused::Reason::Malformed, "the call has no introduction")),
         };
@@ -108,8 +109,8 @@ impl PeersRpc for PeersService {
     }
 
     async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeReply>, Status> {
-        let certified = certified(&request);
-        let request = of_its_sender(request, |message| &message.from)?;
+        let certified = certified_node(&request);
+        let request = authenticate(request, |message| &message.from)?;
         let outcome = match self.admit(request.from.as_ref(), request.to) {
             Ok(()) => {
                 let from = request.from.map_or(0, |from| from.node);
@@ -121,7 +122,7 @@ impl PeersRpc for PeersService {
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
-        let request = of_its_sender(request, |message| &message.from)?;
+        let request = authenticate(request, |message| &message.from)?;
         let outcome = match self.admit(request.from.as_ref(), request.to) {
             Ok(()) => status_reply::Outcome::Report(self.parts.reports.answer(&request).await),
             Err(refusal) => status_reply::Outcome::Refusal(refusal),
@@ -130,7 +131,7 @@ impl PeersRpc for PeersService {
     }
 
     async fn fetch(&self, request: Request<FetchRequest>) -> Result<Response<FetchReply>, Status> {
-        let request = of_its_sender(request, |message| &message.from)?;
+        let request = authenticate(request, |message| &message.from)?;
         let range = Index::new(request.first)..Index::new(request.end);
         let outcome = match self.admit(request.from.as_ref(), request.to) {
             Ok(()) => match self.parts.topology.repair.entries_for_peer(LogId::new(request.group), range).await {
@@ -143,7 +144,7 @@ impl PeersRpc for PeersService {
     }
 
     async fn confirm_down(&self, request: Request<ConfirmDownRequest>) -> Result<Response<ConfirmDownReply>, Status> {
-        let request = of_its_sender(request, |message| &message.from)?;
+        let request = authenticate(request, |message| &message.from)?;
         let confirmed = async {
             self.admit(request.from.as_ref(), request.to)?;
             self.parts.leadership.confirm_down(NodeId::new(request.node), &request.groups).await
@@ -155,7 +156,7 @@ impl PeersRpc for PeersService {
     }
 
     async fn compare(&self, request: Request<CompareRequest>) -> Result<Response<CompareReply>, Status> {
-        let request = of_its_sender(request, |message| &message.from)?;
+        let request = authenticate(request, |message| &message.from)?;
         let compared = match self.admit(request.from.as_ref(), request.to) {
             Ok(()) => {
                 self.peers().resume_links(NodeId::new(request.from.map_or(0, |from| from.node)));
@@ -170,7 +171,7 @@ impl PeersRpc for PeersService {
     }
 
     async fn locate(&self, request: Request<LocateRequest>) -> Result<Response<LocateReply>, Status> {
-        let request = of_its_sender(request, |message| &message.from)?;
+        let request = authenticate(request, |message| &message.from)?;
         Ok(Response::new(match self.admit(request.from.as_ref(), request.to) {
             Ok(()) => LocateReply { replicas: self.parts.leaders.answer(&request).await, refusal: None },
             Err(refusal) => LocateReply { replicas: Vec::new(), refusal: Some(refusal) },
@@ -178,7 +179,7 @@ impl PeersRpc for PeersService {
     }
 
     async fn transact(&self, request: Request<TransactRequest>) -> Result<Response<TransactReply>, Status> {
-        let request = of_its_sender(request, |message| &message.from)?;
+        let request = authenticate(request, |message| &message.from)?;
         Ok(Response::new(match self.admit(request.from.as_ref(), request.to) {
             Ok(()) => self.parts.transactions.answer(request).await,
             Err(refusal) => TransactReply { refusal: Some(refusal), ..TransactReply::default() },
@@ -186,7 +187,7 @@ impl PeersRpc for PeersService {
     }
 
     async fn fetch_chunk(&self, request: Request<FetchChunkRequest>) -> Result<Response<FetchChunkReply>, Status> {
-        let request = of_its_sender(request, |message| &message.from)?;
+        let request = authenticate(request, |message| &message.from)?;
         let fetched = async {
             self.admit(request.from.as_ref(), request.to)?;
             Ok(self.parts.chunk_replication.chunk_for_peer(LogId::new(request.group), &request.hash).await?)
@@ -201,7 +202,7 @@ impl PeersRpc for PeersService {
         &self,
         request: Request<SecureChunksRequest>,
     ) -> Result<Response<SecureChunksReply>, Status> {
-        let SecureChunksRequest { from, to, group, replica, chunks } = of_its_sender(request, |message| &message.from)?;
+        let SecureChunksRequest { from, to, group, replica, chunks } = authenticate(request, |message| &message.from)?;
         let secured = async {
             self.admit(from.as_ref(), to)?;
             let key = ReplicaKey { group: LogId::new(group), replica: ReplicaId::new(replica) };
@@ -222,7 +223,7 @@ impl PeersRpc for PeersService {
         &self,
         request: Request<ConfirmStoreRequest>,
     ) -> Result<Response<ConfirmStoreReply>, Status> {
-        let ConfirmStoreRequest { from, to, claim } = of_its_sender(request, |message| &message.from)?;
+        let ConfirmStoreRequest { from, to, claim } = authenticate(request, |message| &message.from)?;
         let confirmed = async {
             self.admit(from.as_ref(), to)?;
             let checked = Box::pin(self.parts.tiers().check_claim(&claim.unwrap_or_default())).await;
@@ -244,7 +245,7 @@ impl PeersRpc for PeersService {
         let opening = self.parts.context.clock().timeout(OPEN_TIMEOUT, inbound.message()).await;
         let opening = opening.map_err(|_| Status::deadline_exceeded("the call has no first message"))??;
         let opening = Request::from_parts(metadata, extensions, opening.unwrap_or_default());
-        let opening = of_its_sender(opening, |message| &message.from)?;
+        let opening = authenticate(opening, |message| &message.from)?;
         let admitted = self.admit(opening.from.as_ref(), opening.to);
         let messages = self.peers().relay(admitted, &opening, inbound).await;
         Ok(Response::new(Box::pin(messages.map(Ok))))

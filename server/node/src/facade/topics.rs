@@ -68,7 +68,7 @@ impl RaftNode {
     /// Creates a topic, or changes the one with this `id`. New partitions count against the quota of `owner`.
     ///
     /// # Errors
-    /// Name the bound or the reason.
+    /// If the catalog refuses the request, or its leader does not answer.
     pub async fn change_topic(
         &self,
         owner: Option<&UserName>,
@@ -81,6 +81,7 @@ impl RaftNode {
         }
         let command = stored::ChangeTopic {
             change: Some(change),
+            // Without a topic's id, the field carries a random number by which the catalog recognizes a retry.
             id: id.map_or_else(|| context.environment().random.next().max(1), LogId::get),
             reachable: self.parts.reports.reachable_nodes().await.into_iter().map(NodeId::get).collect(),
             owner: owner.map(UserName::to_string).unwrap_or_default(),

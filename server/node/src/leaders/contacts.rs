@@ -1,4 +1,5 @@
-//! The last answers of each peer about its replicas, which stand in for an answer that is late.
+//! The last answers of each peer about its replicas. They are used in place of a new answer that does not arrive in
+//! time.
 //!
 //! ```text
 //!   silent for   0 ─────────── 1 s ─────────────────────── 9 s ─────────▶
@@ -7,7 +8,8 @@
 //!                   count           do not count
 //! ```
 //!
-//! Silence is measured from the first question without an answer. A node also asks while no client does.
+//! Silence is measured from the first question without an answer. A node also asks its peers while no client asks it,
+//! so that it notices silence early.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,12 +36,12 @@ const TIME_PER_LOG: Duration = Duration::from_micros(100);
 /// Number of failures in a row that show a peer to be gone. The first may only be the end of an old connection.
 const MAX_FAILURES: u32 = 2;
 
-/// Knowledge of a node that is not gone.
+/// The replicas of one node that is not gone, as far as they are known.
 #[derive(Clone, Debug, Default)]
 pub(super) struct NodeReplicas {
-    /// False if it is late.
+    /// True if the node answers in time, false if it is late.
     pub(super) is_present: bool,
-    /// Those of the requested replicas that are intact and vote, by group.
+    /// The requested replicas that are intact and vote, by group.
     pub(super) replicas: BTreeMap<u64, LocatedReplica>,
 }
 
@@ -53,17 +55,19 @@ impl NodeReplicas {
 #[derive(Default)]
 pub(super) struct Contacts(Mutex<BTreeMap<NodeId, Contact>>);
 
-/// All times are monotonic.
+/// The answers and the silence of one peer. All times are monotonic.
 #[derive(Default)]
 struct Contact {
+    /// The last answer about each group.
     answers: BTreeMap<u64, Answer>,
-    /// Time of the last question that it has answered.
+    /// Time at which the newest answered question was sent.
     answered: Option<Duration>,
     shortest_round_trip: Option<Duration>,
-    /// Time of the first question since its last answer.
+    /// Start of the current silence; `None` while no question is unanswered.
     silent_since: Option<Duration>,
     /// Number of questions in flight.
     questions: usize,
+    /// True if the peer has refused connections or was silent for [`GONE_AFTER`], and has not answered since.
     is_gone: bool,
 }
 
@@ -100,7 +104,8 @@ impl Contacts {
         self.0.lock().get(&node)?.last_known(&groups, clock.monotonic())
     }
 
-    /// Forgets the nodes and the groups that no longer exist, if there are more answers than `group_count` explains.
+    /// Forgets nodes that no longer exist. Forgets the answers about deleted groups only for a peer with more than
+    /// twice `group_count` answers, so that this work is rare.
     pub(super) fn prune(&self, group_count: usize, has_node: impl Fn(NodeId) -> bool, has_group: impl Fn(u64) -> bool) {
         let mut contacts = self.0.lock();
         contacts.retain(|node, _| has_node(*node));
@@ -123,6 +128,7 @@ impl Contacts {
             let deadline = silence.min(GONE_AFTER - silence).max(deadline_for(&request));
             match peers.locate(node, request.clone(), deadline).await {
                 Ok(replicas) => break Some((replicas, asked_at)),
+                // A quick error indicates a refused connection. A slow one is a timeout, and only adds to the silence.
                 Err(_) if clock.monotonic() < asked_at + LATE_AFTER => failures += 1,
                 Err(_) => failures = 0,
             }
@@ -139,7 +145,9 @@ impl Contacts {
 }
 
 impl Contact {
-    /// Returns the time for which the caller waits for the answer; `None` if the peer is not to be asked.
+    /// Records the start of a question, and returns the time for which the caller waits for the answer. Returns `None`
+    /// and records nothing if a question is pointless: it is empty and the peer has just answered, or an earlier one is
+    /// overdue.
     fn begin_question(&mut self, request: &LocateRequest, now: Duration) -> Option<Duration> {
         let has_just_answered = self.answered.is_some_and(|at| now < at + LATE_AFTER);
         if request.groups.is_empty() && has_just_answered && !self.is_gone {
@@ -147,7 +155,7 @@ impl Contact {
         }
         let patience = match self.shortest_round_trip {
             _ if self.is_gone => PATIENCE,
-            // Nothing could stand in for this answer.
+            // The peer has never answered, so there is no earlier answer to fall back on.
             None => deadline_for(request),
             Some(_) if request.with_ranges => deadline_for(request),
             Some(round_trip) => (PATIENCE + round_trip + time_for_logs(request)).min(deadline_for(request)),
@@ -161,6 +169,8 @@ impl Contact {
         Some(patience)
     }
 
+    /// Records the answer to a question about `groups` that was sent at `asked_at`. Answers to newer questions are
+    /// kept.
     fn on_answer(&mut self, groups: &[u64], replicas: &[LocatedReplica], asked_at: Duration, now: Duration) {
         self.is_gone = false;
         self.answered = self.answered.max(Some(asked_at));
@@ -189,13 +199,14 @@ impl Contact {
         }
     }
 
+    /// Returns the peer's replicas of `groups` according to its earlier answers; `None` if it is gone.
     fn last_known(&self, groups: &[u64], now: Duration) -> Option<NodeReplicas> {
         if self.is_gone {
             return None;
         }
         let replica = |group: &u64| match self.answers.get(group) {
             Some(answer) => answer.as_of(now),
-            // It should have a replica, and nothing speaks against that.
+            // The peer has never answered about this group. The catalog assigns it a replica, so one is assumed.
             None => Some(LocatedReplica { group: *group, ..LocatedReplica::default() }),
         };
         let mut replicas: Vec<LocatedReplica> = groups.iter().filter_map(replica).collect();
@@ -219,7 +230,8 @@ impl Contact {
 }
 
 impl Answer {
-    /// The part that still holds at `now`. The peer may have been restarted since an old answer.
+    /// Returns the part of this answer that still holds at `now`. An old answer does not count as following or in sync,
+    /// since the peer may have been restarted. Ranges are never reused.
     fn as_of(&self, now: Duration) -> Option<LocatedReplica> {
         let replica = self.replica?;
         let is_recent = now < self.asked_at + LATE_AFTER;

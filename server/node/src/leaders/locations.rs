@@ -14,9 +14,10 @@ use super::contacts::NodeReplicas;
 /// The locations of some logs or coordinators.
 #[derive(Clone, Debug, Default)]
 pub struct Locations {
-    /// The nodes with an address for Kafka's clients, except those that are gone. A slow one is not.
+    /// The nodes with an address for Kafka's clients. Late nodes are included. Nodes that are gone are not, unless they
+    /// are known to lead a requested log.
     pub brokers: BTreeMap<NodeId, Broker>,
-    /// Those of the requested groups that exist.
+    /// The location of each requested group that exists.
     pub logs: BTreeMap<LogId, Location>,
     /// False if a majority of the catalog is gone, as seen from this node. Other nodes then know better.
     pub has_majority: bool,
@@ -40,14 +41,15 @@ pub struct Location {
     pub leader: Option<NodeId>,
     /// Nodes with a replica, the preferred leader first.
     pub replicas: Vec<NodeId>,
-    /// Those of them whose replica can stand in for another one, as `quipu node may-stop` counts them.
+    /// The nodes of `replicas` whose replica can stand in for another one, as `quipu node may-stop` counts them.
     pub in_sync: Vec<NodeId>,
-    /// Range of the replica that is furthest, if ranges were requested.
+    /// Range of the replica with the highest end, if ranges were requested.
     pub range: Option<OffsetRange>,
 }
 
 impl Location {
-    /// Takes a follower out of a complete list. Kafka's operators see only partitions, and would stop a further node.
+    /// Removes one follower from `in_sync` if all replicas are in it. This warns Kafka's operators that the catalog
+    /// cannot lose another node: they watch only under-replicated partitions.
     fn show_under_replicated(&mut self) {
         let follower = self.in_sync.iter().rposition(|node| Some(*node) != self.leader);
         if let Some(follower) = follower.filter(|_| self.in_sync.len() == self.replicas.len()) {
@@ -123,8 +125,9 @@ fn location(
     let is_available =
         |node: &NodeId| reply_of(*node).is_some() || (newest.is_following && node.get() == newest.leader);
     let can_lead = newest.is_following || electorates.iter().any(|voters| is_majority(voters, is_available));
-    let last = replicas.iter().position(|node| node.get() == newest.leader).unwrap_or(0);
-    let first_available = replicas[last..].iter().chain(&replicas[..last]).copied().find(is_available);
+    let last_leader_position = replicas.iter().position(|node| node.get() == newest.leader).unwrap_or(0);
+    let first_available =
+        replicas[last_leader_position..].iter().chain(&replicas[..last_leader_position]).copied().find(is_available);
 
     let ranges = replies().filter_map(|reply| reply.start.zip(reply.end));
     let furthest = ranges.filter(|(start, end)| start <= end).max_by_key(|(start, end)| (*end, *start));
@@ -145,7 +148,8 @@ fn in_sync(
 ) -> Vec<NodeId> {
     let mut in_sync = replicas.to_vec();
     in_sync.retain(|node| reply_of(*node).is_some_and(|reply| reply.is_in_sync));
-    // Two nodes with a cut link are apart once their relay is stopped, so only one of them counts.
+    // Two nodes whose link is cut reach each other through a third node. If that node is stopped, they cannot form a
+    // majority. So only one of the two counts, preferably the leader.
     for node in replicas.iter().copied() {
         let Some(reply) = reply_of(node) else { continue };
         let mut ends = [node, NodeId::new(reply.apart_from)];

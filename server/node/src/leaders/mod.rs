@@ -103,6 +103,7 @@ impl Leaders {
         self.cache.lock().remove(&group);
     }
 
+    /// Asks the nodes about `groups`, and combines their answers. `request` is the template of the questions.
     async fn locations(&self, groups: &BTreeSet<LogId>, request: LocateRequest) -> Locations {
         let questions = self.catalog.view(|catalog| questions(catalog, groups, &request)).unwrap_or_default();
         let ask = |(node, request)| async move { Some((node, self.ask_for_leaders(node, request).await?)) };
@@ -128,8 +129,8 @@ impl Leaders {
         locations
     }
 
-    /// Asks the peers in turn if they are in sync, until the node ends. So their silence, and a cut link, are known before
-    /// a client asks. The cost does not depend on the number of nodes.
+    /// Asks a few peers in each interval if they are in sync, until the node ends. So a silent peer or a cut link is
+    /// known before a client asks. The cost does not depend on the number of nodes.
     pub(crate) async fn watch_peers(&self) {
         let request = LocateRequest { groups: vec![LogId::CATALOG.get()], ..LocateRequest::default() };
         loop {
@@ -144,6 +145,7 @@ impl Leaders {
         }
     }
 
+    /// Asks `node`, which may be this node, about its replicas. Returns `None` if it is gone.
     async fn ask_for_leaders(&self, node: NodeId, request: LocateRequest) -> Option<NodeReplicas> {
         if self.context.is_me(node) {
             return Some(NodeReplicas::of_answer(self.answer(&request).await));
@@ -158,21 +160,22 @@ impl Leaders {
         if request.groups.is_empty() || self.context.journal().stalled().is_some() {
             return replicas;
         }
-        // Kafka's operators see only partitions. These have to show if a coordinator or the catalog is behind.
-        let has_internal_groups = !self.readiness.has_absent_internal_groups();
+        // Kafka's operators see only partitions. So no partition counts as in sync while a coordinator or the catalog
+        // is behind on this node.
+        let are_internal_groups_in_sync = !self.readiness.has_absent_internal_groups();
         for group in request.groups.iter().copied().map(LogId::new) {
             tokio::task::consume_budget().await;
             if group == LogId::CATALOG {
                 replicas.push(LocatedReplica {
                     group: group.get(),
                     is_in_sync: !self.readiness.has_absent_replicas(),
-                    is_unreliable_voter: !has_internal_groups || !self.context.peers().detours().is_empty(),
+                    is_unreliable_voter: !are_internal_groups_in_sync || !self.context.peers().detours().is_empty(),
                     ..LocatedReplica::default()
                 });
                 continue;
             }
             let Some(mut replica) = self.local_leader(group) else { continue };
-            replica.is_in_sync = has_internal_groups && !self.readiness.is_absent(group);
+            replica.is_in_sync = are_internal_groups_in_sync && !self.readiness.is_absent(group);
             if request.with_ranges {
                 let Some(range) = self.replicas.local_range(group).await else { continue };
                 replica.start = Some(range.start().get());
@@ -183,16 +186,17 @@ impl Leaders {
         replicas
     }
 
-    /// Returns the leader that the replica of `group` has last accepted; `None` unless that replica is intact and votes.
+    /// Returns the leader that the replica of `group` has last accepted. Returns `None` if that replica is damaged or
+    /// does not vote. A replica that is about to be created gets an entry without a leader.
     fn local_leader(&self, group: LogId) -> Option<LocatedReplica> {
-        let unused = LocatedReplica { group: group.get(), ..LocatedReplica::default() };
-        let here = self.table.lock().get(group);
-        let (Some(here), Some(log)) = (here, self.catalog.log(group)) else {
+        let without_leader = LocatedReplica { group: group.get(), ..LocatedReplica::default() };
+        let local = self.table.lock().get(group);
+        let (Some(local), Some(log)) = (local, self.catalog.log(group)) else {
             // The replica of a new log appears in a moment.
-            return (self.context.progress().is_ready() && !self.catalog.is_elsewhere(group)).then_some(unused);
+            return (self.context.progress().is_ready() && !self.catalog.is_elsewhere(group)).then_some(without_leader);
         };
-        let key = ReplicaKey { group, replica: here.replica };
-        let is_following = match &here.state {
+        let key = ReplicaKey { group, replica: local.replica };
+        let is_following = match &local.state {
             RunState::Running(replica) => self.has_leader(replica.group()),
             RunState::Coordinator(replica) => self.has_leader(replica.group()),
             _ => false,
@@ -205,7 +209,7 @@ impl Leaders {
             term: vote.map_or(0, |vote| vote.term.get()),
             leader: leader.map_or(0, |place| place.node.get()),
             is_following,
-            ..unused
+            ..without_leader
         })
     }
 

@@ -41,6 +41,7 @@ impl Leadership {
         });
     }
 
+    /// Handles the news that `leader` leads `group` in `term`. Counts and logs a change unless it is the `last_leader`.
     fn on_leader(&self, group: LogId, leader: NodeId, term: Term, last_leader: Option<NodeId>) {
         if self.context.is_me(leader) {
             // The leader is responsible for the group's membership.

@@ -66,6 +66,7 @@ impl Leadership {
         }
     }
 
+    /// Allows or forbids all running replicas to start elections.
     fn stand_for_elections(&self, stands: bool) {
         for (_, local) in self.context.peers().registry().all() {
             local.endpoint.stand_for_elections(stands);

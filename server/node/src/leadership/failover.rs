@@ -7,8 +7,8 @@
 //!                                       the voter with the newest log campaigns
 //! ```
 //!
-//! The question takes the place of the pre-vote: a node that alone cannot reach a leader does
-//! not depose it. If a step fails, nothing is repeated, and the election timeout applies.
+//! The question to the other voters replaces Raft's pre-vote: a node that alone cannot reach a leader does not depose
+//! it. If a step fails, nothing is repeated, and the election timeout applies.
 //!
 //! The election does not wait for the end of the leader's lease. That is safe even if the leader
 //! lives: no read relies on the lease, since each barrier asks a majority.
@@ -69,13 +69,14 @@ impl Leadership {
         }
         for followers in followers.chunks(MAX_ELECTIONS) {
             self.elect(down, followers).await;
-            // The next elections would delay these.
+            // The next batch waits briefly for these elections, since it would slow them down.
             let elected = join_all(followers.iter().map(|follower| follower.local.endpoint.leader_known()));
             let _ = self.context.clock().timeout(self.context.config().group.heartbeat, elected).await;
         }
     }
 
-    /// Asks each node once about all `followers`. Each of them waits for its own voters only.
+    /// Asks each other node once about all `followers`, and lets the successors campaign. A follower waits only for the
+    /// answers of its own group's voters.
     async fn elect(&self, down: NodeId, followers: &[Follower]) {
         let mut questions: BTreeMap<NodeId, Vec<u64>> = BTreeMap::new();
         for follower in followers {
@@ -130,7 +131,8 @@ impl Leadership {
         self.context.journal().stalled().is_none() && self.context.peers().is_down(peer).await
     }
 
-    /// Asks `node` for its replicas of `groups`. Returns none unless it has lost `down`, too.
+    /// Asks `node` for the election states of its replicas of `groups`. The result is empty if the call fails, or if
+    /// `node` still reaches `down`.
     async fn ask(&self, node: NodeId, down: NodeId, groups: Vec<u64>) -> Arc<NodeReplicas> {
         let answer =
             self.context.peers().confirm_down(node, down, groups, self.context.config().group.election_min).await;

@@ -1,6 +1,7 @@
 //! Notices that requests wait on the wrong node.
 //!
-//! Raft does not inform a leader that is cut off of its successor. So the silence of a majority counts as a loss too.
+//! Raft does not inform a leader that is cut off that it has a successor. So the silence of a majority also counts as a
+//! loss of leadership.
 
 use quipu_raft::group::Group;
 use quipu_raft::machine::Machine;

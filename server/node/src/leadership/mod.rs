@@ -41,10 +41,10 @@ pub enum TransferError {
     /// Another node leads the log, or none does.
     #[error("this node does not lead the log")]
     NotLeader,
-    /// The node has no replica that votes and stays.
+    /// The node has no voting replica of the log, or its replica is being moved away.
     #[error("node {0} has no replica of the log that votes and stays: see `quipu log describe`")]
     NoVoter(NodeId),
-    /// The node may take over later.
+    /// The node cannot lead now, but may be able to later.
     #[error("node {0} cannot lead the log now: it does not answer, lags, or lacks space")]
     Unfit(NodeId),
 }
@@ -57,6 +57,7 @@ pub struct Leadership {
     catalog: Arc<CatalogClient>,
     table: Arc<ReplicaTable>,
     reconcile_queue: Arc<ReconcileQueue>,
+    /// True once [`leave`](Self::leave) was called.
     #[new(default)]
     is_leaving: AtomicBool,
     /// True while the disk completes no writes.
@@ -86,15 +87,16 @@ impl Leadership {
             let limit = self.context.config().group.election_min;
             let _ = self.context.clock().timeout(limit, self.hand_over_one(group, &local)).await;
         };
-        let handed = stream::iter(self.replicas_by_urgency()).for_each_concurrent(MAX_ELECTIONS, hand_over).boxed();
+        let handovers = stream::iter(self.replicas_by_urgency()).for_each_concurrent(MAX_ELECTIONS, hand_over).boxed();
         // A replica that does not take over in time will campaign after this node is gone.
-        let _ = self.context.clock().timeout(HAND_OVER_TIMEOUT, handed).await;
+        let _ = self.context.clock().timeout(HAND_OVER_TIMEOUT, handovers).await;
     }
 
     /// The running replicas, those of the catalog and the coordinators first.
     fn replicas_by_urgency(&self) -> Vec<(LogId, LocalReplica)> {
         let mut replicas = self.context.peers().registry().all();
         let logs = self.table.lock();
+        // The key is false for coordinators and the catalog, and false sorts first.
         replicas
             .sort_by_cached_key(|(group, _)| logs.active().get(group).is_some_and(|here| here.state.log().is_some()));
         replicas
@@ -142,16 +144,17 @@ impl Leadership {
         Ok(true)
     }
 
-    /// The leader `local`, and the replicas that have answered it within an election timeout.
+    /// Returns the leader `local` itself, and the replicas that have answered it within an election timeout.
     pub(crate) fn following(&self, local: &LocalReplica) -> BTreeSet<ReplicaId> {
         let ages = local.endpoint.follower_ages().into_iter();
         let recent = ages.filter(|(_, age)| *age <= self.context.config().group.election_max);
         recent.map(|(replica, _)| replica).chain([local.replica]).collect()
     }
 
-    /// Returns true once the leader `local` has given up its leadership for `to`.
+    /// Transfers the leadership from `local` to the replica `to`. Returns true once `local` no longer leads, and false
+    /// if the transfer is refused or takes too long.
     pub(crate) async fn transfer(&self, group: LogId, local: &LocalReplica, to: ReplicaId) -> bool {
-        let handed = async {
+        let handover = async {
             if let Err(why) = local.endpoint.hand_over(to).await {
                 tracing::warn!(group = group.get(), why = why.to_string(), "leadership stays");
                 return false;
@@ -161,18 +164,19 @@ impl Leadership {
             }
             true
         };
-        self.context.clock().timeout(HAND_OVER_TIMEOUT, handed).await.unwrap_or(false)
+        self.context.clock().timeout(HAND_OVER_TIMEOUT, handover).await.unwrap_or(false)
     }
 
+    /// Transfers the leadership of each group that has an up-to-date voter on a node with free space.
     pub(crate) async fn hand_over_to_nodes_with_space(&self) {
-        let handed = self.context.peers().registry().all().into_iter().map(|(group, local)| async move {
+        let handovers = self.context.peers().registry().all().into_iter().map(|(group, local)| async move {
             let status = local.endpoint.status();
             let can_follow = status.matched.keys().any(|replica| self.is_ready_with_space(&status, *replica));
             if can_follow && self.hand_over_one(group, &local).await {
                 point!("handed-over-for-space");
             }
         });
-        join_all(handed).await;
+        join_all(handovers).await;
     }
 
     /// True if `replica` is another voter that has all committed entries, and space for further ones.
@@ -183,7 +187,7 @@ impl Leadership {
         has_space && has_entries && status.membership.is_voter(replica)
     }
 
-    /// True if this disk is nearly full, and that of another replica of the log may not be.
+    /// Returns true if this node's disk is nearly full, and another node of the log has not reported a full disk.
     pub(crate) fn should_leave_lead_to_others(&self, key: ReplicaKey) -> bool {
         let may_have_space = |node| !self.context.is_me(node) && self.context.peers().space().low_space(node).is_none();
         self.context.journal().low_space().is_some()

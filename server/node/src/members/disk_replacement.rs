@@ -6,28 +6,28 @@
 //! cluster by mistake. Their replicas would replace healthy ones, log by log.
 //!
 //! ```text
-//!   another disk ─▶ does the former one answer? ───────── yes ─▶ refuse
+//!   a new disk ───▶ does the old disk answer? ─────────── yes ─▶ refuse
 //!                        │ no
 //!                        ▼
 //!                   has it been silent for 4 election
 //!                   timeouts, and for 3 s? ────────────── no ──▶ refuse for now
 //!                        │ yes
 //!                        ▼
-//!                   has the new one another address, and
+//!                   has the new disk another address, and
 //!                   would a log be lost? ──────────────── yes ─▶ refuse for now
 //!                        │ no
 //!                        ▼
-//!                   do the replicas of the node whose disk
-//!                   was replaced last vote again? ─────── no ──▶ refuse for now
+//!                   are the replicas of the node whose disk
+//!                   was replaced last voters again? ───── no ──▶ refuse for now
 //!                        │ yes, or it is the same node
 //!                        ▼
 //!                     replace
 //! ```
 //!
-//! The catalog's leader checks this before it proposes the command. It checks one disk at a
-//! time, because nodes that lost their disks together also ask together. The next check waits
-//! until the outcome of the previous one is in the catalog. An operator can override the last
-//! two checks (`storage.replaces_lost_disk`), but not the others.
+//! The catalog's leader checks this before it proposes the command. It checks one disk at a time, because nodes that
+//! lost their disks together also ask together. The next check waits until the outcome of the previous one is in the
+//! catalog. An operator can override the last two checks (`storage.replaces_lost_disk`), but not the others. The
+//! address check is skipped for a node that has had no disk since a recovery.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,32 +41,40 @@ use tokio::sync::{OwnedMutexGuard, oneshot};
 
 use super::Members;
 
-/// Longest wait for an answer from a former disk.
+/// Longest wait for an answer from an old disk.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A disk counts as lost once its node has been silent for this many of the longest election
 /// timeouts, and for [`MIN_SILENCE`].
 const SILENT_TIMEOUTS: u32 = 4;
-/// Longer than the usual pauses of a busy node, or of a virtual machine that is moved.
+/// Number of heartbeat intervals in which a running node is expected to answer the catalog's leader.
+const HEARTBEATS_TO_WAIT: u32 = 2;
+/// A log with at most this many replicas loses its majority with the loss of any one of them.
+const MAX_REPLICAS_WITHOUT_SPARE: usize = 2;
+/// Shortest silence after which a disk counts as lost. It exceeds the usual pauses of a busy node, or of a virtual
+/// machine that is migrated.
 const MIN_SILENCE: Duration = Duration::from_secs(3);
 
-/// Nodes that were silent when another disk asked to replace theirs.
+/// The nodes whose old disk did not answer when a new disk asked to replace it.
 #[derive(Debug, Default)]
 pub(super) struct SilentNodes(BTreeMap<NodeId, Silence>);
 
 #[derive(Debug)]
 struct Silence {
+    /// The old disk.
     disk: Incarnation,
     /// Term during which this node has led the catalog and sent heartbeats without
     /// interruption.
     term: Term,
+    /// Monotonic time at which the first unanswered check began.
     since: Duration,
 }
 
 impl SilentNodes {
-    /// Records that `node` was silent in a check that began at `began`. Returns the length of
-    /// its silence until then.
-    fn note(
+    /// Records that `disk` of `node` did not answer a check that started at `began`. Returns the time between the first
+    /// unanswered check and `began`. The silence starts anew if the disk or the catalog's term has changed, or if the
+    /// disk has sent a message meanwhile.
+    fn record_silence(
         &mut self,
         node: NodeId,
         disk: Incarnation,
@@ -85,14 +93,27 @@ impl SilentNodes {
 impl Members {
     /// Checks a registration that would replace a node's disk.
     ///
-    /// 1. The former disk must not answer.
-    /// 2. It must have been silent for long enough.
+    /// 1. The old disk must not answer.
+    /// 2. The old disk must have been silent for long enough.
     /// 3. Unless an operator has confirmed the loss, the replacement must not endanger a log.
     pub(super) async fn check_replacement(&self, new: &stored::RegisterNode) -> Result<(), Refusal> {
         let node = NodeId::new(new.id);
-        let Some(former) = self.catalog.view(|catalog| replaced_by(catalog, new)).flatten() else { return Ok(()) };
+        // Without a running catalog nothing is replaced, since the command cannot be proposed either.
+        let replaced = self.catalog.view(|catalog| replaced_by(catalog, new)).flatten();
+        let Some(former) = replaced else { return Ok(()) };
+        self.check_old_disk_is_lost(node, &former).await?;
+        let is_confirmed_by_operator = new.replaces_disk;
+        if is_confirmed_by_operator {
+            return Ok(());
+        }
+        self.check_node_id_is_plausible(new, &former)?;
+        self.check_last_replacement_is_complete(node).await
+    }
+
+    /// Refuses the replacement while the old disk of `node` answers, or has not been silent for long enough.
+    async fn check_old_disk_is_lost(&self, node: NodeId, former: &CatalogNode) -> Result<(), Refusal> {
         let began = self.context.clock().monotonic();
-        if let Some(address) = self.answering_address(node, &former).await {
+        if let Some(address) = self.answering_address(node, former).await {
             let message = format!(
                 "node {node} is running with another data directory, at {address}; stop it first, or give this node a \
                  number of its own"
@@ -100,29 +121,23 @@ impl Members {
             return Err(refusal(refused::Reason::DiskInUse, message));
         }
         let lost_after = (self.context.config().group.election_max * SILENT_TIMEOUTS).max(MIN_SILENCE);
-        if self.silence(node, &former, began) < lost_after {
+        if self.record_silence(node, former, began) < lost_after {
             let message = format!(
                 "node {node} has another data directory, which counts as lost once the node has not answered for \
                  {lost_after:?}"
             );
             return Err(refusal(refused::Reason::NotNow, message));
         }
-        if new.replaces_disk {
-            return Ok(());
-        }
-        self.check_no_log_is_endangered(new, &former).await
+        Ok(())
     }
 
-    /// Refuses a replacement that may be a mistake and would lose a log, or that follows another one too soon.
-    async fn check_no_log_is_endangered(
-        &self,
-        new: &stored::RegisterNode,
-        former: &CatalogNode,
-    ) -> Result<(), Refusal> {
+    /// Refuses a replacement that would lose a log, if the new disk may belong to a node with a mistyped id.
+    fn check_node_id_is_plausible(&self, new: &stored::RegisterNode, former: &CatalogNode) -> Result<(), Refusal> {
         let node = NodeId::new(new.id);
-        // Another address may mean that a node was started with a mistyped number while the real node restarts.
-        let is_doubtful = !former.lacks_disk() && former.address != new.address;
-        if is_doubtful && let Some(log) = self.catalog.view(|catalog| log_lost_without(catalog, node)).flatten() {
+        // A process with a mistyped id appears at a new address, and gets this far while the real node restarts.
+        let may_be_mistyped_id = !former.lacks_disk() && former.address != new.address;
+        if may_be_mistyped_id && let Some(log) = self.catalog.view(|catalog| log_lost_without(catalog, node)).flatten()
+        {
             let message = format!(
                 "node {node} was at {}, and {log} is lost without its data directory there; give this node a number \
                  of its own, or confirm with storage.replaces_lost_disk = true that node {node}'s former disk is lost",
@@ -130,6 +145,11 @@ impl Members {
             );
             return Err(refusal(refused::Reason::NotNow, message));
         }
+        Ok(())
+    }
+
+    /// Refuses to replace the disk of `node` until the replicas of the previously replaced disk are voters again.
+    async fn check_last_replacement_is_complete(&self, node: NodeId) -> Result<(), Refusal> {
         let last = self.catalog.view(|catalog| last_replaced(catalog, node)).flatten();
         if let Some(other) = last
             && !self.votes_again(other).await
@@ -144,12 +164,14 @@ impl Members {
         Ok(())
     }
 
-    /// True if `new` would replace a node's disk.
-    pub(crate) fn replaces_disk(&self, new: &stored::RegisterNode) -> bool {
+    /// Returns true if the registration `new` would replace a node's disk.
+    pub(crate) fn would_replace_disk(&self, new: &stored::RegisterNode) -> bool {
         self.catalog.view(|catalog| replaced_by(catalog, new).is_some()) == Some(true)
     }
 
-    /// Address at which the process on the disk `former` answers, if it does.
+    /// Looks for a running process on the old disk of `node`, which `former` describes. Returns the text that names its
+    /// address in an error message, or `None` if it is silent. The text is "an unknown address" if the process only
+    /// answers heartbeats.
     async fn answering_address(&self, node: NodeId, former: &CatalogNode) -> Option<String> {
         // The node may not reach its own address, and it sends itself no heartbeats.
         if self.context.is_me(node) && self.context.disk_incarnation() == former.incarnation {
@@ -161,29 +183,30 @@ impl Members {
         if let Some(address) = self.context.peers().address(node).filter(|address| *address != former.address) {
             addresses.push(address);
         }
-        let asked = addresses.into_iter().map(|address| async move {
+        let calls = addresses.into_iter().map(|address| async move {
             let answer = self.context.peers().hello(node, &address, ANSWER_TIMEOUT).await.ok()?;
-            // A recovered copy of the disk has its incarnation.
+            // A recovered copy has the same incarnation as the original disk, so it has to be excluded.
             let is_copy = self.context.peers().cluster().is_some_and(|own| answer.recovered_from.contains(&own.get()));
             (Incarnation::new(answer.incarnation) == former.incarnation && !is_copy).then_some(address)
         });
-        let answers = futures_util::future::join_all(asked).await;
+        let answers = futures_util::future::join_all(calls).await;
         if let Some(address) = answers.into_iter().flatten().next() {
             return Some(address);
         }
-        // The address may lead to the new process by now. But the catalog's leader sends
-        // heartbeats to every node, over connections that still lead to the former one.
-        let until = began + self.context.config().group.heartbeat * 2;
+        // The address may lead to the new process by now. But the catalog's leader sends heartbeats to every node, over
+        // connections that still lead to the old process.
+        let until = began + self.context.config().group.heartbeat * HEARTBEATS_TO_WAIT;
         clock.sleep(until.saturating_sub(clock.monotonic())).await;
         self.context.peers().was_active_since(former.incarnation, began).then(|| "an unknown address".to_owned())
     }
 
-    /// Length of the silence of the process on `former` until `began`, the start of a check in
-    /// which it did not answer.
-    fn silence(&self, node: NodeId, former: &CatalogNode, began: Duration) -> Duration {
+    /// Records that the old disk did not answer the check that started at `began`. Returns the length of its silence
+    /// before that check.
+    fn record_silence(&self, node: NodeId, former: &CatalogNode, began: Duration) -> Duration {
+        // The catalog's replica is missing only during a shutdown. The default term then starts the silence anew.
         let term = self.catalog.replica().map(|catalog| catalog.status().term).unwrap_or_default();
         let was_active_since = |since| self.context.peers().was_active_since(former.incarnation, since);
-        self.silent_nodes.lock().note(node, former.incarnation, term, began, was_active_since)
+        self.silent_nodes.lock().record_silence(node, former.incarnation, term, began, was_active_since)
     }
 
     /// True if every replica on `node` is a voter, apart from those of lost logs.
@@ -202,14 +225,14 @@ fn replaced_by(catalog: &Catalog, new: &stored::RegisterNode) -> Option<CatalogN
 
 /// Name of a log that has no majority without the disk of `node`.
 fn log_lost_without(catalog: &Catalog, node: NodeId) -> Option<String> {
-    let mut small = catalog.logs().iter().filter(|(_, log)| log.established().count() <= 2);
-    let (id, _) = small.find(|(_, log)| log.established().any(|established| established == node))?;
+    let mut fragile = catalog.logs().iter().filter(|(_, log)| log.established().count() <= MAX_REPLICAS_WITHOUT_SPARE);
+    let (id, _) = fragile.find(|(_, log)| log.established().any(|established| established == node))?;
     Some(catalog.group_name(*id))
 }
 
-/// The node whose disk was replaced last, unless that is `node`. A new disk gets a new replica
-/// of the catalog, and replica ids only grow. Disks that were never started do not count: a
-/// [recovery](crate::recovery) registers such disks.
+/// Returns the node whose disk was replaced last, unless that is `node`. A new disk gets a new replica of the catalog,
+/// and replica ids only grow, so the highest id marks the latest replacement. Disks that were never started do not
+/// count: a [recovery](crate::recovery) registers such disks.
 fn last_replaced(catalog: &Catalog, node: NodeId) -> Option<NodeId> {
     let was_started = |member: &CatalogNode| member.boot_count != BootCount::default();
     let replaced = catalog.nodes().iter().filter(|(_, member)| !member.retired.is_empty() && was_started(member));
@@ -217,8 +240,9 @@ fn last_replaced(catalog: &Catalog, node: NodeId) -> Option<NodeId> {
     (*last != node).then_some(*last)
 }
 
-/// Returns a task that does `work` and then releases `lock`, and a receiver of the result.
-pub(crate) fn holding<T: Send + 'static>(
+/// Returns a task that runs `work` and then releases `lock`, and a receiver of the result. The spawned task keeps the
+/// lock until `work` ends, even if the caller is cancelled.
+pub(crate) fn run_with_lock<T: Send + 'static>(
     lock: OwnedMutexGuard<()>,
     work: impl Future<Output = T> + Send + 'static,
 ) -> (impl Future<Output = ()> + Send + 'static, oneshot::Receiver<T>) {
@@ -245,7 +269,7 @@ mod tests {
     fn next_replacement_waits_for_the_last_one_even_if_its_caller_gave_up() {
         let lock = Arc::new(Mutex::new(()));
         let (commit, committed) = oneshot::channel::<()>();
-        let (task, outcome) = holding(Arc::clone(&lock).try_lock_owned().expect("it is free"), committed);
+        let (task, outcome) = run_with_lock(Arc::clone(&lock).try_lock_owned().expect("it is free"), committed);
         let mut task = Box::pin(task);
         assert!((&mut task).now_or_never().is_none());
         drop(outcome);
@@ -263,13 +287,13 @@ mod tests {
         let second = Duration::from_secs;
         let never = |_: Duration| false;
         let mut silent = SilentNodes::default();
-        assert_eq!(silent.note(node, disk, term, second(1), never), second(0));
-        assert_eq!(silent.note(node, disk, term, second(3), never), second(2));
+        assert_eq!(silent.record_silence(node, disk, term, second(1), never), second(0));
+        assert_eq!(silent.record_silence(node, disk, term, second(3), never), second(2));
         // The node was only paused, and sent a message between two checks.
-        assert_eq!(silent.note(node, disk, term, second(6), |since| since <= second(5)), second(0));
-        assert_eq!(silent.note(node, disk, term, second(8), never), second(2));
+        assert_eq!(silent.record_silence(node, disk, term, second(6), |since| since <= second(5)), second(0));
+        assert_eq!(silent.record_silence(node, disk, term, second(8), never), second(2));
         // Another leader may not have sent it anything.
-        assert_eq!(silent.note(node, disk, Term::new(4), second(9), never), second(0));
-        assert_eq!(silent.note(node, Incarnation::new(11), Term::new(4), second(12), never), second(0));
+        assert_eq!(silent.record_silence(node, disk, Term::new(4), second(9), never), second(0));
+        assert_eq!(silent.record_silence(node, Incarnation::new(11), Term::new(4), second(12), never), second(0));
     }
 }

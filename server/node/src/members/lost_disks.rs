@@ -21,14 +21,15 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct LostDisks {
     nodes: BTreeSet<NodeId>,
-    /// Last applied entry of the catalog when they asked.
+    /// Last applied entry of the catalog when these nodes asked to join.
     applied: Option<EntryId>,
+    /// Monotonic time of the last log message about the loss.
     logged: Option<Duration>,
 }
 
 impl LostDisks {
-    /// Returns the nodes. There are none if the catalog has applied another entry since they asked: this
-    /// proves that a majority has its disks.
+    /// Returns the nodes that have lost their disks. Forgets them first if the catalog has applied another entry since
+    /// they asked, because that proves that a majority has its disks.
     fn as_of(&mut self, applied: Option<EntryId>) -> &mut BTreeSet<NodeId> {
         if self.applied != applied {
             self.applied = applied;
@@ -51,7 +52,8 @@ impl Members {
         let now = self.context.clock().monotonic();
         let mut lost = self.lost_disks.lock();
         lost.as_of(self.applied_of_catalog()).insert(node);
-        let loss = self.catalog.view(|catalog| loss(catalog, self.context.config().node, &lost.nodes)).flatten()?;
+        let loss =
+            self.catalog.view(|catalog| describe_loss(catalog, self.context.config().node, &lost.nodes)).flatten()?;
         if lost.logged.is_none_or(|logged| now.saturating_sub(logged) >= LOG_INTERVAL) {
             lost.logged = Some(now);
             tracing::error!("{loss}");
@@ -63,7 +65,7 @@ impl Members {
     pub(crate) fn lost_majority(&self) -> Option<String> {
         let mut lost = self.lost_disks.lock();
         let nodes = lost.as_of(self.applied_of_catalog());
-        self.catalog.view(|catalog| loss(catalog, self.context.config().node, nodes)).flatten()
+        self.catalog.view(|catalog| describe_loss(catalog, self.context.config().node, nodes)).flatten()
     }
 
     fn applied_of_catalog(&self) -> Option<EntryId> {
@@ -72,10 +74,11 @@ impl Members {
     }
 }
 
-fn loss(catalog: &Catalog, here: NodeId, lost: &BTreeSet<NodeId>) -> Option<String> {
+/// Describes the loss for the operator; `None` if a majority of the catalog's voters is not among the `lost` nodes.
+fn describe_loss(catalog: &Catalog, here: NodeId, lost: &BTreeSet<NodeId>) -> Option<String> {
     let voters: Vec<NodeId> = catalog.voters().collect();
-    let left = voters.iter().filter(|node| !lost.contains(node)).count();
-    if lost.is_empty() || left > voters.len() / 2 {
+    let with_disk = voters.iter().filter(|node| !lost.contains(node)).count();
+    if lost.is_empty() || with_disk > voters.len() / 2 {
         return None;
     }
     let list: Vec<String> = lost.iter().map(ToString::to_string).collect();
@@ -106,9 +109,9 @@ mod tests {
         let mut catalog = Catalog::default();
         let command = encode(Timestamp::new(1), bootstrap(ClusterId::new(7), bootstrap_nodes(&founders)));
         catalog.apply(EntryId { term: Term::new(1), index: Index::new(1) }, &command).expect("founded");
-        assert_eq!(loss(&catalog, node(3), &BTreeSet::new()), None);
-        assert_eq!(loss(&catalog, node(3), &[node(1)].into()), None);
-        let both = loss(&catalog, node(3), &[node(1), node(2)].into()).expect("a majority");
+        assert_eq!(describe_loss(&catalog, node(3), &BTreeSet::new()), None);
+        assert_eq!(describe_loss(&catalog, node(3), &[node(1)].into()), None);
+        let both = describe_loss(&catalog, node(3), &[node(1), node(2)].into()).expect("a majority");
         assert!(both.starts_with("nodes 1, 2 have lost") && both.contains("node 3 still has"), "{both}");
     }
 

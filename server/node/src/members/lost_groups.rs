@@ -1,12 +1,13 @@
-//! Finds the groups of absent replicas that can never have a leader again.
+//! Finds *lost* groups: those that can never have a leader again. Only groups whose local replica is
+//! [absent](crate::readiness) are examined.
 //!
 //! A candidate needs a majority of the voters in its own newest membership, and only a leader
 //! changes that membership. Replicas that the catalog has replaced, and those beyond repair, never
 //! vote. A group is lost if this leaves no possible candidate.
 //!
-//! The catalog alone cannot tell: it does not know if a replacement became a voter before the next
-//! disk was lost. So the nodes of all replicas are asked, and a group with a silent one is not lost.
-//! The result is only reported. Nothing is removed because of it.
+//! The catalog alone cannot decide this: it does not know if a replacement became a voter before the next disk was
+//! lost. So the nodes of all replicas are asked, and a group counts as lost only if all of them answer. The result is
+//! only reported. Nothing is removed because of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -31,7 +32,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Longest wait for an answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns the [`PAGE`] lowest of `groups`. Moves `after` behind them, or back to the beginning after the last page.
+/// Returns the [`PAGE`] lowest of `groups`. Sets the cursor `after` to the last of them if the page is full, and
+/// otherwise back to the beginning: [`LogId::CATALOG`] sorts before all logs.
 fn next_page<'a>(groups: impl Iterator<Item = &'a LogId>, after: &mut LogId) -> Vec<LogId> {
     let page: Vec<LogId> = groups.copied().collect::<BTreeSet<_>>().into_iter().take(PAGE).collect();
     *after = page.get(PAGE - 1).copied().unwrap_or(LogId::CATALOG);
@@ -48,12 +50,13 @@ impl Members {
         loop {
             let page = {
                 let logs = self.table.lock();
-                let later = (Excluded(after_absent), Unbounded);
-                let absent = logs.joining.range(later).take(PAGE).chain(logs.returning.range(later).take(PAGE));
+                let after_cursor = (Excluded(after_absent), Unbounded);
+                let absent =
+                    logs.joining.range(after_cursor).take(PAGE).chain(logs.returning.range(after_cursor).take(PAGE));
                 next_page(absent, &mut after_absent)
             };
-            let has_found = self.check_lost(&page).await;
-            if !has_found {
+            let has_found_new_loss = self.check_lost(&page).await;
+            if !has_found_new_loss {
                 clock.sleep(CHECK_INTERVAL).await;
             }
             if clock.monotonic() >= rechecked + RECHECK_INTERVAL {
@@ -68,7 +71,8 @@ impl Members {
         }
     }
 
-    /// Decides which of `groups` are lost. Returns true if one was not known to be.
+    /// Marks each of `groups` as lost or not lost, if all its nodes answer. Returns true if a group is newly marked as
+    /// lost.
     async fn check_lost(&self, groups: &[LogId]) -> bool {
         let mut logs = Vec::new();
         let mut questions = BTreeMap::<NodeId, Vec<u64>>::new();
@@ -86,7 +90,7 @@ impl Members {
         let diskless: BTreeSet<NodeId> = questions.keys().copied().filter(|node| self.lacks_disk(*node)).collect();
         questions.retain(|node, _| !diskless.contains(node));
         let reports = self.replica_reports(&questions).await;
-        let mut has_found = false;
+        let mut has_found_new_loss = false;
         for (group, log) in logs {
             let standing = |place: &Place| match reports.get(&place.replica.get()) {
                 None if diskless.contains(&place.node) => Some(Standing::Intact(Electorate::default())),
@@ -103,10 +107,10 @@ impl Members {
             let is_new = self.table.lock().mark_lost(group);
             if is_new {
                 tracing::error!(log = %log.name, "a log can never have a leader again: a majority of its replicas is lost");
-                has_found = true;
+                has_found_new_loss = true;
             }
         }
-        has_found
+        has_found_new_loss
     }
 
     fn lacks_disk(&self, node: NodeId) -> bool {
@@ -137,7 +141,8 @@ enum Standing {
 /// True if no replica of `log` can ever win an election. `standings` are those of its wanted replicas.
 fn is_lost(log: &CatalogLog, standings: &[Standing]) -> bool {
     let replicas = || log.wanted.iter().map(|place| place.replica.get()).zip(standings);
-    // Ids only grow. A higher one than all wanted ones is missing in this copy of the catalog.
+    // Replica ids only grow. A voter with a higher id than all wanted replicas is newer than this copy of the catalog,
+    // and is assumed to be intact.
     let newest = log.wanted.iter().map(|place| place.replica.get()).max();
     let may_vote = |voter: &&u64| {
         Some(**voter) > newest

@@ -1,7 +1,7 @@
 //! Changes of the cluster's members: nodes that join or start, and replaced disks and replicas.
 //!
 //! The catalog's leader checks a replacement before it proposes it, with the reports of other nodes.
-//! So every command that may be one passes [`Members::propose_checked`], from this node or from a peer.
+//! So every command that may be a replacement passes [`Members::propose_checked`], from this node or from a peer.
 
 mod disk_replacement;
 mod lost_disks;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use disk_replacement::{SilentNodes, holding};
+use disk_replacement::{SilentNodes, run_with_lock};
 use futures_util::FutureExt as _;
 use lost_disks::LostDisks;
 use parking_lot::Mutex;
@@ -83,6 +83,7 @@ impl Members {
         self.change_checked(catalog::replace_replica(key.group, key.replica)).await
     }
 
+    /// Changes the catalog, with the checks of [`propose_checked`](Self::propose_checked) if this node leads it.
     async fn change_checked(&self, command: Command) -> Result<Outcome, CatalogError> {
         outcome(self.call_leader(command, self.context.config().catalog_deadline).await?)
     }
@@ -98,7 +99,7 @@ impl Members {
             return self.catalog.propose_here(command).await;
         };
         let (replacing, checked) = match change {
-            Command::RegisterNode(registration) if self.replaces_disk(registration) => {
+            Command::RegisterNode(registration) if self.would_replace_disk(registration) => {
                 let replacing = Arc::clone(&self.replacing_disk).lock_owned().await;
                 catch_up(&catalog).await?;
                 (replacing, self.check_replacement(registration).await)
@@ -115,7 +116,7 @@ impl Members {
         }
         // The lock is held until the outcome is known, even if the caller stops waiting before.
         let encoded = catalog::encode(self.context.peers().clock().stamp().at, change.clone());
-        let (task, reply) = holding(replacing, async move { propose(&catalog, encoded).await });
+        let (task, reply) = run_with_lock(replacing, async move { propose(&catalog, encoded).await });
         self.context.spawn("replacement", task);
         // The task is dropped when the node ends.
         reply.await.unwrap_or(Err(AttemptError::Proposal(ProposeError::OutcomeUnknown)))
@@ -133,8 +134,9 @@ impl Members {
             Ok(command) => command,
             Err(refusal) => return propose_reply::Outcome::Refusal(refusal),
         };
-        let here = async {
-            // A node that joins is registered by another one. So this disk is a member already.
+        let proposal = async {
+            // A node that joins is registered by another node. A node that registers itself thus claims to be a member
+            // already.
             if let Some(Command::RegisterNode(member)) = &command
                 && member.id == from.get()
                 && let Some(refusal) = self.check_member(member).await?
@@ -143,7 +145,7 @@ impl Members {
             }
             self.propose_checked(command).await
         };
-        let Ok(proposed) = self.context.clock().timeout(ATTEMPT_TIMEOUT, here).await else {
+        let Ok(proposed) = self.context.clock().timeout(ATTEMPT_TIMEOUT, proposal).await else {
             return propose_reply::Outcome::Unknown(true);
         };
         match proposed {
@@ -156,8 +158,8 @@ impl Members {
         }
     }
 
-    /// Returns a refusal if the catalog has never had the disk of a `member`. The disk joined
-    /// after the snapshots were taken from which the other nodes were restored.
+    /// Returns a refusal if the catalog has never known the disk of `member`, which claims to belong to the cluster.
+    /// That happens if the other nodes were restored from snapshots that were taken before this disk joined.
     async fn check_member(&self, member: &stored::RegisterNode) -> Result<Option<Refusal>, AttemptError> {
         let node = NodeId::new(member.id);
         let disk = Incarnation::new(member.incarnation);

@@ -45,17 +45,17 @@ impl Members {
         let log = log.filter(|log| log.wanted.iter().any(|place| place.replica == replica));
         let Some(log) = log else { return Ok(()) };
         let clock = self.context.clock();
-        let asked = clock.monotonic();
+        let began = clock.monotonic();
         // Every heartbeat tells a leader which replicas follow it.
         clock.sleep(self.context.config().group.heartbeat * 2).await;
-        let since_asked = clock.monotonic().saturating_sub(asked);
+        let waited = clock.monotonic().saturating_sub(began);
         let groups = [group.get()];
         let requests = log.wanted.iter().map(|place| self.reports.report_of(place.node, &groups, REPORT_TIMEOUT));
         let reports = join_all(requests).await;
         let led_groups = reports.into_iter().flatten().flat_map(|report| report.voters);
         // A replaced leader may not know yet that it was replaced.
         let leader = led_groups.filter(|voters| voters.group == group.get()).max_by_key(|voters| voters.term);
-        if let Some(why) = obstacle(&log, replica, leader.as_ref(), since_asked) {
+        if let Some(why) = obstacle(&log, replica, leader.as_ref(), waited) {
             let message = format!("replica {replica} cannot be replaced yet: {why}");
             return Err(refusal(refused::Reason::NotNow, message));
         }
@@ -64,20 +64,15 @@ impl Members {
 }
 
 /// Reason for which `damaged` must not be replaced now. `leader` is the report of the group's
-/// leader. A voter counts as a follower only if it followed within `since_asked`.
-fn obstacle(
-    log: &CatalogLog,
-    damaged: ReplicaId,
-    leader: Option<&GroupVoters>,
-    since_asked: Duration,
-) -> Option<String> {
+/// leader. A voter counts as a follower only if it followed within `waited`.
+fn obstacle(log: &CatalogLog, damaged: ReplicaId, leader: Option<&GroupVoters>, waited: Duration) -> Option<String> {
     let Some(leader) = leader else { return Some("the log has no leader that answers".to_owned()) };
     if !leader.settled {
         return Some("the log's membership is being changed".to_owned());
     }
     let follows = |voter: &&Voter| {
         let followed = voter.followed_ms.map(Duration::from_millis);
-        voter.replica != damaged.get() && followed.is_some_and(|ago| ago <= since_asked)
+        voter.replica != damaged.get() && followed.is_some_and(|ago| ago <= waited)
     };
     let following: Vec<&Voter> = leader.voters.iter().filter(follows).collect();
     let majority = leader.voters.len() / 2 + 1;
@@ -88,7 +83,7 @@ fn obstacle(
             leader.voters.len()
         ));
     }
-    // Replica ids only grow, and founders have not replaced any replica.
+    // Replica ids only grow, so the highest id among the replicas that are no founders marks the latest replacement.
     let replaced = log.wanted.iter().filter(|place| place.replica != damaged && !log.founders.contains(place));
     let last = replaced.max_by_key(|place| place.replica)?;
     let voter = leader.voters.iter().find(|voter| voter.replica == last.replica.get());

@@ -6,10 +6,9 @@
 //!   a voter, not wanted ──▶ all wanted ones vote ──▶ hands over if it leads ──▶ leaves
 //! ```
 //!
-//! Pure. Each step is safe to repeat. The next one is computed from the present state, so it
-//! does not matter which leader made the last one. A voter is removed only in the change that
-//! adds its replacement, or once all wanted voters vote. So a group never has fewer working
-//! voters than before.
+//! This module does no I/O. Each step is safe to repeat. The next step is computed from the present state, so it does
+//! not matter which leader made the previous one. A voter is removed only in the change that adds its replacement, or
+//! once all wanted voters vote. So a group never has fewer working voters than before.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -71,7 +70,8 @@ fn voters_after_promotion(
     status: &GroupStatus,
     voters: &BTreeSet<ReplicaId>,
 ) -> Option<BTreeSet<ReplicaId>> {
-    // Two voters need both disks, so a group skips that number if it can.
+    // A group with two voters stops if either fails. So a group that grows from one voter to three promotes two at
+    // once.
     let at_once = if voters.len() == 1 && wanted.voters.len() >= 3 { 2 } else { 1 };
     let ready = wanted.voters.iter().filter(|(id, _)| !voters.contains(id) && caught_up(status, **id));
     let (promoted, their_nodes): (Vec<ReplicaId>, Vec<NodeId>) = ready.take(at_once).unzip();
@@ -115,14 +115,14 @@ pub(crate) fn next_step(
     if 2 * voters.intersection(following).count() <= voters.len() {
         return None;
     }
-    // Three voters of which one is dead are as fragile as two.
+    // A single voter waits until all new voters follow: three voters of which one is dead are as fragile as two.
     let has_single_voter = membership.voters.iter().all(|before| before.len() == 1);
     if has_single_voter && !voters.is_subset(following) {
         return None;
     }
     let arriving = log.and_then(|log| {
         let moving = log.moving.as_ref()?;
-        // A cancelled move need not wait for a node that is down: that one had the log before.
+        // A cancelled move returns the log to its former node, and need not wait for that node if it is down.
         log.replica_on(moving.to?).filter(|id| !moving.is_cancelled || following.contains(id))
     });
     let matched = |id: &ReplicaId| status.matched.get(id).copied().flatten();
@@ -140,8 +140,8 @@ pub(crate) fn next_step(
     Some(Step::Change(change))
 }
 
-/// True if an outdated catalog could make `change` wrong. A change that has begun is finished in any case, and
-/// no plan returns from a node's replica to an older one.
+/// Returns true if `change` could be wrong because the local copy of the catalog is outdated. Two changes of voters are
+/// always right: finishing a joint membership, and replacing a node's replica by a newer one on the same node.
 pub(crate) fn depends_on_plan(change: &MembershipChange, membership: &Membership) -> bool {
     let (MembershipChange::SetVoters { voters }, [before]) = (change, &membership.voters[..]) else { return false };
     let leaving: Vec<_> = before.difference(voters).collect();
@@ -158,10 +158,11 @@ pub(crate) fn is_settled(wanted: &WantedMembership, status: &GroupStatus) -> boo
     status.membership_committed && has_voters && next_change(wanted, status).is_none()
 }
 
+/// Returns true if `replica` has the entry that set the present membership, and lags by at most [`CAUGHT_UP_ENTRIES`].
 fn caught_up(status: &GroupStatus, replica: ReplicaId) -> bool {
     let last = status.last.map_or(0, |id| id.index.get());
     let Some(Some(matched)) = status.matched.get(&replica) else { return false };
-    // A few entries can be large, so the replica needs all from before it became a member.
+    // The count of missing entries alone is not enough, since a few entries can be large.
     let has_membership = Some(*matched) >= status.membership.set_at;
     has_membership && last.saturating_sub(matched.index.get()) <= CAUGHT_UP_ENTRIES
 }
@@ -183,6 +184,7 @@ pub(crate) fn wanted_in_log(log: &CatalogLog, nodes: &BTreeMap<NodeId, CatalogNo
     WantedMembership { voters, learners }
 }
 
+/// Wanted members of the catalog: a replica on every node, of which only the chosen nodes with a disk vote.
 pub(crate) fn wanted_in_catalog(nodes: &BTreeMap<NodeId, CatalogNode>) -> WantedMembership {
     let mut wanted = WantedMembership::default();
     for (id, node) in nodes {

@@ -8,8 +8,8 @@
 //! | leaders | changes a preferred leader | 2 % of the mean, and 1 |
 //!
 //! # Invariant
-//! Each step lowers the sum of squares of its own measure, and raises that of no earlier row. So the steps
-//! end, and a cluster whose logs do not change stays at rest.
+//! Each step lowers the sum of squares of the nodes' values for its own measure, and does not raise that sum for a
+//! measure in an earlier row. So the steps end, and a cluster whose logs do not change stays at rest.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +27,7 @@ const MAX_STEPS: usize = 10_000;
 /// Reported sizes count up to this many bytes, so that no sum overflows.
 const MAX_LOG_BYTES: u64 = 1 << 45;
 
-/// A replica that moves, or a preferred leader.
+/// One step of a plan: moves a replica of `log`, or for [`Goal::Leaders`] its preferred leadership, between two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Step {
     pub(super) goal: Goal,
@@ -38,22 +38,23 @@ pub(super) struct Step {
     pub(super) bytes: u64,
 }
 
-/// Steps, and their effect.
+/// The steps of a plan, and the load of each node before and after them.
 pub(super) struct Plan {
     pub(super) steps: Vec<Step>,
     pub(super) nodes: Vec<NodeBalance>,
 }
 
-/// A model of the usable nodes and their logs. Both are named by their positions.
+/// A model of the usable nodes and their movable logs. A `usize` in this module is a position in `nodes` or in `logs`.
 pub(super) struct Balance {
     nodes: Vec<Node>,
     logs: Vec<Log>,
     steps: Vec<Step>,
-    /// Logs that could go from one node to another when that was first asked, for the present goal.
+    /// For each pair of nodes, the logs that can move from the first to the second for the present goal. A set is
+    /// computed at its first use, and may contain logs that later steps have ruled out.
     candidates: BTreeMap<(usize, usize), BTreeSet<Candidate>>,
 }
 
-/// A log that may move. The order puts those last that an operator has placed.
+/// A log that may move. Logs that an operator has placed sort last, and the others by size.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
     is_hand_placed: bool,
@@ -63,17 +64,18 @@ struct Candidate {
 
 struct Node {
     id: NodeId,
-    /// The first node of its zone.
+    /// The node's zone, represented by the id of the first node in it.
     zone: NodeId,
     load: NodeLoad,
-    /// Bytes that it may still get. Those that leave it are freed later, and do not count.
+    /// Bytes that the node may still receive. Replicas that leave it free their space only later, and do not count.
     space: u64,
+    /// The movable logs with a replica on the node.
     logs: BTreeSet<usize>,
 }
 
 struct Log {
     id: LogId,
-    /// The preferred leader comes first.
+    /// The nodes with a replica. The preferred leader comes first.
     nodes: Vec<usize>,
     bytes: u64,
     is_hand_placed: bool,
@@ -96,9 +98,11 @@ pub(super) fn is_even(loads: &[NodeLoad]) -> bool {
     [Goal::Replicas, Goal::Bytes, Goal::Leaders].into_iter().all(|goal| uneven_pairs(goal, loads).next().is_none())
 }
 
-/// Nodes that differ too much, the fullest and the emptiest first.
+/// Returns the pairs of nodes whose measures for `goal` differ too much, as positions in `loads`. The fuller node of a
+/// pair comes first, and so does the pair of the fullest and the emptiest node.
 fn uneven_pairs(goal: Goal, loads: &[NodeLoad]) -> impl Iterator<Item = (usize, usize)> + use<> {
-    let (measure, share, least): (fn(&NodeLoad) -> u64, _, _) = match goal {
+    // The tolerated difference is the mean divided by `mean_divisor`, but at least `min_tolerance`.
+    let (measure, mean_divisor, min_tolerance): (fn(&NodeLoad) -> u64, _, _) = match goal {
         Goal::Zones | Goal::Replicas => (|load| load.replicas, 50, 1),
         Goal::Bytes => (|load| load.bytes, 5, 1 << 30),
         Goal::Leaders => (|load| load.leaders, 50, 1),
@@ -106,9 +110,9 @@ fn uneven_pairs(goal: Goal, loads: &[NodeLoad]) -> impl Iterator<Item = (usize, 
     let mut sorted: Vec<(u64, usize)> = loads.iter().map(measure).zip(0..).collect();
     sorted.sort_unstable();
     let mean = loads.iter().map(measure).fold(0, u64::saturating_add) / loads.len().max(1) as u64;
-    let tolerance = (mean / share).max(least);
-    sorted.clone().into_iter().rev().flat_map(move |(more, from)| {
-        let emptier = sorted.iter().take_while(|(less, _)| more.saturating_sub(*less) > tolerance);
+    let tolerance = (mean / mean_divisor).max(min_tolerance);
+    sorted.clone().into_iter().rev().flat_map(move |(from_value, from)| {
+        let emptier = sorted.iter().take_while(|(to_value, _)| from_value.saturating_sub(*to_value) > tolerance);
         emptier.map(|(_, to)| (from, *to)).collect::<Vec<_>>()
     })
 }
@@ -181,7 +185,8 @@ impl Balance {
         }
     }
 
-    /// Returns the nodes of a move that takes a replica of `log` out of a zone with half of its replicas.
+    /// Returns the source and the target of a move that takes a replica of `log` out of a zone with at least half of
+    /// its replicas. `None` if no move improves that.
     fn move_out_of_zone(&self, log: usize) -> Option<(usize, usize)> {
         let homes = &self.logs[log].nodes;
         let rank = |from, node: usize| (self.neighbours(log, from, node), self.nodes[node].load.replicas);
@@ -197,22 +202,23 @@ impl Balance {
 
     /// Moves one replica. Returns false if none can move.
     fn move_replica(&mut self, from: usize, to: usize) -> bool {
-        let more = self.nodes[from].load;
-        let less = self.nodes[to].load;
+        let source = self.nodes[from].load;
+        let target = self.nodes[to].load;
         // Logs of this size even out the bytes as well.
-        let ideal = more.bytes.saturating_sub(less.bytes) / (more.replicas - less.replicas);
+        let ideal = source.bytes.saturating_sub(target.bytes) / (source.replicas - target.replicas);
         let Some(log) = self.choose(Goal::Replicas, from, to, ideal) else { return false };
         self.relocate(Goal::Replicas, log, from, to);
         true
     }
 
-    /// Moves a large replica, and a small one back unless `from` has more replicas. Returns false if that gains too little.
+    /// Moves a large replica from `from` to `to`, and a small one back unless `from` has more replicas. Returns false
+    /// and moves nothing if no suitable logs exist, or if the gain is too small.
     fn swap_replicas(&mut self, from: usize, to: usize) -> bool {
-        let more = self.nodes[from].load;
-        let less = self.nodes[to].load;
-        let gap = more.bytes - less.bytes;
+        let source = self.nodes[from].load;
+        let target = self.nodes[to].load;
+        let gap = source.bytes - target.bytes;
         let mut small = None;
-        if more.replicas <= less.replicas {
+        if source.replicas <= target.replicas {
             let Some(log) = self.choose(Goal::Bytes, to, from, 0) else { return false };
             small = Some(log);
         }
@@ -242,7 +248,8 @@ impl Balance {
         true
     }
 
-    /// The log that can go `from` one node `to` another, and whose size is nearest to `ideal`.
+    /// Chooses the log whose size is nearest to `ideal`, among those that can move from the node `from` to the node
+    /// `to`.
     fn choose(&mut self, goal: Goal, from: usize, to: usize, ideal: u64) -> Option<usize> {
         let mut candidates = self.candidates.remove(&(from, to)).unwrap_or_else(|| self.all_candidates(goal, from, to));
         let mut chosen = None;
@@ -283,6 +290,7 @@ impl Balance {
         others.filter(|other| self.nodes[**other].zone == self.nodes[node].zone).count()
     }
 
+    /// Moves a replica of `log` in the model, and records the step.
     fn relocate(&mut self, goal: Goal, log: usize, from: usize, to: usize) {
         let Log { nodes, bytes, .. } = &mut self.logs[log];
         let load = NodeLoad { replicas: 1, leaders: u64::from(nodes.first() == Some(&from)), bytes: *bytes };
@@ -295,6 +303,7 @@ impl Balance {
         self.record(goal, log, from, to, load);
     }
 
+    /// Shifts a load from the node `from` to the node `to`, and appends the step to the plan.
     fn record(
         &mut self,
         goal: Goal,
@@ -303,11 +312,17 @@ impl Balance {
         to: usize,
         NodeLoad { replicas, leaders, bytes }: NodeLoad,
     ) {
-        let [more, less] = [from, to].map(|node| self.nodes[node].load);
-        self.nodes[from].load =
-            NodeLoad { replicas: more.replicas - replicas, leaders: more.leaders - leaders, bytes: more.bytes - bytes };
-        self.nodes[to].load =
-            NodeLoad { replicas: less.replicas + replicas, leaders: less.leaders + leaders, bytes: less.bytes + bytes };
+        let [source, target] = [from, to].map(|node| self.nodes[node].load);
+        self.nodes[from].load = NodeLoad {
+            replicas: source.replicas - replicas,
+            leaders: source.leaders - leaders,
+            bytes: source.bytes - bytes,
+        };
+        self.nodes[to].load = NodeLoad {
+            replicas: target.replicas + replicas,
+            leaders: target.leaders + leaders,
+            bytes: target.bytes + bytes,
+        };
         self.steps.push(Step { goal, log: self.logs[log].id, from: self.nodes[from].id, to: self.nodes[to].id, bytes });
     }
 

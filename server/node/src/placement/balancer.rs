@@ -7,8 +7,8 @@
 //!             a node starts, is not up, or changes its phase
 //! ```
 //!
-//! The catalog's leader begins the moves. Each node returns the leaderships that it has in place of a
-//! preferred leader. A sleeping log is not woken for that.
+//! The catalog's leader begins the moves. Each node hands the logs that it leads back to their preferred leaders. A
+//! sleeping log is not woken for that.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -26,21 +26,21 @@ use super::plan::has_space;
 use crate::errors::PlacementError;
 use crate::reports::Survey;
 
-/// The balancing begins no move while so many are in progress.
+/// The balancer begins no move while this many moves are in progress.
 const CONCURRENT_MOVES: usize = 4;
 /// Largest number of steps between two surveys.
 const STEPS_PER_ROUND: usize = 64;
 /// Pause after an empty plan. Sizes change without a change of the catalog.
 const REPLAN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// State of the catalog's leader.
+/// State of the balancer, which runs on the catalog's leader.
 #[derive(Default)]
 pub(super) struct Balancer {
     /// The nodes, and the time since which they have been up and unchanged.
     steady: Option<(BTreeMap<NodeId, CatalogNode>, Duration)>,
     /// The rest of the present plan.
     steps: VecDeque<Step>,
-    /// Version of the catalog for which a plan was empty, and the time of that.
+    /// The catalog's version and the monotonic time at the last plan, if that plan was empty.
     rested: Option<(u64, Duration)>,
 }
 
@@ -49,7 +49,8 @@ impl Balancer {
         !self.steps.is_empty()
     }
 
-    /// Returns true if the cluster should be balancing.
+    /// Returns true if the cluster should be balancing. Drops the plan if the nodes have changed, or the balancing has
+    /// stopped.
     fn is_due(&mut self, catalog: &Catalog, survey: &Survey, now: Duration) -> bool {
         self.steady.take_if(|(nodes, _)| nodes != catalog.nodes());
         if self.steady.is_none() || !catalog.is_balancing() {
@@ -62,11 +63,15 @@ impl Balancer {
         let (_, since) = self.steady.get_or_insert_with(|| (catalog.nodes().clone(), now));
         match catalog.policy().balance_after {
             Some(delay) => catalog.is_balancing() || now.saturating_sub(*since) >= delay,
-            None => catalog.is_balancing() && !(self.rests(catalog, now) && pending(catalog, survey) == 0),
+            // Without automatic balancing, a run that an operator has started ends once nothing is left to do.
+            None => {
+                catalog.is_balancing() && !(self.has_recent_empty_plan(catalog, now) && pending(catalog, survey) == 0)
+            }
         }
     }
 
-    fn rests(&self, catalog: &Catalog, now: Duration) -> bool {
+    /// Returns true if a plan was empty within [`REPLAN_INTERVAL`], and the catalog has not changed since.
+    fn has_recent_empty_plan(&self, catalog: &Catalog, now: Duration) -> bool {
         self.rested.is_some_and(|(version, at)| version == catalog.version() && now < at + REPLAN_INTERVAL)
     }
 }
@@ -89,7 +94,8 @@ impl Placement {
                 to: step.to.get(),
                 bytes: step.bytes,
             };
-            // A step that was made after the survey is neither in that, nor in the plan.
+            // A step that began during this call may be missing in both the survey and the plan, so it counts as
+            // pending.
             let has_advanced = catalog.is_balancing() && version != Some(catalog.version());
             Ok(v1::RebalancePlan {
                 steps: steps.iter().map(describe).collect(),
@@ -143,7 +149,8 @@ impl Placement {
         now: Duration,
     ) -> Result<(), PlacementError> {
         let unplanned = self.read(|catalog| {
-            if balancer.has_steps() || catalog.moves().next().is_some() || balancer.rests(catalog, now) {
+            if balancer.has_steps() || catalog.moves().next().is_some() || balancer.has_recent_empty_plan(catalog, now)
+            {
                 return Ok(None);
             }
             Ok(Some((catalog.version(), is_balanced(catalog, survey))))
@@ -193,12 +200,13 @@ impl Placement {
     /// Returns leaderships to their preferred leaders, one at a time, until the node ends.
     pub(super) async fn return_leaders(&self) {
         let is_balancing = || self.catalog.view(Catalog::is_balancing) == Some(true);
-        let mut before = BTreeSet::new();
+        let mut previously_misplaced = BTreeSet::new();
         loop {
             self.context.clock().sleep(self.context.election_limit()).await;
             let misplaced = if is_balancing() { self.reports.leaders_to_return() } else { BTreeSet::new() };
-            // A leadership waits for one round: the preferred leader may have handed over because it shuts down.
-            let due: Vec<_> = misplaced.intersection(&before).copied().collect();
+            // A leadership is returned only if it was misplaced in the previous round too: the preferred leader may
+            // have handed it over because it is shutting down.
+            let due: Vec<_> = misplaced.intersection(&previously_misplaced).copied().collect();
             for logs in due.chunk_by(|(one, _), (other, _)| one == other) {
                 let (preferred, _) = logs[0];
                 let is_up = self.reports.facts_of(preferred).await.is_some_and(|facts| facts.is_up);
@@ -208,7 +216,7 @@ impl Placement {
                     }
                 }
             }
-            before = misplaced;
+            previously_misplaced = misplaced;
         }
     }
 }
@@ -221,7 +229,7 @@ fn next_step(catalog: &Catalog, steps: &VecDeque<Step>) -> Option<usize> {
     steps.iter().position(|step| catalog.moves().all(|(log, _)| log != step.log))
 }
 
-/// Reason for which the cluster is not balanced now.
+/// Returns the reason why the cluster must not be balanced now, if there is one.
 fn obstacle(catalog: &Catalog, survey: &Survey) -> Option<String> {
     catalog.nodes().iter().find_map(|(id, node)| match (node.phase, survey.get(id)) {
         (NodePhase::Draining | NodePhase::Removing, _) => Some(format!("node {id} is being drained")),

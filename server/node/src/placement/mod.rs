@@ -105,7 +105,8 @@ impl Placement {
         self.change(catalog::change_node(node, phase, successor, reachable)).await
     }
 
-    /// Groups that would have no majority if `nodes` were stopped now. None means that they may stop.
+    /// Returns the groups that would have no majority if `nodes` were stopped now. An empty result means that they may
+    /// stop.
     ///
     /// # Errors
     /// If one of them does not exist, or the catalog's leader does not answer.
@@ -124,7 +125,7 @@ impl Placement {
     /// Returns false if that move is in progress or done already.
     ///
     /// # Errors
-    /// Name the reason, such as a target that does not answer or lacks space.
+    /// If the move is not possible, for example because the target does not answer or lacks space.
     pub async fn move_log(
         &self,
         name: &LogName,
@@ -194,8 +195,8 @@ impl Placement {
         self.change(Command::ChangePolicy(change)).await
     }
 
-    /// Groups that need a move which cannot begin. Sizes are asked for only if nothing moves, and only
-    /// those of the first groups.
+    /// Returns the groups that need a move which cannot begin. Sizes are requested only while nothing moves, and only
+    /// for the first [`MEASURED_LOGS`] groups. All others count as empty.
     async fn blocked(&self, survey: &Survey) -> v1::GroupProblems {
         let waiting = self.catalog.view(|catalog| {
             let waiting = catalog.logs().iter().filter(|(_, log)| plan::is_waiting(catalog, log));
@@ -230,11 +231,13 @@ impl Placement {
         self.reports.bytes_of(id, nodes.filter(|node| survey.contains_key(node))).await
     }
 
+    /// Runs `look` on the local copy of the catalog. Fails if `look` does, or if the catalog's replica does not run.
     fn read<T>(&self, look: impl FnOnce(&Catalog) -> Result<T, v1::Error>) -> Result<T, PlacementError> {
         let read = self.catalog.view(look).unwrap_or_else(|| Err(v1::Error::unavailable("this node has no cluster")));
         read.map_err(PlacementError::Refused)
     }
 
+    /// Sends `command` to the catalog. Returns true if it has changed the placement.
     async fn change(&self, command: Command) -> Result<bool, PlacementError> {
         match self.catalog.change(command).await? {
             Outcome::PlacementChanged(placement) => Ok(placement.changed),

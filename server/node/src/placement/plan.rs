@@ -20,8 +20,11 @@ use crate::reports::{LOST, Survey};
 /// Nodes of a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Route {
+    /// Node that loses its replica; `None` if the move only adds replicas.
     pub(super) from: Option<NodeId>,
+    /// Node that gets a replica; `None` if the move only drops one.
     pub(super) to: Option<NodeId>,
+    /// Second node that gets a replica, if the group grows from one replica to three.
     pub(super) companion: Option<NodeId>,
 }
 
@@ -46,7 +49,7 @@ pub(super) fn is_waiting(catalog: &Catalog, log: &CatalogLog) -> bool {
     log.moving.is_none() && (log.wanted.len() != catalog.replicas_due(log) || is_misplaced())
 }
 
-/// Next move of a `log` that [waits](is_waiting) for one, and has so many `bytes`.
+/// Returns the next move of a `log` that [waits](is_waiting) for one. `bytes` is the size of the log.
 pub(super) fn next_move(catalog: &Catalog, log: &CatalogLog, survey: &Survey, bytes: u64) -> Result<Route, Obstacle> {
     let nodes = || log.wanted.iter().map(|place| place.node);
     check_majority(catalog, log, survey, None)?;
@@ -77,7 +80,7 @@ pub(super) fn next_move(catalog: &Catalog, log: &CatalogLog, survey: &Survey, by
     Ok(route)
 }
 
-/// Checks that a majority of the nodes of `log` answers, `without` one that leaves.
+/// Checks that a majority of the nodes of `log` answers. `without` names a node that leaves, and does not count.
 fn check_majority(
     catalog: &Catalog,
     log: &CatalogLog,
@@ -120,20 +123,20 @@ pub(super) fn obstacle_of_catalog(catalog: &Catalog, voters: &BTreeSet<NodeId>, 
     Some(format!("it needs the vote of node {node}, which does not answer: start or remove that node"))
 }
 
-/// True if `node` can take so many `bytes`, besides all moves to it that have begun.
+/// Returns true if `node` has space for `bytes`, in addition to all moves to it that have begun.
 pub(super) fn has_space(catalog: &Catalog, survey: &Survey, node: NodeId, bytes: u64) -> bool {
     let arriving = catalog.moves().filter(|(_, moving)| moving.targets().any(|target| target == node));
     let needed = arriving.fold(bytes, |sum, (_, moving)| sum.saturating_add(moving.bytes));
     survey.get(&node).is_some_and(|facts| !facts.is_stalled && needed < facts.space)
 }
 
-/// True if more than a third of the active nodes is missing. That is more likely a partition than their end, and
-/// copies would overload the rest.
+/// Returns true if more than a third of the active nodes does not answer. That is more likely a network partition than
+/// a loss of these nodes, and new copies would overload the remaining ones.
 pub(super) fn is_outage(catalog: &Catalog, survey: &Survey) -> bool {
     3 * catalog.active_nodes().filter(|node| !survey.contains_key(node)).count() > catalog.active_nodes().count()
 }
 
-/// Returns true if `node` may keep or get a replica of `log`.
+/// Returns true if `node` may keep or get a replica of `log`. A dead node keeps it while no other node could take it.
 fn belongs(catalog: &Catalog, log: &CatalogLog, node: NodeId) -> bool {
     let has_substitute = || catalog.nodes().iter().any(|(id, node)| node.is_usable() && log.replica_on(*id).is_none());
     catalog.nodes().get(&node).is_some_and(|node| {

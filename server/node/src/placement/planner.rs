@@ -20,7 +20,7 @@ use super::plan::{Route, is_outage, is_waiting, next_move};
 use crate::errors::PlacementError;
 use crate::reports::{Survey, lost_logs};
 
-/// The planner begins no move while so many are in progress.
+/// The planner begins no move while this many moves are in progress.
 const CONCURRENT_MOVES: usize = 8;
 
 /// Largest number of logs whose sizes one round asks for.
@@ -35,17 +35,18 @@ const SILENT_TARGET_TIMEOUT: Duration = Duration::from_secs(60);
 /// State of the planner while its node leads the catalog.
 #[derive(Default)]
 struct Backlog {
-    /// Version of the catalog that `waiting` is of.
+    /// Version of the catalog for which `waiting` was computed.
     version: Option<u64>,
+    /// The logs that need a move, and have none.
     waiting: BTreeSet<LogId>,
     /// The last log that a round has looked at. The next one continues there.
     last: LogId,
-    /// Nodes that do not answer, and since when.
+    /// The nodes that do not answer, each with the monotonic time of the first survey that it missed.
     silent: BTreeMap<NodeId, Duration>,
 }
 
 impl Backlog {
-    /// Returns true if there is something to plan or to watch.
+    /// Brings `waiting` up to date with `catalog`. Returns true if a log waits for a move, or a move is in progress.
     fn update(&mut self, catalog: &Catalog) -> bool {
         let changed = self.version.and_then(|version| catalog.changed_since(version));
         self.version = Some(catalog.version());
@@ -77,14 +78,15 @@ impl Placement {
         let mut was_balancing = false;
         loop {
             let (version, is_balancing) = catalog.view(|catalog| (catalog.version(), catalog.is_balancing()));
-            let is_switched = was_balancing != is_balancing;
+            let has_balancing_changed = was_balancing != is_balancing;
             was_balancing = is_balancing;
             if catalog.status().role != Role::Leader {
                 backlog = Backlog::default();
                 balancer = Balancer::default();
             } else {
                 let has_backlog = catalog.view(|catalog| backlog.update(catalog));
-                if has_backlog || is_switched || balancer.has_steps() || clock.monotonic() >= survey_due {
+                let has_work = has_backlog || has_balancing_changed || balancer.has_steps();
+                if has_work || clock.monotonic() >= survey_due {
                     survey_due = clock.monotonic() + self.context.election_limit();
                     if let Err(error) = self.plan_round(&mut backlog, &mut balancer).await {
                         tracing::warn!(%error, "the planner cannot continue yet");
@@ -132,6 +134,7 @@ impl Placement {
         let changes: Vec<(NodeId, bool)> = self.read(|catalog| {
             let is_outage = is_outage(catalog, survey);
             let changes = catalog.nodes().iter().filter_map(|(id, node)| {
+                // A dead node stays dead until it answers. No further node is declared dead during an outage.
                 let times = silences.get(id).zip(catalog.policy().restore_after);
                 let is_dead = times.is_some_and(|(silence, limit)| node.is_dead || (*silence >= limit && !is_outage));
                 (is_dead != node.is_dead).then_some((*id, is_dead))
@@ -181,7 +184,8 @@ impl Placement {
         Ok(())
     }
 
-    /// Begins moves of the waiting logs, which take turns. Only those that could move if they were empty are measured.
+    /// Begins moves of the waiting logs, which take turns. A log's size is requested only if an empty log could move in
+    /// its place.
     async fn begin_moves(&self, backlog: &mut Backlog, mut survey: Survey) {
         let lost = lost_logs(&survey);
         let plan = |id: LogId, survey: &Survey, bytes: u64| {
@@ -211,7 +215,8 @@ impl Placement {
                 return tracing::warn!(log, %error, "cannot begin a move");
             }
             tracing::info!(log, from = from.map(NodeId::get), to = to.map(NodeId::get), bytes, "a move has begun");
-            // It may be finished before this round is, and then counts nowhere else.
+            // The move may finish before this round does. `has_space` would then no longer count it, so its bytes are
+            // deducted here.
             for target in to.into_iter().chain(companion) {
                 if let Some(facts) = survey.get_mut(&target) {
                     facts.space = facts.space.saturating_sub(bytes);

@@ -1,11 +1,11 @@
-//! Finds out when a returning replica has caught up.
+//! Finds out when a [returning](super) replica has caught up.
 //!
-//! It has if its leader has recently confirmed its age, or if the other replicas have no newer
-//! entries. The second way wakes no log. Fetching the entries is the work of
+//! A replica has caught up if its leader has recently confirmed that it has all committed entries, or if the other
+//! replicas have no newer entries. The second way wakes no log. Fetching the entries is the work of
 //! [`replicas`](crate::replicas).
 //!
-//! Both ways say little about cursors, fences and checkpoints. So the replica also has to apply the
-//! entries that it knows of at that moment, and to fetch the chunks of its checkpoints.
+//! Having the entries does not mean that cursors, fences and checkpoints are up to date. So the replica also has to
+//! apply the entries that it knows of at that moment, and to fetch the chunks of its checkpoints.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,7 +27,7 @@ const PAGE: usize = 4_096;
 /// Longest wait for an answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Index of the entry that each running replica has to apply.
+/// For each running replica, its *target*: the index of the entry that it has to apply in order to have caught up.
 type Targets = BTreeMap<LogId, u64>;
 
 impl Readiness {
@@ -39,7 +39,8 @@ impl Readiness {
             let returning: Vec<LogId> = {
                 let mut logs = self.table.lock();
                 if is_full {
-                    // They may refuse records at any moment, and have to catch up once there is space.
+                    // On a full disk, awake replicas may refuse records at any moment, and have to catch up once there
+                    // is space.
                     let awake: Vec<LogId> = logs.active().keys().copied().collect();
                     for group in awake {
                         logs.mark_returning(group);
@@ -58,12 +59,12 @@ impl Readiness {
 
     /// Checks one page of returning replicas.
     ///
-    /// 1. A replica whose leader has recently confirmed its age needs no comparison.
+    /// 1. A replica whose leader has recently confirmed that it is up to date needs no comparison.
     /// 2. For the rest, each other node is asked once which of its replicas have newer entries.
     /// 3. A replica that lacks no entries stops returning, once it has applied them.
     async fn check_returning(&self, groups: &[LogId], targets: &mut Targets) {
         let mut questions: BTreeMap<NodeId, Vec<LastEntry>> = BTreeMap::new();
-        let mut asked: Vec<(ReplicaKey, Vec<NodeId>)> = Vec::new();
+        let mut to_compare: Vec<(ReplicaKey, Vec<NodeId>)> = Vec::new();
         for group in groups.iter().copied() {
             tokio::task::coop::consume_budget().await;
             let Some(log) = self.catalog.log(group) else {
@@ -72,11 +73,11 @@ impl Readiness {
             };
             let Some(replica) = log.replica_on(self.context.config().node) else { continue };
             let key = ReplicaKey { group, replica };
-            if !works(self.table.state(key).as_ref()) {
+            if !runs_or_sleeps(self.table.state(key).as_ref()) {
                 continue;
             }
             if self.had_majority_within(group, self.context.config().group.election_max) {
-                self.note_caught_up(key, targets, 0);
+                self.end_absence_if_applied(key, targets, 0);
                 continue;
             }
             let last = LastEntry { group: group.get(), last: self.context.last_entry(key).map(convert::send_entry_id) };
@@ -85,15 +86,15 @@ impl Readiness {
             for node in &others {
                 questions.entry(*node).or_default().push(last);
             }
-            asked.push((key, others));
+            to_compare.push((key, others));
         }
         let newer = self.groups_with_newer_entries(questions).await;
-        for (key, others) in asked {
+        for (key, others) in to_compare {
             let answer = |node: &NodeId| newer.get(node).map(|groups| groups.contains(&key.group.get()));
             let is_newer: Vec<Option<bool>> = others.iter().map(answer).collect();
             if has_caught_up(&is_newer) {
                 let last_index = self.context.last_entry(key).map_or(0, |last| last.index.get());
-                self.note_caught_up(key, targets, last_index);
+                self.end_absence_if_applied(key, targets, last_index);
             }
         }
     }
@@ -111,10 +112,11 @@ impl Readiness {
         join_all(answers).await.into_iter().flatten().collect()
     }
 
-    /// Returns true if the replica has applied its target. A new target is at least `least`.
-    fn has_applied(&self, key: ReplicaKey, targets: &mut Targets, least: u64) -> bool {
-        let mut reaches = |commit: u64, status: GroupStatus| {
-            let known = commit.max(least).max(last_proposed(&status));
+    /// Returns true if the replica has applied its target. The target is the highest index that the replica knows to be
+    /// committed or has proposed as a leader, and at least `min_target`. It is stored in `targets`, and can only fall.
+    fn has_applied(&self, key: ReplicaKey, targets: &mut Targets, min_target: u64) -> bool {
+        let mut reaches_target = |commit: u64, status: GroupStatus| {
+            let known = commit.max(min_target).max(last_proposed(&status));
             let target = targets.entry(key.group).or_insert(known);
             // The target may fall, because an uncommitted entry may have been replaced. It never rises.
             *target = known.min(*target);
@@ -123,30 +125,34 @@ impl Readiness {
         let state = self.table.state(key);
         match state {
             Some(RunState::Running(replica)) => {
-                let has_applied = reaches(replica.group().known_commit(), replica.group().status());
+                let has_applied = reaches_target(replica.group().known_commit(), replica.group().status());
                 self.chunks.follow(&replica);
                 has_applied
             }
-            Some(RunState::Coordinator(replica)) => reaches(replica.group().known_commit(), replica.group().status()),
+            Some(RunState::Coordinator(replica)) => {
+                reaches_target(replica.group().known_commit(), replica.group().status())
+            }
             _ => self.table.lock().sleeper(key.group).is_some_and(|sleeper| sleeper.is_applied),
         }
     }
 
-    fn note_caught_up(&self, key: ReplicaKey, targets: &mut Targets, least: u64) {
-        if !self.has_applied(key, targets, least) || !self.chunks.has_checked_all(key.group) {
+    /// Ends the absence of a replica that lacks no entries, once it has applied them and has its chunks. An awake
+    /// replica stays absent while the disk is full.
+    fn end_absence_if_applied(&self, key: ReplicaKey, targets: &mut Targets, min_target: u64) {
+        if !self.has_applied(key, targets, min_target) || !self.chunks.has_checked_all(key.group) {
             return;
         }
         let has_space = self.context.journal().low_space().is_none();
         let mut logs = self.table.lock();
         let state = logs.state(key);
         // It may have failed again meanwhile.
-        if works(state.as_ref()) && (has_space || matches!(state, Some(RunState::Asleep(_)))) {
+        if runs_or_sleeps(state.as_ref()) && (has_space || matches!(state, Some(RunState::Asleep(_)))) {
             logs.returning.remove(&key.group);
         }
     }
 }
 
-fn works(state: Option<&RunState>) -> bool {
+fn runs_or_sleeps(state: Option<&RunState>) -> bool {
     matches!(state, Some(RunState::Running(_) | RunState::Coordinator(_) | RunState::Asleep(_)))
 }
 

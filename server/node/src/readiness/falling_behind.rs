@@ -26,7 +26,8 @@ impl Readiness {
         loop {
             let began = clock.monotonic();
             clock.sleep(self.context.config().group.heartbeat).await;
-            // An election of the catalog also ends the contact, but it cannot look like a pause.
+            // An election of the catalog also interrupts the contact, so short gaps in it are tolerated. A freeze of
+            // the process is detected separately, by a sleep that has lasted far too long.
             let was_frozen = clock.monotonic() - began > limit / 2;
             let has_contact = self.had_majority_within(LogId::CATALOG, limit);
             if was_frozen || (had_contact && !has_contact) {
@@ -48,12 +49,13 @@ impl Readiness {
     /// Watches for replicas that exchange heartbeats and no entries, until the node ends. A network that drops only large
     /// packets has that effect.
     pub(crate) async fn watch_progress(&self) {
-        let mut earlier = BTreeMap::new();
+        let mut previously_behind = BTreeMap::new();
         let mut was_stuck = false;
         loop {
             self.context.clock().sleep(self.context.election_limit()).await;
             let behind = self.replicas_behind();
-            let stuck: Vec<LogId> = behind.keys().copied().filter(|id| earlier.get(id) == behind.get(id)).collect();
+            let stuck: Vec<LogId> =
+                behind.keys().copied().filter(|id| previously_behind.get(id) == behind.get(id)).collect();
             for group in &stuck {
                 self.table.lock().mark_returning(*group);
             }
@@ -65,7 +67,7 @@ impl Readiness {
                 );
             }
             was_stuck = !stuck.is_empty();
-            earlier = behind;
+            previously_behind = behind;
         }
     }
 
@@ -87,6 +89,8 @@ impl Readiness {
         behind
     }
 
+    /// Returns the last applied index of `group` if the replica knows of a later committed entry, or leads a majority
+    /// and has proposed one.
     fn applied_if_behind<M: Machine>(&self, group: &Group<M>) -> Option<u64> {
         let status = group.status();
         let applied = status.applied.map_or(0, |id| id.index.get());

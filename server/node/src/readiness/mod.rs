@@ -1,5 +1,5 @@
-//! Replicas that cannot stand in for those of another node. While a node has one, it is neither
-//! `up` nor ready, and no other node should be stopped.
+//! Finds the *absent* replicas of a node: those that cannot stand in for the replicas of another node. While a node has
+//! an absent replica, it is neither `up` nor ready, and no other node should be stopped.
 //!
 //! ```text
 //!   in place of a lost replica, or added ─▶ joining ─── is a voter ─────▶ present
@@ -48,11 +48,11 @@ const LOST: &str = "a majority of the replicas is lost";
 /// The absent replicas of a node.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Absences {
-    /// All of them, apart from those of lost groups.
+    /// All absent replicas, apart from those of lost groups.
     pub absent: GroupProblems,
-    /// True if one of them is no voter yet.
+    /// True if an absent replica is no voter yet.
     pub is_joining: bool,
-    /// True if one of them has failed.
+    /// True if an absent replica has failed.
     pub has_failed: bool,
     /// Groups that can never have a leader again.
     pub lost: GroupProblems,
@@ -128,7 +128,7 @@ impl Readiness {
     /// The replicas here that cannot stand in for those of another node.
     pub fn absences(&self) -> Absences {
         self.note_voters();
-        let of_catalog = self.catalog_absence();
+        let catalog_problem = self.catalog_absence();
         let internal = self.catalog.view(Catalog::internal_groups).unwrap_or_default();
         let is_full = self.context.journal().low_space().is_some();
 
@@ -138,7 +138,7 @@ impl Readiness {
         // A report names only the first ones: the catalog, internal groups, failed replicas, and then all others.
         let is_absent = |group: &&LogId| logs.joining.contains(*group) || logs.returning.contains(*group);
         let all = || logs.joining.union(&logs.returning);
-        let mut absent = Vec::from_iter(of_catalog.clone());
+        let mut absent = Vec::from_iter(catalog_problem.clone());
         let mut named = BTreeSet::new();
         for group in internal.iter().filter(is_absent).chain(&failed).chain(all()).copied() {
             if absent.len() == MAX_NAMED {
@@ -148,8 +148,8 @@ impl Readiness {
                 absent.push(absence(&logs, group, is_full));
             }
         }
-        let count = all().count() + usize::from(of_catalog.is_some());
-        let is_joining = !logs.joining.is_empty() || of_catalog.is_some_and(|problem| !problem.votes);
+        let count = all().count() + usize::from(catalog_problem.is_some());
+        let is_joining = !logs.joining.is_empty() || catalog_problem.is_some_and(|problem| !problem.votes);
 
         let lost_internal = internal.iter().filter(|group| logs.lost.contains_key(*group));
         let lost_logs = logs.lost.keys().filter(|group| !internal.contains(group));
@@ -169,8 +169,8 @@ impl Readiness {
     /// present it as empty, or as far shorter than it is.
     pub(crate) fn check_received(&self, view: &LogView, replicas: Vec<NodeAddress>) -> Result<(), LogLookupError> {
         let key = view.key();
-        // The entry that makes a new replica a member follows all records from before its time.
-        // Founders write the entry with index 0 themselves.
+        // The entry that makes a new replica a member comes after all older records, so a member has received them. The
+        // entry with index 0 proves nothing, because founders write it themselves.
         let is_member = view.membership().replicas.contains_key(&key.replica);
         if is_member && view.applied().is_some_and(|applied| applied.index.get() > 0) {
             return Ok(());
@@ -190,7 +190,7 @@ impl Readiness {
         Err(LogLookupError::Starting { reason, replicas })
     }
 
-    /// The absence of the catalog's replica.
+    /// Describes the absence of the catalog's replica; `None` if it is present.
     fn catalog_absence(&self) -> Option<GroupProblem> {
         let has_caught_up = self.context.progress().has_caught_up();
         let is_ready = self.context.progress().is_ready();
@@ -202,7 +202,8 @@ impl Readiness {
             catalog.view(|state| state.nodes().get(&self.context.config().node).is_none_or(|node| node.catalog_voter));
         let membership = catalog.status().membership;
         let own = catalog.key().replica;
-        // A drain passes the vote to another node. Until that has it, the lost replica counts for majorities.
+        // This node's former replica, which has a lower id, may still be a voter: a drain gives the vote to another
+        // node instead of the new replica. Until then, the lost replica counts for majorities.
         let has_lost_voter = membership
             .replicas
             .iter()
@@ -213,8 +214,8 @@ impl Readiness {
         (!has_caught_up).then(|| GroupProblem { votes: true, ..problem(LogId::CATALOG, RETURNING) })
     }
 
-    /// Ends the absence of running replicas that have become voters. That of sleeping ones ends when
-    /// they fall asleep, or with their first check.
+    /// Ends the joining of running replicas that have become voters. For other replicas it ends when they fall asleep,
+    /// or with their first check.
     fn note_voters(&self) {
         let mut logs = self.table.lock();
         if logs.joining.is_empty() {
@@ -253,11 +254,12 @@ impl Readiness {
         as_of.is_some_and(|as_of| self.context.clock().monotonic() <= as_of + time)
     }
 
-    /// Adds the names to the `first` of `count` problems.
+    /// Fills in the group names of `first`, which are the first few of `count` problems.
     pub(crate) fn named(&self, count: usize, mut first: Vec<GroupProblem>) -> GroupProblems {
         for problem in &mut first {
             let group = LogId::new(problem.group);
             let name = self.catalog.view(|catalog| catalog.group_name(group));
+            // Without a running catalog, an empty one supplies the fallback name.
             problem.name = name.unwrap_or_else(|| Catalog::default().group_name(group));
         }
         GroupProblems { count: count as u64, first }

@@ -1,10 +1,10 @@
 //! Changes the memberships of groups that this node leads, and reports moves and drains that are done.
 //!
 //! # Invariant
-//! No leader returns to the voters of a plan that the catalog has left behind, although its copy of the
-//! catalog may lag. Before it changes the voting nodes, it updates that copy, and it proposes the change only in
-//! the term in which it did so. Before it reports a move, it confirms that it still leads. So every later
-//! leader knows the reported revision of the move, or a newer one.
+//! A leader never changes the voters back to an outdated plan, although its copy of the catalog may lag. Before it
+//! changes the voting nodes, it updates that copy, and it proposes the change only in the term in which it did so.
+//! Before it reports a move as done, it confirms that it still leads. So every later leader knows the reported revision
+//! of the move, or a newer one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::leadership::Leadership;
 use crate::membership_plan::{Step, depends_on_plan, is_settled, next_step, wanted_in_catalog, wanted_in_log};
 use crate::reconcile_queue::ReconcileQueue;
 
-/// Longest wait for one change. Its effect is visible in any case.
+/// Longest wait for one change. If it completes later, the next pass sees that in the group's status.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Groups whose membership may have to change.
@@ -104,12 +104,13 @@ impl Memberships {
         assert!(was_idle, "group {group} changes its membership one step at a time");
         let this = Arc::clone(self);
         self.context.spawn("membership-step", async move {
-            let taken = this.context.clock().timeout(STEP_TIMEOUT, Box::pin(this.run(group, &local, term, work))).await;
+            let outcome =
+                this.context.clock().timeout(STEP_TIMEOUT, Box::pin(this.run(group, &local, term, work))).await;
             this.busy.lock().remove(&group);
-            if let Ok(Err(_)) = taken {
+            if let Ok(Err(_)) = outcome {
                 quipu_protocol::point!("membership-step-failed", group = group.get());
             }
-            match taken {
+            match outcome {
                 Ok(Ok(Progress::Made)) => this.reconcile_queue.request_pass(),
                 Ok(Ok(Progress::Postponed)) => {
                     tracing::debug!(group = group.get(), "a change of a membership has to wait");
@@ -123,13 +124,13 @@ impl Memberships {
         true
     }
 
-    /// The term in which `local` leads, and its next task. `None` if it has none. If it becomes the
-    /// leader later, the group is checked again.
+    /// Returns the term in which `local` leads, and its next task. `None` if it does not lead, or has nothing to do. If
+    /// it becomes the leader later, the group is checked again.
     fn work_of(&self, group: LogId, local: &LocalReplica) -> Option<(Term, Work)> {
         self.work_with(group, local, &self.leadership.following(local))
     }
 
-    /// Like [`work_of`](Self::work_of), if only these replicas are `following`.
+    /// Like [`work_of`](Self::work_of), but assumes that exactly the replicas in `following` answer the leader.
     fn work_with(&self, group: LogId, local: &LocalReplica, following: &BTreeSet<ReplicaId>) -> Option<(Term, Work)> {
         let status = local.endpoint.status();
         if status.role != Role::Leader {
@@ -155,8 +156,9 @@ impl Memberships {
         Some((status.term, work.flatten()?))
     }
 
-    /// Returns true once the replicas that `task` relies on have answered again. Their earlier answers
-    /// may have been their last, and voters without a majority cannot undo a change.
+    /// Sends heartbeats, and returns true once enough replicas have answered them that `task` is still the next one.
+    /// Earlier answers do not count: those replicas may have died since, and a set of voters without a majority cannot
+    /// undo the change.
     async fn followers_confirm(&self, group: LogId, local: &LocalReplica, task: (Term, Work)) -> bool {
         let clock = self.context.clock();
         let began = clock.monotonic();

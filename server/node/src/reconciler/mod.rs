@@ -78,7 +78,7 @@ pub(crate) struct Reconciler {
     /// Version of the catalog that the last pass has processed; `None` before the first one.
     version: Option<u64>,
     /// Time at which all groups that are awake are checked again.
-    all_due: Duration,
+    next_full_pass: Duration,
 }
 
 impl Reconciler {
@@ -107,7 +107,7 @@ impl Reconciler {
             )),
             nodes: BTreeMap::new(),
             version: None,
-            all_due: Duration::ZERO,
+            next_full_pass: Duration::ZERO,
         }
     }
 
@@ -155,7 +155,7 @@ impl Reconciler {
         self.update_nodes(catalog);
         let policy = catalog.view(Catalog::policy);
         self.context.peers().copy_pace().set_rates(policy.copy_rate, policy.busy_copy_rate);
-        // The staleness is determined before the catalog is read, which can only be newer then.
+        // The staleness is read before the catalog. The catalog is then at least as new as the staleness claims.
         let has_caught_up = catalog.staleness().as_of.is_some();
         let (version, scope) = self.scope(catalog);
         self.assignments.start_and_stop(catalog, &self.removals, &scope).await;
@@ -169,7 +169,8 @@ impl Reconciler {
         if has_caught_up {
             self.context.progress().note_catalog_caught_up();
         }
-        // The first logs of a cluster are placed by the zones of its founders.
+        // A node with a zone is ready only once it has registered that zone, because the first logs are placed by the
+        // zones of the founders. `boot` is 0 until the node registers.
         let has_registered = self.nodes.get(&here).is_some_and(|node| node.boot != 0);
         if self.context.config().bootstrap.zone.is_empty() || has_registered {
             self.context.progress().become_ready();
@@ -179,18 +180,18 @@ impl Reconciler {
 
     /// Groups that this pass has to check, and the version of the catalog that it processes.
     fn scope(&mut self, catalog: &Group<Catalog>) -> (u64, Scope) {
-        let mut asked = self.reconcile_queue.take();
+        let mut requested = self.reconcile_queue.take();
         let now = self.context.clock().monotonic();
-        if now >= self.all_due {
-            self.all_due = now + FULL_PASS_INTERVAL;
-            asked.extend(self.table.lock().active().keys().chain([&LogId::CATALOG]));
+        if now >= self.next_full_pass {
+            self.next_full_pass = now + FULL_PASS_INTERVAL;
+            requested.extend(self.table.lock().active().keys().chain([&LogId::CATALOG]));
         }
         let (version, changed) = catalog.view(|catalog| {
             let changed = self.version.and_then(|version| catalog.changed_since(version));
             (catalog.version(), changed)
         });
         match changed {
-            Some(changed) => (version, Scope::Groups(changed.into_iter().chain(asked).collect())),
+            Some(changed) => (version, Scope::Groups(changed.into_iter().chain(requested).collect())),
             None => (version, Scope::All),
         }
     }
@@ -230,12 +231,13 @@ impl Reconciler {
             for disk in &node.retired {
                 self.context.journal().remove_peer(*disk);
             }
-            let moved = match self.nodes.get(id) {
+            let has_new_address = match self.nodes.get(id) {
                 Some(before) => before.address != node.address,
-                // The configured address is newer than the one that the catalog had before.
+                // The node is seen for the first time since the start. A configured address then takes precedence over
+                // the catalog's, which may be older.
                 None => !self.context.config().bootstrap.peers.contains_key(id) || peers.address(*id).is_none(),
             };
-            if moved && !self.context.is_me(*id) && !node.address.is_empty() {
+            if has_new_address && !self.context.is_me(*id) && !node.address.is_empty() {
                 peers.set_address(*id, &node.address);
             }
         }
@@ -249,8 +251,8 @@ impl Reconciler {
         self.nodes = nodes;
     }
 
-    /// Warns of members that the configured list lacks: after each start, and when one has joined.
-    /// The node needs the list only if it loses its data directory, and then it is too late.
+    /// Warns of members that the configured list of peers lacks, after each start and when one has joined. The node
+    /// needs that list only after the loss of its data directory, when it is too late for a warning.
     fn report_unlisted(&self, nodes: &BTreeMap<NodeId, CatalogNode>) {
         let listed = self.context.config().members();
         let unlisted = |nodes: &BTreeMap<NodeId, CatalogNode>| -> Vec<String> {

@@ -21,9 +21,10 @@
 //! Everything that only other nodes have is lost, so only an operator can decide to do this. Logs
 //! without a replica here stay in the catalog, without a leader, until an operator deletes them.
 //!
-//! Coordinators begin again without reader groups, also those with a replica here. With its older
-//! generations, the cursors in the logs could fence every member. Consumer groups lose their members, and
-//! keep their offsets, at most the ends of the recovered logs. Open transactions are aborted, and decided ones completed.
+//! Coordinators begin again without reader groups, even if they have a replica here: that replica may have older
+//! generations than the cursors in the logs, which would then fence every member. Consumer groups lose their members.
+//! They keep their offsets, capped at the ends of the recovered logs. Open transactions are aborted, and decided ones
+//! completed.
 //!
 //! # Invariants
 //! - One cluster id names one history. The former cluster may still run, or start again. So no
@@ -74,11 +75,11 @@ const AT_ONCE: usize = 1_000;
 /// Condition under which a recovery changes the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecoveryMode {
-    /// Never. The directory stays a member of its cluster.
+    /// Never changes the directory, which stays a member of its cluster.
     DryRun,
-    /// If it has a complete replica of every log.
+    /// Changes the directory only if it has a complete replica of every log.
     IfComplete,
-    /// Even if logs are incomplete or lost.
+    /// Changes the directory even if logs are incomplete or lost.
     EvenIfIncomplete,
 }
 
@@ -119,7 +120,7 @@ pub enum RecoveryError {
     /// The directory lacks parts of logs, which another one may have. Nothing was changed.
     #[error("the data directory has no complete replica of {} of its {total} logs", .logs.len())]
     Incomplete {
-        /// These logs.
+        /// The logs without a complete replica.
         logs: Vec<LogCopy>,
         /// Number of all logs.
         total: usize,
@@ -136,7 +137,8 @@ pub enum RecoveryError {
 /// [`RaftNode::start`](super::RaftNode::start).
 ///
 /// # Errors
-/// See [`RecoveryError`].
+/// If the directory has no cluster or no catalog, another node of the cluster runs, `mode` forbids the loss of records,
+/// or the disk fails.
 pub async fn recover(
     config: NodeConfig,
     environment: Environment,
@@ -154,7 +156,8 @@ pub async fn recover(
     };
     recovery.context.close().await;
     if mode == RecoveryMode::DryRun {
-        // No peer knows of this start. Counted, it would displace those by which peers recognize an old copy.
+        // Opening the directory has recorded a start, which is undone here. No peer knows of it, and repeated dry runs
+        // would displace the recorded starts by which peers recognize an old copy.
         identity::write(&**recovery.context.disk(), &identity).map_err(NodeStartError::from)?;
     }
     recovered
@@ -180,13 +183,13 @@ impl Recovery {
         if has_moved {
             others.retain(|node| self.context.config().bootstrap.peers.contains_key(node));
         }
-        let asked = others.into_iter().map(|node| async move {
+        let calls = others.into_iter().map(|node| async move {
             let address = self.context.peers().address(node)?;
             let answer = self.context.peers().hello(node, &address, ANSWER_TIMEOUT).await.ok()?;
             // Nodes that lost their disks wait for the cluster, and may run.
             (Some(ClusterId::new(answer.cluster_id)) == cluster).then_some((node, address))
         });
-        join_all(asked).await.into_iter().flatten().next()
+        join_all(calls).await.into_iter().flatten().next()
     }
 
     /// Surveys the directory. If `mode` allows it, then leaves the cluster, and recovers the catalog, the coordinators and
@@ -244,7 +247,7 @@ impl Recovery {
         Ok(Recovered { from, cluster: Some(cluster), logs })
     }
 
-    /// Gives the directory the id of a new cluster, unless an interrupted recovery has. Returns it.
+    /// Gives the directory the id of a new cluster, unless an interrupted recovery has done so. Returns the new id.
     fn leave_cluster(&self, catalog: &Catalog) -> io::Result<ClusterId> {
         let left = self.context.remember_cluster(|identity| {
             if identity.is_recovering {
@@ -252,7 +255,9 @@ impl Recovery {
             }
             let former = identity.cluster_id;
             identity.is_recovering = true;
+            // The id 0 would mean "no cluster".
             identity.cluster_id = self.context.environment().random.next().max(1);
+            // The journal keeps the id of the cluster that created it, through all recoveries.
             if identity.journal_cluster_id == 0 {
                 identity.journal_cluster_id = former;
             }
@@ -265,7 +270,7 @@ impl Recovery {
         Ok(ClusterId::new(self.context.identity().cluster_id))
     }
 
-    /// Makes `catalog` that of the new `cluster`, and stores it as the state of the replica `key`.
+    /// Turns `catalog` into the catalog of the new `cluster`, and stores it as the state of the replica `key`.
     async fn recover_catalog(
         &self,
         catalog: &mut Catalog,
@@ -312,8 +317,8 @@ impl Recovery {
     /// Writes the first entry of logs that have slept here since their creation.
     async fn bootstrap_unused(&self, catalog: &Catalog) -> io::Result<()> {
         let logs: Vec<_> = catalog.logs().iter().filter(|(_, log)| log.kind == GroupKind::Records).collect();
-        for some in logs.chunks(AT_ONCE) {
-            let written = some.iter().filter_map(|(id, log)| {
+        for batch in logs.chunks(AT_ONCE) {
+            let written = batch.iter().filter_map(|(id, log)| {
                 let key = ReplicaKey { group: **id, replica: log.replica_on(self.context.config().node)? };
                 Some(prepare_start(self.context.journal(), key, &log.founders))
             });
@@ -322,11 +327,13 @@ impl Recovery {
         Ok(())
     }
 
-    /// Makes `key` the only voter of its group. `command` follows, if there is one.
+    /// Makes `key` the only voter of its group, in a term far above all earlier ones. Appends `command` after the new
+    /// membership, if one is given.
     async fn vote_alone(&self, key: ReplicaKey, command: Option<types::Command>) -> io::Result<()> {
         let stored_log = self.context.journal().replica(key).unwrap_or_default();
         let mut last = stored_log.last.unwrap_or_default();
-        // The state was replaced, or a crash happened between a snapshot and its purge.
+        // The snapshot is ahead of the entries if the state was replaced, or after a crash between a snapshot and its
+        // purge.
         let is_ahead = |snapshot: &EntryId| stored_log.last.is_none_or(|end| end.index < snapshot.index);
         if let Some(snapshot) = stored_log.snapshot.filter(is_ahead) {
             log_store::purge(self.context.journal(), key, snapshot).await?;
@@ -349,6 +356,7 @@ fn command_for(log: &LogCopy, origin: &Origin) -> types::Command {
             ends.push(stored::LogEnd { log: other.get(), end: survived.end.get() });
         }
     }
+    // A start of 0 trims nothing.
     let start = if let Completeness::LacksRecords { before } = log.completeness { before.get() } else { 0 };
     let recovery = stored::RecoverLog { numbered_after: origin.numbered_after, ends, start };
     recovery_command(origin.recovered_at, recovery)

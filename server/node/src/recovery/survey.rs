@@ -24,36 +24,37 @@ use crate::repair::has_corrupt_entries;
 pub struct LogCopy {
     /// Name of the log.
     pub name: LogName,
-    /// Its id.
+    /// Id of the log.
     pub id: LogId,
-    /// Its records; `None` if a recovery loses the log.
+    /// The records that a recovery keeps; `None` if it loses the log.
     pub survived: Option<Survived>,
     /// State of the replica.
     pub completeness: Completeness,
-    /// Other logs in which its cursors have positions.
+    /// Other logs in which this log's cursors have positions.
     pub(super) cursors_of: BTreeSet<LogId>,
 }
 
 /// State of a data directory's replica of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Completeness {
-    /// It was a voter, has the chunks of its checkpoints, and the store has its objects.
+    /// The replica was a voter and has all its chunks, and the object store has its objects. Also an unused log's
+    /// founder.
     #[display("complete")]
     Complete,
-    /// It had not finished copying the log from the others.
+    /// The replica had not finished copying the log from the others.
     #[display("resync not finished")]
     Resyncing,
-    /// It has installed a snapshot, but lacks the later entry that trimmed or archived the records in it. A recovery
-    /// trims the log to `before`.
+    /// The replica has installed a snapshot, but lacks the later entry that trimmed or archived the records in it. A
+    /// recovery trims the log to `before`.
     #[display("lacks records before {before}")]
     LacksRecords {
-        /// First offset from which on it has all records.
+        /// First offset from which the replica has all records.
         before: Offset,
     },
-    /// It lacks chunks of a checkpoint, or of its archive.
+    /// The replica lacks chunks of a checkpoint, or of its archive.
     #[display("checkpoint or archive incomplete")]
     LacksChunks,
-    /// The object store has lost some of its records.
+    /// The object store has lost some of the log's records.
     #[display("store lacks {count} offsets, the first at {first}")]
     LacksObjects {
         /// The first lost offset.
@@ -61,10 +62,10 @@ pub enum Completeness {
         /// Number of the lost offsets.
         count: u64,
     },
-    /// It has records in an object store that this configuration does not name, or cannot use.
+    /// The log has records in an object store that this configuration does not name, or cannot use.
     #[display("object store not usable")]
     StoreUnusable,
-    /// It has damaged entries.
+    /// The replica has damaged entries.
     #[display("damaged")]
     Damaged,
     /// The log's replicas are on other nodes.
@@ -99,9 +100,9 @@ impl Recovery {
             return Ok(copy(Completeness::NoReplica, None));
         };
         let key = ReplicaKey { group: id, replica };
-        if self.context.journal().damage(key).is_some()
-            || (self.is_intact(key) && has_corrupt_entries(self.context.journal(), key).await?)
-        {
+        let is_damaged = self.context.journal().damage(key).is_some()
+            || (self.is_intact(key) && has_corrupt_entries(self.context.journal(), key).await?);
+        if is_damaged {
             return Ok(copy(Completeness::Damaged, None));
         }
         if !self.is_intact(key) {
@@ -147,11 +148,11 @@ impl Recovery {
         let (Some(store), Some(id)) = (&self.context.config().archive.store, store) else {
             return Completeness::StoreUnusable;
         };
-        let found = async {
+        let search = async {
             check_identity(store, id).await?;
             find_missing(store, id, objects_from(&index.extents, state.range().start())).await
         };
-        let ranges = match found.await {
+        let ranges = match search.await {
             Ok(lost) => ranges_of(&lost),
             Err(error) => {
                 tracing::warn!(%log, %error, "cannot look for the objects of a log");

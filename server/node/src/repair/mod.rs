@@ -13,7 +13,7 @@
 //! ([`super::members`]).
 //!
 //! # Invariants
-//! - A damaged replica starts only after a complete survey has found no damage.
+//! - A damaged replica starts only after a complete *survey*, which reads all its entries, has found no damage.
 //! - The catalog's replica is repaired before it starts. While it runs, it purges damaged
 //!   entries, because it may purge everything that it has applied.
 
@@ -105,7 +105,7 @@ impl Repair {
 
     /// Repairs everything that can be repaired now. Returns true if damage is left.
     async fn repair_all(self: &Arc<Self>) -> bool {
-        let mut pending = false;
+        let mut is_damage_left = false;
         for (key, damage) in self.context.journal().damaged() {
             self.note_damage(key);
             let attempt = match key.group {
@@ -124,16 +124,18 @@ impl Repair {
             };
             tracing::warn!(%key, why, "a damaged replica is not repaired yet");
             self.note_waiting(key, &why);
-            pending = true;
+            is_damage_left = true;
         }
-        pending
+        is_damage_left
     }
 
+    /// Records the time at which the damage of `key` was first noticed.
     fn note_damage(&self, key: ReplicaKey) {
         let now = self.context.clock().wall();
         self.table.update_repair_status(key, |status| status.since = status.since.or(Some(now)));
     }
 
+    /// Clears the damage from the repair status of `key`.
     fn note_repaired(&self, key: ReplicaKey) {
         self.table.update_repair_status(key, |status| {
             status.since = None;
@@ -169,7 +171,8 @@ impl Repair {
         Ok(Progress::Repaired)
     }
 
-    /// The other nodes of `log`. One that has not joined since a recovery has no entries, and may wait for this replica.
+    /// Returns the other nodes of `log` that may have its entries. A node that has not joined since a recovery is left
+    /// out: it has no entries, and may itself be waiting for this replica.
     fn peers_with_entries(&self, log: LogId) -> Vec<NodeId> {
         let mut peers = self.catalog.other_nodes_of(log);
         self.catalog

@@ -84,18 +84,20 @@ impl Repair {
         let mut entries: Vec<Entry> = Vec::new();
         while entries.len() < corrupt.ids.len() {
             let next = entries.last().map_or(corrupt.first, |last| last.id.index.next());
-            let more = self.context.peers().fetch(peer, group, next..corrupt.end, FETCH_TIMEOUT).await?;
+            let fetched = self.context.peers().fetch(peer, group, next..corrupt.end, FETCH_TIMEOUT).await?;
             let wanted = corrupt.ids.get(entries.len()..).unwrap_or_default();
-            let fits = more.len() <= wanted.len() && more.iter().zip(wanted).all(|(entry, id)| entry.id == *id);
-            if more.is_empty() || !fits {
+            let fits = fetched.len() <= wanted.len() && fetched.iter().zip(wanted).all(|(entry, id)| entry.id == *id);
+            if fetched.is_empty() || !fits {
                 return Ok(None);
             }
-            entries.extend(more);
+            entries.extend(fetched);
         }
         Ok(Some(entries))
     }
 
-    /// Entries in `range` that this node's replica of `group` has, from the first on. That replica may be damaged itself.
+    /// Returns a prefix of the entries in `range` from this node's replica of `group`, of at most about
+    /// [`FETCH_BYTES`]. The result is empty if there is no replica, or if the range's start is purged. The replica may
+    /// be damaged itself.
     pub(crate) async fn entries_for_peer(
         &self,
         group: LogId,
@@ -133,7 +135,8 @@ pub(super) async fn survey(journal: &Journal, key: ReplicaKey) -> Result<Vec<Cor
     Ok(corrupt_ranges)
 }
 
-/// Marks a replica as intact. Fails if the journal has found further damage since it counted these `findings`.
+/// Marks a replica as intact. `findings` is the journal's count of damages before the repair. Fails if that count has
+/// grown since.
 pub(super) async fn clear_damage(journal: &Journal, key: ReplicaKey, findings: u64) -> Result<(), RepairFailure> {
     let (done, cleared) = oneshot::channel();
     journal.clear_damage(key, findings, Box::new(move |cleared| drop(done.send(cleared))));

@@ -6,8 +6,9 @@
 //!   all other requests ─────────▶ lane ─┘
 //! ```
 //!
-//! Each lane has at most one request at the door, so that lanes take turns: a client that needs
-//! 10,000 logs delays another client by one wake-up. The permit lasts until the log has a leader.
+//! A *lane* is the queue of one client connection. The *door* is a lock for which the first requests of all lanes
+//! compete. So lanes take turns: a client that needs 10,000 logs delays another client by one wake-up. The permit lasts
+//! until the log has a leader.
 //!
 //! The number of permits follows the cluster's speed. Each wake-up that outlasts the shortest election
 //! timeout removes one, and each other one restores one. Otherwise a node with little CPU time would
@@ -35,7 +36,7 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Largest number of replicas that are being started for messages of peers.
 const MAX_STARTS_BY_MESSAGE: usize = 64;
 
-/// Number of permits that remain however slow wake-ups are. One may be for a log without a majority.
+/// Number of permits that remain however slow wake-ups are. It is two, because a log without a majority may block one.
 const MIN_PERMITS: usize = 2;
 
 /// Queue of one client's requests for sleeping logs. Queues take turns. Clones are the same queue.
@@ -47,12 +48,16 @@ pub(crate) struct QueueTimeout;
 
 /// The queues and permits of wake-ups.
 pub(super) struct WakeAdmission {
+    /// The lane of requests that have none of their own.
     common_lane: WakeLane,
+    /// Held by the one request that waits for a permit.
     door: Mutex<()>,
+    /// Permits for wake-ups that clients request.
     requests: Arc<Semaphore>,
     /// Permits that were removed from `requests`. Invariant: `withheld <= max_withheld`.
     withheld: AtomicUsize,
     max_withheld: usize,
+    /// Permits for wake-ups that messages of peers cause.
     messages: Arc<Semaphore>,
 }
 
@@ -68,7 +73,7 @@ impl WakeAdmission {
         }
     }
 
-    /// Ends a wake-up that took too long, and allows one less from now on.
+    /// Ends a wake-up that took too long. Withholds its permit, unless only [`MIN_PERMITS`] are left.
     pub(super) fn end_slow(&self, permit: OwnedSemaphorePermit) {
         let one_more = |withheld| (withheld < self.max_withheld).then_some(withheld + 1);
         if self.withheld.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).is_ok() {
@@ -76,7 +81,7 @@ impl WakeAdmission {
         }
     }
 
-    /// Ends a wake-up in time, and allows one more up to the configured number.
+    /// Ends a wake-up that was fast enough. Releases its permit, and one withheld permit if there is any.
     pub(super) fn end_in_time(&self, permit: OwnedSemaphorePermit) {
         if self.withheld.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |withheld| withheld.checked_sub(1)).is_ok()
         {
@@ -114,7 +119,9 @@ impl Replicas {
         lane: Option<&WakeLane>,
     ) -> Result<(), QueueTimeout> {
         let has_ended = self.table.wait_for(key.group, |here| {
-            (!matches!(here.map(|here| here.state), Some(RunState::Asleep(current)) if current == sleep)).then_some(())
+            let still_sleeps =
+                matches!(here.map(|here| here.state), Some(RunState::Asleep(current)) if current == sleep);
+            (!still_sleeps).then_some(())
         });
         let turn = async {
             let WakeAdmission { common_lane, door, requests, .. } = &self.wake_admission;

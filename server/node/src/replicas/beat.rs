@@ -1,11 +1,12 @@
-//! The one timer of a node's replicas. With each beat, the node sends its heartbeats, and followers without
-//! a leader get the permission to campaign.
+//! The one timer of a node's replicas. It ticks once per heartbeat interval, and each tick is a *beat*. With each beat,
+//! the node sends its heartbeats, and followers without a leader get the permission to campaign. One heartbeat of the
+//! node *covers* many logs at once. A log that it cannot cover sends its own.
 //!
 //! The work of a beat is bounded, so that a node with many logs becomes slower instead of losing
 //! its leaders:
 //!
 //! - While all is well, a node that leads many logs visits them only with every second or third beat.
-//! - If the heartbeats of the node do not cover many logs, each sends its own with every second or third beat.
+//! - If many logs are not covered, each of them sends its own heartbeats only with every second or third beat.
 //! - A bounded number of logs campaigns at a time: see [`elections`](super::elections).
 //!
 //! None of this applies to the catalog and the coordinators. Followers count beats, not time. A node
@@ -28,26 +29,28 @@ use crate::table::RunState;
 /// Number of logs that send their own heartbeats with one beat, as long as the election timeout allows it.
 const LOGS_PER_BEAT: usize = 96;
 
-/// Most beats in a row that leave the logs out.
+/// Maximum number of beats in a row that skip the logs.
 const MAX_SKIPPED_BEATS: u64 = 2;
 
 /// The last beat that has visited the logs.
 #[derive(Default)]
 struct Visit {
+    /// Monotonic time of that beat.
     at: Duration,
-    /// Number of beats after it in which no log needs attention.
+    /// Number of following beats that may skip the logs without risking an election.
     spare: u64,
-    /// Number of beats since.
+    /// Number of beats that have skipped the logs since.
     skipped: u64,
 }
 
 impl Visit {
-    /// Returns true if the beat at `now` can leave the logs out. Their heartbeats have this `cost`.
-    fn lasts(&self, now: Duration, cost: usize, options: &GroupOptions) -> bool {
-        let beats = self.spare.min((cost.saturating_sub(1) / options.heartbeat_followers.max(1)) as u64);
-        // Late beats must not add up to a lease.
+    /// Returns true if the beat at `now` may skip the logs. `cost` is the size of the node's last heartbeats. The
+    /// higher it is, the more beats are skipped.
+    fn allows_skip(&self, now: Duration, cost: usize, options: &GroupOptions) -> bool {
+        let skippable_beats = self.spare.min((cost.saturating_sub(1) / options.heartbeat_followers.max(1)) as u64);
+        // Beats may be late. So the elapsed time is limited too, or the skipped beats could outlast a leader's lease.
         let half_beats = now.saturating_sub(self.at).as_nanos() * 2 / options.heartbeat.as_nanos();
-        self.skipped < beats && half_beats <= u128::from(2 * beats)
+        self.skipped < skippable_beats && half_beats <= u128::from(2 * skippable_beats)
     }
 }
 
@@ -62,7 +65,7 @@ impl Replicas {
         for beat in 0.. {
             let _ = clock.timeout(options.heartbeat, heartbeats.receive_answers()).await;
             self.rounds.on_beat();
-            if heartbeats.avoidable_cost().is_some_and(|cost| visit.lasts(clock.monotonic(), cost, options)) {
+            if heartbeats.avoidable_cost().is_some_and(|cost| visit.allows_skip(clock.monotonic(), cost, options)) {
                 point!("beat-leaves-logs-out");
                 visit.skipped += 1;
                 self.beat_without_logs();
@@ -72,6 +75,7 @@ impl Replicas {
         }
     }
 
+    /// Beats only for the catalog and the coordinators.
     fn beat_without_logs(&self) {
         let coordinators: Vec<_> =
             self.table.lock().active().values().filter_map(|here| here.state.coordinator().cloned()).collect();
@@ -132,6 +136,7 @@ impl Replicas {
         heartbeats.send(now);
         let is_calm = uncovered.is_empty() && overdue.is_empty();
         let spare = options.beats_to_spare(most_missed).min(options.max_heartbeat_stride() - 1).min(MAX_SKIPPED_BEATS);
+        // Each uncovered log sends its heartbeats with every `stride`-th beat. The ids spread the logs over the beats.
         let stride = (uncovered.len().div_ceil(LOGS_PER_BEAT) as u64).clamp(1, options.max_heartbeat_stride());
         for group in uncovered {
             if group.key().group.get() % stride == beat % stride {
@@ -199,13 +204,17 @@ mod tests {
 
     #[test]
     fn logs_are_left_out_only_if_they_are_many_and_the_beats_are_in_time() {
-        let lasts = |spare, skipped, ms, cost| {
-            Visit { at: Duration::ZERO, spare, skipped }.lasts(Duration::from_millis(ms), cost, &GroupOptions::DEFAULT)
+        let allows_skip = |spare, skipped, ms, cost| {
+            Visit { at: Duration::ZERO, spare, skipped }.allows_skip(
+                Duration::from_millis(ms),
+                cost,
+                &GroupOptions::DEFAULT,
+            )
         };
-        assert_eq!([192, 193].map(|cost| lasts(2, 0, 150, cost)), [false, true]);
-        assert_eq!([384, 385].map(|cost| lasts(2, 1, 300, cost)), [false, true]);
-        assert!(!lasts(2, 2, 450, 9_000));
-        assert!(!lasts(2, 0, 380, 9_000), "the beat is late");
-        assert!(!lasts(0, 0, 150, 9_000), "a log needs attention");
+        assert_eq!([192, 193].map(|cost| allows_skip(2, 0, 150, cost)), [false, true]);
+        assert_eq!([384, 385].map(|cost| allows_skip(2, 1, 300, cost)), [false, true]);
+        assert!(!allows_skip(2, 2, 450, 9_000));
+        assert!(!allows_skip(2, 0, 380, 9_000), "the beat is late");
+        assert!(!allows_skip(0, 0, 150, 9_000), "a log needs attention");
     }
 }

@@ -23,16 +23,16 @@ const RETRY_DELAY_PER_REPLICA: Duration = Duration::from_millis(1);
 /// election takes space. It wakes to learn of trims that it may have missed.
 const MIN_SLEEP_WITHOUT_SPACE: Duration = Duration::from_secs(60);
 
-/// While clients append, only one in so many of the permitted replicas is woken without a pause.
+/// While clients append, only this fraction (1/16) of the permitted background wake-ups runs without pauses.
 const BUSY_SHARE: usize = 16;
-/// Length of that pause. A limit would let a few slow copies keep all other logs waiting.
+/// Pause after each further wake-up. A hard limit instead would let a few slow copies keep all other logs waiting.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Work of a sleeping replica.
 #[derive(Clone, Copy)]
 enum Work {
     None,
-    /// It has to join its group, to catch up, to finish a move, to save its state or to purge entries.
+    /// The replica has to join its group, to catch up, to finish a move, to save its state or to purge entries.
     Replicate,
     /// A trim may be due after this time, and is due if that is zero.
     Trim(Duration),
@@ -41,12 +41,15 @@ enum Work {
 /// The facts about a sleeping replica that its saved state shows.
 struct Findings {
     work: Work,
+    /// Bytes that the log uses on disk, and the hold that retains them, if any.
     disk_usage: Option<(u64, Option<DiskHold>)>,
     record_bytes: u64,
     range: Option<SleepingRange>,
-    /// True if it has cursors, and was the last leader.
+    /// True if the log has cursors, and this replica was its last leader.
     reports_cursors: bool,
+    /// True if the saved state includes all entries of the replica.
     is_applied: bool,
+    /// True if the replica is a settled voter.
     votes: bool,
 }
 
@@ -136,7 +139,8 @@ impl Replicas {
         match decide(findings.work, sleeper, &timing) {
             Next::Sleep => {}
             Next::CheckAt(at) => logs.schedule_check(key.group, at),
-            // It would hold its permit for several election timeouts, and delay the other logs.
+            // Without a majority, the replica would hold its permit for several election timeouts, and delay the other
+            // logs.
             Next::Wake { .. } if !can_elect => logs.schedule_check(key.group, timing.now + timing.retry_delay),
             Next::Wake { should_lead } => {
                 drop(logs);
@@ -148,7 +152,8 @@ impl Replicas {
         }
     }
 
-    /// A replica without a `view` has to run, because its state cannot be loaded otherwise.
+    /// Derives the findings from the saved state in `view`. Without a view, the replica has to run in order to load its
+    /// state.
     fn examine(&self, key: ReplicaKey, log: &CatalogLog, view: Option<LogView>) -> Findings {
         let last = self.context.last_entry(key);
         let Some(view) = view else {
@@ -189,6 +194,7 @@ impl Replicas {
         }
     }
 
+    /// Returns the work for which the sleeping replica of `view` has to wake up, now or later.
     fn work_of(&self, view: &LogView, log: &CatalogLog) -> Work {
         let key = view.key();
         let membership = view.membership();
@@ -228,7 +234,7 @@ fn decide(work: Work, sleeper: &mut Sleeper, timing: &Timing) -> Next {
     match work {
         Work::None => Next::Sleep,
         Work::Replicate => match sleeper.since {
-            // Its last run has left this work, and the next one may do so too.
+            // The replica has just run without finishing this work. A pause keeps it from waking up in a tight loop.
             Some(since) if now < since + rest => Next::CheckAt(since + rest),
             _ => Next::Wake { should_lead: false },
         },

@@ -14,8 +14,8 @@ use quipu_raft::group::{GroupOptions, Standing};
 
 use crate::leadership::MAX_ELECTIONS;
 
-/// A node is slow if so many of its leaders are overdue, while heartbeats of others arrive. A few
-/// may have stopped or fallen asleep.
+/// A node counts as slow if this many of its leaders are overdue, while heartbeats of its other leaders arrive. Fewer
+/// overdue leaders may just have stopped or fallen asleep.
 const MIN_OVERDUE_OF_SLOW_NODE: usize = 8;
 
 /// Factor by which the election timeout of a slow node's followers grows.
@@ -30,8 +30,9 @@ pub(super) struct LeaderNodes {
 
 #[derive(Default)]
 struct LeaderNode {
-    /// True if one of its heartbeats has arrived within the last two intervals.
+    /// True if a heartbeat of one of the node's leaders has arrived within the last two intervals.
     is_alive: bool,
+    /// Number of local replicas whose leader on that node is overdue.
     overdue: usize,
 }
 
@@ -40,7 +41,7 @@ impl LeaderNodes {
         Self { nodes: BTreeMap::new(), patience: options.beats_until_election().saturating_mul(SLOW_NODE_PATIENCE) }
     }
 
-    /// Adds a replica.
+    /// Counts the standing of one local replica towards the node of its leader.
     pub(super) fn record(&mut self, standing: Standing) {
         match standing {
             Standing::Following { leader: Some(node), missed: 0 | 1 } => {
@@ -51,7 +52,8 @@ impl LeaderNodes {
         }
     }
 
-    /// Returns true if a replica should campaign. Needs the standings of all replicas.
+    /// Returns true if a replica with this `standing` should campaign. All replicas must have been
+    /// [recorded](Self::record) before.
     pub(super) fn needs_election(&self, standing: Standing) -> bool {
         let Standing::Overdue { leader, missed } = standing else { return false };
         let node = leader.and_then(|node| self.nodes.get(&node));
@@ -79,7 +81,7 @@ pub(super) struct Elections {
     places: BTreeMap<LogId, Place>,
 }
 
-/// Place of a log in the queue. The smaller of two places has priority.
+/// Place of a log in the queue. The smaller of two places has priority. `since` is the number of a beat.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Place {
     Admitted { since: u64 },

@@ -10,9 +10,9 @@
 //! which wakes the log once more. An unused replica without a leader or a majority falls asleep by itself.
 //!
 //! # Invariant
-//! Without requests, replicas do not keep waking each other. An unused replica that has had no leader
-//! campaigns only in the first half of the time for which it stays awake. So its votes wake others
-//! early enough that their campaigns end before it sleeps, or wake it only once more.
+//! Without requests, replicas do not keep waking each other. An unused replica that has had no leader campaigns only in
+//! the first half of the time for which it stays awake. So the replicas that its campaign wakes finish their own
+//! campaigns before it sleeps, or wake it only once more.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -34,9 +34,10 @@ use crate::config::NodeConfig;
 use crate::membership_plan::has_membership_change;
 use crate::table::RunState;
 
-/// With more replicas awake on a node, most logs sleep after [`CROWDED_SLEEP_AFTER`] at the latest.
+/// A node with more awake replicas than this is crowded: most of its logs sleep after [`CROWDED_SLEEP_AFTER`] at the
+/// latest.
 const CROWDED: usize = 1_024;
-/// Frees the memory of logs that are used once.
+/// Idle time on a crowded node. It is short, to free the memory of logs that are used only once.
 const CROWDED_SLEEP_AFTER: Duration = Duration::from_secs(1);
 
 /// Pause after the first attempt to put a log to sleep. It grows with each further one.
@@ -44,6 +45,7 @@ const FIRST_RETRY_DELAY: Duration = Duration::from_millis(4);
 
 /// Decision of a leader to put its log to sleep.
 struct Decision {
+    /// The leader's last entry.
     last: EntryId,
     /// True if every member has that entry.
     is_unanimous: bool,
@@ -51,6 +53,7 @@ struct Decision {
     members: Vec<Member>,
 }
 
+/// Another member of the log, which the leader has asked if it may sleep.
 struct Member {
     replica: ReplicaId,
     node: NodeId,
@@ -100,8 +103,8 @@ impl Replicas {
         replica.group().last_heartbeat().is_some() || awake_for < self.context.election_limit() / 2
     }
 
-    /// Calls an election if `should_lead` is set. A learner has no election timeout, and calls
-    /// further ones while it has no leader.
+    /// Calls an election at once if `should_lead` is `Some`, and passes its value on. A learner has no election
+    /// timeout, so it also calls further elections while it receives no heartbeats. Never completes.
     async fn find_leader(&self, replica: &LogReplica, should_lead: Option<bool>) -> Infallible {
         if let Some(should_lead) = should_lead {
             self.call_election(replica, should_lead).await;
@@ -142,11 +145,9 @@ impl Replicas {
                 last_led = Some(now);
             }
             let had_leader = last_led.max(group.last_heartbeat());
-            if permit.is_some()
-                && group.status().role != Role::Learner
-                && had_leader.is_some_and(|at| at >= activity.started() + interval)
-            {
-                // Something else keeps the log awake.
+            // If the log has a leader this long after its start, more than the check's work keeps it awake.
+            let is_kept_awake = had_leader.is_some_and(|at| at >= activity.started() + interval);
+            if permit.is_some() && group.status().role != Role::Learner && is_kept_awake {
                 drop(permit.take());
             }
             let is_leaderless = now >= had_leader.unwrap_or(activity.started()) + self.context.election_limit();
@@ -170,18 +171,19 @@ impl Replicas {
                 // A follower waits for the question of its leader.
                 pause = Duration::MAX;
             }
-            // A log that sleeps early on a crowded node has to notice that soon.
-            let longest = match had_leader.filter(|_| permit.is_none() && self.has_ample_room()) {
+            // The loop looks again within `interval` if it holds a permit, or if the node is crowded and may shorten
+            // the idle time.
+            let max_pause = match had_leader.filter(|_| permit.is_none() && self.has_ample_room()) {
                 Some(at) => (at + self.context.election_limit()).saturating_sub(now).max(interval),
                 None => interval,
             };
-            let changed = clock.timeout(pause.min(longest), roles.changed()).await;
+            let changed = clock.timeout(pause.min(max_pause), roles.changed()).await;
             if leads {
                 last_led = last_led.max(clock.monotonic().checked_sub(interval));
             }
             match changed {
                 Ok(false) => return,
-                // This change of the membership may be the last one.
+                // A role or the membership has changed, which may have removed the last obstacle to sleep.
                 Ok(true) => retry_delay = FIRST_RETRY_DELAY,
                 Err(_) => {}
             }
@@ -209,11 +211,12 @@ impl Replicas {
         true
     }
 
+    /// Returns true if few enough replicas are awake that no log has to sleep early.
     fn has_ample_room(&self) -> bool {
         self.table.lock().active().len() <= CROWDED.min(self.context.config().sleep.max_awake_logs / 2)
     }
 
-    /// Time without requests after which `replica` sleeps at present.
+    /// Returns the time without requests after which `replica` sleeps at present; `None` if logs never sleep.
     fn sleep_after(&self, replica: &LogReplica) -> Option<Duration> {
         let awake = self.table.lock().active().len();
         let is_written_often =
@@ -225,7 +228,7 @@ impl Replicas {
     async fn ask_members(&self, replica: &LogReplica) -> Option<Decision> {
         let key = replica.key();
         let group = replica.group();
-        let quiet = || {
+        let state_if_quiet = || {
             let last = group.quiet_at()?;
             let status = group.status();
             if self.catalog.view(|catalog| has_membership_change(catalog, key.group, &status)) == Some(true) {
@@ -236,9 +239,9 @@ impl Replicas {
             (leads && !replica.has_proposals()).then_some((last, status.membership.replicas))
         };
         // The wait for a round takes time, so the group is checked before and after it.
-        quiet()?;
+        state_if_quiet()?;
         let _round = self.rounds.begin(Purpose::Question).await;
-        let (last, mut members) = quiet()?;
+        let (last, mut members) = state_if_quiet()?;
         members.remove(&key.replica);
         let network = GroupNetwork::new(Arc::clone(self.context.peers()), key.group, key.replica);
         let question = Sleep { last: Some(convert::send_entry_id(last)), ..Sleep::default() };
@@ -247,7 +250,7 @@ impl Replicas {
         if answers.contains(&Some(false)) {
             return None;
         }
-        let (last_now, _) = quiet()?;
+        let (last_now, _) = state_if_quiet()?;
         if last_now != last {
             return None;
         }
@@ -264,12 +267,13 @@ impl Replicas {
     pub(super) fn answer_sleep(self: &Arc<Self>, key: ReplicaKey, request: Sleep) -> Option<bool> {
         let replica = match self.table.state(key)? {
             RunState::Running(replica) if self.context.journal().stalled().is_none() => replica,
-            // Its replacement needs a leader.
+            // A damaged replica objects, because its replacement needs a leader.
             RunState::Failed { damaged: true, .. } => return Some(false),
             _ => return None,
         };
         if request.last.is_some_and(|last| replica.group().waits_for_space(last.index)) {
-            // It counts as a member that is down, and catches up after a comparison.
+            // This replica has no space for the leader's entries. It counts as a member that is down, and catches up
+            // after a comparison.
             self.chunks.follow(&replica);
             if !request.decided {
                 return None;
@@ -319,7 +323,8 @@ impl Replicas {
         let (answering, silent): (Vec<&Member>, Vec<&Member>) = members.iter().partition(|member| member.has_answered);
         let silent_notified = join_all(silent.into_iter().map(notify));
         let finish = async {
-            // Until they have stopped, their leases would refuse the next election.
+            // The members are notified first: until they have stopped, their leader leases would refuse the next
+            // election.
             join_all(answering.into_iter().map(notify)).await;
             self.finish_sleep(&replica, decision.as_ref()).await;
         };
@@ -330,7 +335,8 @@ impl Replicas {
     async fn finish_sleep(&self, replica: &LogReplica, decision: Option<&Decision>) {
         let key = replica.key();
         let mut reason = replica.group().stopped().await;
-        // Entries may have arrived at the last moment. A start takes them for durable.
+        // Entries may have arrived at the last moment. They have to be fsynced, because a wake-up assumes that all
+        // entries are durable.
         let stored_log = self.context.journal().replica(key).unwrap_or_default();
         if stored_log.last != stored_log.durable && !is_on_stable_storage(self.context.journal(), key).await {
             reason = StopReason::Storage("its last entries were not written".to_owned());
@@ -360,20 +366,21 @@ impl Replicas {
     }
 }
 
-/// Time without requests after which a log sleeps, while so many replicas are `awake` on its node.
+/// Returns the time without requests after which a log sleeps; `None` if logs never sleep. `awake` is the number of
+/// awake replicas on the node.
 ///
-/// A log that was written again soon after its last sleep gets the full time. Otherwise logs that are
-/// written in turn would each sleep before their next append, and the wake-ups would make the turns
-/// longer still. So does a log in lasting use: a short pause of its writer must not cost an election.
+/// On a crowded node, a log that `is_written_often` still gets the full time. Otherwise logs that are written in turn
+/// would each sleep before their next append, and the wake-ups would make the turns longer still. And a short pause of
+/// a steady writer would cost an election.
 fn idle_limit(config: &NodeConfig, awake: usize, is_written_often: bool) -> Option<Duration> {
-    let longest = if awake >= config.sleep.max_awake_logs {
+    let cap = if awake >= config.sleep.max_awake_logs {
         config.group.heartbeat
     } else if awake > CROWDED && !is_written_often {
         CROWDED_SLEEP_AFTER
     } else {
         Duration::MAX
     };
-    Some(config.sleep.after?.min(longest))
+    Some(config.sleep.after?.min(cap))
 }
 
 #[cfg(test)]

@@ -12,11 +12,12 @@ use quipu_storage::journal::ReplicaKey;
 use super::{Replicas, START_TIMEOUT};
 use crate::table::{AssignedReplica, RunState, SleepId};
 
-/// Reads a local replica for any length of time. A [`LogView`] ends with one run or one sleep of its replica; this
-/// type then takes the next one. It neither wakes its log nor keeps it awake, unless a method says so.
+/// Reads a local replica for any length of time. A [`LogView`] is valid only until its replica falls asleep or wakes
+/// up, and this type then gets a new one. It neither wakes its log nor keeps it awake, unless a method says so.
 pub struct LogReader {
     replicas: Arc<Replicas>,
     source: Source,
+    /// Set by [`keep_awake`](Self::keep_awake).
     awake: Option<KeepAwake>,
     /// Applies to [`read`](Self::read). Default: committed records.
     pub isolation: Isolation,
@@ -58,8 +59,9 @@ impl Replicas {
         Some(view)
     }
 
-    /// Waits until `sleep` has ended. Ends it if the replica is known to lack entries.
+    /// Waits until `sleep` has ended. Wakes the replica itself if that is known to lack entries.
     async fn wait_for_wake_up(self: &Arc<Self>, key: ReplicaKey, sleep: SleepId) {
+        // Yields true if the replica sleeps and is behind, false if the sleep has ended, and `None` to keep waiting.
         let is_behind = |here: Option<AssignedReplica>| match here.map(|here| here.state) {
             Some(RunState::Asleep(current)) if current == sleep => {
                 self.table.lock().sleeper(key.group).is_some_and(|sleeper| sleeper.is_behind).then_some(true)
@@ -67,7 +69,7 @@ impl Replicas {
             _ => Some(false),
         };
         while self.table.wait_for(key.group, is_behind).await {
-            // After a timeout, it joins the queue again.
+            // After a timeout in the queue of wake-ups, the loop joins that queue again.
             let _ = Box::pin(self.wake_in_turn(key, sleep, None)).await;
         }
     }
@@ -86,7 +88,7 @@ impl LogReader {
     /// Opens this node's replica of `group`.
     ///
     /// # Errors
-    /// The state in which it cannot be read; `None` after too long a wait.
+    /// The state of a replica that cannot be read, or `None` if it has not become readable within [`START_TIMEOUT`].
     pub(crate) async fn open(replicas: &Arc<Replicas>, group: LogId) -> Result<Self, Option<RunState>> {
         let source = async {
             loop {
@@ -140,7 +142,8 @@ impl LogReader {
         }
     }
 
-    /// Follows the replica if it has fallen asleep or woken up. Returns true if it has.
+    /// Switches to a new view if the replica has fallen asleep or woken up. Returns true if it has switched. It does
+    /// not if the replica was replaced, or now ends earlier.
     pub(crate) async fn renew(&mut self) -> bool {
         let key = self.view().key();
         if !self.is_outdated() || self.replicas.table.state(key).is_none() {
@@ -235,13 +238,15 @@ impl LogReader {
         let _ = clock.timeout(deadline.saturating_sub(clock.monotonic()), replica.group().wait_for_age()).await;
     }
 
-    /// Waits for some heartbeats if the replica is older than `max_age` only because nobody has read it.
+    /// If the replica is staler than `max_age` only because it has had no readers, waits for the heartbeats that
+    /// confirm it.
     pub async fn catch_up(&self, max_age: Duration) {
         if let Source::Running(replica) = &self.source {
             Box::pin(replica.group().catch_up_for_first_reader(max_age)).await;
         }
     }
 
+    /// Wakes the log, and returns its running replica; `None` if that fails.
     async fn wake(&mut self) -> Option<LogReplica> {
         let key = self.view().key();
         // A replica that was removed cannot wake up.

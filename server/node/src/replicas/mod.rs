@@ -67,21 +67,21 @@ const START_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reason for the start of a replica.
 enum Cause {
-    /// It belongs to a coordinator, or the node keeps all logs awake.
+    /// The replica belongs to a coordinator, or the node keeps all logs awake.
     NeverSleeps,
-    /// A client needs it.
+    /// A client needs the replica.
     Request {
         /// Limits the number of elections for clients; `None` for a new log.
         permit: Option<OwnedSemaphorePermit>,
     },
     /// Another replica has sent a message, and leads or is being elected.
     Message {
-        /// Limits the number of such starts.
+        /// Limits the number of starts that messages cause.
         permit: OwnedSemaphorePermit,
     },
     /// A check has found work.
     Work {
-        /// Limits the number of such replicas.
+        /// Limits the number of replicas that are awake for background work.
         permit: OwnedSemaphorePermit,
         /// True if this replica should lead: a trim is due by its node's clock.
         should_lead: bool,
@@ -102,6 +102,7 @@ pub(crate) struct Replicas {
     archives: Arc<Archives>,
     comparisons: Arc<Comparisons>,
     leadership: Arc<Leadership>,
+    /// Limits the rounds of messages about sleep and wake-ups that are in progress.
     #[new(default)]
     rounds: RoundBudget,
     #[new(default)]
@@ -159,6 +160,7 @@ impl SleepControl for Replicas {
         let journal = self.context.journal();
         let has_failed = matches!(self.table.state(key), Some(RunState::Failed { .. }));
         let can_lead = !has_failed && journal.damage(key).is_none() && journal.stalled().is_none();
+        // A candidate is acceptable if its last entry is at least as new as everything that is durable here.
         journal.replica(key).filter(|_| can_lead).map(|own| own.durable.max(own.snapshot) <= last)
     }
 }

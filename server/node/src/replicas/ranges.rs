@@ -6,7 +6,8 @@
 //! | sleeps | yes | a majority without newer entries; in doubt, a wake-up |
 //! | follows | no | |
 //!
-//! Invariant: The futures of this module hold no place in a queue. A caller may pause them for any time.
+//! Invariant: The futures of this module hold no place in the queue of wake-ups. So a caller may stop polling them for
+//! any time without blocking other logs, as a Kafka fetch session does between two requests.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,7 +31,7 @@ const MAX_CHANGES: usize = 3;
 
 /// The reason why the wait of a reader has ended.
 enum WaitEnd {
-    /// Its condition is met.
+    /// The awaited condition is met.
     Met,
     /// This replica may lack the newest records.
     InDoubt,
@@ -43,7 +44,7 @@ impl Replicas {
     /// ask another node, or again later.
     pub(crate) async fn confirmed_range(self: &Arc<Self>, log: LogId) -> Option<LogRange> {
         for _ in 0..=MAX_CHANGES {
-            let here = self.settled(log).await?;
+            let here = self.steady_replica(log).await?;
             let key = ReplicaKey { group: log, replica: here.replica };
             match here.state {
                 RunState::Running(replica) => {
@@ -77,7 +78,7 @@ impl Replicas {
 
     /// Range of the local replica, whatever its role.
     pub(crate) async fn local_range(&self, log: LogId) -> Option<LogRange> {
-        let here = self.settled(log).await?;
+        let here = self.steady_replica(log).await?;
         match here.state {
             RunState::Running(replica) => Some(replica.log_range()),
             RunState::Asleep(sleep) => {
@@ -87,10 +88,11 @@ impl Replicas {
         }
     }
 
-    /// Returns true once the `awaited` condition is met here, and false once it may be met only on another node.
+    /// Returns true once the `awaited` condition is met here. Returns false once this replica may lack the newest
+    /// records, so that the reader has to confirm its range again, or ask another node.
     pub(crate) async fn wait_for(&self, log: LogId, awaited: Awaited) -> bool {
         loop {
-            let Some(here) = self.settled(log).await else { return false };
+            let Some(here) = self.steady_replica(log).await else { return false };
             let key = ReplicaKey { group: log, replica: here.replica };
             let end = match here.state {
                 RunState::Running(replica) => Box::pin(self.wait_while_running(&replica, awaited)).await,
@@ -107,6 +109,7 @@ impl Replicas {
 
     async fn wait_while_running(&self, replica: &LogReplica, awaited: Awaited) -> WaitEnd {
         let group = replica.group();
+        // An outcome that matches neither pattern means that the replica has stopped. It only disables its own branch.
         tokio::select! {
             biased;
             Ok(()) = replica.wait_for(awaited) => return WaitEnd::Met,
@@ -128,10 +131,11 @@ impl Replicas {
             }
             let has_woken =
                 self.table.wait_for(key.group, |_| (!self.table.lock().still_sleeps(key.group, sleep)).then_some(()));
-            // All readers ask at the same moments, and share their requests.
-            let past = clock.monotonic().as_millis() % CHECK_INTERVAL.as_millis();
-            let left = CHECK_INTERVAL - Duration::from_millis(past.try_into().unwrap_or_default());
-            if clock.timeout(left, has_woken).await.is_ok() {
+            // The checks are aligned to multiples of the interval. So all readers ask at the same moments, and share
+            // their requests.
+            let into_interval = clock.monotonic().as_millis() % CHECK_INTERVAL.as_millis();
+            let until_check = CHECK_INTERVAL - Duration::from_millis(into_interval.try_into().unwrap_or_default());
+            if clock.timeout(until_check, has_woken).await.is_ok() {
                 return WaitEnd::StateChanged;
             }
             known = self.confirm_asleep(key, sleep).await;
@@ -152,7 +156,8 @@ impl Replicas {
         Some(range.offsets)
     }
 
-    /// Wakes the log in a task of its own, so that a paused caller holds no place in the queue.
+    /// Wakes the log in a task of its own, so that a caller that is not polled holds no place in the queue of wake-ups.
+    /// Returns `None` if the wake-up has waited too long for its turn.
     async fn wake_detached(self: &Arc<Self>, key: ReplicaKey, sleep: SleepId) -> Option<()> {
         let replicas = Arc::clone(self);
         let (sender, woken) = oneshot::channel();
@@ -177,6 +182,7 @@ impl Replicas {
         Some(range)
     }
 
+    /// Derives the range of a sleeping replica from its `view`, and whether peers can confirm it without a wake-up.
     pub(super) fn range_of(&self, view: &LogView, log: &CatalogLog) -> SleepingRange {
         let key = view.key();
         let membership = view.membership();
@@ -193,8 +199,9 @@ impl Replicas {
         SleepingRange { offsets: view.log_range(), is_settled }
     }
 
-    /// The local replica, once it neither starts nor stops. That of a new log may take a moment to appear.
-    async fn settled(&self, log: LogId) -> Option<AssignedReplica> {
+    /// Returns the local replica of `log`, once it neither starts nor stops. The replica of a new log may take a moment
+    /// to appear. `None` if the catalog assigns none to this node, or after [`START_TIMEOUT`].
+    async fn steady_replica(&self, log: LogId) -> Option<AssignedReplica> {
         let unchanging = |here: Option<AssignedReplica>| here.filter(|here| !here.state.is_changing());
         if let Some(here) = unchanging(self.table.lock().get(log)) {
             return Some(here);
@@ -204,6 +211,7 @@ impl Replicas {
     }
 }
 
+/// Returns true if the table's row `here` holds this very run of `replica`.
 fn runs(here: Option<&AssignedReplica>, replica: &LogReplica) -> bool {
     here.and_then(|here| here.state.log()).is_some_and(|running| running.is(replica))
 }

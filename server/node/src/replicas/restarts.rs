@@ -46,7 +46,8 @@ struct Restart {
 impl Restarts {
     /// Replicas of `failed` whose restart is due at `now`.
     fn due(&mut self, failed: &[ReplicaKey], now: Duration) -> Vec<ReplicaKey> {
-        // A replica that ran for as long as its last wait begins with the first wait again.
+        // A replica that has run for as long as its last wait is forgotten, so that its next failure gets the first
+        // wait again.
         self.scheduled.retain(|key, restart| failed.contains(key) || now < restart.at);
         for key in failed {
             self.scheduled.entry(*key).or_insert(Restart { at: now + FIRST_WAIT, wait: FIRST_WAIT });
@@ -55,7 +56,7 @@ impl Restarts {
     }
 
     /// Records a restart at `now`. If the replica fails again, it waits longer.
-    fn started(&mut self, key: ReplicaKey, now: Duration) {
+    fn record_start(&mut self, key: ReplicaKey, now: Duration) {
         let before = self.scheduled.get(&key).map_or(FIRST_WAIT, |restart| restart.wait);
         let wait = (before * 2).min(MAX_WAIT);
         self.scheduled.insert(key, Restart { at: now + wait, wait });
@@ -65,13 +66,13 @@ impl Restarts {
     /// one of them cannot be started yet.
     pub(crate) async fn run(&mut self, replicas: &Replicas, at_once: bool) -> bool {
         let now = replicas.context.clock().monotonic();
-        let failed = replicas.failed_with_whole_entries();
+        let failed = replicas.failed_with_intact_entries();
         let due = self.due(&failed, now);
         let keys = if at_once { failed } else { due };
         let count = keys.len();
         let started = replicas.start_again(keys).await;
         for key in &started {
-            self.started(*key, now);
+            self.record_start(*key, now);
         }
         started.len() == count
     }
@@ -83,16 +84,17 @@ fn has_failed(here: &AssignedReplica) -> bool {
 }
 
 impl Replicas {
-    fn failed_with_whole_entries(&self) -> Vec<ReplicaKey> {
+    fn failed_with_intact_entries(&self) -> Vec<ReplicaKey> {
         let logs = self.table.lock();
         let failed = logs.active().iter().filter(|(_, here)| has_failed(here));
         failed.map(|(group, here)| ReplicaKey { group: *group, replica: here.replica }).collect()
     }
 
-    /// Makes the reconciler start failed replicas. Returns those for which that is possible now.
+    /// Makes the reconciler start failed replicas, by removing them from the table. Returns the replicas that can start
+    /// now.
     async fn start_again(&self, keys: Vec<ReplicaKey>) -> Vec<ReplicaKey> {
-        // A start reads the replica's entries. It would delay all other logs until the index is
-        // rebuilt.
+        // A start reads the replica's entries. While the journal's index is being rebuilt, that would delay all other
+        // logs.
         if keys.is_empty() || !self.context.journal().can_read_index() {
             return Vec::new();
         }
@@ -124,7 +126,7 @@ async fn on_stable_storage(journal: &Journal, keys: Vec<ReplicaKey>) -> Vec<Repl
 pub(super) async fn is_on_stable_storage(journal: &Journal, key: ReplicaKey) -> bool {
     let Some(stored_log) = journal.replica(key) else { return true };
     let Some(vote) = stored_log.vote else { return stored_log.last == journal.durable(key) };
-    // The vote is written after everything else of the replica.
+    // The journal writes in order. So once this repeated vote is durable, all earlier writes of the replica are too.
     let (done, saved) = oneshot::channel();
     journal.save_vote(key, vote, Box::new(move |saved| drop(done.send(saved))));
     matches!(saved.await, Ok(Ok(())))
@@ -154,7 +156,7 @@ mod tests {
             assert_eq!(restarts.due(&[KEY], now), []);
             now += Duration::from_millis(1);
             assert_eq!(restarts.due(&[KEY], now), [KEY]);
-            restarts.started(KEY, now);
+            restarts.record_start(KEY, now);
         }
         now += MAX_WAIT;
         assert_eq!(restarts.due(&[], now), []);

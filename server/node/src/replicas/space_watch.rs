@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use super::Replicas;
 use super::restarts::Restarts;
 
-/// Checks are this many times as frequent while space is low. Each continues the garbage collection.
+/// Factor by which checks become more frequent while space is low. Each check continues the garbage collection.
 const FASTER_WHILE_LOW: u32 = 5;
 
 /// A journal is quiet if it gains less than a sixteenth of a segment in this time.
@@ -28,8 +28,8 @@ impl Replicas {
         let hook = Arc::clone(&is_back);
         self.context.journal().set_space_hook(Box::new(move || hook.notify_one()));
         let mut was_low = false;
-        let mut since = self.context.clock().monotonic();
-        let mut written = 0;
+        let mut period_start = self.context.clock().monotonic();
+        let mut written_bytes = 0;
         let mut restarts = Restarts::default();
         loop {
             // The space may have run out and come back since the last check.
@@ -38,12 +38,12 @@ impl Replicas {
                 tracing::warn!(%error, "cannot read the free space of the file system");
             }
             let clock = self.context.clock();
-            if clock.monotonic() >= since + QUIET_TIME {
-                let before = std::mem::replace(&mut written, self.context.journal().counters().payload_bytes);
-                if written - before < self.context.config().storage.journal.segment_bytes / 16 {
+            if clock.monotonic() >= period_start + QUIET_TIME {
+                let before = std::mem::replace(&mut written_bytes, self.context.journal().counters().payload_bytes);
+                if written_bytes - before < self.context.config().storage.journal.segment_bytes / 16 {
                     self.context.journal().collect_quietly();
                 }
-                since = clock.monotonic();
+                period_start = clock.monotonic();
             }
             let mut interval = self.context.config().storage.space_check_interval;
             if self.context.journal().low_space().is_some() {

@@ -16,8 +16,8 @@ use quipu_storage::journal::{Journal, ReplicaKey};
 use super::{Cause, Replicas};
 use crate::table::{RunState, SleepId};
 
-/// A new log elects its leader at once while fewer replicas are awake on its first node. Otherwise
-/// it sleeps until its first use.
+/// A new log elects its leader at once while fewer replicas than this are awake on its first node. Otherwise it sleeps
+/// until its first use.
 const MAX_AWAKE_FOR_NEW_LOGS: usize = 64;
 
 impl Replicas {
@@ -30,17 +30,17 @@ impl Replicas {
         let Some(log) = self.catalog.log(key.group) else { return };
         let stored_log = self.context.journal().replica(key);
         let damage = self.context.journal().damage(key);
-        let founder = log.founders.iter().position(|place| place.replica == key.replica);
-        let is_new = founder == Some(0) && stored_log.is_none() && self.context.progress().is_ready();
-        // A topic can have many partitions, and many are never used.
+        let founder_position = log.founders.iter().position(|place| place.replica == key.replica);
+        let is_new = founder_position == Some(0) && stored_log.is_none() && self.context.progress().is_ready();
+        // A partition waits for its first use, because a topic can have many that are never used.
         let elects_first_leader = is_new && !self.is_partition(key.group);
         let may_have_missed = !self.context.progress().has_caught_up();
         let mut logs = self.table.lock();
         if logs.get(key.group).is_some() {
-            // Its predecessor has not been removed yet.
+            // The log's previous replica on this node has not been removed yet.
             return;
         }
-        if founder.is_none() && !log.is_arriving_at(self.context.config().node) {
+        if founder_position.is_none() && !log.is_arriving_at(self.context.config().node) {
             logs.mark_joining(key.group);
         }
         if may_have_missed {
@@ -54,7 +54,7 @@ impl Replicas {
         } else if elects_first_leader && logs.active().len() < MAX_AWAKE_FOR_NEW_LOGS {
             Cause::Request { permit: None }
         } else {
-            // Replicas that were interrupted in their work come first.
+            // A replica that was interrupted with uncommitted entries is checked before all others.
             let was_busy = stored_log.is_some_and(|stored_log| stored_log.committed != stored_log.last);
             logs.set_asleep(key, if was_busy { Duration::ZERO } else { self.context.clock().monotonic() });
             drop(logs);
@@ -84,7 +84,8 @@ impl Replicas {
         }
     }
 
-    /// Starts a replica, and marks it as failed if that fails or if it stops by itself.
+    /// Starts a replica, and marks it as failed if the start fails or if it later stops by itself. `slept` is the
+    /// length of the sleep that has just ended, if that is known.
     async fn run_replica(self: Arc<Self>, key: ReplicaKey, cause: Cause, slept: Option<Duration>) {
         let (Some(catalog), Some(log)) = (self.catalog.replica(), self.catalog.log(key.group)) else {
             // The log was deleted, or the node ends.
@@ -129,7 +130,7 @@ impl Replicas {
         slept: Option<Duration>,
     ) -> Result<StopReason, StartError> {
         let role = prepare_start(self.context.journal(), key, &log.founders).await?;
-        // The starts are boxed: their futures are large, and this one lasts.
+        // The starts are boxed, because their futures are large and this future lives as long as the replica.
         if log.kind == GroupKind::Coordinator {
             let stamps = self.context.peers().clock().clone();
             let replica =
@@ -177,6 +178,7 @@ impl Replicas {
         }
     }
 
+    /// Starts the Raft group of a log, with the log's configuration and this node's shared resources.
     async fn start_log(
         self: &Arc<Self>,
         catalog: &Group<Catalog>,

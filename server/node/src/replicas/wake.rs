@@ -47,12 +47,13 @@ impl Replicas {
         }
     }
 
-    /// Wakes `key` for a peer's message, unless its sender has put the log to sleep since, or too many
-    /// replicas are being started.
+    /// Wakes `key` for a peer's message, and waits until it has started. Does not wake it if too many replicas are
+    /// being started, or if the message is late: its `leader_term` is the term whose leader has put the log to sleep.
     pub(super) async fn wake_unless_late(self: &Arc<Self>, key: ReplicaKey, leader_term: Option<Term>) {
         let settled = self.table.wait_for(key.group, |here| match here.filter(|here| here.replica == key.replica) {
             Some(AssignedReplica { state: RunState::Asleep(sleep), .. }) => {
-                // The leader of an older term may still run, and has to learn of the newer one.
+                // Only that very term is ignored. The leader of an older term may still run, and has to learn of the
+                // newer one.
                 let ended_term = self.table.lock().sleeper(key.group)?.ended_term;
                 if leader_term.is_some() && leader_term == ended_term {
                     point!("late-message-ignored");
@@ -69,8 +70,8 @@ impl Replicas {
             _ => Some(()),
         });
         settled.await;
-        // openraft refuses votes at the instant of its start, which lasts on a coarse or simulated clock.
-        // The last leader would lose every election after a wake-up.
+        // openraft refuses votes at the instant of its start. On a coarse or simulated clock, that instant lasts until
+        // the message is handled, and the last leader would lose every election after a wake-up.
         if let Some(RunState::Running(replica)) = self.table.state(key)
             && replica.activity().started() == self.context.clock().monotonic()
         {
@@ -78,7 +79,8 @@ impl Replicas {
         }
     }
 
-    /// Asks one replica after the other to campaign, until an election begins or a leader appears.
+    /// Asks one replica after the other to campaign, until an election begins or a leader appears. If `should_lead` is
+    /// set, this replica is asked first.
     pub(super) async fn call_election(&self, replica: &LogReplica, should_lead: bool) {
         let key = replica.key();
         let group = replica.group();
@@ -111,6 +113,7 @@ impl Replicas {
         }
     }
 
+    /// Asks `candidate`, which may be on this node, to campaign. Returns true if it accepts.
     async fn ask_to_campaign(&self, key: ReplicaKey, candidate: Place) -> bool {
         if self.context.is_me(candidate.node) {
             return self.campaign_once(key).await;

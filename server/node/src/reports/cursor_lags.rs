@@ -9,26 +9,26 @@ use super::Reports;
 /// Number of records that the reader of a cursor has not read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CursorLag {
-    /// The log that holds the cursor.
+    /// The log that stores the cursor.
     pub log: String,
     /// Name of the cursor.
     pub cursor: String,
     /// Number of unread records that still exist.
     pub records: u64,
-    /// Size of the batches that it holds, in bytes; `None` without an active hold.
+    /// Size of the batches that the cursor's hold retains, in bytes; `None` without an active hold.
     pub held_bytes: Option<u64>,
 }
 
 impl Reports {
-    /// Lag of each cursor in the logs that this node leads, or led before they fell asleep, for
-    /// `most` cursors at most, and a lower bound of the number of further ones. Cursors with a
-    /// position in a log without a replica here are not counted. Wakes no log.
-    pub async fn cursor_lags(&self, most: usize) -> (Vec<CursorLag>, usize) {
+    /// Returns the lags of at most `max_cursors` cursors, and a lower bound of the number of further ones. Covers the
+    /// logs that this node leads, or led before they fell asleep. Cursors with a position in a log without a replica
+    /// here are not counted. Wakes no log.
+    pub async fn cursor_lags(&self, max_cursors: usize) -> (Vec<CursorLag>, usize) {
         let (logs, mut left_out) = {
             let logs = self.table.lock();
             let ids: BTreeSet<LogId> =
-                logs.with_cursors.iter().take(most).chain(logs.active().keys()).copied().collect();
-            (ids, logs.with_cursors.len().saturating_sub(most))
+                logs.with_cursors.iter().take(max_cursors).chain(logs.active().keys()).copied().collect();
+            (ids, logs.with_cursors.len().saturating_sub(max_cursors))
         };
         let mut lags = Vec::new();
         for log in logs {
@@ -36,18 +36,20 @@ impl Reports {
             let cursors: Vec<_> = log.view.local_cursors(|cursors| {
                 cursors.named("", "").map(|(name, cursor)| (name.to_owned(), cursor.of, cursor.position)).collect()
             });
-            // Unreadable rows are restored soon.
+            // If the rows are unreadable, no holds are reported until the rows are restored.
             let holds = log.view.hold_usages().unwrap_or_default();
-            for (cursor, of, position) in cursors {
-                if lags.len() >= most {
-                    left_out += usize::from(of.is_none_or(|of| self.table.lock().get(of).is_some()));
+            for (cursor, target_log, position) in cursors {
+                if lags.len() >= max_cursors {
+                    let is_countable = target_log.is_none_or(|target| self.table.lock().get(target).is_some());
+                    left_out += usize::from(is_countable);
                     continue;
                 }
-                let range = match of {
-                    Some(of) => self.observe(of).await.map(|of| of.range),
+                // A cursor's position may refer to another log than the one that stores it.
+                let range = match target_log {
+                    Some(target) => self.observe(target).await.map(|observed| observed.range),
                     None => Some(log.range),
                 };
-                let records = range.map(|range| behind(position, range));
+                let records = range.map(|range| unread_records(position, range));
                 let held_bytes = holds.iter().find(|usage| usage.hold.cursor == cursor).map(|usage| usage.bytes);
                 if let Some(records) = records {
                     lags.push(CursorLag { log: log.name.clone(), cursor, records, held_bytes });
@@ -58,8 +60,8 @@ impl Reports {
     }
 }
 
-/// Number of records in `range` from `position` on.
-fn behind(position: Option<Offset>, range: OffsetRange) -> u64 {
+/// Number of records in `range` from `position` on. A cursor without a position has read nothing.
+fn unread_records(position: Option<Offset>, range: OffsetRange) -> u64 {
     let from = position.unwrap_or_default().clamp(range.start(), range.end());
     range.end().since(from)
 }
@@ -71,7 +73,7 @@ mod tests {
     #[test]
     fn trimmed_and_missing_records_do_not_count_as_lag() {
         let range = OffsetRange::new(Offset::new(5), Offset::new(9));
-        let lags = [None, Some(3), Some(6), Some(9), Some(12)].map(|at| behind(at.map(Offset::new), range));
+        let lags = [None, Some(3), Some(6), Some(9), Some(12)].map(|at| unread_records(at.map(Offset::new), range));
         assert_eq!(lags, [4, 4, 3, 0, 0]);
     }
 }

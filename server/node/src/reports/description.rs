@@ -48,6 +48,7 @@ impl Reports {
     }
 }
 
+/// The replica reports of the nodes that have answered and have a replica.
 fn replicas(reports: &NodeReports) -> impl Iterator<Item = (NodeId, &ReplicaReport)> {
     reports.iter().filter_map(|(node, report)| Some((*node, report.as_ref()?.replicas.first()?)))
 }
@@ -59,11 +60,12 @@ fn leader(reports: &NodeReports) -> Option<(NodeId, &ReplicaReport)> {
     leaders.max_by_key(|(_, report)| report.log.as_ref().map(|log| log.term))
 }
 
+/// The replica with the highest end, and among those with the most entries.
 fn furthest(reports: &NodeReports) -> Option<(NodeId, &ReplicaReport)> {
     replicas(reports).max_by_key(|(_, report)| (report.log.as_ref().map(|log| log.end), report.last_index))
 }
 
-/// Describes the replica that the catalog wants at `place`. `last_index` is that of the foremost replica.
+/// Describes the replica that the catalog wants at `place`. `last_index` is the last index of the foremost replica.
 fn describe_replica(
     place: &Place,
     reports: &NodeReports,

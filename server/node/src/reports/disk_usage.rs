@@ -19,28 +19,28 @@ use super::Reports;
 /// Number of logs that are reported.
 const REPORTED: usize = 3;
 
-/// Shortest time between two computations.
+/// Shortest time between two computations of the largest logs.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Largest number of logs whose rows are read for one computation.
 const MAX_READ: usize = 1_000;
 
-/// Longest wait for a measurement of the disk. After it, the one before is reported.
+/// Longest wait for a measurement of the disk. After that, the previous measurement is reported.
 const MEASURE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The largest logs, and the monotonic time at which they were computed.
 pub(super) type LargestLogs = Option<(Duration, Vec<DiskUsage>)>;
 
 impl Reports {
-    /// Upper bound of all [`stored_bytes`](Self::stored_bytes), and the space that is left for more if
-    /// that is known.
+    /// Returns the bytes that the journal and the chunks use, which is an upper bound of any
+    /// [`stored_bytes`](Self::stored_bytes). Also returns the space that is left for more, if that is known.
     pub fn used_and_spare_bytes(&self) -> (u64, Option<u64>) {
         let (journal, spare) = self.context.journal().used_and_spare_bytes();
         (journal + self.chunks.sizes().values().sum::<u64>(), spare)
     }
 
-    /// Size of the records and checkpoints on this node, of the logs that `counts`. Visits every log
-    /// that has any.
+    /// Size of the records and checkpoints on this node, summed over the logs for which `counts` returns true. Visits
+    /// every log that has any.
     pub fn stored_bytes(&self, counts: impl Fn(&LogName) -> bool) -> u64 {
         let is_counted = |size: &LogSize| self.catalog.log(LogId::new(size.log)).is_some_and(|log| counts(&log.name));
         self.sizes().into_iter().filter(is_counted).map(|size| size.bytes).sum()
@@ -60,8 +60,8 @@ impl Reports {
         sizes.into_iter().map(|(log, bytes)| LogSize { log: log.get(), bytes }).collect()
     }
 
-    /// The logs that take the most space on this node's disk, the largest first: at most 3. Called for
-    /// every refused append.
+    /// Returns up to three logs that take the most space on this node's disk, the largest first. The result is cached
+    /// for a second, because every refused append asks for it.
     pub fn largest_logs(&self) -> Vec<DiskUsage> {
         let now = self.context.clock().monotonic();
         let mut cached = self.largest_logs.lock();
@@ -109,7 +109,8 @@ impl Reports {
             let running = logs.values().filter_map(|here| here.state.log());
             running.map(|log| (log.appended_bytes(), log.clone())).collect()
         };
-        // No log has more bytes than were ever appended to it.
+        // No log has more bytes than were ever appended to it. In this order, the search can stop at the first log that
+        // cannot be among the largest.
         logs.sort_by_key(|(appended, _)| Reverse(*appended));
         let mut largest: Vec<(u64, Option<DiskHold>, LogReplica)> = Vec::new();
         for (appended, log) in logs.into_iter().take(MAX_READ) {
@@ -171,7 +172,7 @@ impl Reports {
     }
 }
 
-/// Completes an account that has only the records and checkpoints of the logs.
+/// Completes the account `logs_only`, which has only the records and checkpoints, with the rest of the disk.
 fn measure(disk: &dyn Disk, journal: &Journal, logs_only: DiskAccount) -> io::Result<DiskAccount> {
     let JournalBytes { written, reserved } = journal.bytes()?;
     // Includes a damaged store that was moved aside.

@@ -13,17 +13,18 @@ use quipu_state::log::LogView;
 
 use super::{Reports, index};
 
-/// Cursors of one page, and its checkpoints. They fit one message between nodes.
+/// Maximum number of cursors on one page, and of checkpoints. A page of this size fits into one message between nodes.
 const MAX_MARKS: usize = 8_000;
-/// A page leaves out the nodes that take longer than this, and so much more for each log.
+/// Time in which a node has to answer. A page leaves out slower nodes.
 const TIMEOUT: Duration = Duration::from_millis(400);
+/// Additional time for each log on the page.
 const TIMEOUT_PER_LOG: Duration = Duration::from_millis(2);
 
 /// Maximum number of logs on a page.
 pub const MAX_INSPECTED: usize = 1_000;
 
 impl Reports {
-    /// Returns a page of the logs of `pattern` that the caller `sees`.
+    /// Returns a page of the logs that match `pattern`, and for which `sees` says that the caller may see them.
     ///
     /// 1. The logs of the `selection` are listed in their order, and the page is cut from that list.
     /// 2. Each node reports its replicas of these logs. The replica that has applied the most stands for its log.
@@ -57,7 +58,7 @@ impl Reports {
         v1::InspectLogsResponse { logs, total: ids.len() as u64, topics: topics.into_iter().collect() }
     }
 
-    /// Lists all logs of a `selection` in its order. Removes those of the `nodes` that were asked and did not answer.
+    /// Lists all logs of a `selection` in its order. Removes from `nodes` each node that was asked and did not answer.
     async fn select_logs(
         &self,
         nodes: &mut Vec<NodeId>,
@@ -67,8 +68,8 @@ impl Reports {
     ) -> Vec<LogId> {
         let mut sizes = BTreeMap::<LogId, u64>::new();
         if matches!(selection, LogSelection::BySize | LogSelection::Awake | LogSelection::WithCursors) {
-            let asked = StatusRequest { selection: selection.into(), ..StatusRequest::default() };
-            let selected = self.ask_each(nodes, asked).await.into_iter().flat_map(|report| report.selected);
+            let request = StatusRequest { selection: selection.into(), ..StatusRequest::default() };
+            let selected = self.ask_each(nodes, request).await.into_iter().flat_map(|report| report.selected);
             sizes.extend(selected.map(|size| (LogId::new(size.log), size.bytes)));
         }
         // The names are copied, because `sees` may read the catalog itself.
@@ -100,15 +101,15 @@ impl Reports {
             return BTreeMap::new();
         }
         let inspected = logs.iter().map(|id| id.get()).collect();
-        let asked = StatusRequest { inspected, cursor_prefix, ..StatusRequest::default() };
-        let reports = self.ask_each(&mut nodes, asked).await;
+        let request = StatusRequest { inspected, cursor_prefix, ..StatusRequest::default() };
+        let reports = self.ask_each(&mut nodes, request).await;
         let mut contents: Vec<_> = reports.into_iter().flat_map(|report| report.contents).collect();
         contents.sort_by_key(|content| (content.applied_index, self.context.is_me(NodeId::new(content.node))));
         // A later content of a log replaces an earlier one.
         contents.into_iter().map(|content| (content.id, content)).collect()
     }
 
-    /// Returns the number of the journal's commits, and true if one is running.
+    /// Returns the number of the journal's fsyncs, and true if the journal is waiting for the disk.
     pub fn disk_activity(&self) -> (u64, bool) {
         (self.context.journal().counters().fsyncs, self.context.journal().awaits_disk())
     }
@@ -134,6 +135,8 @@ impl Reports {
         report
     }
 
+    /// Returns the local logs that belong to `selection`, if only this node can know that. Sizes are filled in only for
+    /// [`LogSelection::BySize`].
     fn selected(&self, selection: LogSelection) -> Vec<LogSize> {
         let mut awake = self.table.lock().active().clone();
         let asleep = match selection {
@@ -151,18 +154,19 @@ impl Reports {
     }
 }
 
-/// Describes a replica with at most `most` cursors and checkpoints each. While rows are unreadable, its sizes are 0.
-fn content(log: &LogView, prefix: &str, most: usize) -> v1::LogContent {
+/// Describes a replica with at most `max_marks` cursors, and as many checkpoints. While rows are unreadable, its sizes
+/// are 0.
+fn content(log: &LogView, prefix: &str, max_marks: usize) -> v1::LogContent {
     let range = log.range();
     let writer = log.local_writer();
     let holds = log.hold_usages().unwrap_or_default();
     let holds: BTreeMap<&str, _> = holds.iter().map(|usage| (usage.hold.cursor.as_str(), usage)).collect();
     let cursors = log.local_cursors(|cursors| {
-        let holding =
+        let with_holds =
             holds.keys().filter(|name| name.starts_with(prefix)).filter_map(|name| Some((*name, cursors.get(name)?)));
         let others =
             cursors.named(prefix, "").filter(|(name, cursor)| cursor.of.is_none() && !holds.contains_key(name));
-        let inspected = holding.chain(others).filter_map(|(name, cursor)| {
+        let inspected = with_holds.chain(others).filter_map(|(name, cursor)| {
             Some(v1::InspectedCursor {
                 name: name.to_owned(),
                 position: cursor.position?.get(),
@@ -171,7 +175,7 @@ fn content(log: &LogView, prefix: &str, most: usize) -> v1::LogContent {
                 held_bytes: holds.get(name).map_or(0, |usage| usage.bytes),
             })
         });
-        inspected.take(most).collect()
+        inspected.take(max_marks).collect()
     });
     let time_of = |offset| log.times_of(offset).ok().map(|time| time.log.get());
     let age = || u64::try_from(time_of(None)?.saturating_sub(time_of(Some(range.start()))?)).ok();
@@ -187,7 +191,7 @@ fn content(log: &LogView, prefix: &str, most: usize) -> v1::LogContent {
             .kept()
             .iter()
             .rev()
-            .take(most)
+            .take(max_marks)
             .map(|checkpoint| v1::Checkpoint::of(*checkpoint))
             .collect(),
         writer: writer.holder,

@@ -13,8 +13,8 @@ use crate::leaders::electorates;
 use crate::readiness::{MAX_NAMED, problem};
 
 impl Reports {
-    /// Groups that one of the nodes has `reported` as lost. Each node names only the first ones, so the
-    /// count may be too low.
+    /// Merges the lost groups that the nodes have `reported`. Each node names only its first ones, so the count may be
+    /// too low.
     pub(crate) fn lost_groups(&self, reported: &[GroupProblems]) -> GroupProblems {
         let internal = self.catalog.view(Catalog::internal_groups).unwrap_or_default();
         let order = |problem: &GroupProblem| (!internal.contains(&LogId::new(problem.group)), problem.group);
@@ -24,8 +24,8 @@ impl Reports {
         GroupProblems { count, first: named.into_values().take(MAX_NAMED).cloned().collect() }
     }
 
-    /// Groups without a majority of replicas that vote on `nodes` that answer, apart from `lost` ones.
-    /// Visits all logs only while a node is down.
+    /// Returns the groups in which no majority of the replicas can vote, because their `nodes` are down or they are no
+    /// voters yet. Leaves out `lost` groups. Visits all logs only while a node is down.
     pub(super) fn groups_without_majority(&self, nodes: &[NodeStatus], lost: &GroupProblems) -> GroupProblems {
         let down: BTreeSet<NodeId> =
             nodes.iter().filter(|node| node.state() == State::Down).map(|node| NodeId::new(node.id)).collect();
@@ -37,16 +37,18 @@ impl Reports {
             }
         }
         let lost: BTreeSet<LogId> = lost.first.iter().map(|problem| LogId::new(problem.group)).collect();
-        let mut short = self.catalog.view(|catalog| short_of_majority(catalog, &down, &absent)).unwrap_or_default();
+        let mut without_majority =
+            self.catalog.view(|catalog| short_of_majority(catalog, &down, &absent)).unwrap_or_default();
         // A group that is still growing has fewer voters than the catalog lists.
         let recently = self.context.config().group.election_max;
-        short.retain(|(group, _)| !lost.contains(group) && !self.readiness.had_majority_within(*group, recently));
-        let first = short.iter().take(MAX_NAMED).map(|(group, missing)| {
+        without_majority
+            .retain(|(group, _)| !lost.contains(group) && !self.readiness.had_majority_within(*group, recently));
+        let first = without_majority.iter().take(MAX_NAMED).map(|(group, missing)| {
             let nodes: Vec<String> = missing.iter().map(ToString::to_string).collect();
             let subject = if nodes.len() == 1 { "the replica on node" } else { "the replicas on nodes" };
             problem(*group, format!("{subject} {} cannot vote", nodes.join(", ")))
         });
-        self.readiness.named(short.len(), first.collect())
+        self.readiness.named(without_majority.len(), first.collect())
     }
 
     /// Groups that would have no majority after the loss of one zone.
@@ -69,8 +71,9 @@ impl Reports {
         self.readiness.named(count, first)
     }
 
-    /// Groups with a replica on one of the `stopping` nodes that would have no majority without these.
-    /// Replicas that have not caught up do not count. Lost groups are left out: waiting would not help.
+    /// Returns the groups that need the `stopping` nodes: they have a replica on one, and would have no majority
+    /// without these nodes. Replicas that have not caught up do not count. Lost groups are left out, since waiting
+    /// would not help.
     pub(crate) async fn needing(&self, stopping: &BTreeSet<NodeId>) -> GroupProblems {
         let status = self.cluster_status().await;
         let mut unusable = stopping.clone();
@@ -79,18 +82,17 @@ impl Reports {
             let id = NodeId::new(node.id);
             let named = node.absent_replicas.iter().flat_map(|problems| &problems.first);
             absent.extend(named.map(|replica| (LogId::new(replica.group), id)));
-            // Any replica may be among those that the report does not name. A node that lacks the catalog
-            // does not know its other replicas.
+            // If the report does not name all absent replicas, any replica of the node may be absent. The same holds
+            // for a node that lacks the catalog, since it does not know its other replicas.
             let has_unnamed =
                 node.absent_replicas.as_ref().is_some_and(|problems| problems.count > problems.first.len() as u64);
-            if node.state() == State::Down
-                || has_unnamed
-                || absent.contains(&(LogId::CATALOG, id))
-                || node.disk_stalled_ms > 0
-            {
+            let lacks_catalog = absent.contains(&(LogId::CATALOG, id));
+            let is_stalled = node.disk_stalled_ms > 0;
+            if node.state() == State::Down || has_unnamed || lacks_catalog || is_stalled {
                 unusable.insert(id);
             }
-            // Without their relay, two nodes are apart. A majority can then have only one of them.
+            // Two nodes whose link is cut cannot reach each other once their relay stops. A majority can then have only
+            // one of them.
             for detour in node.detours.iter().filter(|detour| stopping.contains(&NodeId::new(detour.relay))) {
                 let ends = [id, NodeId::new(detour.peer)];
                 if !ends.iter().any(|end| stopping.contains(end)) {
@@ -100,7 +102,7 @@ impl Reports {
         }
         let lost: BTreeSet<LogId> =
             status.lost.iter().flat_map(|problems| &problems.first).map(|problem| LogId::new(problem.group)).collect();
-        let short = |group: LogId, sets: Vec<BTreeSet<NodeId>>| {
+        let shortfall = |group: LogId, sets: Vec<BTreeSet<NodeId>>| {
             let votes = |node: &&NodeId| !unusable.contains(node) && !absent.contains(&(group, **node));
             let mut affected = sets.iter().filter(|set| !set.is_disjoint(stopping) && !lost.contains(&group));
             affected.find_map(|set| {
@@ -111,14 +113,15 @@ impl Reports {
         let membership = self.catalog.replica().map(|catalog| catalog.status().membership).unwrap_or_default();
         let nodes_of = |set: &BTreeSet<_>| set.iter().filter_map(|id| membership.replicas.get(id)).copied().collect();
         let needing = self.catalog.view(|catalog| {
-            let of_catalog = membership
+            let catalog_voter_sets = membership
                 .voters
                 .iter()
                 .map(nodes_of)
                 .chain([catalog.voters().filter(|node| !catalog.lacks_disk(*node)).collect()])
                 .collect();
-            let of_logs = catalog.logs().iter().filter_map(|(id, log)| short(*id, electorates(catalog, log)));
-            short(LogId::CATALOG, of_catalog).into_iter().chain(of_logs).collect::<Vec<_>>()
+            let log_shortfalls =
+                catalog.logs().iter().filter_map(|(id, log)| shortfall(*id, electorates(catalog, log)));
+            shortfall(LogId::CATALOG, catalog_voter_sets).into_iter().chain(log_shortfalls).collect::<Vec<_>>()
         });
         let needing = needing.unwrap_or_default();
         let first = needing.iter().take(MAX_NAMED);
@@ -136,7 +139,7 @@ fn short_of_majority(
 ) -> Vec<(LogId, BTreeSet<NodeId>)> {
     // After a recovery, groups continue without the nodes that have not joined again.
     let has_disk = |node: &NodeId| catalog.nodes().get(node).is_some_and(|member| !member.lacks_disk());
-    let short = |group: LogId, nodes: Vec<NodeId>| {
+    let shortfall = |group: LogId, nodes: Vec<NodeId>| {
         let lacks = |node: &NodeId| {
             down.contains(node) || absent.get(&group).is_some_and(|absent_nodes| absent_nodes.contains(node))
         };
@@ -148,7 +151,7 @@ fn short_of_majority(
     let logs: Vec<LogId> =
         if down.is_empty() { absent.keys().copied().collect() } else { catalog.logs().keys().copied().collect() };
     let groups = internal.iter().chain(logs.iter().filter(|log| !internal.contains(log)));
-    let of_logs = groups.filter_map(|id| short(*id, catalog.logs().get(id)?.established().collect()));
-    let of_catalog = catalog.cluster().and_then(|_| short(LogId::CATALOG, catalog.voters().collect()));
-    of_catalog.into_iter().chain(of_logs).collect()
+    let log_shortfalls = groups.filter_map(|id| shortfall(*id, catalog.logs().get(id)?.established().collect()));
+    let catalog_shortfall = catalog.cluster().and_then(|_| shortfall(LogId::CATALOG, catalog.voters().collect()));
+    catalog_shortfall.into_iter().chain(log_shortfalls).collect()
 }

@@ -67,7 +67,7 @@ pub struct Reports {
 #[derive(Default)]
 struct Reachable {
     nodes: Vec<NodeId>,
-    /// Monotonic time of the last answer.
+    /// Monotonic time at which that round of requests ended.
     as_of: Duration,
 }
 
@@ -79,6 +79,7 @@ impl Reports {
 
     /// Report of this node for a `request`.
     pub(crate) async fn answer(&self, request: &StatusRequest) -> NodeReport {
+        // A `selection` of 0 is the default, which ordinary status requests leave unset.
         if request.selection != 0 || !request.inspected.is_empty() {
             return Box::pin(self.inspection(request)).await;
         }
@@ -86,6 +87,7 @@ impl Reports {
         NodeReport { sizes, ..self.report(&request.groups).await }
     }
 
+    /// Sends `request` to `node`, which may be this node. Returns `None` if it does not answer within `deadline`.
     async fn ask(&self, node: NodeId, request: StatusRequest, deadline: Duration) -> Option<NodeReport> {
         if self.context.is_me(node) {
             return Some(self.answer(&request).await);
@@ -104,11 +106,11 @@ impl Reports {
         }
         let nodes: Vec<NodeId> =
             self.catalog.view(|catalog| catalog.nodes().keys().copied().collect()).unwrap_or_default();
-        let asked = nodes.into_iter().map(|node| async move {
+        let calls = nodes.into_iter().map(|node| async move {
             let report = self.report_of(node, &[LogId::CATALOG.get()], REACH_TIMEOUT).await;
             report.map(|_| node)
         });
-        reachable.nodes = join_all(asked).await.into_iter().flatten().collect();
+        reachable.nodes = join_all(calls).await.into_iter().flatten().collect();
         reachable.as_of = self.context.clock().monotonic();
         reachable.nodes.clone()
     }
@@ -117,17 +119,18 @@ impl Reports {
     pub async fn cluster_status(&self) -> v1::StatusResponse {
         let (mut nodes, logs) = self.catalog.view(|catalog| (catalog.peers(), catalog.count())).unwrap_or_default();
         if self.context.peers().cluster().is_some() && !nodes.iter().any(|peer| self.context.is_me(peer.node)) {
-            // Its copy of the catalog is incomplete, and its own report says so.
+            // This node's copy of the catalog does not list the node yet. Its own report, which says so, is included
+            // anyway.
             nodes
                 .push(NodeAddress { node: self.context.config().node, address: self.context.config().address.clone() });
         }
-        let asked = self.context.located(nodes).into_iter().map(|NodeAddress { node, address }| async move {
+        let calls = self.context.located(nodes).into_iter().map(|NodeAddress { node, address }| async move {
             let NodeReport { status, lost, .. } = self.report_of(node, &[], REPORT_TIMEOUT).await.unwrap_or_default();
             let down = v1::NodeStatus { state: NodeState::Down.into(), ..v1::NodeStatus::default() };
             (v1::NodeStatus { id: node.get(), address, ..status.unwrap_or(down) }, lost.unwrap_or_default())
         });
         let leader = self.catalog.replica().and_then(|catalog| catalog.status().leader);
-        let (nodes, lost): (Vec<_>, Vec<_>) = join_all(asked).await.into_iter().unzip();
+        let (nodes, lost): (Vec<_>, Vec<_>) = join_all(calls).await.into_iter().unzip();
         let lost = self.lost_groups(&lost);
         let reachable =
             nodes.iter().filter(|node| node.state() != NodeState::Down).map(|node| NodeId::new(node.id)).collect();
@@ -150,6 +153,7 @@ impl Reports {
     }
 }
 
+/// Index of an entry, or 0 for none.
 fn index(id: Option<EntryId>) -> u64 {
     id.map_or(0, |id| id.index.get())
 }

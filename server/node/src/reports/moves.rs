@@ -11,7 +11,7 @@ use quipu_state::catalog::{Catalog, CatalogLog, Move};
 
 use super::{REPORT_TIMEOUT, Reports};
 
-/// The nodes that answer.
+/// The facts about each node that answers.
 pub(crate) type Survey = BTreeMap<NodeId, NodeFacts>;
 
 /// The part of a node's report by which moves are planned.
@@ -19,13 +19,13 @@ pub(crate) type Survey = BTreeMap<NodeId, NodeFacts>;
 pub(crate) struct NodeFacts {
     pub(crate) is_up: bool,
     pub(crate) is_stalled: bool,
-    /// Bytes of its records and checkpoints.
+    /// Bytes of the node's records and checkpoints.
     pub(crate) bytes: u64,
-    /// Bytes that it can take before its disk counts as full.
+    /// Bytes that the node can store before its disk counts as full.
     pub(crate) space: u64,
-    /// See [`Reports::leaders_to_return`].
+    /// Number of logs that the node leads in place of their preferred leaders.
     pub(crate) leaders_to_return: u64,
-    /// The first of the groups that it has found to be lost.
+    /// The first few groups that the node has found to be lost.
     pub(crate) lost: Vec<LogId>,
 }
 
@@ -58,12 +58,13 @@ impl Reports {
                     obstacle(catalog, &catalog.logs()[&id], moving, reachable).unwrap_or_default()
                 },
             };
-            let of_companions = catalog.moves().filter_map(|(id, moving)| {
+            // A move that adds two replicas is shown as two moves. A node id of 0 means "none".
+            let companion_moves = catalog.moves().filter_map(|(id, moving)| {
                 let node = moving.companion?.get();
                 let (from, to) = if moving.is_cancelled { (node, 0) } else { (0, node) };
                 Some(v1::Move { from, to, ..describe((id, moving)) })
             });
-            catalog.moves().map(describe).chain(of_companions).collect::<Vec<_>>()
+            catalog.moves().map(describe).chain(companion_moves).collect::<Vec<_>>()
         });
         let measured = moves.into_iter().flatten().map(|moving| async move {
             let to = Some(NodeId::new(moving.to)).filter(|to| reachable.contains(to));
@@ -98,19 +99,20 @@ impl Reports {
         Some(sizes)
     }
 
-    /// Asks all nodes.
+    /// Asks all nodes for their facts. Nodes that do not answer are left out.
     pub(crate) async fn survey(&self) -> Survey {
         let nodes: Vec<NodeId> =
             self.catalog.view(|catalog| catalog.nodes().keys().copied().collect()).unwrap_or_default();
-        let asked = nodes.into_iter().map(|node| async move { Some((node, self.facts_of(node).await?)) });
-        join_all(asked).await.into_iter().flatten().collect()
+        let calls = nodes.into_iter().map(|node| async move { Some((node, self.facts_of(node).await?)) });
+        join_all(calls).await.into_iter().flatten().collect()
     }
 
-    /// `None` if `node` does not answer.
+    /// Asks `node` for its facts. Returns `None` if it does not answer.
     pub(crate) async fn facts_of(&self, node: NodeId) -> Option<NodeFacts> {
         let report = self.report_of(node, &[], REPORT_TIMEOUT).await?;
         let status = report.status?;
         let disk = status.disk.unwrap_or_default();
+        // A file system that reports no size counts as unlimited.
         let space = disk.free.unwrap_or(u64::MAX).saturating_sub(disk.needed_for_uploads);
         Some(NodeFacts {
             is_up: status.state() == State::Up,
@@ -122,7 +124,7 @@ impl Reports {
         })
     }
 
-    /// The logs that this node leads in place of their preferred leaders, after the nodes of those.
+    /// Returns the logs that this node leads in place of their preferred leaders, each with the node of that leader.
     pub(crate) fn leaders_to_return(&self) -> BTreeSet<(NodeId, LogId)> {
         let preferred = |catalog: &Catalog, id| {
             let log = catalog.logs().get(&id).filter(|log| !log.is_internal() && log.moving.is_none())?;
@@ -139,6 +141,7 @@ impl Reports {
     }
 }
 
+/// Returns the reason why the move of `log` cannot advance with only the `reachable` nodes, if there is one.
 fn obstacle(catalog: &Catalog, log: &CatalogLog, moving: &Move, reachable: &BTreeSet<NodeId>) -> Option<String> {
     if let Some(to) = moving.targets().find(|to| !reachable.contains(to)) {
         return Some(format!("node {to} does not answer"));

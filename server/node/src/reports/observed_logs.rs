@@ -20,7 +20,7 @@ pub struct ObservedLog {
     pub status: Option<GroupStatus>,
     /// Range of records that can be read here.
     pub range: OffsetRange,
-    /// True if it has run for longer than an election takes, and knows no leader.
+    /// True if the replica has run for longer than an election takes, and knows no leader.
     pub is_leaderless: bool,
     /// True if the replica leads, or did so before the log fell asleep.
     pub(super) is_last_leader: bool,
@@ -70,8 +70,8 @@ impl Reports {
         Some(ObservedLog { name, status, range, is_leaderless, is_last_leader, view })
     }
 
-    /// Holds of each of those of `logs` that this node leads, with the log's name. Logs whose rows
-    /// cannot be read are left out.
+    /// Returns the name and the holds of each log in `logs` that this node leads, or led before it fell asleep. Logs
+    /// whose rows cannot be read are left out.
     pub fn held_records(&self, logs: &[ObservedLog]) -> Vec<(String, Vec<HoldUsage>)> {
         let led = logs.iter().filter(|log| log.is_last_leader);
         let usages = led.filter_map(|log| {

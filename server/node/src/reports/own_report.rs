@@ -124,6 +124,7 @@ impl Reports {
         }
     }
 
+    /// Reports on the local replica of `group`; `None` if there is none.
     async fn replica_report(&self, group: LogId) -> Option<ReplicaReport> {
         // A replica that wakes up or falls asleep is healthy, and has a state again in a moment.
         let settled =
@@ -210,9 +211,10 @@ impl Reports {
         let sets = match (self.context.peers().registry().get(key.group), self.table.state(key)?) {
             (Some(local), _) => {
                 let GroupStatus { role, membership, membership_committed, .. } = local.endpoint.status();
-                // Such a leader ends a change without the former voters.
-                let leads_on = role == group::Role::Leader && membership_committed && membership.is_joint();
-                membership.voters.into_iter().skip(usize::from(leads_on)).collect()
+                // A leader that has committed a joint membership can finish the change without the former voters, so
+                // only the new set counts.
+                let can_finish_change = role == group::Role::Leader && membership_committed && membership.is_joint();
+                membership.voters.into_iter().skip(usize::from(can_finish_change)).collect()
             }
             _ if last.is_none() => Vec::new(),
             _ if self.context.journal().stalled().is_some() => return None,
@@ -239,7 +241,7 @@ impl Reports {
 
 /// The part of a report that describes records and cursors.
 fn content(log: &LogView, config: &LogConfig) -> v1::DescribeLogResponse {
-    // Unreadable rows are restored soon. Until then the report is incomplete.
+    // If the rows are unreadable, sizes and holds are reported as empty until the rows are restored.
     let range = log.range();
     let retained = log.retained().unwrap_or_default();
     let cursors = log.local_cursors(|cursors| cursors.totals());

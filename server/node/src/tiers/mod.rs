@@ -2,8 +2,9 @@
 //!
 //! A log's *tier* is the part of its archive that is in the object store. The store has the only copy of it.
 //!
-//! Invariant: An object is called lost only if the store has the cluster's identity, and the log's newest archive names
-//! the object after it was missed. If it is missing, a majority of the log's voters lacks it too.
+//! Invariant: An object is called lost only if the store has the cluster's identity, and the log's newest archive still
+//! names the object after a search has failed to get it. A missing object also has to be missing for a majority of the
+//! log's voters.
 
 mod rekey;
 mod watch;
@@ -48,7 +49,8 @@ struct Page {
 }
 
 impl Tiers {
-    /// Checks some objects of `log` that end after the offset `from`. If it `reads` them, it also finds damaged ones.
+    /// Checks one page of the objects of `log` that end after the offset `from`. If `reads` is set, the objects are
+    /// read, which also finds damaged ones. Otherwise they are only looked for in listings.
     ///
     /// # Errors
     /// If this node cannot use the store. The call may be repeated.
@@ -79,13 +81,14 @@ impl Tiers {
         Ok(response)
     }
 
-    /// Writes the object of `log` that begins at `start` again. Returns false unless `batches` are exactly its content.
+    /// Writes the object of `log` that begins at `start` again. Returns false and writes nothing if there is no such
+    /// object, or if `batches` are not exactly its content.
     ///
     /// # Errors
     /// If this replica does not lead, or if this node or a majority cannot use the store. The call may be repeated.
     pub async fn refill(&self, log: &LogReplica, start: u64, batches: Bytes) -> Result<bool, ArchiveError> {
-        // Without the lock, the loss could be accepted at the same time.
-        let _only = log.lock_for_rewrite().ok_or(ArchiveError::Overtaken)?;
+        // The lock keeps an operator from giving up these records at the same time.
+        let _rewrite_lock = log.lock_for_rewrite().ok_or(ArchiveError::Overtaken)?;
         let _awake = log.activity().keep_awake();
         log.group().barrier().await.map_err(|_| ArchiveError::Overtaken)?;
 
@@ -147,7 +150,7 @@ impl Tiers {
         Ok(Page { objects, next })
     }
 
-    /// Returns those of the objects that a search has just `found` which are really lost.
+    /// Returns the objects that are really lost, out of the ones that a search has just `found`.
     ///
     /// 1. Objects that the newest archive does not name are dropped: a rewrite has deleted them.
     /// 2. A majority of the voters has to lack the missing ones too. Otherwise this node has a wrong store, and fails.
@@ -164,7 +167,8 @@ impl Tiers {
         found.retain(|lost| names.contains(&lost.object.name));
         match confirmed {
             Ok(()) => {}
-            // A follower may have all records, and still miss the newest trim or rewrite.
+            // A follower may have all records and still lack the newest trim or rewrite. So the leader has to confirm
+            // that its archive names these objects.
             Err(BarrierError::NotLeader { leader: Some((_, leader)) }) => {
                 let names: Vec<String> = found.iter().map(|lost| lost.object.name.clone()).collect();
                 let named = self.archives().confirm_named(leader, log.view().key().group, &names).await;

@@ -13,7 +13,7 @@ use crate::replicas::LogReader;
 const REKEYED_AT_ONCE: usize = 4;
 
 impl Tiers {
-    /// Like a [`check`](Self::check) that reads, but encrypts the objects with the first key before.
+    /// Encrypts one page of the objects of `log` with the first key, and then reads them like [`check`](Self::check).
     ///
     /// # Errors
     /// Unless all nodes have the same first key. The call may be repeated.
@@ -34,8 +34,8 @@ impl Tiers {
         Ok(v1::CheckTierResponse { next, rekeyed, ..checked })
     }
 
-    /// Gives the store a new identity under the first key, if it has one. That is the last step of a change of the key:
-    /// it shows that no node has encrypted an outdated copy of the store instead.
+    /// Gives the store a new identity under the first key, unless the store has no identity yet. That is the last step
+    /// of a change of the key: it shows that no node has encrypted an outdated copy of the store instead.
     ///
     /// # Errors
     /// Unless all nodes have the same first key, and share the store.
@@ -65,7 +65,8 @@ impl Tiers {
         let store = self.archives().store()?;
         match store.rekey(&object.name).await {
             Ok(is_changed) => Ok(is_changed),
-            // If the object is intact after all, it must not keep the former key unnoticed.
+            // The read may have failed by chance. An object that is intact after all must not silently keep the former
+            // key.
             Err(StoreError::Damaged(name)) => match store.get(&name, object.hash).await {
                 Err(StoreError::Damaged(_)) => Ok(false),
                 _ => Err(StoreError::Unavailable(format!("return {name} reliably")).into()),

@@ -20,14 +20,15 @@ use crate::replicas::LogReader;
 /// Time between two searches of all logs.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(3_600);
 
-/// Longest pause between two rounds, without and with a known problem.
+/// Longest pause between two rounds while no problem is known.
 const QUIET_INTERVAL: Duration = Duration::from_secs(30);
+/// Longest pause while a problem is known, searches are due, or the cluster has no store yet.
 const ALERT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Shortest pause between two rounds, however many reads fail.
 const MIN_PAUSE: Duration = Duration::from_millis(200);
 
-/// After the searches for known losses, there are none for so many times as long.
+/// The logs with known losses are searched again after a pause that is this many times as long as their last search.
 const REST_PER_SEARCH: u32 = 10;
 
 /// The searches that are to come.
@@ -38,9 +39,9 @@ struct Schedule {
     /// Identity of the store at the last search of all logs.
     store: Option<StoreId>,
     /// Time of the next search of all logs.
-    next_of_all: Duration,
+    next_full_search: Duration,
     /// Time of the next search of the logs with known losses or obstacles.
-    next_of_known: Duration,
+    next_troubled_search: Duration,
 }
 
 impl Tiers {
@@ -77,19 +78,19 @@ impl Tiers {
         self.search_suspects().await;
 
         let began = clock.monotonic();
-        if began >= schedule.next_of_known {
+        if began >= schedule.next_troubled_search {
             for (log, suspects) in findings.troubled_logs() {
                 self.try_search(log, &suspects).await;
             }
             let ended = clock.monotonic();
-            schedule.next_of_known = ended + ended.saturating_sub(began) * REST_PER_SEARCH;
+            schedule.next_troubled_search = ended + ended.saturating_sub(began) * REST_PER_SEARCH;
         }
 
         let store = self.archives().store_id();
-        if began >= schedule.next_of_all || store != schedule.store {
+        if began >= schedule.next_full_search || store != schedule.store {
             schedule.due.extend(self.catalog.view(logs_with_tiers).unwrap_or_default());
             schedule.store = store;
-            schedule.next_of_all = began + SEARCH_INTERVAL;
+            schedule.next_full_search = began + SEARCH_INTERVAL;
         }
         for log in schedule.due.clone() {
             if self.try_search(log, &BTreeSet::new()).await {
@@ -107,7 +108,8 @@ impl Tiers {
         }
     }
 
-    /// Returns false if the search has to be repeated.
+    /// Searches `log` for lost objects, and records an obstacle if the search meets one. Returns false if the search
+    /// has failed for another reason, and has to be repeated.
     async fn try_search(&self, log: LogId, suspects: &BTreeSet<String>) -> bool {
         match Box::pin(self.search(log, suspects)).await {
             Ok(()) => true,
@@ -149,7 +151,8 @@ impl Tiers {
         Ok(())
     }
 
-    /// Returns those of `objects` that are missing or damaged, sorted by offset. The last search has found the `known` ones.
+    /// Returns the `objects` that are missing or damaged, sorted by offset. `known` is the result of the previous
+    /// search.
     ///
     /// A listing finds the missing objects. Only `suspects` and objects that were damaged are read. Once one of them is
     /// unreadable, the other damaged ones count as damaged without a read, so that a search reads little.

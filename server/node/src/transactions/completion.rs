@@ -5,8 +5,8 @@
 //! 3. It [completes](Transactions::complete) each of them: it repeats the [markers](super::markers) until all
 //!    participants have one, and then records that in a further entry.
 //!
-//! The leader also aborts a transaction that is still open after its timeout. The end of its term cancels all this work,
-//! and the next leader finds it again in the coordinator's state.
+//! The leader also aborts a transaction that is still open after its timeout. The end of its term cancels all this
+//! work. The next leader finds the unfinished transactions in the coordinator's state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -43,6 +43,7 @@ impl Job {
 impl Transactions {
     /// Follows each replica of a coordinator from its start to its stop.
     pub(super) async fn follow_coordinators(&self) {
+        // Limits the transactions that have markers in flight, across all coordinators of this node.
         let turns = Semaphore::new(MAX_IN_FLIGHT);
         let mut followed = FuturesUnordered::new();
         loop {
@@ -87,28 +88,31 @@ impl Transactions {
 
     /// Does the work of one term. Returns only if the replica stops.
     ///
-    /// Each applied entry may be a decision, whoever has proposed it. The first round finds those of earlier leaders.
-    /// A timer runs only while there are unfinished transactions. It finds timeouts, and repeats failed attempts.
+    /// Each applied entry may be a decision, whoever has proposed it. The first round finds the decisions of earlier
+    /// leaders. A timer runs only while there are unfinished transactions. It finds timeouts, and repeats failed
+    /// attempts.
     async fn lead(&self, coordinator: &CoordinatorReplica, turns: &Semaphore) {
         let mut applied = coordinator.group().applied();
+        // The coordinator counts its decisions. A new count means that there may be new jobs.
         let mut seen_decisions = None;
         let mut deadlines = BTreeMap::new();
-        let mut check = None;
-        let mut due = Vec::new();
-        let mut begun = BTreeSet::new();
+        let mut timer = None;
+        let mut to_start = Vec::new();
+        // The jobs that have a future in `running`. No job is started twice at once.
+        let mut running_jobs = BTreeSet::new();
         let mut running = FuturesUnordered::new();
         loop {
             applied.mark_unchanged();
             let counts = coordinator.transaction_counts();
             if seen_decisions != Some(counts.decisions) {
                 seen_decisions = Some(counts.decisions);
-                due.extend(coordinator.decided_transactions().into_iter().map(Job::of));
+                to_start.extend(coordinator.decided_transactions().into_iter().map(Job::of));
             }
-            if check.is_none() && counts.unfinished > 0 {
-                check = Some(self.context.clock().sleep(CHECK_INTERVAL));
+            if timer.is_none() && counts.unfinished > 0 {
+                timer = Some(self.context.clock().sleep(CHECK_INTERVAL));
             }
-            for job in due.drain(..) {
-                if begun.insert(job.clone()) {
+            for job in to_start.drain(..) {
+                if running_jobs.insert(job.clone()) {
                     running.push(async move {
                         self.complete(coordinator, &job, turns).await;
                         job
@@ -116,26 +120,27 @@ impl Transactions {
                 }
             }
             tokio::select! {
-                            biased;
-                            Some(()) = OptionFuture::from(check.as_mut()) => {
-                                check = None;
-                                due = self.due(coordinator, &mut deadlines);
-                            }
-                            Some(job) = running.next() => {
-                                let was_begun = begun.remove(&job);
-            assert!(was_begun, "transaction {} was completed twice at once", job.number);
-                            }
-                            changed = applied.changed() => if changed.is_err() {
-                                return;
-                            },
-                        }
+                biased;
+                Some(()) = OptionFuture::from(timer.as_mut()) => {
+                    timer = None;
+                    to_start = self.due_jobs(coordinator, &mut deadlines);
+                }
+                Some(job) = running.next() => {
+                    let was_begun = running_jobs.remove(&job);
+                    assert!(was_begun, "transaction {} was completed twice at once", job.number);
+                }
+                changed = applied.changed() => if changed.is_err() {
+                    return;
+                },
+            }
         }
     }
 
     /// Returns the transactions that are decided, or open after their timeout.
     ///
-    /// The `deadlines` are monotonic times, so that a clock that is set back delays no abort.
-    fn due(&self, coordinator: &CoordinatorReplica, deadlines: &mut BTreeMap<Job, Duration>) -> Vec<Job> {
+    /// `deadlines` keeps the timeout of each unfinished transaction between calls. They are monotonic times, so that a
+    /// clock that is set back delays no abort.
+    fn due_jobs(&self, coordinator: &CoordinatorReplica, deadlines: &mut BTreeMap<Job, Duration>) -> Vec<Job> {
         let now = self.context.clock().monotonic();
         let known = std::mem::take(deadlines);
         let mut due = Vec::new();
@@ -186,7 +191,8 @@ impl Transactions {
         }
     }
 
-    /// Repeats the markers of a decided transaction until each participant has one.
+    /// Repeats the markers of a decided transaction until each participant has one. `decided` is the coordinator's row
+    /// for the transactional id.
     async fn mark_all_participants(&self, decided: &TransactionalId, turns: &Semaphore) {
         let key =
             TransactionKey { transactional_id: decided.id.clone(), producer: decided.begun_by, number: decided.number };

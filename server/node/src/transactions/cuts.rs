@@ -20,9 +20,11 @@ use quipu_state::coordinator::{CoordinatorError, REST_PER_PAUSE};
 use super::Transactions;
 use super::steps::no_coordinator;
 
-/// Longest pause of each attempt, in ms, as far as the caller allows it.
+/// Longest pause of the commits in each attempt, in ms. The caller's limit caps each value.
 const PAUSES_MS: [u64; 12] = [50, 50, 50, 50, 50, 50, 50, 50, 100, 200, 400, MAX_PAUSE_MS];
+/// Limit of the pause if the caller sets none.
 const DEFAULT_PAUSE_MS: u64 = 50;
+/// Highest limit that a caller can set.
 const MAX_PAUSE_MS: u64 = 800;
 
 /// A coordinator, and the node that leads it.
@@ -33,8 +35,8 @@ struct Leader {
 }
 
 impl Transactions {
-    /// Fixes which transactions are committed now, and returns that with the offsets of all consumer groups.
-    /// Commits wait for at most `max_pause_ms`; 0 stands for the default.
+    /// Fixes which transactions are committed now, and returns that with the offsets of all consumer groups. Commits
+    /// wait for at most `max_pause_ms`, which is capped at 800 ms. The value 0 selects the default of 50 ms.
     ///
     /// # Errors
     /// If a coordinator does not answer, or not in time. The call may be repeated.
@@ -50,7 +52,7 @@ impl Transactions {
                 return Ok(CutTransactionsResponse { time, ..cut });
             }
             point!("cut-repeated");
-            // A coordinator does not pause again before it has rested.
+            // A coordinator refuses to pause again until `REST_PER_PAUSE` times its last pause has passed.
             let paused = clock.monotonic().saturating_sub(began).min(Duration::from_millis(pause_ms));
             clock.sleep(self.context.environment().random.jittered(paused * 2 * (REST_PER_PAUSE + 1))).await;
         }
@@ -60,7 +62,7 @@ impl Transactions {
         )))
     }
 
-    /// All coordinators that exist now, in their order.
+    /// Finds the leader of each coordinator, in the order of the coordinators. Fails if one has no leader.
     async fn coordinator_leaders(&self) -> Result<Vec<Leader>, v1::Error> {
         let known = || self.catalog.view(Catalog::coordinators).unwrap_or_default();
         if known().is_empty() {
@@ -78,7 +80,8 @@ impl Transactions {
         Ok(leaders)
     }
 
-    /// Returns `None` if a transaction was committed meanwhile.
+    /// Makes one attempt at a cut. Returns `None` if a coordinator has committed a transaction or changed its term
+    /// meanwhile.
     async fn try_cut(&self, leaders: &[Leader], pause_ms: u64) -> Result<Option<CutTransactionsResponse>, v1::Error> {
         let step = |step: Step| TransactRequest { step: step.into(), ..TransactRequest::default() };
         let paused = self.ask_all(leaders, TransactRequest { pause_ms, ..step(Step::Pause) }).await?;

@@ -1,7 +1,8 @@
 //! Brings the outcome of a transaction to its participants.
 //!
-//! The sender makes one request to each node that leads some of them. That node appends a marker to each participant, and
-//! names those in which a majority has stored it. A marker may be repeated: it ends only the transaction with its number.
+//! The sender makes one request to each node that leads some participants. That node appends a marker to each of them,
+//! and names the participants in which a majority has stored it. A marker may be repeated: it ends only the transaction
+//! with its number.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -40,7 +41,7 @@ impl Transactions {
             }
         }
 
-        // The others may have new leaders, so the next attempt searches again.
+        // The remaining participants may have new leaders, so the next attempt searches for them again.
         for group in unmarked.iter() {
             self.leaders.invalidate(*group);
         }

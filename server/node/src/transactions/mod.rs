@@ -12,7 +12,7 @@
 //! 3. **Decide.** The client's commit becomes one entry of the coordinator: [`CoordinatorReplica::change_transaction`].
 //!    Once that is applied, the outcome is final, and a Kafka client gets its answer.
 //! 4. **Notice.** The coordinator's leader watches the applied entries, and finds the decision: [`completion`]. A new
-//!    leader finds those of its predecessors in the same way.
+//!    leader finds the decisions of its predecessors in the same way.
 //! 5. **Mark.** It sends a marker to the leader of each participant, which appends it: [`markers`] and
 //!    [`LogReplica::write_marker`](quipu_state::LogReplica::write_marker).
 //! 6. **Read.** A replica that applies the marker closes the transaction in its [`Participant`]. Its last stable offset
@@ -50,7 +50,7 @@ use crate::leaders::Leaders;
 use crate::replicas::Replicas;
 use crate::table::{ReplicaTable, RunState};
 
-/// Maximum number of steps that a node requests or answers at a time.
+/// Maximum number of [step messages](steps) that a node sends or answers at a time.
 const MAX_STEPS: usize = 16_384;
 /// Maximum number of transactions for which one task has markers or questions in flight.
 const MAX_IN_FLIGHT: usize = 256;
@@ -64,6 +64,7 @@ pub struct Transactions {
     table: Arc<ReplicaTable>,
     replicas: Arc<Replicas>,
     leaders: Arc<Leaders>,
+    /// One permit for each step message in progress.
     #[new(value = "Semaphore::new(MAX_STEPS)")]
     steps: Semaphore,
 }
@@ -80,13 +81,13 @@ pub enum Enlistment {
 /// The unfinished transactions on one node.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TransactionLoad {
-    /// Number of those that it coordinates.
+    /// Number of unfinished transactions whose coordinator this node leads.
     pub unfinished: usize,
-    /// Age of the oldest of these.
+    /// Age of the oldest of these transactions.
     pub oldest: Duration,
-    /// Offsets from the last stable one to the end, in the logs that it leads.
+    /// Number of offsets between the last stable offset and the end, summed over the logs that this node leads.
     pub unstable_records: u64,
-    /// Readers that wait on this node for such offsets, once for each log.
+    /// Number of readers on this node that wait for unstable records. A reader counts once for each log.
     pub held_up_readers: usize,
 }
 
@@ -99,7 +100,7 @@ impl Transactions {
     /// Returns `key` with the number under which it may write to `participants`.
     ///
     /// # Errors
-    /// The call may be repeated.
+    /// If the coordinator refuses the request or does not answer. The call may be repeated.
     pub async fn enlist(
         &self,
         key: TransactionKey,
@@ -118,7 +119,8 @@ impl Transactions {
         Ok(TransactionKey { number: reply.number, ..key })
     }
 
-    /// Returns the number of the transaction if this node leads all `participants`, and it is open in each of them.
+    /// Returns the number of the transaction if this node leads all `participants`, and it is open in each of them
+    /// under that same number.
     fn number_in_all(&self, key: &TransactionKey, participants: &[LogId]) -> Option<u64> {
         let mut numbers = BTreeSet::new();
         for group in participants {

@@ -17,7 +17,7 @@ use quipu_state::participant::Participant;
 
 use super::{MAX_IN_FLIGHT, Transactions, view_if_leader};
 
-/// Interval at which a node lists the open transactions. One that is in two lists in a row is overdue.
+/// Interval at which a node lists the open transactions. A transaction that is in two lists in a row is overdue.
 const ASK_INTERVAL: Duration = Duration::from_secs(5);
 /// Longest wait of a request for late markers. It covers an election or a cut link.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(4);
@@ -60,9 +60,11 @@ impl Transactions {
         open
     }
 
-    /// Fetches the markers of the decided transactions that are still open in `group`, which this node leads.
+    /// Asks the coordinators about the transactions that are open in `group`, which this node leads, and writes the
+    /// markers of the decided ones.
     ///
-    /// Kafka's clients learn of a commit before its markers are written. Their next request must not fail for that.
+    /// Kafka's clients learn of a commit before its markers are written. Their next request must not fail because the
+    /// transaction still looks open.
     pub fn fetch_markers(&self, group: LogId) -> BoxFuture<'_, ()> {
         let open = self.state(group).and_then(|state| view_if_leader(&state, Participant::keys)).unwrap_or_default();
         let fetch = move |key: TransactionKey| async move {

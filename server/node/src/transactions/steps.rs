@@ -23,8 +23,11 @@ use super::{MAX_STEPS, Transactions};
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for which the caller waits for that answer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Number of leaders that a question to a coordinator tries. The first one may be an outdated one from the cache.
+/// Number of leaders that a question to a coordinator tries. The first leader comes from the cache, and may be
+/// outdated.
 const MAX_ATTEMPTS: usize = 2;
+/// Connection number for a request whose order the coordinator need not check.
+const ANY_CONNECTION: u64 = 0;
 
 impl Transactions {
     /// Sends a step to the leader of the coordinator of `key`.
@@ -98,8 +101,11 @@ impl Transactions {
         let coordinator = coordinator.ok_or(CoordinatorError::NotLeader { leader: None })?;
         let mut reply = TransactReply::default();
         match step {
-            Step::Add => reply.number = coordinator.add_participants(&key, request.participants, 0).await?,
+            Step::Add => {
+                reply.number = coordinator.add_participants(&key, request.participants, ANY_CONNECTION).await?
+            }
             Step::Verify => reply.number = coordinator.verify_participants(&key, &request.participants).await?,
+            // `Resolve` is the only other step that is sent to a coordinator.
             _ => {
                 let (state, decided_at) = coordinator.resolve_transaction(&key).await?;
                 reply.set_state(state);

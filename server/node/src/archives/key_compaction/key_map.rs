@@ -18,16 +18,17 @@ pub(super) struct KeyMap {
     max_keys: usize,
     /// Keeps clients from choosing keys with equal hashes.
     salt: [u8; 8],
-    /// Offsets of the new records. A full map shortens them.
+    /// Offsets of the *new* records: those that no compaction has covered yet. The end is lowered when the map is full.
     new: Range<Offset>,
-    /// Lower bound of the new records that stay because they have no key, or because it is unknown.
-    first_without_key: Option<Offset>,
+    /// The second step must not skip past this offset, because a new record there may survive without being in the map.
+    /// It is the first record without a key, or the start of `new` if a batch is malformed or marks lost records.
+    skip_limit: Option<Offset>,
 }
 
 impl KeyMap {
     pub(super) fn new(new: Range<Offset>, max_keys: usize, salt: u64) -> Self {
         assert!(new.start <= new.end, "the new records begin at {}, after their end {}", new.start, new.end);
-        Self { newest: HashMap::new(), max_keys, salt: salt.to_le_bytes(), new, first_without_key: None }
+        Self { newest: HashMap::new(), max_keys, salt: salt.to_le_bytes(), new, skip_limit: None }
     }
 
     /// Offset up to which the log can be compacted with this map.
@@ -40,7 +41,7 @@ impl KeyMap {
         let visited = batch::visit(batch, |record| self.add_record(record));
         // A log without `log.check_records` can have malformed batches. They stay, like markers for lost records.
         if visited.is_err() || Marker::is_loss(batch) {
-            self.first_without_key = Some(self.new.start);
+            self.skip_limit = Some(self.new.start);
         }
         assert!(self.newest.len() <= self.max_keys, "{} keys exceed the limit of {}", self.newest.len(), self.max_keys);
     }
@@ -50,9 +51,9 @@ impl KeyMap {
         self.newest.get(&self.hash(key)).is_some_and(|newest| *newest > offset)
     }
 
-    /// Offset before which no new record stays. Examines all keys.
+    /// Returns an offset before which every new record is superseded. Takes time linear in the number of keys.
     pub(super) fn first_survivor(&self) -> Offset {
-        let survivors = self.newest.values().copied().chain(self.first_without_key);
+        let survivors = self.newest.values().copied().chain(self.skip_limit);
         survivors.min().unwrap_or(self.new.start)
     }
 
@@ -61,7 +62,7 @@ impl KeyMap {
             return;
         }
         let Some(key) = record.key else {
-            self.first_without_key.get_or_insert(record.offset);
+            self.skip_limit.get_or_insert(record.offset);
             return;
         };
         let key = self.hash(key);
@@ -70,7 +71,8 @@ impl KeyMap {
         } else if self.newest.len() < self.max_keys {
             self.newest.insert(key, record.offset);
         } else {
-            // The compaction ends here. Beyond this record, it could remove a tombstone and keep the value before it.
+            // The compaction ends before this record, because the map must have the key of every new record. Otherwise
+            // a tombstone whose key is missing could expire while an older value of that key stays.
             point!("key-map-full");
             self.new.end = record.offset;
         }

@@ -8,7 +8,16 @@
 //! ```
 //!
 //! The state machine's [plan](quipu_state::log::Work::CompactKeys) names the *new* records. Only their keys are kept in
-//! memory: among the records that were compacted before, none supersedes another.
+//! memory: among the records that were compacted before, none supersedes another. The exception is a malformed batch,
+//! which stays whole.
+//!
+//! From the trigger to the reader:
+//!
+//! 1. [`schedule`](super::schedule) finds that the plan has work, and begins a rewrite.
+//! 2. [`compact`] writes a new archive without the superseded records, and commits it.
+//! 3. Each replica [fetches the chunks](crate::chunks) of that archive, and then purges the archived entries from its
+//!    journal.
+//! 4. [`LogView::read`](quipu_state::log::LogView::read) serves these offsets from the archive, and skips the gaps.
 //!
 //! A *tombstone* is a record with a key and no value. It supersedes the older records of its key like any other. A later
 //! compaction removes the tombstone itself, after readers have had `delete_retention_ms` to see it.
@@ -48,6 +57,7 @@ pub(super) async fn compact(
     commit(rewrite, &outcome).await
 }
 
+/// Step 1 of [`compact`].
 async fn map_newest_offsets(rewrite: &mut Rewrite<'_, '_>, new: Range<Offset>) -> Result<KeyMap, ArchiveError> {
     let archives = rewrite.archives;
     let salt = archives.context.environment().random.next();
@@ -66,6 +76,7 @@ async fn map_newest_offsets(rewrite: &mut Rewrite<'_, '_>, new: Range<Offset>) -
     Ok(keys)
 }
 
+/// Step 2 of [`compact`].
 async fn copy_survivors(
     rewrite: &mut Rewrite<'_, '_>,
     keys: KeyMap,
@@ -85,7 +96,7 @@ async fn copy_survivors(
         let survivors;
         (survivors, filter) = archives.compute(move || (filter.apply(&batches), filter)).await?;
         match extent {
-            Some(extent) if survivors.is_unchanged && is_worth_keeping(extent, rewrite.writer.extent_bytes()) => {
+            Some(extent) if survivors.is_unchanged && can_reuse(extent, rewrite.writer.extent_bytes()) => {
                 rewrite.writer.keep(extent).await?;
             }
             _ => rewrite.writer.add(&survivors.batches, span).await?,
@@ -96,12 +107,13 @@ async fn copy_survivors(
     Ok(filter.into_outcome())
 }
 
-/// Returns false for an unchanged extent that is copied nevertheless. An object is brought back to the replicas, and a
-/// small extent is merged with its neighbors. New extents have `extent_bytes`.
-fn is_worth_keeping(extent: &Extent, extent_bytes: u64) -> bool {
+/// Returns true if an unchanged extent can go into the new archive without being copied. It cannot if it is an object,
+/// which is brought back to the replicas, or if it is under half of `extent_bytes`, and is merged with its neighbors.
+fn can_reuse(extent: &Extent, extent_bytes: u64) -> bool {
     extent.object.is_none() && extent.span.bytes >= extent_bytes / 2
 }
 
+/// Step 3 of [`compact`].
 async fn commit(mut rewrite: Rewrite<'_, '_>, outcome: &CompactionOutcome) -> Result<(), ArchiveError> {
     let mut archive = rewrite.finish().await?;
     let now = rewrite.log.times_of(None)?.log;

@@ -48,7 +48,8 @@ impl SurvivorFilter {
             }
             match batch::retain(batch, self.max_batch_bytes, |record| self.keeps(record)) {
                 Ok(filtered) => survivors.extend(filtered),
-                // The batch cannot be rewritten, and stays whole. Its values would come back without their tombstones.
+                // The batch cannot be rewritten, and stays whole. It may contain deleted values, so all later
+                // tombstones have to stay too.
                 Err(_) => {
                     self.tombstones.keep_all();
                     survivors.push(batch.clone());
@@ -62,8 +63,9 @@ impl SurvivorFilter {
         CompactionOutcome { compacted_end: self.keys.end(), tombstones: self.tombstones }
     }
 
-    /// Returns true for a marker of a transaction before the last offset. The archive has no aborted records, so no reader
-    /// needs it.
+    /// Returns true for the commit or abort marker of a transaction, unless it is the last batch. A rewrite reads only
+    /// committed records, so the archive has no aborted ones, and no reader needs these markers. The placeholders for
+    /// lost records are control batches too, but have to stay.
     fn is_obsolete_marker(&self, batch: &Bytes) -> bool {
         let Ok(header) = BatchHeader::parse_sparse(batch) else { return false };
         header.kind == BatchKind::Control && header.end() < self.keys.end() && !Marker::is_loss(batch)
@@ -94,7 +96,9 @@ impl CompactionOutcome {
         archive.end = archive.end.max(end);
         let compaction = archive.compaction.get_or_insert_default();
         compaction.compacted_end = end;
+        // Readers have to expect gaps up to here.
         compaction.gaps_end = compaction.gaps_end.max(end);
+        // A reader that is before this offset may have missed a removed tombstone.
         compaction.tombstones_from = compaction.tombstones_from.max(removed_end);
         self.tombstones.update_marks(&mut archive.tombstones, self.compacted_end, now);
     }

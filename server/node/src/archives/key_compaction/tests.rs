@@ -153,9 +153,9 @@ fn extent_is_kept_if_it_loses_nothing_and_is_local_and_at_least_half_full() {
     assert!(filter.apply(&batches[..1]).is_unchanged);
     assert!(!filter.apply(&batches[1..2]).is_unchanged);
 
-    assert!(is_worth_keeping(&local_extent(0..2), 200));
-    assert!(!is_worth_keeping(&local_extent(0..2), 202));
-    assert!(!is_worth_keeping(&stored_extent(0..2, "object"), 200));
+    assert!(can_reuse(&local_extent(0..2), 200));
+    assert!(!can_reuse(&local_extent(0..2), 202));
+    assert!(!can_reuse(&stored_extent(0..2, "object"), 200));
 }
 
 #[test]

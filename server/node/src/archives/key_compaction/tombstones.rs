@@ -1,8 +1,8 @@
 //! The expiry of tombstones. Does no I/O.
 //!
-//! The retention of a tombstone begins with the first compaction that reaches it. That compaction leaves a *mark* in the
-//! archive: "the tombstones before this offset were compacted at this time". Once a mark is older than
-//! `delete_retention_ms`, the plan declares the tombstones before it expired.
+//! The retention of a tombstone begins with the first compaction that reaches it, not counting one in which it is the
+//! last record. That compaction leaves a *mark* in the archive: "the tombstones before this offset were compacted at
+//! this time". Once a mark is older than `delete_retention_ms`, the plan declares the tombstones before it expired.
 
 use quipu_formats::stored::TombstoneMark;
 use quipu_protocol::{Offset, Timestamp, point};
@@ -14,6 +14,7 @@ pub(super) const MAX_MARKS: usize = 32;
 pub(super) struct Tombstones {
     /// Offset before which tombstones have outlived their retention.
     expired: Offset,
+    /// True after a batch that cannot be filtered. Removing a later tombstone could revive a value in that batch.
     keeps_all: bool,
     /// Offset after the last tombstone that was removed.
     removed_end: Offset,

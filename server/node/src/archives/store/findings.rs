@@ -1,6 +1,7 @@
-//! The problems that this node has found in the object store, and the suspicions that it has yet to look into.
+//! The problems that this node has found in the object store, and the *suspects*: objects that a reader could not read.
 //!
-//! A read that fails only reports its object here. The [watch](crate::tiers) then finds out if that is lost.
+//! A read that fails only reports its object as a suspect. The [watch](crate::tiers) then searches the log's objects,
+//! and finds out if the suspect is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +14,7 @@ use super::objects::{LostObject, ranges_of};
 #[derive(Default)]
 pub(crate) struct Findings {
     state: Mutex<Found>,
+    /// Notified when a suspect is added.
     suspicion: Notify,
 }
 
@@ -20,10 +22,11 @@ pub(crate) struct Findings {
 struct Found {
     /// Reason why the store could not be used at the last attempt.
     store_problem: Option<String>,
-    /// Each list is sorted by offset, and not empty.
+    /// The lost objects of each log. Each list is sorted by offset, and not empty.
     lost: BTreeMap<LogId, Vec<LostObject>>,
     /// Names of objects that could not be read.
     suspects: BTreeMap<LogId, BTreeSet<String>>,
+    /// The logs whose last search has ended at an obstacle.
     obstacles: BTreeMap<LogId, Obstacle>,
 }
 
@@ -31,11 +34,12 @@ struct Found {
 #[derive(Clone)]
 pub(crate) struct Obstacle {
     pub(crate) reason: String,
-    /// The suspects of the search that has met it.
+    /// The suspects of the search that ended at this obstacle. The next search has to read them again.
     pub(crate) suspects: BTreeSet<String>,
 }
 
 impl Findings {
+    /// Returns the reason why the store cannot be used, or else the reason of any obstacle.
     pub(crate) fn store_problem(&self) -> Option<String> {
         let state = self.state.lock();
         let obstacle = || state.obstacles.values().next().map(|obstacle| obstacle.reason.clone());
@@ -54,7 +58,8 @@ impl Findings {
         with_losses.chain(with_obstacles).collect()
     }
 
-    /// Returns true if the store has had no problem before.
+    /// Records why the store cannot be used, or with `None` that it can. Returns true if no problem was recorded
+    /// before.
     pub(crate) fn set_store_problem(&self, problem: Option<String>) -> bool {
         let before = std::mem::replace(&mut self.state.lock().store_problem, problem);
         before.is_none()
@@ -79,7 +84,8 @@ impl Findings {
         self.state.lock().lost.iter().map(|(log, lost)| (*log, ranges_of(lost))).collect()
     }
 
-    /// The lost offsets around the object `name`, if that is known to be lost.
+    /// Returns the range of consecutive lost offsets that includes the object `name`; `None` if the object is not known
+    /// to be lost.
     pub(in crate::archives) fn lost_around(&self, log: LogId, name: &str) -> Option<OffsetRange> {
         let state = self.state.lock();
         let lost = state.lost.get(&log)?;

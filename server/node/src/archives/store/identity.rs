@@ -7,8 +7,9 @@
 //! An empty mount point or a mistyped bucket lacks that object, and a node with another key cannot read it. Such a
 //! node neither uploads nor deletes, and calls no record lost.
 //!
-//! An identity is never changed or deleted, since a recovered cluster shares it with its original. A new key or an
-//! adoption gives the store a further one. That also tells the store from all copies that were made of it before.
+//! An identity is never changed or deleted, since a recovered cluster shares it with its original. A new key or `quipu
+//! tier adopt` adds a further identity to the store. Copies of the store that were made earlier lack the new identity,
+//! so they are recognized as outdated.
 //!
 //! A node states its view of the store as a *claim*. Its [`Witnesses`] check the claim with their own access and keys.
 //!
@@ -39,8 +40,9 @@ const MAX_CLAIMED_OBJECTS: usize = 64;
 /// Number of objects that a node looks for at a time.
 const LOOKUPS_AT_ONCE: usize = 8;
 
-/// Longest time in which a node checks a claim, and the longest wait for its answer.
+/// Longest time that a node spends on checking a claim.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
+/// Longest wait for a witness's answer. It exceeds [`CHECK_TIMEOUT`], so that a witness can report its own timeout.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Succeeds if `store` is the one with this `id`, and its keys can read it.
@@ -65,7 +67,8 @@ fn content_of(id: StoreId) -> Bytes {
 }
 
 impl Archives {
-    /// Id of the cluster's store, by the local copy of the catalog.
+    /// Id of the cluster's store, according to the local replica of the catalog. `None` if that knows no store, or does
+    /// not run.
     pub(crate) fn store_id(&self) -> Option<StoreId> {
         self.catalog.view(Catalog::store).flatten()
     }
@@ -101,7 +104,8 @@ impl Archives {
         };
         self.confirm(witnesses, StoreClaim { store: id.get(), ..StoreClaim::default() }).await?;
         if self.is_identity_unprotected(id).await {
-            // From then on, a node without a key can upload no more.
+            // The new identity is encrypted. A node without a key cannot read it, and so can no longer upload plain
+            // objects.
             return self.establish_identity(witnesses, Some(id)).await;
         }
         Ok(id)
@@ -121,7 +125,8 @@ impl Archives {
         Ok(())
     }
 
-    /// Checks that `witnesses` lack the last of these `objects` too. An outdated copy of a store would lack the newest ones.
+    /// Checks that `witnesses` also lack these `objects`. Only the last [`MAX_CLAIMED_OBJECTS`] are checked: a store
+    /// that is an outdated copy lacks the newest objects.
     pub(crate) async fn confirm_absent(
         &self,
         witnesses: &Witnesses,
@@ -162,7 +167,8 @@ impl Archives {
             store.delete(&name_of(candidate)).await?;
             return Err(error);
         }
-        // After an error the candidate may be recorded all the same, so that its object has to stay.
+        // The catalog may record the candidate even if this call fails, so the candidate's object is not deleted on an
+        // error.
         let change = SetStore { id: candidate.get(), former: former.map_or(0, StoreId::get) };
         self.catalog.change_and_wait(Command::SetStore(change)).await?;
         if self.store_id() != Some(candidate) {

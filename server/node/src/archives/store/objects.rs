@@ -17,8 +17,8 @@ use crate::archives::index::Extent;
 /// Number of objects that are read at a time.
 const READS_AT_ONCE: usize = 4;
 
-/// Number of listings that have to lack an object. A share that was unmounted during one of them may be back by the
-/// time that its identity is read.
+/// Number of listings that have to lack an object before it counts as missing. One is not enough: a network share may
+/// be unmounted during the listing, and be back when the store's identity is checked.
 const LISTINGS: usize = 2;
 
 /// An extent in the store.
@@ -26,9 +26,9 @@ const LISTINGS: usize = 2;
 pub(crate) struct StoredObject {
     pub(crate) name: String,
     pub(crate) hash: Digest,
-    /// Offsets of its batches.
+    /// Offsets of the object's batches.
     pub(crate) offsets: Range<u64>,
-    /// Its first offset that is not trimmed.
+    /// First offset of the object that is not trimmed.
     pub(crate) kept_from: u64,
     pub(crate) bytes: u64,
 }
@@ -37,7 +37,7 @@ pub(crate) struct StoredObject {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LostObject {
     pub(crate) object: StoredObject,
-    /// False if it is missing.
+    /// True if the object exists with wrong content, false if it is missing.
     pub(crate) is_damaged: bool,
 }
 
@@ -53,14 +53,14 @@ pub(crate) fn objects_from(extents: &[Extent], start: Offset) -> Vec<StoredObjec
     objects
 }
 
-/// Returns those of `objects` that the store `id` lacks. Fails if `store` is another one.
+/// Returns the `objects` that the store lacks. If any are missing, fails unless `store` has the identity `id`.
 pub(crate) async fn find_missing(
     store: &Store,
     id: StoreId,
     mut objects: Vec<StoredObject>,
 ) -> Result<Vec<LostObject>, ArchiveError> {
     for _ in 0..LISTINGS {
-        let present = list_beside(store, &objects).await?;
+        let present = list_directories_of(store, &objects).await?;
         objects.retain(|object| !present.contains(&object.name));
         if objects.is_empty() {
             break;
@@ -124,7 +124,7 @@ async fn read(store: &Store, object: StoredObject) -> Result<ReadOutcome, StoreE
 }
 
 /// The full names of everything in the directories of `objects`.
-async fn list_beside(store: &Store, objects: &[StoredObject]) -> Result<BTreeSet<String>, StoreError> {
+async fn list_directories_of(store: &Store, objects: &[StoredObject]) -> Result<BTreeSet<String>, StoreError> {
     let paths = objects.iter().filter_map(|object| object.name.rsplit_once('/'));
     let directories: BTreeSet<&str> = paths.map(|(directory, _)| directory).collect();
     let mut names = BTreeSet::new();

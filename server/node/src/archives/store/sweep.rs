@@ -4,8 +4,9 @@
 //!   logs/CLUSTER/LOG/REWRITE-OFFSET
 //! ```
 //!
-//! A cluster writes and deletes only below its own id. A later archive has only objects of this one, and of later
-//! rewrites. So a sweep is safe however late it is, even on a node that has lost its leadership.
+//! A *sweep* deletes the objects that a committed archive does not name. A cluster writes and deletes only below its
+//! own id. Later archives name only objects of that archive, and objects of later rewrites, which the sweep spares. So
+//! a sweep is safe however late it runs, even on a node that has lost its leadership.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +22,8 @@ use crate::archives::error::ArchiveError;
 use crate::archives::index::Extent;
 use crate::archives::{Archives, CHECK_INTERVAL, MAX_RETRY_DELAY};
 
-/// One in so many rewrites lists the objects without a reason: a write of a former leader may have arrived late.
+/// Interval, in rewrites, at which a sweep lists the log's directory even if no leftovers are expected. An upload of a
+/// former leader may have arrived late.
 const REWRITES_PER_LISTING: u64 = 256;
 
 /// Longest pause between two searches for deleted logs. After a deletion, the pauses double up to it.
@@ -85,18 +87,19 @@ impl Archives {
     /// Deletes the objects of deleted logs, while this node leads the catalog.
     pub(in crate::archives) async fn sweep_deleted_logs(&self) {
         let clock = self.context.clock();
-        let mut seen = None;
+        let mut seen_deletions = None;
         let mut pause = CHECK_INTERVAL;
-        let mut due = Duration::ZERO;
+        let mut next_search = Duration::ZERO;
         while self.has_store() {
             clock.sleep(CHECK_INTERVAL).await;
+            // The number of logs that were ever deleted; `None` unless this node leads the catalog.
             let deletions = self.catalog.replica().filter(Group::leads).map(|replica| replica.view(Catalog::deletions));
-            if deletions != seen {
-                seen = deletions;
+            if deletions != seen_deletions {
+                seen_deletions = deletions;
                 pause = CHECK_INTERVAL;
-                due = Duration::ZERO;
+                next_search = Duration::ZERO;
             }
-            if deletions.is_none_or(|count| count == 0) || clock.monotonic() < due {
+            if deletions.is_none_or(|count| count == 0) || clock.monotonic() < next_search {
                 continue;
             }
             let longest_pause = match self.delete_deleted_logs().await {
@@ -107,7 +110,7 @@ impl Archives {
                 }
             };
             pause = longest_pause.min(pause * 2);
-            due = clock.monotonic() + pause;
+            next_search = clock.monotonic() + pause;
         }
     }
 
@@ -135,14 +138,16 @@ impl Archives {
     }
 }
 
-/// The names of those objects of `extents` that are in `directory`, as a listing returns them.
+/// Returns the names of the objects of `extents` that are in `directory`, without that prefix, as a listing returns
+/// them.
 fn names_in(directory: &str, extents: &[Extent]) -> BTreeSet<String> {
     let objects = extents.iter().filter_map(|extent| extent.object.as_deref());
     let names = objects.filter_map(|object| object.strip_prefix(directory)?.strip_prefix('/'));
     names.map(str::to_owned).collect()
 }
 
-/// The `candidates` that no archive will name again, since `rewrite` has committed one with the `used` objects.
+/// Returns the `candidates` that no archive will name again, given that `rewrite` has committed an archive with the
+/// `used` objects. Objects of later rewrites, and names that are not those of extents, are spared.
 fn unused_after(rewrite: RewriteId, mut candidates: BTreeSet<String>, used: &BTreeSet<String>) -> BTreeSet<String> {
     candidates.retain(|name| writer_of(name).is_some_and(|writer| writer <= rewrite) && !used.contains(name));
     candidates

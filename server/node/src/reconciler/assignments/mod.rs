@@ -71,7 +71,8 @@ impl Assignments {
         }
     }
 
-    /// Applies the present configuration of a log to its replica. A sleeping one checks if a move needs it.
+    /// Passes the present configuration of a log to its running replica. For a sleeping replica, schedules a check if
+    /// the log moves or has background work.
     fn apply_settings(&self, catalog: &Group<Catalog>, key: ReplicaKey) {
         let entry = |catalog: &Catalog| catalog.logs().get(&key.group).map(|log| (log.config, log.moving.is_some()));
         let Some((config, is_moving)) = catalog.view(entry) else { return };
@@ -109,8 +110,8 @@ impl Assignments {
     }
 }
 
-/// Changes that the node `here` has to make on this disk, for the groups in `scope`, while
-/// `running` run.
+/// Returns the replicas that the node `here` has to start and stop on `disk`, among the groups in `scope`. `running`
+/// has its present replicas.
 fn changes(
     catalog: &Catalog,
     here: NodeId,
@@ -119,8 +120,8 @@ fn changes(
     scope: &Scope,
 ) -> Changes {
     if !catalog.has_disk(here, disk) {
-        // Stopped replicas are removed with their data. But if another disk has replaced this
-        // one, the node ends and keeps everything.
+        // The catalog does not know this disk as the node's, so nothing is started. Nothing is stopped either, since
+        // that would remove data: a node whose disk was replaced ends and keeps everything.
         return Changes::default();
     }
     let groups: BTreeSet<LogId> = match scope {
@@ -130,9 +131,9 @@ fn changes(
     let mut changes = Changes::default();
     for id in groups {
         let wanted = catalog.logs().get(&id).and_then(|log| log.replica_on(here));
-        let runs = running.get(&id).copied();
-        if runs != wanted {
-            if runs.is_some() {
+        let present = running.get(&id).copied();
+        if present != wanted {
+            if present.is_some() {
                 changes.surplus.push(id);
             }
             if let Some(replica) = wanted {

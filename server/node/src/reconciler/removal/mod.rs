@@ -36,8 +36,10 @@ use crate::chunks::ChunkReplication;
 use crate::context::NodeContext;
 use crate::table::{ReplicaTable, RunState};
 
+/// The progress of removals, shared with their tasks.
 #[derive(Default)]
 struct Keys {
+    /// Replicas whose removal task runs.
     under_way: BTreeSet<ReplicaKey>,
     /// Replicas whose removal has failed, until the next pass.
     failed: BTreeSet<ReplicaKey>,
@@ -51,13 +53,14 @@ pub(super) struct Removals {
     chunk_replication: Arc<ChunkReplication>,
     #[new(default)]
     keys: Arc<Mutex<Keys>>,
-    /// True once the rows from before the start have been checked.
+    /// True once the metadata store has been searched for rows of replicas that were removed before this start.
     #[new(default)]
     rows_checked: bool,
 }
 
 impl Removals {
-    /// Removes `key` permanently, after it has stopped.
+    /// Starts a task that shuts down the `running` replica, if one is given, and then removes all data of `key`. Does
+    /// nothing if such a task runs already.
     pub(crate) fn remove(&self, catalog: &Group<Catalog>, key: ReplicaKey, running: Option<RunState>) {
         if !self.keys.lock().under_way.insert(key) {
             return;
@@ -74,8 +77,9 @@ impl Removals {
                 replica.shutdown().await;
             }
             peers.forget_replica(key);
-            let forgotten = forget(&catalog, &journal, &*kv, key).await;
-            // The chunks of a log that lives on elsewhere can go only now.
+            let forgotten = remove_data(&catalog, &journal, &*kv, key).await;
+            // If the log still exists on other nodes, its chunks can be removed only after the replica has left the
+            // journal.
             chunk_replication.chunks().check_soon(key.group);
             let mut keys = keys.lock();
             keys.under_way.remove(&key);
@@ -127,13 +131,16 @@ fn is_obsolete(catalog: &Catalog, here: NodeId, disk: Incarnation, key: ReplicaK
     catalog.is_deleted(key.group) || (catalog.has_disk(here, disk) && catalog.has_allotted(key.replica) && is_unwanted)
 }
 
-async fn forget(catalog: &Group<Catalog>, journal: &Journal, kv: &dyn Kv, key: ReplicaKey) -> io::Result<()> {
+/// Removes the rows of `key` from the metadata store, and retires it in the journal. First makes the catalog's state
+/// durable, which says that the replica is obsolete.
+async fn remove_data(catalog: &Group<Catalog>, journal: &Journal, kv: &dyn Kv, key: ReplicaKey) -> io::Result<()> {
     // A repetition writes nothing to the journal once the replica is retired: the disk may be full.
     let is_in_journal = journal.replica(key).is_some();
     if is_in_journal {
         catalog.persist_state().await?;
     }
-    // On a full disk, the store may accept no writes until the retirement has freed space.
+    // An error is returned only after the retirement: on a full disk, the store may accept no writes until the
+    // retirement has freed space.
     let rows_removed = machine::remove(kv, key).map_err(io::Error::other);
     if is_in_journal {
         log_store::retire(journal, key).await?;
