@@ -20,7 +20,8 @@ pub fn quoted(word: &str) -> String {
     if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
-/// Returns `quipu VERB NAMES FLAGS` for a shell. No name is taken for a flag.
+/// Returns `quipu VERB NAMES FLAGS` for a shell. If a name starts with a dash, the form is `quipu VERB FLAGS -- NAMES`,
+/// so that the name is not parsed as a flag.
 pub fn command_line(verb: &str, names: &[&str], flags: &str) -> String {
     let words = names.iter().map(|name| quoted(name)).collect::<Vec<_>>().join(" ");
     let looks_like_flag = names.iter().any(|name| name.starts_with('-'));

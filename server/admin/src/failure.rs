@@ -62,12 +62,12 @@ impl Failure {
 
     /// Puts `what` and a colon in front of the message, as context.
     pub fn context(self, what: impl Display) -> Self {
-        let longer = |message: String| format!("{what}: {message}");
+        let with_context = |message: String| format!("{what}: {message}");
         match self {
-            Self::Refused(message) => Self::Refused(longer(message)),
-            Self::Usage(message) => Self::Usage(longer(message)),
-            Self::OutcomeUnknown(message) => Self::OutcomeUnknown(longer(message)),
-            Self::Unavailable(message) => Self::Unavailable(longer(message)),
+            Self::Refused(message) => Self::Refused(with_context(message)),
+            Self::Usage(message) => Self::Usage(with_context(message)),
+            Self::OutcomeUnknown(message) => Self::OutcomeUnknown(with_context(message)),
+            Self::Unavailable(message) => Self::Unavailable(with_context(message)),
             Self::OutputClosed => Self::OutputClosed,
         }
     }
@@ -82,7 +82,8 @@ impl Failure {
         Self::from_read(&error, error.is_retryable())
     }
 
-    /// Failure of a call that may have changed something. The SDK classifies its error.
+    /// Classifies the error of a call that may have changed something. `retryable` and `no_side_effects` are the
+    /// answers of the error's `is_retryable` and `has_no_side_effects`.
     fn from_change(error: &(dyn Error + 'static), retryable: bool, no_side_effects: bool) -> Self {
         let message = with_causes(error);
         if !no_side_effects {
@@ -114,7 +115,8 @@ pub fn with_causes(error: &(dyn Error + 'static)) -> String {
     message
 }
 
-/// Errors of standard output only: other I/O uses [`Failure::system`].
+/// Converts an error of standard output, where a broken pipe is not a failure. Use [`Failure::system`] for all other
+/// I/O.
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         match error.kind() {
@@ -145,7 +147,7 @@ impl From<TrimError> for Failure {
     }
 }
 
-/// Converts errors of the SDK, which classify themselves.
+/// Implements `From` for each listed error type, with the conversion that follows the semicolon.
 macro_rules! from_errors {
     ($($error:ty),*; $convert:expr) => {$(
         impl From<$error> for Failure {

@@ -15,7 +15,7 @@ pub enum Since {
 }
 
 impl Since {
-    /// Returns the time.
+    /// Returns the absolute time. A duration is counted back from `now`.
     pub fn timestamp(self, now: Timestamp) -> Timestamp {
         match self {
             Self::At(timestamp) => timestamp,
@@ -30,22 +30,22 @@ impl Since {
 /// Error of a text that is neither a time nor a duration before now.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub enum InvalidSince {
-    /// It begins with a minus, and no duration follows.
+    /// The text begins with a minus, but no duration follows.
     #[error("expected a duration such as -5m: {0}")]
     Duration(humantime::DurationError),
-    /// It is a number with too many digits.
+    /// The text is a number with too many digits.
     #[error("expected at most {} ms since 1970", i64::MAX)]
     Milliseconds,
-    /// Its offset from UTC is invalid.
+    /// The offset from UTC is invalid.
     #[error("{}", EXPECTED_TIME)]
     Offset,
-    /// Its date or its time of day is invalid.
+    /// The date or the time of day is invalid.
     #[error("{expected}: {0}", expected = EXPECTED_TIME)]
     Time(humantime::TimestampError),
-    /// It lies before 1970.
+    /// The time is before 1970.
     #[error("expected a time from 1970 on")]
     TooEarly,
-    /// Its milliseconds do not fit into a timestamp.
+    /// The milliseconds since 1970 do not fit into a timestamp.
     #[error("the time is too far in the future")]
     TooLate,
 }
@@ -76,15 +76,17 @@ impl FromStr for Since {
     }
 }
 
-/// Splits a time from its offset from UTC in milliseconds: `Z`, `+01:00`, `+0100` or `+01`. `None`
-/// if the offset is invalid.
+/// Splits `text` into the local time and its offset from UTC, in milliseconds. The offset is written as `Z`, `+01:00`,
+/// `+0100` or `+01`, and is 0 if it is absent. Returns `None` if the offset is invalid.
 fn split_offset(text: &str) -> Option<(&str, i64)> {
-    let Some(time) = text.find(['T', ' ']) else { return Some((text, 0)) };
+    let Some(time_index) = text.find(['T', ' ']) else { return Some((text, 0)) };
     if let Some(utc) = text.strip_suffix(['Z', 'z']) {
         return Some((utc, 0));
     }
-    let Some(at) = text[time..].find(['+', '-']).map(|at| time + at) else { return Some((text, 0)) };
-    let digits = text[at + 1..].replacen(':', "", 1);
+    // The search for the sign starts behind the date, which contains dashes itself.
+    let Some(sign_in_time) = text[time_index..].find(['+', '-']) else { return Some((text, 0)) };
+    let sign_index = time_index + sign_in_time;
+    let digits = text[sign_index + 1..].replacen(':', "", 1);
     if !matches!(digits.len(), 2 | 4) || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
@@ -95,7 +97,7 @@ fn split_offset(text: &str) -> Option<(&str, i64)> {
         return None;
     }
     let offset = (hours * 60 + minutes) * 60_000;
-    Some((&text[..at], if text[at..].starts_with('-') { -offset } else { offset }))
+    Some((&text[..sign_index], if text[sign_index..].starts_with('-') { -offset } else { offset }))
 }
 
 #[cfg(test)]

@@ -53,7 +53,8 @@ pub fn disk_shortage(node: &NodeStatus) -> Option<String> {
     Some(format!("node {} is too full for {what}: {why}{inodes}", node.id))
 }
 
-/// One sentence for each range of lost records, with the name of its log.
+/// Returns the name of the log and a sentence for each range of records that the object store has lost. A range that
+/// several nodes report appears once.
 pub fn archive_losses(nodes: &[NodeStatus]) -> Vec<(String, String)> {
     let reported = nodes.iter().flat_map(|node| &node.archive.lost);
     let ranges: BTreeSet<(&str, u64, u64)> = reported.map(|lost| (lost.log.as_str(), lost.start, lost.end)).collect();
@@ -63,22 +64,23 @@ pub fn archive_losses(nodes: &[NodeStatus]) -> Vec<(String, String)> {
     ranges.into_iter().map(describe).collect()
 }
 
-/// Describes a node that cannot read what another one would upload, if there is one.
+/// Describes the first running node that could not read another node's uploads, because it has no object store or lacks
+/// the encryption key.
 pub fn archive_mismatch(nodes: &[NodeStatus]) -> Option<String> {
     let running = || nodes.iter().filter(|node| node.state != NodeState::Down);
     for writer in running().filter(|node| node.archive.has_store) {
         for reader in running() {
-            let its_keys = &reader.archive.keys;
+            let reader_keys = &reader.archive.keys;
             let key = writer.archive.keys.first();
             let reader_id = reader.id;
             let writer_id = writer.id;
             if !reader.archive.has_store {
                 return Some(format!("node {reader_id} has no archive.store, and node {writer_id} has one"));
             }
-            if key.is_some() && its_keys.is_empty() {
+            if key.is_some() && reader_keys.is_empty() {
                 return Some(format!("node {reader_id} has no archive.key_file, and node {writer_id} has one"));
             }
-            if key.is_some_and(|key| !its_keys.contains(key)) {
+            if key.is_some_and(|key| !reader_keys.contains(key)) {
                 return Some(format!(
                     "the archive.key_file of node {reader_id} lacks the first key of node {writer_id}"
                 ));
@@ -88,7 +90,7 @@ pub fn archive_mismatch(nodes: &[NodeStatus]) -> Option<String> {
     None
 }
 
-/// Describes the end of a certificate; `None` if it is far away.
+/// Describes when a certificate expires, given its `end`. Returns `None` if it is valid for 30 more days or longer.
 pub fn near_end(end: Timestamp, now: Timestamp) -> Option<String> {
     let Ok(left_ms) = u64::try_from(end.get().saturating_sub(now.get())) else { return Some("has expired".to_owned()) };
     let left = Duration::from_millis(left_ms);

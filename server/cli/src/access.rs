@@ -165,8 +165,8 @@ async fn grant(change: &Change, access: &Access) -> Result<(), Failure> {
     let user = &change.user;
     let text = change.text();
     let changed = access.grant(user, &change.permissions()).await?;
-    let done = if changed { format!("granted {text} to {user}") } else { format!("no change: {user} has {text}") };
-    Ok(writeln!(io::stdout(), "{done}")?)
+    let message = if changed { format!("granted {text} to {user}") } else { format!("no change: {user} has {text}") };
+    Ok(writeln!(io::stdout(), "{message}")?)
 }
 
 async fn revoke(change: &Change, access: &Access) -> Result<(), Failure> {
@@ -199,15 +199,16 @@ fn still_allowed(revoked: &[Permission], remaining: &[Permission]) -> Vec<String
     for revoked in revoked {
         let action = revoked.action;
         let pattern = &revoked.pattern;
-        for other in remaining {
-            let extent = if other.allows_all(action, pattern) {
+        for kept in remaining {
+            let partial_prefix = if kept.allows_all(action, pattern) {
                 ""
-            } else if revoked.allows_all(action, &other.pattern) && other.allows_all(action, &other.pattern) {
+            } else if revoked.allows_all(action, &kept.pattern) && kept.allows_all(action, &kept.pattern) {
                 "some logs of "
             } else {
                 continue;
             };
-            sentences.push(format!("still has {other}, which allows {action} on {extent}{:?}", pattern.as_str()));
+            sentences
+                .push(format!("still has {kept}, which allows {action} on {partial_prefix}{:?}", pattern.as_str()));
         }
     }
     sentences

@@ -151,7 +151,8 @@ async fn put(arguments: PutArguments, client: &Client) -> Result<(), Failure> {
     )?)
 }
 
-/// Writes the input to `upload`. Fails unless the input is whole.
+/// Writes the input to `upload`. Fails if the input is known to be incomplete, or if it is empty without
+/// `--allow-empty`.
 async fn copy(arguments: &PutArguments, upload: &mut CheckpointUpload) -> Result<(), Failure> {
     let mut input = Input::open(arguments.file.as_deref(), &arguments.command).await?;
     let bar = transfer_bar::measuring("checkpoint", input.size());
@@ -177,11 +178,11 @@ async fn copy(arguments: &PutArguments, upload: &mut CheckpointUpload) -> Result
 async fn get(arguments: GetArguments, client: &Client) -> Result<(), Failure> {
     let log: LogArgument = arguments.log.parse()?;
     let checkpoints = client.checkpoints(&log);
-    let all = checkpoints.list().await?;
-    let found = all.into_iter().rfind(|checkpoint| arguments.id.is_none_or(|id| id == checkpoint.id.get()));
+    let stored = checkpoints.list().await?;
+    let found = stored.into_iter().rfind(|checkpoint| arguments.id.is_none_or(|id| id == checkpoint.id.get()));
     let checkpoint = found.ok_or_else(|| {
-        let which = arguments.id.map(|id| format!(" {id}: see quipu checkpoint list")).unwrap_or_default();
-        Failure::Refused(format!("{log} has no checkpoint{which}"))
+        let requested_id = arguments.id.map(|id| format!(" {id}: see quipu checkpoint list")).unwrap_or_default();
+        Failure::Refused(format!("{log} has no checkpoint{requested_id}"))
     })?;
     let mut download = checkpoints.download(checkpoint);
     let bar = transfer_bar::measuring("checkpoint", Some(checkpoint.bytes));
@@ -236,7 +237,7 @@ async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure>
 async fn delete(arguments: &DeleteArguments, client: &Client) -> Result<(), Failure> {
     let log = arguments.log.parse::<LogArgument>()?;
     let id = CheckpointId::new(arguments.id);
-    let what = match client.checkpoints(&log).delete(id).await {
+    let outcome = match client.checkpoints(&log).delete(id).await {
         Ok(true) => "deleted",
         Ok(false) => "there is no",
         Err(error @ CheckpointError::NotCommitted { .. }) => {
@@ -244,13 +245,13 @@ async fn delete(arguments: &DeleteArguments, client: &Client) -> Result<(), Fail
         }
         Err(error) => return Err(error.into()),
     };
-    Ok(writeln!(std::io::stdout(), "{what} checkpoint {id} of {log}")?)
+    Ok(writeln!(std::io::stdout(), "{outcome} checkpoint {id} of {log}")?)
 }
 
 async fn abort(arguments: &AbortArguments, client: &Client) -> Result<(), Failure> {
     let log = arguments.log.parse::<LogArgument>()?;
     let id = CheckpointId::new(arguments.id);
-    let what = match client.checkpoints(&log).abort_upload(id).await {
+    let outcome = match client.checkpoints(&log).abort_upload(id).await {
         Ok(true) => "aborted",
         Ok(false) => "there is no",
         Err(error @ CheckpointError::AlreadyCommitted { .. }) => {
@@ -258,7 +259,7 @@ async fn abort(arguments: &AbortArguments, client: &Client) -> Result<(), Failur
         }
         Err(error) => return Err(error.into()),
     };
-    Ok(writeln!(std::io::stdout(), "{what} upload {id} of {log}")?)
+    Ok(writeln!(std::io::stdout(), "{outcome} upload {id} of {log}")?)
 }
 
 /// Returns a text such as `checkpoint 3 at offset 1200, 500 MB`.
@@ -274,7 +275,8 @@ pub(crate) fn of_file(path: &Path, error: CheckpointError) -> Failure {
     }
 }
 
-/// Converts the error of a download. An older checkpoint has another offset, so only the user can choose it instead.
+/// Converts the error of a download. A checkpoint that has lost a chunk is not replaced by an older one automatically,
+/// because the older one has another offset. The user has to choose it.
 fn of_download(error: CheckpointError) -> Failure {
     match error {
         CheckpointError::ChunkMissing { .. } => {
@@ -284,7 +286,7 @@ fn of_download(error: CheckpointError) -> Failure {
     }
 }
 
-/// `transferred_bytes` were sent by a put, or received by a get.
+/// Returns `checkpoint` as JSON. `transferred_bytes` is the number of bytes that a put has sent, or a get has received.
 fn to_json(checkpoint: Checkpoint, transferred_bytes: Option<u64>) -> Value {
     let json = json!({
         "id": checkpoint.id.get(),

@@ -32,7 +32,7 @@ impl ConnectionArguments {
     /// # Errors
     /// [`Failure`] if no cluster is given, or a profile, a certificate or a secret cannot be used.
     pub fn client(&self, environment: &Environment) -> Result<Client, Failure> {
-        // With a shorter limit, the error of the command comes first.
+        // With such a short timeout, the command fails with its own error before a silent cluster would be reported.
         if self.timeout().is_some_and(|timeout| timeout <= silence::SILENT_FOR) {
             let (config, environment) = self.prepare(environment).map_err(connect_failure)?;
             return Ok(Client::new(config, environment)?);
@@ -60,7 +60,8 @@ impl ConnectionArguments {
     }
 }
 
-/// Converts an error of the flags, the variables or the profiles. It is no `From`, because neither type is of this crate.
+/// Converts an error of the flags, the variables or the profiles. This cannot be a `From` implementation, because both
+/// types belong to other crates.
 pub(crate) fn connect_failure(error: ConnectError) -> Failure {
     let message = with_causes(&error);
     if error.is_usage() { Failure::Usage(message) } else { Failure::Refused(message) }

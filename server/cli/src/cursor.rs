@@ -192,7 +192,8 @@ async fn begin_hold(arguments: &HoldArguments, client: &Client) -> Result<(), Fa
         Some(position) => position,
         None => client.offsets(&log, Consistency::Linearizable).await?.start(),
     };
-    // This commit changes nothing else, and fails if the cursor's reader moves it meanwhile.
+    // A hold begins with a commit. This commit repeats the cursor's present values, so it changes nothing else. It
+    // fails if the cursor's reader moves the cursor meanwhile.
     let mut commit = cursor.at(position).expecting(expected).holding(arguments.duration);
     if let Some(CursorDescription { generation, metadata, of, .. }) = found {
         commit = commit.under(generation).with_metadata(metadata);
@@ -207,8 +208,8 @@ async fn begin_hold(arguments: &HoldArguments, client: &Client) -> Result<(), Fa
 
 async fn release(arguments: &ReleaseArguments, client: &Client) -> Result<(), Failure> {
     let (log, name) = names(&arguments.log, &arguments.cursor)?;
-    let what = if client.cursor(&log, &name).release().await? { "no longer holds" } else { "did not hold" };
-    writeln!(std::io::stdout(), "{name} {what} {log}")?;
+    let outcome = if client.cursor(&log, &name).release().await? { "no longer holds" } else { "did not hold" };
+    writeln!(std::io::stdout(), "{name} {outcome} {log}")?;
     Ok(())
 }
 
@@ -265,16 +266,18 @@ async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure>
 async fn delete(arguments: &DeleteArguments, client: &Client) -> Result<(), Failure> {
     let (log, name) = names(&arguments.log, &arguments.cursor)?;
     let deleted = client.cursor(&log, &name).delete().await?;
-    let what = if deleted { "deleted" } else { "there is no cursor" };
-    writeln!(std::io::stdout(), "{what} {name} of {log}")?;
+    let outcome = if deleted { "deleted" } else { "there is no cursor" };
+    writeln!(std::io::stdout(), "{outcome} {name} of {log}")?;
     Ok(())
 }
 
+/// Parses the names of a log and of a cursor in it.
 fn names(log: &str, cursor: &str) -> Result<(LogArgument, CursorName), Failure> {
     Ok((log.parse()?, cursor.parse()?))
 }
 
-/// `position` is null until the first commit, and `lag` if the position belongs to another log.
+/// Returns `cursor` as JSON. `position` is null until the first commit. `lag` is null if there is no position, or if
+/// the position belongs to another log.
 fn to_json(cursor: &CursorDescription) -> Value {
     let json = json!({
         "cursor": cursor.name.as_str(),

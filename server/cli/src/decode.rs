@@ -61,7 +61,7 @@ impl fmt::Debug for KeySeparator {
 }
 
 impl LineDecoder {
-    /// Maximum length of a line whose record some log accepts, in bytes.
+    /// Returns the maximum length of a line, in bytes. No log could accept the record of a longer line.
     pub(crate) const fn max_line_bytes(&self) -> usize {
         match self.format {
             LineFormat::Raw => ProducerConfig::MAX_BATCH_BYTES,
@@ -108,10 +108,10 @@ struct JsonRecord {
     value: Option<Base64>,
     #[serde(default)]
     headers: Vec<JsonHeader>,
-    /// The log assigns a new one.
+    /// Accepted and ignored, because the log assigns a new offset.
     #[serde(default, rename = "offset")]
     _offset: IgnoredAny,
-    /// Printed by `quipu group join`.
+    /// Accepted and ignored. `quipu group join` and reads of topics print this field.
     #[serde(default, rename = "log")]
     _log: IgnoredAny,
 }

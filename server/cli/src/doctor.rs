@@ -69,6 +69,7 @@ impl DoctorArguments {
         });
         let printed =
             if self.json { output::print_json(&json!({ "findings": findings })) } else { print(&survey, &findings) };
+        // Findings determine the exit code even if they could not be printed.
         match findings.len() {
             0 => Ok(printed?),
             count => Err(Failure::Refused(counted(count as u64, "finding", "findings"))),

@@ -7,16 +7,20 @@ use serde_json::{Value, json};
 /// Describes the present or last hold of a cursor, if it has one.
 pub(crate) fn describe(cursor: &CursorDescription) -> Option<String> {
     let (_, sentence) = words(cursor.hold?.state);
-    Some(until(cursor).map_or_else(|| sentence.to_owned(), |until| format!("{sentence} {}", until_text(until))))
+    match until(cursor) {
+        Some(end) => Some(format!("{sentence} {}", until_text(end))),
+        None => Some(sentence.to_owned()),
+    }
 }
 
+/// Returns the time at which the cursor's hold expires without a further commit, or `None` if it has no active hold.
 fn until(cursor: &CursorDescription) -> Option<Timestamp> {
     let hold = cursor.hold.filter(|hold| hold.state == HoldState::Active)?;
     let ms = i64::try_from(hold.duration.as_millis()).unwrap_or(i64::MAX);
     Some(Timestamp::new(cursor.committed_at.get().saturating_add(ms)))
 }
 
-/// Name of a state, and its explanation.
+/// Returns the name of `state`, and a sentence that explains it.
 const fn words(state: HoldState) -> (&'static str, &'static str) {
     match state {
         HoldState::Active => ("active", "it holds the records from there on"),
@@ -30,7 +34,8 @@ const fn words(state: HoldState) -> (&'static str, &'static str) {
 
 /// Returns the state of a cursor's hold as one word.
 pub(crate) fn state_name(cursor: &CursorDescription) -> Option<&'static str> {
-    cursor.hold.map(|hold| words(hold.state).0)
+    let (name, _sentence) = words(cursor.hold?.state);
+    Some(name)
 }
 
 /// Returns the hold of a cursor. `until_ms` is null unless it is active.

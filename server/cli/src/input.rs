@@ -26,12 +26,13 @@ pub(crate) struct Input {
     check: Check,
 }
 
-/// Evidence that an input is whole.
+/// The way to detect that an input is incomplete.
 enum Check {
+    /// Nothing can be checked, as for a pipe, or the program's exit was already checked.
     None,
     /// A regular file, and its metadata before the first read.
     Unchanged(std::fs::File, Box<Metadata>),
-    /// The end of a program.
+    /// The exit status of the program that writes the input. It is awaited at the end of the input.
     Succeeds(BoxFuture<'static, io::Result<ExitStatus>>),
 }
 
@@ -70,6 +71,7 @@ impl Input {
 }
 
 impl Check {
+    /// Returns the check for an open `source`. Only a regular file can be checked.
     fn of(source: &impl AsFd) -> io::Result<Self> {
         let file = std::fs::File::from(source.as_fd().try_clone_to_owned()?);
         let before = file.metadata()?;
@@ -113,6 +115,7 @@ impl AsyncRead for Input {
         ready!(Pin::new(&mut self.bytes).poll_read(cx, buffer))?;
         let is_at_end = has_space && buffer.filled().len() == before;
         let checked = ready!(self.check.poll(cx, is_at_end));
+        // A read that fails must not deliver any bytes.
         if checked.is_err() {
             buffer.set_filled(before);
         }

@@ -10,7 +10,8 @@
 //! Results go to standard output, everything else to standard error.
 #![forbid(unsafe_code)]
 
-/// Returns `$base` with other values in some fields. Only the SDK can write a literal of its descriptions.
+/// Returns `$base` with other values in some fields. Tests need this because the SDK's descriptions are non-exhaustive,
+/// so that only the SDK can write their literals.
 #[cfg(test)]
 macro_rules! changed {
     ($base:expr, $($field:ident = $value:expr),* $(,)?) => {{
@@ -136,8 +137,9 @@ impl ClientCommand {
 
     /// Runs the command against the cluster that `connection` names.
     ///
-    /// Boxed: rustc compiles the body of an `async fn` in the crate that awaits it. That would
-    /// be the program, which waits for the server's crates, and not this one.
+    /// The future is boxed to shorten builds. rustc compiles the body of an `async fn` in the crate that awaits it.
+    /// Without the box, all commands would be compiled in the program's crate, which has to wait for the server's
+    /// crates.
     ///
     /// # Errors
     /// [`Failure`] with the message for the user and the exit code.

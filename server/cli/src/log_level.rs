@@ -30,6 +30,7 @@ pub(crate) struct LogLevelArguments {
     json: bool,
 }
 
+/// The log filter of one node, before and after the command.
 #[derive(Serialize)]
 struct Changed {
     node: u64,
@@ -38,18 +39,18 @@ struct Changed {
 }
 
 pub(crate) async fn run(arguments: &LogLevelArguments, client: &Client) -> Result<(), Failure> {
-    // The client learns the nodes' addresses from this.
+    // The status also gives the client the nodes' addresses, which it needs to reach each of them.
     let status = client.status().await?;
     let nodes: Vec<NodeId> = status.nodes.iter().map(|node| node.id).collect();
-    let is_down = |asked: NodeId| status.nodes.iter().any(|node| node.id == asked && node.state == NodeState::Down);
+    let is_down = |id: NodeId| status.nodes.iter().any(|node| node.id == id && node.state == NodeState::Down);
     let chosen = arguments.node.map(NodeId::new);
     if let Some(node) = chosen.filter(|node| !nodes.contains(node)) {
         let known: Vec<String> = nodes.iter().map(ToString::to_string).collect();
         return Err(Failure::Refused(format!("there is no node {node}: the nodes are {}", known.join(", "))));
     }
-    let asked = nodes.into_iter().filter(|node| chosen.is_none_or(|chosen| chosen == *node));
+    let targets = nodes.into_iter().filter(|node| chosen.is_none_or(|chosen| chosen == *node));
     // A node that is down would delay the others until its timeout.
-    let (unreachable, asked): (Vec<NodeId>, Vec<NodeId>) = asked.partition(|node| is_down(*node));
+    let (unreachable, targets): (Vec<NodeId>, Vec<NodeId>) = targets.partition(|node| is_down(*node));
     for node in unreachable {
         let message = format!("node {node} is down: its log filter is unknown, and was not changed");
         if chosen.is_some() {
@@ -58,7 +59,7 @@ pub(crate) async fn run(arguments: &LogLevelArguments, client: &Client) -> Resul
         report(&message);
     }
     let filter = arguments.filter.as_deref();
-    let answers = asked.iter().map(|node| async { (*node, client.log_filter(*node, filter).await) });
+    let answers = targets.iter().map(|node| async { (*node, client.log_filter(*node, filter).await) });
     let answers: Vec<(NodeId, Result<LogFilterChange, RequestError>)> = futures_util::future::join_all(answers).await;
     let mut changed = Vec::new();
     let mut failure = None;
@@ -67,7 +68,7 @@ pub(crate) async fn run(arguments: &LogLevelArguments, client: &Client) -> Resul
             Ok(LogFilterChange { before, now, .. }) => changed.push(Changed { node: node.get(), before, now }),
             Err(error) => {
                 let message = Failure::from(error).context(format!("node {node}"));
-                // The last failure is that of the command. Earlier ones are only reported.
+                // The command fails with the last failure. Earlier failures are only printed.
                 if let Some(earlier) = &failure {
                     report(Failure::message(earlier).unwrap_or_default());
                 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::report;
 
-/// Pause between two questions to the cluster.
+/// Pause between two requests for the state of the moves.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Number of blocked groups that are named.
@@ -57,7 +57,7 @@ pub(crate) fn to_json(moving: &Move) -> Value {
     })
 }
 
-/// Lines for the groups whose move cannot begin.
+/// Returns a line for each of the first groups whose move cannot begin, and one line that counts the others.
 pub(crate) fn blocked(placement: &PlacementDescription) -> impl Iterator<Item = String> {
     let named = placement.blocked.first.iter().take(NAMED_BLOCKED);
     let unnamed = placement.blocked.count.saturating_sub(named.len() as u64);
@@ -74,25 +74,27 @@ pub(crate) fn spinner() -> ProgressBar {
 
 /// State of a wait.
 pub(crate) enum Progress {
-    /// It continues, with this text on a terminal.
+    /// The wait continues. A terminal shows this text meanwhile.
     Waiting(String),
     Done,
 }
 
-/// Asks for the placement until `look` is done. Reports each obstacle once. Outlasts an unavailable cluster,
-/// as the moves do.
+/// Polls the placement until `check_progress` returns [`Progress::Done`] or fails.
+///
+/// Each obstacle is reported once, when it appears. An unavailable cluster does not end the wait, because it does not
+/// end the moves either.
 pub(crate) async fn wait(
     client: &Client,
     environment: &Environment,
     log: Option<&LogName>,
-    mut look: impl FnMut(&PlacementDescription) -> Result<Progress, Failure>,
+    mut check_progress: impl FnMut(&PlacementDescription) -> Result<Progress, Failure>,
 ) -> Result<(), Failure> {
     let spinner = spinner();
     let mut reported = BTreeSet::new();
     loop {
         let obstacles: Vec<String> = match client.placement().describe(log).await {
             Ok(placement) => {
-                let Progress::Waiting(text) = look(&placement)? else { return Ok(()) };
+                let Progress::Waiting(text) = check_progress(&placement)? else { return Ok(()) };
                 spinner.set_message(text);
                 obstacles_of(&placement, log)
             }
@@ -112,8 +114,8 @@ pub(crate) async fn wait(
 fn obstacles_of(placement: &PlacementDescription, log: Option<&LogName>) -> Vec<String> {
     let mut obstacles = Vec::new();
     for moving in &placement.moves {
-        let is_meant = log.is_none_or(|log| log.as_str() == moving.name);
-        if is_meant && !moving.obstacle.is_empty() {
+        let is_awaited = log.is_none_or(|log| log.as_str() == moving.name);
+        if is_awaited && !moving.obstacle.is_empty() {
             obstacles.push(line(moving));
         }
     }

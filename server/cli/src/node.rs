@@ -87,7 +87,7 @@ pub(crate) struct LeaveArguments {
     no_wait: bool,
 }
 
-/// End of a drain.
+/// The state of a node for which a command waits.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Goal {
     Drained,
@@ -127,27 +127,25 @@ impl NodeCommand {
 }
 
 impl LeaveArguments {
+    /// Waits until the node has reached `goal`, unless `--no-wait` is given. Fails if another command resumes the node.
     async fn wait_until(&self, goal: Goal, client: &Client, environment: &Environment) -> Result<(), Failure> {
         let id = self.node;
-        let done = if goal == Goal::Drained { "drained" } else { "removed" };
+        let goal_name = if goal == Goal::Drained { "drained" } else { "removed" };
         if self.no_wait {
-            return Ok(writeln!(std::io::stdout(), "node {id} is being {done}: see quipu node list")?);
+            return Ok(writeln!(std::io::stdout(), "node {id} is being {goal_name}: see quipu node list")?);
         }
-        let look = |placement: &PlacementDescription| {
+        let check_progress = |placement: &PlacementDescription| {
             let Some(node) = placement.nodes.iter().find(|node| node.id == id) else { return Ok(Progress::Done) };
             match node.phase {
                 NodePhase::Drained if goal == Goal::Drained => Ok(Progress::Done),
                 NodePhase::Active | NodePhase::Drained => Err(Failure::Refused(format!(
-                    "node {id} was not {done}: another command has made it {}",
+                    "node {id} was not {goal_name}: another command has made it {}",
                     phase(node)
                 ))),
                 _ if node.replicas == 0 => Ok(Progress::Waiting(format!("node {id} leaves the voters of the catalog"))),
                 _ => {
-                    let largest = placement
-                        .moves
-                        .iter()
-                        .filter(|moving| moving.from == Some(node.id))
-                        .max_by_key(|moving| moving.bytes);
+                    let outgoing = placement.moves.iter().filter(|moving| moving.from == Some(node.id));
+                    let largest = outgoing.max_by_key(|moving| moving.bytes);
                     let largest = largest
                         .map(|moving| format!("; {}: {}", moving.name, moves::progress(moving)))
                         .unwrap_or_default();
@@ -155,8 +153,8 @@ impl LeaveArguments {
                 }
             }
         };
-        moves::wait(client, environment, None, look).await?;
-        Ok(writeln!(std::io::stdout(), "node {id} is {done}")?)
+        moves::wait(client, environment, None, check_progress).await?;
+        Ok(writeln!(std::io::stdout(), "node {id} is {goal_name}")?)
     }
 }
 
@@ -225,6 +223,8 @@ fn phase(node: &NodePlacement) -> &'static str {
     }
 }
 
+/// Succeeds if every log keeps its majority without `nodes`. With `wait`, repeats the question until that is so, and
+/// reports each new reason against it.
 async fn may_stop(nodes: &[NodeId], wait: bool, client: &Client, environment: &Environment) -> Result<(), Failure> {
     let numbers: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     let subject = format!("{} {}", if nodes.len() == 1 { "node" } else { "nodes" }, numbers.join(", "));
@@ -248,6 +248,7 @@ async fn may_stop(nodes: &[NodeId], wait: bool, client: &Client, environment: &E
     }
 }
 
+/// Lists the `groups` that would lose their majority, each with its reason.
 fn without_majority(groups: &GroupProblems) -> String {
     let mut lines = String::new();
     for group in &groups.first {

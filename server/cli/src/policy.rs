@@ -73,6 +73,7 @@ pub(crate) async fn run(arguments: &PolicyArguments, client: &Client) -> Result<
     Ok(table.write(&mut output::for_people(), "")?)
 }
 
+/// Parses a duration into milliseconds. `off` becomes 0, which disables the rule.
 fn parse_delay(text: &str) -> Result<u64, &'static str> {
     if text == OFF {
         return Ok(0);
@@ -81,6 +82,7 @@ fn parse_delay(text: &str) -> Result<u64, &'static str> {
     ms.filter(|ms| *ms > 0).ok_or("expected a duration from 1s, such as 30m; or off")
 }
 
+/// Parses bytes per second. `off` becomes 0, which means no limit.
 fn parse_rate(text: &str) -> Result<u64, &'static str> {
     if text == OFF {
         return Ok(0);

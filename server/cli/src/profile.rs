@@ -85,25 +85,25 @@ struct JsonProfile<'a> {
 
 impl ProfileCommand {
     pub(crate) fn run(self, connection: &ConnectionArguments) -> Result<(), Failure> {
-        let homeless = || Failure::Refused("there is no place for profiles: set HOME or XDG_CONFIG_HOME".to_owned());
-        let path = profiles::location(|name| std::env::var_os(name)).ok_or_else(homeless)?;
+        let no_home = || Failure::Refused("there is no place for profiles: set HOME or XDG_CONFIG_HOME".to_owned());
+        let path = profiles::location(|name| std::env::var_os(name)).ok_or_else(no_home)?;
         let mut profiles = Profiles::read(&path).map_err(connect_failure)?;
-        let done = match self {
+        let message = match self {
             Self::List(arguments) => return list(&profiles, &arguments),
             Self::Save(SaveArguments { name }) => {
                 let profile = to_save(connection.given())?;
                 if profile.user.is_some() && profile.secret_file.is_none() {
                     report("the profile has a user and no --secret-file: commands need QUIPU_SECRET");
                 }
-                let done = format!("saved profile {name} in {}", path.display());
+                let message = format!("saved profile {name} in {}", path.display());
                 profiles.profiles.insert(name, profile);
-                done
+                message
             }
             Self::Use(UseArguments { name: Some(name), none: false }) if name != NO_PROFILE => {
                 profiles.get(&name).map_err(connect_failure)?;
-                let done = format!("{name} is the default profile");
+                let message = format!("{name} is the default profile");
                 profiles.default = Some(name);
-                done
+                message
             }
             Self::Use(_) => {
                 profiles.default = None;
@@ -112,7 +112,7 @@ impl ProfileCommand {
             Self::Delete(DeleteArguments { name }) => delete(&mut profiles, &name)?,
         };
         write(&profiles, &path)?;
-        writeln!(std::io::stdout(), "{done}")?;
+        writeln!(std::io::stdout(), "{message}")?;
         Ok(())
     }
 }
@@ -121,7 +121,7 @@ impl ProfileCommand {
 fn write(profiles: &Profiles, path: &Path) -> Result<(), Failure> {
     let text = profiles.to_text().map_err(connect_failure)?;
     let failed = |error| Failure::system(format!("write {}", path.display()), &error);
-    // A symbolic link stays one.
+    // If the path is a symbolic link, its target is replaced and the link is kept. A new file cannot be resolved yet.
     let file = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     if let Some(directory) = file.parent() {
         fs::create_dir_all(directory).map_err(failed)?;
@@ -146,7 +146,7 @@ fn to_save(given: Profile) -> Result<Profile, Failure> {
         let message = "there is nothing to save: set --bootstrap, --certs, --user or --secret-file";
         return Err(Failure::Usage(message.to_owned()));
     }
-    // Symbolic links stay: Kubernetes changes their targets when it renews a secret.
+    // Symbolic links are not resolved, because Kubernetes changes their targets when it renews a secret.
     let absolute = |path: Option<PathBuf>| {
         path.map(std::path::absolute).transpose().map_err(|error| Failure::system("make a path absolute", &error))
     };

@@ -129,14 +129,16 @@ pub(crate) async fn run(arguments: ReadArguments, client: &Client, environment: 
     let node = arguments.replica.map(NodeId::new);
     // Log id 0 stands for the present log of that name.
     let after = arguments.at_least.map(|end| Barrier { log: LogId::new(0), end: Offset::new(end) });
+    let start = match arguments.since {
+        Some(since) => ReadFrom::Time(since.timestamp(environment.clock.wall())),
+        None => arguments.from.0,
+    };
+    let consistency = if node.is_some() || arguments.local { Consistency::Local } else { Consistency::Linearizable };
     let config = ReaderConfig::default()
-        .from(match arguments.since {
-            Some(since) => ReadFrom::Time(since.timestamp(environment.clock.wall())),
-            None => arguments.from.0,
-        })
+        .from(start)
         .max_records(arguments.max_records.map(NonZeroU64::get))
         .on_trimmed(arguments.on_trimmed.into())
-        .consistency(if node.is_some() || arguments.local { Consistency::Local } else { Consistency::Linearizable })
+        .consistency(consistency)
         .node(node)
         .after(after)
         .after_wait(arguments.wait)
@@ -155,7 +157,7 @@ pub(crate) async fn run(arguments: ReadArguments, client: &Client, environment: 
                 report(&format!("offsets {unstable} wait for an open transaction: see `quipu transaction list`"));
             }
         }
-        // The name may be that of a topic.
+        // The first read has failed, perhaps because the name belongs to a topic.
         Err(error) => {
             let topic = partitions::instead_of_log(&arguments.name, error, client).await?;
             let flags = [
@@ -168,7 +170,7 @@ pub(crate) async fn run(arguments: ReadArguments, client: &Client, environment: 
                 if printed.is_full {
                     break;
                 }
-                let max_records = config.max_records.map(|most| most - printed.records);
+                let max_records = config.max_records.map(|limit| limit - printed.records);
                 let mut reader = client.reader(partition.log_ref(), config.clone().max_records(max_records))?;
                 let in_partition = |failure: Failure| failure.context(&partition.log);
                 let first = reader.next().await.map_err(|error| in_partition(error.into()))?;
@@ -193,7 +195,8 @@ struct Printed {
 }
 
 impl Printed {
-    /// Prints `next` and the further records of `reader`.
+    /// Prints `next`, the record that was already read, and then the remaining records of `reader`. Stops at
+    /// `--max-bytes`. `partition` is the log's name if a topic is being read.
     async fn print(
         &mut self,
         arguments: &ReadArguments,
@@ -201,11 +204,11 @@ impl Printed {
         mut reader: Reader,
         partition: Option<&LogName>,
     ) -> Result<(), Failure> {
-        // After an error, dropping it prints the earlier records.
+        // If a read fails, the writer is flushed when it is dropped, so the earlier records are still printed.
         let mut output = BufWriter::with_capacity(1 << 16, std::io::stdout().lock());
         while let Some(record) = next {
             self.bytes += size(&record);
-            self.is_full = self.records > 0 && arguments.max_bytes.is_some_and(|most| self.bytes > most.get());
+            self.is_full = self.records > 0 && arguments.max_bytes.is_some_and(|limit| self.bytes > limit.get());
             if self.is_full {
                 break;
             }

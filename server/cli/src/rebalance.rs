@@ -50,10 +50,11 @@ pub(crate) async fn run(
     if arguments.no_wait {
         return Ok(writeln!(std::io::stdout(), "the cluster is being balanced: see quipu rebalance --dry-run")?);
     }
-    print(&wait(client, environment).await?)
+    let final_plan = wait(client, environment).await?;
+    print(&final_plan)
 }
 
-/// Returns the first plan that is empty.
+/// Polls the plan until nothing is left to move, and returns that plan. Fails if the cluster pauses the balancing.
 async fn wait(client: &Client, environment: &Environment) -> Result<RebalancePlan, Failure> {
     let spinner = moves::spinner();
     loop {
@@ -97,9 +98,9 @@ fn print(plan: &RebalancePlan) -> Result<(), Failure> {
         writeln!(output)?;
         steps.write(&mut output, "")?;
     }
-    let more = plan.steps.len().saturating_sub(LISTED_STEPS);
-    if more > 0 {
-        writeln!(output, "and {more} more: see --json")?;
+    let unlisted = plan.steps.len().saturating_sub(LISTED_STEPS);
+    if unlisted > 0 {
+        writeln!(output, "and {unlisted} more: see --json")?;
     }
     writeln!(output, "{}", summary(plan))?;
     if !plan.obstacle.is_empty() {

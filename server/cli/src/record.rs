@@ -20,6 +20,7 @@ pub(crate) enum Format {
 }
 
 impl Format {
+    /// Writes a record as one line.
     pub(crate) fn write(self, output: &mut impl Write, record: &ReadRecord) -> io::Result<()> {
         match self {
             Self::Raw => output.write_all(record.value.as_deref().unwrap_or(b"(tombstone)"))?,
@@ -57,6 +58,7 @@ impl Format {
     }
 }
 
+/// A record together with the name of its log.
 #[derive(Serialize)]
 struct JsonRecordOf<'a> {
     log: &'a str,

@@ -16,8 +16,10 @@ use quipu_sdk::{
 use crate::connection::{ConnectionArguments, connect_failure};
 use crate::{partitions, transfer_bar};
 
-/// Bytes that all partitions together read ahead, and the most for one. Each has at least one record.
+/// Maximum number of bytes that are read ahead, in all partitions together. A partition may exceed its share by one
+/// record.
 const BUFFER_BYTES: usize = 64 << 20;
+/// Maximum number of bytes that are read ahead in one partition.
 const PARTITION_BYTES: usize = 4 << 20;
 /// Number of records that may be unacknowledged.
 const IN_FLIGHT: usize = 8_192;
@@ -74,11 +76,11 @@ impl ReplayArguments {
             .map_err(|failure| failure.context("the target"))?;
         let is_one_cluster = source.cluster_id().await? == target.cluster_id().await?;
         let mut playback = Playback::open(&self.name, self.pace, source, environment).await?;
-        let given = logs.len();
-        let needed = playback.partitions.len();
-        if given != needed {
+        let target_partitions = logs.len();
+        let source_partitions = playback.partitions.len();
+        if target_partitions != source_partitions {
             return Err(Failure::Refused(format!(
-                "the target has {given} partitions: expected {needed}, as in the source"
+                "the target has {target_partitions} partitions: expected {source_partitions}, as in the source"
             )));
         }
         if is_one_cluster && logs[0] == playback.partitions[0].log {
@@ -118,7 +120,7 @@ impl ReplayArguments {
     }
 }
 
-/// The partitions of a topic, or the one log.
+/// Returns the partitions of the topic `name`, or the log `name` if there is no such topic.
 async fn logs_of(name: &LogName, client: &Client) -> Result<Vec<(LogName, LogId)>, Failure> {
     Ok(match partitions::find(name.as_str(), client).await? {
         Some(topic) => topic.partitions.into_iter().map(|partition| (partition.log, partition.log_id)).collect(),
@@ -126,7 +128,10 @@ async fn logs_of(name: &LogName, client: &Client) -> Result<Vec<(LogName, LogId)
     })
 }
 
-/// Merges partitions by time. Keeps no stream open, so that a slow pace costs the source nothing.
+/// Yields the records of a log or a topic at the pace of their timestamps, and merges partitions by time.
+///
+/// Records are read ahead into buffers, and no stream stays open between two reads. A slow pace therefore holds no
+/// resources on the source's nodes.
 pub struct Playback {
     client: Client,
     environment: Environment,
@@ -134,17 +139,22 @@ pub struct Playback {
     partitions: Vec<Partition>,
     /// Number of the offsets to play, in all partitions.
     offsets: u64,
-    /// Next timestamp and number of each partition that has not ended.
+    /// One entry for each partition that has not ended: the timestamp of its next record, and its number. The first
+    /// entry is played next.
     heads: BTreeSet<(Timestamp, usize)>,
-    /// The highest timestamp so far, without outliers.
+    /// The timestamp from which the next pause is measured. It is the highest one played so far, unless that has turned
+    /// out to be an outlier. `None` before the first record.
     reached: Option<Timestamp>,
     /// Monotonic time at which the last record was due.
     due: Duration,
 }
 
+/// A log of the source, and its buffer.
 struct Partition {
     log: (LogName, LogId),
+    /// Offset of the next record to read into `records`.
     next: Offset,
+    /// End of the log when the playback was opened. Later records are not played.
     end: Offset,
     records: VecDeque<ReadRecord>,
 }
@@ -208,28 +218,30 @@ impl Playback {
             self.reached = Some(timestamp);
             return;
         };
-        // This distance is in the time of the playback, and negative for an older record.
+        // This is the distance to the record in seconds of playback. It is negative for an older record.
         let seconds = timestamp.get().saturating_sub(reached.get()) as f64 / 1e3 / self.pace.speed;
         let pause = Duration::from_secs_f64(seconds.max(0.0)).min(self.pace.max_pause);
         self.due = self.due.saturating_add(pause);
 
-        // The records after one from the far future keep their pace.
+        // If this record is much older, `reached` came from a wrong timestamp far in the future. Continue from this
+        // record, or else all later records would be due at once.
         let was_outlier = -seconds > self.pace.max_pause.as_secs_f64();
         self.reached = Some(if was_outlier { timestamp } else { reached.max(timestamp) });
     }
 
-    /// Adds the next record of the partition `number` to the heads. Reads further records first if it has none.
+    /// Adds the next record of the partition `number` to `heads`, unless the partition has ended. Refills its buffer
+    /// first if that is empty.
     async fn queue(&mut self, number: usize) -> Result<(), Failure> {
-        let mut room = PARTITION_BYTES.min(BUFFER_BYTES / self.partitions.len());
+        let mut free_bytes = PARTITION_BYTES.min(BUFFER_BYTES / self.partitions.len());
         let Partition { log, next, end, records } = &mut self.partitions[number];
         if records.is_empty() && next < end {
             let mut reader = self
                 .client
                 .reader(LogRef::new(&log.0, log.1), ReaderConfig::default().from(ReadFrom::Offset(*next)))?;
-            while room > 0
+            while free_bytes > 0
                 && let Some(record) = reader.next().await?.filter(|record| record.offset < *end)
             {
-                room = room.saturating_sub(memory_of(&record));
+                free_bytes = free_bytes.saturating_sub(memory_of(&record));
                 *next = record.offset.next();
                 records.push_back(record);
             }

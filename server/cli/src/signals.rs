@@ -7,8 +7,8 @@ use std::time::Duration;
 use quipu_protocol::environment::Clock;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Signals within this time of the first one are the same request. `timeout` signals
-/// its command twice: directly, and as a member of its process group.
+/// Signals within this time of the first one count as the same request. The program `timeout` signals its command
+/// twice: directly, and as a member of its process group.
 const SAME_REQUEST: Duration = Duration::from_millis(200);
 
 /// Receives SIGINT and SIGTERM. They no longer kill the process.

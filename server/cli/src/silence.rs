@@ -14,13 +14,15 @@ use super::report;
 /// Time without a response after which failed attempts are reported.
 const FAILING_FOR: Duration = Duration::from_secs(1);
 
-/// Time without a response that is reported in any case. The commit of a cursor takes a second.
+/// Time without a response that is reported even if no attempt has failed. It is longer than the second that the commit
+/// of a cursor normally takes.
 pub(super) const SILENT_FOR: Duration = Duration::from_secs(2);
 
 /// Time between two checks of the client.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Minimum time between two reports: one log of many may have no leader, while others respond.
+/// Minimum time between two reports. If one of many logs has no leader, responses from the others end each outage, and
+/// it would be reported again and again.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Reports on standard error that `client` gets no response, once for each outage. Never ends.
@@ -46,7 +48,7 @@ pub(super) async fn watch(client: Client, environment: Environment) {
     }
 }
 
-/// Text of the report; `None` if a response may still take that long.
+/// Returns the text of the report, or `None` if the silence is still too short to report.
 fn message(silence: &Silence) -> Option<String> {
     let reason = match &silence.last {
         Some(failed) if silence.waited >= FAILING_FOR => with_causes(failed),

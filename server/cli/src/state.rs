@@ -49,7 +49,9 @@ pub(crate) struct ResolveArguments {
 /// The reports of one replica.
 struct Row<'a> {
     newest: &'a StateReport,
+    /// Kinds of the reports that were examined so far.
     kinds: Vec<StateReportKind>,
+    /// One sentence for each present problem.
     problems: Vec<String>,
 }
 
@@ -75,7 +77,8 @@ async fn list(arguments: &ListArguments, client: &Client, now: Timestamp) -> Res
         if (report.offset, report.reported_at) > (row.newest.offset, row.newest.reported_at) {
             row.newest = report;
         }
-        // Each start of a replica may have diverged.
+        // A replica can have several reports of one kind, such as a divergence from each of its starts. Only the first
+        // counts.
         let is_repetition = row.kinds.contains(&report.kind);
         row.kinds.push(report.kind);
         if report.kind.is_present_problem(age_of(report)) && !is_repetition {

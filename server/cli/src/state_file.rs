@@ -17,7 +17,7 @@ use rustix::io::Errno;
 use tokio::fs::{self, File};
 use tokio::io::{AsyncSeekExt as _, AsyncWriteExt as _};
 
-/// The new content of a file, beside it.
+/// The locked file `FILE.partial`, which collects the new content of `FILE`.
 pub(crate) struct Partial {
     file: File,
     path: PathBuf,
@@ -25,15 +25,16 @@ pub(crate) struct Partial {
 }
 
 impl Partial {
-    /// Opens and locks the partial file of `target`, with what it has.
+    /// Opens and locks the partial file of `target`. The content from an interrupted download is kept.
     async fn open(target: &Path) -> io::Result<Self> {
         let path = partial_path(target);
         let file = File::options().read(true).write(true).create(true).truncate(false).open(&path).await?;
         // Two downloads would mix their chunks. A file system without locks cannot prevent that.
         let is_taken = flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK);
-        // The other one may also have renamed this file just before the lock.
-        let named = unless_missing(fs::metadata(&path).await)?.map(|metadata| metadata.ino());
-        if is_taken || named != Some(file.metadata().await?.ino()) {
+        // Another download may also have renamed the file between the open and the lock. The path then names another
+        // inode, or none.
+        let inode_at_path = unless_missing(fs::metadata(&path).await)?.map(|metadata| metadata.ino());
+        if is_taken || inode_at_path != Some(file.metadata().await?.ino()) {
             return Err(io::Error::other(format!("another download writes {}: wait for its end", path.display())));
         }
         Ok(Self { file, path, target: target.to_owned() })
@@ -61,7 +62,7 @@ impl Partial {
         Ok(partial)
     }
 
-    /// Replaces the target.
+    /// Replaces the target with the partial file, atomically and durably.
     pub(crate) async fn commit(mut self) -> io::Result<()> {
         self.file.flush().await?;
         self.file.sync_all().await?;
@@ -70,7 +71,8 @@ impl Partial {
     }
 }
 
-/// Replaces the content of a small file. Blocks, so that no signal leaves a write that is still running.
+/// Replaces the content of a small file, atomically and durably. This blocks on purpose: an asynchronous write could
+/// still be running when a signal ends the command.
 pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut partial = std::fs::File::create(partial_path(path))?;
     io::Write::write_all(&mut partial, content)?;
@@ -91,6 +93,7 @@ pub(crate) fn partial_path(target: &Path) -> PathBuf {
     path
 }
 
+/// Turns the error for a missing file into `None`.
 pub(crate) fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),

@@ -30,9 +30,10 @@ pub(crate) fn unread_bytes() -> u64 {
     unread(io::stdout().as_fd())
 }
 
+/// Completes once the reader of `output` has closed it. Never completes if `output` cannot be watched.
 async fn reader_gone(output: BorrowedFd<'_>) {
-    // All duplicates share one mode. It must stay blocking for the program's writes, and a watch
-    // works with it.
+    // A duplicate of a descriptor shares its blocking mode. The mode must stay blocking for the program's writes. The
+    // unchecked constructor leaves it so, and a wait for readiness works in either mode.
     let watched = output.try_clone_to_owned().and_then(pipe::Sender::from_owned_fd_unchecked);
     // Files cannot be watched.
     if let Ok(watched) = watched {

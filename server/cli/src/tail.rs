@@ -46,6 +46,7 @@ pub(crate) async fn run(arguments: TailArguments, client: &Client) -> Result<(),
     stdout::unless_closed(print(arguments, client)).await
 }
 
+/// Follows the log with the given name. If its first read fails, follows the partitions of the topic with that name.
 async fn print(arguments: TailArguments, client: &Client) -> Result<(), Failure> {
     let on_trimmed = arguments.on_trimmed.into();
     let config = ReaderConfig::default().from(arguments.from.0).follow(true).on_trimmed(on_trimmed);
@@ -57,11 +58,12 @@ async fn print(arguments: TailArguments, client: &Client) -> Result<(), Failure>
     };
     let topic = partitions::instead_of_log(&arguments.name, error, client).await?;
     partitions::refuse_flags(&arguments.name, &[("--from OFFSET", matches!(config.from, ReadFrom::Offset(_)))])?;
-    let mut all = stream::SelectAll::new();
+    let mut merged = stream::SelectAll::new();
     for partition in &topic.partitions {
-        all.push(Box::pin(records_of(client.reader(partition.log_ref(), config.clone())?, Some(&partition.log))));
+        let reader = client.reader(partition.log_ref(), config.clone())?;
+        merged.push(Box::pin(records_of(reader, Some(&partition.log))));
     }
-    print_all(all, arguments.format).await
+    print_all(merged, arguments.format).await
 }
 
 /// Outcome of a read, with its partition if a topic is followed.
@@ -82,7 +84,7 @@ fn records_of(reader: Reader, partition: Option<&LogName>) -> impl Stream<Item =
 }
 
 async fn print_all<'a>(mut records: impl Stream<Item = Next<'a>> + Unpin, format: Format) -> Result<(), Failure> {
-    // After an error, dropping it prints the earlier records.
+    // If a read fails, the writer is flushed when it is dropped, so the earlier records are still printed.
     let mut output = BufWriter::with_capacity(1 << 16, std::io::stdout().lock());
     loop {
         // Flushes the output before it waits for the next record.

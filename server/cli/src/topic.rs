@@ -147,8 +147,8 @@ async fn create(arguments: CreateArguments, client: &Client) -> Result<(), Failu
     if arguments.json {
         return print_json(&topic, Some(("created", changed.into())));
     }
-    let what = if changed { "created" } else { "exists already:" };
-    Ok(writeln!(io::stdout(), "{what} {} with {}", topic.name, settings(&topic))?)
+    let outcome = if changed { "created" } else { "exists already:" };
+    Ok(writeln!(io::stdout(), "{outcome} {} with {}", topic.name, settings(&topic))?)
 }
 
 async fn alter(arguments: AlterArguments, client: &Client) -> Result<(), Failure> {
@@ -163,8 +163,8 @@ async fn alter(arguments: AlterArguments, client: &Client) -> Result<(), Failure
     if arguments.json {
         return print_json(&topic, Some(("changed", changed.into())));
     }
-    let what = if changed { "changed" } else { "no change to" };
-    Ok(writeln!(io::stdout(), "{what} {}: {}", topic.name, settings(&topic))?)
+    let outcome = if changed { "changed" } else { "no change to" };
+    Ok(writeln!(io::stdout(), "{outcome} {}: {}", topic.name, settings(&topic))?)
 }
 
 async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure> {
@@ -226,7 +226,8 @@ fn settings(topic: &TopicSummary) -> String {
     parts.join(", ") + if is_overridden { " (compact turns retention off)" } else { "" }
 }
 
-/// Number of records in all partitions, as text.
+/// Returns the number of records in all partitions, as text. It says "at least" if the range of a partition is unknown.
+/// For a compacted topic it speaks of offsets, because not every offset has a record.
 fn records(described: &TopicDescription) -> String {
     let counts = || described.partitions.iter().map(|partition| Some(partition.range?.count()));
     let (one, many) = if described.topic.config.is_compacted() { ("offset", "offsets") } else { ("record", "records") };
@@ -234,7 +235,8 @@ fn records(described: &TopicDescription) -> String {
     if counts().all(|count| count.is_some()) { known } else { format!("at least {known}") }
 }
 
-fn print_json(topic: &TopicSummary, more: Option<(&str, Value)>) -> Result<(), Failure> {
+/// Prints `topic` as one line of JSON, with one more field if `extra_field` is given.
+fn print_json(topic: &TopicSummary, extra_field: Option<(&str, Value)>) -> Result<(), Failure> {
     let mut json = json!({
         "name": topic.name.as_str(),
         "id": topic.id.get(),
@@ -243,7 +245,7 @@ fn print_json(topic: &TopicSummary, more: Option<(&str, Value)>) -> Result<(), F
         "config": log::json::config(topic.config),
         "properties": topic.properties,
     });
-    if let Some((key, value)) = more {
+    if let Some((key, value)) = extra_field {
         json[key] = value;
     }
     Ok(output::print_json(&json)?)

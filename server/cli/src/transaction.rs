@@ -1,4 +1,4 @@
-//! `quipu transaction`.
+//! `quipu transaction`: lists, describes and aborts transactions.
 
 use std::io::{self, Write as _};
 use std::time::Duration;

@@ -17,7 +17,7 @@ pub(crate) fn measuring(what: &'static str, total: Option<u64>) -> ProgressBar {
     styled(total.unwrap_or_default(), template).with_prefix(what)
 }
 
-/// A bar for [`show`].
+/// Creates the bar of a resync session. The session measures the speed, and [`show`] displays it.
 pub(crate) fn of_session() -> ProgressBar {
     styled(0, "{prefix:10} {bar:24.cyan} {percent:>3} %  {wide_msg}")
 }
@@ -35,6 +35,7 @@ pub(crate) fn show(bar: &ProgressBar, progress: &ResyncProgress) {
     });
 }
 
+/// Creates a bar from an indicatif `template`. The bar is erased when it finishes.
 pub(crate) fn styled(total: u64, template: &str) -> ProgressBar {
     let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
     ProgressBar::new(total).with_style(style.progress_chars("━╸─")).with_finish(ProgressFinish::AndClear)

@@ -1,5 +1,6 @@
 //! Numbers with units on the command line.
 
+/// Suffixes of sizes, each with its number of bytes.
 pub(crate) const BYTE_UNITS: [(&str, u64); 9] = [
     ("kB", 1_000),
     ("KB", 1_000),
@@ -12,7 +13,7 @@ pub(crate) const BYTE_UNITS: [(&str, u64); 9] = [
     ("TiB", 1 << 40),
 ];
 
-/// Parses a number from 1, which may end with one of the `units`.
+/// Parses a positive number, which may end with one of the `units`. Returns `None` if it is invalid, zero or too large.
 pub(crate) fn parse(text: &str, units: &[(&str, u64)]) -> Option<u64> {
     let with_unit = units.iter().find_map(|(unit, size)| Some((text.strip_suffix(*unit)?, *size)));
     let (number, size) = with_unit.unwrap_or((text, 1));

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use http::uri::Authority;
 use http::{HeaderValue, Method, Request, Response};
 
+/// Headers of every response. They allow only the console's own scripts and styles, and forbid framing and caching.
 const HEADERS: [(&str, &str); 6] = [
     (
         "content-security-policy",
@@ -30,11 +31,13 @@ pub(crate) enum Refusal {
     Origin { host: String },
 }
 
-/// Refuses a request that another site has caused, unless it follows a link. `address` is the node's own.
+/// Refuses a request that another web site has caused, unless the user has followed a link. Also refuses unknown host
+/// names without TLS, and unsupported methods. `address` is the node's own address.
 pub(crate) fn check<B>(request: &Request<B>, address: &str, has_tls: bool) -> Result<(), Refusal> {
     let header = |name| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
     let host = header("host").unwrap_or_default();
-    // The owner of any other name can point it at this machine (DNS rebinding). TLS rules that out.
+    // An attacker can point a DNS name of their own at this machine (DNS rebinding), and the browser would treat the
+    // console as part of their site. With TLS, the certificate would not match that name.
     if !has_tls && !is_own_host(host, address) {
         return Err(Refusal::Host(host.to_owned()));
     }
@@ -43,8 +46,8 @@ pub(crate) fn check<B>(request: &Request<B>, address: &str, has_tls: bool) -> Re
     }
 
     let is_own_origin = |origin: &str| {
-        let is_own_by = |scheme| origin.strip_prefix(scheme) == Some(host);
-        is_own_by("https://") || (!has_tls && is_own_by("http://"))
+        let has_scheme_and_host = |scheme| origin.strip_prefix(scheme) == Some(host);
+        has_scheme_and_host("https://") || (!has_tls && has_scheme_and_host("http://"))
     };
     let is_other_origin = header("origin").is_some_and(|origin| !is_own_origin(origin));
     let is_other_site = matches!(header("sec-fetch-site"), Some("cross-site" | "same-site"));
@@ -76,7 +79,8 @@ pub(crate) fn protected<B>(mut response: Response<B>) -> Response<B> {
     response
 }
 
-/// Returns `path` if a redirect to it stays on this host, and otherwise `/`.
+/// Returns `path` if it is a safe target after a login, and otherwise `/`. A safe path stays on this host, and is not
+/// the login page itself.
 pub(crate) fn local_path(path: &str) -> &str {
     let is_local =
         matches!(path.as_bytes(), [b'/', b'a'..=b'z', ..]) && path.bytes().all(|byte| byte.is_ascii_graphic());

@@ -1,4 +1,5 @@
-//! Parts of a JSON text, as they are written. A parsed value would round numbers and reorder fields.
+//! Finds the parts of a JSON text, exactly as they are written. Parsing the text into a value would round numbers and
+//! reorder fields.
 
 use std::borrow::Cow;
 
@@ -10,7 +11,8 @@ pub(crate) fn checked(bytes: &[u8]) -> Option<&str> {
     (text.starts_with(['{', '[']) && serde_json::from_str::<IgnoredAny>(text).is_ok()).then_some(text)
 }
 
-/// Returns the names and values of an object or an array, whose names are empty. Does not check the text.
+/// Returns the name and the value of each member of an object or an array. The members of an array have empty names,
+/// and any other value has no members. Does not validate the text.
 pub(crate) fn members(json: &str) -> impl Iterator<Item = (&str, &str)> {
     let mut at = if json.starts_with(['{', '[']) { 0 } else { json.len() };
     let members = std::iter::from_fn(move || next_member(json, &mut at));
@@ -22,7 +24,7 @@ pub(crate) fn members(json: &str) -> impl Iterator<Item = (&str, &str)> {
 fn next_member<'a>(json: &'a str, at: &mut usize) -> Option<(&'a str, &'a str)> {
     let bytes = json.as_bytes();
     let mut name = "";
-    let mut from = *at + 1;
+    let mut part_start = *at + 1;
     let mut depth = 0_usize;
     loop {
         *at += 1;
@@ -30,10 +32,10 @@ fn next_member<'a>(json: &'a str, at: &mut usize) -> Option<(&'a str, &'a str)> 
             b'"' => *at = end_of_string(bytes, *at)?,
             b'{' | b'[' => depth += 1,
             b':' if depth == 0 => {
-                name = json[from..*at].trim_ascii();
-                from = *at + 1;
+                name = json[part_start..*at].trim_ascii();
+                part_start = *at + 1;
             }
-            b',' | b'}' | b']' if depth == 0 => return Some((name, json[from..*at].trim_ascii())),
+            b',' | b'}' | b']' if depth == 0 => return Some((name, json[part_start..*at].trim_ascii())),
             b'}' | b']' => depth -= 1,
             _ => {}
         }
@@ -69,6 +71,7 @@ fn member<'a>(json: &'a str, key: &str) -> Option<&'a str> {
     Some(value)
 }
 
+/// Returns the content of a JSON string, with its escapes resolved. Other values are returned as they are.
 fn unquoted(json: &str) -> Cow<'_, str> {
     if json.contains('\\') {
         serde_json::from_str(json).map_or(json.into(), Cow::Owned)

@@ -8,7 +8,8 @@
 //!
 //! # Invariant
 //!
-//! The console has no authority of its own: it holds neither the node nor its key.
+//! The console has no authority of its own. It has neither a handle to the node nor the node's key, so it can do only
+//! what the logged-in user could do with any client.
 #![forbid(unsafe_code)]
 
 mod changes;
@@ -38,6 +39,7 @@ use self::visit::{Fields, Visit};
 /// Time for one request. The node closes its connection after 10 s.
 const TIMEOUT: Duration = Duration::from_secs(8);
 
+/// The static files: path, content type and content.
 const ASSETS: [(&str, &str, &str); 3] = [
     ("/console.css", "text/css", include_str!("../assets/console.css")),
     ("/console.js", "text/javascript", include_str!("../assets/console.js")),
@@ -47,11 +49,11 @@ const ASSETS: [(&str, &str, &str); 3] = [
 /// The node that serves a console.
 #[derive(Clone, Debug)]
 pub struct ConsoleConfig {
-    /// Its id.
+    /// Id of the node.
     pub node: NodeId,
-    /// Its address for clients, `host:port`.
+    /// The node's address for clients, `host:port`.
     pub address: String,
-    /// Its certificates, of which only the CAs are read. `None` without TLS.
+    /// Directory of the node's certificates, of which only the CAs are read. `None` without TLS.
     pub certs: Option<PathBuf>,
     /// The commands that the doctor suggests.
     pub site: Site,
@@ -77,6 +79,7 @@ impl Console {
         Box::pin(async move { guard::protected(self.route(&request).await) })
     }
 
+    /// Checks the request's host and origin, and answers with a static file or a page.
     async fn route(&self, request: &Request<Bytes>) -> Response<Bytes> {
         if let Err(refusal) = guard::check(request, &self.config.address, self.config.certs.is_some()) {
             return response(StatusCode::FORBIDDEN, "text/plain; charset=utf-8", format!("{refusal}\n"));
@@ -150,6 +153,7 @@ impl Console {
         }
     }
 
+    /// Handles the login form: sets the cookie and redirects, or shows the form again with the error.
     async fn log_in(&self, frame: &Frame<'_>, fields: &Fields) -> Response<Bytes> {
         let next = guard::local_path(fields.text("next"));
         match self.sessions.begin(fields.text("user").trim(), fields.text("secret").trim()).await {

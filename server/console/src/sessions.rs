@@ -1,7 +1,7 @@
 //! Logins. A session is a client with its user's secret, in the memory of one node.
 //!
-//! The cluster checks that secret for each page, so a session ends with it, and with its user.
-//! Without TLS there are no users, and all visitors share one session.
+//! The cluster checks the secret for each page. A session therefore ends when its secret ends, or when its user is
+//! deleted. Without TLS there are no users, and all visitors share one session.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -19,37 +19,49 @@ use quipu_sdk::{Client, ClientConfig, Denial, Digest, Environment, LogQuery, Log
 use crate::ConsoleConfig;
 use crate::trends::Trends;
 
-/// A further login ends the oldest session: that of its own user first.
+/// Maximum number of sessions on a node. A login beyond this limit ends the oldest session of the same user, or the
+/// oldest of all if that user has none.
 const MAX_SESSIONS: usize = 256;
+/// Maximum number of sessions of one user. A further login ends that user's oldest session.
 const MAX_SESSIONS_OF_A_USER: usize = 8;
 /// Number of reviews whose confirmation a session remembers.
 const MAX_CONFIRMED: usize = 1_024;
+/// Time from a login to the end of its session.
 const LIFETIME: Duration = Duration::from_secs(12 * 3_600);
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 const UNCONFIRMED: &str = "Your login cannot be confirmed: this node reaches no majority, its certificate is refused, \
     or your user has used up a quota. In a terminal, quipu doctor with the certificate of admin still works.";
 
+/// The open sessions of one node.
 pub(crate) struct Sessions {
+    /// The node's address, to which the client of each session connects.
     address: String,
+    /// Directory with the cluster's CAs. `None` without TLS.
     certs: Option<PathBuf>,
-    /// Browsers share cookies between ports, so each node has its own name.
+    /// Name of the session cookie. It contains the node's address, because browsers share cookies between the ports of
+    /// one host.
     cookie: String,
     environment: Environment,
-    /// Oldest first.
+    /// The sessions, oldest first.
     open: Mutex<Vec<Arc<Session>>>,
 }
 
+/// The state of one login.
 pub(crate) struct Session {
-    /// Hash of the cookie. The time of a comparison of hashes reveals nothing.
+    /// Hash of the cookie's value. Hashes are compared instead of values, so that the time of a comparison reveals
+    /// nothing about a valid cookie.
     id: Digest,
+    /// Monotonic time at which the session expires.
     ends_at: Duration,
+    /// The logged-in user. `None` without TLS.
     pub(crate) user: Option<UserName>,
-    /// Part of each form. Other sites cannot read it.
+    /// Random text that each form must send back. Other sites cannot read it, and therefore cannot forge a form (CSRF).
     pub(crate) token: String,
     pub(crate) client: Client,
     pub(crate) environment: Environment,
     pub(crate) scope: Scope,
     pub(crate) trends: Mutex<Trends>,
+    /// Numbers of the reviews that were confirmed last, newest first.
     confirmed: Mutex<VecDeque<u64>>,
 }
 
@@ -103,16 +115,20 @@ impl Sessions {
         let mut open = self.open.lock();
         let own: Vec<usize> = (0..open.len()).filter(|index| open[*index].user == session.user).collect();
         if own.len() >= MAX_SESSIONS_OF_A_USER || open.len() >= MAX_SESSIONS {
-            open.remove(own.first().copied().unwrap_or(0));
+            // Index 0 is the oldest session of any user.
+            let evicted = own.first().copied().unwrap_or(0);
+            open.remove(evicted);
         }
         open.push(session);
         Ok(format!("{}={cookie}; Path=/; Secure; HttpOnly; SameSite=Lax", self.cookie))
     }
 
+    /// Ends `session`, so that its cookie is no longer accepted.
     pub(crate) fn end(&self, session: &Session) {
         self.open.lock().retain(|other| other.id != session.id);
     }
 
+    /// Returns the session that the cookie in `headers` names. Removes the expired sessions first.
     fn find(&self, headers: &HeaderMap) -> Option<Arc<Session>> {
         let mut open = self.open.lock();
         let now = self.environment.clock.monotonic();
@@ -125,6 +141,7 @@ impl Sessions {
         open.iter().find(|session| session.id == id).cloned()
     }
 
+    /// Creates a session with a client of its own. It is neither checked nor added to the open sessions yet.
     fn connect(&self, cookie: &str, login: Option<Login>, environment: Environment) -> Result<Arc<Session>, Failure> {
         let user = login.as_ref().map(|login| login.user().clone());
         let request_timeout = Duration::from_secs(4);
@@ -146,13 +163,15 @@ impl Sessions {
         }))
     }
 
+    /// Returns a new random text, for a cookie or a form token.
     fn token(&self) -> String {
         Secret::generate(&*self.environment.random).expose()[Secret::PREFIX.len()..].to_owned()
     }
 }
 
 impl Session {
-    /// Accepts each review once. A browser sends a form again on a reload, and after a lost answer.
+    /// Records the confirmation of `review`, and fails if it was confirmed before. A browser sends a form again on a
+    /// reload, and after a lost response, and that must not repeat the change.
     pub(crate) fn confirm(&self, review: u64) -> Result<(), Failure> {
         let mut confirmed = self.confirmed.lock();
         if confirmed.contains(&review) {
@@ -165,6 +184,7 @@ impl Session {
         Ok(())
     }
 
+    /// Returns true if `token` is this session's form token. Compares hashes, so that the time taken reveals nothing.
     pub(crate) fn has_token(&self, token: &str) -> bool {
         Digest::of(token.as_bytes()) == Digest::of(self.token.as_bytes())
     }

@@ -1,12 +1,16 @@
-//! Rates of the numbers that a session looks at. Nothing is measured for any other number.
+//! Rates of change of the numbers that a session's pages show, such as the end of a log.
+//!
+//! A number is sampled only when a page shows it, so nothing is measured in the background.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quipu_sdk::Digest;
 
-/// A rate covers one to two of these.
+/// Time between two stored samples. Once a number has been watched for that long, its rate covers about one to two
+/// windows.
 const WINDOW: Duration = Duration::from_secs(15);
+/// Maximum number of numbers that are tracked. At this limit, all samples are dropped.
 const MAX_NUMBERS: usize = 4_096;
 
 /// Two earlier samples of each number, by the hash of its name.
@@ -16,7 +20,7 @@ pub(crate) struct Trends(BTreeMap<Digest, Samples>);
 struct Samples {
     /// The sample from which the rate is measured.
     older: Sample,
-    /// The sample that takes its place after one window.
+    /// The sample that replaces `older` after one window.
     newer: Sample,
 }
 
@@ -27,7 +31,8 @@ struct Sample {
 }
 
 impl Trends {
-    /// Notes a value. Returns its change per second, unless it is new.
+    /// Records the present `value` of the number `name`. Returns its change per second, or `None` if it has been
+    /// watched for less than a second.
     pub(crate) fn rate(&mut self, name: &str, value: u64, now: Duration) -> Option<f64> {
         if self.0.len() >= MAX_NUMBERS {
             self.0.clear();
@@ -37,7 +42,8 @@ impl Trends {
         let samples = self.0.entry(key).or_insert(Samples { older: present, newer: present });
         let age = now.saturating_sub(samples.newer.time);
         if age > 3 * WINDOW {
-            // Nobody has looked for long, so the samples say nothing about the present.
+            // No page has shown this number for a long time. The old samples say nothing about the present, so start
+            // again.
             *samples = Samples { older: present, newer: present };
         } else if age > WINDOW {
             *samples = Samples { older: samples.newer, newer: present };
@@ -47,7 +53,7 @@ impl Trends {
         (seconds >= 1.0).then(|| growth / seconds)
     }
 
-    /// Forgets all values, after a change that makes some jump.
+    /// Drops all samples. Call this after a change that makes numbers jump, such as the move of a group.
     pub(crate) fn clear(&mut self) {
         self.0.clear();
     }

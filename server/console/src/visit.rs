@@ -13,16 +13,20 @@ use quipu_sdk::{Client, LogContent, LogName, LogQuery, LogSummary, NodeId, Offse
 use crate::html::url;
 use crate::sessions::Session;
 
+/// One request of a session, with everything that a page or a change needs to answer it.
 pub(crate) struct Visit<'a> {
     pub(crate) session: &'a Session,
+    /// The session's client, which has the user's permissions.
     pub(crate) client: &'a Client,
+    /// The node that serves the console.
     pub(crate) node: NodeId,
     pub(crate) site: &'a Site,
     pub(crate) fields: Fields,
+    /// Monotonic time at which the request has begun.
     pub(crate) began: Duration,
 }
 
-/// A query or a form. An empty field is a missing one.
+/// The fields of a URL's query, or of a posted form. An empty field counts as missing.
 #[derive(Clone, Default)]
 pub(crate) struct Fields(BTreeMap<String, String>);
 
@@ -35,21 +39,24 @@ impl Visit<'_> {
         self.session.environment.clock.monotonic().saturating_sub(self.began)
     }
 
-    /// Seconds until the next update, so that a costly page takes about 1 % of the time.
+    /// Returns the seconds until the next update of the page: 100 times the time that this request has taken so far,
+    /// from 2 to 15. Updates of a costly page then keep the node busy for about 1 % of the time.
     pub(crate) fn interval(&self) -> u64 {
         (self.elapsed() * 100).as_secs().clamp(2, 15)
     }
 
+    /// Records `value` under `name` in the session, and returns its change per second once that is known.
     pub(crate) fn rate(&self, name: &str, value: u64) -> Option<f64> {
         self.session.trends.lock().rate(name, value, self.began)
     }
 
-    /// Waits for a part that a page can do without.
-    pub(crate) async fn within<T>(&self, ms: u64, part: impl Future<Output = T>) -> Option<T> {
-        self.session.environment.clock.timeout(Duration::from_millis(ms), Box::pin(part)).await.ok()
+    /// Waits up to `timeout_ms` for `part`, and returns `None` if it takes longer.
+    pub(crate) async fn within<T>(&self, timeout_ms: u64, part: impl Future<Output = T>) -> Option<T> {
+        self.session.environment.clock.timeout(Duration::from_millis(timeout_ms), Box::pin(part)).await.ok()
     }
 
-    /// Finds the log of the fields `log` and `id`.
+    /// Finds the log that the field `log` names, and checks it against the field `id`. The content is `None` if no
+    /// replica has answered.
     pub(crate) async fn log(&self) -> Result<(LogSummary, Option<LogContent>), Failure> {
         let found = self.find(&self.fields.required("log")?).await?;
         let Some((log, content)) = found else {
@@ -71,6 +78,7 @@ impl Visit<'_> {
         Ok(None)
     }
 
+    /// Finds the log like [`log`](Self::log), but fails if no replica has answered.
     pub(crate) async fn log_with_content(&self) -> Result<(LogSummary, LogContent), Failure> {
         let (log, content) = self.log().await?;
         let content = content.ok_or_else(|| Failure::Unavailable(format!("no replica of {} answers", log.name)))?;
@@ -80,14 +88,14 @@ impl Visit<'_> {
     /// Fails if the field `id` names another log or topic than the one with this `id`.
     pub(crate) fn check_id(&self, id: u64) -> Result<(), Failure> {
         match self.fields.optional::<u64>("id")? {
-            Some(meant) if meant != id => {
+            Some(expected_id) if expected_id != id => {
                 Err(Failure::Refused("it was deleted, and its name is used again: open it from the list".to_owned()))
             }
             _ => Ok(()),
         }
     }
 
-    /// Parses a place in a log.
+    /// Parses `field` as a position in a log: `start`, `end`, an offset or a time. Returns `None` if it is empty.
     pub(crate) fn position(&self, field: &str) -> Result<Option<ReadFrom>, Failure> {
         let text = self.fields.text(field).trim();
         if text.is_empty() {
@@ -115,6 +123,7 @@ impl Fields {
         Self(form_urlencoded::parse(encoded).into_owned().collect())
     }
 
+    /// Returns the value of the field `name`, or an empty text if it is missing.
     pub(crate) fn text(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
@@ -135,12 +144,15 @@ impl Fields {
         self.required(name).map(Some)
     }
 
+    /// Returns a copy in which the fields in `changes` are set. An empty value removes its field.
     pub(crate) fn with(&self, changes: &[(&str, &dyn Display)]) -> Self {
         let mut fields = self.clone();
         fields.0.extend(changes.iter().map(|(name, value)| ((*name).to_owned(), value.to_string())));
         fields
     }
 
+    /// Returns the fields to pass on in a link or a form. The field `done` is left out, so that the notice after a
+    /// change appears only once.
     pub(crate) fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0
             .iter()
@@ -148,6 +160,7 @@ impl Fields {
             .map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
+    /// Returns the URL of `path` with these fields as its query.
     pub(crate) fn url(&self, path: &str) -> String {
         url(path, &self.pairs().collect::<Vec<_>>())
     }

@@ -177,14 +177,14 @@ fn check(files: &[PathBuf]) -> Result<(), Failure> {
                 if draft.data_directory_is_open() {
                     missing.push("data_dir");
                 }
-                let more =
+                let missing_note =
                     if missing.is_empty() { String::new() } else { format!("; not set: {}", missing.join(", ")) };
-                writeln!(output, "{}: valid{more}", file.display())?;
-                // Flags or variables may add the certificates.
+                writeln!(output, "{}: valid{missing_note}", file.display())?;
+                // This is only a warning, because flags or variables may add the certificates.
                 if let Err(error) = check_exposure(&draft) {
                     report(&format!("{}: {error}", file.display()));
                 }
-                // The file may be meant for another build.
+                // This is only a warning, because the file may be meant for another build.
                 if let Some(reason) = missing_cloud_client(&draft) {
                     report(&format!("{}: archive.store: {reason}", file.display()));
                 }
@@ -241,6 +241,7 @@ fn missing_cloud_client(draft: &Draft) -> Option<String> {
     quipu_objects::no_cloud(&location.address).err().map(|error| error.to_string())
 }
 
+/// One setting in the JSON of `quipu config show`.
 #[derive(Serialize)]
 struct Shown<'a> {
     key: &'a str,

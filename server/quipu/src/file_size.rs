@@ -1,4 +1,5 @@
-//! The limit on the size of a file (`ulimit -f`). By default, the kernel ends a process at it without a message.
+//! The limit on the size of a file (`ulimit -f`). By default, the kernel kills a process that exceeds it with SIGXFSZ,
+//! without a message.
 
 use std::io;
 
@@ -26,6 +27,6 @@ pub(crate) fn check(segment_bytes: u64) -> Result<(), LimitTooLow> {
 
 /// Lets a write beyond the limit fail with "File too large", like other errors of a disk.
 pub(crate) fn fail_writes_beyond_limit() -> io::Result<()> {
-    // The handler stays installed without its stream.
+    // Tokio keeps the signal handler installed after its stream is dropped.
     signal(SignalKind::from_raw(Signal::XFSZ.as_raw())).map(drop)
 }

@@ -50,7 +50,8 @@ pub(crate) fn run(arguments: InitArguments) -> Result<(), Failure> {
     Ok(writeln!(io::stdout(), "node {node} may create a cluster, unless its peers have one")?)
 }
 
-/// A damaged identity counts as none. The node then refuses to start.
+/// Returns true if the identity in `directory` names a cluster. A cluster id of 0 means that the node has none yet. A
+/// damaged identity also yields false, which is safe because the node refuses to start with it.
 fn has_cluster(directory: &Path) -> bool {
     let Ok(content) = std::fs::read(directory.join(identity::IDENTITY_FILE)) else { return false };
     identity::decode(&content).is_ok_and(|identity| identity.cluster_id != 0)

@@ -35,8 +35,8 @@ use quipu_admin::failure::code::{REFUSED, USAGE};
 use quipu_cli::connection::ConnectionArguments;
 use quipu_cli::{ClientCommand, report};
 
-/// Replicas that wake up and fall asleep fragment the heap of glibc, which then is slow and returns
-/// no memory.
+/// Replaces the allocator of glibc. Replicas that wake up and fall asleep fragment its heap, after which it is slow and
+/// returns no memory to the system.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -85,6 +85,7 @@ pub(crate) async fn run(arguments: RecoverArguments) -> Result<(), Failure> {
     };
     let node = config.node();
     let summary = summary(&logs);
+    // A dry run creates no cluster.
     let Some(cluster) = cluster else {
         write_logs(logs.iter(), &mut quipu_output::for_people())?;
         return Ok(writeln!(io::stdout(), "node {node} of cluster {from} has {summary}; nothing was recovered")?);

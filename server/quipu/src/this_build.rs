@@ -1,11 +1,11 @@
 //! Differences between this build and an installed one.
 
-/// End of the version that a node of the quick build reports to its cluster.
+/// Suffix of the version that a node reports to its cluster if its build is not optimized.
 pub const QUICK_SUFFIX: &str = "+unoptimized";
 
 const NUMBER: &str = env!("CARGO_PKG_VERSION");
 
-/// Returns a warning if this build is not optimized, so that nobody takes its speed for that of Quipu.
+/// Returns a warning if this build is not optimized, so that nobody mistakes its speed for Quipu's real speed.
 pub fn speed_warning() -> Option<&'static str> {
     let warning = "this build is not optimized, and about ten times slower than that of `make install`";
     (!is_optimized()).then_some(warning)

@@ -88,6 +88,7 @@ pub(crate) struct UpArguments {
 }
 
 impl UpArguments {
+    /// Prepares the cluster that these flags describe, without starting its nodes.
     fn cluster(&self, environment: Environment) -> Result<LocalCluster, LocalClusterError> {
         let program = std::env::current_exe()
             .map_err(|source| LocalClusterError::System { what: "find the quipu binary".to_owned(), source })?;
@@ -102,11 +103,13 @@ impl UpArguments {
         if let Some(file) = &self.config {
             arguments.push(format!("--config={}", file.display()));
         }
-        // The file overrides the defaults. The nodes report its errors.
+        // `--set` overrides the file, so a value of `DEFAULTS` is passed only if the file does not set its key. An
+        // invalid file is ignored here, because the nodes report its errors.
         let file = self.config.as_ref().and_then(|file| Draft::new().file(file).ok()).unwrap_or_default().entries();
-        let is_open = |key| file.iter().any(|entry| entry.key == key && matches!(entry.origin, Origin::Default));
+        let is_unset_in_file =
+            |key| file.iter().any(|entry| entry.key == key && matches!(entry.origin, Origin::Default));
         for (key, value) in DEFAULTS {
-            if is_open(key) {
+            if is_unset_in_file(key) {
                 arguments.push(format!("--set={key}={value}"));
             }
         }
@@ -236,6 +239,7 @@ struct Supervisor<'a> {
     awaited: BTreeMap<NodeId, LocalBoxFuture<'static, Result<Event, LocalClusterError>>>,
     /// Number of consecutive times that a node ended before it served.
     failed_starts: BTreeMap<NodeId, u32>,
+    /// True once any node has served.
     has_served: bool,
     /// Lines for the clients of a secured cluster, until they are printed.
     exports: Option<String>,
@@ -250,11 +254,13 @@ impl Supervisor<'_> {
         }
         loop {
             // If no node has ever served, a restart does not help: a setting is probably wrong.
-            if !self.cluster.is_running() && (self.awaited.is_empty() || !self.has_served) {
+            let may_restart_help = self.has_served && !self.awaited.is_empty();
+            if !self.cluster.is_running() && !may_restart_help {
                 return Err(UpError::NoNodeIsLeft);
             }
             // The hints come last, but do not wait for a node that cannot start.
-            if self.has_served && self.awaited.keys().all(|node| self.failed_starts.contains_key(node)) {
+            let awaits_only_failed_nodes = self.awaited.keys().all(|node| self.failed_starts.contains_key(node));
+            if self.has_served && awaits_only_failed_nodes {
                 self.print_hints_once();
             }
             tokio::select! {
@@ -273,7 +279,7 @@ impl Supervisor<'_> {
     /// Prints how to reach the cluster, unless that has been done.
     fn print_hints_once(&mut self) {
         let Some(hint) = self.kafka_hint.take() else { return };
-        // The nodes say so too, but only in their files.
+        // The nodes log this warning too, but only in their log files.
         if let Some(warning) = quipu::this_build::speed_warning() {
             report(warning);
         }
@@ -293,6 +299,7 @@ impl Supervisor<'_> {
         }
     }
 
+    /// Schedules the next event of `node`: it serves, or [`SLOW_START`] passes first.
     fn await_serving(&mut self, node: NodeId) {
         let clock = Arc::clone(&self.environment.clock);
         let serving = self.cluster.serving(node);
@@ -323,6 +330,7 @@ impl Supervisor<'_> {
         }
     }
 
+    /// Handles the end of a node's process. It counts as a failed start if the node did not serve yet.
     fn on_end(&mut self, node: NodeId, status: ExitStatus) {
         if self.awaited.remove(&node).is_some() {
             let error = self.cluster.ended_before_serving(node, status);
@@ -332,7 +340,7 @@ impl Supervisor<'_> {
         self.on_failure(node, &format!("node {node} ended ({status}); see {}", log.display()), RESTART_PAUSE);
     }
 
-    /// Doubles the pause with each failed start.
+    /// Handles a failed start of `node`. The pause before its restart doubles with each consecutive failure.
     fn on_failed_start(&mut self, node: NodeId, error: &LocalClusterError) {
         let failed = self.failed_starts.entry(node).or_default();
         let pause = (RESTART_PAUSE * 2_u32.saturating_pow(*failed)).min(MAX_RESTART_PAUSE);
@@ -340,6 +348,7 @@ impl Supervisor<'_> {
         self.on_failure(node, &error.to_string(), pause);
     }
 
+    /// Prints `message`. With `--restart`, also schedules the restart of `node` after `pause`.
     fn on_failure(&mut self, node: NodeId, message: &str, pause: Duration) {
         if !self.restart {
             return report(message);
@@ -355,8 +364,8 @@ async fn next_event<T>(awaited: &mut BTreeMap<NodeId, LocalBoxFuture<'static, T>
     if awaited.is_empty() {
         return future::pending().await;
     }
-    let each = awaited.iter_mut().map(|(&node, event)| async move { (node, event.await) }.boxed_local());
-    let ((node, event), ..) = future::select_all(each).await;
+    let events = awaited.iter_mut().map(|(&node, event)| async move { (node, event.await) }.boxed_local());
+    let ((node, event), ..) = future::select_all(events).await;
     awaited.remove(&node);
     (node, event)
 }

@@ -14,13 +14,14 @@ use crate::escape::{command_line, quoted};
 use crate::utc::{until_text, utc};
 
 const HOUR: Duration = Duration::from_secs(3_600);
-/// A daily backup may be two hours late.
+/// Age from which the newest backup is reported. It allows a daily backup to be two hours late.
 const MAX_BACKUP_AGE: Duration = HOUR.saturating_mul(26);
-/// A hold that has doubled its log is forgotten after this time without a commit, any other after an hour.
+/// Longest time without a commit that is accepted for a hold that keeps more than twice the `retention_bytes` of its
+/// log. Any other hold is reported after an hour without a commit.
 const MAX_COSTLY_HOLD: Duration = Duration::from_secs(10);
-/// A younger log has no meaningful rate of growth yet.
+/// Minimum age of a log's oldest record for an estimate of its growth. A shorter time gives no meaningful rate.
 const MIN_AGE_MS: u64 = 600_000;
-/// A disk that will be full later than this is no finding.
+/// A disk is reported only if it will be full within this time.
 const HORIZON_MS: i64 = 365 * 86_400_000;
 const DAY_MS: u128 = 86_400_000;
 /// Number of logs that the title of a finding names.
@@ -33,6 +34,7 @@ struct Growing<'a> {
     bytes_per_day: u128,
 }
 
+/// Runs all checks of this module, and returns their findings.
 pub(super) fn check(survey: &Survey) -> Vec<Finding> {
     let checks: [fn(&Survey) -> Vec<Finding>; 10] =
         [majorities, copies, growth, holds, states, groups, transaction, backup, users, unchecked];
@@ -62,19 +64,20 @@ fn majorities(Survey { status, .. }: &Survey) -> Vec<Finding> {
 
 /// Names the first logs with a problem, and counts the others.
 fn names(problems: &GroupProblems) -> String {
-    let first: Vec<&str> = problems.first.iter().take(MAX_NAMES).map(|problem| problem.name.as_str()).collect();
-    let more = problems.count.saturating_sub(first.len() as u64);
-    let named = first.join(", ");
-    if more == 0 {
+    let first_names: Vec<&str> = problems.first.iter().take(MAX_NAMES).map(|problem| problem.name.as_str()).collect();
+    let unnamed_count = problems.count.saturating_sub(first_names.len() as u64);
+    let named = first_names.join(", ");
+    if unnamed_count == 0 {
         named
     } else if named.is_empty() {
-        counted(more, "log", "logs")
+        counted(unnamed_count, "log", "logs")
     } else {
-        format!("{named} and {} more", grouped(more))
+        format!("{named} and {} more", grouped(unnamed_count))
     }
 }
 
-/// Finds a cluster, or else the logs, that the failure of one node would stop.
+/// Reports a cluster of fewer than three nodes. In a larger cluster, reports the logs with fewer than three replicas.
+/// In both cases, the failure of one node stops appends.
 fn copies(survey: &Survey) -> Vec<Finding> {
     let nodes = survey.status.nodes.len() as u64;
     if nodes < 3 {
@@ -113,13 +116,14 @@ fn growth(survey: &Survey) -> Vec<Finding> {
         "It has grown by {} a day, the most of the logs without one. A limit deletes its oldest records in time.",
         ByteCount(bytes_per_day)
     );
-    // With such a limit on each of them, these logs would take half of the free space.
+    // If each growing log had a limit like this one, together they would grow by half of the free space.
     let limit = bytes.saturating_add(free / 2 / logs.len() as u64);
     let command = survey.alter(log.name.as_str(), &format!("--retention-bytes {limit}"));
     vec![Warning.of("retention", &log.name, title).advice(reason, command)]
 }
 
-/// Returns the logs whose size has no limit, the fastest first. Each is taken to grow as it has since its oldest record.
+/// Returns the logs whose size has no limit, the fastest growing first. A log's rate of growth is its size divided by
+/// the age of its oldest record.
 fn growing_logs(survey: &Survey) -> Vec<Growing<'_>> {
     let mut logs = Vec::new();
     for (log, content) in survey.logs.values() {
@@ -135,8 +139,8 @@ fn growing_logs(survey: &Survey) -> Vec<Growing<'_>> {
     logs
 }
 
-/// Returns the time at which `logs` will have filled the disk with `free` bytes, unless that is beyond [`HORIZON_MS`].
-/// Their copies are taken to be spread evenly.
+/// Returns the time at which `logs` will have filled the disk that has `free` bytes left. Assumes that their replicas
+/// are spread evenly over the nodes. Returns `None` if they do not grow, or if that time is beyond [`HORIZON_MS`].
 fn time_of_full_disk(survey: &Survey, logs: &[Growing<'_>], free: u64) -> Option<String> {
     let mut all_bytes_per_day = 0;
     for Growing { log, bytes_per_day, .. } in logs {
@@ -198,8 +202,10 @@ fn states(survey: &Survey) -> Vec<Finding> {
     findings
 }
 
+/// Returns the finding for `replicas` of a state machine that have all reported `kind`. Returns `None` for a kind that
+/// is not a problem.
 fn state_finding(log: &str, kind: StateReportKind, replicas: &[&str]) -> Option<Finding> {
-    let (severity, check, what, reason, command) = match kind {
+    let (severity, check, symptom, reason, command) = match kind {
         StateReportKind::Diverged => (
             Problem,
             "diverged-state",
@@ -233,11 +239,11 @@ fn state_finding(log: &str, kind: StateReportKind, replicas: &[&str]) -> Option<
         ),
         _ => return None,
     };
-    let title = format!("the state of {log} in {} {what}", replicas.join(", "));
+    let title = format!("the state of {log} in {} {symptom}", replicas.join(", "));
     Some(severity.of(check, log, title).advice(reason, command_line(command, &[log], "")))
 }
 
-/// Finds the groups that have no members.
+/// Finds the reader groups without members, and the consumer groups that have no members but unread records.
 fn groups(survey: &Survey) -> Vec<Finding> {
     let mut names = Vec::new();
     for group in &survey.reader_groups {
@@ -322,7 +328,7 @@ fn users(survey: &Survey) -> Vec<Finding> {
     findings
 }
 
-/// Names the parts that the survey lacks, with the reason for the first one.
+/// Reports the facts that the survey could not collect, with the reason for the first of them.
 fn unchecked(survey: &Survey) -> Vec<Finding> {
     let Some(reason) = survey.unchecked.values().next() else { return Vec::new() };
     let parts: Vec<&str> = survey.unchecked.keys().copied().collect();

@@ -15,22 +15,22 @@ pub enum Severity {
 /// Something that needs an operator.
 #[derive(Clone, Debug, Serialize)]
 pub struct Finding {
-    /// Its urgency.
+    /// Urgency of the finding.
     pub severity: Severity,
     /// Name of the check.
     pub check: &'static str,
-    /// The node, log, group, user or setting. Empty for the cluster.
+    /// Name of the affected node, log, group, user or setting. Empty if the finding concerns the whole cluster.
     pub subject: String,
     /// The cause, in a few words.
     pub title: String,
-    /// Its effect, and the choices.
+    /// The consequences, and the operator's options. It leads up to `command`.
     pub reason: String,
-    /// A line for a shell. Words in capitals are for the operator to fill in.
+    /// The suggested shell command. Words in capitals are placeholders for the operator to fill in.
     pub command: String,
 }
 
 impl Severity {
-    /// Returns its word.
+    /// Returns the word with which the severity is printed.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Problem => "problem",
@@ -52,11 +52,12 @@ impl Severity {
 }
 
 impl Finding {
-    /// Returns `check:subject`.
+    /// Returns `check:subject`, or only `check` if there is no subject.
     pub fn name(&self) -> String {
         if self.subject.is_empty() { self.check.to_owned() } else { format!("{}:{}", self.check, self.subject) }
     }
 
+    /// Completes the finding with its explanation and the suggested command.
     pub(super) fn advice(self, reason: impl Into<String>, command: impl Into<String>) -> Self {
         Self { reason: reason.into(), command: command.into(), ..self }
     }

@@ -13,12 +13,16 @@ use super::survey::{Outage, Survey};
 use crate::escape::command_line;
 use crate::status::{archive_losses, archive_mismatch, cut_links, disk_shortage, near_end};
 
+/// Largest difference between a node's clock and the clocks of its peers that is not reported.
 const MAX_SKEW_MS: u64 = 1_000;
+/// Longest mean duration of an fsync that is not reported.
 const MAX_FSYNC_MS: u64 = 50;
-/// Number of the newest samples by which a disk is judged, and the least time that it must have worked in them.
+/// Number of a node's newest activity samples over which the mean duration of an fsync is computed.
 const FSYNC_SAMPLES: usize = 30;
+/// Minimum total time of the fsyncs in these samples. A few slow fsyncs of an idle disk are not reported.
 const MIN_SYNCING_MS: u64 = 5_000;
 
+/// A check of one node. It returns `None` if it finds nothing to report.
 type Check = fn(&NodeStatus, &Survey, &Site) -> Option<Finding>;
 const CHECKS: [Check; 12] = [
     outage,
@@ -35,6 +39,7 @@ const CHECKS: [Check; 12] = [
     plaintext,
 ];
 
+/// Runs every check on every node, and then the checks that compare the nodes with each other.
 pub(super) fn check(survey: &Survey, site: &Site) -> Vec<Finding> {
     let mut findings = Vec::new();
     for check in CHECKS {
@@ -49,6 +54,7 @@ pub(super) fn check(survey: &Survey, site: &Site) -> Vec<Finding> {
     findings
 }
 
+/// Reports a node that is down, with the cause that the survey has found.
 fn outage(node @ NodeStatus { id, address, .. }: &NodeStatus, survey: &Survey, site: &Site) -> Option<Finding> {
     let restart = filled(&site.restart_command, node);
     Some(match survey.outages.get(id)? {
@@ -88,11 +94,14 @@ fn outage(node @ NodeStatus { id, address, .. }: &NodeStatus, survey: &Survey, s
     })
 }
 
+/// Reports a node that reaches some of its peers only through other nodes.
 fn cut_link(node: &NodeStatus, _: &Survey, _: &Site) -> Option<Finding> {
     let advice = "Their traffic depends on the node in between. Check the network, and stop no node until then.";
     Some(Problem.of("cut-link", node.id, cut_links(node)?).advice(advice, "quipu status"))
 }
 
+/// Reports a disk that is too full for appends or checkpoints. The advice depends on what uses the most space: a hold,
+/// a log, or other files.
 fn full_disk(node: &NodeStatus, survey: &Survey, _: &Site) -> Option<Finding> {
     let severity = if node.low_space.is_some() { Problem } else { Warning };
     let finding = severity.of("full-disk", node.id, disk_shortage(node)?);
@@ -138,6 +147,7 @@ fn replicas(node: &NodeStatus, _: &Survey, site: &Site) -> Option<Finding> {
     Some(finding.advice(format!("{example}Check its log and its disk."), filled(&site.restart_command, node)))
 }
 
+/// Reports a disk that completes no writes, or whose fsyncs are slow on average.
 fn slow_disk(NodeStatus { id, disk_stalled, .. }: &NodeStatus, survey: &Survey, _: &Site) -> Option<Finding> {
     let finding = if let Some(stalled) = disk_stalled {
         Problem.of(
@@ -152,11 +162,11 @@ fn slow_disk(NodeStatus { id, disk_stalled, .. }: &NodeStatus, survey: &Survey, 
             syncing_ms = syncing_ms.saturating_add(sample.fsync_ms);
             fsyncs = fsyncs.saturating_add(sample.fsyncs);
         }
-        let mean = syncing_ms.checked_div(fsyncs)?;
-        if mean <= MAX_FSYNC_MS || syncing_ms < MIN_SYNCING_MS {
+        let mean_fsync_ms = syncing_ms.checked_div(fsyncs)?;
+        if mean_fsync_ms <= MAX_FSYNC_MS || syncing_ms < MIN_SYNCING_MS {
             return None;
         }
-        Warning.of("slow-fsync", id, format!("an fsync on node {id} takes about {mean} ms"))
+        Warning.of("slow-fsync", id, format!("an fsync on node {id} takes about {mean_fsync_ms} ms"))
     };
     Some(finding.advice(
         "Appends wait for the disks of a majority. Relieve this one, or move its replicas to a further node.",
@@ -164,6 +174,7 @@ fn slow_disk(NodeStatus { id, disk_stalled, .. }: &NodeStatus, survey: &Survey, 
     ))
 }
 
+/// Reports a disk that has returned corrupt data. That is a problem during the repair, and a warning afterwards.
 fn damage(node @ NodeStatus { id, .. }: &NodeStatus, _: &Survey, site: &Site) -> Option<Finding> {
     let title = format!("the disk of node {id} has returned wrong bytes");
     match (node.damaged_replicas, node.refetched_entries) {
@@ -185,6 +196,7 @@ fn damage(node @ NodeStatus { id, .. }: &NodeStatus, _: &Survey, site: &Site) ->
     }
 }
 
+/// Reports a node that cannot use the object store.
 fn store(NodeStatus { id, archive, .. }: &NodeStatus, _: &Survey, _: &Site) -> Option<Finding> {
     if archive.store_problem.is_empty() {
         return None;
@@ -212,6 +224,7 @@ fn tiers(survey: &Survey) -> Vec<Finding> {
     findings
 }
 
+/// Reports a node that fails to move the old records of some logs to the object store.
 fn archive(NodeStatus { id, archive, .. }: &NodeStatus, _: &Survey, _: &Site) -> Option<Finding> {
     if archive.failing_logs == 0 {
         return None;
@@ -221,21 +234,25 @@ fn archive(NodeStatus { id, archive, .. }: &NodeStatus, _: &Survey, _: &Site) ->
     Some(Problem.of("archive", id, title).advice(reason, "quipu status --disks"))
 }
 
+/// Reports a node whose clock differs from the clocks of its peers.
 fn clock(node: &NodeStatus, survey: &Survey, _: &Site) -> Option<Finding> {
-    // One wrong clock also shifts the medians of its peers. So only the skews near the largest one are findings.
-    let largest = survey.status.nodes.iter().filter_map(|other| Some(other.clock_ahead_ms?.unsigned_abs())).max()?;
-    let ms = node.clock_ahead_ms?;
-    if ms.unsigned_abs() <= MAX_SKEW_MS.max(largest / 4 * 3) {
+    // A node's skew is measured against its peers, so one wrong clock also makes the others look skewed. Only the nodes
+    // with more than three quarters of the largest skew are therefore reported.
+    let largest_skew_ms =
+        survey.status.nodes.iter().filter_map(|other| Some(other.clock_ahead_ms?.unsigned_abs())).max()?;
+    let ahead_ms = node.clock_ahead_ms?;
+    if ahead_ms.unsigned_abs() <= MAX_SKEW_MS.max(largest_skew_ms / 4 * 3) {
         return None;
     }
-    let skew = TimeSpan(Duration::from_millis(ms.unsigned_abs()));
-    let side = if ms < 0 { "behind" } else { "ahead" };
+    let skew = TimeSpan(Duration::from_millis(ahead_ms.unsigned_abs()));
+    let side = if ahead_ms < 0 { "behind" } else { "ahead" };
     Some(Warning.of("clock", node.id, format!("the clock of node {} is {skew} {side}", node.id)).advice(
         "With a large skew, a node trims no log by age, and misjudges certificates.",
         filled("ssh {host} sudo timedatectl set-ntp true", node),
     ))
 }
 
+/// Reports a node whose certificate has expired, or will soon.
 fn certificate(node: &NodeStatus, survey: &Survey, site: &Site) -> Option<Finding> {
     let end = near_end(node.security?.certificate_expires_at, survey.now)?;
     Some(Warning.of("certificate", node.id, format!("the certificate of node {} {end}", node.id)).advice(
@@ -244,6 +261,7 @@ fn certificate(node: &NodeStatus, survey: &Survey, site: &Site) -> Option<Findin
     ))
 }
 
+/// Reports a node whose CA has expired, or will soon.
 fn authority(node: &NodeStatus, survey: &Survey, _: &Site) -> Option<Finding> {
     let end = near_end(node.security?.authority_expires_at, survey.now)?;
     Some(
@@ -253,6 +271,7 @@ fn authority(node: &NodeStatus, survey: &Survey, _: &Site) -> Option<Finding> {
     )
 }
 
+/// Reports a node that has TLS, but also accepts clients without it.
 fn plaintext(node: &NodeStatus, _: &Survey, site: &Site) -> Option<Finding> {
     if !node.security?.allows_plaintext {
         return None;
@@ -281,14 +300,14 @@ fn differences(survey: &Survey, site: &Site) -> Vec<Finding> {
             by_value.entry(value).or_default().push(node);
         }
         if by_value.len() > 1
-            && let Some(fewest) = by_value.values().min_by_key(|nodes| nodes.len())
+            && let Some(rarest_value_nodes) = by_value.values().min_by_key(|nodes| nodes.len())
         {
-            let odd = fewest[0];
+            let outlier = rarest_value_nodes[0];
             let values: String =
                 by_value.iter().map(|(value, nodes)| format!("Node {} has {value}. ", nodes[0].id)).collect();
-            let reason = format!("{values}Change node {}, and restart it.", odd.id);
+            let reason = format!("{values}Change node {}, and restart it.", outlier.id);
             let finding = Warning.of("unequal", key, format!("the nodes differ in {key}"));
-            findings.push(finding.advice(reason, filled(&site.restart_command, odd)));
+            findings.push(finding.advice(reason, filled(&site.restart_command, outlier)));
         }
     }
     findings

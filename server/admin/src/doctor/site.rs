@@ -1,4 +1,4 @@
-//! The way in which an operator runs the nodes.
+//! Facts about a deployment that the cluster cannot report, such as the command that restarts a node.
 
 use std::path::Path;
 
@@ -6,7 +6,8 @@ use quipu_sdk::NodeStatus;
 
 use crate::escape::quoted;
 
-/// The commands that findings suggest, and the place of the data. In each, `{node}` and `{host}` are replaced.
+/// Templates for the commands that findings suggest, and for the nodes' data directories. In each template, `{node}`
+/// stands for a node's id and `{host}` for its host.
 #[derive(Clone, Debug)]
 pub struct Site {
     /// Command to suggest for the restart of a node. It is printed, never run.
@@ -18,7 +19,8 @@ pub struct Site {
 }
 
 impl Site {
-    /// Returns true if this machine sees that the data directory of `node` has no identity.
+    /// Returns true if the data directory of `node` certainly has no IDENTITY file, which means that its data is lost.
+    /// Returns false if no directory is configured, or if it cannot be examined.
     pub(super) fn lacks_data_of(&self, node: &NodeStatus) -> bool {
         let Some(template) = &self.node_dir else { return false };
         let identity = Path::new(&filled(template, node)).join("IDENTITY");

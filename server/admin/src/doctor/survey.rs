@@ -1,4 +1,7 @@
-//! Collects the facts that the checks need. If one part cannot be had, the survey names it and goes on.
+//! Collects the facts that the checks need.
+//!
+//! A survey consists of parts, such as the logs or the users, which are requested separately. If the request for a part
+//! fails, the survey records the part as unchecked and continues.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -18,52 +21,64 @@ use crate::escape::command_line;
 use crate::failure::Failure;
 use crate::transaction::HeldUp;
 
-/// Numbers of the logs that are checked: the others are too small to matter, or follow once these are mended.
+/// Number of the largest logs that are checked. Smaller logs hardly matter for the disks.
 const LARGEST_LOGS: u32 = 200;
+/// Maximum number of logs with cursors that are checked.
 const LOGS_WITH_CURSORS: u32 = 1_000;
+/// Maximum number of logs with few replicas that are checked. Further ones appear once these are fixed.
 const LOGS_WITH_FEW_COPIES: u32 = 20;
-/// A younger transaction is no finding: Flink keeps one open from one checkpoint to the next.
+/// Age from which an open transaction is reported. Younger ones are normal: Flink keeps a transaction open from one
+/// checkpoint to the next.
 const OLD_TRANSACTION_MS: u64 = 60_000;
+/// Time limit for each step of the direct connection to a node that is down.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// State of a cluster, as far as it has answered.
 #[derive(Clone, Debug)]
 pub struct Survey {
-    /// Its time.
+    /// Wall-clock time at which the survey was completed.
     pub now: Timestamp,
-    /// The nodes.
+    /// Status of the nodes, and the logs that have a problem.
     pub status: ClusterStatus,
-    /// Their zones and leaders. Empty without a majority.
+    /// Zone and number of leaders of each node. Empty if the catalog has no majority, or if the request has failed.
     pub placement: Vec<NodePlacement>,
-    /// Their settings and their last hour.
+    /// Settings and activity of the last hour, for each node that has answered.
     pub nodes: BTreeMap<NodeId, InspectedNode>,
+    /// Cause of the outage of each node that is down.
     pub(super) outages: BTreeMap<NodeId, Outage>,
+    /// The checked logs: the largest ones, those with cursors, and those with few replicas.
     pub(super) logs: BTreeMap<LogId, (LogSummary, LogContent)>,
-    /// The topics of those logs.
+    /// Names of the topics that have a partition in `logs`.
     pub(super) topics: BTreeSet<String>,
     pub(super) reader_groups: Vec<GroupSummary>,
     pub(super) consumer_groups: Vec<ConsumerGroupSummary>,
     /// The oldest transaction, if it is old.
     pub(super) transaction: Option<HeldUp>,
     pub(super) users: Vec<UserDescription>,
-    /// The parts that are missing, with the reason.
+    /// Names of the parts that could not be collected, each with the reason.
     pub(super) unchecked: BTreeMap<&'static str, String>,
 }
 
 /// Reason why the peers of a node get no answer.
 #[derive(Clone, Debug)]
 pub(super) enum Outage {
-    /// The cluster knows no address of it, as after a recovery.
+    /// The cluster has no address for the node, as after a recovery.
     NotJoined,
+    /// The node's machine refuses connections to its port, so the process does not run.
     Dead,
+    /// The process does not run, and its data directory has no identity.
     LostDirectory,
+    /// The node's machine answers, but the process sends nothing.
     Frozen,
+    /// The TLS handshake is refused with this error.
     Certificate(String),
+    /// The connection fails with this error.
     Unreachable(String),
+    /// The node answers this client, but not its peers.
     CutOff,
 }
 
-/// Limits of the surveys of one user.
+/// State that successive surveys of one user share: the time limit, and the parts that the cluster has refused.
 pub struct Scope {
     timeout: Duration,
     /// Parts that were refused. They are not requested again, because each denial is audited.
@@ -71,7 +86,7 @@ pub struct Scope {
 }
 
 impl Scope {
-    /// Leaves out the parts that take longer than `timeout`.
+    /// Creates a scope whose surveys leave out each part that takes longer than `timeout`.
     pub fn new(timeout: Duration) -> Self {
         Self { timeout, refused: Mutex::default() }
     }
@@ -119,7 +134,7 @@ impl Parts<'_> {
 }
 
 impl Survey {
-    /// Asks the cluster. `environment` is that of the client.
+    /// Collects the facts from the cluster. `environment` must be the one with which `client` was created.
     ///
     /// # Errors
     /// If no node reports its status.
@@ -190,7 +205,7 @@ impl Survey {
         })
     }
 
-    /// The command that alters `log`, or the topic of which it is a partition.
+    /// Returns the command that alters `log` with `flags`. For a partition, the command alters its topic.
     pub(super) fn alter(&self, log: &str, flags: &str) -> String {
         match log.rsplit_once('/').filter(|(topic, _)| self.topics.contains(*topic)) {
             Some((topic, _)) => command_line("topic alter", &[topic], flags),
@@ -198,12 +213,13 @@ impl Survey {
         }
     }
 
-    /// Time since `ms` since 1970.
-    pub(super) fn since(&self, ms: i64) -> Duration {
-        Duration::from_millis(self.now.get().saturating_sub(ms).try_into().unwrap_or(0))
+    /// Returns the time from `timestamp_ms` (since 1970) to the survey. It is zero for a timestamp in the future.
+    pub(super) fn since(&self, timestamp_ms: i64) -> Duration {
+        Duration::from_millis(self.now.get().saturating_sub(timestamp_ms).try_into().unwrap_or(0))
     }
 }
 
+/// Returns the oldest open transaction with the readers that wait for it, if it is older than [`OLD_TRANSACTION_MS`].
 async fn old_transaction(client: &Client) -> Result<Option<HeldUp>, Failure> {
     let is_old = |transaction: &TransactionDescription| transaction.age_ms > OLD_TRANSACTION_MS;
     let Some(oldest) = client.transactions(false).await?.into_iter().find(is_old) else { return Ok(None) };
@@ -228,7 +244,7 @@ async fn outage(node: &NodeStatus, environment: &Environment, site: &Site) -> Ou
         Err(_) if site.lacks_data_of(node) => return Outage::LostDirectory,
         Err(_) => return Outage::Dead,
     };
-    // An HTTP/2 server sends its settings first.
+    // A working process answers without a request: it completes the TLS handshake, or sends its HTTP/2 settings.
     let greeting = async {
         match &environment.tls {
             Some(tls) => tls.connect(connection, &node.address).await.map(drop),
@@ -244,7 +260,8 @@ async fn outage(node: &NodeStatus, environment: &Environment, site: &Site) -> Ou
     }
 }
 
-/// Tries the discard port, which a running machine refuses, unless a firewall hides it.
+/// Returns true if the node's machine runs. This connects to port 9 (discard), which a running machine accepts or
+/// refuses at once, unless a firewall drops the packets.
 async fn machine_answers(node: &NodeStatus, environment: &Environment) -> bool {
     let address = format!("{}:9", node.address.rsplit_once(':').map_or("", |(host, _)| host));
     let connected = environment.clock.timeout(PROBE_TIMEOUT, environment.network.connect(&address)).await;

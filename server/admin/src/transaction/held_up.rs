@@ -1,4 +1,7 @@
-//! The records and the readers that wait for a transaction. Wakes no log.
+//! Finds the records and the readers that wait for a transaction.
+//!
+//! A reader of committed records stops at the first record of an open transaction, which therefore holds up all later
+//! records of its logs. The queries here do not wake idle logs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,8 +11,9 @@ use serde::Serialize;
 
 use crate::failure::Failure;
 
-/// Numbers of the logs of a transaction, and of the lagging consumer groups, that are examined.
+/// Maximum number of a transaction's logs that are examined.
 const MAX_LOGS: usize = 100;
+/// Maximum number of consumer groups whose positions are examined.
 const MAX_GROUPS: usize = 100;
 
 /// A transaction, and its effect on others.
@@ -17,9 +21,9 @@ const MAX_GROUPS: usize = 100;
 pub struct HeldUp {
     /// The transaction.
     pub transaction: TransactionDescription,
-    /// The first of its logs, by name.
+    /// The transaction's logs, by name. At most the first 100 are included.
     pub logs: BTreeMap<String, HeldLog>,
-    /// Consumer groups of which it has offsets.
+    /// Consumer groups for which the transaction has pending offsets.
     pub groups: Vec<String>,
 }
 
@@ -28,9 +32,9 @@ pub struct HeldUp {
 pub struct HeldLog {
     /// Offset at which readers wait, for this transaction or an older one.
     pub stable_end: u64,
-    /// Number of the offsets from there on.
+    /// Number of offsets from `stable_end` to the end of the log.
     pub waiting: u64,
-    /// Cursors and consumer groups that have not passed that offset.
+    /// Cursors and consumer groups that have not passed `stable_end`.
     pub readers: BTreeSet<String>,
 }
 
@@ -54,17 +58,18 @@ impl HeldUp {
         Ok(held_up)
     }
 
-    /// Adds the consumer groups of which the transaction has offsets, and those that wait in one of its logs.
+    /// Adds the consumer groups for which the transaction has pending offsets, and the groups that wait in one of its
+    /// logs.
     async fn add_consumer_groups(&mut self, client: &Client) -> Result<(), Failure> {
-        let all = client.consumer_groups().await?;
+        let groups = client.consumer_groups().await?;
         let producer = self.transaction.producer.unwrap_or_default().id;
-        for group in &all {
+        for group in &groups {
             if group.pending_producers.contains(&producer) {
                 self.groups.push(group.group.clone());
             }
         }
 
-        let may_wait = all.iter().filter(|group| group.lag > 0 || group.members > 0);
+        let may_wait = groups.iter().filter(|group| group.lag > 0 || group.members > 0);
         for group in may_wait.take(MAX_GROUPS) {
             let Some(described) = client.describe_consumer_group(&group.group.parse()?).await? else { continue };
             for partition in described.partitions {
@@ -75,7 +80,7 @@ impl HeldUp {
                     format!("{}/{}", partition.topic, partition.partition)
                 };
                 if let Some(log) = self.logs.get_mut(&name) {
-                    log.note(format!("group {}", group.group), partition.offset.unwrap_or(0));
+                    log.add_if_waiting(format!("group {}", group.group), partition.offset.unwrap_or(0));
                 }
             }
         }
@@ -110,10 +115,11 @@ impl HeldLog {
         let page = client.inspect_logs(query).await?;
         for content in page.logs.into_iter().filter_map(|(_, content)| content) {
             for cursor in content.cursors {
-                // The report of a replica is not its position.
+                // Replicas of a state machine store their problem reports as cursors. These cursors belong to no
+                // reader.
                 let is_report = StateReportKind::of_cursor(&cursor.name).is_some();
                 if !is_report {
-                    held.note(format!("cursor {}", cursor.name), cursor.position);
+                    held.add_if_waiting(format!("cursor {}", cursor.name), cursor.position);
                 }
             }
         }
@@ -121,13 +127,14 @@ impl HeldLog {
     }
 
     /// Adds `reader` if, at its `position`, it has not passed the records that wait.
-    fn note(&mut self, reader: String, position: u64) {
+    fn add_if_waiting(&mut self, reader: String, position: u64) {
         if self.waiting > 0 && position <= self.stable_end {
             self.readers.insert(reader);
         }
     }
 }
 
+/// Returns the last transaction of `id`. Fails if the cluster does not know the id.
 pub(super) async fn find(client: &Client, id: &TransactionalId) -> Result<TransactionDescription, Failure> {
     let unknown = || {
         Failure::Refused(format!("there is no transactional id {:?}: see `quipu transaction list --all`", id.as_str()))

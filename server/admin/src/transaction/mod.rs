@@ -7,7 +7,7 @@ use quipu_sdk::{Client, TransactionDescription, TransactionState, TransactionalI
 pub use self::held_up::{HeldLog, HeldUp};
 use crate::failure::Failure;
 
-/// Aborts a transaction of `id`, by default its last one.
+/// Aborts the transaction of `id` that has this `number`, or the last one if `number` is `None`.
 ///
 /// # Errors
 /// If the id is unknown, the transaction has committed, or another one has followed it.

@@ -14,7 +14,7 @@ use quipu_sdk::UserName;
 use crate::ConnectError;
 use crate::profiles::Profile;
 
-/// The values of one source, or of several.
+/// Connection values from one source (flags, variables or a profile), or merged from several.
 #[derive(Debug, Default)]
 pub(super) struct Choice {
     /// Name of the profile.
@@ -50,8 +50,9 @@ impl Choice {
         Self { profile: text("QUIPU_PROFILE"), values, has_secret_variable: value(SECRET_VARIABLE).is_some() }
     }
 
-    /// Fills in missing values from a later source.
+    /// Fills in missing values from `later`, a source of lower priority.
     pub(super) fn or(self, later: Self) -> Self {
+        // The file and the variable are two forms of one value, the secret, so both come from the same source.
         let (secret_file, has_secret_variable) = if self.has_secret_variable || self.values.secret_file.is_some() {
             (self.values.secret_file, self.has_secret_variable)
         } else {
@@ -66,7 +67,8 @@ impl Choice {
         Self { profile: self.profile.or(later.profile), values, has_secret_variable }
     }
 
-    /// Fills in missing values from `profile`. The secret of its user is not used for another one.
+    /// Fills in missing values from `profile`. If `self` names another user than the profile does, the profile's secret
+    /// is not used.
     pub(super) fn or_profile(self, mut profile: Profile) -> Self {
         if let (Some(given), Some(saved)) = (&self.values.user, &profile.user)
             && given != saved
@@ -87,7 +89,8 @@ impl Choice {
 
     /// Returns the user that logs in with a secret, if there is one.
     ///
-    /// Half a login is an error: the command would otherwise run as the user of the certificate.
+    /// A user without a secret is an error, and so is a secret without a user. The command would otherwise run silently
+    /// as the user of the certificate.
     pub(super) fn login(&self) -> Result<Option<(UserName, SecretSource)>, ConnectError> {
         let usage = |message: &str| ConnectError::Usage(message.to_owned());
         let source = match (&self.values.secret_file, self.has_secret_variable) {

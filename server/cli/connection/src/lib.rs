@@ -24,7 +24,7 @@ use self::profiles::{NO_PROFILE, Profile, Profiles};
 
 /// Heading of the flags for TLS and the login in `--help`.
 const LOGIN_HEADING: &str = "TLS, login and profile";
-/// Bytes that are read from a file with a secret.
+/// Maximum number of bytes that are read from a file with a secret.
 const MAX_SECRET_FILE_BYTES: u64 = 4_096;
 
 /// Addresses of the cluster, the login, and the time limit of retries.
@@ -103,8 +103,8 @@ impl ConnectionFlags {
 
     /// Skips the default profile if a flag or a variable gives the addresses.
     ///
-    /// For a program that runs unattended. Its next start must not depend on the profile that somebody has chosen
-    /// meanwhile, for another cluster.
+    /// This is meant for a program that runs unattended. Somebody may choose a default profile for another cluster, and
+    /// that must not affect the program's next start.
     pub fn skip_default_profile_beside_addresses(&mut self) {
         let given = self.flags_or_variables();
         if given.profile.is_none() && !given.values.bootstrap.is_empty() {
@@ -122,7 +122,8 @@ impl ConnectionFlags {
         self.prepare_choice(&self.chosen()?, environment)
     }
 
-    /// Creates a client of a second cluster: that of a profile, or at addresses without TLS. It gets no login of the first.
+    /// Creates a client of a second cluster. `target` is the name of a profile, or a list of addresses to reach without
+    /// TLS. The login and the certificates in these flags are not used for it.
     pub fn other_client(&self, target: &str, environment: &Environment) -> Result<Client, ConnectError> {
         let choice = if target.contains(':') {
             let bootstrap = target.split(',').map(str::to_owned).collect();
@@ -134,6 +135,8 @@ impl ConnectionFlags {
         Ok(Client::new(config, environment)?)
     }
 
+    /// Reads the secret and the certificates that `choice` names. Returns the configuration of a client, and
+    /// `environment` with the resulting TLS.
     fn prepare_choice(
         &self,
         choice: &Choice,
@@ -147,6 +150,7 @@ impl ConnectionFlags {
         let mut environment = environment.clone();
         if let Some(directory) = &choice.values.certs {
             let clock = Arc::clone(&environment.clock);
+            // With a login, the client presents no certificate, so that only the secret identifies the user.
             let tls = if config.login.is_some() {
                 Pem::authorities_only(directory).and_then(|pem| SystemTls::from_pem(pem, clock))
             } else {
@@ -158,6 +162,7 @@ impl ConnectionFlags {
         Ok((config, environment))
     }
 
+    /// Merges the flags with the variables. A flag takes precedence.
     fn flags_or_variables(&self) -> Choice {
         let values = Profile {
             bootstrap: self.bootstrap.iter().map(|address| address.trim().to_owned()).collect(),
@@ -169,10 +174,12 @@ impl ConnectionFlags {
         flags.or(Choice::of_variables(|name| env::var_os(name)))
     }
 
+    /// Merges the flags, the variables and the profile.
     fn chosen(&self) -> Result<Choice, ConnectError> {
         Self::with_profile(self.flags_or_variables())
     }
 
+    /// Fills in the missing values of `choice` from the profile that it names, or else from the default profile.
     fn with_profile(choice: Choice) -> Result<Choice, ConnectError> {
         if choice.profile.as_deref() == Some(NO_PROFILE) {
             return Ok(choice);

@@ -30,7 +30,7 @@ pub const NO_PROFILE: &str = "none";
 #[derive(Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Profiles {
-    /// Name of the profile of commands that name none.
+    /// Name of the profile that is used if a command names none.
     pub default: Option<String>,
     /// Profiles by their names.
     pub profiles: BTreeMap<String, Profile>,
@@ -53,7 +53,7 @@ pub struct Profile {
 /// Error of a profile with a value that no command could use.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidProfile {
-    /// The name of its user is invalid.
+    /// The user's name is invalid.
     #[error(transparent)]
     User(#[from] NameError),
     /// This path would depend on the working directory.

@@ -99,7 +99,7 @@ pub fn counted(count: u64, one: &str, many: &str) -> String {
     format!("{} {}", grouped(count), if count == 1 { one } else { many })
 }
 
-/// Removes those of the `optional` keys from an object whose value is null.
+/// Removes each key in `optional` from `object` if its value is null. Other null values stay.
 pub fn without_nulls(mut object: serde_json::Value, optional: &[&str]) -> serde_json::Value {
     if let Some(entries) = object.as_object_mut() {
         entries.retain(|key, value| !(value.is_null() && optional.contains(&key.as_str())));

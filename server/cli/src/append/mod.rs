@@ -116,8 +116,8 @@ pub(crate) struct AppendArguments {
 
 /// Appends the input. Fails if a record is not acknowledged within `timeout`.
 ///
-/// The name is first taken for that of a log. If the cluster knows no such log, the input goes to the topic of that name,
-/// including the records that were already sent.
+/// The name may belong to a log or to a topic, and is first tried as a log. If the cluster knows no such log, the input
+/// goes to the topic of that name, including the records that were already sent.
 pub(crate) async fn run(arguments: AppendArguments, timeout: Option<Duration>, client: &Client) -> Result<(), Failure> {
     let log: LogArgument = arguments.name.parse()?;
     let decoder = LineDecoder {
@@ -150,16 +150,6 @@ pub(crate) async fn run(arguments: AppendArguments, timeout: Option<Duration>, c
         outcome = find_end(&log, client, &mut progress).await;
     }
 
-    /// Notes the end of `log`, for the message after an empty input. Like an append, it fails if the log does not exist.
-    async fn find_end(log: &LogArgument, client: &Client, progress: &mut Progress) -> Result<(), Failure> {
-        let range = client.offsets(log, Consistency::Linearizable).await;
-        progress.may_be_topic = match &range {
-            Err(LogError::Request(error)) => partitions::is_denied(error),
-            _ => true,
-        };
-        progress.end = range?.end();
-        Ok(())
-    }
     let (appended, place) = match outcome {
         Ok(()) => (progress.appended, format!("at {}..{}", progress.first.unwrap_or(progress.end), progress.end)),
         Err(failure) if progress.suggests_topic(&failure) => {
@@ -168,7 +158,7 @@ pub(crate) async fn run(arguments: AppendArguments, timeout: Option<Duration>, c
                 Ok(None) => return Err(failure),
                 // An unknown outcome matters more than the failed search.
                 Err(_) if progress.unknown_until > 0 => return Err(failure),
-                Err(of_search) => return Err(of_search),
+                Err(search_failure) => return Err(search_failure),
             };
             let flags = [("--expect-end", arguments.expect_end.is_some()), ("--epoch", arguments.epoch.is_some())];
             partitions::refuse_flags(&arguments.name, &flags)?;
@@ -181,6 +171,18 @@ pub(crate) async fn run(arguments: AppendArguments, timeout: Option<Duration>, c
     let mut output = std::io::stdout().lock();
     writeln!(output, "appended {} {place}", counted(appended, "record", "records"))?;
     output.flush()?;
+    Ok(())
+}
+
+/// Stores the end of `log` in `progress`, for the message after an empty input. Like an append, this fails if the
+/// log does not exist.
+async fn find_end(log: &LogArgument, client: &Client, progress: &mut Progress) -> Result<(), Failure> {
+    let range = client.offsets(log, Consistency::Linearizable).await;
+    progress.may_be_topic = match &range {
+        Err(LogError::Request(error)) => partitions::is_denied(error),
+        _ => true,
+    };
+    progress.end = range?.end();
     Ok(())
 }
 
@@ -302,11 +304,11 @@ async fn send_lines(
             progress.on_delivery(delivered);
             continue;
         }
-        let full = waiting.len() >= MAX_WAITING;
+        let is_full = waiting.len() >= MAX_WAITING;
         let record = match waiting.front_mut() {
             Some(oldest) => tokio::select! {
                 biased;
-                record = input.next(), if !full => record,
+                record = input.next(), if !is_full => record,
                 delivered = oldest => {
                     waiting.pop_front();
                     progress.on_delivery(delivered);
@@ -316,6 +318,7 @@ async fn send_lines(
             None => input.next().await,
         };
         let Some(record) = record? else { break };
+        // Until the first acknowledgement, the name may still turn out to be a topic. Keep the records for that case.
         if progress.appended == 0 {
             input.unconfirmed.push_back(record.clone());
         } else {

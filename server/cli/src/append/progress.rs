@@ -11,6 +11,7 @@ use quipu_sdk::{AppendError, Denial, FailedAttempt, Offset};
 pub(super) struct Progress {
     /// Number of appended records. They are the first ones of the input.
     pub(super) appended: u64,
+    /// Offset of the first appended record.
     pub(super) first: Option<Offset>,
     /// Offset after the last appended record.
     pub(super) end: Offset,
@@ -20,11 +21,12 @@ pub(super) struct Progress {
     pub(super) unknown_until: u64,
     /// Error of the first record after `appended`.
     pub(super) error: Option<AppendError>,
-    /// True if the first request has found the log unknown or denied.
+    /// True if the first request has failed because the log is unknown or denied. The name may then belong to a topic.
     pub(super) may_be_topic: bool,
 }
 
 impl Progress {
+    /// Records the outcome of the next line. It must be called in the order of the input.
     pub(super) fn on_delivery(&mut self, delivered: Result<Offset, AppendError>) {
         self.answered += 1;
         match delivered {
@@ -35,6 +37,7 @@ impl Progress {
                 self.first.get_or_insert(offset);
                 self.end = offset.next();
                 self.unknown_until = 0;
+                // An earlier error stays, but its outcome is no longer unknown.
                 if let Some(AppendError::OutcomeUnknown { waited, last, .. }) = self.error.take() {
                     self.error = Some(AppendError::Unavailable { waited, last });
                 }
@@ -50,17 +53,17 @@ impl Progress {
         }
     }
 
-    /// Error of the first record after `appended`.
+    /// Removes and returns the error of the first record that was not appended.
     pub(super) fn failure(&mut self) -> Option<Failure> {
         let error = self.error.take()?;
-        // After appended lines, `explain` names the rejected one.
+        // If lines were appended, `explain` names the rejected line. Otherwise it has to be named here.
         let is_first_line =
             self.first.is_none() && matches!(error, AppendError::TooLarge { .. } | AppendError::NotAccepted { .. });
         let failure = Failure::from(error);
         Some(if is_first_line { failure.context("line 1") } else { failure })
     }
 
-    /// Returns true if the name may be that of a topic, given that the appends to a log have ended with `failure`.
+    /// Returns true if the name should be tried as a topic, now that the appends to a log have ended with `failure`.
     pub(super) fn suggests_topic(&self, failure: &Failure) -> bool {
         let is_refused_or_unknown = matches!(failure, Failure::Refused(_)) || self.unknown_until > 0;
         self.may_be_topic && self.first.is_none() && is_refused_or_unknown
@@ -84,8 +87,8 @@ impl Progress {
     }
 }
 
-/// Returns true if a node has found the log unknown or denied. After an attempt at a silent node, the refusal by another one
-/// leaves the outcome unknown.
+/// Returns true if a node has refused an append because the log is unknown or denied. That refusal also appears as an
+/// unknown outcome, if an earlier attempt at another node got no response.
 pub(super) const fn may_be_topic(error: &AppendError) -> bool {
     matches!(
         error,

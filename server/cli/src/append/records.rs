@@ -61,6 +61,7 @@ impl<'a, R: AsyncBufRead + Unpin> Input<'a, R> {
             }
         };
         self.read += 1;
+        // An empty record is built only to read the producer's clock.
         let now = self.producer.record(Bytes::new()).timestamp;
         let record = self.decoder.decode(line, now);
         record.map(Some).map_err(|error| Failure::Refused(format!("line {}: {error}", self.read)))

@@ -10,6 +10,7 @@ use tokio::io::AsyncBufRead;
 use super::{Input, MAX_WAITING};
 use crate::signals::Signals;
 
+/// Sends lines to a topic, and counts their outcomes for the final message.
 pub(super) struct TopicAppender {
     producer: TopicProducer,
     /// Unanswered lines, oldest first.
@@ -49,9 +50,10 @@ impl TopicAppender {
             (None, Err(failure)) => (self.appended + 1, failure),
             (None, Ok(())) => return Ok(self.appended),
         };
-        let later = counted(self.appended + 1 - line, "later one", "later ones");
-        let stored = format!("all lines before line {line} were appended, and {later}");
-        Err(match self.unknown + self.waiting.len() as u64 {
+        let later_lines = counted(self.appended + 1 - line, "later one", "later ones");
+        let stored = format!("all lines before line {line} were appended, and {later_lines}");
+        let unknown_lines = self.unknown + self.waiting.len() as u64;
+        Err(match unknown_lines {
             0 if self.appended == 0 => failure,
             0 => failure.context(stored),
             unknown => {
@@ -62,6 +64,8 @@ impl TopicAppender {
         })
     }
 
+    /// Sends lines until the end of the input or the first failure. It begins with the records that were sent in vain
+    /// when the name was tried as a log.
     async fn send_lines(&mut self, input: &mut Input<'_, impl AsyncBufRead + Unpin>) -> Result<(), Failure> {
         while self.failed.is_none() {
             let is_full = self.waiting.len() >= MAX_WAITING;

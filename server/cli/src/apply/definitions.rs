@@ -20,10 +20,11 @@ pub(super) struct Definitions {
     pub(super) logs: BTreeMap<LogName, (LogId, LogConfig)>,
     pub(super) topics: BTreeMap<TopicName, (LogId, TopicConfig)>,
     pub(super) users: BTreeMap<UserName, (Quotas, Vec<Permission>)>,
-    /// True for a cluster without TLS, and for a user who is no administrator.
+    /// True if the users could not be listed, because the cluster has no TLS or the caller is not an administrator.
     pub(super) hides_users: bool,
 }
 
+/// The TOML file, with one unchecked table for each log, topic and user.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 struct File {
@@ -36,23 +37,26 @@ struct File {
 }
 
 impl Definitions {
-    /// Reads the definitions of a cluster. `config_of` takes that of a log.
+    /// Reads the definitions of a cluster. `config_of` extracts the configuration from the summary of a log.
     pub(super) async fn of_cluster(client: &Client, config_of: fn(&LogSummary) -> LogConfig) -> Result<Self, Failure> {
         // The logs are listed first, so that the partitions of a new topic are not taken for logs.
         let logs = client.list_logs().await?.into_iter().filter(|log| !log.name.is_audit());
         let mut found =
             Self { logs: logs.map(|log| (log.name.clone(), (log.id, config_of(&log)))).collect(), ..Self::default() };
         for topic in client.list_topics().await?.into_iter().filter(|topic| !topic.is_plain_log) {
+            // Partitions are also listed as logs. Remove them there, and take the number of replicas from them.
             let mut config = topic.config;
             for number in 0..topic.partitions {
-                if let Some((_, of_partition)) = found.logs.remove(&topic.name.partition(number)) {
-                    config.replicas = of_partition.replicas;
+                if let Some((_, partition_config)) = found.logs.remove(&topic.name.partition(number)) {
+                    config.replicas = partition_config.replicas;
                 }
             }
             let definition = TopicConfig::new(topic.partitions).config(config).properties(topic.properties);
             found.topics.insert(topic.name, (topic.id, definition));
         }
-        if client.status().await?.nodes.iter().all(|node| node.security.is_none()) {
+        let status = client.status().await?;
+        let has_tls = status.nodes.iter().any(|node| node.security.is_some());
+        if !has_tls {
             return Ok(Self { hides_users: true, ..found });
         }
         match client.access().users().await {
@@ -68,6 +72,7 @@ impl Definitions {
         Ok(found)
     }
 
+    /// Parses the text of a file, and checks each of its tables.
     pub(super) fn parse(text: &str) -> Result<Self, FileError> {
         let File { logs, topics, users } = toml::from_str(text)?;
         Ok(Self {
@@ -78,6 +83,7 @@ impl Definitions {
         })
     }
 
+    /// Returns the definitions as the text of a file.
     pub(super) fn to_toml(&self) -> String {
         let mut file = File {
             logs: self.logs.iter().map(|(name, (_, config))| (name.to_string(), settings(config))).collect(),
@@ -126,6 +132,7 @@ fn section<N: FromStr<Err = NameError> + Ord, T>(
     Ok(definitions)
 }
 
+/// Parses the table of a log, in which each key is a setting.
 fn config(table: &Table) -> Result<LogConfig, TableError> {
     let mut config = LogConfig::default();
     for (key, value) in table {
@@ -143,6 +150,7 @@ fn config(table: &Table) -> Result<LogConfig, TableError> {
     Ok(config)
 }
 
+/// Parses the table of a topic.
 fn topic(mut table: Table) -> Result<TopicConfig, TableError> {
     let partitions: Option<u32> = table.remove("partitions").and_then(|count| count.try_into().ok());
     let properties: Table = match table.remove("properties") {
@@ -156,6 +164,7 @@ fn topic(mut table: Table) -> Result<TopicConfig, TableError> {
     Ok(TopicConfig::new(partitions).config(config).properties(properties))
 }
 
+/// Parses the table of a user.
 fn user(mut table: Table) -> Result<(Quotas, Vec<Permission>), TableError> {
     let listed: Option<Vec<String>> = table.remove("permissions").and_then(|list| list.try_into().ok());
     let listed = listed.ok_or(TableError::NoPermissions)?;
@@ -173,6 +182,7 @@ fn user(mut table: Table) -> Result<(Quotas, Vec<Permission>), TableError> {
     Ok((quotas, permissions))
 }
 
+/// Parses a table in which each key is a quota.
 fn quotas(table: &Table) -> Result<Quotas, TableError> {
     let mut quotas = Quotas::default();
     for (key, value) in table {
@@ -191,6 +201,7 @@ fn quotas(table: &Table) -> Result<Quotas, TableError> {
     Ok(quotas)
 }
 
+/// Returns the table of a log with `config`.
 fn settings(config: &LogConfig) -> Table {
     config
         .settings()
@@ -199,11 +210,13 @@ fn settings(config: &LogConfig) -> Table {
         .collect()
 }
 
-/// A number beyond TOML's range stays a text.
+/// Converts `text` to a TOML integer if it is one, and to a string otherwise. A number beyond TOML's range also becomes
+/// a string.
 fn value(text: String) -> Value {
     text.parse().map_or(Value::String(text), Value::Integer)
 }
 
+/// Returns `value` as it would be written in a flag: a string without its quotes.
 fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }

@@ -73,6 +73,7 @@ impl ApplyArguments {
         } else if !deletions.is_empty() {
             crate::report(&format!("not in the file, and kept: {}. --delete --dry-run names them", deletions.len()));
         }
+        // A refused plan is still printed, so that the user sees which settings keep less.
         let is_refused = !self.shorten && steps.iter().any(|step| step.keeps_less);
         let count = counted(steps.len() as u64, "change", "changes");
         let mut output = output::for_people();

@@ -12,12 +12,16 @@ use super::error::FileError;
 /// Settings that keep their values if a file omits them, because their defaults depend on the cluster.
 const KEPT_IF_OMITTED: [&str; 2] = ["replicas", "max_batch_bytes"];
 
+/// One change of the cluster.
 pub(super) struct Step {
+    /// The line that is printed for the change.
     pub(super) text: String,
+    /// True if the change can lose data, such as a shorter retention. It then needs `--shorten`.
     pub(super) keeps_less: bool,
     pub(super) operation: Operation,
 }
 
+/// The request that carries out a step.
 pub(super) enum Operation {
     CreateLog(LogName, LogConfig),
     AlterLog(LogName, LogId, LogAlteration),
@@ -33,6 +37,7 @@ pub(super) enum Operation {
 }
 
 impl Operation {
+    /// Returns a step for this operation. Separators at the end of `text`, which an empty list leaves, are removed.
     fn step(self, text: &str) -> Step {
         Step { text: text.trim_end_matches([':', ',', ' ']).to_owned(), keeps_less: false, operation: self }
     }
@@ -115,6 +120,7 @@ pub(super) fn deletions(present: &Definitions, wanted: &Definitions) -> Vec<Step
     steps
 }
 
+/// Returns the step that alters an existing topic, or `None` if it matches its definition.
 fn topic_change(name: &TopicName, before: &TopicConfig, after: &TopicConfig) -> Result<Option<Step>, FileError> {
     let old = before.partitions;
     let new = after.partitions;
@@ -122,12 +128,9 @@ fn topic_change(name: &TopicName, before: &TopicConfig, after: &TopicConfig) -> 
         return Err(FileError::FewerPartitions { topic: name.clone(), present: old, wanted: new });
     }
     let mut difference = Difference::of(format!("topic {name}"), &before.config, &after.config)?;
-    let keys = before
-        .properties
-        .keys()
-        .chain(after.properties.keys())
-        .filter(|key| before.properties.get(*key) != after.properties.get(*key));
-    let properties = keys.map(|key| (key.clone(), after.properties.get(key).cloned())).collect();
+    let all_keys = before.properties.keys().chain(after.properties.keys());
+    let changed_keys = all_keys.filter(|key| before.properties.get(*key) != after.properties.get(*key));
+    let properties = changed_keys.map(|key| (key.clone(), after.properties.get(key).cloned())).collect();
     let change = TopicAlteration::default()
         .partitions((new > old).then_some(new))
         .change(difference.change)
@@ -146,8 +149,8 @@ fn user_changes(present: &Definitions, wanted: &Definitions) -> Vec<Step> {
     let mut steps = Vec::new();
     let mut revocations = Vec::new();
     for (name, (quotas, permissions)) in &wanted.users {
-        let (limits, granted) = present.users.get(name).cloned().unwrap_or_default();
-        let changed = Quota::ALL.iter().filter(|quota| limits.get(**quota) != quotas.get(**quota));
+        let (present_quotas, granted) = present.users.get(name).cloned().unwrap_or_default();
+        let changed = Quota::ALL.iter().filter(|quota| present_quotas.get(**quota) != quotas.get(**quota));
         let changed: String = changed
             .map(|quota| format!("{} {}, ", quota.name(), quotas.get(*quota).map_or("default".to_owned(), quota_text)))
             .collect();
@@ -177,13 +180,16 @@ fn user_changes(present: &Definitions, wanted: &Definitions) -> Vec<Step> {
 /// The settings in which a log or a topic differs from its definition.
 #[derive(Default)]
 struct Difference {
+    /// The log or topic, as printed: `log orders`.
     subject: String,
     change: LogAlteration,
+    /// One text for each changed setting.
     parts: Vec<String>,
     keeps_less: bool,
 }
 
 impl Difference {
+    /// Compares the settings. Fails if a setting differs that cannot be altered.
     fn of(subject: String, before: &LogConfig, after: &LogConfig) -> Result<Self, FileError> {
         let mut difference = Self { subject, ..Self::default() };
         for setting in LOG_SETTINGS.iter().filter(|setting| setting.has_flag()) {
@@ -211,12 +217,14 @@ impl Difference {
         Ok(difference)
     }
 
+    /// Returns the step that performs `operation`, or `None` if nothing differs.
     fn step(&self, operation: Operation) -> Option<Step> {
         let text = format!("~ {}: {}", self.subject, self.parts.join(", "));
         (!self.parts.is_empty()).then_some(Step { text, keeps_less: self.keeps_less, operation })
     }
 }
 
+/// Formats a value. For a setting whose default is 0, that value is shown by its meaning.
 fn value_text(setting: &LogSetting, value: u64) -> String {
     if value == 0 && setting.default == 0 { setting.default_text.to_owned() } else { setting.text(value) }
 }

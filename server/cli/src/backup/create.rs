@@ -14,10 +14,11 @@ use quipu_sdk::{BackupReport, ByteCount, Client, Environment, LogPattern, NodeSt
 use super::inventory::{content, to_json};
 use super::store::StoreArguments;
 
-/// Time between the starts of two backups that follow a cluster.
+/// Time between the starts of two backups with `--follow`.
 const INTERVAL: Duration = Duration::from_secs(20);
 
-/// Length of the periods of such backups. Of each period before the last whole one, only the newest backup stays.
+/// Length of the periods into which `--follow` divides its backups. The present period and the previous one keep all
+/// their backups. Each older period keeps only its newest.
 const KEPT_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// Make a backup. It copies only what the last one lacks, and continues an interrupted one.
@@ -57,7 +58,8 @@ struct Thinning {
 }
 
 impl CreateArguments {
-    /// Makes one backup, or with `--follow` one after the other. It then outlasts failures of the store and the cluster.
+    /// Makes one backup. With `--follow`, makes backups without end, and retries after temporary failures of the store
+    /// or the cluster.
     pub(super) async fn run(
         self,
         store: &StoreArguments,
@@ -73,7 +75,7 @@ impl CreateArguments {
         let mut is_first = true;
         let mut has_succeeded = false;
         loop {
-            let next = clock.monotonic() + INTERVAL;
+            let next_start = clock.monotonic() + INTERVAL;
             // The store is opened for each backup, because the key file may have changed.
             let opened = if is_first { store.create(cloud, environment) } else { store.open(cloud, environment) };
             let (backups, bar) = match opened {
@@ -85,7 +87,8 @@ impl CreateArguments {
                     continue;
                 }
             };
-            // The next backup would otherwise fill the disk below a share that is no longer mounted.
+            // A store that has become empty is probably a share that is no longer mounted. Writing to it would fill the
+            // local disk below the mount point.
             if has_succeeded && let Err(error) = backups.check_is_in_use().await {
                 bar.finish_and_clear();
                 crate::report(&format!("{}; retrying", with_causes(&error)));
@@ -98,8 +101,8 @@ impl CreateArguments {
             let created = backups.create(client, &options).await;
             bar.finish_and_clear();
             is_first = false;
-            // A log may be deleted, and created again.
-            let may_pass = |error: &BackupError| {
+            // A pattern that has matched before may match again, because a deleted log may be created again.
+            let is_temporary = |error: &BackupError| {
                 error.is_retryable() || (has_succeeded && matches!(error, BackupError::NoMatch(_)))
             };
             match created {
@@ -110,7 +113,7 @@ impl CreateArguments {
                     options.is_full = false;
                     has_succeeded = true;
                 }
-                Err(error) if self.follow && may_pass(&error) => {
+                Err(error) if self.follow && is_temporary(&error) => {
                     crate::report(&format!("{}; retrying", with_causes(&error)));
                 }
                 Err(error) => return Err(error.into()),
@@ -121,7 +124,7 @@ impl CreateArguments {
             if let Err(error) = thinning.end_period_if_due(&backups, clock.monotonic()).await {
                 crate::report(&format!("cannot delete older backups: {}", with_causes(&error)));
             }
-            clock.sleep(next.saturating_sub(clock.monotonic())).await;
+            clock.sleep(next_start.saturating_sub(clock.monotonic())).await;
         }
     }
 }
@@ -145,6 +148,8 @@ async fn check_has_not_vanished(backups: &Backups, store: &str, client: &Client)
     }
 }
 
+/// Returns the name under which the cluster knows `store`: the canonical path of a directory, or else the address as
+/// given.
 fn reported_name(store: &str) -> String {
     std::fs::canonicalize(store).map_or_else(|_| store.to_owned(), |path| path.display().to_string())
 }
@@ -176,6 +181,7 @@ impl Thinning {
         self.began = now;
         let ended = std::mem::take(&mut self.present);
         let mut expired = std::mem::replace(&mut self.previous, ended);
+        // The newest backup of the period stays.
         expired.pop();
         for id in &expired {
             backups.forget(id).await?;

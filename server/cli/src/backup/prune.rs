@@ -62,8 +62,8 @@ impl PruneArguments {
     }
 }
 
-/// Fails if there are `ids` of unreadable backups. The objects that stay for such a backup may have values that had to
-/// be erased.
+/// Fails if `ids`, the unreadable backups, is not empty. Pruning keeps the objects that an unreadable backup may need,
+/// and those may contain values that the operator wants erased.
 fn check_none_is_unreadable(ids: &BTreeSet<String>) -> Result<(), Failure> {
     let explain = |id: &String| {
         format!(

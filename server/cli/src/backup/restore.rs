@@ -90,7 +90,8 @@ impl RestoreArguments {
     }
 }
 
-/// Id of the newest backup, if there is any. An older one is never chosen in silence.
+/// Returns the id of the newest backup, or `None` if the store has none. Fails if the store has backups of several
+/// clusters or patterns. Also fails if the newest backup is unreadable, rather than restore an older one unasked.
 async fn newest(backups: &Backups) -> Result<Option<String>, Failure> {
     let mut entries = backups.list(None).await?;
     let readable = entries.iter().filter_map(|entry| entry.backup.as_ref());
@@ -111,6 +112,7 @@ async fn newest(backups: &Backups) -> Result<Option<String>, Failure> {
     }
 }
 
+/// Converts `error`, and adds advice if the backup does not cover the requested point.
 fn explain(error: BackupError) -> Failure {
     match error {
         BackupError::NotOfThatPoint(_) => Failure::Refused(format!(

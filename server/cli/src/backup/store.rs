@@ -45,6 +45,7 @@ impl StoreArguments {
     }
 }
 
+/// Connects `backups` to a new progress bar, which restarts with each phase.
 fn with_bar(backups: Backups) -> (Backups, ProgressBar) {
     let bar = transfer_bar::measuring("listing", Some(1));
     let shown = bar.clone();

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 /// Largest recorded latency: longer ones count as this one.
 const MAX: Duration = Duration::from_secs(3600);
 
-/// Histogram of latencies, with three digits.
+/// Histogram of latencies, with a precision of three significant digits.
 pub struct Latencies {
     nanoseconds: Histogram<u64>,
 }
@@ -20,9 +20,9 @@ impl Latencies {
     /// # Errors
     /// None in practice: its limits are constants.
     pub fn new() -> Result<Self, Failure> {
-        let most = u64::try_from(MAX.as_nanos()).expect("an hour in nanoseconds is a u64");
-        let made = Histogram::new_with_max(most, 3);
-        Ok(Self { nanoseconds: made.map_err(|error| Failure::system("keep latencies", &error))? })
+        let max_nanoseconds = u64::try_from(MAX.as_nanos()).expect("an hour in nanoseconds is a u64");
+        let histogram = Histogram::new_with_max(max_nanoseconds, 3);
+        Ok(Self { nanoseconds: histogram.map_err(|error| Failure::system("keep latencies", &error))? })
     }
 
     /// Adds a latency. More than an hour counts as an hour.

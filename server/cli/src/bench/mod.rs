@@ -52,10 +52,10 @@ pub fn per_second(count: u64, elapsed: Duration) -> f64 {
     count as f64 / elapsed.as_secs_f64().max(f64::MIN_POSITIVE)
 }
 
-/// Returns `count / of`.
+/// Returns `count / divisor`. A divisor of 0 counts as 1.
 #[expect(clippy::cast_precision_loss, reason = "a ratio of 2⁵³ needs no last digit")]
-pub fn per(count: u64, of: u64) -> f64 {
-    count as f64 / of.max(1) as f64
+pub fn per(count: u64, divisor: u64) -> f64 {
+    count as f64 / divisor.max(1) as f64
 }
 
 /// Rounds to three digits after the point.

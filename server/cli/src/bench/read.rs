@@ -90,10 +90,10 @@ pub(crate) async fn run(arguments: &ReadArguments, client: &Client, environment:
     Ok(())
 }
 
-/// The time that a resync session has expected to need for the rest, once a tenth was done.
+/// A resync session's estimate of its remaining time, taken when it had read a tenth of the bytes.
 #[derive(Clone, Copy)]
 struct Estimate {
-    /// Time from the start to that moment.
+    /// Time from the start of the benchmark to the estimate.
     made_after: Duration,
     remaining: Duration,
 }
@@ -130,7 +130,7 @@ async fn read(
     Ok(())
 }
 
-/// Reads `log` in a resync session, and returns the estimate of that.
+/// Reads `log` in a resync session, and adds its records and bytes to `counts`. Returns the session's estimate.
 async fn resync(
     client: &Client,
     log: &LogArgument,

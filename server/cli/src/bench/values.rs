@@ -10,6 +10,7 @@ const RANDOM_BYTES: usize = 1 << 20;
 pub struct Values {
     random: Bytes,
     size: usize,
+    /// Position in `random` at which the next value starts.
     at: usize,
 }
 

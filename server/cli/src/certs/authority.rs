@@ -1,7 +1,8 @@
 //! The directory of a CA: `quipu certs init`, `rotate-ca` and `retire-ca`.
 //!
-//! Invariant: `ca.crt` contains the certificate of `ca.key`. A new certificate is therefore written
-//! before its key. The first key is staged before that, and the next command commits it after a crash.
+//! Invariant: `ca.crt` contains the certificate of `ca.key`. A new CA is therefore written in three steps: its key is
+//! staged in a temporary file, its certificate is added to `ca.crt`, and then the key is committed. If the creation of
+//! the first CA crashes before the last step, the next command commits the key.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -117,7 +118,7 @@ impl RetireArguments {
 pub(super) struct Ca {
     /// The CA that issues certificates.
     pub(super) authority: Authority,
-    /// Its certificate, and those of former CAs that are not retired.
+    /// The certificate of `authority`, and the certificates of former CAs that are not retired.
     pub(super) trusted: Vec<CertificateInfo>,
 }
 
@@ -169,6 +170,7 @@ impl Ca {
         self.trusted.iter().map(CertificateInfo::pem).collect()
     }
 
+    /// Locks the directory at `path`, and reads its CA. The lock lasts until the returned directory is dropped.
     fn locked(path: &Path) -> Result<(Self, Directory), Failure> {
         let no_ca = || {
             let path = path.display();

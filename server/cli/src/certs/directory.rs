@@ -55,11 +55,12 @@ impl Directory {
         Ok(directory)
     }
 
+    /// Returns true if the directory has an entry `name`, even if that is a dangling link.
     pub(super) fn has(&self, name: &str) -> bool {
         self.path.join(name).symlink_metadata().is_ok()
     }
 
-    /// Returns the holder's certificate; `None` if it is missing or invalid.
+    /// Returns the certificate of the node or client that owns the directory; `None` if it is missing or invalid.
     pub(super) fn certificate(&self) -> Option<CertificateInfo> {
         read_certificate(&self.path.join(CERTIFICATE_FILE)).ok()
     }
@@ -80,10 +81,10 @@ impl Directory {
         fs::remove_file(self.partial(AUTHORITIES_FILE)).map_err(|error| self.failure(AUTHORITIES_FILE, &error))
     }
 
-    /// Stores the next content of a file beside it.
+    /// Writes the next content of the file `name` durably to `NAME.partial`. [`commit`](Self::commit) puts it in place.
     pub(super) fn stage(&self, name: &str, content: &str) -> Result<(), Failure> {
         let write = || -> io::Result<()> {
-            // A leftover may have another mode, or be a link.
+            // An interrupted command may have left a staged file, which may have another mode or be a link.
             unless_missing(fs::remove_file(self.partial(name)))?;
             let mode = if [KEY_FILE, AUTHORITY_KEY_FILE].contains(&name) { 0o600 } else { 0o644 };
             let mut file = File::options().write(true).create_new(true).mode(mode).open(self.partial(name))?;
@@ -108,8 +109,8 @@ impl Directory {
         self.handle.sync_all().map_err(|error| Failure::system(format_args!("sync {}", self.path.display()), &error))
     }
 
-    /// Gives `file` the owner of the file that it replaces, or else of the directory. A node could not
-    /// read a key that root has renewed otherwise.
+    /// Gives `file` the owner of the file that it replaces, or else the owner of the directory. Without this, a node
+    /// could not read its key after root has renewed it.
     fn keep_owner(&self, name: &str, file: &File) -> io::Result<()> {
         let former = fs::metadata(self.path.join(name)).or_else(|_| self.handle.metadata())?;
         if former.uid() == file.metadata()?.uid() {

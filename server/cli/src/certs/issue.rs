@@ -118,12 +118,12 @@ impl UserArguments {
     pub(super) fn run(self, now: Timestamp) -> Result<(), Failure> {
         let name: UserName = self.name.parse()?;
         self.issue.run(&Holder::user(name.clone()), now)?;
-        let create = if name.is_admin() {
+        let create_advice = if name.is_admin() {
             String::new()
         } else {
             format!("`quipu user create {name} --certificate-only` unless the user exists, and ")
         };
-        report(&format!("next: {create}pass --certs {} to commands", self.issue.out.display()));
+        report(&format!("next: {create_advice}pass --certs {} to commands", self.issue.out.display()));
         Ok(())
     }
 }
@@ -166,8 +166,9 @@ impl TrustArguments {
 #[derive(Clone, Debug)]
 pub(super) struct Holder {
     pub(super) subject: Subject,
-    /// Its host names. If there are none, it keeps those of its former certificate.
+    /// Host names for the certificate. If this is empty, the names of the former certificate are kept.
     pub(super) hosts: Vec<String>,
+    /// True if the CA's key is copied to the holder's directory, so that the node can redeem join tokens.
     pub(super) gets_ca_key: bool,
 }
 
@@ -176,7 +177,7 @@ impl Holder {
         Self { subject: Subject::User(name), hosts: Vec::new(), gets_ca_key: false }
     }
 
-    /// Writes a new key and its certificate to `out`, unless that belongs to another holder.
+    /// Writes a new key and its certificate to `out`. Fails if that directory has the certificate of another holder.
     pub(super) fn issue(&self, ca: &Ca, out: &Path, validity: Validity) -> Result<CertificateInfo, Failure> {
         let directory = Directory::of_holder(out)?;
         let former = directory.certificate();
@@ -189,7 +190,8 @@ impl Holder {
         };
         let issued = ca.authority.issue(&self.subject, hosts, validity).map_err(refused)?;
         let certificate = install(&directory, &ca.trusted_pem(), &issued)?;
-        // A former key would issue certificates of a CA that is about to be retired.
+        // A copy of the CA's key is always updated. After a rotation, the former key would issue certificates of a CA
+        // that is about to be retired.
         if self.gets_ca_key || directory.has(AUTHORITY_KEY_FILE) {
             directory.replace(&[(AUTHORITY_KEY_FILE, ca.authority.key_pem().as_str())])?;
         }
@@ -200,7 +202,8 @@ impl Holder {
 /// Writes the trusted CAs, a key and its certificate. Returns the certificate.
 pub(super) fn install(directory: &Directory, authorities: &str, issued: &Issued) -> Result<CertificateInfo, Failure> {
     let certificate = tls::inspect(&issued.certificate).map_err(refused)?.swap_remove(0);
-    // The certificate is last: a directory without one is valid.
+    // The certificate is written last. A crash may leave a new directory without it, which is a valid state, whereas a
+    // certificate without its key is not.
     directory.replace(&[
         (AUTHORITIES_FILE, authorities),
         (KEY_FILE, issued.key.as_str()),

@@ -139,7 +139,8 @@ impl TokensArguments {
 impl RevokeTokenArguments {
     pub(super) async fn run(self, client: &Client) -> Result<(), Failure> {
         // The argument may be a token itself, which must reach neither the audit log nor a message.
-        if self.id.len() != 16 || !self.id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        let is_token_id = self.id.len() == 16 && self.id.bytes().all(|byte| byte.is_ascii_hexdigit());
+        if !is_token_id {
             return Err(Failure::Usage("expected the 16 digits of an id from `quipu certs tokens`".to_owned()));
         }
         let access = client.access();
@@ -164,6 +165,7 @@ impl JoinArguments {
         Ok(())
     }
 
+    /// Reads the token from `--token-file`, or else from the variable, or else from standard input.
     fn token(&self) -> Result<JoinToken, Failure> {
         let variable = std::env::var(TOKEN_VARIABLE).ok().filter(|token| !token.is_empty());
         let text = match (&self.token_file, variable) {
@@ -183,7 +185,8 @@ impl JoinArguments {
     }
 }
 
-/// Redeems `token`, and writes the node's files to `out`. Uses the token only if that is writable.
+/// Redeems `token`, and writes the node's files to `out`. A token works only once, so this first checks that `out` is
+/// writable.
 pub(super) async fn redeem(
     token: &JoinToken,
     out: &Path,

@@ -33,12 +33,12 @@ pub struct LocalCertificates {
 }
 
 impl LocalCertificates {
-    /// Returns the directory of the certificates that belong to `data_directory`.
+    /// Returns the directory that holds the certificates of the cluster in `data_directory`.
     pub fn root(data_directory: &Path) -> PathBuf {
         data_directory.join("certs")
     }
 
-    /// Describes the certificates of `nodes`, which name the loopback addresses. Writes nothing.
+    /// Describes the certificates of `nodes`, whose host names are the loopback addresses. Writes nothing.
     pub fn new(data_directory: &Path, nodes: Vec<NodeId>) -> Self {
         let hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into();
         Self { root: Self::root(data_directory), nodes, hosts }
@@ -64,23 +64,26 @@ impl LocalCertificates {
         let now = clock.wall();
         let holders = self.holders();
         let soon = Validity::starting(now, RENEW_WITHIN).until;
-        let lasts = |path: &Path, holder: &Holder| {
+        let is_valid_long_enough = |path: &Path, holder: &Holder| {
             let own = SystemTls::open(path, Arc::clone(clock)).ok().and_then(|tls| tls.own());
             own.is_some_and(|own| own.certificate.subject == holder.subject && own.certificate.expires_at >= soon)
         };
-        let (lasting, due): (Vec<_>, Vec<_>) = holders.iter().partition(|(path, holder)| lasts(path, holder));
+        let (lasting, due): (Vec<_>, Vec<_>) =
+            holders.iter().partition(|(path, holder)| is_valid_long_enough(path, holder));
         if due.is_empty() {
             return Ok(());
         }
         let path = self.root.join("ca");
-        let of_ca = Validity::starting(now, Validity::AUTHORITY);
-        // A second CA would lock out the clients that have a copy of their files.
+        let ca_validity = Validity::starting(now, Validity::AUTHORITY);
+        // If any certificate exists, its CA must be read and not created. A second CA would lock out the clients that
+        // have a copy of the old files.
         let had_ca = path.join(AUTHORITIES_FILE).exists()
             || holders.iter().any(|(directory, _)| directory.join(CERTIFICATE_FILE).exists());
-        let mut ca = if had_ca { Ca::read(&path)? } else { Ca::create(&path, of_ca)? };
+        let mut ca = if had_ca { Ca::read(&path)? } else { Ca::create(&path, ca_validity)? };
         if ca.authority.certificate().expires_at < soon {
-            ca = Ca::rotate(&path, of_ca)?;
+            ca = Ca::rotate(&path, ca_validity)?;
         }
+        // Certificates that are kept must also trust a CA that has just been rotated.
         for (path, _) in lasting {
             trust(&ca.trusted, path)?;
         }
@@ -100,6 +103,7 @@ impl LocalCertificates {
         }
     }
 
+    /// Returns each node and the administrator, with the directory of its certificate.
     fn holders(&self) -> Vec<(PathBuf, Holder)> {
         let mut holders = Vec::new();
         for (position, &node) in self.nodes.iter().enumerate() {

@@ -6,7 +6,8 @@
 //!   token ─▶ cluster ─── join ─────▶ ca.crt, tls.crt, tls.key
 //! ```
 //!
-//! `directory` writes all files. `local` makes the same ones for a cluster on one machine.
+//! The module `directory` writes all files. The module `local` creates the same files automatically, for a cluster on
+//! one machine.
 
 mod authority;
 mod directory;

@@ -44,12 +44,12 @@ pub(crate) struct RevokedArguments {
 impl RevokeArguments {
     pub(super) async fn run(self, client: &Client) -> Result<(), Failure> {
         let (key, holder) = key_of(&self.target)?;
-        let of = holder.map(|holder| format!(" of {holder}")).unwrap_or_default();
+        let of_holder = holder.map(|holder| format!(" of {holder}")).unwrap_or_default();
         if client.access().revoke_key(key).await? {
-            writeln!(std::io::stdout(), "revoked the key {key}{of}")?;
+            writeln!(std::io::stdout(), "revoked the key {key}{of_holder}")?;
             report("next: if its holder still needs access, issue a new certificate with `quipu certs node` or `user`");
         } else {
-            writeln!(std::io::stdout(), "the key {key}{of} was revoked before")?;
+            writeln!(std::io::stdout(), "the key {key}{of_holder} was revoked before")?;
         }
         Ok(())
     }

@@ -54,6 +54,7 @@ impl ShowArguments {
         Ok(())
     }
 
+    /// Returns the files to show: the given file, or a directory's tls.crt (if it exists) and ca.crt.
     fn files(&self) -> Vec<PathBuf> {
         if !self.path.is_dir() {
             return vec![self.path.clone()];
@@ -65,13 +66,13 @@ impl ShowArguments {
 
 pub(super) fn describe(file: &str, certificate: &CertificateInfo, now: Timestamp) -> String {
     let CertificateInfo { issuer, key, hosts, valid_from, expires_at, .. } = certificate;
-    let span = |time: Timestamp| TimeSpan(Duration::from_millis(time.get().abs_diff(now.get())));
+    let distance_to = |time: Timestamp| TimeSpan(Duration::from_millis(time.get().abs_diff(now.get())));
     let state = if now < *valid_from {
-        format!("not valid yet: begins in {}", span(*valid_from))
+        format!("not valid yet: begins in {}", distance_to(*valid_from))
     } else if now <= *expires_at {
-        format!("{} left", span(*expires_at))
+        format!("{} left", distance_to(*expires_at))
     } else {
-        format!("expired {} ago", span(*expires_at))
+        format!("expired {} ago", distance_to(*expires_at))
     };
     let mut text = format!("{file}: {}\n", holder(certificate));
     text += &format!("  valid    {} to {} ({state})\n", utc(*valid_from), utc(*expires_at));

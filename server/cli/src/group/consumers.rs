@@ -90,12 +90,12 @@ fn state(group: &ConsumerGroupSummary) -> &'static str {
     }
 }
 
-/// Formats a number for a table.
+/// Formats a number for a table. An absent number is a dash.
 pub(super) fn number(number: Option<u64>) -> String {
     number.map_or("-".to_owned(), |number| number.to_string())
 }
 
-/// Formats a client's text for a table.
+/// Formats a text that a client has chosen for a table: control characters are escaped, and an empty text is a dash.
 pub(super) fn text(text: &str) -> String {
     escaped(non_empty(text).unwrap_or("-"))
 }

@@ -37,8 +37,8 @@ const COMMIT_INTERVAL: Duration = Duration::from_millis(500);
 /// has stopped reading.
 const WRITE_LIMIT: Duration = Duration::from_secs(2);
 
-/// Maximum time between the ends of this command and of the reader of standard output, if the same
-/// Ctrl-C ends both.
+/// Time to wait for the second of two events that one Ctrl-C causes in a pipeline: the signal to this command, and the
+/// end of the program that reads its standard output.
 const READER_LIMIT: Duration = Duration::from_millis(200);
 
 /// Maximum time for the last commits after a signal: enough for an election.
@@ -145,6 +145,8 @@ async fn run_member(
         printed = member.print(arguments.max_records, environment, stop) => printed,
         () = write_limit => Ok(()),
     };
+    // If the output closes without a signal, its reader has ended by itself, as `head` does. It may not have used the
+    // last records that it read, so they are not committed.
     let is_cut_off = matches!(printed, Err(Failure::OutputClosed))
         && environment.clock.timeout(READER_LIMIT, stop.cancelled()).await.is_err();
     if is_cut_off {
@@ -152,18 +154,18 @@ async fn run_member(
     } else {
         member.commit_written(environment, stop).await;
     }
-    let left = leave(member.reader, environment, stop).await;
+    let leave_result = leave(member.reader, environment, stop).await;
     match printed {
-        // A closed output is no error, and must not hide one.
-        Err(Failure::OutputClosed) if left.is_err() => left,
+        // A closed output is not an error, so it must not hide a failure to leave the group.
+        Err(Failure::OutputClosed) if leave_result.is_err() => leave_result,
         Err(failure) => Err(failure),
-        Ok(()) => left,
+        Ok(()) => leave_result,
     }
 }
 
 /// Waits for the last commits and leaves the group. After a signal, both steps have a time limit.
 async fn leave(mut reader: GroupReader, environment: &Environment, stop: &CancellationToken) -> Result<(), Failure> {
-    let stopped_for = move |time: Duration| async move {
+    let time_after_stop = move |time: Duration| async move {
         stop.cancelled().await;
         environment.clock.sleep(time).await;
     };
@@ -173,7 +175,7 @@ async fn leave(mut reader: GroupReader, environment: &Environment, stop: &Cancel
         let flushed = tokio::select! {
             biased;
             flushed = reader.flush() => Some(flushed),
-            () = stopped_for(COMMIT_LIMIT) => None,
+            () = time_after_stop(COMMIT_LIMIT) => None,
         };
         uncommitted = reader.uncommitted();
         match flushed {
@@ -184,20 +186,21 @@ async fn leave(mut reader: GroupReader, environment: &Environment, stop: &Cancel
         // Leaves even if the commits failed, so that other members continue at once.
         reader.leave_now().await
     };
-    let left = tokio::select! {
+    let leave_result = tokio::select! {
         biased;
-        left = leaving => Some(left),
-        () = stopped_for(LEAVE_LIMIT) => None,
+        leave_result = leaving => Some(leave_result),
+        () = time_after_stop(LEAVE_LIMIT) => None,
     };
     if !uncommitted.is_empty() {
         let logs: Vec<String> = uncommitted.iter().map(ToString::to_string).collect();
-        let what = format!("the last records of {} were not committed and may be printed again", logs.join(", "));
+        let consequence =
+            format!("the last records of {} were not committed and may be printed again", logs.join(", "));
         return Err(match error {
-            Some(error) => Failure::from(error).context(what),
-            None => Failure::OutcomeUnknown(format!("{what}: the cluster did not respond in time")),
+            Some(error) => Failure::from(error).context(consequence),
+            None => Failure::OutcomeUnknown(format!("{consequence}: the cluster did not respond in time")),
         });
     }
-    match (error, left) {
+    match (error, leave_result) {
         (Some(error), _) | (None, Some(Err(error))) => Err(error.into()),
         (None, Some(Ok(()))) => Ok(()),
         (None, None) => {
@@ -240,8 +243,8 @@ impl Member {
     ) -> Result<(), Failure> {
         let mut closed = pin!(stdout::closed());
         let mut commit_at = environment.clock.sleep(COMMIT_INTERVAL);
-        let mut left = max_records.unwrap_or(u64::MAX);
-        while left > 0 {
+        let mut records_left = max_records.unwrap_or(u64::MAX);
+        while records_left > 0 {
             let next = tokio::select! {
                 biased;
                 () = stop.cancelled() => return Ok(()),
@@ -255,8 +258,8 @@ impl Member {
             };
             match next {
                 Ok(mut records) => {
-                    records.records.truncate(usize::try_from(left).unwrap_or(usize::MAX));
-                    left -= records.records.len() as u64;
+                    records.records.truncate(usize::try_from(records_left).unwrap_or(usize::MAX));
+                    records_left -= records.records.len() as u64;
                     self.write(&records).await?;
                 }
                 Err(error) if error.log().is_some() => report_unreadable(&error),
@@ -266,6 +269,7 @@ impl Member {
         Ok(())
     }
 
+    /// Writes `records` to standard output, and queues their positions for a later commit.
     async fn write(&mut self, records: &GroupRecords) -> Result<(), Failure> {
         let log = records.log_id;
         if records.skipped > 0 {
@@ -290,16 +294,16 @@ impl Member {
         Ok(())
     }
 
-    /// Commits the records that the reader of standard output had read at the last check, because
-    /// the reader still exists.
+    /// Commits the records that the reader of standard output had read at the previous check. The reader still exists
+    /// one interval later, so these records count as used. Then notes how far it has read now.
     fn commit_consumed(&mut self) {
         let consumed = self.written.saturating_sub(stdout::unread_bytes());
         let consumed_before = std::mem::replace(&mut self.consumed, consumed);
         self.commit(consumed_before);
     }
 
-    /// Commits all written records at the end of the command. The pipe can still be read after
-    /// that, unless the same signal ended its reader.
+    /// Commits the written records at the end of the command. That includes the records still in the pipe, which its
+    /// reader can read after this process has ended. They are left out only if the same signal has ended the reader.
     async fn commit_written(&mut self, environment: &Environment, stop: &CancellationToken) {
         let may_close = stop.is_cancelled() && stdout::unread_bytes() > 0;
         let is_closed = may_close && environment.clock.timeout(READER_LIMIT, stdout::closed()).await.is_ok();
@@ -319,6 +323,7 @@ impl Member {
         }
     }
 
+    /// Warns that the written records without a commit will be printed again.
     fn report_uncommitted(&self) {
         if !self.uncommitted.is_empty() {
             let records = counted(self.uncommitted.len() as u64, "record", "records");
@@ -330,6 +335,7 @@ impl Member {
     }
 }
 
+/// Warns of `logs` whose commits were refused, because another member has them now.
 fn report_lost(logs: &[LogName]) {
     for log in logs {
         report(&format!("{log} was reassigned to another member, which prints its last records again"));

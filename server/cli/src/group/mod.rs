@@ -113,7 +113,12 @@ async fn describe(arguments: &DescribeArguments, client: &Client) -> Result<(), 
         }
     }
     let group = client.describe_consumer_group(&id).await?.ok_or_else(|| Failure::Refused(unknown(&id)))?;
-    Ok(if arguments.json { output::print_json(&consumers::to_json(&group)) } else { consumers::print(&group) }?)
+    if arguments.json {
+        output::print_json(&consumers::to_json(&group))?;
+    } else {
+        consumers::print(&group)?;
+    }
+    Ok(())
 }
 
 async fn describe_readers(
@@ -159,7 +164,7 @@ async fn describe_readers(
 
 async fn delete(DeleteArguments { mut groups, owner }: DeleteArguments, client: &Client) -> Result<(), Failure> {
     if let Some(owner) = &owner {
-        let (readers, consumers) = all(client).await?;
+        let (readers, consumers) = list_both_kinds(client).await?;
         let owned = readers.into_iter().filter(|group| group.owner.as_deref() == Some(owner.as_str()));
         groups.extend(owned.map(|group| group.name.to_string()));
         groups.extend(consumers.into_iter().filter(|group| group.owner == owner.as_str()).map(|group| group.group));
@@ -171,35 +176,6 @@ async fn delete(DeleteArguments { mut groups, owner }: DeleteArguments, client: 
             Some(Kind::Reader) => readers += 1,
             Some(Kind::Consumer) => consumers += 1,
             None => {}
-        }
-
-        /// The kinds of groups that share one space of names.
-        enum Kind {
-            Reader,
-            Consumer,
-        }
-
-        /// Deletes the reader group or else the consumer group with this name. Returns its kind, or reports that there is none.
-        async fn delete_one(group: &str, client: &Client) -> Result<Option<Kind>, Failure> {
-            let (name, id) = names(group)?;
-            let mut denial = None;
-            if let Some(name) = name {
-                match client.delete_reader_group(&name).await {
-                    Ok(true) => return Ok(Some(Kind::Reader)),
-                    Ok(false) => {}
-                    // The user may have a permission for consumer groups only.
-                    Err(error) if is_forbidden(&error) => denial = Some(error),
-                    Err(error) => return Err(error.into()),
-                }
-            }
-            if client.delete_consumer_group(&id).await? {
-                return Ok(Some(Kind::Consumer));
-            }
-            if let Some(denial) = denial {
-                return Err(denial.into());
-            }
-            crate::report(&unknown(&id));
-            Ok(None)
         }
     }
     let mut deleted = Vec::new();
@@ -213,6 +189,36 @@ async fn delete(DeleteArguments { mut groups, owner }: DeleteArguments, client: 
     Ok(writeln!(std::io::stdout(), "deleted {deleted}")?)
 }
 
+/// The two kinds of groups. They share one namespace, so a name belongs to at most one group.
+enum Kind {
+    Reader,
+    Consumer,
+}
+
+/// Deletes the reader group or else the consumer group with this name. Returns its kind, or reports that there is none.
+async fn delete_one(group: &str, client: &Client) -> Result<Option<Kind>, Failure> {
+    let (name, id) = names(group)?;
+    let mut denial = None;
+    if let Some(name) = name {
+        match client.delete_reader_group(&name).await {
+            Ok(true) => return Ok(Some(Kind::Reader)),
+            Ok(false) => {}
+            // The user may have a permission for consumer groups only.
+            Err(error) if is_forbidden(&error) => denial = Some(error),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    if client.delete_consumer_group(&id).await? {
+        return Ok(Some(Kind::Consumer));
+    }
+    if let Some(denial) = denial {
+        return Err(denial.into());
+    }
+    crate::report(&unknown(&id));
+    Ok(None)
+}
+
+/// Returns the name of an assigned log, with a note if it is moving to another member.
 fn described(assignment: &LogAssignment) -> String {
     if assignment.returning {
         format!("{} (moves to another member)", assignment.log)
@@ -222,7 +228,7 @@ fn described(assignment: &LogAssignment) -> String {
 }
 
 async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure> {
-    let (readers, consumers) = all(client).await?;
+    let (readers, consumers) = list_both_kinds(client).await?;
     let mut table = Table::new(["GROUP", "KIND", "PATTERN", " MEMBERS", " LOGS", " LAG", " GENERATION", "OWNER"]);
     for group in &readers {
         let lag =
@@ -258,7 +264,7 @@ async fn list(arguments: &ListArguments, client: &Client) -> Result<(), Failure>
 }
 
 /// Lists the groups of both kinds. A permission for one kind is sufficient.
-async fn all(client: &Client) -> Result<(Vec<GroupSummary>, Vec<ConsumerGroupSummary>), Failure> {
+async fn list_both_kinds(client: &Client) -> Result<(Vec<GroupSummary>, Vec<ConsumerGroupSummary>), Failure> {
     match future::join(client.reader_groups(), client.consumer_groups()).await {
         (Ok(readers), Err(error)) if is_denied(&error) => Ok((readers, Vec::new())),
         (Err(error), Ok(consumers)) if is_forbidden(&error) => Ok((Vec::new(), consumers)),
@@ -272,13 +278,15 @@ async fn reader_lag(group: &ReaderGroupName, pattern: &str, client: &Client) -> 
     let lags = logs.map_ok(|log| async move {
         let Some(cursor) = client.group_cursor(group, &log.name).get().await? else { return Ok(0) };
         let Some(position) = cursor.position else { return Ok(0) };
+        // Records that were trimmed after the position do not count.
         let next = position.max(cursor.range.start());
         Ok(cursor.range.end().get().saturating_sub(next.get()))
     });
     lags.try_buffered(CONCURRENT_LOGS).try_fold(0, |sum, lag| future::ok(sum + lag)).await
 }
 
-/// Parses a name for both kinds. Reader groups allow fewer names.
+/// Parses `name` as the name of a reader group and as the id of a consumer group. The first is `None` if the name is
+/// not valid for a reader group, whose rules are stricter.
 fn names(name: &str) -> Result<(Option<ReaderGroupName>, ConsumerGroupId), Failure> {
     Ok((name.parse().ok(), name.parse()?))
 }

@@ -60,9 +60,9 @@ pub(super) async fn run(arguments: SeekArguments, client: &Client, environment: 
         (None, None) => unreachable!("clap requires --since or --to"),
     };
     let described = client.describe_topic(topic).await?;
-    let last = described.topic.partitions - 1;
-    if let Some(only) = only.filter(|only| *only > last) {
-        return Err(Failure::Refused(format!("topic {topic} has no partition {only}: expected 0 to {last}")));
+    let last_partition = described.topic.partitions - 1;
+    if let Some(only) = only.filter(|only| *only > last_partition) {
+        return Err(Failure::Refused(format!("topic {topic} has no partition {only}: expected 0 to {last_partition}")));
     }
     let chosen = (0..).zip(&described.partitions).filter(|(number, _)| only.is_none_or(|only| only == *number));
     let offsets = stream::iter(chosen).map(|(partition, log)| async move {
@@ -70,11 +70,11 @@ pub(super) async fn run(arguments: SeekArguments, client: &Client, environment: 
         Ok::<_, Failure>(PartitionOffset::new(topic.to_string(), partition, offset))
     });
     let offsets: Vec<PartitionOffset> = offsets.buffered(CONCURRENT_LOGS).try_collect().await?;
-    let present = client.describe_consumer_group(group).await?;
-    if present.is_none() {
+    let existing_group = client.describe_consumer_group(group).await?;
+    if existing_group.is_none() {
         crate::report("there is no such group yet: these offsets create it");
     }
-    let consumed = present.into_iter().flat_map(|group| group.partitions);
+    let consumed = existing_group.into_iter().flat_map(|group| group.partitions);
     let before: BTreeMap<u32, u64> = consumed
         .filter(|partition| partition.topic == topic.as_str())
         .filter_map(|partition| Some((partition.partition, partition.offset?)))
@@ -99,6 +99,7 @@ pub(super) async fn run(arguments: SeekArguments, client: &Client, environment: 
     Ok(())
 }
 
+/// Returns the offset that `target` stands for in `partition`. Fails if an explicit offset is outside the partition.
 async fn offset_in(partition: &PartitionDescription, target: ReadFrom, client: &Client) -> Result<Offset, Failure> {
     let range = client.offsets(partition.log_ref(), Consistency::Linearizable).await?;
     match target {

@@ -33,7 +33,7 @@ pub(crate) struct DeleteArguments {
 
 pub(super) async fn run(arguments: DeleteArguments, client: &Client) -> Result<(), Failure> {
     let name: LogArgument = arguments.name.parse()?;
-    let meant: LogRef<'_> = if arguments.yes {
+    let target: LogRef<'_> = if arguments.yes {
         (&name).into()
     } else {
         if !std::io::stdin().is_terminal() {
@@ -42,7 +42,7 @@ pub(super) async fn run(arguments: DeleteArguments, client: &Client) -> Result<(
         }
         LogRef::new(&name.name, confirm(&name, client).await?)
     };
-    let deleted = client.delete_log(meant).await?;
+    let deleted = client.delete_log(target).await?;
     if arguments.json {
         output::print_json(&json::log(&deleted, None))?;
         return Ok(());
@@ -59,7 +59,8 @@ async fn confirm(name: &LogArgument, client: &Client) -> Result<LogId, Failure> 
     Ok(described.log.id)
 }
 
-/// Shows the `contents` that would be lost if `verb` were done, and fails unless the user types `name`.
+/// Asks on the terminal for the confirmation of an action that cannot be undone. `verb` names the action, and
+/// `contents` the data that it would lose. Fails unless the user types `name`.
 pub(crate) fn ask(name: &str, contents: &str, verb: &str) -> Result<(), Failure> {
     let mut screen = std::io::stderr().lock();
     write!(screen, "{name} has {contents}. This cannot be undone. Type its name to {verb} it: ")?;

@@ -57,6 +57,8 @@ pub(super) async fn run(arguments: DescribeArguments, client: &Client) -> Result
     } else if let Some(delay) = described.retention_delay {
         writeln!(output, "  {}  {delay}", "warning".yellow())?;
     }
+    // Key compaction leaves gaps below `gaps_end`. With gaps, the range counts offsets, of which only some have a
+    // record.
     let gaps_end = described.archive.and_then(|archive| archive.compaction).map_or(0, |compaction| compaction.gaps_end);
     let (one, many) = if gaps_end > range.start().get() { ("offset", "offsets") } else { ("record", "records") };
     writeln!(output, "  records  {range} ({})", counted(range.count(), one, many))?;
@@ -121,7 +123,7 @@ pub(super) async fn run(arguments: DescribeArguments, client: &Client) -> Result
     Ok(())
 }
 
-/// `None` if the replica did not report its role.
+/// Returns the word for a role, or `None` if the replica did not report its role.
 const fn role_name(role: Option<ReplicaRole>) -> Option<&'static str> {
     match role {
         Some(ReplicaRole::Leader) => Some("leader"),

@@ -3,7 +3,7 @@
 use quipu_sdk::{LogConfig, LogSummary, LogUnit};
 use serde_json::{Map, Value};
 
-/// Returns a log's name, id and settings. After a change, `outcome` names it and says whether there was one.
+/// Returns a log's name, id and settings. After a change, `outcome` adds one more field, such as `("created", true)`.
 pub(super) fn log(log: &LogSummary, outcome: Option<(&str, bool)>) -> Map<String, Value> {
     let mut json = Map::from_iter([("name".into(), log.name.as_str().into()), ("id".into(), log.id.get().into())]);
     json.extend(config(log.config));

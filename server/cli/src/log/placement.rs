@@ -50,7 +50,7 @@ pub(crate) struct LeadArguments {
     node: NodeId,
 }
 
-/// Begins or cancels the move of a replica, waits until the log has arrived, and prints its nodes.
+/// Begins or cancels the move of a replica, waits until the move has ended, and prints the log's nodes.
 pub(super) async fn move_log(
     arguments: MoveArguments,
     client: &Client,
@@ -58,7 +58,7 @@ pub(super) async fn move_log(
 ) -> Result<(), Failure> {
     let log: LogArgument = arguments.name.parse()?;
     let name = &log.name;
-    // There is no route with --cancel.
+    // `route` is the pair of `--from` and `--to`. It is `None` exactly with `--cancel`.
     let route = arguments.from.zip(arguments.to);
     let before = client.placement().describe(Some(name)).await?;
     let id = LogRef::from(&log).id().or(before.log_id).unwrap_or_default();
@@ -87,9 +87,10 @@ pub(super) async fn move_log(
             "nothing to move: {name} has a replica on node {to} already, and none on node {from}"
         )?);
     }
-    if route.is_none()
-        && moving.is_some_and(|moving| !moving.is_cancelled && (moving.from.is_none() || moving.to.is_none()))
-    {
+    // A move without a source or without a target adds or drops a replica, to reach the configured number.
+    let changes_replica_count =
+        moving.is_some_and(|moving| !moving.is_cancelled && (moving.from.is_none() || moving.to.is_none()));
+    if route.is_none() && changes_replica_count {
         crate::report(&format!(
             "another move will follow, unless `quipu log alter {name} --replicas` sets the former number"
         ));
@@ -98,22 +99,21 @@ pub(super) async fn move_log(
         return Ok(writeln!(std::io::stdout(), "{name} is being moved: see quipu node list")?);
     }
     let mut nodes = Vec::new();
-    let look = |placement: &PlacementDescription| {
+    let check_progress = |placement: &PlacementDescription| {
         if placement.log_id != Some(id) {
             return Err(Failure::Refused(format!("{name} was deleted during the move")));
         }
         nodes.clone_from(&placement.nodes_of_log);
         let moving = placement.moves.iter().find(|moving| moving.group == id.get());
-        Ok(
-            match moving
-                .filter(|moving| moving.is_cancelled || (route.is_some() && moving.from.zip(moving.to) == route))
-            {
-                Some(moving) => Progress::Waiting(moves::line(moving)),
-                None => Progress::Done,
-            },
-        )
+        let Some(moving) = moving else { return Ok(Progress::Done) };
+        let is_requested_move = route.is_some() && moving.from.zip(moving.to) == route;
+        if is_requested_move || moving.is_cancelled {
+            Ok(Progress::Waiting(moves::line(moving)))
+        } else {
+            Ok(Progress::Done)
+        }
     };
-    moves::wait(client, environment, Some(name), look).await?;
+    moves::wait(client, environment, Some(name), check_progress).await?;
     let has_failed = route.is_some_and(|(from, to)| nodes.contains(&from) || !nodes.contains(&to));
     nodes.sort_unstable();
     let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();

@@ -109,6 +109,7 @@ impl FromArgMatches for AlterationFlags {
     }
 }
 
+/// Returns the settings that have a flag and can change after the creation of a log.
 fn alterable() -> impl Iterator<Item = &'static LogSetting> {
     LOG_SETTINGS.iter().filter(|setting| setting.has_flag()).filter(|setting| setting.is_alterable())
 }
@@ -121,6 +122,7 @@ fn given<'a>(
     settings.filter_map(move |setting| Some((setting, *matches.get_one::<u64>(setting.name)?)))
 }
 
+/// Builds the command-line flag of `setting`.
 fn flag(setting: &'static LogSetting) -> Arg {
     let value_name = match setting.unit {
         LogUnit::Count if setting.is_limit() => "N|none",
@@ -150,9 +152,9 @@ pub(super) async fn create(arguments: CreateArguments, client: &Client) -> Resul
         output::print_json(&json::log(&created.log, Some(("created", created.created))))?;
         return Ok(());
     }
-    let what = if created.created { "created" } else { "exists already:" };
+    let outcome = if created.created { "created" } else { "exists already:" };
     let replicas = counted(created.log.config.replicas.unwrap_or_default().into(), "replica", "replicas");
-    writeln!(std::io::stdout(), "{what} {} with {replicas}", created.log.name)?;
+    writeln!(std::io::stdout(), "{outcome} {} with {replicas}", created.log.name)?;
     Ok(())
 }
 
@@ -166,7 +168,7 @@ pub(super) async fn alter(arguments: AlterArguments, client: &Client) -> Result<
         output::print_json(&json::log(&altered.log, Some(("changed", altered.changed))))?;
         return Ok(());
     }
-    let what = if altered.changed { "changed" } else { "no change to" };
-    writeln!(std::io::stdout(), "{what} {}: {}", altered.log.name, altered.log.config)?;
+    let outcome = if altered.changed { "changed" } else { "no change to" };
+    writeln!(std::io::stdout(), "{outcome} {}: {}", altered.log.name, altered.log.config)?;
     Ok(())
 }

@@ -75,7 +75,8 @@ pub(super) async fn run(arguments: TrimArguments, client: &Client) -> Result<(),
     Ok(())
 }
 
-/// Forces a trim, but deletes only checkpoints to which the user has agreed.
+/// Forces a trim, after the user has confirmed the checkpoints that it deletes. Fails if it would also delete a
+/// checkpoint that was stored after that confirmation.
 async fn trim_after_asking(log: &LogArgument, to: Offset, client: &Client) -> Result<Trimmed, Failure> {
     let end = client.describe_log(log).await?.range.end();
     let mut lost = client.checkpoints(log).list().await?;

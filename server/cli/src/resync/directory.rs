@@ -1,8 +1,7 @@
 //! The state directory of `quipu resync`.
 //!
-//! # Invariant
-//! If `position` names a `checkpoint_offset`, the file `checkpoint` is the state at that offset. So
-//! `position` is removed before `checkpoint` is replaced.
+//! Invariant: if the file `position` has a `checkpoint_offset`, the file `checkpoint` is the state at that offset.
+//! `position` is therefore removed before `checkpoint` is replaced.
 
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -15,7 +14,9 @@ use crate::state_file::{self, Partial, unless_missing};
 
 /// A state directory, which this process has locked.
 pub(super) struct Directory {
+    /// Path of the file `checkpoint`.
     pub(super) checkpoint: PathBuf,
+    /// Path of the file `position`.
     pub(super) position: PathBuf,
     /// Content of the file `position`.
     saved: Option<Saved>,
@@ -24,6 +25,7 @@ pub(super) struct Directory {
     _lock: File,
 }
 
+/// The JSON object in the file `position`.
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(expecting = "an object")]
 struct Saved {
@@ -56,6 +58,7 @@ impl Directory {
         Ok(Self { checkpoint: path.join("checkpoint"), position, saved, checkpoint_offset, _lock: lock })
     }
 
+    /// Returns the position that is stored in the directory. `None` stands for an empty state.
     pub(super) fn saved(&self) -> Option<ResyncPosition> {
         self.saved.map(|saved| saved.position)
     }
@@ -73,7 +76,7 @@ impl Directory {
         Ok(partial.commit().await?)
     }
 
-    /// Saves a position, unless it is saved already.
+    /// Saves `position` durably. Does nothing if it is `None`, or if it is saved already.
     pub(super) fn save(&mut self, position: Option<ResyncPosition>) -> Result<(), Failure> {
         let Some(position) = position else { return Ok(()) };
         let new = Saved { position, checkpoint_offset: self.checkpoint_offset };

@@ -117,7 +117,8 @@ pub(crate) async fn run(arguments: ResyncArguments, client: &Client, environment
     ended
 }
 
-/// Reports a plan for the state in `directory`.
+/// Prints `plan` to standard error. If the plan needs no checkpoint, and `directory` has no position in this cluster
+/// yet, also saves the position at which the records begin.
 fn announce(plan: &ResyncPlan, directory: &mut Directory) -> Result<(), Failure> {
     report(&describe(plan));
     if plan.checkpoint.is_none() && directory.saved().is_none_or(|saved| saved.cluster != plan.cluster) {
@@ -129,13 +130,16 @@ fn announce(plan: &ResyncPlan, directory: &mut Directory) -> Result<(), Failure>
     Ok(())
 }
 
+/// A running `quipu resync`: its session, and the places to which the events go.
 struct Run {
     session: ResyncSession,
     directory: Directory,
     output: BufWriter<StdoutLock<'static>>,
     bar: ProgressBar,
-    /// True if the position after records is saved.
+    /// True if this command saves the position after printed records. It is false with `--own-position`, and after a
+    /// record could not be printed.
     saves: bool,
+    /// True once a record was printed. The checkpoint must not be replaced after that.
     has_printed: bool,
     has_caught_up: bool,
 }
@@ -144,8 +148,8 @@ impl Run {
     /// Handles the events of the session until it ends. Draws the progress and saves the position meanwhile.
     async fn print_all(&mut self, environment: &Environment) -> Result<(), Failure> {
         let clock = &environment.clock;
-        let mut drawn = Duration::ZERO;
-        let mut saved = clock.monotonic();
+        let mut drawn_at = Duration::ZERO;
+        let mut saved_at = clock.monotonic();
         loop {
             let next = match self.session.next().now_or_never() {
                 Some(next) => Some(next),
@@ -163,12 +167,12 @@ impl Run {
                 None => {}
             }
             let now = clock.monotonic();
-            if now >= drawn + DRAW_INTERVAL && !self.bar.is_finished() {
-                drawn = now;
+            if now >= drawn_at + DRAW_INTERVAL && !self.bar.is_finished() {
+                drawn_at = now;
                 transfer_bar::show(&self.bar, &self.session.progress());
             }
-            if now >= saved + SAVE_INTERVAL {
-                saved = now;
+            if now >= saved_at + SAVE_INTERVAL {
+                saved_at = now;
                 self.save()?;
             }
         }
@@ -180,7 +184,8 @@ impl Run {
             ResyncEvent::Record(record) => {
                 self.has_printed = true;
                 if let Err(error) = Format::Json.write(&mut self.output, &record) {
-                    // The session has passed a record that was not printed.
+                    // The session's position is already behind this record. Saving it would skip the record in the next
+                    // run.
                     self.saves = false;
                     return Err(error.into());
                 }
@@ -197,7 +202,8 @@ impl Run {
         Ok(())
     }
 
-    /// Replaces the checkpoint in the directory. If that one is gone, the session plans again.
+    /// Downloads a checkpoint into the directory. If the cluster no longer has that checkpoint, restarts the session
+    /// with a new plan.
     async fn restore(&mut self, download: &mut CheckpointDownload) -> Result<(), Failure> {
         if self.has_printed {
             let what = checkpoint::describe(download.checkpoint());
@@ -208,7 +214,8 @@ impl Run {
         let Self { session, directory, bar, .. } = self;
         match directory.restore(download, |_| transfer_bar::show(bar, &session.progress())).await {
             Ok(()) => directory.save(session.position()),
-            // The former state is intact, which the session does not know.
+            // The session assumes that the download has replaced the former state. That state is intact, so restart
+            // from its position.
             Err(error @ (CheckpointError::Gone { .. } | CheckpointError::ChunkMissing { .. })) => {
                 report(&error.to_string());
                 session.restart_at(directory.saved()).await.map_err(|error| failure(error, directory))?;
@@ -237,6 +244,7 @@ fn describe(plan: &ResyncPlan) -> String {
     format!("plan: {checkpoint}{records} from offset {from}, {}{time}", ByteCount(plan.record_bytes))
 }
 
+/// Converts `error`, and adds the steps by which the user can recover.
 fn failure(error: ResyncError, directory: &Directory) -> Failure {
     match error {
         ResyncError::Diverged(Divergence::OtherLog { .. }) => Failure::Refused(format!(

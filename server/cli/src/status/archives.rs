@@ -4,6 +4,7 @@ use quipu_admin::escape::escaped;
 use quipu_sdk::{ArchiveStatus, ByteCount, NodeStatus};
 use serde_json::{Value, json};
 
+/// Returns one line for each backlog or failure of a node's uploads and key compaction.
 pub(super) fn problems(NodeStatus { id, archive, .. }: &NodeStatus) -> Vec<String> {
     let mut lines = Vec::new();
     if archive.upload_lag_bytes > 0 {
@@ -29,6 +30,7 @@ pub(super) fn problems(NodeStatus { id, archive, .. }: &NodeStatus) -> Vec<Strin
     lines
 }
 
+/// Returns `archive` as JSON, or `None` if the node has nothing to report.
 pub(super) fn to_json(archive: &ArchiveStatus) -> Option<Value> {
     let lost = archive.lost.iter().map(|lost| json!({ "log": lost.log, "start": lost.start, "end": lost.end }));
     let json = json!({

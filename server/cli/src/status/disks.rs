@@ -10,7 +10,8 @@ pub(super) fn details(node: &NodeStatus) -> impl Iterator<Item = String> {
     node.disk.iter().map(|account| format!("  {account}")).chain(logs)
 }
 
-/// Returns the lines of `--disks`, unless the node's shortage has shown them.
+/// Returns the lines that `--disks` prints for `node`. Returns none if its disk is too full, because the report of that
+/// problem already includes them.
 pub(super) fn account(node: &NodeStatus) -> Vec<String> {
     if node.disk.is_none() || disk_shortage(node).is_some() {
         return Vec::new();
@@ -18,7 +19,7 @@ pub(super) fn account(node: &NodeStatus) -> Vec<String> {
     std::iter::once(format!("the disk of node {}:", node.id)).chain(details(node)).collect()
 }
 
-/// All numbers are bytes. `free` is null if the file system reports no size.
+/// Returns `account` as JSON. All numbers are bytes. `free` is null if the file system reports no size.
 pub(super) fn to_json(account: DiskAccount) -> Value {
     json!({
         "records": account.records,

@@ -27,7 +27,8 @@ pub(super) fn problems(status: &ClusterStatus) -> Vec<String> {
     lines
 }
 
-/// Reason for which no node should be stopped now. Lost logs are none: waiting would not help.
+/// Returns the reason why no node should be stopped now, if there is one. Lost logs are not a reason, because waiting
+/// would not bring them back.
 pub(super) fn obstacle(status: &ClusterStatus) -> Option<String> {
     if let Some(node) = status.nodes.iter().find(|node| node.state != NodeState::Up) {
         return Some(format!("node {} is {}", node.id, state_name(node.state)));
@@ -37,10 +38,15 @@ pub(super) fn obstacle(status: &ClusterStatus) -> Option<String> {
 
 /// True for the groups that no user can delete.
 fn is_internal(problem: &GroupProblem) -> bool {
-    problem.name.parse::<quipu_sdk::LogName>().map_or(true, |log| log.is_audit())
+    match problem.name.parse::<quipu_sdk::LogName>() {
+        Ok(log) => log.is_audit(),
+        // A group whose name is not valid for a log belongs to the cluster itself.
+        Err(_) => true,
+    }
 }
 
-/// Returns nothing without problems. Groups with the same reason share a line.
+/// Returns `heading`, followed by the groups in `problems`. Groups with the same reason share a line. Returns no lines
+/// if there are no problems.
 fn listed(heading: String, problems: &GroupProblems) -> Vec<String> {
     if problems.count == 0 {
         return Vec::new();
@@ -57,9 +63,9 @@ fn listed(heading: String, problems: &GroupProblems) -> Vec<String> {
     for (reason, names) in reasons {
         lines.push(format!("  {}: {reason}", names.join(", ")));
     }
-    let more = problems.count.saturating_sub(named.len() as u64);
-    if more > 0 {
-        lines.push(format!("  and {more} more"));
+    let unnamed = problems.count.saturating_sub(named.len() as u64);
+    if unnamed > 0 {
+        lines.push(format!("  and {unnamed} more"));
     }
     lines
 }

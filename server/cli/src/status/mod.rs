@@ -5,7 +5,7 @@ mod disks;
 mod groups;
 mod security;
 
-/// Cluster ids are text, because a number in JSON may not hold 64 bits.
+/// Returns `status` as JSON. Cluster ids are strings, because many JSON parsers cannot hold a number of 64 bits.
 fn to_json(status: &ClusterStatus) -> Value {
     let json = json!({
         "nodes": Value::from_iter(status.nodes.iter().map(node_to_json)),
@@ -21,7 +21,7 @@ fn to_json(status: &ClusterStatus) -> Value {
     output::without_nulls(json, &["recovered_from"])
 }
 
-/// A node that is down has no `disk` and no `security`.
+/// Returns `node` as JSON. A node that is down has no `disk` and no `security`.
 fn node_to_json(node: &NodeStatus) -> Value {
     let detours = node.detours.iter().map(|detour| json!({ "peer": detour.peer.get(), "relay": detour.relay.get() }));
     let json = json!({
@@ -202,10 +202,11 @@ fn clock(node: &NodeStatus) -> String {
     }
 }
 
-/// Returns one line for each reason why a node leads no log, trims none, rejects appends or depends on a relay.
+/// Returns the lines about problems of nodes: clocks, archives, cut links, and hanging or full disks. They are followed
+/// by the lines about lost records, large holds and delayed retention.
 fn problems(status: &ClusterStatus) -> Vec<String> {
     let mut problems = Vec::new();
-    let mut named = BTreeSet::new();
+    let mut named_logs = BTreeSet::new();
     for node in &status.nodes {
         if node.age_retention_held {
             let reason = match node.clock_ahead_ms {
@@ -227,7 +228,7 @@ fn problems(status: &ClusterStatus) -> Vec<String> {
         if let Some(shortage) = disk_shortage(node) {
             problems.push(shortage);
             problems.extend(disks::details(node));
-            named.extend(node.largest_logs.iter().map(|usage| &usage.log));
+            named_logs.extend(node.largest_logs.iter().map(|usage| &usage.log));
         }
     }
     problems.extend(archive_mismatch(&status.nodes));
@@ -236,7 +237,7 @@ fn problems(status: &ClusterStatus) -> Vec<String> {
     let is_large = |usage: &&DiskUsage| usage.hold.is_some() && usage.bytes >= LARGE_HOLD_BYTES;
     let large = status.nodes.iter().flat_map(|node| &node.largest_logs).filter(is_large);
     for usage in large {
-        if named.insert(&usage.log) {
+        if named_logs.insert(&usage.log) {
             problems.push(usage.to_string());
         }
     }

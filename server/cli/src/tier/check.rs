@@ -32,8 +32,10 @@ pub(super) async fn run(
     failure.map_or(Ok(()), Err)
 }
 
-/// Checks the logs that match `pattern`. A log that cannot be checked is reported, and stops no other one: the second
-/// value then is the failure of the command.
+/// Checks the logs that match `pattern`, and returns the results of those that have objects.
+///
+/// A log that cannot be checked is reported on standard error, and the others are still checked. The second value is
+/// then the failure with which the command should end, after it has used the results.
 pub(super) async fn check_all(
     client: &Client,
     pattern: Option<LogPattern>,
@@ -70,7 +72,8 @@ pub(super) async fn check_all(
     Ok((tiers, Some(failure)))
 }
 
-/// The logs that match `pattern`, and the partitions of the topics that do.
+/// Returns the logs that match `pattern`, and the partitions of the topics that match it. Fails if a given pattern
+/// matches nothing.
 async fn matching(client: &Client, pattern: Option<LogPattern>) -> Result<Vec<LogSummary>, Failure> {
     let mut logs = client.list_logs().await?;
     let Some(pattern) = pattern else { return Ok(logs) };
@@ -90,6 +93,7 @@ async fn is_deleted(client: &Client, log: &LogSummary) -> Result<bool, Failure> 
     Ok(present.is_none_or(|present| present.id != log.id))
 }
 
+/// Fails if any log has lost records. The advice names the first lost range.
 fn check_nothing_is_lost(tiers: &Tiers) -> Result<(), Failure> {
     let Some((log, range)) = tiers.iter().find_map(|(log, tier)| Some((log, *tier.lost_ranges().first()?))) else {
         return Ok(());

@@ -18,9 +18,9 @@ pub(super) struct Figures {
     /// The cluster's id, as text.
     pub(super) cluster: String,
     pub(super) catalog_leader: Option<NodeId>,
-    /// Sorted by id.
+    /// Figures of the nodes, sorted by id.
     pub(super) nodes: Vec<NodeFigures>,
-    /// Sorted by name.
+    /// Figures of the sampled logs, sorted by name.
     pub(super) logs: Vec<LogFigures>,
     /// Number of logs in the cluster.
     pub(super) all_logs: u64,
@@ -37,7 +37,7 @@ pub(super) struct NodeFigures {
     /// Number of the sampled logs that the node leads.
     pub(super) leads: usize,
     pub(super) leads_catalog: bool,
-    /// `None` without two samples of the same process.
+    /// Rates since the previous sample. `None` if there is none, or if the node was down or was restarted in between.
     pub(super) rates: Option<NodeRates>,
 }
 
@@ -142,6 +142,7 @@ impl NodeRates {
 }
 
 impl LogFigures {
+    /// Computes the figures of `log`. `earlier` is its description in the previous sample, with the time since then.
     fn of(earlier: Option<(&LogDescription, Duration)>, log: &LogDescription) -> Self {
         let records = earlier
             .and_then(|(earlier, elapsed)| per_second(earlier.range.end().get(), log.range.end().get(), elapsed));
@@ -165,6 +166,7 @@ fn per_second(before: u64, now: u64, elapsed: Duration) -> Option<f64> {
     ratio(now.checked_sub(before)? as f64, elapsed)
 }
 
+/// Returns `amount` per second, or `None` if no time has elapsed.
 fn ratio(amount: f64, elapsed: Duration) -> Option<f64> {
     (!elapsed.is_zero()).then(|| amount / elapsed.as_secs_f64())
 }

@@ -80,27 +80,31 @@ impl Grid<'_> {
         }
     }
 
-    /// Width of each column; `None` for columns that do not fit.
+    /// Returns the width of each column, or `None` for a column that is left out.
+    ///
+    /// Each column starts as wide as its widest cell. While the table is wider than `available`, the first column is
+    /// cut if that is enough and leaves it at least half of its width. Otherwise the column of the lowest weight is
+    /// left out.
     fn widths(&self, available: usize) -> Vec<Option<usize>> {
-        let wanted = |(position, column): (usize, &Column)| {
+        let full_width = |(position, column): (usize, &Column)| {
             let cells = self.rows.iter().filter_map(|row| row.get(position)).map(|cell| cell.text.chars().count());
             Some(cells.chain([column.heading.chars().count()]).max().unwrap_or_default())
         };
-        let mut widths: Vec<Option<usize>> = self.columns.iter().enumerate().map(wanted).collect();
+        let mut widths: Vec<Option<usize>> = self.columns.iter().enumerate().map(full_width).collect();
         loop {
             let kept = widths.iter().flatten();
-            let all = kept.clone().sum::<usize>() + GAP * kept.count().saturating_sub(1);
-            let first = widths.first().copied().flatten().unwrap_or_default();
-            let over = all.saturating_sub(available);
-            if over == 0 {
+            let total_width = kept.clone().sum::<usize>() + GAP * kept.count().saturating_sub(1);
+            let first_width = widths.first().copied().flatten().unwrap_or_default();
+            let excess = total_width.saturating_sub(available);
+            if excess == 0 {
                 return widths;
             }
             let others = (1..widths.len()).filter(|column| widths[*column].is_some());
-            let least = others.min_by_key(|column| self.columns[*column].weight);
-            match least {
+            let least_important = others.min_by_key(|column| self.columns[*column].weight);
+            match least_important {
                 // A name that is slightly cut is better than a missing column.
-                Some(_) if over <= first.saturating_sub(MIN_FIRST_WIDTH.max(first / 2)) => {
-                    widths[0] = Some(first - over);
+                Some(_) if excess <= first_width.saturating_sub(MIN_FIRST_WIDTH.max(first_width / 2)) => {
+                    widths[0] = Some(first_width - excess);
                 }
                 Some(column) => widths[column] = None,
                 None => widths[0] = Some(available),
@@ -108,6 +112,7 @@ impl Grid<'_> {
         }
     }
 
+    /// Draws one row of `cells` into `area`.
     fn line(&self, cells: &[Cell], widths: &[Option<usize>], area: Rect, buffer: &mut Buffer) {
         let mut x = usize::from(area.x);
         for ((cell, column), width) in cells.iter().zip(self.columns).zip(widths) {

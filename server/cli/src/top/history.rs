@@ -23,11 +23,12 @@ pub(super) struct History {
 pub(super) struct Down {
     /// Time when it was first reported down, by the monotonic clock.
     pub(super) since: Duration,
-    /// True if it was down in the first sample: it may be down for longer.
+    /// True if the node was already down in the first sample. It may then have been down for longer than `since`
+    /// suggests.
     pub(super) from_start: bool,
 }
 
-/// No node responds.
+/// A period in which no node responds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Outage {
     pub(super) since: Duration,
@@ -72,6 +73,7 @@ impl History {
         self.down.len()
     }
 
+    /// Returns the present outage, or `None` if the last sample has succeeded.
     pub(super) fn outage(&self) -> Option<&Outage> {
         self.outage.as_ref()
     }

@@ -12,18 +12,19 @@ pub(super) fn bytes(number: f64) -> String {
     scaled(number, 1024.0, ["", "K", "M", "G", "T", "P"])
 }
 
+/// Formats `number` with the largest of `units` that fits. Each unit is `step` times the previous one.
 fn scaled(number: f64, step: f64, units: [&str; 6]) -> String {
     let mut scaled = number;
     let mut units = units.into_iter();
     let mut unit = units.next().unwrap_or_default();
-    // 999.6 would be printed as 1000.
+    // The comparison allows for rounding: 999.6 would otherwise be printed as 1000.
     while scaled >= step - 0.5
         && let Some(next) = units.next()
     {
         scaled /= step;
         unit = next;
     }
-    // Whole numbers have no fraction, and others have two digits.
+    // Whole numbers without a unit, and numbers that round to 10 or more, get no decimal. All others get one.
     if (unit.is_empty() && scaled.fract() == 0.0) || scaled >= 9.95 {
         format!("{scaled:.0}{unit}")
     } else {

@@ -44,7 +44,8 @@ impl Drop for Screen {
     }
 }
 
-/// A sampler, and its result.
+/// The result of a sample, with the sampler that took it. The sampler comes back because it remembers the names of the
+/// logs.
 type Sampled = (Sampler, Result<Sample, RequestError>);
 
 /// Draws until the user or a signal ends the command.
@@ -75,7 +76,7 @@ pub(super) async fn run(
                     match ui.key(key, history.figures(), page) {
                         Action::Quit => return Ok(()),
                         Action::Draw => {}
-                        // The request in flight is for other logs.
+                        // The filter has changed, so the sample in flight is for the wrong logs. Replace it.
                         Action::Sample => sampling = sample_after(sampler.clone(), environment, Duration::ZERO, &ui),
                     }
                 }

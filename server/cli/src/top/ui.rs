@@ -6,7 +6,7 @@ use quipu_sdk::NodeId;
 
 use super::figures::{Figures, LogFigures};
 
-/// Maximum length of the filter, which is that of a log's name.
+/// Maximum length of the filter. No log has a longer name.
 const MAX_FILTER_CHARS: usize = 255;
 
 /// Order of the logs.
@@ -70,12 +70,14 @@ pub(super) struct Ui {
     pub(super) focus: Focus,
     pub(super) sort: Sort,
     pub(super) reversed: bool,
+    /// True while no new samples are shown.
     pub(super) paused: bool,
+    /// True while the list of keys is shown.
     pub(super) help: bool,
     /// True while keys edit the filter.
     pub(super) editing: bool,
     filter: String,
-    /// Selected node, by id, because rows move.
+    /// Id of the selected node. A row number would not do, because rows move between samples.
     node: Option<NodeId>,
     /// Selected log, by name.
     log: Option<String>,

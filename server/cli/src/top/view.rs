@@ -27,7 +27,7 @@ use super::ui::{Focus, Ui};
 /// Columns of the smallest terminal that everything fits on.
 pub(super) const MIN_WIDTH: u16 = 60;
 
-/// Rows of that terminal.
+/// Rows of the smallest terminal that everything fits on.
 const MIN_HEIGHT: u16 = 15;
 /// Minimum height at which the selected log's replicas are shown.
 const MIN_HEIGHT_FOR_REPLICAS: u16 = 20;
@@ -132,6 +132,7 @@ impl View<'_> {
         usize::from(table.height.saturating_sub(1)).max(1)
     }
 
+    /// Divides `area` among the parts of a frame. The logs get the height that the other parts leave.
     fn parts(&self, area: Rect) -> Parts {
         let figures = self.history.figures();
         let rows = |count: usize| u16::try_from(count).unwrap_or(u16::MAX);
@@ -153,37 +154,37 @@ impl View<'_> {
 
     fn title(&self, figures: Option<&Figures>) -> Line<'static> {
         let mut spans = vec![Span::styled("quipu top", Modifier::BOLD)];
-        let mut say = |text: String, style: Style| spans.extend([Span::raw("  "), Span::styled(text, style)]);
+        let mut add_span = |text: String, style: Style| spans.extend([Span::raw("  "), Span::styled(text, style)]);
         if self.ui.paused {
-            say("PAUSED".to_owned(), self.palette.warning().add_modifier(Modifier::REVERSED));
+            add_span("PAUSED".to_owned(), self.palette.warning().add_modifier(Modifier::REVERSED));
         }
         if let Some(outage) = self.history.outage() {
             let duration = elapsed(self.now.saturating_sub(outage.since));
-            say(format!("no response for {duration}: {}", outage.reason), self.palette.error());
+            add_span(format!("no response for {duration}: {}", outage.reason), self.palette.error());
         }
         let Some(figures) = figures else {
             if self.history.outage().is_none() {
-                say("connecting…".to_owned(), Style::new());
+                add_span("connecting…".to_owned(), Style::new());
             }
             return Line::from(spans);
         };
         let nodes = figures.nodes.len();
         let down = self.history.nodes_down();
         match down {
-            0 => say(format!("{nodes} nodes"), Style::new()),
-            down => say(format!("{nodes} nodes, {down} down"), self.palette.error()),
+            0 => add_span(format!("{nodes} nodes"), Style::new()),
+            down => add_span(format!("{nodes} nodes, {down} down"), self.palette.error()),
         }
-        say(format!("{} logs", figures.all_logs), Style::new());
+        add_span(format!("{} logs", figures.all_logs), Style::new());
         match figures.catalog_leader {
-            Some(node) => say(format!("node {node} leads the catalog"), Style::new()),
-            None => say("the catalog has no leader".to_owned(), self.palette.error()),
+            Some(node) => add_span(format!("node {node} leads the catalog"), Style::new()),
+            None => add_span("the catalog has no leader".to_owned(), self.palette.error()),
         }
-        say(format!("cluster {}", figures.cluster), Style::new());
+        add_span(format!("cluster {}", figures.cluster), Style::new());
         Line::from(spans)
     }
 
     fn moves(&self, figures: &Figures) -> Line<'static> {
-        // One that is stuck comes first.
+        // Shows one move: a stuck one if there is any, and among equals the largest.
         let shown = figures.moves.iter().max_by_key(|moving| (!moving.obstacle.is_empty(), moving.bytes));
         let text = shown.map(|moving| match figures.moves.len() {
             1 => crate::moves::line(moving),
@@ -217,7 +218,7 @@ impl View<'_> {
             _ => Cell::new("unknown", self.palette.warning()),
         };
         let rate = |rate: fn(&NodeRates) -> String| figures.rates.as_ref().map_or_else(|| "-".to_owned(), rate);
-        let errors = figures.rates.is_some_and(|rates| rates.append_errors > 0.0);
+        let has_errors = figures.rates.is_some_and(|rates| rates.append_errors > 0.0);
         vec![
             node.id.to_string().into(),
             node.address.clone().into(),
@@ -227,7 +228,7 @@ impl View<'_> {
             rate(|rates| bytes(rates.appended_bytes)).into(),
             Cell::new(
                 rate(|rates| short(rates.append_errors)),
-                if errors { self.palette.warning() } else { Style::new() },
+                if has_errors { self.palette.warning() } else { Style::new() },
             ),
             rate(|rates| short(rates.reads)).into(),
             rate(|rates| bytes(rates.read_bytes)).into(),
@@ -238,6 +239,7 @@ impl View<'_> {
         ]
     }
 
+    /// Draws the table of logs. If it does not show all of them, adds a note such as `1-20 of 57`.
     fn logs(&self, figures: &Figures, area: Rect, buffer: &mut Buffer) {
         let logs = self.ui.logs(figures);
         let row = self.ui.log_row(&logs);
@@ -280,7 +282,7 @@ impl View<'_> {
             None => Cell::new("none", self.palette.error()),
         };
         let wanted = log.replicas.len();
-        let all = figures.running == wanted;
+        let are_all_running = figures.running == wanted;
         let lagging = |lag: u64| if lag > 0 { self.palette.warning() } else { Style::new() };
         vec![
             log.log.name.as_str().into(),
@@ -288,13 +290,17 @@ impl View<'_> {
             figures.records.map_or_else(|| "-".to_owned(), short).into(),
             Cell::new(short(figures.lag as f64), lagging(figures.lag)),
             Cell::new(short(figures.behind as f64), lagging(figures.behind)),
-            Cell::new(format!("{}/{wanted}", figures.running), if all { Style::new() } else { self.palette.error() }),
+            Cell::new(
+                format!("{}/{wanted}", figures.running),
+                if are_all_running { Style::new() } else { self.palette.error() },
+            ),
             log.range.end().to_string().into(),
             log.range.start().to_string().into(),
             log.term.to_string().into(),
         ]
     }
 
+    /// Draws the table of the selected log's replicas.
     fn replicas(&self, figures: &Figures, area: Rect, buffer: &mut Buffer) {
         let logs = self.ui.logs(figures);
         let Some(log) = logs.get(self.ui.log_row(&logs)) else { return };

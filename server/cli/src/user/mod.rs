@@ -147,9 +147,9 @@ async fn create(arguments: &CreateArguments, access: &Access) -> Result<(), Fail
         report(&format!("created user {name}. Issue its certificate with quipu certs user {name}"));
     } else {
         let secret = access.generate_secret();
-        let new = NewSecret::prepare(name, &secret, arguments.secret_out.as_deref())?;
+        let new_secret = NewSecret::prepare(name, &secret, arguments.secret_out.as_deref())?;
         let outcome = access.create_user(name, Some(&secret), quotas).await;
-        new.finish(outcome.map_err(Failure::from), &mut io::stdout())?;
+        new_secret.finish(outcome.map_err(Failure::from), &mut io::stdout())?;
         report(&format!("created user {name}. Its secret cannot be shown again"));
     }
     report(&format!("{name} has no permission yet: see quipu access grant --help"));
@@ -160,9 +160,9 @@ async fn rotate(arguments: &RotateArguments, access: &Access) -> Result<(), Fail
     let name = &arguments.name;
     let keep_old = arguments.keep_old.unwrap_or(Access::KEEP_OLD_SECRET);
     let secret = access.generate_secret();
-    let new = NewSecret::prepare(name, &secret, arguments.secret_out.as_deref())?;
+    let new_secret = NewSecret::prepare(name, &secret, arguments.secret_out.as_deref())?;
     let outcome = access.rotate_secret(name, &secret, keep_old).await;
-    new.finish(outcome.map_err(Failure::from), &mut io::stdout())?;
+    new_secret.finish(outcome.map_err(Failure::from), &mut io::stdout())?;
     let end = if keep_old.is_zero() { "now".to_owned() } else { format!("in {}", TimeSpan(keep_old)) };
     report(&format!("user {name} has a new secret. A previous one ends {end}"));
     Ok(())
@@ -207,7 +207,7 @@ fn table(users: &[UserDescription]) -> Table<6> {
     table
 }
 
-/// `secret_set_at_ms` is null if the user logs in with a certificate only.
+/// Returns `user` as JSON. `secret_set_at_ms` is null if the user logs in with a certificate only.
 fn to_json(user: &UserDescription) -> Value {
     let permissions = user.permissions.iter();
     let permissions = permissions

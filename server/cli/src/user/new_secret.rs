@@ -22,12 +22,14 @@ use crate::state_file::{sync_parent, unless_missing};
 pub(super) struct NewSecret<'a> {
     user: &'a UserName,
     secret: &'a Secret,
-    /// `None` if the secret is printed.
+    /// The files to which the secret is written. `None` if it is printed instead.
     files: Option<Files>,
 }
 
 struct Files {
+    /// `FILE.new`, which holds the secret until the cluster has accepted it.
     pending: PathBuf,
+    /// The file that the user has named.
     target: PathBuf,
 }
 
@@ -87,7 +89,7 @@ impl<'a> NewSecret<'a> {
             ))),
             (Err(failure), files) => {
                 if let Some(files) = files {
-                    // The next command reports a file that remains.
+                    // A failure is ignored: if the file remains, the next command reports it.
                     let _ = fs::remove_file(files.pending);
                 }
                 Err(failure)
@@ -100,7 +102,7 @@ impl Files {
     fn of(file: &Path) -> io::Result<Self> {
         let names_directory = file.as_os_str().as_encoded_bytes().ends_with(b"/");
         let target = match unless_missing(fs::metadata(file))? {
-            // A symbolic link stays one.
+            // If the path is a symbolic link, its target is replaced and the link is kept.
             Some(metadata) if metadata.is_file() => fs::canonicalize(file)?,
             None if !names_directory => file.to_owned(),
             _ => return Err(io::Error::other("expected a regular file")),
@@ -110,6 +112,7 @@ impl Files {
         Ok(Self { pending, target })
     }
 
+    /// Writes `secret` durably to the pending file, which only its owner can read. Fails if that file exists.
     fn write_pending(&self, secret: &Secret) -> io::Result<()> {
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(&self.pending)?;
         let written = writeln!(file, "{}", secret.expose()).and_then(|()| file.sync_all());

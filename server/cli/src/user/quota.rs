@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 const UNLIMITED: &str = "unlimited";
 const DEFAULT: &str = "default";
 
-/// Quotas that a command sets; `None` for the default.
+/// The quotas that are given on the command line. A value of `None` restores the quota's default.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct QuotaFlags(BTreeMap<Quota, Option<u64>>);
 

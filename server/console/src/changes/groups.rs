@@ -1,4 +1,4 @@
-//! Changes of groups.
+//! Changes of reader groups and consumer groups: moving their positions, and deleting them.
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use maud::html;
@@ -12,21 +12,24 @@ use crate::html::{input, number, table, url};
 use crate::pages::groups::{GroupName, LOGS_OF_A_PAGE, Progress};
 use crate::visit::Visit;
 
+/// Number of logs in which the new position is looked up at the same time.
 const CONCURRENT_LOGS: usize = 32;
 
-/// The move of a group in one log.
+/// The planned move of a group's position in one log.
 struct Seek {
     log: LogSummary,
     /// Start of the log.
     start: u64,
     /// Position of the group now, if it has one.
     before: Option<u64>,
+    /// Position of the group after the move.
     after: u64,
     /// Cursor of a reader group, with its generation. A consumer group has none.
     cursor: Option<(Cursor, u64)>,
 }
 
-/// Moves a group that has no members to another position, in one of its logs or in a page of them.
+/// Describes the move of a group to another position, either in one of its logs or in all logs of the present page. The
+/// group must have no members.
 pub(super) async fn seek<'a>(visit: &'a Visit<'a>) -> Described<'a> {
     let Visit { client, fields, .. } = visit;
     let name = GroupName::of(visit);
@@ -63,19 +66,20 @@ pub(super) async fn seek<'a>(visit: &'a Visit<'a>) -> Described<'a> {
     })
 }
 
-/// Finds the offset that the position `to` has in the log of `progress`.
+/// Finds the offset that the position `to` has in the log of `progress`. After the confirmation, uses the offset that
+/// the review has shown instead, because `end` or a time may stand for another offset by then.
 async fn resolve(visit: &Visit<'_>, group: &GroupName, progress: &Progress, to: ReadFrom) -> Result<Seek, Failure> {
     let changed =
         || Failure::Refused(format!("{} was created or deleted meanwhile: review the move again", progress.log));
     let (log, _) = visit.find(&progress.log.parse()?).await?.ok_or_else(changed)?;
-    let named = LogRef::new(&log.name, log.id);
+    let log_ref = LogRef::new(&log.name, log.id);
     let client = visit.client;
-    let range = client.offsets(named, Consistency::Linearizable).await?;
+    let range = client.offsets(log_ref, Consistency::Linearizable).await?;
     let after = match to {
         _ if visit.fields.has("confirmed") => reviewed_offset(visit, &log).ok_or_else(changed)?,
         ReadFrom::Start => range.start(),
         ReadFrom::End => range.end(),
-        ReadFrom::Time(at) => client.offset_at(named, at, Consistency::Linearizable).await?.offset,
+        ReadFrom::Time(at) => client.offset_at(log_ref, at, Consistency::Linearizable).await?.offset,
         ReadFrom::Offset(offset) if (range.start()..=range.end()).contains(&offset) => offset,
         ReadFrom::Offset(offset) => {
             return Err(Failure::Usage(format!("offset {offset} is outside {}, which has {range}", log.name)));
@@ -83,11 +87,11 @@ async fn resolve(visit: &Visit<'_>, group: &GroupName, progress: &Progress, to: 
     };
     let mut cursor = None;
     if !group.is_kafka {
-        let own = client.group_cursor(&group.name.parse()?, named);
-        let generation = own.get().await?.map_or(0, |stored| stored.generation);
-        cursor = Some((own, generation));
+        let group_cursor = client.group_cursor(&group.name.parse()?, log_ref);
+        let generation = group_cursor.get().await?.map_or(0, |stored| stored.generation);
+        cursor = Some((group_cursor, generation));
     }
-    // The retention may have passed an offset since its review.
+    // Retention may have deleted the offset since the review. The group then moves to the log's start.
     Ok(Seek {
         log,
         start: range.start().get(),
@@ -105,16 +109,17 @@ fn reviewed_offset(visit: &Visit<'_>, log: &LogSummary) -> Option<Offset> {
     Some(Offset::new(offset))
 }
 
+/// Builds the review of `seeks`: a table of the positions, and a warning if records are skipped.
 fn plan<'a>(visit: &'a Visit<'a>, name: GroupName, seeks: Vec<Seek>) -> Plan<'a> {
-    let present = |seek: &Seek| seek.before.unwrap_or(0).max(seek.start);
-    let skipped: u64 = seeks.iter().map(|seek| seek.after.saturating_sub(present(seek))).sum();
+    let next_to_read = |seek: &Seek| seek.before.unwrap_or(0).max(seek.start);
+    let skipped: u64 = seeks.iter().map(|seek| seek.after.saturating_sub(next_to_read(seek))).sum();
     let loss = (skipped > 0)
         .then(|| format!("The group will skip {}, and never process them.", counted(skipped, "record", "records")));
     let rows = html! { @for seek in &seeks { tr {
         td { (seek.log.name) } (number(seek.before)) (number(seek.after))
-        td { @match seek.after.abs_diff(present(seek)) {
+        td { @match seek.after.abs_diff(next_to_read(seek)) {
             0 => "none",
-            count if seek.after > present(seek) => { "skips " (grouped(count)) },
+            count if seek.after > next_to_read(seek) => { "skips " (grouped(count)) },
             count => { "reads " (grouped(count)) " again" },
         } }
     } } };
@@ -129,6 +134,7 @@ fn plan<'a>(visit: &'a Visit<'a>, name: GroupName, seeks: Vec<Seek>) -> Plan<'a>
     plan.pinning("offsets", pinned.join(".")).showing(preview)
 }
 
+/// Stores the new positions. A reader group has a cursor in each log, so a failure may leave only some of them moved.
 async fn commit(client: &Client, name: &GroupName, seeks: &[Seek]) -> Result<(), Failure> {
     if name.is_kafka {
         let offsets: Vec<_> = seeks.iter().map(Seek::in_partition).collect();
@@ -147,11 +153,13 @@ async fn commit(client: &Client, name: &GroupName, seeks: &[Seek]) -> Result<(),
 }
 
 impl Seek {
+    /// Returns the new position as Kafka names it. A plain log is partition 0 of a topic with the log's name.
     fn in_partition(&self) -> PartitionOffset {
         let (topic, partition) = self.log.name.as_partition().unwrap_or((self.log.name.as_str(), 0));
         PartitionOffset::new(topic, partition, self.after)
     }
 
+    /// Returns the shell command that makes this move.
     fn command(&self, group: &GroupName) -> String {
         let PartitionOffset { topic, partition, offset, .. } = self.in_partition();
         match &self.cursor {

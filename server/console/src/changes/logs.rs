@@ -1,4 +1,8 @@
 //! Changes of logs and topics.
+//!
+//! Each function that returns [`Described`] describes one change, in three nested stages. Its body builds the form. The
+//! future that it passes to [`change`] checks the inputs and builds the review. The future that it passes to
+//! [`Plan::new`] makes the change, after the confirmation.
 
 use std::time::Duration;
 
@@ -133,7 +137,7 @@ pub(super) async fn append<'a>(visit: &'a Visit<'a>) -> Described<'a> {
     })
 }
 
-/// Returns the simplest line for a shell that appends such a record.
+/// Returns the simplest shell command that appends a record with this `key` and `value` to `log`.
 fn append_command(log: &LogName, key: Option<&str>, value: &str) -> String {
     let pipeline = |line: &str, flags: &str| {
         format!("printf '%s\\n' {} | {}", quoted(line), command_line("append", &[log.as_str()], flags))
@@ -215,12 +219,14 @@ pub(super) async fn delete_topic<'a>(visit: &'a Visit<'a>) -> Described<'a> {
     })
 }
 
+/// Finds the topic in the field `topic`. Fails if it has another id than the review has shown.
 async fn find_topic(visit: &Visit<'_>) -> Result<TopicDescription, Failure> {
     let described = visit.client.describe_topic(&visit.fields.required("topic")?).await?;
     visit.check_id(described.topic.id.get())?;
     Ok(described)
 }
 
+/// Returns the URL of the page of `log`.
 fn page_of(log: &LogName) -> String {
     url("/log", &[("log", log.as_str())])
 }

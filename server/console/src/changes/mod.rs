@@ -4,7 +4,8 @@
 //!   GET: form ──▶ POST: review, with the loss and the command ──▶ POST `confirmed`: run
 //! ```
 //!
-//! The node keeps nothing between the steps. A review pins the ids and offsets that it has shown.
+//! The node stores no plan between the steps: each request builds it again from its fields. The review puts the ids and
+//! offsets that it has shown into hidden fields, so that the confirmation applies to exactly those.
 
 mod groups;
 mod logs;
@@ -22,7 +23,7 @@ use crate::html::hidden;
 use crate::html::layout::{Answer, Page, complaint};
 use crate::visit::Visit;
 
-/// Answers the step that the request asks for, of the change with this `name`.
+/// Answers a request for the change `name`: shows its form, shows its review, or runs it once it is confirmed.
 pub(crate) async fn answer(visit: &Visit<'_>, name: &str, is_post: bool) -> Answer {
     let Change { title, back, inputs, plan } = describe(visit, name).await?;
     let page = Page::new(&title);
@@ -32,7 +33,7 @@ pub(crate) async fn answer(visit: &Visit<'_>, name: &str, is_post: bool) -> Answ
     }
 
     let review_number: Option<u64> = visit.fields.optional("confirmed")?;
-    // A link cannot confirm a change.
+    // Only a POST confirms a change, so that following a link never changes anything.
     let confirmed = if is_post { review_number } else { None };
     if let Some(review_number) = confirmed {
         visit.session.confirm(review_number)?;
@@ -51,6 +52,7 @@ pub(crate) async fn answer(visit: &Visit<'_>, name: &str, is_post: bool) -> Answ
     }
 }
 
+/// Returns the description of the change whose URL ends with `name`.
 async fn describe<'a>(visit: &'a Visit<'a>, name: &str) -> Result<Change<'a>, Failure> {
     let change: BoxFuture<'_, Result<Change<'_>, Failure>> = match name {
         "create-log" => Box::pin(logs::create(visit)),
@@ -74,9 +76,10 @@ async fn describe<'a>(visit: &'a Visit<'a>, name: &str) -> Result<Change<'a>, Fa
     change.await
 }
 
+/// Renders the first step: a form with the change's `inputs`.
 fn form(visit: &Visit<'_>, inputs: &Markup, back: &str) -> Markup {
     html! { form.card.narrow method="post" {
-        // An input of the same name comes later, and replaces these.
+        // These fields name the subject of the change. A visible input of the same name comes later, and overrides one.
         @for name in ["log", "topic", "group", "kind", "skip", "user"] {
             @if visit.fields.has(name) { (hidden(name, visit.fields.text(name))) }
         }
@@ -86,6 +89,8 @@ fn form(visit: &Visit<'_>, inputs: &Markup, back: &str) -> Markup {
     } }
 }
 
+/// Renders the second step: the loss, the preview and the shell command. Its form sends all fields again, with a random
+/// number in `confirmed` by which the session detects a repeated confirmation.
 fn review(visit: &Visit<'_>, plan: &Plan<'_>, title: &str, back: &str) -> Markup {
     let review = visit.session.environment.random.next();
     let fields = visit.fields.with(&[

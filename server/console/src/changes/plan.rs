@@ -1,4 +1,7 @@
-//! The description of a change. Its futures do nothing before their step.
+//! The description of a change.
+//!
+//! A [`Change`] contains the future that builds its [`Plan`], and the plan contains the future that makes the change. A
+//! future does nothing until it is awaited, so a request runs only the stages up to its own step.
 
 use futures_util::future::BoxFuture;
 use maud::Markup;
@@ -7,15 +10,17 @@ use quipu_admin::failure::Failure;
 use crate::html::layout::{Answer, Reply, redirect};
 use crate::html::url;
 
+/// A change, or the reason why its form cannot be shown.
 pub(super) type Described<'a> = Result<Change<'a>, Failure>;
 
 /// A change before its review.
 pub(super) struct Change<'a> {
     pub(super) title: String,
-    /// Target of "Cancel".
+    /// URL to which the button "Cancel" leads.
     pub(super) back: String,
-    /// Empty if the change begins with its review.
+    /// The inputs of the form. Empty if the change has no form, and begins with its review.
     pub(super) inputs: Markup,
+    /// Checks the inputs, and builds the review.
     pub(super) plan: BoxFuture<'a, Result<Plan<'a>, Failure>>,
 }
 
@@ -25,13 +30,17 @@ pub(super) struct Plan<'a> {
     pub(super) command: String,
     /// A sentence about the data that will be lost, if any will.
     pub(super) loss: Option<String>,
+    /// Further content of the review, such as a table of old and new values.
     pub(super) preview: Markup,
     /// Name of a field that the confirmation sends back, so that the change applies to what the review has shown.
     pub(super) pinned_field: &'static str,
+    /// Value of that field. If it is empty, the field is not sent.
     pub(super) pinned_value: String,
+    /// Makes the change. It is awaited only after the confirmation.
     pub(super) run: BoxFuture<'a, Answer>,
 }
 
+/// Builds a [`Change`] from its parts.
 pub(super) fn change<'a>(
     title: impl Into<String>,
     back: impl Into<String>,
@@ -42,6 +51,7 @@ pub(super) fn change<'a>(
 }
 
 impl<'a> Plan<'a> {
+    /// Creates a plan without a preview and without a pinned field.
     pub(super) fn new(command: String, loss: Option<String>, run: impl Future<Output = Answer> + Send + 'a) -> Self {
         Self {
             command,
@@ -53,16 +63,18 @@ impl<'a> Plan<'a> {
         }
     }
 
+    /// Makes the confirmation send `value` back in `field`.
     pub(super) fn pinning(self, field: &'static str, value: impl ToString) -> Self {
         Self { pinned_field: field, pinned_value: value.to_string(), ..self }
     }
 
+    /// Adds `preview` to the review.
     pub(super) fn showing(self, preview: Markup) -> Self {
         Self { preview, ..self }
     }
 }
 
-/// Leads to a page, so that a reload repeats nothing.
+/// Ends a change with a redirect to the page at `path`, so that a reload does not send the form again.
 pub(super) fn done(path: &str, query: &[(&str, &str)]) -> Answer {
     let query = [query, &[("done", "1")]].concat();
     Ok(Reply::Other(redirect(&url(path, &query))))

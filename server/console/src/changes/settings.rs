@@ -1,4 +1,7 @@
-//! The settings of a log in a form. An empty input changes nothing, so that no form undoes another.
+//! The settings of a log in a form.
+//!
+//! An empty input leaves its setting unchanged. A form therefore never undoes a change that somebody else has made
+//! since it was loaded.
 
 use maud::{Markup, html};
 use quipu_admin::escape::quoted;
@@ -9,6 +12,7 @@ use quipu_sdk::{LOG_SETTINGS, LogAlteration, LogConfig, LogSetting};
 use crate::html::{input, table};
 use crate::visit::Fields;
 
+/// Settings that a form always shows. The others are folded under "More settings".
 const COMMON: [&str; 4] = ["replicas", "retention_bytes", "retention_ms", "cleanup_policy"];
 
 /// The values that a form has given.
@@ -31,7 +35,7 @@ pub(super) struct Altered {
     pub(super) preview: Markup,
 }
 
-/// Returns an input for each setting that can be set. `present` is `None` for a new log.
+/// Returns an input for each setting that can be set. `present` is the log's configuration, or `None` for a new log.
 pub(super) fn inputs(fields: &Fields, present: Option<&LogConfig>) -> Markup {
     let offered =
         LOG_SETTINGS.iter().filter(|setting| setting.has_flag() && (present.is_none() || setting.is_alterable()));
@@ -46,6 +50,7 @@ pub(super) fn inputs(fields: &Fields, present: Option<&LogConfig>) -> Markup {
 }
 
 impl Settings {
+    /// Parses the settings whose inputs are not empty.
     pub(super) fn of(fields: &Fields) -> Result<Self, Failure> {
         let mut given = Vec::new();
         for setting in LOG_SETTINGS.iter().filter(|setting| setting.has_flag() && fields.has(setting.name)) {
@@ -58,6 +63,7 @@ impl Settings {
         Ok(Self(given))
     }
 
+    /// Returns these settings, and the number of `partitions` if there is one, as flags of the command line.
     pub(super) fn flags(&self, partitions: Option<u32>) -> String {
         let mut flags = Vec::new();
         if let Some(count) = partitions {
@@ -67,6 +73,7 @@ impl Settings {
         flags.join(" ")
     }
 
+    /// Returns the configuration of a new log with these settings.
     pub(super) fn config(&self) -> LogConfig {
         let mut config = LogConfig::default();
         for Given { setting, value, .. } in &self.0 {
@@ -75,7 +82,7 @@ impl Settings {
         config
     }
 
-    /// Returns their effect on a log that has the settings `before`.
+    /// Returns the effect of these settings on a log whose configuration is `before`.
     pub(super) fn altering(&self, before: &LogConfig) -> Result<Altered, Failure> {
         let mut change = LogAlteration::default();
         for Given { setting, value, .. } in &self.0 {
@@ -98,6 +105,7 @@ impl Settings {
     }
 }
 
+/// Returns the value of `setting` in `config` as text, or its default if it is not set.
 fn text(setting: &LogSetting, config: &LogConfig) -> String {
     match setting.get(config) {
         None if !setting.default_text.is_empty() => setting.default_text.to_owned(),

@@ -5,7 +5,9 @@ use quipu_sdk::ByteCount;
 
 use crate::json;
 
+/// Depth of nesting down to which JSON can be unfolded. Deeper values are shown as plain text.
 const MAX_DEPTH: usize = 8;
+/// Maximum number of bytes of text in a one-line view.
 const LINE_BYTES: usize = 120;
 
 /// Shows the beginning of `bytes` in one line.
@@ -18,25 +20,27 @@ pub(crate) fn line(bytes: Option<&[u8]>) -> Markup {
     } }
 }
 
-/// Shows up to `most` of `bytes`: as folded JSON or as text if they are that, and otherwise in hex.
-pub(crate) fn block(bytes: Option<&[u8]>, most: usize, as_hex: bool) -> Markup {
+/// Shows the first `max_bytes` of `bytes`: as foldable JSON or as text if they are that, and otherwise in hex. `as_hex`
+/// forces hex.
+pub(crate) fn block(bytes: Option<&[u8]>, max_bytes: usize, as_hex: bool) -> Markup {
     let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty()) else { return line(bytes) };
-    let shown = &bytes[..bytes.len().min(most)];
+    let shown = &bytes[..bytes.len().min(max_bytes)];
     let printable = |byte: &u8| if byte.is_ascii_graphic() { char::from(*byte) } else { '.' };
     html! {
-        @match (text(bytes, most).filter(|_| !as_hex), json::checked(shown)) {
+        @match (text(bytes, max_bytes).filter(|_| !as_hex), json::checked(shown)) {
             (Some(_), Some(json)) => .json { (folded("", json, 0)) },
             (Some(text), None) => pre { "\n" (text) },
             (None, _) => pre.hex { @for (row, bytes) in shown.chunks(16).enumerate() {
                 (format!("{:06x}  {:48} {}\n", row * 16, hex(bytes), bytes.iter().map(printable).collect::<String>()))
             } },
         }
-        @if bytes.len() > most {
-            p.muted { "The first " (ByteCount(most as u64)) " of " (ByteCount(bytes.len() as u64)) ". The download has all." }
+        @if bytes.len() > max_bytes {
+            p.muted { "The first " (ByteCount(max_bytes as u64)) " of " (ByteCount(bytes.len() as u64)) ". The download has all." }
         }
     }
 }
 
+/// Renders the JSON value `json`, labelled with `name`, as a tree. Its first two levels are unfolded.
 fn folded(name: &str, json: &str, depth: usize) -> Markup {
     let members = if depth < MAX_DEPTH { json::members(json).collect() } else { Vec::new() };
     let name = html! { @if !name.is_empty() { b { (name) } ": " } };
@@ -48,12 +52,14 @@ fn folded(name: &str, json: &str, depth: usize) -> Markup {
     } }
 }
 
-/// The characters in the first `most` bytes, unless one is invalid, a control, or reorders the others.
-fn text(bytes: &[u8], most: usize) -> Option<&str> {
-    let text = match str::from_utf8(&bytes[..bytes.len().min(most)]) {
+/// Returns the first `max_bytes` of `bytes` as text. Returns `None` if they are not UTF-8, or if they contain a
+/// character that could mislead the reader: a control other than white space, or one that changes the direction of
+/// text.
+fn text(bytes: &[u8], max_bytes: usize) -> Option<&str> {
+    let text = match str::from_utf8(&bytes[..bytes.len().min(max_bytes)]) {
         Ok(text) => text,
         // The limit has cut a character in two.
-        Err(cut) if cut.error_len().is_none() && bytes.len() > most => {
+        Err(cut) if cut.error_len().is_none() && bytes.len() > max_bytes => {
             str::from_utf8(&bytes[..cut.valid_up_to()]).ok()?
         }
         Err(_) => return None,

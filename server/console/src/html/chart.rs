@@ -6,14 +6,14 @@ use maud::{Markup, html};
 
 use super::span;
 
-/// Draws values over their times in ms, oldest first.
+/// Draws a line chart. `points` are pairs of a time in milliseconds and a value, oldest first. `text` formats a value.
 pub(crate) fn chart(title: &str, points: &[(i64, u64)], text: fn(u64) -> String) -> Markup {
     let (first_time, _) = points.first().copied().unwrap_or_default();
     let (last_time, last_value) = points.last().copied().unwrap_or_default();
-    let ms = last_time.abs_diff(first_time);
+    let span_ms = last_time.abs_diff(first_time);
     let peak = points.iter().map(|(_, value)| *value).max().unwrap_or(0);
     let point = |(time, value): &(i64, u64)| {
-        let x = percent(time.abs_diff(first_time), &(0..ms));
+        let x = percent(time.abs_diff(first_time), &(0..span_ms));
         // The y axis points down. The margins keep the whole stroke inside the picture.
         let y = 99.0 - 0.95 * percent(*value, &(0..peak.max(1)));
         format!("{x:.1},{y:.1} ")
@@ -26,12 +26,13 @@ pub(crate) fn chart(title: &str, points: &[(i64, u64)], text: fn(u64) -> String)
                 polygon points={ "0,100 " (line) "100,100" } {}
                 polyline points=(line) {}
             }
-            .axis { span { (span(ms)) " ago" } span { "peak " (text(peak)) } span { "now" } }
+            .axis { span { (span(span_ms)) " ago" } span { "peak " (text(peak)) } span { "now" } }
         }
     } }
 }
 
-/// Draws a log's `range`, with a mark at `offset`, and the part `filled`.
+/// Draws a log's `range` as a bar, with a mark at `offset`, and with the offsets in `filled` coloured. `kind` is the
+/// CSS class that selects the colour.
 pub(crate) fn bar(range: &Range<u64>, offset: u64, filled: Range<u64>, kind: &str) -> Markup {
     let [at, from, to] = [offset, filled.start, filled.end].map(|position| percent(position, range));
     html! { svg class={ "bar " (kind) } aria-hidden="true" {
@@ -41,6 +42,7 @@ pub(crate) fn bar(range: &Range<u64>, offset: u64, filled: Range<u64>, kind: &st
     } }
 }
 
+/// Returns the position of `value` in `range`, from 0 to 100.
 fn percent(value: u64, range: &Range<u64>) -> f64 {
     if value >= range.end {
         100.0

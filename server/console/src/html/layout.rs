@@ -8,7 +8,7 @@ use quipu_sdk::{Bytes, NodeId};
 
 use super::hidden;
 
-/// Label, and the paths that belong to it.
+/// Entries of the menu: a label, and the paths on which the entry is highlighted. It links to the first path.
 const MENU: [(&str, &[&str]); 10] = [
     ("Cluster", &["/"]),
     ("Logs", &["/logs", "/log", "/records", "/record"]),
@@ -22,20 +22,25 @@ const MENU: [(&str, &[&str]); 10] = [
     ("Doctor", &["/doctor"]),
 ];
 
+/// The result of a page or a change.
 pub(crate) type Answer = Result<Reply, Failure>;
 
+/// A successful answer.
 pub(crate) enum Reply {
+    /// Content that still needs its [`Frame`].
     Page(Page),
+    /// A complete response, such as a redirect or a download.
     Other(Response<Bytes>),
 }
 
+/// The content of a page. It is built with [`Page::new`], and completed with [`Page::body`].
 #[derive(Default)]
 pub(crate) struct Page {
     title: String,
-    /// Buttons and forms, which an update leaves alone.
+    /// Buttons and forms beside the title. A live update replaces only `body`, so it does not disturb typing here.
     tools: Markup,
     body: Markup,
-    /// Seconds between updates.
+    /// Seconds between two live updates of `body`. `None` if the page is not updated.
     interval: Option<u64>,
 }
 
@@ -48,6 +53,7 @@ impl Page {
         Self { tools, ..self }
     }
 
+    /// Makes the browser update the body at an interval of `seconds`.
     pub(crate) fn live(self, seconds: u64) -> Self {
         Self { interval: Some(seconds), ..self }
     }
@@ -57,17 +63,21 @@ impl Page {
     }
 }
 
+/// The parts that all pages share: the menu, the node's id and the button to log out.
 pub(crate) struct Frame<'a> {
     pub(crate) node: NodeId,
+    /// Path of the request. It selects the highlighted entry of the menu.
     pub(crate) path: &'a str,
-    /// Name and token.
+    /// Name of the logged-in user, and the session's form token. `None` before the login, and without TLS.
     pub(crate) user: Option<(&'a str, &'a str)>,
+    /// True if the request is a POST. Its answer is never updated live.
     pub(crate) is_post: bool,
     /// True on the page after a change.
     pub(crate) is_done: bool,
 }
 
 impl Frame<'_> {
+    /// Renders `page` inside this frame, as a complete response.
     pub(crate) fn page(&self, status: StatusCode, page: &Page) -> Response<Bytes> {
         let document = html! { (DOCTYPE) html lang="en" {
             head {
@@ -104,7 +114,8 @@ impl Frame<'_> {
         response(status, "text/html; charset=utf-8", document.0)
     }
 
-    /// A refusal is not requested again, because each denial is audited.
+    /// Renders the page for `failure`. The browser retries it only if the cluster did not answer. A refused request is
+    /// not retried, because each denial adds an event to the audit log.
     pub(crate) fn failure(&self, failure: &Failure) -> Response<Bytes> {
         let (status, title, interval) = match failure {
             Failure::Unavailable(_) => (StatusCode::SERVICE_UNAVAILABLE, "No answer", Some(2)),
@@ -130,6 +141,7 @@ impl Frame<'_> {
         self.page(StatusCode::NOT_FOUND, &Page { body, ..Page::new("No such page") })
     }
 
+    /// Renders the login form. `next` is the path to open after the login.
     pub(crate) fn login(&self, next: &str, error: Option<&str>) -> Response<Bytes> {
         let body = html! { (complaint(error)) form.card.narrow method="post" action="/login" {
             (hidden("next", next))
@@ -142,20 +154,22 @@ impl Frame<'_> {
     }
 }
 
+/// Renders an error message, or nothing for `None`.
 pub(crate) fn complaint(message: Option<&str>) -> Markup {
     html! { @if let Some(message) = message { p.notice.problem role="alert" { (message) } } }
 }
 
-pub(crate) fn response(status: StatusCode, kind: &str, body: impl Into<Bytes>) -> Response<Bytes> {
+pub(crate) fn response(status: StatusCode, content_type: &str, body: impl Into<Bytes>) -> Response<Bytes> {
     let mut response = Response::new(body.into());
     *response.status_mut() = status;
-    with_header(response, CONTENT_TYPE, kind)
+    with_header(response, CONTENT_TYPE, content_type)
 }
 
 pub(crate) fn redirect(path: &str) -> Response<Bytes> {
     with_header(response(StatusCode::SEE_OTHER, "text/plain", ""), LOCATION, path)
 }
 
+/// Adds a header to `response`. A value that is not valid in a header is left out.
 pub(crate) fn with_header(mut response: Response<Bytes>, name: HeaderName, value: &str) -> Response<Bytes> {
     if let Ok(value) = value.parse() {
         response.headers_mut().append(name, value);

@@ -10,7 +10,8 @@ use maud::{Markup, html};
 use quipu_output::grouped;
 use quipu_sdk::{TimeSpan, Timestamp};
 
-/// Returns a link. Names belong into its `query`: in a path, browsers and proxies would resolve their slashes and dots.
+/// Returns the URL of `path` with `query`. Names of logs belong in the query: in a path, browsers and proxies would
+/// resolve their slashes and dots.
 pub(crate) fn url(path: &str, query: &[(&str, &str)]) -> String {
     format!("{path}?{}", form_urlencoded::Serializer::new(String::new()).extend_pairs(query).finish())
 }
@@ -23,7 +24,8 @@ pub(crate) fn button(label: &str, path: &str, query: &[(&str, &str)]) -> Markup 
     html! { a.button href=(url(path, query)) { (label) } }
 }
 
-/// A table, or the text `empty`. A heading with a space in front belongs to numbers.
+/// Renders a table, or the text `empty` if there are no rows. A heading that starts with a space marks a column of
+/// numbers.
 pub(crate) fn table(headings: &[&str], empty: &str, rows: Markup) -> Markup {
     html! {
         @if rows.0.is_empty() { p.empty { (empty) } } @else {
@@ -35,6 +37,7 @@ pub(crate) fn table(headings: &[&str], empty: &str, rows: Markup) -> Markup {
     }
 }
 
+/// Renders a table cell with a number, or with a dash for `None`.
 pub(crate) fn number(value: impl Into<Option<u64>>) -> Markup {
     html! { td.number { (value.into().map_or("–".to_owned(), grouped)) } }
 }
@@ -47,10 +50,12 @@ pub(crate) fn hidden(name: &str, value: &str) -> Markup {
     html! { input type="hidden" name=(name) value=(value); }
 }
 
+/// Renders the word for a state, marked as bad unless `is_well`.
 pub(crate) fn state(text: &str, is_well: bool) -> Markup {
     html! { span.state.bad[!is_well] { (text) } }
 }
 
+/// Formats milliseconds since 1970 as a time in UTC.
 pub(crate) fn time(ms: i64) -> String {
     quipu_admin::utc(Timestamp::new(ms)).unwrap_or_else(|| format!("{ms} ms"))
 }
@@ -59,11 +64,13 @@ pub(crate) fn span(ms: u64) -> TimeSpan {
     TimeSpan(Duration::from_millis(ms))
 }
 
+/// Returns the absolute value of `value`, rounded to an integer.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it saturates")]
 pub(crate) fn rounded(value: f64) -> u64 {
     value.abs().round() as u64
 }
 
+/// Formats a rate. A rate that is not known yet is an ellipsis, and a negative one is 0.
 pub(crate) fn rate(per_second: Option<f64>) -> String {
     match per_second {
         None => "…".to_owned(),
@@ -72,7 +79,8 @@ pub(crate) fn rate(per_second: Option<f64>) -> String {
     }
 }
 
-/// Links to the neighbours of the page that has `size` of `total` rows after `skip`.
+/// Renders the links to the previous and the next page of a list with `total` rows. The present page shows up to `size`
+/// rows after the first `skip`. `url` returns the link for another value of `skip`.
 pub(crate) fn pager(skip: u64, size: u64, total: u64, url: &dyn Fn(u64) -> String) -> Markup {
     let end = skip.saturating_add(size).min(total);
     html! { @if total > size || skip > 0 { p.row {

@@ -50,6 +50,7 @@ pub(super) async fn audit(visit: &Visit<'_>) -> Answer {
         None => return Err(Failure::Refused(format!("this page needs the permission read on {name}"))),
     };
     let skip = visit.fields.optional("skip")?.unwrap_or(0);
+    // The newest events come first, so `skip` counts back from the end.
     let end = content.end.saturating_sub(skip);
     let start = end.saturating_sub(ROWS as u64).max(content.start);
     let mut rows = Vec::new();
@@ -66,6 +67,7 @@ pub(super) async fn audit(visit: &Visit<'_>) -> Answer {
     })
 }
 
+/// Renders one event of the audit log. Fields that are missing or null stay empty.
 fn audit_row(log: &LogSummary, record: &ReadRecord) -> Markup {
     let event = record.value.as_deref().and_then(json::checked).unwrap_or_default();
     let field = |name| json::field(event, name).filter(|text| text != "null").unwrap_or_default();

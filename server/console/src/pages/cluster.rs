@@ -89,11 +89,13 @@ async fn survey(visit: &Visit<'_>) -> Result<Survey, Failure> {
     Survey::take(visit.client, &visit.session.environment, visit.site, &visit.session.scope).await
 }
 
-/// Returns the seconds between two surveys. A survey costs most for each of the first thousand logs, and a little for all.
+/// Returns the seconds between two updates of a page that needs a survey. The interval grows with the survey's cost:
+/// quickly for the first thousand logs, and slowly for further ones.
 fn interval(survey: &Survey) -> u64 {
     2 + survey.status.logs.min(1_000) / 300 + survey.status.logs / 5_000
 }
 
+/// Renders the summary of the cluster's health: the most severe finding, or that all is well.
 fn verdict(Survey { status, .. }: &Survey, findings: &[Finding]) -> Markup {
     let nodes = counted(status.nodes.len() as u64, "node serves", "nodes serve");
     let serving = format!("{nodes} {}", counted(status.logs, "log", "logs"));
@@ -114,11 +116,13 @@ fn verdict(Survey { status, .. }: &Survey, findings: &[Finding]) -> Markup {
     } }
 }
 
+/// Renders the charts of the appends of all nodes together.
 fn charts(survey: &Survey) -> Markup {
-    // One node may have finished a sample that another has not.
-    let complete = survey.nodes.values().filter_map(|node| Some(node.activity.last()?.at)).min().unwrap_or(0);
+    // One node may have finished a sample that another has not. The charts end at the last sample that all have, or
+    // their sums would drop at the end.
+    let last_complete_at = survey.nodes.values().filter_map(|node| Some(node.activity.last()?.at)).min().unwrap_or(0);
     let mut loads = BTreeMap::<i64, Load>::new();
-    for sample in survey.nodes.values().flat_map(|node| &node.activity).filter(|sample| sample.at <= complete) {
+    for sample in survey.nodes.values().flat_map(|node| &node.activity).filter(|sample| sample.at <= last_complete_at) {
         let load = loads.entry(sample.at).or_default();
         load.records = load.records.saturating_add(sample.records);
         load.bytes = load.bytes.saturating_add(sample.bytes);
@@ -132,6 +136,7 @@ fn charts(survey: &Survey) -> Markup {
     } }
 }
 
+/// Renders the row of one node.
 fn node(node: &NodeStatus, survey: &Survey) -> Markup {
     let place = survey.placement.iter().find(|placement| placement.id == node.id);
     let is_down = node.state == NodeState::Down;
@@ -155,6 +160,7 @@ fn node(node: &NodeStatus, survey: &Survey) -> Markup {
     } }
 }
 
+/// Renders the table of work in progress: moves, repairs, nodes that catch up, and resync sessions.
 fn work(Survey { status, placement, .. }: &Survey, sessions: &[SessionDescription]) -> Markup {
     let rows = html! {
         @for moving in &status.moves { tr {
@@ -163,11 +169,11 @@ fn work(Survey { status, placement, .. }: &Survey, sessions: &[SessionDescriptio
             td.wrap { (progress(moving.copied_bytes, moving.bytes)) " " (moving.obstacle) }
         } }
         @for node in &status.nodes {
-            @let all = placement.iter().find(|place| place.id == node.id).map_or(0, |place| place.replicas);
+            @let all_replicas = placement.iter().find(|place| place.id == node.id).map_or(0, |place| place.replicas);
             @for (kind, left) in [("repair", node.damaged_replicas), ("catch-up", node.absent_replicas.count)] {
                 @if left > 0 { tr {
                     td { (kind) } td { "node " (node.id) }
-                    td { progress value=(all.saturating_sub(left)) max=(all) {} " " (counted(left, "replica", "replicas")) " left" }
+                    td { progress value=(all_replicas.saturating_sub(left)) max=(all_replicas) {} " " (counted(left, "replica", "replicas")) " left" }
                 } }
             }
         }

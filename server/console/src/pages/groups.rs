@@ -1,4 +1,5 @@
-//! Reader groups and Kafka's consumer groups, in one shape.
+//! The pages of reader groups and of Kafka's consumer groups. Both kinds are converted to a [`Group`], so that they
+//! share their pages.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,40 +18,48 @@ use crate::visit::Visit;
 pub(super) const CURSOR_PREFIX: &str = "group:";
 
 const GROUPS_OF_A_PAGE: usize = 20;
-/// Logs of one group: on its page, and in the sum of a list.
+/// Maximum number of logs on one page of a group.
 pub(crate) const LOGS_OF_A_PAGE: u32 = 1_000;
+/// Maximum number of a reader group's logs whose lag is added up for the list of all groups.
 const SUMMED_LOGS: u32 = 100;
-/// Consumer groups that are shown beside their logs.
+/// Maximum number of consumer groups whose offsets are requested for the pages of logs and topics.
 const MAX_CONSUMERS: usize = 100;
 
+/// The name and the kind of a group.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct GroupName {
     pub(crate) name: String,
+    /// True for a consumer group, and false for a reader group.
     pub(crate) is_kafka: bool,
 }
 
+/// The members and the positions of a group of either kind.
 pub(crate) struct Group {
-    /// Id and client.
+    /// The id of each member, and a description of its client.
     pub(crate) members: Vec<(String, String)>,
-    /// One page of the `total`.
+    /// The group's progress in the logs of one page.
     pub(crate) logs: Vec<Progress>,
+    /// Number of the group's logs on all pages.
     pub(crate) total: u64,
 }
 
-/// A group's place in one log, or in `TOPIC/PARTITION`.
+/// A group's progress in one log. A consumer group names its logs `TOPIC/PARTITION`. Unknown numbers are `None`.
 pub(crate) struct Progress {
     pub(crate) log: String,
     pub(crate) position: Option<u64>,
     end: Option<u64>,
     lag: Option<u64>,
+    /// Id of the member that reads the log. Empty if there is none.
     member: String,
 }
 
 impl GroupName {
+    /// Reads the fields `group` and `kind` of a request.
     pub(crate) fn of(visit: &Visit<'_>) -> Self {
         Self { name: visit.fields.text("group").to_owned(), is_kafka: visit.fields.text("kind") == "kafka" }
     }
 
+    /// Returns the fields that name this group in a URL.
     pub(crate) fn query(&self) -> [(&str, &str); 2] {
         [("group", &self.name), ("kind", if self.is_kafka { "kafka" } else { "reader" })]
     }
@@ -59,6 +68,7 @@ impl GroupName {
         html! { a href=(url("/group", &self.query())) { (self.name) } }
     }
 
+    /// Returns the name of the cursor in which a reader group keeps its position in each log.
     pub(crate) fn cursor(&self) -> String {
         format!("{CURSOR_PREFIX}{}", self.name)
     }
@@ -132,6 +142,8 @@ impl GroupName {
         Ok(Group { members: members.collect(), logs, total: page.total })
     }
 
+    /// Renders whether `lag` grows or shrinks, compared with this session's earlier requests. `part` identifies the
+    /// logs that `lag` covers, so that each lag of the group has its own history.
     fn trend(&self, visit: &Visit<'_>, part: &str, lag: Option<u64>) -> Markup {
         let Some(lag) = lag else { return html! { "–" } };
         html! { @match visit.rate(&format!("{} {part} {}", self.is_kafka, self.name), lag) {
@@ -145,12 +157,13 @@ impl GroupName {
 }
 
 impl Group {
+    /// Returns the sum of the known lags, or `None` if no lag is known.
     fn lag(&self) -> Option<u64> {
         self.logs.iter().filter_map(|progress| progress.lag).reduce(u64::saturating_add)
     }
 }
 
-/// Offsets that a reader at `position` has yet to pass.
+/// Returns the number of offsets that a reader at `position` has yet to read. Trimmed records do not count.
 pub(super) fn lag(position: u64, content: &LogContent) -> u64 {
     content.end.saturating_sub(position.max(content.start))
 }
@@ -161,7 +174,7 @@ struct Listed {
     name: GroupName,
     members: u64,
     logs: u64,
-    /// The list of reader groups does not have their lag.
+    /// The lag of a consumer group. `None` for a reader group, whose lag needs a further request.
     lag: Option<u64>,
 }
 
@@ -186,27 +199,27 @@ impl Listed {
 
 pub(super) async fn groups(visit: &Visit<'_>) -> Answer {
     let (readers, consumers) = tokio::join!(visit.client.reader_groups(), visit.client.consumer_groups());
-    let mut all = Vec::new();
+    let mut listed = Vec::new();
     for group in readers? {
         let name = GroupName { name: group.name.to_string(), is_kafka: false };
-        all.push(Listed { name, members: group.members, logs: group.logs, lag: None });
+        listed.push(Listed { name, members: group.members, logs: group.logs, lag: None });
     }
     for group in consumers? {
         let name = GroupName { name: group.group, is_kafka: true };
-        all.push(Listed { name, members: group.members, logs: group.partitions, lag: Some(group.lag) });
+        listed.push(Listed { name, members: group.members, logs: group.partitions, lag: Some(group.lag) });
     }
-    all.retain(|group| group.name.name.contains(visit.fields.text("q")));
-    all.sort();
+    listed.retain(|group| group.name.name.contains(visit.fields.text("q")));
+    listed.sort();
 
     let skip = visit.fields.optional("skip")?.unwrap_or(0);
-    let rows: Vec<_> = all.iter().skip(skip).take(GROUPS_OF_A_PAGE).map(|group| group.row(visit)).collect();
+    let rows: Vec<_> = listed.iter().skip(skip).take(GROUPS_OF_A_PAGE).map(|group| group.row(visit)).collect();
     let rows = join_all(rows).await;
     let search =
         html! { form.row role="search" { (input("Name", "q", visit.fields.text("q"), "a part")) button { "Search" } } };
     let empty = "No groups found. A group shares logs among its members, and keeps their positions.";
     Page::new("Groups").tools(search).live(visit.interval()).body(html! {
         (table(&["Group", "Kind", " Members", " Logs", " Lag", "Trend"], empty, html! { @for row in rows { (row) } }))
-        (pager(skip as u64, GROUPS_OF_A_PAGE as u64, all.len() as u64, &|skip| visit.fields.with(&[("skip", &skip)]).url("/groups")))
+        (pager(skip as u64, GROUPS_OF_A_PAGE as u64, listed.len() as u64, &|skip| visit.fields.with(&[("skip", &skip)]).url("/groups")))
     })
 }
 
@@ -237,21 +250,25 @@ pub(super) async fn group(visit: &Visit<'_>) -> Answer {
     })
 }
 
-/// The offsets of consumer groups, by `TOPIC/PARTITION`. Their coordinators keep them, not the logs.
+/// The offsets of consumer groups. They need requests of their own, because they are stored in the groups'
+/// coordinators, and not in the logs as the cursors of reader groups are.
 #[derive(Default)]
 pub(super) struct Consumers {
+    /// For each `TOPIC/PARTITION`, the groups that have an offset in it, with that offset.
     positions: BTreeMap<String, Vec<(GroupName, u64)>>,
+    /// False if any group is missing, because there are too many or a request has failed.
     is_complete: bool,
 }
 
 impl Consumers {
-    /// Requests the offsets of the consumer groups with the largest lags. A page does without them if that is slow.
+    /// Requests the offsets of the consumer groups with the largest lags. If that fails or is slow, the result is empty
+    /// and incomplete, so that the page is still shown.
     pub(super) async fn ask(visit: &Visit<'_>) -> Self {
-        let asked = async {
-            let mut all = visit.client.consumer_groups().await.ok()?;
-            let mut found = Self { is_complete: all.len() <= MAX_CONSUMERS, ..Self::default() };
-            all.sort_by_key(|group| Reverse(group.lag));
-            let names: Vec<_> = all
+        let request = async {
+            let mut summaries = visit.client.consumer_groups().await.ok()?;
+            let mut found = Self { is_complete: summaries.len() <= MAX_CONSUMERS, ..Self::default() };
+            summaries.sort_by_key(|group| Reverse(group.lag));
+            let names: Vec<_> = summaries
                 .into_iter()
                 .take(MAX_CONSUMERS)
                 .map(|group| GroupName { name: group.group, is_kafka: true })
@@ -268,7 +285,7 @@ impl Consumers {
             }
             Some(found)
         };
-        visit.within(700, asked).await.flatten().unwrap_or_default()
+        visit.within(700, request).await.flatten().unwrap_or_default()
     }
 
     /// The groups of both kinds that have a position in `log`.
@@ -286,6 +303,7 @@ impl Consumers {
         groups
     }
 
+    /// Renders a note if some consumer groups may be missing.
     pub(super) fn caveat(&self) -> Markup {
         html! { @if !self.is_complete { p.muted { "Some consumer groups may be missing here. See " a href="/groups" { "Groups" } "." } } }
     }

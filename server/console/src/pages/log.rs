@@ -13,7 +13,7 @@ use crate::html::layout::{Answer, Page};
 use crate::html::{button, number, rate, state, table, time, url};
 use crate::visit::Visit;
 
-/// Rows of each kind.
+/// Maximum number of rows for each kind of position: groups, cursors and checkpoints.
 const MAX_MARKS: usize = 200;
 
 pub(super) async fn log(visit: &Visit<'_>) -> Answer {
@@ -54,6 +54,7 @@ pub(super) async fn log(visit: &Visit<'_>) -> Answer {
     })
 }
 
+/// Renders one row for each replica, group, hold, cursor and checkpoint, with its position on a bar of the log.
 fn marks(log: &LogSummary, content: &LogContent, described: Option<&LogDescription>, consumers: &Consumers) -> Markup {
     let range = content.start..content.end;
     let row = |kind: &str, name: Markup, offset: Option<u64>, filled: Range<u64>, note: Markup| {
@@ -63,7 +64,7 @@ fn marks(log: &LogSummary, content: &LogContent, described: Option<&LogDescripti
             (number(offset)) td.wrap { (note) }
         } }
     };
-    let behind = |position| html! { "lag " (grouped(lag(position, content))) @if position < range.start { " " (state("before the start", false)) } };
+    let lag_note = |position| html! { "lag " (grouped(lag(position, content))) @if position < range.start { " " (state("before the start", false)) } };
     html! {
         tr { td colspan="2" {} td { .axis { span { "start " (grouped(range.start)) } span { "end " (grouped(range.end)) } } } td colspan="2" {} }
         @for replica in described.iter().flat_map(|description| &description.replicas) {
@@ -74,7 +75,7 @@ fn marks(log: &LogSummary, content: &LogContent, described: Option<&LogDescripti
             }))
         }
         @for (group, position) in consumers.groups_in(log, content).into_iter().take(MAX_MARKS) {
-            (row("group", group.link(), Some(position), 0..position, behind(position)))
+            (row("group", group.link(), Some(position), 0..position, lag_note(position)))
         }
         @for cursor in content.cursors.iter().take(MAX_MARKS) {
             @if cursor.held_until != 0 {
@@ -83,7 +84,7 @@ fn marks(log: &LogSummary, content: &LogContent, described: Option<&LogDescripti
                     a href=(url("/change/release", &[("log", log.name.as_str()), ("cursor", &cursor.name)])) { "Release" }
                 }))
             } @else if !cursor.name.starts_with(CURSOR_PREFIX) {
-                (row("cursor", html! { (cursor.name) }, Some(cursor.position), 0..cursor.position, behind(cursor.position)))
+                (row("cursor", html! { (cursor.name) }, Some(cursor.position), 0..cursor.position, lag_note(cursor.position)))
             }
         }
         @for checkpoint in content.checkpoints.iter().take(MAX_MARKS) {

@@ -17,14 +17,15 @@ use crate::visit::Visit;
 
 const LOGS_OF_A_PAGE: u32 = 50;
 const TOPICS_OF_A_PAGE: u32 = 20;
-/// Partitions that the row of a topic adds up.
+/// Maximum number of partitions whose figures are added up in the row of a topic.
 const SUMMED_PARTITIONS: u32 = 100;
+/// Maximum number of groups that are named in one row.
 const GROUPS_OF_A_ROW: usize = 4;
 
 /// A choice of the logs to list, and of their order.
 #[derive(PartialEq)]
 struct Order {
-    /// Its value in a query.
+    /// Value of the field `order` that selects this choice.
     value: &'static str,
     label: &'static str,
     selection: LogSelection,
@@ -67,12 +68,12 @@ pub(super) async fn topic(visit: &Visit<'_>) -> Answer {
 
 pub(super) async fn topics(visit: &Visit<'_>) -> Answer {
     let skip = visit.fields.optional("skip")?.unwrap_or(0);
-    let first = query(searched(visit, "/0")?, LogSelection::Topics, skip, TOPICS_OF_A_PAGE);
-    let InspectedLogs { topics, total, .. } = visit.client.inspect_logs(first).await?;
-    let each = topics.iter().map(|name| {
+    let topics_query = query(searched(visit, "/0")?, LogSelection::Topics, skip, TOPICS_OF_A_PAGE);
+    let InspectedLogs { topics, total, .. } = visit.client.inspect_logs(topics_query).await?;
+    let partition_requests = topics.iter().map(|name| {
         visit.client.inspect_logs(query(format!("{name}/*").parse().ok(), LogSelection::ByName, 0, SUMMED_PARTITIONS))
     });
-    let (partitions, consumers) = tokio::join!(join_all(each), Consumers::ask(visit));
+    let (partitions, consumers) = tokio::join!(join_all(partition_requests), Consumers::ask(visit));
     let partitions: Vec<_> = partitions.into_iter().collect::<Result<_, _>>()?;
     let rows = html! { @for (name, page) in topics.iter().zip(&partitions) { tr {
         td.wrap {
@@ -93,6 +94,7 @@ pub(super) async fn topics(visit: &Visit<'_>) -> Answer {
     })
 }
 
+/// Renders one page of the logs that match `pattern`. `path` is the page that shows the list: `/logs` or `/topic`.
 async fn list(
     visit: &Visit<'_>,
     path: &str,
@@ -122,6 +124,7 @@ async fn list(
     })
 }
 
+/// Returns a query for one page of logs. Of their cursors, it requests only those that belong to reader groups.
 fn query(pattern: Option<LogPattern>, selection: LogSelection, skip: u64, limit: u32) -> LogQuery {
     LogQuery::default()
         .pattern(pattern)
@@ -131,6 +134,8 @@ fn query(pattern: Option<LogPattern>, selection: LogSelection, skip: u64, limit:
         .cursor_prefix(CURSOR_PREFIX.to_owned())
 }
 
+/// Returns the pattern for the search field `q`, with `suffix` at its end, or `None` if the field is empty. A text
+/// without wildcards matches any part of a name.
 fn searched(visit: &Visit<'_>, suffix: &str) -> Result<Option<LogPattern>, Failure> {
     Ok(match visit.fields.text("q").trim() {
         "" => None,
@@ -143,11 +148,12 @@ fn headings<'a>(first: &'a str, second: &'a str) -> [&'a str; 7] {
     [first, second, " Offsets", " Size", " Records/s", "Retention", "Groups and their lag"]
 }
 
-/// The cells with the sums of `logs`.
+/// Renders the five cells with the summed figures of `logs`. Logs whose replicas did not answer are left out.
 fn figures(visit: &Visit<'_>, logs: &[(LogSummary, Option<LogContent>)], consumers: &Consumers) -> Markup {
     let known: Vec<_> = logs.iter().filter_map(|(log, content)| Some((log, content.as_ref()?))).collect();
     let Some((first, _)) = known.first() else { return html! { td.muted colspan="5" { "unknown" } } };
-    let sum = |of: fn(&LogContent) -> u64| known.iter().map(|(_, content)| of(content)).fold(0, u64::saturating_add);
+    let sum =
+        |figure: fn(&LogContent) -> u64| known.iter().map(|(_, content)| figure(content)).fold(0, u64::saturating_add);
     let mut lags = BTreeMap::<_, u64>::new();
     for (log, content) in &known {
         for (group, position) in consumers.groups_in(log, content) {
@@ -174,6 +180,7 @@ fn activity(content: Option<&LogContent>) -> Markup {
     }
 }
 
+/// Describes the settings that limit the size of a log.
 pub(super) fn retention(config: &LogConfig) -> String {
     let limits = [
         config.retention_bytes.map(|bytes| ByteCount(bytes).to_string()),

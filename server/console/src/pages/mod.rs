@@ -1,4 +1,4 @@
-//! The pages that only look. None wakes a log.
+//! The pages that only read. None of them wakes an idle log.
 
 mod access;
 mod cluster;
@@ -14,6 +14,7 @@ use futures_util::future::BoxFuture;
 use crate::html::layout::Answer;
 use crate::visit::Visit;
 
+/// Returns the future that renders the page at `path`, or `None` if there is no such page.
 pub(crate) fn find<'a>(visit: &'a Visit<'a>, path: &str) -> Option<BoxFuture<'a, Answer>> {
     Some(match path {
         "/" => Box::pin(cluster::overview(visit)),

@@ -1,7 +1,8 @@
 //! Records: a list, a search, a tail, and one record.
 //!
-//! A list ends with a link to its next step, which the script follows and appends. That link has the
-//! next offset in `at`, and the range of the whole search in `began` and `until`.
+//! A list is read in steps, one for each request. Each step ends with a link to the next one. The script in the browser
+//! follows that link, and adds the new rows to the page. The link has the next offset in the field `at`, and the range
+//! of the whole list in `began` and `until`.
 
 use std::ops::ControlFlow;
 
@@ -17,19 +18,21 @@ use crate::html::layout::{Answer, Page, Reply, response, with_header};
 use crate::html::{button, bytes, hidden, input, log_link, table, time, url};
 use crate::visit::Visit;
 
+/// Maximum number of records that one step shows.
 const ROWS: u64 = 50;
-/// Bytes of a value that are shown in a list, and on the record's page.
+/// Maximum number of bytes that are shown of a value in a list, and of a header's value.
 const ROW_BYTES: usize = 2_000;
+/// Maximum number of bytes that are shown of a key or a value on the page of one record.
 const PAGE_BYTES: usize = 64_000;
 const MAX_HEADERS: usize = 100;
 
 /// The offsets of one step of a list.
 struct Step {
-    /// Offset at which it was asked to begin.
+    /// Offset at which the request asks this step to begin.
     wanted: u64,
-    /// Offset at which it begins. It is later than `wanted` after a trim, or if a tail skips records.
+    /// Offset at which this step begins. It is later than `wanted` after a trim, or if a tail skips records.
     from: u64,
-    /// Offset before which it ends at the latest.
+    /// Offset before which this step ends at the latest.
     end: u64,
     /// Offset at which the first step has begun.
     began: u64,
@@ -38,6 +41,8 @@ struct Step {
 }
 
 impl Step {
+    /// Computes the offsets of the requested step. Without a start in the request, a search begins at the log's start,
+    /// and a plain list or a tail begins near its end.
     async fn of(
         visit: &Visit<'_>,
         log: &LogSummary,
@@ -53,7 +58,8 @@ impl Step {
             (None, None) if filter.is_empty() || follows => newest,
             (None, None) => content.start,
         };
-        // A tail stays at the end of a log that grows faster than anybody reads.
+        // A tail without a filter skips ahead to the newest records. It would otherwise fall further and further behind
+        // a log that grows quickly.
         let earliest = if follows && filter.is_empty() { newest } else { content.start };
         let from = wanted.max(earliest);
         let began = fields.optional("began")?.unwrap_or(from);
@@ -133,16 +139,16 @@ pub(super) async fn record(visit: &Visit<'_>) -> Answer {
         _ => {}
     }
     let as_hex = visit.fields.has("hex");
-    let with = |name, value: &str| visit.fields.with(&[(name, &value)]).url("/record");
+    let url_with = |name, value: &str| visit.fields.with(&[(name, &value)]).url("/record");
     let tools = html! {
         (button("Records from here", "/records", &[("log", log.name.as_str()), ("from", &offset.to_string())]))
-        @if as_hex { a.button href=(with("hex", "")) { "As text" } } @else { a.button href=(with("hex", "1")) { "As hex" } }
+        @if as_hex { a.button href=(url_with("hex", "")) { "As text" } } @else { a.button href=(url_with("hex", "1")) { "As hex" } }
     };
     Page::new(format!("Record {} of {}", grouped(offset), log.name)).tools(tools).body(html! {
         p { (time(timestamp.get())) span.muted { " (" (timestamp.get()) " ms since 1970)" } }
         @for (title, part) in [("Key", &key), ("Value", &value)] {
             h2 { (title) @if let Some(part) = part {
-                " " small { a href=(with("download", &title.to_lowercase())) { "Download " (ByteCount(part.len() as u64)) } }
+                " " small { a href=(url_with("download", &title.to_lowercase())) { "Download " (ByteCount(part.len() as u64)) } }
             } }
             .card { (bytes::block(part.as_deref(), PAGE_BYTES, as_hex)) }
         }
@@ -153,6 +159,7 @@ pub(super) async fn record(visit: &Visit<'_>) -> Answer {
     })
 }
 
+/// Reads the record at `offset`. Fails with the reason if the log has none there.
 async fn read_one(
     visit: &Visit<'_>,
     log: &LogSummary,
@@ -185,6 +192,7 @@ fn download(log: &LogSummary, offset: u64, part: &str, bytes: Option<Bytes>) -> 
     Reply::Other(with_header(file, CONTENT_DISPOSITION, &disposition))
 }
 
+/// Returns the offset that the position `from` stands for in `log`.
 async fn offset_of(visit: &Visit<'_>, log: &LogSummary, content: &LogContent, from: ReadFrom) -> Result<u64, Failure> {
     match from {
         ReadFrom::Start => Ok(content.start),
@@ -209,6 +217,7 @@ async fn next_partition(visit: &Visit<'_>, log: &LogSummary) -> Result<Option<St
     Ok(Some(fields.url("/records")))
 }
 
+/// Renders the search form. The search of a topic begins in its first partition.
 fn form(Visit { fields, .. }: &Visit<'_>) -> Markup {
     let topic = fields.text("topic");
     html! { form.row role="search" {
@@ -227,6 +236,7 @@ pub(super) fn record_url(log: &LogSummary, record: &ReadRecord) -> String {
     url("/record", &[("log", log.name.as_str()), ("id", &log.id.to_string()), ("offset", &record.offset.to_string())])
 }
 
+/// Renders the row of one record. With `names_log`, the row also names its log, as the search of a topic needs.
 fn row(log: &LogSummary, record: &ReadRecord, names_log: bool) -> Markup {
     let value = record.value.as_deref();
     html! { tr {

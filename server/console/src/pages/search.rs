@@ -1,4 +1,7 @@
-//! One step of a search. Its state is in the link to the next step, so a search that nobody follows has ended.
+//! One step of a search.
+//!
+//! The node keeps no state between steps: all of it is in the link to the next step. A search therefore ends as soon as
+//! the browser stops following these links.
 
 use std::ops::{ControlFlow, Range};
 use std::time::Duration;
@@ -10,14 +13,17 @@ use quipu_sdk::{Consistency, LogContent, LogRef, LogSummary, Offset, OnTrimmed, 
 use crate::json;
 use crate::visit::{Fields, Visit};
 
+/// Time after which a step stops reading, and returns what it has found.
 const STEP: Duration = Duration::from_millis(700);
-/// Records between two looks at the clock.
+/// Number of records that are read between two checks of the time.
 const STRIDE: u32 = 64;
 
 /// Conditions that a record must all meet.
 #[derive(Default)]
 pub(super) struct Filter<'a> {
+    /// The record's key must equal these bytes.
     key: Option<&'a [u8]>,
+    /// The key, the value or the value of a header must contain this text.
     text: Option<Finder<'a>>,
     field: Option<FieldCondition<'a>>,
 }
@@ -36,9 +42,10 @@ impl<'a> FieldCondition<'a> {
         Ok(Self { path: path.trim(), wanted: Finder::new(value.trim()) })
     }
 
-    /// Makes the cheapest check first, and validates the JSON last.
+    /// Returns true if a record's `value` meets the condition. The cheapest check comes first, and the JSON is
+    /// validated last.
     fn holds_for(&self, value: &[u8]) -> bool {
-        // Only an escape can hide a value from the search for its bytes.
+        // A matching record contains the wanted bytes literally, unless its JSON writes them with a backslash escape.
         let may_have_it = self.wanted.find(value).is_some() || memchr::memchr(b'\\', value).is_some();
         if !may_have_it {
             return false;
@@ -77,7 +84,8 @@ impl<'a> Filter<'a> {
         self.field.as_ref().is_none_or(|field| field.holds_for(value))
     }
 
-    /// Passes matches to `take` until it breaks, or the step's time is over. Returns the next offset.
+    /// Reads `range` from the replica that has reported `content`, and passes each matching record to `take`. Stops
+    /// early if `take` breaks, or after [`STEP`]. Returns the offset at which the next step continues.
     pub(super) async fn scan(
         &self,
         visit: &Visit<'_>,

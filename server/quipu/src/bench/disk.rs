@@ -89,6 +89,7 @@ fn prepare(disk: &SystemDisk) -> io::Result<FileId> {
     Ok(file)
 }
 
+/// Writes and syncs pieces of `row.bytes` for the time `limit`, and records the latencies in `row`.
 fn measure(
     disk: &SystemDisk,
     file: FileId,

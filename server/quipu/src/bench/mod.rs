@@ -42,9 +42,9 @@ impl BenchCommand {
     }
 }
 
-/// Warns if the measured nodes run the quick build, which this program need not do.
+/// Warns if any node runs a build without optimization. The nodes may run another build than this program.
 async fn name_unoptimized_nodes(client: &Client) {
-    // The benchmark has succeeded, whatever has become of the cluster since.
+    // The benchmark has succeeded, so a failure of this request is ignored.
     let Ok(status) = client.status().await else { return };
     let unoptimized = status.nodes.iter().filter(|node| node.version.ends_with(this_build::QUICK_SUFFIX));
     let ids: Vec<String> = unoptimized.map(|node| node.id.to_string()).collect();

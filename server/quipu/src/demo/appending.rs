@@ -14,7 +14,7 @@ use super::input::Input;
 /// Maximum number of appends in flight. A short input has fewer, so that some lines are left when
 /// the leader is killed.
 const MAX_IN_FLIGHT: u64 = 64;
-/// Approximate maximum number of appends. Those of a long input have several lines.
+/// Approximate maximum number of appends. If the input has more lines, each append carries several.
 const APPENDS: u64 = 20_000;
 /// Size at which an append of several lines is closed, in bytes.
 const APPEND_BYTES: usize = 256 << 10;
@@ -28,10 +28,12 @@ pub(super) struct Appending<'a> {
     lines_per_append: u64,
     max_in_flight: usize,
     in_flight: FuturesOrdered<Append>,
+    /// Number of lines that were sent.
     sent: u64,
     /// Number of acknowledged lines. They are the first ones.
     acknowledged: u64,
     last_acknowledged_at: Duration,
+    /// Longest time between two acknowledgements, since it was last taken.
     longest_silence: Duration,
 }
 
@@ -103,6 +105,7 @@ impl<'a> Appending<'a> {
         Ok(())
     }
 
+    /// Reads the lines of the next append. Returns none at the end of the input.
     async fn next_records(&mut self) -> Result<Vec<Record>, Failure> {
         let mut records = Vec::new();
         let mut bytes = 0;

@@ -52,6 +52,7 @@ pub(super) async fn compare(
     }
 }
 
+/// Compares `record` with the input's `line`, which has this `number`, counted from 0.
 fn difference(number: u64, line: &[u8], record: &ReadRecord) -> Option<Difference> {
     let offset = record.offset.get();
     if record.offset != Offset::new(number) {

@@ -85,6 +85,7 @@ fn repository() -> Option<PathBuf> {
     here.ancestors().find(is_root).map(Path::to_owned)
 }
 
+/// Writes all source files of `repository` to `copy`, each ending with a line feed. Returns their number.
 fn copy_sources(repository: &Path, copy: &mut impl io::Write) -> Result<usize, Failure> {
     let failed = |path: &Path, error: &io::Error| Failure::system(format_args!("copy {}", path.display()), error);
     let mut sources = Vec::new();
@@ -99,6 +100,7 @@ fn copy_sources(repository: &Path, copy: &mut impl io::Write) -> Result<usize, F
     Ok(sources.len())
 }
 
+/// Adds the source files below `directory` to `sources`. Skips `target` and hidden directories.
 fn find_sources(directory: &Path, sources: &mut Vec<PathBuf>) -> io::Result<()> {
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
@@ -106,10 +108,11 @@ fn find_sources(directory: &Path, sources: &mut Vec<PathBuf>) -> io::Result<()> 
         let name = entry.file_name();
         // Links are not followed: they could form a circle.
         let kind = entry.file_type()?;
-        if kind.is_dir() && name != "target" && !name.to_string_lossy().starts_with('.') {
+        let is_skipped_directory = name == "target" || name.to_string_lossy().starts_with('.');
+        let has_source_extension = path.extension().is_some_and(|found| EXTENSIONS.iter().any(|known| found == *known));
+        if kind.is_dir() && !is_skipped_directory {
             find_sources(&path, sources)?;
-        } else if kind.is_file() && path.extension().is_some_and(|found| EXTENSIONS.iter().any(|known| found == *known))
-        {
+        } else if kind.is_file() && has_source_extension {
             sources.push(path);
         }
     }

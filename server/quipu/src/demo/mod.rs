@@ -7,8 +7,8 @@
 //!   report     output: headings, marks, progress bars
 //! ```
 //!
-//! Uses what every user has: the binary for nodes, and the SDK for everything else. This is a test,
-//! too: it fails if an acknowledged record is missing, duplicated or different.
+//! The demo uses only what every user has: this program for the nodes, and the SDK for everything else. It is also a
+//! test, and fails if an acknowledged record is missing, duplicated or different.
 
 mod appending;
 mod comparing;

@@ -41,7 +41,9 @@ pub(super) struct Scenario {
 /// Facts about the killed leader, for the summary.
 struct Killed {
     node: NodeId,
+    /// Number of appends that were in flight at the kill.
     in_flight: u64,
+    /// Time for which the log had no leader.
     leaderless: Duration,
 }
 
@@ -117,6 +119,8 @@ impl Scenario {
         Ok(())
     }
 
+    /// Appends the whole input, kills the leader after [`KILL_AT_PERCENT`] of it, and measures the time without a
+    /// leader.
     async fn append_and_kill(&mut self) -> Result<Killed, Failure> {
         self.report.step("Every line is appended, and the leader is killed meanwhile");
         let started = self.now();
@@ -129,6 +133,7 @@ impl Scenario {
         self.report.info(format_args!("one producer keeps {window} in flight"));
 
         appending.send_until(self.input.lines * KILL_AT_PERCENT / 100).await?;
+        // Resets the measurement, so that it covers only the time from the kill on.
         appending.take_longest_silence();
         let acknowledged = appending.acknowledged();
         let in_flight = appending.in_flight() as u64;
@@ -149,13 +154,13 @@ impl Scenario {
             appending.finish().await?;
             Ok(appending.take_longest_silence())
         };
-        let ((elected, reported), silence) = tokio::try_join!(elected, appended)?;
+        let ((elected, reported_after), silence) = tokio::try_join!(elected, appended)?;
         bar.finish_and_clear();
         producer.close().await?;
 
         // There was a leader at the latest when a node reported it, or when an append was
         // acknowledged again.
-        let leaderless = if in_flight > 0 { reported.min(silence) } else { reported };
+        let leaderless = if in_flight > 0 { reported_after.min(silence) } else { reported_after };
         let (new_leader, term) = elected;
         let without = seconds(leaderless);
         self.report.success(format_args!("node {new_leader} leads in term {term}; there was no leader for {without}"));

@@ -19,7 +19,7 @@ pub(super) struct Watcher<'a> {
     pub(super) environment: &'a Environment,
 }
 
-/// The result of one look at the log.
+/// The result of one check of the log's state.
 enum Seen<T> {
     Reached(T),
     /// The wait goes on. Its time limit starts again whenever `progress` changes.
@@ -29,7 +29,8 @@ enum Seen<T> {
 }
 
 impl Watcher<'_> {
-    /// Polls the log until `seen` has reached its goal. `what` describes that goal, for an error.
+    /// Polls the log's description until `seen` returns [`Seen::Reached`]. Fails after [`PROGRESS_TIMEOUT`] without
+    /// progress. `what` describes the goal in that error.
     async fn until<T>(&self, what: &str, mut seen: impl FnMut(&LogDescription) -> Seen<T>) -> Result<T, Failure> {
         let clock = &self.environment.clock;
         let mut progress = 0;
@@ -128,7 +129,7 @@ impl Watcher<'_> {
             if stage == Resync::Votes && lost_is_gone {
                 return Seen::Reached(());
             }
-            // A new replica without records is progress too.
+            // The 1 makes the appearance of the new replica count as progress, even while it has no records.
             Seen::Waiting { progress: replica.end.get() + 1 }
         };
         self.until("the node has resynced", seen).await
@@ -138,11 +139,11 @@ impl Watcher<'_> {
 /// Stage of a replica that started without data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Resync {
-    /// It exists, and receives the log.
+    /// The replica exists, and receives the log.
     Learns,
-    /// It has all records.
+    /// The replica has all records, but does not vote yet.
     CaughtUp,
-    /// It votes.
+    /// The replica has all records, and votes.
     Votes,
 }
 

@@ -1,4 +1,7 @@
-//! The game's service manager. A request on its socket is a node's id. The reply is `ok`, or an error.
+//! Restarts the nodes of a game on request, as a service manager would.
+//!
+//! `quipu gameday restart` sends a node's id as a `u64` to a Unix socket in the game's directory. The reply is `ok`, or
+//! the text of an error.
 
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -13,6 +16,7 @@ use tokio::net::{UnixListener, UnixStream};
 
 const SOCKET: &str = "game.socket";
 
+/// The game's end of the socket.
 pub(super) struct Control(UnixListener);
 
 impl Control {
@@ -48,6 +52,7 @@ impl Control {
     }
 }
 
+/// Kills `node` if it runs, and starts it. Returns the new process id.
 async fn restart(cluster: &mut LocalCluster, node: NodeId) -> Result<u32, LocalClusterError> {
     if cluster.pid(node).is_some() {
         cluster.kill(node).await?;
@@ -55,15 +60,16 @@ async fn restart(cluster: &mut LocalCluster, node: NodeId) -> Result<u32, LocalC
     cluster.start(node)
 }
 
+/// Asks the game that runs in `directory` to restart `node`.
 pub(super) async fn request_restart(directory: &Path, node: u64) -> Result<(), Failure> {
-    let asked = async {
+    let exchange = async {
         let mut game = UnixStream::connect(directory.join(SOCKET)).await?;
         let mut reply = String::new();
         game.write_u64(node).await?;
         game.take(4_096).read_to_string(&mut reply).await?;
         io::Result::Ok(reply)
     };
-    match asked.await.map_err(|error| Failure::system(format!("reach a game in {}", directory.display()), &error))? {
+    match exchange.await.map_err(|error| Failure::system(format!("reach a game in {}", directory.display()), &error))? {
         reply if reply == "ok" => Ok(writeln!(quipu_output::for_people(), "node {node} is starting")?),
         error => Err(Failure::Refused(error)),
     }

@@ -1,4 +1,4 @@
-//! The faults. Each reaches only the processes and files of a [`LocalCluster`].
+//! The faults that a game can cause. Each affects only the processes and files of a [`LocalCluster`].
 
 use std::fs::{self, File};
 use std::io;
@@ -16,7 +16,8 @@ use quipu_sdk::{
 };
 use rustix::process::Signal;
 
-/// Small disks, and a frequent search for damage. They are the same for each fault, and so reveal none.
+/// Flags that give the nodes small disks, and a frequent search for damage. Every game uses all of them, so that the
+/// nodes' settings do not reveal which fault was chosen.
 pub(super) const NODE_FLAGS: [&str; 4] = [
     "--internal=storage.capacity_bytes=268435456",
     "--set=journal.segment_bytes=4194304",
@@ -25,6 +26,7 @@ pub(super) const NODE_FLAGS: [&str; 4] = [
 ];
 
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(10);
+/// Size of the records that only take up space.
 const FILLER_BYTES: usize = 500_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -43,7 +45,7 @@ impl Fault {
         self == Self::ExpiredCertificate
     }
 
-    /// The doctor's check that finds it.
+    /// Returns the name of the doctor's check that finds this fault.
     pub(super) fn check(self) -> &'static str {
         match self {
             Self::DeadNode => "dead-node",
@@ -56,7 +58,8 @@ impl Fault {
         }
     }
 
-    /// Causes the fault, and returns its story.
+    /// Causes the fault, on `node` if it concerns a single node. Returns the explanation that is shown at the end of
+    /// the game.
     pub(super) async fn cause(
         self,
         node: NodeId,
@@ -108,6 +111,7 @@ impl Fault {
     }
 }
 
+/// Creates a log. Returns it with a producer that does not compress, so that records take their full size on disk.
 async fn create(name: &str, retention_bytes: Option<u64>, client: &Client) -> Result<(LogName, Producer), Failure> {
     let log = name.parse()?;
     client.create_log(&log, LogConfig::default().retention_bytes(retention_bytes)).await?;
@@ -118,6 +122,7 @@ async fn create(name: &str, retention_bytes: Option<u64>, client: &Client) -> Re
     Ok((log, producer))
 }
 
+/// Appends to a log without a retention until a node's disk is too full.
 async fn fill(client: &Client) -> Result<(), Failure> {
     let (_, producer) = create("debug", None, client).await?;
     let value = Bytes::from(vec![b'.'; FILLER_BYTES]);
@@ -129,7 +134,8 @@ async fn fill(client: &Client) -> Result<(), Failure> {
     }
 }
 
-/// Appends `value`, and enough after it that `node` has finished its file.
+/// Appends `value`, and then enough filler to complete the journal segment that contains it. Waits until `node` has all
+/// of it.
 async fn store_on(node: NodeId, value: &'static [u8], client: &Client) -> Result<(), Failure> {
     let (log, producer) = create("invoices", Some(64_000_000), client).await?;
     producer.append(vec![producer.record(value)]).await?;
@@ -147,12 +153,14 @@ async fn store_on(node: NodeId, value: &'static [u8], client: &Client) -> Result
     Ok(client.reader(&log, config)?.next().await.map(drop)?)
 }
 
+/// Flips one bit of `value` in each journal file below `data` that contains it. Fails if none does.
 fn flip(data: &Path, value: &[u8]) -> io::Result<()> {
     let mut flipped = Err(io::Error::other("the record is not in the journal"));
     for entry in fs::read_dir(data.join("journal"))? {
         let path = entry?.path();
-        // The node renames spare files meanwhile.
-        if let Some(at) = fs::read(&path).unwrap_or_default().windows(value.len()).position(|window| window == value) {
+        // A file that cannot be read counts as empty, because the running node may just have renamed it.
+        let content = fs::read(&path).unwrap_or_default();
+        if let Some(at) = content.windows(value.len()).position(|window| window == value) {
             let file = File::options().write(true).open(path)?;
             file.write_all_at(&[value[0] ^ 1], at as u64)?;
             flipped = file.sync_data();
@@ -161,6 +169,7 @@ fn flip(data: &Path, value: &[u8]) -> io::Result<()> {
     flipped
 }
 
+/// Replaces the certificate of `node` by one that expires after [`CERTIFICATE_LIFETIME`].
 fn shorten_certificate(node: NodeId, cluster: &LocalCluster) -> io::Result<()> {
     let directory = cluster.certificates().expect("this fault implies TLS").node(node);
     let validity = Validity::starting(cluster.environment().clock.wall(), CERTIFICATE_LIFETIME);

@@ -13,17 +13,22 @@ use quipu_sdk::{
 use serde_json::json;
 use tokio::sync::mpsc;
 
-/// The load ends here, so that it fills neither the small disks nor this process.
+/// Total size after which the load stops, so that it fills neither the small disks nor the memory of this process.
 const MAX_BYTES: usize = 48 << 20;
+/// Size that each record counts towards [`MAX_BYTES`], besides its key, value and headers.
 const BYTES_OF_AN_EMPTY_RECORD: usize = 64;
 const IN_FLIGHT: usize = 4_096;
 
+/// Appends the load, and remembers each acknowledged record for the final check.
 pub(super) struct Ledger {
     client: Client,
     environment: Environment,
     log: LogName,
+    /// Offset and hash of each acknowledged record.
     acknowledged: Vec<(Offset, Digest)>,
+    /// Number of records whose append has failed.
     failed: u64,
+    /// Longest time from sending a record to its outcome.
     longest_wait: Duration,
 }
 
@@ -34,7 +39,8 @@ impl Ledger {
         Ok(Self { client, environment, log, acknowledged: Vec::new(), failed: 0, longest_wait: Duration::ZERO })
     }
 
-    /// Appends the playback, and generated records after it. Returns only if it cannot begin.
+    /// Appends the records of `playback`, and then generated ones, up to [`MAX_BYTES`]. Never completes, unless the
+    /// producer cannot be created.
     pub(super) async fn keep_appending(&mut self, mut playback: Option<Playback>) -> Failure {
         let producer = match self.client.producer(&self.log, ProducerConfig::default()) {
             Ok(producer) => producer,
@@ -46,7 +52,7 @@ impl Ledger {
             let mut bytes = 0;
             let mut number = 0;
             while bytes < MAX_BYTES
-                && let Ok(place) = sent.reserve().await
+                && let Ok(permit) = sent.reserve().await
             {
                 let record = next(&mut playback, number, environment).await;
                 let parts =
@@ -55,10 +61,10 @@ impl Ledger {
                 number += 1;
                 let began = environment.clock.monotonic();
                 let delivery = producer.send(record.clone()).await;
-                place.send((began, delivery, record));
+                permit.send((began, delivery, record));
             }
         };
-        let noting = async {
+        let recording_outcomes = async {
             while let Some((began, delivery, record)) = unanswered.recv().await {
                 let acknowledged_at = match delivery {
                     Ok(delivery) => delivery.await.ok(),
@@ -73,7 +79,7 @@ impl Ledger {
                 self.longest_wait = self.longest_wait.max(environment.clock.monotonic().saturating_sub(began));
             }
         };
-        tokio::join!(sending, noting);
+        tokio::join!(sending, recording_outcomes);
         std::future::pending().await
     }
 
@@ -81,18 +87,18 @@ impl Ledger {
     pub(super) async fn check(&mut self) -> Result<String, Failure> {
         let mut reader = self.client.reader(&self.log, ReaderConfig::default().from(ReadFrom::Start))?;
         self.acknowledged.sort_unstable();
-        let all = self.acknowledged.len() as u64;
+        let acknowledged_count = self.acknowledged.len() as u64;
         let mut intact = 0;
         while let Some(record) = reader.next().await? {
             if self.acknowledged.binary_search(&(record.offset, record.digest())).is_ok() {
                 intact += 1;
             }
         }
-        if intact < all {
+        if intact < acknowledged_count {
             return Err(Failure::Refused(format!(
                 "{} of {} acknowledged records of {} are missing or changed",
-                grouped(all - intact),
-                grouped(all),
+                grouped(acknowledged_count - intact),
+                grouped(acknowledged_count),
                 self.log
             )));
         }
@@ -100,11 +106,13 @@ impl Ledger {
         let wait = TimeSpan(self.longest_wait);
         Ok(format!(
             "The application: {failed} failed, and the slowest took {wait}.\nAll {} acknowledged records are intact.",
-            grouped(all)
+            grouped(acknowledged_count)
         ))
     }
 }
 
+/// Returns the next record of the load: from `playback` while that lasts, and then a generated order. Generated orders
+/// come at about 100 per second.
 async fn next(playback: &mut Option<Playback>, number: u64, Environment { clock, random, .. }: &Environment) -> Record {
     if let Some(source) = playback {
         match source.next().await {

@@ -30,6 +30,7 @@ use self::load::Ledger;
 
 const NODES: u16 = 3;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// Pause between two runs of the doctor's checks.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Rehearse a failure: start a local cluster under load, and break something in secret.
@@ -85,7 +86,7 @@ struct Game {
     client: Client,
     control: Control,
     site: Site,
-    /// Time and story of the fault, once it has happened.
+    /// Monotonic time and explanation of the fault, once it has been caused.
     broken: Option<(Duration, String)>,
 }
 
@@ -130,6 +131,7 @@ pub(crate) async fn run(
 }
 
 impl Game {
+    /// Starts the cluster in `directory`, and waits until all nodes serve.
     async fn start(arguments: &GamedayArguments, directory: &Path, environment: &Environment) -> Result<Self, Failure> {
         let directory = directory.canonicalize().map_err(|error| Failure::system("find the directory", &error))?;
         let root = quoted(&directory.to_string_lossy());
@@ -168,6 +170,7 @@ impl Game {
 
     /// Starts the nodes that do not run, and continues those that are frozen.
     fn revive(&mut self) -> Result<(), Failure> {
+        // Processes that have ended still count as running until they are collected here.
         while let Some(ended) = futures_util::FutureExt::now_or_never(self.cluster.ended()) {
             ended?;
         }
@@ -181,6 +184,7 @@ impl Game {
         Ok(())
     }
 
+    /// Prints how to reach the consoles and the cluster. With TLS, first creates a user for the operator.
     async fn brief(&self) -> Result<(), Failure> {
         let consoles: Vec<_> =
             self.cluster.nodes().into_iter().filter_map(|node| self.cluster.console_address(node)).collect();
@@ -213,7 +217,7 @@ impl Game {
         let story = fault.cause(victim, &mut self.cluster, &self.client).await?;
         self.broken = Some((environment.clock.monotonic(), story));
         let scope = Scope::new(Duration::from_secs(5));
-        let until = async |is_reached: &dyn Fn(&[Finding]) -> bool| {
+        let wait_for_findings = async |is_reached: &dyn Fn(&[Finding]) -> bool| {
             loop {
                 if let Ok(survey) = Survey::take(&self.client, &environment, &self.site, &scope).await
                     && is_reached(&findings(&survey, &self.site))
@@ -232,16 +236,17 @@ impl Game {
         };
         let watching = async {
             // A quick operator may mend the fault before this process has seen it.
-            let _ = environment.clock.timeout(START_TIMEOUT, until(&is_noticed)).await;
+            let _ = environment.clock.timeout(START_TIMEOUT, wait_for_findings(&is_noticed)).await;
             writeln!(for_people(), "\nSomething is wrong. Find it, and mend it.")?;
-            until(&is_mended).await;
+            wait_for_findings(&is_mended).await;
             Ok(())
         };
         self.control.serve_during(&mut self.cluster, watching).await?
     }
 }
 
-/// The flags of the doctor, for the consoles and for the operator's terminal.
+/// Returns the doctor's flags with their values. The nodes get them for their consoles, and the operator gets them as
+/// variables.
 fn site_values(site: &Site) -> [(&'static str, String); 3] {
     let Site { restart_command, renew_command, node_dir } = site.clone();
     [("restart-command", restart_command), ("renew-command", renew_command), ("node-dir", node_dir.unwrap_or_default())]

@@ -13,7 +13,8 @@ use tonic_health::pb::health_client::HealthClient;
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between two health checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
-/// Checks on one connection. A node with TLS allows 8 calls without a login, within 10 s by default.
+/// Number of checks after which the connection is replaced. By default, a node with TLS allows a connection without a
+/// login only 8 calls, and only for 10 s.
 const CHECKS_PER_CONNECTION: usize = 4;
 
 /// Completes once the node at `address` reports that it serves.
@@ -31,7 +32,8 @@ pub(super) async fn serving(environment: &Environment, address: &str) -> Result<
 }
 
 async fn serves(clock: &dyn Clock, client: &mut HealthClient<Channel>) -> bool {
-    // The node as a whole would also wait for its replicas, which may need nodes that do not run.
+    // This checks one service. The health of the whole node also depends on its replicas, which may need other nodes
+    // that do not run.
     let check = client.check(HealthCheckRequest { service: "quipu.v1.Records".to_owned() });
     match clock.timeout(CHECK_TIMEOUT, check).await {
         Ok(Ok(response)) => response.into_inner().status() == ServingStatus::Serving,

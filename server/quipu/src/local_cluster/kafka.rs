@@ -38,6 +38,7 @@ impl LocalCluster {
         self.kafka.as_ref().map(|ports| format!("127.0.0.1:{}", u64::from(ports.first) + node.get() - 1))
     }
 
+    /// Finds the first block of free ports that no other local cluster has locked, and locks it.
     async fn reserve_block(&self) -> Option<KafkaPorts> {
         for first in (0..BLOCKS).map(|block| USUAL_PORT + block * BLOCK_PORTS) {
             let path = std::env::temp_dir().join(format!("quipu-kafka-{first}.lock"));
@@ -59,7 +60,7 @@ impl LocalCluster {
                 return false;
             }
         }
-        let mut own = [self.config.base_port].into_iter().chain(self.config.base_http_port);
-        own.all(|own| own.abs_diff(first) >= self.config.nodes)
+        let mut own_base_ports = [self.config.base_port].into_iter().chain(self.config.base_http_port);
+        own_base_ports.all(|base_port| base_port.abs_diff(first) >= self.config.nodes)
     }
 }

@@ -59,11 +59,11 @@ pub struct LocalClusterConfig {
 /// The node processes of a local cluster. Dropping it kills those that run.
 pub struct LocalCluster {
     config: LocalClusterConfig,
-    /// With TLS, it has the administrator's certificate.
+    /// Environment for clients of the cluster. With TLS, it has the administrator's certificate.
     environment: Environment,
-    /// `None` without TLS.
+    /// Certificates of the nodes and of the administrator. `None` without TLS.
     certificates: Option<LocalCertificates>,
-    /// `None` if the nodes do not listen for Kafka's clients.
+    /// Ports for Kafka's clients. `None` if the nodes do not listen for them.
     kafka: Option<kafka::KafkaPorts>,
     /// Number of the nodes that have created the cluster. Later ones join it.
     founders: usize,
@@ -93,7 +93,7 @@ pub enum LocalClusterError {
     State {
         /// The node.
         node: NodeId,
-        /// Its state.
+        /// The node's state, as the end of a sentence.
         state: &'static str,
     },
     /// The node ended before it served.
@@ -101,7 +101,7 @@ pub enum LocalClusterError {
     Ended {
         /// The node.
         node: NodeId,
-        /// Its exit status.
+        /// Exit status of the node's process.
         status: ExitStatus,
         /// Its log file.
         log: PathBuf,
@@ -243,6 +243,8 @@ impl LocalCluster {
         Ok(pid)
     }
 
+    /// Returns the arguments of `quipu serve` for `node`. A founder gets the list of peers, and a later node joins node
+    /// 1.
     fn serve_arguments(&self, node: NodeId) -> Vec<String> {
         let peers: Vec<String> =
             self.nodes()[..self.founders].iter().map(|&peer| format!("{peer}={}", self.address(peer))).collect();
@@ -339,8 +341,9 @@ impl LocalCluster {
         if self.running.is_empty() {
             return future::pending().await;
         }
-        let each = self.running.iter_mut().map(|(&node, process)| async move { (node, process.ended().await) }.boxed());
-        let ((node, status), ..) = future::select_all(each).await;
+        let endings =
+            self.running.iter_mut().map(|(&node, process)| async move { (node, process.ended().await) }.boxed());
+        let ((node, status), ..) = future::select_all(endings).await;
         self.running.remove(&node);
         let status = status.map_err(|source| system(format!("wait for node {node}"), source))?;
         Ok((node, status))
@@ -355,13 +358,13 @@ impl LocalCluster {
             }
         }
         let clock = self.environment.clock.clone();
-        let all = async {
+        let all_ended = async {
             while self.is_running() {
                 self.ended().await?;
             }
             Ok(())
         };
-        match clock.timeout(grace, all).await {
+        match clock.timeout(grace, all_ended).await {
             Ok(ended) => ended?,
             Err(_) => {
                 for node in self.nodes() {

@@ -8,8 +8,9 @@ use std::process::{ExitStatus, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
-/// Maximum size of a log's end in an error, in bytes and in lines.
+/// Maximum number of bytes from the end of a node's log that an error quotes.
 const TAIL_BYTES: u64 = 4096;
+/// Maximum number of lines from the end of a node's log that an error quotes.
 const TAIL_LINES: usize = 8;
 
 /// A running `quipu serve`. Dropping it kills the process.
@@ -49,7 +50,8 @@ impl NodeProcess {
 
     /// Sends `signal`.
     pub(super) fn signal(&self, signal: Signal) -> io::Result<()> {
-        // The system does not reuse the id before this process was waited for.
+        // The id cannot belong to another process: the system reuses it only after the child was waited for, and `id`
+        // returns `None` from then on.
         match self.child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw) {
             Some(pid) => Ok(kill_process(pid, signal)?),
             None => Ok(()),

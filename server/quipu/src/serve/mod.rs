@@ -96,7 +96,9 @@ pub(crate) async fn run(arguments: ServeArguments) -> ExitCode {
 
 /// Source of the node's certificates.
 enum Certificates {
+    /// The node has only the certificates that its configuration names, if any.
     Given,
+    /// With `--make-certs`: the node makes its own, unless it has `--certs` or `--insecure`.
     MadeUnlessGiven,
 }
 
@@ -145,7 +147,8 @@ async fn serve(
     let store = config.store().map(|location| location.create(crate::cloud::open, &environment));
     outside.store = store.transpose().map_err(quipu_server::StartError::Store)?;
     if let Some(own) = &own {
-        // A directory that the node refuses stays unchanged.
+        // Reading the identity first ensures that no certificates are written into a directory that the node would
+        // refuse.
         quipu_storage::identity::read(&*outside.disk)?;
         own_certificates::make(own, config.advertised(), &environment)?;
     }
@@ -160,10 +163,10 @@ async fn serve(
         let console = Arc::new(Console::new(config, environment.clone()));
         server.mount(Arc::new(move |request| Arc::clone(&console).answer(request)));
     }
-    // A started node listens. It may wait for a majority, which systemd must not take for a failed
-    // start.
+    // The node counts as started once it listens. It may still wait for a majority, and systemd must not treat that
+    // wait as a failed start.
     notify_systemd(&[NotifyState::Ready]);
-    let serving = async {
+    let renewing = async {
         match &own {
             Some(own) => own.keep_renewing(&environment.clock, |error| tracing::warn!("{error}")).await,
             None => std::future::pending().await,
@@ -176,7 +179,7 @@ async fn serve(
             tracing::info!(signal, "stopping");
             None
         }
-        () = serving => None,
+        () = renewing => None,
         () = report_readiness(&server, &environment) => None,
     };
     notify_systemd(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
@@ -186,7 +189,7 @@ async fn serve(
         signal = signals.next() => tracing::warn!(signal, "stopping at once, after a second signal"),
     }
     match failure {
-        // Some errors tell the operator to remove the directory.
+        // The message names the directory, because some errors tell the operator to remove it.
         Some(failure) => Err(format!("{failure} (data directory: {})", directory.display()).into()),
         None => Ok(()),
     }

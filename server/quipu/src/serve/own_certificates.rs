@@ -10,7 +10,8 @@ use quipu_server::config::{ConfigError, Draft, ServerConfig};
 /// Port of a node without any address.
 const DEFAULT_PORT: &str = "7001";
 
-/// Makes a node without a number and peers the only one of its cluster.
+/// If `draft` has neither a node id nor peers, makes it node 1 of a single-node cluster at 127.0.0.1. Returns any other
+/// draft unchanged.
 pub(super) fn alone_by_default(draft: Draft) -> Result<Draft, ConfigError> {
     if draft.missing() != ["node_id", "peers"] {
         return Ok(draft);

@@ -210,19 +210,19 @@ async fn measure(
     let clock = &environment.clock;
     let mut values = Values::new(load.record_bytes as usize, environment);
     let mut calls = Latencies::new()?;
-    let mut left = load.records;
+    let mut records_left = load.records;
     let mut in_flight = FuturesUnordered::new();
-    // A producer for each call that may start.
-    let mut free: Vec<&Producer> = (0..load.in_flight).flat_map(|_| producers).collect();
+    // Each entry permits one call of its producer. It is removed while that call is in flight.
+    let mut free_slots: Vec<&Producer> = (0..load.in_flight).flat_map(|_| producers).collect();
     let started = clock.monotonic();
     loop {
-        while left > 0
-            && let Some(producer) = free.pop()
+        while records_left > 0
+            && let Some(producer) = free_slots.pop()
         {
-            let count = u64::from(load.records_per_call).min(left);
-            left -= count;
+            let count = u64::from(load.records_per_call).min(records_left);
+            records_left -= count;
             let records: Vec<Record> = (0..count).map(|_| producer.record(values.next_value())).collect();
-            let called = clock.monotonic();
+            let called_at = clock.monotonic();
             let append = match &mut end {
                 None => producer.enqueue(records).await?,
                 Some(end) => {
@@ -231,15 +231,15 @@ async fn measure(
                     producer.enqueue_at(expected, records).await?
                 }
             };
-            in_flight.push(async move { (append.await, called, count, producer) });
+            in_flight.push(async move { (append.await, called_at, count, producer) });
         }
-        let Some((appended, called, count, producer)) = in_flight.next().await else { break };
+        let Some((appended, called_at, count, producer)) = in_flight.next().await else { break };
         appended?;
-        free.push(producer);
+        free_slots.push(producer);
         let now = clock.monotonic();
-        calls.record(now.saturating_sub(called));
+        calls.record(now.saturating_sub(called_at));
         if now.saturating_sub(started) >= load.duration {
-            left = 0;
+            records_left = 0;
         }
         bar.inc(count);
     }

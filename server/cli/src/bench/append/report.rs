@@ -26,6 +26,7 @@ pub(super) struct Cost {
     written_bytes: u64,
     /// Bytes written by the metadata store.
     metadata_bytes: u64,
+    /// Bytes of zeros that the journal has written ahead of small commits.
     prepared_bytes: u64,
 }
 
@@ -39,12 +40,12 @@ impl Cost {
         let mut cost =
             Self { cpu: Duration::ZERO, fsyncs: 0, commits: 0, written_bytes: 0, metadata_bytes: 0, prepared_bytes: 0 };
         for &node in nodes {
-            let of = |status: &ClusterStatus| {
+            let counters_in = |status: &ClusterStatus| {
                 let node = status.nodes.iter().find(|status| status.id == node)?;
                 Some((node.cpu, node.journal?))
             };
-            let (cpu_before, before) = of(before)?;
-            let (cpu_after, after) = of(after)?;
+            let (cpu_before, before) = counters_in(before)?;
+            let (cpu_after, after) = counters_in(after)?;
             cost.cpu += cpu_after.checked_sub(cpu_before)?;
             cost.fsyncs += after.fsyncs.checked_sub(before.fsyncs)?;
             cost.commits += after.commits.checked_sub(before.commits)?;
