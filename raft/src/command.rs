@@ -8,6 +8,7 @@ const KEY: u8 = 3 << 3 | 2;
 
 /// A command for a group's state machine, encoded once as the entry that stores it. The same bytes
 /// go to the leader's journal and to every follower.
+// A command can have megabytes, so `Debug` shows only its length.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug, derive_more::Display)]
 #[debug("Command({} B)", self.length())]
 #[display("{self:?}")]
@@ -64,7 +65,6 @@ impl From<Bytes> for Command {
     }
 }
 
-// Commands can have megabytes: diagnostics show only the length.
 /// Offset of a command of `length` bytes in its encoded entry.
 fn start(length: usize) -> usize {
     1 + prost::length_delimiter_len(length)

@@ -12,10 +12,10 @@ pub struct Gauge {
 }
 
 impl Gauge {
-    /// Selects the pair of value and bound that has the least left; `None` if `all` is empty.
+    /// Builds a gauge from the `(value, bound)` pair with the smallest `bound - value`; `None` if `all` is empty.
     pub fn worst(name: &'static str, all: impl IntoIterator<Item = (u64, u64)>) -> Option<Self> {
-        let left = |(value, bound): &(u64, u64)| i128::from(*bound) - i128::from(*value);
-        let (value, bound) = all.into_iter().min_by_key(left)?;
+        let headroom = |(value, bound): &(u64, u64)| i128::from(*bound) - i128::from(*value);
+        let (value, bound) = all.into_iter().min_by_key(headroom)?;
         Some(Self { name, value, bound })
     }
 

@@ -35,9 +35,11 @@ const INDEX_RETRY: Duration = Duration::from_millis(100);
 pub struct LogStore {
     key: ReplicaKey,
     journal: Journal,
+    /// Largest size of the entries that one read returns, in bytes.
     read_bytes: u64,
     durable: Arc<watch::Sender<Durable>>,
     traces: Option<Traces>,
+    /// May delay the reports of fsyncs to openraft.
     gate: Option<Arc<dyn FlushGate>>,
     vote_watcher: Option<Arc<dyn VoteWatcher>>,
 }
@@ -47,11 +49,12 @@ pub(crate) type FlushReport = Box<dyn FnOnce() + Send>;
 
 /// Chooses the moment of each [`FlushReport`].
 pub(crate) trait FlushGate: Send + Sync {
-    /// Makes the report for the entries through `index`, now or later, in the order of the calls.
+    /// Calls `report`, which covers the entries through `index`, now or later. Reports must keep the order of these
+    /// calls.
     fn on_flushed(&self, index: u64, report: FlushReport);
 }
 
-/// Learns when a vote is being saved. At most one is at a time.
+/// Is notified at the start and at the end of each save of a vote. Saves do not overlap.
 pub(crate) trait VoteWatcher: Send + Sync {
     fn on_saving(&self);
     fn on_saved(&self);
@@ -124,7 +127,7 @@ impl LogStore {
         entries.into_iter().map(entry::from_stored).collect()
     }
 
-    /// The replica's term, if it was elected in that one.
+    /// The replica's current term, if it was elected leader in that term.
     fn term_as_leader(&self) -> Option<Term> {
         let vote = self.journal.replica(self.key)?.vote?;
         (vote.committed && vote.voted_for == Some(self.key.replica)).then_some(vote.term)
@@ -191,6 +194,7 @@ pub async fn read_for_client(
     read_as(Journal::read_for_client, journal, key, range, max_bytes).await
 }
 
+/// Calls `read`, one of the journal's read methods, and waits for its result.
 async fn read_as(
     read: fn(&Journal, ReplicaKey, Range<Index>, u64, ReadDone) -> Option<ReadTicket>,
     journal: &Journal,
@@ -217,8 +221,8 @@ impl Drop for PendingRead<'_> {
     }
 }
 
-/// Appends entries and waits until they are on stable storage. Few small ones are written
-/// completely or not at all.
+/// Appends entries and waits until they are on stable storage. An append of a few small entries is atomic: a crash
+/// leaves all of them or none.
 pub async fn append_durably(journal: &Journal, key: ReplicaKey, entries: Vec<Entry>) -> io::Result<()> {
     let entries = entries.into_iter().map(entry::to_stored).collect();
     done(|done| journal.append(key, entries, done)).await
@@ -257,7 +261,7 @@ pub async fn retire(journal: &Journal, key: ReplicaKey) -> io::Result<()> {
     done(|done| journal.retire(key, done)).await
 }
 
-/// Waits for an operation of the journal.
+/// Submits an operation to the journal, and waits until the journal calls its completion callback.
 async fn done(submit: impl FnOnce(quipu_storage::journal::Done)) -> io::Result<()> {
     let (done, result) = oneshot::channel();
     submit(Box::new(move |outcome| drop(done.send(outcome))));
@@ -323,17 +327,18 @@ impl RaftLogReader<TypeConfig> for LogStore {
                 vote => Err(LeaderBoundedStreamError::LeaderChanged(LeaderChanged::new(leader, vote))),
             }
         };
-        // Checked before and after each read: the entry is the leader's only if the vote held all
-        // the time.
+        // The vote is checked before the first read and after each entry. An entry belongs to this leader's log
+        // only if the vote did not change while it was read.
         let before = stream::iter(still_leads().err().map(Err));
         let bounded = before.chain(self.entries(self.held(&range)).map(move |entry| {
             let entry = entry.map_err(LeaderBoundedStreamError::from)?;
             still_leads().map(|()| entry)
         }));
-        let mut failed = false;
+        // The stream ends after its first error.
+        let mut has_failed = false;
         Box::pin(bounded.take_while(move |item| {
-            let go_on = !failed;
-            failed = item.is_err();
+            let go_on = !has_failed;
+            has_failed = item.is_err();
             std::future::ready(go_on)
         }))
     }
@@ -420,6 +425,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 (_, outcome) => callback.io_completed(outcome.map_err(io::Error::other)),
             }
         });
+        // While the plug is held, the journal delays its next commit, so that appends of other tasks can join it.
         let plug = self.journal.plug();
         self.journal.append(self.key, entries, done);
         if plug.is_some() {

@@ -1,4 +1,5 @@
-//! Points at which a replica claims something about an entry. The simulator compares them with the disks.
+//! Trace points at which a replica reports that it has stored, acknowledged or applied an entry. The simulator
+//! checks these reports against the disks.
 
 /// Marks a point of the replica `$key`, about the entry `$entry`, which is an `Option<EntryId>`.
 macro_rules! replica_point {

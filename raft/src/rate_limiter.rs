@@ -1,18 +1,19 @@
-//! The one way to limit a rate: the generic cell rate algorithm.
+//! Limits a rate with the generic cell rate algorithm. All rate limits of the server use it.
 
 use std::time::Duration;
 
 use quipu_protocol::environment::Clock;
 
-/// Work that was done, and is paid for at a rate.
+/// Converts work into the time that it takes at a given rate. The caller waits until that time has passed, and the
+/// work is then called paid for.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RateLimiter {
-    /// Time at which everything so far is paid for, plus the burst.
+    /// Moment at which all work so far is paid for.
     paid_at: Duration,
 }
 
 impl RateLimiter {
-    /// Time until everything but a `burst` is paid for.
+    /// Time that the caller has to wait. Work that takes up to `burst` may remain unpaid.
     pub fn wait(self, now: Duration, burst: Duration) -> Duration {
         self.paid_at.saturating_sub(now + burst)
     }

@@ -55,12 +55,12 @@ impl Traces {
         self.record(span.with("quipu.index", entry.index.get()).with("quipu.term", entry.term.get()));
     }
 
-    /// Records that the traced appends `asked` leave the queue as one entry. Each comes with its
-    /// arrival time.
-    pub fn proposed(&self, asked: impl IntoIterator<Item = (TraceContext, Duration)>) -> Option<Proposal> {
+    /// Records that `appends` leave the queue as one entry. Each is given by its trace context and its arrival
+    /// time. Returns `None` if there are none.
+    pub fn proposed(&self, appends: impl IntoIterator<Item = (TraceContext, Duration)>) -> Option<Proposal> {
         let start = self.now();
         let mut traced = Vec::new();
-        for (context, since) in asked {
+        for (context, since) in appends {
             self.record(Span::part_of(context, "queue", since, start, &*self.random));
             traced.push(context);
         }

@@ -8,9 +8,8 @@
 //! about to retry. A node whose clock may differ from the median by more than a bound therefore
 //! trims nothing by age, and stamps commands with the median's time.
 //!
-//! A node without peers has no clock to compare with. Nodes on one machine all share its clock.
-//! A [`Stamp`] therefore also says for how long the clock has run without a jump. No log counts
-//! more time than that.
+//! The comparison cannot help a node without peers, nor nodes that share one machine's clock. A [`Stamp`] therefore
+//! also says for how long the clock has run without a jump. A log advances its own time by at most that duration.
 //!
 //! Readings of a peer's wall clock are stored relative to this node's monotonic clock. A jump
 //! of this node's own wall clock is therefore noticed at the next check, without a request to
@@ -35,8 +34,8 @@ const READING_EXPIRES_AFTER: Duration = Duration::from_secs(60);
 /// even if its error is larger.
 const BEST_READING_LIFETIME: Duration = Duration::from_secs(10);
 
-/// A larger change of the clock is a jump. Stamps change by less when they switch between this
-/// node's clock and the peers' median.
+/// Largest change of the stamps that does not count as a jump. It is large enough for a switch between this node's
+/// clock and the peers' median.
 const MAX_STEP: Duration = Duration::from_secs(60);
 
 /// A node's clock, compared with its peers' clocks. Clones share one state.
@@ -83,6 +82,7 @@ pub struct Stamp {
 /// A peer's clock, and the time of its last reading.
 #[derive(Clone, Copy, Debug)]
 struct PeerClock {
+    /// Monotonic time of the last reading, even if its estimate was not kept.
     at: Duration,
     /// Best recent estimate, its source, and the time at which it was received.
     estimate: ClockEstimate,
@@ -157,29 +157,32 @@ impl NodeClock {
         known.clocks.retain(|_, clock| is_fresh(clock, now));
         let clock = known.clocks.entry(peer).or_insert(PeerClock { at: now, estimate, source, received: now });
         clock.at = now;
-        if estimate.error_ms <= clock.estimate.error_ms || now.saturating_sub(clock.received) > BEST_READING_LIFETIME {
+        let is_at_least_as_precise = estimate.error_ms <= clock.estimate.error_ms;
+        let best_is_outdated = now.saturating_sub(clock.received) > BEST_READING_LIFETIME;
+        if is_at_least_as_precise || best_is_outdated {
             clock.estimate = estimate;
             clock.source = source;
             clock.received = now;
         }
         drop(known);
+        // The comparison logs a change between agreement and disagreement.
         self.skew();
     }
 
-    /// Current time of the peers' clocks that this node itself has read recently, for other
-    /// nodes.
+    /// Returns the present time of each peer's clock that this node has recently read directly. Other nodes receive
+    /// these readings as [`Source::Relayed`].
     pub(crate) fn readings(&self, now: Duration) -> Vec<KnownClock> {
         let now_ms = i64::try_from(now.as_millis()).unwrap_or(i64::MAX);
         let known = self.inner.known.lock();
-        let seen = known.clocks.iter().filter(|(_, clock)| {
+        let direct = known.clocks.iter().filter(|(_, clock)| {
             clock.source == Source::Direct && now.saturating_sub(clock.at) <= BEST_READING_LIFETIME
         });
-        let shown = seen.map(|(node, clock)| KnownClock {
+        let readings = direct.map(|(node, clock)| KnownClock {
             node: node.get(),
             wall_ms: clock.estimate.at_zero_ms.saturating_add(now_ms),
             error_ms: clock.estimate.error_ms.unsigned_abs(),
         });
-        shown.collect()
+        readings.collect()
     }
 
     /// Compares the clock with its peers' clocks now. A change between agreement and
@@ -200,7 +203,11 @@ impl NodeClock {
         let peers = estimates.len();
         let skew = skew(wall, now, estimates);
         let is_apart = self.is_apart(skew);
-        let is_news = skew != Skew::Unmeasured && std::mem::replace(&mut known.is_skew_reported, is_apart) != is_apart;
+        let mut is_news = false;
+        if skew != Skew::Unmeasured {
+            is_news = known.is_skew_reported != is_apart;
+            known.is_skew_reported = is_apart;
+        }
         drop(known);
         if let Skew::Ahead { ms, at_most_ms } = skew
             && is_news
@@ -260,6 +267,7 @@ impl NodeClock {
         Stamp { at, steady_ms: u64::try_from(now.saturating_sub(since).as_millis()).unwrap_or(u64::MAX) }
     }
 
+    /// True if the clock may differ from the peers' median by more than the allowed skew.
     fn is_apart(&self, skew: Skew) -> bool {
         matches!(skew, Skew::Ahead { at_most_ms, .. } if u128::from(at_most_ms) > self.inner.max_skew.as_millis())
     }
@@ -276,8 +284,8 @@ fn at_zero(wall: Timestamp, now: Duration) -> i64 {
 
 /// Compares a clock that shows `wall` at the monotonic time `now` with the peers' clocks.
 ///
-/// The clock itself is included if the number of peers is even. A single wrong clock among
-/// three then affects only its own node.
+/// If the number of peers is even, this node's own clock is counted too, so that the median is one clock. A single
+/// wrong clock among three then affects only its own node.
 fn skew(wall: Timestamp, now: Duration, mut estimates: Vec<ClockEstimate>) -> Skew {
     let at_zero = at_zero(wall, now);
     if estimates.is_empty() {
@@ -288,14 +296,17 @@ fn skew(wall: Timestamp, now: Duration, mut estimates: Vec<ClockEstimate>) -> Sk
     }
     // The median of the true differences lies between the medians of their lower and upper
     // bounds.
-    let ahead = |shown: fn(&ClockEstimate) -> i64| {
+    let median_ahead = |shown: fn(&ClockEstimate) -> i64| {
         let mut all: Vec<i64> = estimates.iter().map(|estimate| at_zero.saturating_sub(shown(estimate))).collect();
         all.sort_unstable();
         all[all.len() / 2]
     };
-    let most = ahead(|estimate| estimate.at_zero_ms.saturating_sub(estimate.error_ms));
-    let least = ahead(|estimate| estimate.at_zero_ms.saturating_add(estimate.error_ms));
-    Skew::Ahead { ms: ahead(|estimate| estimate.at_zero_ms), at_most_ms: least.unsigned_abs().max(most.unsigned_abs()) }
+    let upper_bound = median_ahead(|estimate| estimate.at_zero_ms.saturating_sub(estimate.error_ms));
+    let lower_bound = median_ahead(|estimate| estimate.at_zero_ms.saturating_add(estimate.error_ms));
+    Skew::Ahead {
+        ms: median_ahead(|estimate| estimate.at_zero_ms),
+        at_most_ms: lower_bound.unsigned_abs().max(upper_bound.unsigned_abs()),
+    }
 }
 
 #[cfg(test)]

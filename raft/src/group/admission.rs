@@ -59,7 +59,7 @@ impl Admission {
         if sender == self.key.replica.get() {
             return Err(ImplausibleRequest::FromItself { sender });
         }
-        // Any replica may have reached such a term.
+        // A term this low is within the allowed step of any own term, so the journal need not be read.
         if term <= MAX_TERM_STEP {
             return Ok(());
         }
@@ -94,7 +94,8 @@ impl Admission {
         Ok(())
     }
 
-    /// Checks a snapshot that ends with `last`.
+    /// Checks a snapshot that ends with the entry `last`. Terms never decrease along a log, so the snapshot cannot
+    /// have a higher term than an entry that was applied here at the same or a later index.
     pub(crate) fn check_snapshot(&self, vote: &Vote, last: Option<&RaftLogId>) -> Result<(), ImplausibleRequest> {
         self.check_vote(vote)?;
         match (last.map(types::entry_id), *self.applied.borrow()) {

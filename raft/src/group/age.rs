@@ -1,4 +1,5 @@
-//! The age of a replica's state, for local reads: a leader reports its progress, and a follower derives its age from that.
+//! The age of a replica's state, for local reads. A leader reports the end of its log, and a follower derives its
+//! age from the newest report that it has caught up with.
 //!
 //! [`staleness`](super::staleness) explains why the age is never too low.
 
@@ -15,10 +16,10 @@ impl<M: Machine> Group<M> {
     pub fn staleness(&self) -> Staleness {
         let now = self.inner.environment.clock.monotonic();
         // The majority is determined before the state is read: see `heartbeat`.
-        let led = self.quorum_as_of(now);
+        let majority_as_of = self.quorum_as_of(now);
         let reach = self.view(M::reach);
         let reported = self.inner.staleness.lock().staleness(reach);
-        Staleness { as_of: reported.as_of.max(led), ..reported }
+        Staleness { as_of: reported.as_of.max(majority_as_of), ..reported }
     }
 
     /// Highest index that this replica knows to be committed. Unlike [`staleness`](Self::staleness), it
@@ -33,13 +34,18 @@ impl<M: Machine> Group<M> {
         self.wait_until_age(|as_of| as_of.is_some()).await;
     }
 
-    /// Lets a follower that nobody has read catch up to `max_age`, or to this moment. Gives up if its leader is silent.
+    /// Waits until a follower that was not read lately has caught up. Such a follower may lag, because its leader
+    /// sends it fewer messages.
+    ///
+    /// The wait ends when the state is at most `max_age` old or as new as this call, when the leader has had time
+    /// to adapt to the reader, or when the leader's heartbeats have stopped.
     pub async fn catch_up_for_first_reader(&self, max_age: Duration) {
         let clock = &self.inner.environment.clock;
         let readers = &self.inner.readers;
-        let asked = clock.monotonic();
+        let called_at = clock.monotonic();
         let _reader = readers.wait();
-        let is_done = |as_of| !readers.are_new() || as_of >= Some(asked.min(clock.monotonic().saturating_sub(max_age)));
+        let is_done =
+            |as_of| !readers.are_new() || as_of >= Some(called_at.min(clock.monotonic().saturating_sub(max_age)));
         while readers.are_new() {
             let Some(last_heartbeat) = self.last_heartbeat() else { return };
             let left = (last_heartbeat + self.inner.quorum_timeout).saturating_sub(clock.monotonic());
@@ -53,6 +59,7 @@ impl<M: Machine> Group<M> {
         }
     }
 
+    /// Waits until `is_done` accepts the moment as of which the state is complete ([`Staleness::as_of`]).
     async fn wait_until_age(&self, is_done: impl Fn(Option<Duration>) -> bool) {
         let mut applied = self.applied();
         let mut acks = self.inner.acks.changes();
@@ -71,7 +78,8 @@ impl<M: Machine> Group<M> {
         }
     }
 
-    /// Returns a stamp of this moment, which the leader echoes.
+    /// Returns a number that stands for this moment. The follower sends it with an answer, and the leader echoes it
+    /// in its next heartbeat.
     pub(crate) fn stamp(&self) -> u64 {
         let now = self.inner.environment.clock.monotonic();
         self.inner.staleness.lock().stamp(now)

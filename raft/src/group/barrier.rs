@@ -17,7 +17,7 @@ use super::{BarrierError, Group, status, stop_reason};
 use crate::machine::Machine;
 use crate::types::{self, TypeConfig};
 
-/// Result of the check that a majority has followed a leader since a mark.
+/// Result of the check that a majority has answered requests that the leader sent after a [`Mark`].
 enum MajorityCheck {
     Passed,
     Pending,
@@ -34,7 +34,8 @@ impl<M: Machine> Group<M> {
     /// [`BarrierError::NotLeader`] if this replica does not lead, or waits for a disk that hangs;
     /// [`BarrierError::Unavailable`] if no majority answers in time.
     pub async fn barrier(&self) -> Result<(), BarrierError> {
-        // openraft answers nothing while it saves a vote, such as that for this replica's successor.
+        // While openraft saves a vote, for example the vote for this replica's successor, it answers no call. If
+        // the disk hangs then, the barrier would hang too, so the disk is watched meanwhile.
         let disk_hangs = async {
             loop {
                 self.inner.environment.clock.sleep(CHECK_PROGRESS_EVERY).await;
@@ -50,7 +51,8 @@ impl<M: Machine> Group<M> {
         }
     }
 
-    /// Completes once this replica follows another one, if it leads now. Otherwise never completes.
+    /// Returns a future that completes once another replica has replaced this one as the leader. It never completes
+    /// if this replica does not lead at the time of the call.
     pub fn is_succeeded(&self) -> impl Future<Output = ()> + Send + use<M> {
         let mut metrics = self.inner.raft.server_metrics();
         let leads = metrics.borrow_watched().state == ServerState::Leader;
@@ -73,9 +75,9 @@ impl<M: Machine> Group<M> {
     async fn confirm_and_apply(&self) -> Result<(), BarrierError> {
         let raft = &self.inner.raft;
         let clock = &self.inner.environment.clock;
-        let asked = clock.monotonic();
+        let started_at = clock.monotonic();
         let mark = self.inner.acks.mark();
-        // The reader may wait on a follower.
+        // The barrier may be for a read on a follower, so no follower's entries are held back any longer.
         self.inner.spare.release();
         let linearizer =
             self.scope(raft.get_read_linearizer(ReadPolicy::ReadIndex)).await.map_err(|error| match error {
@@ -86,7 +88,7 @@ impl<M: Machine> Group<M> {
                 RaftError::Fatal(fatal) => BarrierError::Stopped(stop_reason(&fatal)),
             })?;
         let term = types::entry_id(linearizer.read_log_id().log_id()).term;
-        let left = (asked + self.inner.quorum_timeout).saturating_sub(clock.monotonic());
+        let left = (started_at + self.inner.quorum_timeout).saturating_sub(clock.monotonic());
         clock.timeout(left, self.wait_for_majority(term, mark)).await.map_err(|_| BarrierError::Unavailable)??;
         let ready = self.scope(linearizer.await_ready(raft)).await;
         ready.map(drop).map_err(|fatal| BarrierError::Stopped(stop_reason(&fatal)))
@@ -133,9 +135,10 @@ impl<M: Machine> Group<M> {
         }
     }
 
-    /// Latest moment, `now` at most, at which a majority followed this replica as its leader.
-    /// `None` unless this replica leads and has applied everything that earlier leaders
-    /// acknowledged. `now` is a present or past moment of the node's monotonic clock.
+    /// Latest moment at which a majority is known to have followed this leader. The result is at most `now`, which
+    /// is a present or past moment of the node's monotonic clock.
+    ///
+    /// Returns `None` unless this replica leads and has applied everything that earlier leaders acknowledged.
     pub(crate) fn quorum_as_of(&self, now: Duration) -> Option<Duration> {
         let applied = self.inner.shared.last_applied()?;
         let metrics = self.inner.metrics.borrow_watched();
@@ -148,8 +151,8 @@ impl<M: Machine> Group<M> {
         as_of.filter(|_| self.holds_own_vote(applied.term))
     }
 
-    /// Upper bound of the time since a majority last followed this replica. See
-    /// `quorum_as_of`.
+    /// Upper bound of the time since a majority last followed this replica. Returns `None` unless this replica
+    /// leads and has applied an entry of its own term.
     pub fn majority_age(&self) -> Option<Duration> {
         let now = self.inner.environment.clock.monotonic();
         Some(now.saturating_sub(self.quorum_as_of(now)?))

@@ -1,4 +1,5 @@
-//! Writes the first entry of a new group, in the journal of each founder.
+//! Writes the first entry of a new group, in the journal of each founder. The founders are the group's first
+//! voters.
 //!
 //! ```text
 //!   journal of each founder     index 0, term 0: the founders vote

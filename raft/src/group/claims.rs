@@ -1,4 +1,6 @@
-//! A group's part in the [heartbeats between nodes](crate::peers::heartbeats). openraft takes no part in them.
+//! A group's part in the [heartbeats between nodes](crate::peers::heartbeats), which bypass openraft.
+//!
+//! A claim is the heartbeat of one leader for one follower. A beat is one tick of the node's heartbeat timer.
 //!
 //! ```text
 //!   leader    claim: "I lead in term 7, entry 90 is committed" ─▶ follower: is that still my vote?
@@ -42,12 +44,15 @@ pub(crate) struct PendingClaim {
     request: Request,
 }
 
-/// Lower bounds of a replica's progress, and its claims. With them, the beat of an idle replica reads little other memory.
+/// Cached values of a replica's progress, and its last claims. With many idle replicas, a beat that read the real
+/// values would miss the processor's cache for each replica.
 #[derive(Default)]
 pub(super) struct Seen {
+    /// Lower bound of the end of the applied log ([`Machine::reach`]).
     reach: AtomicU64,
+    /// Lower bound of the commit index that this follower knows.
     commit: AtomicU64,
-    /// End of the group's log at the last beat.
+    /// End of the group's log at the last call of [`Group::has_grown`].
     end: AtomicU64,
     claims: Mutex<LastClaims>,
 }
@@ -56,8 +61,9 @@ pub(super) struct Seen {
 #[derive(Default)]
 struct LastClaims {
     made_at: Duration,
-    /// They hold as long as openraft's metrics have this version.
+    /// Version of openraft's metrics from which the claims were made. The claims can be reused until it changes.
     version: u64,
+    /// Node of each follower, and the claim for that follower.
     to: SmallVec<[(NodeId, Claim); 2]>,
 }
 
@@ -69,8 +75,10 @@ impl PendingClaim {
 }
 
 impl<M: Machine> Group<M> {
-    /// Passes a claim for each follower to `send`, as a leader. Returns false if it cannot make any yet. `now` is a
-    /// present or past moment.
+    /// Passes a claim for each follower of this leader to `send`. `now` is a present or past moment.
+    ///
+    /// Returns false if no claims can be made yet, so that the caller has to send openraft's heartbeats instead.
+    /// Returns true without sending anything if the leader has stopped, hands over, or is deliberately silent.
     ///
     /// 1. It finds the last moment at which a majority followed, and checks its lease against that.
     /// 2. It reads the end of the log, which the claims report.
@@ -110,7 +118,8 @@ impl<M: Machine> Group<M> {
         true
     }
 
-    /// Time of the `last` claims, if every member has followed since. No majority has to be counted then.
+    /// Returns the time of the `last` claims if every follower has answered since then. That proves a majority
+    /// without counting one.
     fn accepted_by_all(&self, last: &LastClaims) -> Option<Duration> {
         let (_, first) = last.to.first()?;
         let term = Term::new(first.term);
@@ -119,7 +128,8 @@ impl<M: Machine> Group<M> {
         (are_accepted && self.holds_own_vote(term)).then_some(last.made_at)
     }
 
-    /// Returns `None` if openraft does not replicate to exactly the members.
+    /// Builds the claim for each follower from openraft's metrics. Returns `None` if this replica does not lead, or
+    /// openraft does not replicate to exactly the members.
     fn current_claims(&self) -> Option<SmallVec<[(NodeId, Claim); 2]>> {
         let metrics = self.inner.metrics.borrow_watched();
         let replication = metrics.replication.as_ref().filter(|_| metrics.state == ServerState::Leader)?;
@@ -145,14 +155,16 @@ impl<M: Machine> Group<M> {
         Some(claims.collect())
     }
 
-    /// Returns true if this replica follows the leader of `claim`. A majority did so at `majority_as_of` or later.
+    /// Accepts `claim` as a heartbeat, and returns true, if this replica follows its sender and has the entry that
+    /// it reports as committed. A majority has followed the sender at `majority_as_of` or later.
     pub(crate) fn accept_claim(&self, claim: &Claim, majority_as_of: Option<Duration>, now: Duration) -> bool {
         let claimed =
             journal::Vote { term: Term::new(claim.term), voted_for: Some(ReplicaId::new(claim.from)), committed: true };
         if self.inner.journal.vote(self.key()) != Some(claimed) {
             return false;
         }
-        // After a start, openraft has to learn of its leader first.
+        // A replica that has received no heartbeat since its start refuses the claim. The leader then sends a
+        // regular heartbeat, from which openraft learns who leads.
         if self.is_stopped() || self.last_heartbeat().is_none() || claim.from == claim.to {
             return false;
         }
@@ -201,7 +213,7 @@ impl<M: Machine> Group<M> {
         point!("commit-learned-from-a-claim");
         let commit = Some(types::log_id(commit));
         let notice = AppendEntriesRequest { vote, prev_log_id: commit, leader_commit: commit, entries: Vec::new() };
-        // If its queue is full, the next heartbeat tries again.
+        // If openraft's queue is full, the notice is dropped. The next claim repeats it.
         let _ = unconstrained(self.inner.raft.append_entries(notice)).now_or_never();
         true
     }

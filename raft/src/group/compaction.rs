@@ -1,4 +1,5 @@
-//! Compacts a replica's log, and restores rows that the key-value store has lost.
+//! Compacts a replica's Raft log, and restores rows that the key-value store has lost. Compaction here means a
+//! snapshot and a purge, and has nothing to do with the compaction of records by their keys.
 //!
 //! ```text
 //!   applied ─▶ snapshot in the journal ─▶ openraft knows the snapshot ─▶ purge
@@ -8,8 +9,9 @@
 //! the same on every replica. A replica that lacks purged entries receives the snapshot and all
 //! entries after it.
 //!
-//! A leader postpones a purge while it sends the entries. If it steps down meanwhile, openraft resumes only for a request
-//! with a higher index. So a leader keeps the last entry back for a second request.
+//! openraft postpones a leader's purge while the entries are being sent to a follower. If the leader steps down
+//! meanwhile, the purge resumes only after a request with a higher index. A leader therefore first requests the
+//! purge of all entries but the last. It requests the last one when that purge is done or it has stepped down.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +30,7 @@ use crate::types::TypeConfig;
 /// Pause after a failed compaction.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Applied entry up to which there is nothing to do; `None` while the task works.
+/// Last applied entry that the compaction task has finished processing; `None` while the task works.
 pub(super) type IdleAt = Arc<Mutex<Option<EntryId>>>;
 
 /// Compacts the log whenever that frees at least `step` bytes, until the replica stops.
@@ -51,19 +53,19 @@ pub(super) async fn run<M: Machine>(
     if let Some(compaction_point) = shared.unpurged() {
         scope(&environment, purge(raft.clone(), compaction_point)).await;
     }
-    let mut checked = None;
+    let mut checked_trigger = None;
     let mut kept_back = None;
     loop {
         *idle_at.lock() = None;
-        let seen = *applied.borrow();
+        let applied_at_start = *applied.borrow();
         if let Err(error) = shared.restore_rows().await {
             tracing::warn!(key = %shared.key(), %error, "cannot restore rows that the metadata store has lost; retrying");
             environment.clock.sleep(RETRY_DELAY).await;
             continue;
         }
         let trigger = shared.compaction_trigger();
-        if checked != Some(trigger) || M::COMPACTION_POINT == CompactionPoint::Applied {
-            checked = Some(trigger);
+        if checked_trigger != Some(trigger) || M::COMPACTION_POINT == CompactionPoint::Applied {
+            checked_trigger = Some(trigger);
             match shared.compact_if_due(step).await {
                 Ok(Some(compaction_point)) => {
                     purges.request(compaction_point.index, shared.purged());
@@ -73,7 +75,7 @@ pub(super) async fn run<M: Machine>(
                 // Nothing is lost: the entries stay until the next attempt.
                 Err(error) => {
                     tracing::warn!(key = %shared.key(), %error, "cannot compact a replica's log; retrying");
-                    checked = None;
+                    checked_trigger = None;
                     environment.clock.sleep(RETRY_DELAY).await;
                     if applied.has_changed().is_ok() {
                         continue;
@@ -82,7 +84,7 @@ pub(super) async fn run<M: Machine>(
                 }
             }
         }
-        *idle_at.lock() = seen;
+        *idle_at.lock() = applied_at_start;
         tokio::select! {
             biased;
             () = async { scope(&environment, finish_purge(raft.clone(), kept_back)).await }, if kept_back.is_some() => {

@@ -1,8 +1,7 @@
 //! Holds requests for a short time while a group elects its leader.
 //!
-//! A refused client backs off, often for longer than the election takes. The time counts once
-//! for each term, not for each request: a replica without a majority soon refuses at once, and
-//! clients try other nodes.
+//! A refused client backs off, often for longer than the election takes. The time limit applies once to each term,
+//! not to each request. A replica without a majority therefore soon refuses at once, and clients try other nodes.
 
 use std::time::Duration;
 
@@ -29,7 +28,8 @@ pub(super) struct LeaderWait {
 }
 
 impl LeaderWait {
-    /// Time for which a request may wait that finds no leader in `term`.
+    /// Returns the time for which a request that finds no leader in `term` may still wait. The first call in a term
+    /// starts that term's time limit.
     fn time_left(&mut self, term: u64, now: Duration) -> Duration {
         let until = match self.deadline {
             Some((held_in, until)) if held_in >= term => until,
@@ -91,7 +91,8 @@ impl<M: Machine> Group<M> {
     }
 }
 
-/// Keeps the time of a leader's last message from waking the watchers of the server metrics. Each append changes it.
+/// Makes openraft's server metrics wake their watchers only when the vote, the role, the leader or the membership
+/// changes. The metrics also hold the time of the leader's last message, which changes with each append.
 pub(super) fn wake_for_roles_only(raft: &Raft) {
     let mut last = None;
     raft.server_metrics().wake_only_if(move |metrics| {

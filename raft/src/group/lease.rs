@@ -1,7 +1,8 @@
 //! Keeps a live leader in office while openraft sees no messages.
 //!
-//! openraft's leases expire in a group that only exchanges [claims](super::claims). This module does their work.
-//! No guarantee depends on it, only the stability of leaders.
+//! A lease is the time after a leader's heartbeat in which its follower refuses to vote for another replica.
+//! openraft's own leases expire in a group that only exchanges [claims](super::claims), because openraft does not
+//! see these. This module keeps the leases instead. No guarantee depends on it, only the stability of leaders.
 //!
 //! | state | effect |
 //! |---|---|
@@ -11,11 +12,13 @@
 //! | it has asked in vain for two leases | it is silent to the followers that it reaches, and to the others half of the time |
 //! | a majority answers its heartbeats, but its entries do not arrive | it is silent to all, until they do |
 //!
-//! The silence lets its remaining followers vote. Otherwise a partition that cuts only some links could leave the
-//! group without a leader forever. The others may receive its heartbeats too, while their answers are lost or late.
+//! A silent leader sends no heartbeats, so that the leases of its remaining followers expire and they can vote.
+//! Otherwise a partition that cuts only some links could leave the group without a leader forever. Followers that
+//! seem unreachable need the silence too: they may receive the heartbeats while their answers are lost or late.
 //!
-//! The silence ends as soon as enough of the others answer to make a majority with those that it had reached. A leader
-//! that asks nobody cannot learn that, so that a delay which its followers tolerate must not start a silence.
+//! The silence ends as soon as enough of the unreachable followers answer to complete a majority. A leader that is
+//! silent to all cannot learn that. It therefore waits for two leases first, so that a delay which its followers
+//! tolerate starts no silence.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -53,13 +56,16 @@ enum Followed {
 /// Measures for how long a leader has had no news of its majority.
 #[derive(Default)]
 struct Unanswered {
+    /// The last moment at which a majority followed, as known at the previous beat.
     known: Option<Followed>,
     last_beat: Duration,
+    /// Time since `known` last changed.
     waited: Duration,
 }
 
 impl Unanswered {
-    /// Returns the wait so far. Most of a pause of this node does not count: it has asked nobody meanwhile.
+    /// Returns the time since `followed` last changed. One beat adds at most a quarter of the lease: if this node
+    /// was paused for longer, it sent no heartbeats that could have been answered.
     fn on_beat(&mut self, now: Duration, followed: Followed, lease: Duration) -> Duration {
         let passed = now.saturating_sub(self.last_beat).min(lease / 4);
         let is_news = self.known != Some(followed);
@@ -76,8 +82,8 @@ impl Lease {
     }
 }
 
-/// Ends the lease that openraft grants to the last leader of `replica` at its start. It would delay each wake-up by an
-/// election timeout, to protect reads that rely on a lease. Quipu has none.
+/// Ends the lease that openraft grants to the last known leader when `replica` starts. That lease would delay each
+/// wake-up of a group by an election timeout. It exists to protect reads that rely on a lease, and Quipu has none.
 pub(super) async fn end_at_start(raft: &Raft, replica: u64) {
     // The supervisor reports a replica that has stopped.
     let Ok(vote) = raft.with_raft_state(|state| *state.vote_ref()).await else { return };
@@ -87,8 +93,9 @@ pub(super) async fn end_at_start(raft: &Raft, replica: u64) {
     }
 }
 
-/// Returns the silence of a leader that has `waited` for its majority. After a first phase without one, the two kinds
-/// take turns. Each phase lasts for the lease of the followers, and for their longest election timeout.
+/// Returns the silence of a leader that has `waited` for its majority. The wait is divided into phases of two
+/// leases: one for the followers' lease to expire, and one for their longest election timeout. The first phase has
+/// no silence. Then [`Silence::ToAll`] and [`Silence::ToReached`] alternate.
 fn silence(waited: Duration, lease: Duration, majority_as_of: Option<Duration>) -> Option<Silence> {
     match waited.as_nanos() / (2 * lease).as_nanos() {
         0 => None,
@@ -98,7 +105,8 @@ fn silence(waited: Duration, lease: Duration, majority_as_of: Option<Duration>) 
 }
 
 impl<M: Machine> Group<M> {
-    /// Checks the majority of a leader at a beat. It has followed at `confirmed`, if that is known.
+    /// Updates this leader's wait for its majority at a beat, and returns the silence that is now in force.
+    /// `confirmed` is the last moment at which a majority followed, if the caller knows it.
     pub(super) fn check_quorum(&self, now: Duration, confirmed: Option<Duration>) -> Option<Silence> {
         let term = || self.inner.metrics.borrow_watched().current_term;
         let majority_as_of = confirmed.or_else(|| self.followed_at(now));
@@ -143,14 +151,15 @@ impl<M: Machine> Group<M> {
         }
     }
 
-    /// The refusal of a vote or a pre-vote, if the group has a live leader.
+    /// Returns the refusal of a vote or a pre-vote if the lease of the current leader still runs. Returns `None` if
+    /// openraft has to decide.
     pub(crate) fn refuse_for_lease(&self, request: &VoteRequest<TypeConfig>) -> Option<VoteResponse<TypeConfig>> {
         let held = self.inner.journal.replica(self.key())?;
         let vote = vote_of(&held.vote.filter(|vote| vote.committed)?);
+        let is_handed_over = request.leadership_transfer_from == Some(vote);
         // A leader that campaigns has given up its leadership.
-        if request.leadership_transfer_from == Some(vote)
-            || request.vote.leader_id.voted_for == vote.leader_id.voted_for
-        {
+        let is_from_leader = request.vote.leader_id.voted_for == vote.leader_id.voted_for;
+        if is_handed_over || is_from_leader {
             return None;
         }
         let now = self.inner.environment.clock.monotonic();
@@ -159,7 +168,9 @@ impl<M: Machine> Group<M> {
         (now < since + self.inner.quorum_timeout).then(|| VoteResponse::new(vote, held.last.map(types::log_id), false))
     }
 
-    /// Prepares a leader for a command. Needs no message: the accepted claims answer openraft's heartbeats.
+    /// Renews openraft's lease before a command if it is about to expire, because openraft refuses commands without
+    /// one. No message is sent: openraft's heartbeats are answered locally for the followers that have accepted a
+    /// claim.
     ///
     /// # Errors
     /// If no majority has followed within the lease.
@@ -171,7 +182,8 @@ impl<M: Machine> Group<M> {
             !is_alone && metrics.last_quorum_acked.is_some_and(|at| at.elapsed() > lease * 3 / 4)
         };
         let is_due = expires_soon(&self.inner.metrics.borrow_watched());
-        if !(is_due || self.lacks_majority()) || self.is_transferring() {
+        let needs_check = is_due || self.lacks_majority();
+        if !needs_check || self.is_transferring() {
             return Ok(());
         }
         let now = clock.monotonic();

@@ -112,6 +112,7 @@ struct Inner<M: Machine> {
     missed_beats: pacing::MissedBeats,
     /// Highest commit index in the heartbeats of leaders.
     reported_commit: AtomicU64,
+    /// Number of missed heartbeats after which the first follower campaigns.
     beats_until_election: u64,
     timers: Mutex<pacing::Timers>,
     slow_votes: Arc<SlowVotes>,
@@ -124,11 +125,12 @@ struct Inner<M: Machine> {
     lease: lease::Lease,
     readers: Readers,
     spare: Arc<SpareFollower>,
+    /// Cached progress and claims, for the node's heartbeats.
     seen: claims::Seen,
     leader_node: Mutex<pacing::LeaderNode>,
     leader_wait: Mutex<leader_wait::LeaderWait>,
     transfer: Mutex<Option<transfer::Transfer>>,
-    /// Longest wait for a majority.
+    /// Longest wait for a majority. It is also the length of a leader's lease.
     quorum_timeout: Duration,
     _supervisor: Task,
     compaction: Mutex<Option<Task>>,
@@ -401,7 +403,8 @@ impl<M: Machine> Group<M> {
             return;
         }
         let Some(applied) = self.inner.shared.last_applied() else { return };
-        // After a start, openraft takes the state in memory for a snapshot, and would ask for none.
+        // The snapshot is written here explicitly. After a start, openraft treats the state in memory as a
+        // snapshot, and would not request one.
         match self.inner.shared.compact_to(applied).await {
             Ok(_) => self.scope(compaction::purge(self.inner.raft.clone(), applied)).await,
             Err(error) => tracing::warn!(key = %self.inner.key, %error, "cannot write the snapshot that a purge needs"),
@@ -427,7 +430,7 @@ impl<M: Machine> Group<M> {
         self.stop_and_save().await;
     }
 
-    /// Returns false if the state was not saved.
+    /// Stops openraft and saves the machine's state. Returns false if the state was not saved.
     async fn stop_and_save(&self) -> bool {
         self.inner.spare.release();
         // This fails only if openraft's task has already ended.

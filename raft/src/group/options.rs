@@ -10,8 +10,8 @@ use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 pub struct GroupOptions {
     /// Interval between two heartbeats of a leader.
     pub heartbeat: Duration,
-    /// Followers that a node's heartbeats serve in one interval. With more, it sends only every second or third
-    /// heartbeat, unless a follower is read or late.
+    /// Number of followers to which a node sends heartbeats in one interval. A node with more followers sends each
+    /// of them only every second or third heartbeat, unless the follower has readers or is late.
     pub heartbeat_followers: usize,
     /// Shortest election timeout: time without a leader after which a follower campaigns.
     pub election_min: Duration,
@@ -23,9 +23,8 @@ pub struct GroupOptions {
     /// Largest size of the entries in one message to a follower, in bytes. A single larger
     /// entry is sent by itself.
     pub replication_bytes: u64,
-    /// Bytes of unneeded entries after which a new snapshot is written and the entries are
-    /// purged. The size of the last snapshot counts instead if it is larger than this and than
-    /// 1 MiB.
+    /// Bytes of unneeded entries after which a new snapshot is written and the entries are purged. If the last
+    /// snapshot is larger than both this value and 1 MiB, its size is the threshold instead.
     pub floor_step_bytes: u64,
 }
 
@@ -93,7 +92,8 @@ impl GroupOptions {
             enable_leader_restore: Some(false),
             // Never allowed: a replica that lost its disk comes back under another id.
             allow_log_reversion: Some(false),
-            // openraft would take an idle group for one without a majority: see `lease`.
+            // This probe would mistake an idle group for one without a majority, because openraft does not see
+            // claims. The module `lease` does the check instead.
             quorum_loss_probe_interval: None,
             // Snapshots are built on demand and purge nothing by themselves. Entries are purged
             // by explicit calls, up to the snapshot in the journal.

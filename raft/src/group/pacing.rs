@@ -1,8 +1,8 @@
 //! Replaces the timer of a healthy replica with the heartbeat of its node.
 //!
-//! openraft's own timers wake each replica by itself, and each group at
-//! another moment. A node instead calls [`Group::count_beat`] of all its replicas at once, so that
-//! their heartbeats share messages, and it decides which of them may campaign.
+//! openraft's own timers would wake each replica separately, at a different moment for each group. A node instead
+//! calls [`Group::count_beat`] of all its replicas at once, in each heartbeat interval. Such a tick is called a
+//! beat. The heartbeats of all groups then share messages, and the node decides which replicas may campaign.
 //!
 //! | [`Standing`] | openraft's timer | on a beat |
 //! |---|---|---|
@@ -10,9 +10,9 @@
 //! | following | off | nothing |
 //! | overdue | on, while the node allows it | nothing |
 //!
-//! From `lease + election_min` after a leader's last message on, one of its followers starts a pre-vote with each
-//! beat. openraft has not seen the claims, so that its timers may have expired long before. They stay off until each
-//! follower has had its turn.
+//! Once a leader has been silent for `election_max + election_min`, its followers take turns: with each beat, one
+//! of them starts a pre-vote. openraft's timers stay off until each follower has had its turn. openraft has not
+//! seen the claims, so its timers may have expired long before, and all followers would campaign at once.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,13 +32,12 @@ use crate::types::{self, AppendAnswer, RaftLogId, StoredMembership};
 /// Number of beats for which a follower is overdue before its earliest election.
 const TIMER_LEAD_BEATS: u64 = 2;
 
-/// Position of a replica at a beat.
+/// State of a replica at a beat, which decides what its node does for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
     /// Leads its group.
     Leading,
-    /// Has accepted a heartbeat of the node `leader` `missed` whole intervals ago. Without a leader,
-    /// it has just started.
+    /// Follows a leader, and is not yet close to its election timeout.
     Following {
         /// Node of the leader; `None` if the replica has accepted no heartbeat since its start.
         leader: Option<NodeId>,
@@ -57,11 +56,14 @@ pub enum Standing {
 /// State of openraft's timers for heartbeats and elections.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Timers {
+    /// True while openraft's timers do not run.
     are_off: bool,
+    /// True if the replica starts no election even when its timer expires.
     abstains: bool,
 }
 
-/// The last lookup of a leader's node. With many logs, each beat would miss the processor's cache for it.
+/// Caches the node of the leader. With many logs, looking it up in the membership would miss the processor's cache
+/// at each beat.
 #[derive(Default)]
 pub(super) struct LeaderNode(Option<Lookup>);
 
@@ -72,7 +74,7 @@ struct Lookup {
 }
 
 impl LeaderNode {
-    fn of(&mut self, leader: u64, members: &Arc<StoredMembership>) -> Option<NodeId> {
+    fn look_up(&mut self, leader: u64, members: &Arc<StoredMembership>) -> Option<NodeId> {
         if let Some(last) = &self.0
             && last.leader == leader
             && Arc::ptr_eq(&last.members, members)
@@ -112,7 +114,8 @@ impl MissedBeats {
         self.0.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Counts beats that were left out. If a heartbeat arrived among them, `since_heartbeat` have followed it.
+    /// Counts `beats` that the node has skipped. If a heartbeat arrived meanwhile, only the beats after it count,
+    /// and `since_heartbeat` returns their number.
     fn on_skipped(&self, beats: u64, since_heartbeat: impl Fn() -> u64) {
         let add = |missed| Some(if missed == 0 { beats.min(since_heartbeat()) } else { missed + beats });
         let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
@@ -131,7 +134,7 @@ impl GroupOptions {
         u64::try_from(beats).unwrap_or(u64::MAX)
     }
 
-    /// Number of beats after this one at which a follower is not overdue yet, if it has `missed` so many.
+    /// Number of further beats that a follower which has `missed` beats can miss without being overdue.
     pub fn beats_to_spare(&self, missed: u64) -> u64 {
         self.beats_until_election().saturating_sub(missed + TIMER_LEAD_BEATS + 1)
     }
@@ -158,7 +161,7 @@ impl<M: Machine> Group<M> {
         let metrics = self.inner.server_metrics.borrow_watched();
         let leads = metrics.state == ServerState::Leader;
         let leader =
-            metrics.current_leader.and_then(|id| self.inner.leader_node.lock().of(id, &metrics.membership_config));
+            metrics.current_leader.and_then(|id| self.inner.leader_node.lock().look_up(id, &metrics.membership_config));
         drop(metrics);
         // The leader of a replica that has just started may have stopped long ago.
         let followed = leader.filter(|_| !leads && self.last_heartbeat().is_some());
@@ -173,7 +176,7 @@ impl<M: Machine> Group<M> {
         Standing::Leading
     }
 
-    /// Makes up for the last `beats` calls of [`count_beat`](Self::count_beat), which were due in each `interval`.
+    /// Makes up for `beats` skipped calls of [`count_beat`](Self::count_beat). One was due in each `interval`.
     pub fn count_skipped_beats(&self, beats: u64, interval: Duration, now: Duration) {
         self.inner.missed_beats.on_skipped(beats, || {
             let silence = self.last_heartbeat().map_or(Duration::ZERO, |at| now.saturating_sub(at));
@@ -198,11 +201,12 @@ impl<M: Machine> Group<M> {
         self.inner.server_metrics.borrow_watched().membership_config.nodes().nth(1).is_none()
     }
 
-    /// Number of other members, if there are several, and the membership is not being changed.
+    /// Number of followers, if there are at least two, all members vote, and the membership is not being changed.
     pub(super) fn settled_followers(&self) -> Option<usize> {
         let metrics = self.inner.server_metrics.borrow_watched();
         let [voters] = &metrics.membership_config.membership().get_joint_config()[..] else { return None };
-        (voters.len() > 2 && voters.len() == metrics.membership_config.nodes().count()).then(|| voters.len() - 1)
+        let all_members_vote = voters.len() == metrics.membership_config.nodes().count();
+        (voters.len() > 2 && all_members_vote).then(|| voters.len() - 1)
     }
 
     /// Completes when the status may have changed since this call.
@@ -223,7 +227,8 @@ impl<M: Machine> Group<M> {
         let _ = unconstrained(self.inner.raft.trigger().heartbeat()).now_or_never();
     }
 
-    /// Lets this replica start elections until the next beat, or keeps it from that.
+    /// Allows or forbids elections by this replica until the next beat. If they are allowed and it is this
+    /// follower's turn, it starts a pre-vote now.
     pub fn allow_campaign(&self, is_allowed: bool) {
         let raft = &self.inner.raft;
         let is_allowed = is_allowed && !self.inner.slow_votes.are_awaited();
@@ -234,7 +239,9 @@ impl<M: Machine> Group<M> {
         }
     }
 
-    /// Campaigns in place of a follower of the same silent leader, whose log ends too early at `last`.
+    /// Reacts to the pre-vote of another follower whose log ends at `last`. If the leader is silent here too and
+    /// this replica's log is more up to date, the other follower cannot get its vote. This replica then campaigns
+    /// without waiting for its turn.
     pub(crate) fn on_pre_vote(&self, last: Option<&RaftLogId>) {
         let is_overdue =
             self.inner.missed_beats.counted() + 1 >= self.inner.beats_until_election && self.has_turns_left();
@@ -257,7 +264,7 @@ impl<M: Machine> Group<M> {
         let mut timers = self.inner.timers.lock();
         let before = *timers;
         change(&mut timers);
-        // Each call wakes openraft.
+        // Each call of `tick` or `elect` wakes openraft, so they are made only after a change.
         if *timers != before {
             let config = self.inner.raft.runtime_config();
             config.tick(!timers.are_off);
@@ -283,7 +290,7 @@ impl<M: Machine> Group<M> {
         is_next && self.last_heartbeat().is_some() && self.inner.journal.stalled().is_none()
     }
 
-    /// Counter that has to learn of each answer to a heartbeat.
+    /// Counter of missed beats. The caller reports each answer to a heartbeat or an append to it.
     pub(crate) fn missed_beats(&self) -> MissedBeats {
         self.inner.missed_beats.clone()
     }

@@ -1,8 +1,9 @@
 //! Free space on the disks of peers, as their answers to heartbeats report it.
 //!
-//! A trim is an entry behind all earlier appends, and a majority has to store them first. So a
-//! leader refuses appends while the voters with space are no majority. If they are one but lag, it waits
-//! for them: each commit without them takes the last room of a full follower.
+//! Only a trim frees space, and a trim is an entry: it commits only after a majority has stored all earlier
+//! appends. So a leader refuses appends while the voters with space are no majority. If they are a majority but
+//! lag, the leader waits for them. Otherwise each commit would use up the last room of a follower that is nearly
+//! full.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,8 +30,9 @@ struct Reports {
     clock: Arc<dyn Clock>,
     /// Age up to which a report shows that its node answers.
     max_age: Duration,
+    /// Monotonic time of each peer's last report, and the shortage that it reported, if any.
     last: Mutex<BTreeMap<NodeId, (Duration, Option<LowSpace>)>>,
-    /// True if any of them reports low space. Each append reads it.
+    /// True if any peer's last report shows low space. Each append reads this flag, without the lock.
     is_any_low: AtomicBool,
 }
 
@@ -66,8 +68,8 @@ impl PeerSpace {
         self.0.is_any_low.load(Ordering::Relaxed)
     }
 
-    /// A follower that lacks space, if `leader` has no majority without those that do, and without those
-    /// for which `keeps_up` is false.
+    /// Returns a follower that lacks space, if the usable voters are no majority. A voter is usable if it is
+    /// `leader`, or if it has lately reported enough space and `keeps_up`.
     pub fn needed_follower(
         &self,
         membership: &Membership,
@@ -75,18 +77,18 @@ impl PeerSpace {
         keeps_up: impl Fn(ReplicaId) -> bool,
     ) -> Option<(NodeId, LowSpace)> {
         for voters in &membership.voters {
-            let mut able = usize::from(voters.contains(&leader));
+            let mut usable = usize::from(voters.contains(&leader));
             let mut first_low = None;
             for &voter in voters.iter().filter(|voter| **voter != leader) {
                 let Some(&node) = membership.replicas.get(&voter) else { continue };
                 if self.has_space(node) && keeps_up(voter) {
-                    able += 1;
+                    usable += 1;
                 }
                 if first_low.is_none() {
                     first_low = self.low_space(node).map(|low| (node, low));
                 }
             }
-            if first_low.is_some() && able <= voters.len() / 2 {
+            if first_low.is_some() && usable <= voters.len() / 2 {
                 return first_low;
             }
         }

@@ -51,7 +51,8 @@ impl PendingPurge {
         Self { clock, requested: Mutex::default() }
     }
 
-    /// Requests that entries through `through` be purged. Those through `purged` already are.
+    /// Records that the entries through `through` are to be purged. The entries through `purged` already are. If an
+    /// earlier request is still pending, the followers' time to catch up does not start anew.
     pub(super) fn request(&self, through: Index, purged: Option<Index>) {
         let mut requested = self.requested.lock();
         let pending = requested.filter(|requested| purged < Some(requested.through));

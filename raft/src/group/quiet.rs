@@ -14,10 +14,13 @@ impl<M: Machine> Group<M> {
     pub fn quiet_at(&self) -> Option<EntryId> {
         let held = self.inner.journal.replica(self.inner.key)?;
         let is_stored = held.durable == held.last && *self.applied().borrow() == held.last;
-        // openraft never resumes a purge that it has postponed as a leader: see `unload`.
+        // A leader waits for its pending purge, because openraft would not resume it after a step-down. A replica
+        // that no longer leads is purged by `unload`.
         let will_purge = self.inner.shared.unpurged().is_some() && self.status().role == Role::Leader;
         let is_compacted = !self.is_compacting() && !will_purge;
-        held.last.filter(|last| is_stored && is_compacted && held.vote.is_some_and(|vote| vote.term == last.term))
+        let last = held.last?;
+        let is_of_current_term = held.vote.is_some_and(|vote| vote.term == last.term);
+        (is_stored && is_compacted && is_of_current_term).then_some(last)
     }
 
     /// True until the compaction has processed all applied entries.

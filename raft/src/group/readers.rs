@@ -12,9 +12,11 @@ const NEW_BEATS: u64 = 16;
 /// Counts the beats since the last read of one replica.
 #[derive(Default)]
 pub struct Readers {
+    /// Beats since the last read. Each [`WaitingReader`] holds a clone, so the reference count tells if any waits.
     beats: Arc<AtomicU64>,
     /// Beats that are left of [`NEW_BEATS`].
     new_for: AtomicU64,
+    /// True if the node itself reads the replica.
     is_internal: AtomicBool,
 }
 
@@ -24,6 +26,7 @@ pub struct WaitingReader {
 }
 
 impl Readers {
+    /// Records a read. The first one after a quiet period makes the readers count as new for some beats.
     pub fn on_read(&self) {
         if self.beats.swap(0, Ordering::Relaxed) >= EXPECTED_BEATS {
             self.new_for.store(NEW_BEATS, Ordering::Relaxed);
@@ -35,6 +38,7 @@ impl Readers {
         self.new_for.load(Ordering::Relaxed) > 0
     }
 
+    /// Records a read, and keeps the replica counting as read until the result is dropped.
     pub fn wait(&self) -> WaitingReader {
         self.on_read();
         WaitingReader { _beats: Arc::clone(&self.beats) }
@@ -42,6 +46,7 @@ impl Readers {
 
     pub(super) fn on_beat(&self) {
         let _ = self.new_for.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+        // The beats since the last read advance only while no reader waits.
         if Arc::strong_count(&self.beats) == 1 {
             self.beats.fetch_add(1, Ordering::Relaxed);
         }
@@ -52,10 +57,12 @@ impl Readers {
         self.is_internal.store(true, Ordering::Relaxed);
     }
 
+    /// True if a client has read the replica lately, or waits for it.
     pub(crate) fn include_clients(&self) -> bool {
         self.beats.load(Ordering::Relaxed) < EXPECTED_BEATS
     }
 
+    /// True if neither a client nor the node itself reads the replica.
     pub(crate) fn are_absent(&self) -> bool {
         !self.include_clients() && !self.is_internal.load(Ordering::Relaxed)
     }

@@ -97,7 +97,7 @@ impl<M: Machine> Group<M> {
         true
     }
 
-    /// The refusal of a pre-vote, if an election may still be waiting for a disk.
+    /// Returns the refusal of a pre-vote if an election may still be waiting for a disk.
     pub(crate) fn refuse_for_slow_votes(&self) -> Option<VoteResponse<TypeConfig>> {
         if !self.inner.slow_votes.are_awaited() {
             return None;

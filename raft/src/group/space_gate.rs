@@ -10,8 +10,8 @@
 //! | records | if the room for garbage collection remains |
 //! | records that the group cannot commit without this replica | if the room for small writes remains |
 //!
-//! Entries of the last kind were in flight when the leader began to refuse appends. Each later trim
-//! lies behind them.
+//! Entries of the last kind were in flight when the leader began to refuse appends. A later trim cannot commit
+//! before they do, so refusing them would keep the disk full forever.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,7 +56,9 @@ struct Refusals {
 }
 
 impl Refusals {
-    /// Records that uncommitted entries lack room. Returns true if the group needs them here.
+    /// Records that there is no room for uncommitted entries. Returns true if the group needs this replica to
+    /// commit them. That is assumed once the leader's commit index has stood still for `patience`, and then for as
+    /// long again.
     fn on_uncommitted(&mut self, committed: Option<u64>, now: Duration, patience: Duration) -> bool {
         match self.waiting {
             Some((before, since)) if before == committed => {
@@ -75,12 +77,12 @@ impl<M: Machine> Group<M> {
         &self.inner.space_gate
     }
 
-    /// True if this follower has no room for the entries through `index`, and has freed everything
-    /// that they trim.
+    /// True if this follower refuses records for lack of space, and has already freed everything that the leader
+    /// had trimmed when it applied the entry `index`.
     pub fn waits_for_space(&self, index: u64) -> bool {
         let SpaceGate { journal, refusals, .. } = &*self.inner.space_gate;
-        let knows = self.inner.shared.reported().is_some_and(|reported| reported.applied >= index);
-        journal.low_space().is_some() && refusals.lock().is_behind && knows && !self.is_compacting()
+        let knows_trims = self.inner.shared.reported().is_some_and(|reported| reported.applied >= index);
+        journal.low_space().is_some() && refusals.lock().is_behind && knows_trims && !self.is_compacting()
     }
 }
 
@@ -93,7 +95,8 @@ impl SpaceGate {
         &self.journal
     }
 
-    /// Checks a request. The replica must have processed all earlier ones.
+    /// Refuses an append whose records do not fit, by the table in the module's description. The replica must have
+    /// processed all earlier requests.
     pub(crate) fn check<M: Machine>(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), NoSpace> {
         let purged = self.journal.replica(self.key).and_then(|held| held.purged);
         let is_held = |id: &RaftLogId| {

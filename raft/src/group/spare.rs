@@ -5,12 +5,13 @@
 //!   spare follower    1 ········· 2-4 ······· 5-7
 //! ```
 //!
-//! A small append costs a follower as much as one with several entries. The follower that acknowledges an entry last
-//! pauses. It resumes together with a later entry, so that the followers compete again. It resumes at once if a commit
-//! is late, or if a client begins to read a follower.
+//! A small append costs a follower as much as one with several entries. So the follower that acknowledges an entry
+//! last pauses: the leader holds back its entries, and later sends them in one append. The pause ends when a new
+//! entry is proposed, so that the followers race for that entry and the slower one pauses next. It ends at once if
+//! a commit is late, or if a client begins to read a follower.
 //!
-//! During a pause, the leader's own fsync wakes no task. openraft learns of it with the answer of a follower, before
-//! which it could commit nothing.
+//! During a pause, the leader's own fsync is not reported to openraft until a follower answers. That saves a
+//! wake-up, and openraft could commit nothing before that answer.
 //!
 //! # Invariant
 //! At most one follower pauses, and no entry is withheld from it for longer than [`MAX_LAG`].
@@ -24,25 +25,26 @@ use tokio::sync::Notify;
 
 use crate::log_store::{FlushGate, FlushReport};
 
-/// A log is busy if its next entry follows a commit within this window, or within so many times the wait of that entry's
-/// appends in their queue.
+/// A log is busy if its next entry is proposed within a window after the last commit. This is the shortest window.
 const MIN_WINDOW: Duration = Duration::from_millis(16);
+/// The window is this multiple of the time for which the entry's appends have waited in their queue.
 const WINDOW_PER_WAIT: u32 = 32;
-/// An entry may be withheld for so many windows, up to [`LONG_LAG`].
+/// Number of windows for which an entry may be withheld.
 const LAG_PER_WINDOW: u32 = 4;
+/// Usual upper limit of the time for which an entry is withheld.
 const LONG_LAG: Duration = Duration::from_secs(1);
-/// That limit grows to so many gaps between two entries, up to [`MAX_LAG`]. Otherwise entries would cost the most when
-/// their turns are rarest, and a node with a backlog would keep it.
+/// The limit grows to this multiple of the gap between two entries, up to [`MAX_LAG`]. On an overloaded node the
+/// gaps are long. With a fixed limit, its entries would no longer share appends, and its backlog would stay.
 const LAG_PER_GAP: u32 = 4;
 const MAX_LAG: Duration = Duration::from_secs(4);
-/// The limit grows only for entries below this size.
-/// Larger ones of many logs would leave the tail cache, and all be due after an overload.
+/// The limit grows only for entries below this size. Larger entries of many logs would drop out of the journal's
+/// tail cache while they are withheld, and would all have to be sent at once after an overload.
 const TINY_BYTES: u64 = 8 << 10;
-/// A commit is late after so many times the usual delay, within these bounds.
+/// A commit is late after this multiple of the usual commit delay, clamped to the two bounds below.
 const PATIENCE_PER_DELAY: u32 = 4;
 const MIN_PATIENCE: Duration = Duration::from_millis(3);
 const MAX_PATIENCE: Duration = Duration::from_millis(200);
-/// A larger append is worth its cost.
+/// An entry of this size or more is never withheld: the fixed cost of its append hardly matters.
 const SMALL_BYTES: u64 = 256 << 10;
 /// Size of the withheld entries that ends a pause. With one more small entry, they still fit into one append.
 const MAX_WITHHELD_BYTES: u64 = 768 << 10;
@@ -68,7 +70,7 @@ pub(super) struct NextEntry {
 #[derive(Default)]
 struct Pace {
     last_entry: Option<NextEntry>,
-    /// Time for which that entry may be withheld.
+    /// Time for which `last_entry` may be withheld.
     lag: Duration,
     /// Moving average of the time from a proposal to its commit.
     delay: Duration,
@@ -76,12 +78,13 @@ struct Pace {
     is_busy: bool,
     /// Last index that each follower has acknowledged.
     matched: Vec<(ReplicaId, u64)>,
-    /// Entries up to this index say nothing about the speed of the followers.
+    /// Highest index that may have been withheld in the last pause. Answers up to it do not show which follower is
+    /// slower.
     withheld_through: u64,
     pause: Option<Pause>,
     /// Last index on this replica's stable storage.
     flushed: u64,
-    /// Empty without a pause.
+    /// Reports of this replica's fsyncs that openraft has not received yet. Empty without a pause.
     flushes: Vec<FlushReport>,
 }
 
@@ -101,6 +104,7 @@ impl NextEntry {
         if self.bytes < TINY_BYTES { MAX_LAG } else { LONG_LAG }
     }
 
+    /// Time for which this entry may be withheld, if it follows the previous entry after `gap`.
     fn lag(&self, gap: Duration) -> Duration {
         gap.saturating_mul(LAG_PER_GAP).clamp(LONG_LAG, self.max_lag()).min(self.window() * LAG_PER_WINDOW)
     }
@@ -120,7 +124,8 @@ impl Pace {
         self.lag = entry.lag(gap);
         self.is_busy = gap < self.lag.min(self.delay + entry.window()) && entry.bytes < SMALL_BYTES;
         let Some(pause) = &mut self.pause else { return false };
-        // The stream may already sleep until then, so an earlier end would not reach it.
+        // The paused stream may already sleep until `pause.until`, which is too late for this entry. An earlier
+        // deadline would not wake the stream, so the pause ends.
         if pause.until > entry.now + entry.max_lag() {
             return true;
         }
@@ -128,7 +133,9 @@ impl Pace {
             pause.until = entry.now + self.lag;
         }
         pause.withheld_bytes += entry.bytes.max(1);
-        !self.is_busy || entry.now + gap >= pause.until || pause.withheld_bytes >= MAX_WITHHELD_BYTES
+        let next_entry_is_too_late = entry.now + gap >= pause.until;
+        let fills_an_append = pause.withheld_bytes >= MAX_WITHHELD_BYTES;
+        !self.is_busy || next_entry_is_too_late || fills_an_append
     }
 
     /// Returns true if `follower` is the last one to acknowledge a new entry.
@@ -154,12 +161,14 @@ impl SpareFollower {
     /// Records that an entry was committed `delay` after its proposal.
     pub fn on_commit(&self, delay: Duration) {
         let mut pace = self.pace.lock();
-        // It falls faster than it rises, so that one slow commit hardly delays the next.
+        // The average falls faster than it rises, so that one slow commit hardly raises the time after which the
+        // next one counts as late.
         pace.delay =
             if delay < pace.delay { (pace.delay + delay) / 2 } else { (pace.delay * 3 + delay.min(MAX_PATIENCE)) / 4 };
     }
 
-    /// Records an answer of `follower`. Only one that is `unread` may pause.
+    /// Records that `follower` has acknowledged the entries through `index`, and pauses it if it was the slowest. A
+    /// follower with readers never pauses.
     pub(crate) fn on_acknowledged(&self, follower: ReplicaId, index: u64, is_unread: bool) {
         let mut pace = self.pace.lock();
         pace.report_flushes();
@@ -211,7 +220,9 @@ impl FlushGate for SpareFollower {
         let mut pace = self.pace.lock();
         pace.flushes.push(report);
         let before = std::mem::replace(&mut pace.flushed, index);
-        if pace.pause.is_none() || pace.matched.iter().any(|(_, matched)| *matched > before) {
+        let follower_is_ahead = pace.matched.iter().any(|(_, matched)| *matched > before);
+        // If a follower already has the entries, their commit waits only for this report.
+        if pace.pause.is_none() || follower_is_ahead {
             pace.report_flushes();
         }
     }

@@ -39,11 +39,14 @@ pub struct Staleness {
 pub(super) struct StalenessTracker {
     /// Number of the next stamp.
     next: u64,
+    /// The latest stamps, oldest first, each with the moment at which it was first given out.
     stamps: VecDeque<(u64, Duration)>,
     /// Log ends that are not applied here yet, each with the moment as of which the state is
     /// complete once the end is applied.
     pending: VecDeque<(u64, Duration)>,
+    /// Everything that was acknowledged anywhere before this moment is applied here.
     as_of: Option<Duration>,
+    /// Highest log end that a leader has reported.
     furthest: u64,
     last_heartbeat: Option<Duration>,
 }
@@ -97,6 +100,8 @@ impl StalenessTracker {
         self.on_report(end, as_of, reach);
     }
 
+    /// Records a leader's report that everything acknowledged until `as_of` is below `end`. The report takes effect
+    /// once this replica has applied its log up to `end`.
     fn on_report(&mut self, end: u64, as_of: Option<Duration>, reach: u64) {
         self.settle(reach);
         self.furthest = self.furthest.max(end);
@@ -106,7 +111,7 @@ impl StalenessTracker {
             return;
         }
         if self.pending.len() == PENDING {
-            // The oldest ones are applied first.
+            // The newest report is replaced, because the older ones will be reached sooner.
             self.pending.pop_back();
         }
         self.pending.push_back((end, as_of));

@@ -11,7 +11,7 @@ use quipu_protocol::ReplicaId;
 
 use crate::types::{RaftLogId, Vote};
 
-/// State of a replica that decides an election.
+/// The parts of a replica's state that decide who can win an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ElectionState {
     /// Newest vote of the replica.

@@ -1,7 +1,7 @@
 //! Transfers a leadership, and repeats the request until another replica leads.
 //!
-//! From the request on, openraft's leader accepts no commands and sends no heartbeats. If the request is lost,
-//! unused followers fall asleep. Nothing but its repetition would wake them.
+//! Once a transfer has begun, openraft's leader accepts no commands and sends no heartbeats. If the request to the
+//! successor is lost, idle followers go to sleep instead of campaigning, and only a repeated request wakes them.
 
 use futures_util::FutureExt as _;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -15,7 +15,7 @@ use crate::machine::Machine;
 pub(super) struct Transfer {
     term: u64,
     to: ReplicaId,
-    /// Beats since then.
+    /// Number of beats since the transfer began.
     beats: u64,
 }
 

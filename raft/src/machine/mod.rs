@@ -9,14 +9,14 @@
 //!
 //! [`Machine`] is the deterministic part, [`MachineStore`] the part that openraft calls.
 //!
-//! A **snapshot** is the encoded state of a machine as of an entry, without its rows. A replica has
-//! two:
+//! A **snapshot** is the encoded state of a machine as of an entry, without its rows. **Rows** are the parts of the
+//! state that grow with the log and are looked up by key. A replica has two snapshots:
 //!
-//! - One in the journal, at the **compaction point** ([`CompactionPoint`]). Replicas that lack
-//!   purged entries receive it. openraft by default takes a snapshot of the last applied entry.
-//!   That of a log is as of the last entry before the first retained record instead.
-//! - A newer one in Kv, with the rows: the **saved state**. Kv is a cache. If it loses its data, the
-//!   journal is applied again, starting with the snapshot there.
+//! - One in the journal, at the **compaction point** ([`CompactionPoint`]). Replicas that lack purged entries
+//!   receive it. The snapshot of a log is as of the last entry before the first retained record. The snapshot of
+//!   any other group is as of the last applied entry, as usual in openraft.
+//! - A newer one in Kv, the key-value store, with the rows: the **saved state**. Kv is a cache. If it loses its
+//!   data, the journal is applied again, starting with the snapshot there.
 //!
 //! Invariants:
 //! - RocksDB reflects only entries that this node has fsynced, even if a majority of others committed them earlier.
@@ -118,8 +118,10 @@ pub trait Machine: Sized + Send + Sync + 'static {
         0
     }
 
-    /// Returns another value whenever more entries may have become purgeable. Only called for
-    /// [`CompactionPoint::Trimmed`].
+    /// Returns a value that changes whenever more entries may have become purgeable. It is only compared with
+    /// earlier results, and only matters for [`CompactionPoint::Trimmed`].
+    ///
+    /// This concerns snapshots and purges of the Raft log, and not the compaction of records by their keys.
     fn compaction_trigger(&self) -> (u64, u64) {
         (0, 0)
     }
@@ -131,15 +133,17 @@ pub trait Machine: Sized + Send + Sync + 'static {
         false
     }
 
-    /// Data that the group still needs, for a follower that has no space for its entries. The
-    /// caller sets `applied`.
+    /// Describes the data that the group still needs. A follower without space for new entries receives this, and
+    /// frees the rest. The caller sets the field `applied`.
     fn still_needed(&self) -> Option<peer::Retained> {
         None
     }
 
-    /// Applied entries of replica `key` that can be purged; `None` if unchanged. A later entry is
-    /// known to move the log's start to `start`, or that is 0. Only called for
-    /// [`CompactionPoint::Trimmed`].
+    /// Returns the applied entries of replica `key` that can be purged; `None` if the compaction point cannot
+    /// advance. Only called for [`CompactionPoint::Trimmed`].
+    ///
+    /// Records before the offset `start` are not needed in the journal, even if this machine has not applied their
+    /// trim: a leader has reported the trim, or they are archived. `start` is 0 if neither is the case.
     ///
     /// # Errors
     /// When the rows in `kv` cannot be read.
@@ -148,9 +152,9 @@ pub trait Machine: Sized + Send + Sync + 'static {
         Ok(None)
     }
 
-    /// Called once the replica is compacted to the entry of `snapshot`: it has no entries up to
-    /// there any more. That is not part of the state, which is equal on all replicas. Returns the
-    /// keys of rows that are obsolete.
+    /// Called once the replica's compaction point has moved to the entry of `snapshot`. The compaction point
+    /// differs between replicas, so it must not affect the replicated state. Returns the key ranges of the rows
+    /// that are obsolete.
     ///
     /// # Errors
     /// When this version cannot read `snapshot`.

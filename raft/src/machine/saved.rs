@@ -49,7 +49,8 @@ fn state_key(key: ReplicaKey) -> [u8; 16] {
 }
 
 impl SavedState {
-    /// Loads the saved state of `key`, if there is one.
+    /// Loads the saved state of `key`, if there is one. The outer error is a failure of Kv, and the inner one a
+    /// state that cannot be decoded.
     pub(crate) fn load(kv: &dyn Kv, key: ReplicaKey) -> Result<Result<Option<Self>, MachineError>, KvError> {
         let value = kv.get(Space::State, &state_key(key))?;
         Ok(value.map(Self::decode).transpose())
@@ -122,6 +123,7 @@ pub fn keys(kv: &dyn Kv) -> Result<Vec<ReplicaKey>, KvError> {
     let end = [0xff; 17];
     let mut start = Vec::new();
     let mut keys = Vec::new();
+    // Each page continues at the smallest key after the last one, which is that key with a zero byte appended.
     loop {
         let page = kv.scan(Space::State, &start, &end, STATES)?;
         keys.extend(page.iter().filter_map(|(key, _)| read_state_key(key)));

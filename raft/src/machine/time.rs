@@ -11,10 +11,10 @@
 //!
 //!   time += min(stamp - last stamp, steady)
 //!
-//! Therefore a clock that is set a year ahead and back again changes no expiry, neither meanwhile
-//! nor afterwards. The price: time without a leader does not count, because it cannot be distinguished
-//! from a clock that is ahead. A group's time begins at the first stamp, and is behind the clock
-//! by all that did not count.
+//! Therefore a clock that is set a year ahead and back again changes no expiry, neither meanwhile nor afterwards.
+//! The price is that time without a leader does not count, because it cannot be distinguished from a clock that is
+//! ahead. A group's time begins at the first stamp. From then on, it lags behind the clock by the sum of all time
+//! that did not count.
 //!
 //! # Invariant
 //! The time never decreases. One entry advances it by no more than its leader has been running.
@@ -23,15 +23,16 @@ use quipu_protocol::Timestamp;
 
 use crate::clocks::Stamp;
 
-/// A clock that is further behind the last stamp was set back: time counts from its new value on.
-/// The clocks of two healthy leaders differ by less. In milliseconds; part of the format.
+/// A stamp that is more than this many milliseconds behind the last one means that the clock was set back. Time is
+/// then measured from the new stamp. The clocks of two healthy leaders differ by less. The value is part of the
+/// stored format.
 const PUT_BACK_MS: i64 = 60_000;
 
 /// The time of one group; the default is that of a group without commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupTime {
     now: Timestamp,
-    /// Reference for the next stamp.
+    /// Stamp from which the next entry's advance is measured.
     last_stamp: Timestamp,
 }
 

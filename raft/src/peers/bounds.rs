@@ -26,7 +26,7 @@ pub(crate) const MAX_CALLS: usize = 8192;
 /// Largest number of requests of one stream that a receiver processes at the same time. It
 /// stops reading until there are fewer.
 pub(crate) const MAX_HANDLED: usize = 1024;
-/// Largest total size of these requests, in bytes. See [`MAX_HANDLED`].
+/// Largest total size of the requests of one stream that a receiver processes at the same time, in bytes.
 pub(crate) const MAX_HANDLED_BYTES: usize = MAX_UNFINISHED_BYTES;
 
 /// Largest number of append lanes of one stream: one for each pair of replicas, and those of
@@ -39,7 +39,8 @@ pub(crate) const MAX_CLAIMS: usize = 65_536;
 
 /// Largest number of appends of one group that are in flight to one replica.
 pub(crate) const MAX_APPENDS_IN_FLIGHT: usize = 64;
-/// Largest total size of these appends, in bytes. A single larger append is sent by itself.
+/// Largest total size of the appends of one group that are in flight to one replica, in bytes. A single larger
+/// append is sent by itself.
 pub const MAX_APPEND_BYTES_IN_FLIGHT: usize = 8 << 20;
 
 /// Size of an entry for [`MAX_APPEND_BYTES_IN_FLIGHT`], in bytes.
@@ -50,10 +51,10 @@ pub(crate) fn payload_bytes(entry: &<TypeConfig as RaftTypeConfig>::Entry) -> us
     }
 }
 
-/// Largest number of pieces that are passed to a connection at once.
+/// Largest number of pieces in a bundle, which is passed to a connection at once.
 pub(crate) const MAX_BUNDLE_PIECES: usize = 1024;
 
-/// Number of such bundles that can wait between a stream's task and the network.
+/// Number of bundles that can wait between a stream's task and the network.
 pub(crate) const STREAM_QUEUE: usize = 4;
 
 /// Longest time to open a stream, including the peer's introduction.
@@ -69,8 +70,8 @@ pub(crate) const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// it is refused.
 pub(crate) const UNKNOWN_GROUP_WAIT: Duration = Duration::from_millis(500);
 
-/// Longest time for which a candidate waits for a voter that is still saving its vote. The vote may wait for one commit
-/// before its own.
+/// Longest time for which a candidate waits for a voter that is still saving its vote. It allows for two slow
+/// commits of the voter's journal: the one in progress, and the one with the vote.
 pub(crate) const MAX_VOTE_WAIT: Duration = quipu_storage::journal::STALLED_AFTER.saturating_mul(2);
 
 /// Largest number of connections that are kept for unary calls.
@@ -78,7 +79,7 @@ pub(crate) const MAX_CHANNELS: usize = 1024;
 
 /// Largest number of connections that a node relays for others. Two nodes need up to eight.
 pub(crate) const MAX_RELAYED: usize = 256;
-/// Largest part of such a connection that travels in one message, in bytes.
+/// Largest part of a relayed connection's data that travels in one message, in bytes.
 pub(crate) const RELAYED_BYTES: usize = 64 << 10;
 
 /// Largest number of nodes whose starts are recorded.

@@ -18,7 +18,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Unused time that a late copy may make up for. Timers are late by about a millisecond.
 const MAX_CREDIT: Duration = Duration::from_millis(2);
 
-/// Shared by all copies of a node.
+/// Rate limits that all copies of a node share.
 #[derive(Default)]
 pub struct CopyPace(Mutex<State>);
 
@@ -51,11 +51,13 @@ impl CopyPace {
         self.0.lock().busy_until = now + BUSY_FOR;
     }
 
+    /// True if a client has appended to a log of this node within the last second.
     pub fn is_busy(&self, now: Duration) -> bool {
         now < self.0.lock().busy_until
     }
 
-    /// Waits until `bytes` may be copied. `is_peer_busy` returns `None` once they need not wait any more.
+    /// Waits until `bytes` may be copied. `is_peer_busy` reports if the receiving node is busy. It returns `None`
+    /// to end the wait without a charge.
     pub async fn admit(&self, clock: &dyn Clock, bytes: u64, is_peer_busy: impl Fn() -> Option<bool>) {
         while let Some(is_busy) = is_peer_busy() {
             let Err(wait) = self.charge(clock.monotonic(), bytes, is_busy) else { return };

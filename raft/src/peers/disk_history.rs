@@ -69,6 +69,7 @@ struct NodeHistory {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Start {
     count: BootCount,
+    /// Random number that identifies this start; 0 if unknown.
     boot: u64,
 }
 
@@ -76,6 +77,7 @@ struct Start {
 struct ReportedJournal {
     /// Start in which `commit` was reported.
     boot_count: BootCount,
+    /// Short form of [`Start::boot`] of that start.
     boot_tag: u16,
     /// Number of the last commit on stable storage.
     commit: Arc<AtomicU64>,
@@ -109,7 +111,7 @@ pub struct DiskReports {
 pub(crate) struct LostCommits {
     commit: u64,
     held: u64,
-    /// [`Start::boot`] of the peer that lacks it.
+    /// [`Start::boot`] of the peer that lacks the commit.
     pub(super) boot: u64,
 }
 
@@ -123,26 +125,25 @@ impl DiskReports {
     /// storage. 0 means that the peer does not report it.
     ///
     /// # Errors
-    /// If the journal had a later commit before this node started. A message that was sent
-    /// before that cannot arrive now.
+    /// If `commit` is lower than the one that this node had saved for the peer before this node started. A delayed
+    /// message cannot explain that, because no connection survives this node's start.
     pub(crate) fn receive(&self, commit: u64, now: Duration) -> Result<(), LostCommits> {
         if commit != 0 && commit < self.recalled {
             return Err(LostCommits { commit, held: self.recalled, boot: self.boot });
         }
-        self.note(commit, now);
+        self.record(commit, now);
         Ok(())
     }
 
-    fn note(&self, commit: u64, now: Duration) {
+    fn record(&self, commit: u64, now: Duration) {
         self.last_message.fetch_max(micros(now), Ordering::Relaxed);
         if self.commit.fetch_max(commit, Ordering::Relaxed) < commit {
             self.reported.notify_one();
         }
     }
 
-    /// Checks that the disk was not replaced or started again since. If it was started again and
-    /// the peer still runs, one of the two processes runs on a copy, and both act for the same
-    /// replicas.
+    /// Fails if the peer's disk was replaced or started again after this peer was admitted. If the disk was started
+    /// again and the peer still sends, one of the two processes runs on a copy, and both act for the same replicas.
     pub(crate) fn check_start(&self) -> Result<(), LaterStart> {
         if self.newest_boot.load(Ordering::Relaxed) == self.boot { Ok(()) } else { Err(LaterStart) }
     }
@@ -171,7 +172,7 @@ impl DiskHistory {
         }
         self.record_start(from)?;
         let boot_count = BootCount::new(from.boot_count);
-        let begun = from.starts.iter().find(|start| start.boot_count == from.boot_count);
+        let current_start = from.starts.iter().find(|start| start.boot_count == from.boot_count);
         let journal = self.journals.entry(Incarnation::new(from.incarnation)).or_insert_with(|| ReportedJournal {
             boot_count,
             boot_tag: 0,
@@ -193,7 +194,7 @@ impl DiskHistory {
             boot: from.boot,
         };
         // The disk may have reported a later commit in the same start.
-        reports.note(begun.map_or(0, |start| start.journal_commit), now);
+        reports.record(current_start.map_or(0, |start| start.journal_commit), now);
         Ok(reports)
     }
 
@@ -224,7 +225,7 @@ impl DiskHistory {
 
     /// Checks a node's disk against its recorded starts and commits.
     pub(crate) fn check(&self, from: &Introduction) -> Result<(), Refusal> {
-        let older = |message: String| Err(refusal(refusal::Reason::OlderDisk, message));
+        let refuse_as_older = |message: String| Err(refusal(refusal::Reason::OlderDisk, message));
         let node = NodeId::new(from.node);
         let incarnation = Incarnation::new(from.incarnation);
         let Some(remembered) = self.nodes.get(&node) else { return self.check_journal(from) };
@@ -232,19 +233,22 @@ impl DiskHistory {
             return Err(refusal(refusal::Reason::Removed, format!("node {node} was removed from the cluster")));
         }
         if remembered.retired.contains(&incarnation) {
-            return older(format!("node {node} has another disk now"));
+            return refuse_as_older(format!("node {node} has another disk now"));
         }
         if remembered.reverted.contains(&incarnation) {
-            return older(format!("node {node}'s disk lacks entries that it acknowledged: it is an old copy"));
+            return refuse_as_older(format!(
+                "node {node}'s disk lacks entries that it acknowledged: it is an old copy"
+            ));
         }
         if let Some(known) = remembered.starts.get(&incarnation) {
             let count = BootCount::new(from.boot_count);
-            let same_number = from.starts.iter().find(|start| start.boot_count == known.count.get());
-            let other_boot = |boot: u64| known.boot != 0 && known.boot != boot;
-            let another = (known.count == count && other_boot(from.boot))
-                || same_number.is_some_and(|start| other_boot(start.boot));
-            if known.count > count || another {
-                return older(format!(
+            let recorded_start = from.starts.iter().find(|start| start.boot_count == known.count.get());
+            let is_other_boot = |boot: u64| known.boot != 0 && known.boot != boot;
+            // Two different starts with the same number show that the disk was copied.
+            let has_diverged = (known.count == count && is_other_boot(from.boot))
+                || recorded_start.is_some_and(|start| is_other_boot(start.boot));
+            if known.count > count || has_diverged {
+                return refuse_as_older(format!(
                     "node {node}'s disk was started {} times, and this is start {count}: an old copy",
                     known.count
                 ));
@@ -259,13 +263,13 @@ impl DiskHistory {
         self.check_boot_count(from)?;
         let Some(journal) = self.journals.get(&Incarnation::new(from.incarnation)) else { return Ok(()) };
         let held = journal.commit.load(Ordering::Relaxed);
-        let later = from.starts.iter().filter(|start| {
-            // The start of a copy can have the number of the one that reported the commit.
+        let later_starts = from.starts.iter().filter(|start| {
+            // A copy of the disk can have a start with the same number as the start that reported the commit.
             let is_of_a_copy =
                 start.boot_count == journal.boot_count.get() && PeerCommit::tag(start.boot) != journal.boot_tag;
             start.boot_count > journal.boot_count.get() || is_of_a_copy
         });
-        match later.map(|start| start.journal_commit).find(|commit| *commit < held) {
+        match later_starts.map(|start| start.journal_commit).find(|commit| *commit < held) {
             None => Ok(()),
             Some(found) => Err(refusal(
                 refusal::Reason::OlderDisk,
@@ -278,8 +282,8 @@ impl DiskHistory {
         }
     }
 
-    /// Checks the number of starts against this node's own journal, which is known before the
-    /// catalog.
+    /// Refuses a disk that reports fewer starts than this node's own journal has saved for it. That record is
+    /// available even before the catalog is loaded.
     fn check_boot_count(&self, from: &Introduction) -> Result<(), Refusal> {
         let known = self.journals.get(&Incarnation::new(from.incarnation)).map(|journal| journal.boot_count);
         match known.filter(|known| known.get() > from.boot_count) {
@@ -329,6 +333,7 @@ impl DiskHistory {
         self.nodes.entry(node).or_default().removed.extend(disks);
     }
 
+    /// Refuses the `disks` of `node` from now on, and forgets their starts and commits.
     fn retire(&mut self, node: NodeId, disks: &BTreeSet<Incarnation>) {
         let remembered = self.nodes.entry(node).or_default();
         remembered.retired.extend(disks);
@@ -371,7 +376,7 @@ impl DiskHistory {
         disks.filter_map(|disk| Some(self.journals.get(disk)?.commit.load(Ordering::Relaxed))).max()
     }
 
-    /// Commits that were reported since the last call.
+    /// Returns the commits that were reported since the last call, and marks them as saved.
     pub(crate) fn unsaved(&mut self) -> Vec<(Incarnation, PeerCommit)> {
         let mut unsaved = Vec::new();
         for (disk, journal) in &mut self.journals {

@@ -104,7 +104,8 @@ pub struct Peers {
     /// Connections for unary calls, by address, each with the node that it is for.
     channels: Mutex<BTreeMap<String, (Option<NodeId>, Channel)>>,
     registry: Registry,
-    /// Number of the next stream of appends. A replica that starts again repeats none.
+    /// Number of the next pipeline of appends. It is counted for the whole node, so that a replica that starts
+    /// again reuses no number.
     next_pipeline: AtomicU64,
     /// Streams that peers have opened to this node.
     served: load::ServedStreams,
@@ -114,7 +115,7 @@ pub struct Peers {
     is_closed: watch::Sender<bool>,
     /// The peer that refused this node's disk, and why.
     disk_refused: watch::Sender<Option<(NodeId, Refusal)>>,
-    /// First member of a cluster that has called while this node had none.
+    /// The first member of any cluster that called this node before it had joined one.
     first_caller: SetOnce<Introduction>,
 }
 
@@ -207,9 +208,9 @@ impl Peers {
         self.clock.record(node, seen.peer, Source::Direct);
         let me = self.node();
         let addresses = self.addresses.read();
-        for (other, sight) in seen.others {
+        for (other, estimate) in seen.others {
             if other != me && other != node && addresses.contains_key(&other) {
-                self.clock.record(other, sight, Source::Relayed);
+                self.clock.record(other, estimate, Source::Relayed);
             }
         }
     }
@@ -298,9 +299,9 @@ impl Peers {
         }
     }
 
-    /// Refuses a disk of `node`: a replica on it lacks entries that an earlier start of the
-    /// disk acknowledged. Its votes may be lost, too. A second check: the commits that the disk
-    /// reports show this first, except to a peer that has no record of them.
+    /// Refuses a disk of `node`, because a replica on it lacks entries that an earlier start of the disk
+    /// acknowledged. Its votes may be lost, too. Usually the journal commits that the disk reports reveal this
+    /// earlier. This check is for a node that has no record of those commits.
     fn disk_reverted(&self, node: NodeId, boot: u64) {
         tracing::error!(node = node.get(), "a node's disk lacks entries that it acknowledged; it is refused");
         self.disk_history.lock().mark_reverted(node, boot);
@@ -316,7 +317,8 @@ impl Peers {
         self.disk_history.lock().mark_reverted(node, lost.boot);
     }
 
-    /// Records that `by` refuses this node's disk.
+    /// Records the refusal of the peer `by`, if it says that this node's disk is an old copy or was removed. Only
+    /// the first such refusal is kept.
     pub(crate) fn refuse_own_disk(&self, by: NodeId, refusal: &Refusal) {
         if matches!(refusal.reason(), Reason::OlderDisk | Reason::Removed) {
             self.disk_refused.send_if_modified(|refused| {

@@ -47,6 +47,7 @@ impl<F: Future + ?Sized> InFlight<F> {
         poll_fn(|context| self.poll_first(usize::MAX, context))
     }
 
+    /// Polls the oldest `count` futures, and removes the first one that is ready.
     fn poll_first(&mut self, count: usize, context: &mut Context<'_>) -> Poll<Option<F::Output>> {
         for position in 0..count.min(self.len()) {
             if let Poll::Ready(output) = self.0[position].as_mut().poll(context) {

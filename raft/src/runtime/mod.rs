@@ -138,9 +138,10 @@ impl<T> Drop for Handle<T> {
     }
 }
 
-/// Lets the tasks run that are ready, and may add to a write. tokio runs a task that has just been woken
-/// before all others, which would give each task a write of its own. tokio's `yield_now` would
-/// also poll the network.
+/// Yields once, so that other tasks that are ready can add their data to the caller's next write.
+///
+/// tokio runs a task that has just been woken before all others, which would give each task a write of its own.
+/// tokio's `yield_now` is not used, because it would also poll the network.
 pub(crate) async fn gather() {
     let mut has_yielded = false;
     std::future::poll_fn(|context| {

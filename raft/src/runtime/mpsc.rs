@@ -1,7 +1,7 @@
 //! A bounded channel that is nearly always empty.
 //!
 //! tokio's channel moves through blocks of 32 slots, so that with many groups each message misses the processor's cache.
-//! This one returns to its first slot whenever it is empty.
+//! This channel reuses its first slot whenever it has become empty.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -36,6 +36,7 @@ struct State<T> {
     /// `None` without a receiver.
     queue: Option<VecDeque<T>>,
     senders: usize,
+    /// Waker of the receiver, while that waits for a message.
     receiver: Option<Waker>,
 }
 
@@ -108,7 +109,7 @@ impl<T> Channel<T> {
             return Err(if state.senders == 0 { TryRecvError::Disconnected } else { TryRecvError::Empty });
         };
         if queue.is_empty() {
-            // This returns to the first slot.
+            // Clearing an empty queue moves its head back to the first slot.
             queue.clear();
             queue.shrink_to(KEPT_SLOTS);
         }

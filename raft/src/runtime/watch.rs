@@ -27,9 +27,11 @@ struct Channel<T> {
     version: AtomicU64,
     senders: AtomicUsize,
     receivers: AtomicUsize,
-    /// A receiver sets it before it reads `version`, and a sender reads it after it has changed that.
+    /// True if a receiver may be waiting. A receiver sets this before it reads `version`, and a sender reads this
+    /// after it has changed `version`. So at least one of the two sees the other's write.
     is_awaited: AtomicBool,
     changed: Notify,
+    /// Optional filter that decides which new values count as changes.
     is_news: OnceLock<Mutex<Filter<T>>>,
 }
 

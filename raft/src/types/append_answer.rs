@@ -4,7 +4,8 @@ use openraft::raft::{AppendError, AppendResult};
 
 use super::{RaftLogId, TypeConfig, Vote};
 
-/// Unlike openraft's result, it names no entry. So no peer can acknowledge one that was not sent.
+/// A follower's answer to an append. Unlike openraft's result, it names no entry, so a peer cannot acknowledge an
+/// entry that was not sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendAnswer {
     Success,

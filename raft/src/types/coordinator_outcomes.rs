@@ -16,7 +16,7 @@ pub enum CoordinatorAnswer {
         /// Session timeout in ms. A member without heartbeats for so long is removed.
         session_ms: u64,
     },
-    /// A consumer is a member. Its answer is this generation, or a later one.
+    /// A Kafka consumer has become a member. Its join request is answered with this generation, or a later one.
     Admitted(i32),
     /// Number of a new writer session.
     Opened(u64),

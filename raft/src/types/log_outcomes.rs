@@ -42,7 +42,7 @@ pub struct Acquired {
     pub epoch: WriterEpoch,
     /// End of the log at the acquisition. Appends under older epochs lie before it.
     pub end: Offset,
-    /// Session of a lease with an older epoch. Its client may not know of the fence.
+    /// Session of a lease that held an older epoch. Its client may not know yet that it is fenced.
     pub fenced_session: Option<quipu_protocol::WriterSessionId>,
 }
 
@@ -51,7 +51,7 @@ pub struct Acquired {
 pub struct EpochMismatch {
     /// The log's epoch; 0 if it has none.
     pub current: WriterEpoch,
-    /// Name of its holder.
+    /// Name of the holder of that epoch.
     pub holder: String,
 }
 
@@ -131,7 +131,7 @@ pub struct Cursor {
     /// Log time of the last commit or claim. For the leader's clock, see
     /// `CursorView::committed_at`.
     pub committed_at: Timestamp,
-    /// Its present or last hold; `None` if it never had one.
+    /// The cursor's present or last hold, which keeps records from being trimmed; `None` if it never had one.
     pub hold: Option<CursorHold>,
     /// User of the last commit or claim; empty without access control.
     pub owner: String,
@@ -142,26 +142,26 @@ pub struct Cursor {
 pub struct CursorHold {
     /// Number of the hold, from 1. Never reused in the log.
     pub number: u64,
-    /// Time without a commit or claim after which it ends, in ms.
+    /// Time without a commit or claim after which the hold ends, in ms.
     pub ms: u64,
     /// Active, or the reason for its end.
     pub state: HoldState,
-    /// True if several users have used its cursor while that has held records.
+    /// True if several users have used the cursor while it held records.
     pub is_shared: bool,
 }
 
-/// An active hold.
+/// An active hold. It keeps the records from its offset on from being trimmed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hold {
-    /// Name of its cursor, or `checkpoint N`, or `upload N`.
+    /// Name of the hold's cursor, or `checkpoint N`, or `upload N`.
     pub cursor: String,
     /// [Owner](Cursor::owner) of its cursor; empty for a checkpoint or an upload.
     pub owner: String,
-    /// True if a user other than its owner may depend on it. It then outlasts its owner.
+    /// True if a user other than the owner may depend on the hold. The hold then outlasts its owner.
     pub is_shared: bool,
-    /// True if it belongs to a checkpoint or an upload. No limit of bytes ends such a hold.
+    /// True if the hold belongs to a checkpoint or an upload. A limit of bytes never ends it then.
     pub is_checkpoint: bool,
-    /// First offset that it keeps.
+    /// First offset that the hold keeps.
     pub offset: Offset,
     /// Expiry in log time. A `LogView` returns it by the leader's clock.
     pub until: Timestamp,
@@ -201,7 +201,7 @@ pub enum CheckpointRefusal {
     /// An exclusive upload need not begin, because of this checkpoint.
     #[error("it is recent enough, and no other one is needed")]
     NotNeeded(CheckpointId),
-    /// It would be deleted at once. Its upload has ended.
+    /// The new checkpoint would be deleted at once, because the log has enough newer ones. The upload has ended.
     #[error("the log keeps {keep} checkpoints (keep_checkpoints), and has as many with higher offsets")]
     Superseded {
         /// Number of checkpoints that the log keeps.

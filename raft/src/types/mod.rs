@@ -4,7 +4,7 @@
 //! bytes that only the group's state machine decodes, so that peers, log store and reconciler
 //! exist once.
 
-/// Implements [`Outcome`] for a reply. Each row has a type of outcome, and the variants that contain it.
+/// Implements [`Outcome`] for a reply type. Each row names a type of outcome, and maps the reply's variants to it.
 macro_rules! outcomes {
     ($reply:ident: $($outcome:ty { $($variant:ident $fields:tt => $value:expr),+ })+) => {$(
         impl super::Outcome<$reply> for $outcome {
@@ -77,6 +77,8 @@ pub type AnyReply = Option<Box<dyn Any + Send + Sync>>;
 
 /// The part of a reply `R` that answers one kind of command.
 pub trait Outcome<R> {
+    /// Extracts the outcome from `reply`.
+    ///
     /// # Panics
     /// If `reply` answers another kind of command.
     fn of(reply: R) -> Self;

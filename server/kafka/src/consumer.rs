@@ -20,6 +20,7 @@ pub fn assigned_partitions(assignment: &[u8]) -> Option<Vec<(String, Vec<i32>)>>
     (0..topics).map(|_| Some((String::read(reader).ok()?, Vec::read(reader).ok()?))).collect()
 }
 
+/// Returns a reader of the bytes after the leading version; `None` if the version is missing or negative.
 fn after_version(bytes: &[u8]) -> Option<Reader> {
     let mut reader = Reader::unversioned(Bytes::copy_from_slice(bytes), MAX_CONSUMER_ELEMENTS);
     (i16::read(&mut reader).ok()? >= 0).then_some(reader)

@@ -76,18 +76,20 @@ pub fn encode_api_versions(
     response: &crate::api_versions::Response,
     features: &[(&str, i16)],
 ) -> Vec<Bytes> {
-    let levels = |writer: &mut Writer| {
+    let write_levels = |writer: &mut Writer| {
         writer.length(Some(features.len()));
         for (name, level) in features {
             writer.string(Some(name));
-            // The lowest and the highest one.
+            // The lowest and the highest level are the same.
             level.write(writer);
             level.write(writer);
             writer.tagged_fields();
         }
     };
     let mut writer = write_response::<crate::api_versions::Request>(header, response);
-    writer.fill_tagged_fields(&[&levels, &|epoch| 1_i64.write(epoch), &levels]);
+    // Tag 0 has the supported features, tag 1 the epoch of the finalized features, and tag 2 the finalized
+    // features.
+    writer.fill_tagged_fields(&[&write_levels, &|epoch| 1_i64.write(epoch), &write_levels]);
     writer.finish()
 }
 
@@ -113,7 +115,8 @@ pub fn decode_response<R: Request>(version: i16, frame: Bytes) -> Result<(i32, R
     Ok((correlation_id, R::Response::read(&mut reader)?))
 }
 
-/// A client reads the header of ApiVersions before any version is negotiated, so that header never changes.
+/// Returns true if the response header of `key` has tagged fields in flexible versions. That is so for all APIs but
+/// ApiVersions: a client reads that response before any version is negotiated, so its header never changes.
 fn response_header_has_tags(key: ApiKey) -> bool {
     key != ApiKey::ApiVersions
 }

@@ -27,8 +27,10 @@ pub enum DecodeError {
 /// The unread part of one message.
 pub struct Reader {
     pub(crate) version: i16,
+    /// True if the version has varint lengths and tagged fields.
     flexible: bool,
     rest: Bytes,
+    /// Number of array elements that the message has claimed so far.
     elements: usize,
     max_elements: usize,
 }
@@ -103,7 +105,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Returns `None` for null. Like Kafka, it treats every negative length as null.
+    /// Reads the length of an array, of bytes or of a flexible string. Returns `None` for null. Like Kafka, it
+    /// treats every negative length as null.
     fn length(&mut self) -> Result<Option<usize>, DecodeError> {
         Ok(if self.flexible {
             self.varint()?.checked_sub(1)

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use crate::{ApiKey, MAX_STRING_BYTES, MIN_SHARED_BYTES};
 
+/// Size of the length that precedes a frame.
 const PREFIX_BYTES: usize = size_of::<i32>();
 
 /// A frame under construction.
@@ -86,11 +87,13 @@ impl Writer {
         }
     }
 
-    /// Fills the empty list of tagged fields that was written last. The tags count from 0.
+    /// Replaces the empty list of tagged fields that was written last with `fields`. Each function writes the
+    /// content of one field, and its position is its tag.
     pub(crate) fn fill_tagged_fields(&mut self, fields: &[&dyn Fn(&mut Self)]) {
         if !self.flexible {
             return;
         }
+        // The empty list is one byte: its count of 0.
         self.copied.pop();
         self.varint(fields.len());
         for (tag, write) in fields.iter().enumerate() {

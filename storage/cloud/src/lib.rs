@@ -19,9 +19,10 @@ use quipu_objects::{Bucket, CloudError, MAX_OBJECT_BYTES, Pending};
 /// Opens `s3://`, `gs://` or `az://` with `BUCKET/PREFIX`. The variables of the process that begin with `AWS_`,
 /// `GOOGLE_` or `AZURE_` contain the credentials and the endpoint. See [`quipu_objects::Cloud`].
 pub fn open(url: &str) -> Result<Arc<dyn Bucket>, CloudError> {
-    // Fails if the program has chosen one already.
+    // This fails only if the program has already installed a provider, which is then used.
     #[expect(deprecated, reason = "ring builds in seconds")]
     let _ = rustls::crypto::ring::default_provider().install_default();
+    // A URL without a scheme yields an empty bucket name, which is refused below.
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
     let prefix = Path::parse(prefix).map_err(|error| CloudError::Client(error.into()))?;
@@ -97,10 +98,12 @@ impl Bucket for CloudBucket {
     }
 }
 
-/// Adds the first cause, such as a refused connection, which the client's message lacks.
+/// Converts the client's error. The root cause, such as a refused connection, is appended unless the message has it
+/// already.
 fn failure(error: Error) -> io::Error {
     let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |cause| cause.source());
     let message = error.to_string();
     let cause = causes.last().map(ToString::to_string).unwrap_or_default();
-    io::Error::other(if message.contains(&cause) { message } else { format!("{message}: {cause}") }.replace('\n', " "))
+    let message = if message.contains(&cause) { message } else { format!("{message}: {cause}") };
+    io::Error::other(message.replace('\n', " "))
 }

@@ -30,7 +30,8 @@ pub trait Bucket: Send + Sync + 'static {
     /// Deletes an object. Succeeds if there is none.
     fn delete(&self, name: String) -> Pending<'_, ()>;
 
-    /// Returns the next part of all names that begin with `directory` and a slash.
+    /// Lists `directory`: of each name that begins with `directory` and a slash, returns the part up to the next
+    /// slash.
     fn list(&self, directory: String) -> Pending<'_, BTreeSet<String>>;
 }
 
@@ -54,8 +55,10 @@ impl Bucket for MemoryBucket {
     }
 
     fn list(&self, directory: String) -> Pending<'_, BTreeSet<String>> {
-        let next =
-            |name: &String| Some(name.strip_prefix(&directory)?.strip_prefix('/')?.split('/').next()?.to_owned());
-        Box::pin(ready(Ok(self.0.lock().keys().filter_map(next).collect())))
+        let child_name = |name: &String| {
+            let below = name.strip_prefix(&directory)?.strip_prefix('/')?;
+            below.split('/').next().map(str::to_owned)
+        };
+        Box::pin(ready(Ok(self.0.lock().keys().filter_map(child_name).collect())))
     }
 }

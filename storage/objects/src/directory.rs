@@ -1,7 +1,7 @@
 //! A directory as a bucket.
 //!
-//! An object is written as `NAME~RANDOM`, and then renamed. The rest of an interrupted write is listed like any
-//! unused object, and is deleted with those.
+//! An object is written as `NAME~RANDOM`, and then renamed. If a write is interrupted, that file remains. It is
+//! listed like any unused object, and is deleted with the unused objects.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
@@ -30,7 +30,8 @@ impl Directory {
         Self { root, environment, threads: Arc::new(Semaphore::new(MAX_THREADS)) }
     }
 
-    /// Calls `job` with the root and the path of `name`.
+    /// Runs `job` on a blocking thread, with the root and the path of `name`. Refuses a name that could leave the
+    /// root.
     fn run<T: Send + 'static>(
         &self,
         name: String,
@@ -44,7 +45,8 @@ impl Directory {
             let thread = Arc::clone(&self.threads).acquire_owned().await;
             let done = self.environment.tasks.compute("object-file", move || {
                 let _thread = thread;
-                // A store that is not mounted is neither empty, nor is it created again.
+                // A missing root is an error. The store may just not be mounted, so it must neither count as empty
+                // nor be created again.
                 fs::metadata(&root).map_err(|error| io::Error::other(format!("{}: {error}", root.display())))?;
                 job(&root, &root.join(name))
             });

@@ -21,7 +21,7 @@ pub enum StoreError {
     /// None of the keys has encrypted the object.
     #[error("the object {0} is encrypted with a key that the key file lacks: add that key as a further line")]
     WrongKey(String),
-    /// There are keys, but anybody may have written the object.
+    /// The store has keys, but the object is plain, so anybody may have written it.
     #[error("the object {0} is not encrypted: name no key file, or encrypt the store with `quipu backup rekey`")]
     NotEncrypted(String),
 }

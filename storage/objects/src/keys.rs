@@ -5,8 +5,8 @@
 //!   encrypted   "QPE1"   id of the key (8)   salt (32)   AES-256-GCM of the data   tag (16)
 //! ```
 //!
-//! HKDF-SHA-256 derives a key for each object from its random salt, as in Tink's AES-GCM-HKDF. So the nonce is 0.
-//! The object's name is authenticated too.
+//! HKDF-SHA-256 derives a key for each object from its random salt, as in Tink's AES-GCM-HKDF. No derived key is
+//! used twice, so the nonce can be 0. The object's name is authenticated too.
 
 use std::str::FromStr;
 
@@ -21,7 +21,9 @@ use crate::error::{KeyFileError, StoreError};
 
 const PLAIN: &[u8] = b"QPO1";
 const ENCRYPTED: &[u8] = b"QPE1";
+/// Offset of the salt in an encrypted object.
 const SALT_AT: usize = 12;
+/// Offset of the ciphertext in an encrypted object.
 const DATA_AT: usize = SALT_AT + 32;
 const TAG_BYTES: usize = 16;
 
@@ -63,7 +65,7 @@ impl FromStr for Keys {
 }
 
 impl Keys {
-    /// The key that encrypts.
+    /// The key that encrypts; [`KeyId::PLAIN`] if there are no keys.
     pub(crate) fn first(&self) -> KeyId {
         self.0.first().map_or(KeyId::PLAIN, Key::id)
     }
@@ -96,7 +98,8 @@ impl Keys {
         Ok(object.into())
     }
 
-    /// Returns the data of `object`. Accepts a plain one, so that the caller has to check its hash or its protection.
+    /// Decrypts `object`, and returns its data. A plain object is accepted too, so the caller has to check the
+    /// data's hash, or call [`is_unprotected`](Self::is_unprotected).
     pub(crate) fn open(&self, name: &str, object: Bytes) -> Result<Bytes, StoreError> {
         if object.starts_with(PLAIN) {
             return Ok(object.slice(PLAIN.len()..));
@@ -111,7 +114,7 @@ impl Keys {
         if self.0.is_empty() {
             return Err(StoreError::NoKey(name));
         }
-        // The damage may be in the id of the key.
+        // No key has the id in the header. If one of the keys decrypts the object all the same, the id is damaged.
         let has_its_key = self.0.iter().any(|key| key.open(&name, object.clone()).is_some());
         Err(if has_its_key { StoreError::Damaged(name) } else { StoreError::WrongKey(name) })
     }
@@ -145,6 +148,7 @@ impl Key {
         Some(Bytes::from(object).slice(DATA_AT..DATA_AT + length))
     }
 
+    /// Derives the key of the one object with this `salt`.
     fn derive(&self, salt: &[u8]) -> LessSafeKey {
         let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(&self.0);
         LessSafeKey::new(secret.expand(&[b"quipu object"], &AES_256_GCM).expect("HKDF yields 32 bytes").into())

@@ -29,18 +29,19 @@ pub fn no_cloud(_url: &str) -> Result<Arc<dyn Bucket>, CloudError> {
 pub struct Location {
     /// A directory, or a URL such as `s3://bucket/prefix`.
     pub address: String,
-    /// File with its [`Keys`].
+    /// File with the store's [`Keys`]; `None` if the store is not encrypted.
     pub key_file: Option<PathBuf>,
 }
 
 impl Location {
-    /// Its directory; `None` in a cloud.
+    /// The store's directory; `None` if the store is in a cloud.
     pub fn directory(&self) -> Option<&Path> {
         let path = self.address.strip_prefix("file://").unwrap_or(&self.address);
         (!path.contains("://")).then_some(Path::new(path))
     }
 
-    /// Like [`open`](Self::open), and creates a missing directory, but not its parent. A failure shows at the first use.
+    /// Opens the store like [`open`](Self::open), and creates its directory if that is missing, but not the
+    /// directory's parent. A failure to create it is not reported here: the first use of the store fails then.
     pub fn create(&self, cloud: Cloud, environment: &Environment) -> Result<Store, StoreError> {
         let store = self.open(cloud, environment)?;
         if let Some(directory) = self.directory()
@@ -51,7 +52,8 @@ impl Location {
         Ok(store)
     }
 
-    /// Reads the keys, and opens the store without a request: it may be away.
+    /// Reads the keys, and opens the store. No request is sent, so this succeeds even while the store is
+    /// unreachable.
     pub fn open(&self, cloud: Cloud, environment: &Environment) -> Result<Store, StoreError> {
         let keys = match &self.key_file {
             Some(path) => read_keys(path)?,

@@ -32,27 +32,28 @@ pub struct Store {
 }
 
 impl Store {
-    /// Uses `bucket`.
+    /// Creates a store whose objects are in `bucket`.
     pub fn new(bucket: Arc<dyn Bucket>, keys: Keys, environment: Environment) -> Self {
         Self { bucket, keys: Arc::new(keys), environment }
     }
 
-    /// The key with which it encrypts.
+    /// The key with which the store encrypts; [`KeyId::PLAIN`] if it has none.
     pub fn key(&self) -> KeyId {
         self.keys.first()
     }
 
-    /// All its keys, beginning with the one that encrypts. Empty if it does not encrypt.
+    /// All keys of the store, beginning with the one that encrypts. Empty if the store does not encrypt.
     pub fn keys(&self) -> Vec<KeyId> {
         self.keys.ids()
     }
 
-    /// Returns true if it can decrypt objects of that key.
+    /// Returns true if the store can read objects that were written with the key `id`.
     pub fn has_key(&self, id: KeyId) -> bool {
         self.keys.has(id)
     }
 
-    /// Returns a handle to this store that encrypts with the key `id` if it has that one.
+    /// Returns a handle to this store that encrypts with the key `id`. If the store lacks that key, the handle
+    /// encrypts as this one does.
     #[must_use]
     pub fn encrypting_with(&self, id: KeyId) -> Self {
         Self { keys: Arc::new(self.keys.with_first(id)), ..self.clone() }
@@ -79,7 +80,8 @@ impl Store {
         self.compute(name, check).await
     }
 
-    /// Reads an object whose hash is unknown. With keys, it is authentic. Without, the caller has to check it.
+    /// Reads an object whose hash is unknown. If the store has keys, decryption authenticates the data. Otherwise
+    /// the caller has to check them.
     pub async fn get_unknown(&self, name: &str) -> Result<Bytes, StoreError> {
         let object = self.download(name).await?;
         if self.keys.is_unprotected(&object) {
@@ -88,7 +90,8 @@ impl Store {
         self.compute(name, move |keys, name| keys.open(&name, object)).await
     }
 
-    /// Encrypts an object with the first key. Returns false if it was so already, or does not exist.
+    /// Encrypts an object again, with the first key. Returns false if that key has encrypted it already, or if it
+    /// does not exist.
     pub async fn rekey(&self, name: &str) -> Result<bool, StoreError> {
         let object = match self.download(name).await {
             Err(StoreError::Missing(_)) => return Ok(false),
@@ -123,7 +126,8 @@ impl Store {
         self.request("delete", name, TIMEOUT, self.bucket.delete(name.to_owned())).await
     }
 
-    /// Returns the next part of all names that begin with `directory` and a slash.
+    /// Lists `directory`: of each name that begins with `directory` and a slash, returns the part up to the next
+    /// slash.
     pub async fn list(&self, directory: &str) -> Result<BTreeSet<String>, StoreError> {
         self.request("list", directory, LIST_TIMEOUT, self.bucket.list(directory.to_owned())).await
     }
@@ -133,6 +137,8 @@ impl Store {
         object.ok_or_else(|| StoreError::Missing(name.to_owned()))
     }
 
+    /// Waits for `request` for at most `limit`, and converts its error. `verb` and `name` describe the request in
+    /// the message.
     async fn request<T>(
         &self,
         verb: &str,
@@ -143,7 +149,7 @@ impl Store {
         let answer =
             self.environment.clock.timeout(limit, request).await.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()));
         answer.map_err(|error| match error.kind() {
-            // No repetition helps.
+            // A retry cannot help with these errors.
             ErrorKind::FileTooLarge | ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
                 StoreError::Config(format!("the object store cannot {verb} {name}: {error}"))
             }
@@ -151,6 +157,7 @@ impl Store {
         })
     }
 
+    /// Runs `job`, which hashes or encrypts the object `name`, outside of the async tasks.
     async fn compute<T: Send + 'static>(
         &self,
         name: &str,

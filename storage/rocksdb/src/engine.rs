@@ -97,6 +97,7 @@ impl Engine for Rocks {
     }
 
     fn check_writable(&self) -> Result<(), KvError> {
+        // This writes to the default column family, which no space uses.
         self.0.put_opt("", "", &unlogged()).map_err(failed("write a key"))
     }
 

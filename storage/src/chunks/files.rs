@@ -120,7 +120,8 @@ impl Directory<'_> {
         unless_missing(self.disk.remove(&self.file(hash)))
     }
 
-    /// Replaces the mark `old`, or creates the first one if that is 0. Durable after [`sync`](Self::sync).
+    /// Renames the file of the mark `old` to `new`, or creates that file if there is none to rename. The change is
+    /// durable after [`sync`](Self::sync).
     pub(super) fn move_mark(self, old: PinId, new: PinId) -> io::Result<()> {
         let from = self.file(format_args!("{MARK}{old}"));
         let to = self.file(format_args!("{MARK}{new}"));
@@ -141,16 +142,16 @@ impl Directory<'_> {
         Ok(())
     }
 
-    /// Removes up to `most` files, and then the directory. Returns true once it is gone.
-    pub(super) fn remove_some(self, most: usize) -> io::Result<bool> {
+    /// Removes up to `limit` files, and the directory if no others remain. Returns true once the directory is gone.
+    pub(super) fn remove_some(self, limit: usize) -> io::Result<bool> {
         let names = unless_missing(self.disk.list(&self.path()))?;
-        for name in names.iter().take(most) {
+        for name in names.iter().take(limit) {
             self.disk.remove(&self.file(name))?;
         }
-        if names.len() <= most {
+        if names.len() <= limit {
             unless_missing(self.disk.remove_directory(&self.path()))?;
         }
-        Ok(names.len() <= most)
+        Ok(names.len() <= limit)
     }
 }
 

@@ -5,16 +5,18 @@
 //!   collection:                             keeps the pinned chunks            drops the pins
 //! ```
 //!
-//! Chunks are written before a checkpoint or an archive names them. Meanwhile they are pinned under a [`PinId`].
+//! Chunks are written before a checkpoint or an archive names them. Meanwhile they are pinned under a [`PinId`],
+//! which protects them from deletion.
 //!
-//! A collection deletes the chunks that nothing names. It acts on the log's state as this
-//! replica has applied it, which may be old, and older still after a restart. Pins are in memory.
-//! So the directory has a durable mark: the highest id for which this replica has confirmed chunks.
+//! A collection deletes the chunks that nothing names. It acts on the log's state as this replica has applied it,
+//! which may be old, and older still after a restart. Pins exist only in memory, and a restart loses them. So the
+//! directory has a durable *mark*: an empty file whose name has the highest id for which this replica has confirmed
+//! chunks. After a restart, every id up to the mark may have lost pins.
 //!
 //! # Invariant
-//! A collection deletes chunks only if its state knows every id whose pins may have been lost,
-//! and none of them is running. So a confirmed chunk stays until its upload or rewrite
-//! has ended, and then as long as the resulting checkpoint or archive exists.
+//! A collection deletes chunks only if its state knows every id whose pins may have been lost, and none of these
+//! ids is still running. So a confirmed chunk stays until its upload or rewrite has ended, and then as long as the
+//! resulting checkpoint or archive exists.
 //!
 //! Every method blocks. Callers run them one at a time, on [`Lane::Chunks`](crate::Lane::Chunks).
 
@@ -35,8 +37,8 @@ use crate::disk::{Disk, is_unopened};
 /// Number of files of a deleted log that one call removes.
 const REMOVALS_PER_CALL: usize = 4_096;
 
-/// Id under which chunks are pinned: that of a checkpoint's upload, or of an archive's rewrite. A log takes both from one
-/// sequence, which begins at 1.
+/// Id under which chunks are pinned: the id of a checkpoint's upload, or of an archive's rewrite. A log takes both
+/// kinds of id from one sequence, which begins at 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub struct PinId(u64);
 
@@ -63,8 +65,8 @@ pub struct ChunkStore {
     disk: Arc<dyn Disk>,
     /// Logs whose directories were changed or checked since the start.
     logs: BTreeMap<LogId, LogChunks>,
-    /// Chunks whose files were found damaged. They stay until an intact copy replaces them: the
-    /// read may have been wrong, and not the file.
+    /// Chunks whose files were found damaged. The files stay until an intact copy replaces them, because the fault
+    /// may have been in the read and not in the file.
     damaged: BTreeSet<(LogId, Digest)>,
     /// True after a failed sync of a directory. Its durable state is unknown from then on.
     has_failed: bool,
@@ -76,16 +78,17 @@ struct LogChunks {
     /// Ids up to this one may have had pins that are lost.
     forgotten: PinId,
     pins: BTreeMap<PinId, Pins>,
+    /// False while the directory may have changes that are not durable.
     is_synced: bool,
 }
 
 /// Chunks that were intact when they were pinned under one id.
 struct Pins {
-    /// False if the id may have had further pins.
+    /// False if earlier pins of this id may have been lost, so that `chunks` may lack some.
     is_complete: bool,
-    /// Their sizes in bytes.
+    /// Size of each pinned chunk in bytes, by its hash.
     chunks: BTreeMap<Digest, u64>,
-    /// Lists whose entries are all pinned.
+    /// Chunks that list other chunks, all of which are pinned too.
     lists: BTreeSet<ChunkRef>,
 }
 
@@ -124,7 +127,7 @@ impl ChunkStore {
 
     /// Chunks of `log` whose files were found damaged.
     pub fn damaged(&self, log: LogId) -> BTreeSet<Digest> {
-        self.damaged.iter().filter(|(of, _)| *of == log).map(|(_, hash)| *hash).collect()
+        self.damaged.iter().filter(|(damaged_log, _)| *damaged_log == log).map(|(_, hash)| *hash).collect()
     }
 
     /// Number of chunks of all logs whose files were found damaged.
@@ -183,7 +186,8 @@ impl ChunkStore {
         Ok(())
     }
 
-    /// Chunks that this replica may have confirmed for `pin`, apart from damaged ones: all of `log`, if pins are lost.
+    /// Chunks that this replica may have confirmed for `pin`, apart from damaged ones. If pins of that id may have
+    /// been lost, these are all chunks of `log`.
     pub fn confirmed_for(&mut self, log: LogId, pin: PinId) -> io::Result<Vec<Digest>> {
         let LogChunks { forgotten, pins, .. } = self.load(log)?;
         let mut hashes = match pins.get(&pin) {
@@ -195,7 +199,7 @@ impl ChunkStore {
         Ok(hashes)
     }
 
-    /// Lists whose entries are all pinned for `pin`. The caller adds them.
+    /// The chunks that list other chunks, all of which are pinned for `pin`. The caller adds to this set.
     pub fn pinned_lists(&mut self, log: LogId, pin: PinId) -> io::Result<&mut BTreeSet<ChunkRef>> {
         Ok(&mut self.pins(log, pin)?.lists)
     }
@@ -207,6 +211,7 @@ impl ChunkStore {
         }
         if !self.load(log)?.is_synced {
             let synced = self.directory(log).sync();
+            // If the directory could not even be opened, no sync was attempted, and a later one is safe.
             self.has_failed = synced.as_ref().is_err_and(|error| !is_unopened(error));
             synced?;
             self.load(log)?.is_synced = true;
@@ -214,11 +219,14 @@ impl ChunkStore {
         Ok(())
     }
 
-    /// Begins a collection for a state of `log` with these ids of pins: the `last` one, and those that
-    /// are `running`. Drops the pins of the others. Returns true if it may [`remove`](Self::remove)
-    /// chunks that neither a checkpoint nor the archive of this state names.
+    /// Begins a collection for one state of `log`, and drops the pins of the ids that have ended in that state.
+    /// Returns true if the caller may [`remove`](Self::remove) the chunks that neither a checkpoint nor the archive
+    /// of that state names.
     ///
-    /// `newest` is the highest id of these checkpoints and this archive. No older state may remove chunks from now on.
+    /// - `last` is the highest id that the state has given out.
+    /// - `running` are the ids of its uploads and rewrites in progress.
+    /// - `newest` is the highest id among its checkpoints and its archive. From now on, no state that lacks this id
+    ///   may remove chunks.
     pub fn begin_collection(&mut self, log: LogId, last: PinId, running: &[PinId], newest: PinId) -> io::Result<bool> {
         let LogChunks { forgotten, pins, .. } = self.raise_mark(log, newest)?;
         let has_ended = |pin: &PinId| *pin <= last && !running.contains(pin);
@@ -229,7 +237,7 @@ impl ChunkStore {
         Ok(last >= *forgotten && running.iter().all(has_all_pins))
     }
 
-    /// Removes the chunks, apart from pinned ones. Returns the number of removed ones.
+    /// Removes the chunks with these `hashes`, apart from pinned ones. Returns the number of removed chunks.
     pub fn remove(&mut self, log: LogId, hashes: &[Digest]) -> io::Result<usize> {
         let pins = &self.load(log)?.pins;
         let is_free = |hash: &&Digest| !pins.values().any(|pins| pins.chunks.contains_key(hash));
@@ -248,7 +256,7 @@ impl ChunkStore {
     /// Removes some files of a deleted log. Returns true once all are gone.
     pub fn remove_log(&mut self, log: LogId) -> io::Result<bool> {
         self.logs.remove(&log);
-        self.damaged.retain(|(of, _)| *of != log);
+        self.damaged.retain(|(damaged_log, _)| *damaged_log != log);
         self.directory(log).remove_some(REMOVALS_PER_CALL)
     }
 
@@ -256,6 +264,7 @@ impl ChunkStore {
         Directory { disk: &*self.disk, log }
     }
 
+    /// Returns the state of `log`. The first call creates its directory if needed, and reads its mark.
     fn load(&mut self, log: LogId) -> io::Result<&mut LogChunks> {
         let directory = Directory { disk: &*self.disk, log };
         Ok(match self.logs.entry(log) {
@@ -269,6 +278,7 @@ impl ChunkStore {
         })
     }
 
+    /// Raises the mark of `log` to at least `id`, and returns the log's state.
     fn raise_mark(&mut self, log: LogId, id: PinId) -> io::Result<&mut LogChunks> {
         let disk = Arc::clone(&self.disk);
         let chunks = self.load(log)?;
@@ -280,10 +290,11 @@ impl ChunkStore {
         Ok(chunks)
     }
 
+    /// Returns the pins of the id `pin`, after raising the mark to it.
     fn pins(&mut self, log: LogId, pin: PinId) -> io::Result<&mut Pins> {
         let chunks = self.raise_mark(log, pin)?;
-        let none = Pins { is_complete: pin > chunks.forgotten, chunks: BTreeMap::new(), lists: BTreeSet::new() };
-        Ok(chunks.pins.entry(pin).or_insert(none))
+        let empty = Pins { is_complete: pin > chunks.forgotten, chunks: BTreeMap::new(), lists: BTreeSet::new() };
+        Ok(chunks.pins.entry(pin).or_insert(empty))
     }
 }
 

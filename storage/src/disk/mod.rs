@@ -31,7 +31,7 @@ pub use whole_file::{MAX_WHOLE_FILE_BYTES, read_whole_file, write_whole_file};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FileId(u64);
 
-/// Path of a file's bytes: direct, or through the page cache.
+/// Way in which a file is read and written: directly, or through the page cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// Bypasses the page cache (`O_DIRECT`). If the file system does not support that,

@@ -48,7 +48,7 @@ const HEAD_BYTES: usize = 24;
 /// Error that makes a data directory unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// A build with other formats wrote it.
+    /// A build with other formats wrote the directory.
     #[error(
         "another build wrote the data directory: it has format version {found}, and this build reads only {supported}, \
          because formats are not migrated before the first release; use that build, or start a new cluster"
@@ -65,7 +65,7 @@ pub enum IdentityError {
         /// Description of the damage.
         reason: &'static str,
     },
-    /// It belongs to another node.
+    /// The directory belongs to another node.
     #[error("the data directory belongs to node {found}, not to node {expected}")]
     OtherNode {
         /// Node that owns the directory.
@@ -73,7 +73,7 @@ pub enum IdentityError {
         /// Node that tried to open it.
         expected: NodeId,
     },
-    /// It belongs to another cluster.
+    /// The directory belongs to another cluster.
     #[error("the data directory belongs to cluster {found}, not to cluster {expected}")]
     OtherCluster {
         /// Cluster of the directory.
@@ -100,7 +100,7 @@ pub enum IdentityError {
 /// A data directory that was opened.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Opened {
-    /// Its identity, with this start already counted; durable.
+    /// The directory's identity, in which this start is already counted. It is durable.
     pub identity: stored::Identity,
     /// True if the directory was empty and has just received its identity.
     pub is_new: bool,
@@ -223,6 +223,7 @@ fn new_identity(random: &dyn Random, node: NodeId) -> stored::Identity {
     }
 }
 
+/// Checks that `identity` belongs to `node` and `cluster`, and increments its boot count.
 fn count_start(
     mut identity: stored::Identity,
     node: NodeId,
@@ -241,6 +242,7 @@ fn count_start(
     Ok(identity)
 }
 
+/// Fails if a directory without an identity has data.
 fn check_empty(disk: &dyn Disk) -> Result<(), IdentityError> {
     for directory in DATA_DIRECTORIES {
         match disk.list(directory) {

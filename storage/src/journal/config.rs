@@ -48,8 +48,8 @@ pub struct JournalConfig {
     /// Number of reclaimed segment files that are kept for reuse, beyond
     /// [`spare_segments`](Self::spare_segments), at most 16. Others are removed.
     pub recycled_segments: usize,
-    /// The oldest segment is rewritten once at least this much of it is dead, or of all full
-    /// segments together, in percent of their length, 1 to 99.
+    /// The oldest segment is rewritten once at least this percentage of its length is dead, or of the length of all
+    /// full segments together. The range is 1 to 99.
     pub mostly_dead_percent: u64,
     /// Maximum share of dead entries in sealed segments, in percent, 1 to 99, not
     /// counting one segment's worth. Above it, the oldest segments are rewritten.
@@ -175,8 +175,9 @@ impl JournalConfig {
         self.segment_bytes + self.segment_bytes / 2
     }
 
-    /// Unused space in segments below which an allocated reserve needs another one, in
-    /// bytes. Only that attempt shows that the disk is full, so appends in flight use some.
+    /// Unused space in segments below which another segment is prepared if the reserve is allocated, in bytes. It
+    /// is more than [`room_for_gc`](Self::room_for_gc): only a failed preparation shows that the disk is full, and
+    /// the appends in flight at that moment still take space.
     pub(super) const fn prepared_room(&self) -> u64 {
         2 * self.segment_bytes - self.segment_bytes / 8
     }

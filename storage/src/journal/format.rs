@@ -81,7 +81,7 @@ pub(super) const SECTOR: u64 = ALIGNMENT as u64;
 /// A sector, as a length in memory.
 pub(super) const SECTOR_BYTES: usize = ALIGNMENT;
 
-/// Replaces bytes that the disk cannot read. Not zero, so that they are not taken for
+/// Byte that stands in for bytes that the disk cannot read. It is not zero, so that these are not mistaken for
 /// unwritten space.
 pub(super) const UNREADABLE: u8 = 0xff;
 
@@ -488,9 +488,9 @@ impl FrameHeader {
         let length = usize::try_from(self.payload_length).ok()?;
         let payload = frame.get(start..start.checked_add(length)?)?;
         let described: u64 = self.descriptors(frame).map(|(_, length)| u64::from(length)).sum();
-        let entries = matches!(self.kind, Kind::Entries | Kind::Relocated);
-        let sound =
-            payload_checksum(nonce, payload) == self.payload_checksum && (!entries || described == self.payload_length);
-        sound.then_some(payload)
+        let has_entries = matches!(self.kind, Kind::Entries | Kind::Relocated);
+        let lengths_agree = !has_entries || described == self.payload_length;
+        let is_intact = lengths_agree && payload_checksum(nonce, payload) == self.payload_checksum;
+        is_intact.then_some(payload)
     }
 }

@@ -211,6 +211,7 @@ fn first_of(entries: &[Entry]) -> Index {
     entries.first().map_or(Index::new(0), |entry| entry.id.index)
 }
 
+/// Index of the first of `entries`, their number, and their terms.
 fn extent(entries: &[Entry]) -> (Index, u32, Terms) {
     let count = u32::try_from(entries.len()).expect("a frame's entries are bounded by its bytes");
     (first_of(entries), count, Terms::of(entries.iter().map(|entry| entry.id.term)))
@@ -240,8 +241,8 @@ pub(super) fn payload_bytes(entries: &[Entry]) -> u64 {
     entries.iter().map(|entry| entry.payload.len() as u64).sum()
 }
 
-/// The entries of a verified frame, from `from` on, each a slice of the memory
-/// that `keep` returns for their payloads.
+/// Returns the entries of a verified frame, from the index `from` on. `keep` copies or shares their payloads in one
+/// piece, and each entry gets a slice of its result.
 pub(super) fn entries_of(
     header: &FrameHeader,
     frame: &[u8],
@@ -267,7 +268,9 @@ pub(super) struct CommitEncoder {
     nonce: u64,
     byte: u64,
     sequence: u64,
+    /// Number of frames that the commit will have.
     frames: u32,
+    /// Number of frames that were pushed so far.
     written: u32,
 }
 

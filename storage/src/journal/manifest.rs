@@ -80,9 +80,9 @@ impl Manifest {
     /// Records the end of segment `id`. Returns whether the manifest changed.
     pub(super) fn seal(&mut self, id: u64, end: u64) -> bool {
         let Some(segment) = self.segments.iter_mut().find(|segment| segment.id == id) else { return false };
-        let news = segment.sealed != Some(end);
+        let is_changed = segment.sealed != Some(end);
         segment.sealed = Some(end);
-        news
+        is_changed
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
@@ -159,9 +159,10 @@ impl Segment {
     }
 
     fn is_consistent(&self) -> bool {
-        let whole = self.bytes > FIRST_COMMIT && self.bytes.is_multiple_of(SECTOR);
-        let ends = self.sealed.is_none_or(|end| (FIRST_COMMIT..=self.bytes).contains(&end) && end % SECTOR == 0);
-        whole && ends
+        let has_whole_sectors = self.bytes > FIRST_COMMIT && self.bytes.is_multiple_of(SECTOR);
+        let has_valid_end =
+            self.sealed.is_none_or(|end| (FIRST_COMMIT..=self.bytes).contains(&end) && end % SECTOR == 0);
+        has_whole_sectors && has_valid_end
     }
 }
 

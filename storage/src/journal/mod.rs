@@ -9,8 +9,11 @@
 //!                                                        oldest segments ─► relocated, reclaimed
 //! ```
 //!
-//! Staged data is readable at once, and durable when its [`Done`] reports success. After
-//! a failed write or sync the journal stops permanently.
+//! A write is first *staged*: queued in memory for the next commit. Staged data is readable at once, and durable
+//! when its [`Done`] reports success. After a failed write or sync the journal stops permanently.
+//!
+//! A *frame* is one replica's part of a commit. A *mark* is any later commit, even an empty one: it proves to a
+//! replay that the commits before it were synced.
 //!
 //! Invariant: A completion is reported only after the fdatasync that covers it has returned. After one failed write or
 //! fdatasync, the journal returns this error to every call.
@@ -226,7 +229,7 @@ impl Journal {
         self.shared.lock().replica(key)
     }
 
-    /// The vote of [`replica`](Self::replica) alone.
+    /// The replica's vote. This is cheaper than [`replica`](Self::replica).
     pub fn vote(&self, key: ReplicaKey) -> Option<Vote> {
         self.shared.lock().vote(key)
     }
@@ -387,8 +390,8 @@ impl Journal {
         self.shared.has_room(lengths, urgency)
     }
 
-    /// Bytes of entries that a replica may have on their way to journals, or one entry of any size.
-    /// They arrive although space has become low, so the prepared segments allow for them.
+    /// Bytes of entries that one replica may have in flight to a journal. A single entry may be larger. Entries in
+    /// flight arrive even after space has become low, so the prepared segments leave room for them.
     pub fn window_bytes(&self) -> u64 {
         self.shared.config.segment_bytes / 8
     }
@@ -413,8 +416,8 @@ impl Journal {
         self.shared.drive();
     }
 
-    /// Takes a step towards freeing the oldest segments, if they are mostly dead. Otherwise they wait until another
-    /// segment is full. The node calls this again and again while it writes little.
+    /// Takes a step towards freeing the oldest segments, if they are mostly dead. Without this call, they would
+    /// wait until another segment is full. The node calls it periodically while it writes little.
     pub fn collect_quietly(&self) {
         self.shared.collect_quietly();
     }
@@ -469,7 +472,7 @@ struct Shared {
     disk: Arc<dyn Disk>,
     /// Key-value store of the index.
     kv: Arc<dyn Kv>,
-    /// The same store, with access to its replay.
+    /// The same store as `kv`, with access to its recovery.
     store: Arc<IndexStore>,
     random: Arc<dyn Random>,
     config: JournalConfig,

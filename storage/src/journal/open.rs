@@ -89,7 +89,7 @@ impl Journal {
             manifest.write(disk.as_ref()).map_err(|source| OpenError::disk("write", PATH, source))?;
         }
         for id in dropped {
-            // Not listed any more; if it stays, the next start removes it.
+            // The manifest no longer lists the file. If it cannot be removed now, the next start removes it.
             let _ = disk.remove(&segment::path(id));
         }
         let mut state = JournalState::new(
@@ -133,9 +133,9 @@ impl Journal {
     }
 }
 
-/// The manifest on the disk, or that of a new journal; and the segment files that it does
-/// not list. They were never used, or were reclaimed, and must be removed. If one is in
-/// use, the manifest is outdated, which is an error.
+/// Returns the manifest on the disk, or that of a new journal, and the numbers of the segment files that it does
+/// not list. Those files were never used or were reclaimed, and the caller must remove them. Fails if one of them
+/// is in use: the manifest is outdated then.
 fn manifest_of(disk: &dyn Disk, owner: &Owner) -> Result<(Manifest, Vec<u64>), OpenError> {
     let failed = |operation, source| OpenError::disk(operation, DIRECTORY, source);
     disk.create_directory(DIRECTORY).map_err(|source| failed("create", source))?;
@@ -155,7 +155,8 @@ fn manifest_of(disk: &dyn Disk, owner: &Owner) -> Result<(Manifest, Vec<u64>), O
     if owner.is_complete() {
         manifest.owner = *owner;
     }
-    // Segments are reclaimed in order, and the manifest is written first.
+    // Segments are reclaimed in order, and leave the manifest before their file changes. So an unlisted file below
+    // the first listed one was reclaimed, whatever it contains.
     let first = manifest.segments.first().map_or(0, |segment| segment.id);
     let unused: Vec<u64> = files.filter(|id| manifest.segments.iter().all(|segment| segment.id != *id)).collect();
     for &id in &unused {
@@ -167,7 +168,8 @@ fn manifest_of(disk: &dyn Disk, owner: &Owner) -> Result<(Manifest, Vec<u64>), O
     Ok((manifest, unused))
 }
 
-/// Removes spare segments from the manifest whose length is not `wanted`. Returns them.
+/// Removes the spare segments after the `open` one from the manifest if their length is not `wanted`. Returns their
+/// numbers.
 fn drop_unfit_spares(manifest: &mut Manifest, open: Option<u64>, wanted: u64) -> Vec<u64> {
     let Some(open) = open else { return Vec::new() };
     let unfit = |segment: &Segment| segment.id > open && segment.bytes != wanted;

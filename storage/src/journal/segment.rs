@@ -267,7 +267,9 @@ pub(super) struct SegmentFiles {
 
 #[derive(Default)]
 struct Opened {
+    /// Each open file with the value of `uses` at its last use, by segment.
     files: BTreeMap<u64, (u64, Arc<SegmentFile>)>,
+    /// Number of lookups so far.
     uses: u64,
 }
 

@@ -25,11 +25,11 @@ pub const OPEN_FILES: u16 = 256;
 /// A key and its value.
 pub type Row = (Bytes, Bytes);
 
-/// The open files of a store. The methods are those of [`Kv`](super::Kv), with ranges that are not empty.
+/// The open files of a store. The methods mirror [`Kv`](super::Kv). Callers never pass an empty range.
 pub trait Engine: Sized + Send + Sync + 'static {
-    /// A name that exists only in a directory of the other engine.
+    /// Name of a file or directory that only the other engine creates. There are two engines: fjall and RocksDB.
     const FOREIGN_FILE: &str;
-    /// Statistics that outlive a recovery.
+    /// Statistics that are kept when the engine is opened again.
     type Counters: Default + Send + Sync;
 
     /// Opens the files at `path`, and creates them if there are none.

@@ -4,9 +4,8 @@
 //!   durable ──unflushed batches, in order──► live
 //! ```
 //!
-//! A power cut keeps `durable` and some prefix of the later batches, like an engine
-//! without a write-ahead log that may flush early. A replay after a failed write
-//! ([`MemoryKv::set_faults`]) keeps only `durable`.
+//! A power cut keeps `durable` and some prefix of the later batches, like an engine without a write-ahead log that
+//! may flush early. [`Kv::reopen`] after a failed write ([`MemoryKv::set_faults`]) keeps only `durable`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -53,7 +52,7 @@ enum Failure {
 #[derive(Default)]
 struct StoreState {
     faults: Option<Faults>,
-    /// The worst failure since the last replay.
+    /// The worst failure since the last call of [`Kv::reopen`].
     failure: Option<Failure>,
     losses: u64,
     live: Pairs,
@@ -115,11 +114,11 @@ impl MemoryKv {
             0 => 0,
             _ => rng.random_range(0..=state.unflushed.len()),
         };
-        let mut left = state.durable.clone();
+        let mut surviving = state.durable.clone();
         for batch in &state.unflushed[..kept] {
-            apply(&mut left, batch);
+            apply(&mut surviving, batch);
         }
-        Self::of(left)
+        Self::of(surviving)
     }
 
     fn open(&self) -> Result<MutexGuard<'_, StoreState>, KvError> {

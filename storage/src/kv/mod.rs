@@ -11,9 +11,8 @@
 //! ```
 //!
 //! An engine may fail while the process runs, because of a full disk or a corrupt block.
-//! [`recover`](Kv::reopen) opens it again, with the same losses as a crash, or creates a
-//! new store if its data cannot be read. [`Kv::losses`] counts these events, for callers
-//! that rely on earlier writes.
+//! [`Kv::reopen`] opens it again, with the same losses as a crash, or creates a new store if its data cannot be
+//! read. [`Kv::losses`] counts these events, for callers that rely on earlier writes.
 
 pub mod conformance;
 pub mod engine;
@@ -76,18 +75,17 @@ pub trait Kv: Send + Sync + 'static {
     /// Number of bytes that the engine has written to the disk since it was opened.
     fn bytes_written(&self) -> u64;
 
-    /// Returns whether an operation has failed since the last [`recover`](Self::reopen).
+    /// Returns true if an operation has failed since the last successful [`reopen`](Self::reopen).
     fn has_failed(&self) -> bool {
         false
     }
 
-    /// Recovers an engine that has failed; does nothing otherwise. Writes since the last
-    /// [`flush`](Self::flush) may be lost, from the end, or all data. After an error it
-    /// must be called again. Blocks: call it from
-    /// [`Lane::Background`](crate::Lane::Background). An engine that reads all of its
-    /// data calls `meanwhile` periodically, for work that cannot wait that long.
-    fn reopen(&self, meanwhile: &dyn Fn()) -> Result<(), KvError> {
-        let _ = meanwhile;
+    /// Recovers an engine that has failed; does nothing otherwise. The latest writes since the last
+    /// [`flush`](Self::flush) may be lost, or all data if the files are unreadable. After an error it must be
+    /// called again. Blocks: call it from [`Lane::Background`](crate::Lane::Background). An engine that reads all
+    /// of its data calls `on_progress` periodically, so that the caller can do work that cannot wait that long.
+    fn reopen(&self, on_progress: &dyn Fn()) -> Result<(), KvError> {
+        let _ = on_progress;
         Ok(())
     }
 
@@ -198,8 +196,8 @@ impl Batch {
         }
     }
 
-    /// Makes the write fail with [`KvError::Lost`] unless [`Kv::losses`] is still
-    /// `losses`. For rows that are useless without earlier ones.
+    /// Makes the write fail with [`KvError::Lost`] unless [`Kv::losses`] is still `losses`. Use it for rows that
+    /// are useless without rows that were written earlier.
     pub fn expect_losses(&mut self, losses: u64) {
         self.losses = Some(losses);
     }

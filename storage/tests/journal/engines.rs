@@ -11,7 +11,7 @@ use quipu_storage::{Batch, Kv, KvError, LsmKv, OpenKv, Space};
 use tempfile::{TempDir, tempdir};
 
 /// Number of rows after which a store that reads all its data lets other work continue.
-const ROWS_AT_ONCE: usize = 16_384;
+const ROWS_PER_PROGRESS_CALL: usize = 16_384;
 
 /// Runs `test` with each engine. The output of a failure names the engine.
 #[expect(clippy::print_stdout, reason = "only a failed test shows it")]
@@ -81,7 +81,7 @@ fn other_work_continues_while_a_store_reads_all_its_data() {
     with_each_engine(|open| {
         let (kv, parent) = fresh(open);
         let mut rows = Batch::new();
-        for row in 0..2 * ROWS_AT_ONCE {
+        for row in 0..2 * ROWS_PER_PROGRESS_CALL {
             rows.put(Space::Index, row.to_be_bytes().to_vec(), "row");
         }
         kv.write(rows).unwrap();

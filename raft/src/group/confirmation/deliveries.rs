@@ -1,7 +1,7 @@
 //! Notices followers that answer heartbeats, while the entries for them get lost.
 //!
-//! A network that drops only large packets has that effect. A slow link has not, as long as it delivers a piece of any
-//! append every two seconds.
+//! A network that drops only large packets has that effect. A slow link does not, as long as it delivers a piece of
+//! some append every two seconds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ const MAX_TIMEOUTS: u32 = 2;
 #[derive(Default)]
 pub(super) struct Deliveries {
     term: Term,
-    /// Their number for each follower, since it last received entries.
+    /// Number of timeouts for each follower since entries last reached it.
     timeouts: BTreeMap<u64, u32>,
 }
 
@@ -25,6 +25,8 @@ impl Deliveries {
         self.timeouts.remove(&replica);
     }
 
+    /// Counts a timeout of the leader of `term`. A later term starts the counts anew, and an earlier one is
+    /// ignored.
     pub(super) fn on_timeout(&mut self, term: Term, replica: u64) {
         if term > self.term {
             *self = Self { term, timeouts: BTreeMap::new() };

@@ -26,10 +26,10 @@
 //!   change behind, never two: openraft accepts a change only after the previous one is
 //!   committed, and updates the metrics in between. Majorities of adjacent memberships have a
 //!   replica in common.
-//! - **openraft's own times of acknowledgement are not used.** openraft counts an answer for
-//!   every append in flight that ends at the same entry. The last of them may have been sent
-//!   after the replica answered, by a leader that was paused in between and has been replaced.
-//!   These times are shown in `status`. They can delay a barrier, but not complete it.
+//! - **openraft's own times of acknowledgement are not used.** openraft counts an answer for every append in flight
+//!   that ends at the same entry. The last of these appends may have been sent after the replica answered, by a
+//!   leader that was paused in between and has been replaced. openraft's times can delay a barrier, but not
+//!   complete it.
 //!
 //! A separate message for this purpose would be correct as well. But every barrier makes
 //! openraft send heartbeats anyway, and concurrent barriers share them, so their answers cost
@@ -52,16 +52,17 @@ use tokio::sync::watch;
 use deliveries::Deliveries;
 pub(super) use network::AckNetwork;
 
-/// An append that fails after this long has timed out, and was not refused. Its deadline is at least as long.
+/// An append that fails after at least this time counts as timed out rather than refused. No append has a shorter
+/// deadline.
 const MIN_APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Tracks the answers of a group's replicas to this one as their leader.
 pub(super) struct AckTracker {
     clock: Arc<dyn Clock>,
     state: watch::Sender<Acks>,
-    /// Applies to the leader of that term.
+    /// The followers to which the leader sends no heartbeats at present, and the term for which that was decided.
     silence: Mutex<Option<(Term, Silence)>>,
-    /// Replicas whose next heartbeat of that term needs no message.
+    /// Term and replica of each heartbeat that is answered locally: see [`Self::answer_next_heartbeats`].
     answered_ahead: Mutex<SmallVec<[(Term, u64); 2]>>,
     deliveries: Mutex<Deliveries>,
 }
@@ -69,11 +70,11 @@ pub(super) struct AckTracker {
 /// The followers that get no heartbeats. See [`lease`](super::lease).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Silence {
+    /// No follower gets heartbeats.
     ToAll,
-    /// Those that have followed later than a majority did, if one ever has.
-    ToReached {
-        majority_as_of: Option<Duration>,
-    },
+    /// Followers that have answered a request sent after `majority_as_of` get no heartbeats. If no majority has
+    /// ever followed, that is every follower that has answered at all.
+    ToReached { majority_as_of: Option<Duration> },
 }
 
 /// State of an [`AckTracker`].
@@ -123,15 +124,19 @@ impl AckTracker {
         *self.silence.lock() = silence;
     }
 
+    /// True if the leader of `term` has to withhold its heartbeats from `replica`.
     pub(super) fn is_silent_to(&self, term: Term, replica: u64) -> bool {
-        let Some((_, silence)) = self.silence.lock().filter(|(of, _)| *of == term) else { return false };
+        let Some((_, silence)) = self.silence.lock().filter(|(silent_term, _)| *silent_term == term) else {
+            return false;
+        };
         let Silence::ToReached { majority_as_of } = silence else { return true };
         let answers = self.state.borrow();
         answers.term == term && answers.latest_of(replica).map(|request| request.sent) > majority_as_of
     }
 
-    /// Lets each replica's answer to a request from `since` on stand in for that to openraft's next heartbeat. It does
-    /// not count again.
+    /// Arranges that openraft's next heartbeat is answered locally, without a message, for each replica that has
+    /// answered a request sent at `since` or later. That renews openraft's lease. The local answer is not recorded
+    /// here, so it confirms no barrier.
     pub(super) fn answer_next_heartbeats(&self, since: Duration) {
         let answers = self.state.borrow();
         let recent = answers.latest.iter().filter(|(_, request)| request.sent >= since);
@@ -176,7 +181,8 @@ impl AckTracker {
             replica = replica,
             ms = u64::try_from(self.clock.monotonic().saturating_sub(request.sent).as_millis()).ok()
         );
-        // A notice is costly even without receivers. A new one reads the state before it waits.
+        // Notifying costs time even without receivers, so it is skipped then. A new receiver reads the state before
+        // it waits.
         self.state.send_if_modified(|answers| {
             let is_news = answers.record(term, replica, request);
             is_news && !self.state.is_closed()
@@ -188,7 +194,8 @@ impl AckTracker {
         self.deliveries.lock().on_delivered(replica);
     }
 
-    /// Records that `request` of the leader of `term`, an append with entries, has failed.
+    /// Records that `request` of the leader of `term`, an append with entries, has failed. It counts as a timeout
+    /// only if the replica has answered another request that was sent in the second half of the wait.
     fn on_entries_lost(&self, term: Term, replica: u64, request: Request) {
         let waited = self.clock.monotonic().saturating_sub(request.sent);
         let was_reachable = self.has_answered_since(request.sent + waited / 2, term, replica);
@@ -268,10 +275,11 @@ impl Acks {
         known != Some(latest)
     }
 
-    /// Highest value that a majority reaches in each set of voters.
+    /// Highest value that a majority reaches in each set of voters. A follower counts with the `value` of its
+    /// latest answered request, and the leader with `own`.
     fn value_of_majority<T: Copy + Ord>(&self, quorum: Quorum<'_>, own: T, value: impl Fn(&Request) -> T) -> Option<T> {
         let Quorum { leader, term, voters } = quorum;
-        let of = |replica: &u64| {
+        let value_of_voter = |replica: &u64| {
             if *replica == leader {
                 Some(own)
             } else if term == self.term {
@@ -280,15 +288,15 @@ impl Acks {
                 None
             }
         };
-        let of_set = |set: &BTreeSet<u64>| {
-            let mut values: Vec<Option<T>> = set.iter().map(of).collect();
+        let value_of_set = |set: &BTreeSet<u64>| {
+            let mut values: Vec<Option<T>> = set.iter().map(value_of_voter).collect();
             values.sort_unstable();
             // The values ascend, and `None` sorts first. So the last `majority` of them reach the one at this position.
             let majority = values.len() / 2 + 1;
             let position = values.len().checked_sub(majority)?;
             values[position]
         };
-        voters.iter().map(of_set).min().flatten()
+        voters.iter().map(value_of_set).min().flatten()
     }
 }
 

@@ -34,7 +34,7 @@ impl<N> AckNetwork<N> {
         Self { network, acks, purges }
     }
 
-    fn to<T>(&self, replica: u64, client: T) -> AckClient<T> {
+    fn wrap<T>(&self, replica: u64, client: T) -> AckClient<T> {
         AckClient { client, replica, acks: Arc::clone(&self.acks), purges: Some(Arc::clone(&self.purges)) }
     }
 }
@@ -44,18 +44,18 @@ impl<N: RaftNetworkFactory<TypeConfig>> RaftNetworkFactory<TypeConfig> for AckNe
 
     async fn new_client(&mut self, target: u64, node: &Member) -> Self::Network {
         let client = self.network.new_client(target, node).await;
-        self.to(target, client)
+        self.wrap(target, client)
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Member) -> Self::Network {
         let client = self.network.new_heartbeat_client(target, node).await;
         // A heartbeat needs no entries, and the leader's lease depends on its answer.
-        AckClient { purges: None, ..self.to(target, client) }
+        AckClient { purges: None, ..self.wrap(target, client) }
     }
 
     async fn new_snapshot_client(&mut self, target: u64, node: &Member) -> Self::Network {
         let client = self.network.new_snapshot_client(target, node).await;
-        self.to(target, client)
+        self.wrap(target, client)
     }
 }
 
@@ -77,6 +77,7 @@ impl<T: NetStreamAppend<TypeConfig>> NetStreamAppend<TypeConfig> for AckClient<T
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + openraft::OptionalSend + Unpin + 'static,
     {
+        // A client for replication sends everything. Only a client for heartbeats may skip a message.
         if self.purges.is_some() {
             return self.send(input, option);
         }
@@ -152,7 +153,8 @@ impl<T: NetStreamAppend<TypeConfig>> AckClient<T> {
                 Some(purges) => purges.check(answer),
                 None => answer,
             });
-            // Answers to commit notices would only wake openraft.
+            // An answer that reports the same entry as the previous one, as the answer to a commit notice does, is
+            // dropped. It would wake openraft for nothing.
             let mut last = None;
             let is_news = move |answer: &Result<AppendResult<TypeConfig>, _>| {
                 let Ok(Ok(matched)) = answer else { return ready(true) };

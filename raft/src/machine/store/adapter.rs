@@ -30,7 +30,9 @@ trait ErasedMachine: Send + Sync {
     fn install<'a>(&'a self, meta: &'a SnapshotMetaOf, snapshot: &'a Bytes) -> BoxFuture<'a, io::Result<()>>;
     /// Snapshot at the machine's compaction point; `None` before the first entry.
     fn current_snapshot(&self) -> BoxFuture<'_, io::Result<Option<SnapshotOf>>>;
-    /// Returns the same snapshot. Afterwards the log may be purged up to it.
+    /// Returns the snapshot of [`current_snapshot`](Self::current_snapshot), and makes sure that the journal has
+    /// it, because the log may be purged up to it next. Before the first entry, it returns a blank machine's
+    /// snapshot.
     fn build_snapshot(&self) -> BoxFuture<'_, io::Result<SnapshotOf>>;
 }
 
@@ -70,8 +72,8 @@ impl<M: Machine> ErasedMachine for Shared<M> {
                 // The log may be purged up to here next.
                 self.compact_to(types::entry_id(at)).await?;
             }
-            let nothing = || self.state.read().machine.blank().snapshot();
-            Ok(snapshot.unwrap_or_else(|| Snapshot { meta: SnapshotMeta::default(), snapshot: nothing() }))
+            let blank_snapshot = || self.state.read().machine.blank().snapshot();
+            Ok(snapshot.unwrap_or_else(|| Snapshot { meta: SnapshotMeta::default(), snapshot: blank_snapshot() }))
         })
     }
 }
@@ -79,7 +81,7 @@ impl<M: Machine> ErasedMachine for Shared<M> {
 /// State machine that openraft uses for a [`Machine`].
 pub struct MachineStore {
     machine: Arc<dyn ErasedMachine>,
-    /// Sends nothing: see [`Self::dropped`].
+    /// Never sends. Dropping it closes the channels that [`Self::dropped`] has returned.
     alive: watch::Sender<()>,
 }
 

@@ -70,15 +70,16 @@ impl<M: Machine> Shared<M> {
         }
     }
 
-    /// Size of purgeable entries that is worth a new snapshot. On a nearly full disk, the trims of
-    /// many small logs have to free space too.
+    /// Size of purgeable entries that is worth a new snapshot. On a nearly full disk the threshold is lowered, so
+    /// that the trims of many small logs free space too.
     fn step(&self, configured: u64) -> u64 {
         let last_bytes = self.snapshot_bytes.load(Ordering::Relaxed);
-        let most = if self.journal.low_space().is_some() { LOW_SPACE_STEP_BYTES.max(2 * last_bytes) } else { u64::MAX };
-        worthwhile(configured.min(most), last_bytes)
+        let limit =
+            if self.journal.low_space().is_some() { LOW_SPACE_STEP_BYTES.max(2 * last_bytes) } else { u64::MAX };
+        worthwhile(configured.min(limit), last_bytes)
     }
 
-    /// Returns another value whenever more entries may have become purgeable.
+    /// Returns a value that changes whenever more entries may have become purgeable.
     pub(crate) fn compaction_trigger(&self) -> impl Copy + Eq + use<M> {
         let (trigger, reach) = self.view(|machine| (machine.compaction_trigger(), machine.reach()));
         (trigger, self.reported_start().min(reach), self.journal.low_space().is_some())
@@ -90,8 +91,8 @@ impl<M: Machine> Shared<M> {
         Some(Retained { applied: state.applied.as_ref()?.index, ..state.machine.still_needed()? })
     }
 
-    /// Records [`still_needed`](Self::still_needed) of another replica. That is committed, even if
-    /// its sender does not lead any more.
+    /// Records the result of [`still_needed`](Self::still_needed) on another replica, unless a newer one is known.
+    /// It stems from committed entries, so it holds even if its sender does not lead any more.
     pub(crate) fn on_report(&self, retained: Retained) {
         let mut reported = self.reported.lock();
         if reported.as_ref().is_some_and(|before| before.applied >= retained.applied) {
@@ -122,12 +123,13 @@ impl<M: Machine> Shared<M> {
         self.archived_end.load(Ordering::Relaxed)
     }
 
-    /// Offset before which no entries are needed, apart from the machine's own state.
+    /// Offset before which the journal need not keep records, because a leader has reported their trim or they are
+    /// archived; 0 if neither is the case.
     fn reported_start(&self) -> u64 {
         self.reported.lock().as_ref().map_or(0, |reported| reported.start).max(self.archived_end())
     }
 
-    /// Waits until a report moves the log's start.
+    /// Waits until a leader's report or the archive has raised [`reported_start`](Self::reported_start).
     pub(crate) async fn trim_is_reported(&self) {
         self.reported_trim.notified().await;
     }
@@ -138,7 +140,8 @@ impl<M: Machine> Shared<M> {
         self.unpurged().is_some() || self.purgeable(step).is_ok_and(|last| last.map(|last| last.index) > self.purged())
     }
 
-    /// True unless the state is large, and the entries since its last save are smaller.
+    /// True if saving the state is worth its cost. A small state always is. A large one is worth it once the
+    /// entries since the last save are as large as the state.
     pub(crate) fn is_worth_saving(&self) -> bool {
         self.state.read().unsaved >= worthwhile(0, self.snapshot_bytes.load(Ordering::Relaxed))
     }
@@ -161,14 +164,14 @@ impl<M: Machine> Shared<M> {
 
     /// Last purgeable entry, if entries of at least `step` bytes can be purged.
     fn purgeable(&self, step: u64) -> io::Result<Option<EntryId>> {
-        let (found, applied) = {
+        let (purgeable, applied) = {
             let state = self.state.read();
-            let found =
+            let purgeable =
                 state.machine.purgeable(&*self.kv, self.key, self.reported_start()).map_err(io::Error::other)?;
-            (found, state.applied.as_ref().map(types::entry_id))
+            (purgeable, state.applied.as_ref().map(types::entry_id))
         };
-        let Some(found) = found.filter(|found| found.bytes >= step) else { return Ok(None) };
-        let last = match found.first_needed {
+        let Some(purgeable) = purgeable.filter(|purgeable| purgeable.bytes >= step) else { return Ok(None) };
+        let last = match purgeable.first_needed {
             None => applied,
             Some(needed) => match needed.get().checked_sub(1) {
                 None => None,
@@ -182,15 +185,15 @@ impl<M: Machine> Shared<M> {
     /// Writes a snapshot of the applied entry `to` into the journal. Returns the new compaction
     /// point.
     pub(crate) async fn compact_to(&self, to: EntryId) -> io::Result<EntryId> {
-        let there = || self.journal.replica(self.key).and_then(|state| state.snapshot);
-        if let Some(there) = there().filter(|there| there.index >= to.index) {
-            return Ok(there);
+        let compaction_point = || self.journal.replica(self.key).and_then(|state| state.snapshot);
+        if let Some(existing) = compaction_point().filter(|existing| existing.index >= to.index) {
+            return Ok(existing);
         }
         let state = match M::COMPACTION_POINT {
             CompactionPoint::Applied => Some(self.current_state()?),
             CompactionPoint::Trimmed => self.replay(to).await?,
         };
-        let Some(state) = state else { return Ok(there().unwrap_or(to)) };
+        let Some(state) = state else { return Ok(compaction_point().unwrap_or(to)) };
         self.since_compaction.store(0, Ordering::Relaxed);
         let encoded = state.encode();
         self.snapshot_bytes.store(encoded.len() as u64, Ordering::Relaxed);
@@ -208,8 +211,8 @@ impl<M: Machine> Shared<M> {
         Ok(SavedState { applied, membership: state.membership.clone(), snapshot: state.intact().snapshot() })
     }
 
-    /// Applies the entries from the compaction point through `to` to the snapshot there.
-    /// Returns `None` if that is as new already.
+    /// Computes the state as of `to`: loads the snapshot in the journal, and applies the entries after it. Returns
+    /// `None` if that snapshot is already at `to` or later.
     async fn replay(&self, to: EntryId) -> io::Result<Option<SavedState>> {
         let in_journal = load(&self.journal, self.key).await?;
         // A snapshot was installed meanwhile.
@@ -219,23 +222,26 @@ impl<M: Machine> Shared<M> {
         self.replay_from(in_journal, to, None).await.map(Some)
     }
 
-    /// Rewrites the rows up to the last saved state that Kv has lost. Until then, reads of old
-    /// offsets fail.
+    /// Rewrites the rows that Kv has lost, up to the last saved state. Until that is done, reads of old offsets
+    /// fail.
     pub(crate) async fn restore_rows(&self) -> io::Result<()> {
-        // The number of losses is read before the rest of the data is examined.
+        // The count of losses is read first. If Kv loses data again during the restore, the count differs
+        // afterwards, and the restore is repeated.
         let losses = self.kv.losses();
-        let (saved, known) = {
+        let (saved, losses_when_complete) = {
             let saving = self.saving.lock();
             (saving.saved, saving.losses)
         };
-        if M::COMPACTION_POINT != CompactionPoint::Trimmed || known == losses {
+        if M::COMPACTION_POINT != CompactionPoint::Trimmed || losses_when_complete == losses {
             return Ok(());
         }
         if let Some(to) = saved {
             let in_journal = load(&self.journal, self.key).await?;
             let compaction_point = in_journal.as_ref().map_or(Index::new(0), |saved| saved.applied.index);
-            let left = SavedState::load(&*self.kv, self.key).map_err(io::Error::other)?.map_err(io::Error::other)?;
-            let from = left.filter(|left| compaction_point <= left.applied.index).or(in_journal);
+            // The replay starts at the state that has survived in Kv, unless the journal's snapshot is newer.
+            let surviving =
+                SavedState::load(&*self.kv, self.key).map_err(io::Error::other)?.map_err(io::Error::other)?;
+            let from = surviving.filter(|surviving| compaction_point <= surviving.applied.index).or(in_journal);
             if from.as_ref().is_none_or(|from| from.applied.index < to.index) {
                 self.write_rows(from, to, losses).await?;
             }
@@ -248,38 +254,40 @@ impl<M: Machine> Shared<M> {
         Ok(())
     }
 
+    /// Applies the entries after `from` through `to`, and writes the resulting rows and state to Kv. The writes
+    /// fail if Kv's count of losses is no longer `losses`.
     async fn write_rows(&self, from: Option<SavedState>, to: EntryId, losses: u64) -> io::Result<()> {
-        let begin = || {
+        let new_batch = || {
             let mut batch = Batch::new();
             batch.expect_losses(losses);
             batch
         };
-        let keep = |rows: Vec<Row>| {
-            let mut batch = begin();
+        let store_rows = |rows: Vec<Row>| {
+            let mut batch = new_batch();
             for row in rows {
                 batch.put(row.space, row_key(self.key, row.key).to_vec(), row.value);
             }
             self.kv.write(batch).map_err(io::Error::other)
         };
-        let state = self.replay_from(from, to, Some(&keep)).await?;
+        let state = self.replay_from(from, to, Some(&store_rows)).await?;
         // The state is written after its rows, so that no crash leaves it without them.
-        let mut batch = begin();
+        let mut batch = new_batch();
         state.write(self.key, Vec::new(), &mut batch);
         self.kv.write(batch).map_err(io::Error::other)?;
         tracing::info!(key = %self.key, through = %to, "rows that the metadata store had lost are written again");
         Ok(())
     }
 
-    /// Applies the entries after `from` through `to` to that state. `keep` receives the resulting
-    /// rows in portions.
+    /// Applies the entries after the state `from` through `to`, and returns the resulting state. `None` stands for
+    /// the state before the first entry. `store_rows` receives the resulting rows in portions.
     async fn replay_from(
         &self,
         from: Option<SavedState>,
         to: EntryId,
-        keep: Option<&(dyn Fn(Vec<Row>) -> io::Result<()> + Send + Sync)>,
+        store_rows: Option<&(dyn Fn(Vec<Row>) -> io::Result<()> + Send + Sync)>,
     ) -> io::Result<SavedState> {
         let machine = self.state.read().machine.blank();
-        Self::replay_into(machine, &self.journal, self.key, from, to, keep).await
+        Self::replay_into(machine, &self.journal, self.key, from, to, store_rows).await
     }
 
     /// Does the work of [`replay_from`](Self::replay_from) for any replica. `machine` has applied nothing.
@@ -289,7 +297,7 @@ impl<M: Machine> Shared<M> {
         key: ReplicaKey,
         from: Option<SavedState>,
         to: EntryId,
-        keep: Option<&(dyn Fn(Vec<Row>) -> io::Result<()> + Send + Sync)>,
+        store_rows: Option<&(dyn Fn(Vec<Row>) -> io::Result<()> + Send + Sync)>,
     ) -> io::Result<SavedState> {
         let mut membership = StoredMembership::default();
         let mut next = Index::new(0);
@@ -320,9 +328,9 @@ impl<M: Machine> Shared<M> {
                 applied = Some(id);
             }
             if let Some(applied) = applied {
-                // Its rows are saved, or are not needed.
-                if let Some(keep) = keep {
-                    keep(machine.rows())?;
+                // The machine may then drop these rows from memory: they are stored, or the caller needs none.
+                if let Some(store_rows) = store_rows {
+                    store_rows(machine.rows())?;
                 }
                 machine.saved(applied);
             }

@@ -55,9 +55,9 @@ pub struct Shared<M> {
     pub(super) snapshot_bytes: AtomicU64,
     applied: watch::Sender<Option<EntryId>>,
     durable: watch::Receiver<Durable>,
-    /// Records the spans of traced entries with an index above `traced_after`: those that came
-    /// after this start.
+    /// Records the spans of traced entries.
     traces: Option<Traces>,
+    /// Index of the journal's last entry when the replica started. Entries up to it are not traced again.
     traced_after: u64,
     /// Locked for each write, so that states reach Kv in order.
     pub(super) saving: Mutex<Saving>,
@@ -65,7 +65,7 @@ pub struct Shared<M> {
     lacks_rows: Notify,
     /// The newest report of a leader, which a follower gets while its disk is nearly full.
     reported: Mutex<Option<quipu_formats::peer::Retained>>,
-    /// Notified when such a report has a new start.
+    /// Notified when the log's start in such a report, or `archived_end`, has grown.
     reported_trim: Notify,
     /// Offset before which this node has the records outside of the journal.
     archived_end: AtomicU64,
@@ -77,11 +77,13 @@ pub(super) struct AppliedState<M> {
     pub(super) membership: StoredMembership,
     /// Cost of the entries that were applied since the last state was prepared for Kv.
     unsaved: u64,
-    /// True while a command is applied, and for good if that has panicked.
+    /// True while a command is being applied. It stays true if the machine panics during that.
     is_changing: bool,
 }
 
 impl<M> AppliedState<M> {
+    /// Returns the machine, for reading.
+    ///
     /// # Panics
     /// If the machine has panicked. Its state must then be neither read nor saved.
     fn intact(&self) -> &M {
@@ -90,6 +92,7 @@ impl<M> AppliedState<M> {
     }
 }
 
+/// Progress of saving the state in Kv.
 pub(super) struct Saving {
     /// Last entry that the state in Kv reflects.
     pub(super) saved: Option<EntryId>,
@@ -115,9 +118,9 @@ impl<M: Machine> Shared<M> {
         let journal = log.journal().clone();
         let in_journal = compaction::load(&journal, key).await.map_err(|error| LoadError::Snapshot(Arc::new(error)))?;
         let compaction_point = in_journal.as_ref().map(|saved| saved.applied);
-        // The number of losses is read before the stored state is examined.
+        // The count of losses is read first, so that a loss during the load is noticed afterwards.
         let losses = kv.losses();
-        // Kv may have lost its state. Then the snapshot in the journal is newer.
+        // A state in Kv that is older than the snapshot in the journal is ignored. Kv may have lost the newer one.
         let saved = SavedState::load(&*kv, key)??
             .filter(|saved| compaction_point.is_none_or(|at| at.index <= saved.applied.index));
         let in_kv = saved.as_ref().map(|saved| saved.applied);
@@ -126,10 +129,10 @@ impl<M: Machine> Shared<M> {
         let mut membership = StoredMembership::default();
         let applied = saved.as_ref().map(|saved| saved.applied);
         if let Some(saved) = saved {
-            let there = journal.entry_id(key, saved.applied.index)?;
+            let entry_in_journal = journal.entry_id(key, saved.applied.index)?;
             // An installed snapshot is in the journal before the entries up to it are purged. After
             // a crash between the two, openraft notices the gap as it starts, and purges then.
-            if there != Some(saved.applied) && compaction_point != Some(saved.applied) {
+            if entry_in_journal != Some(saved.applied) && compaction_point != Some(saved.applied) {
                 let last = journal.replica(key).and_then(|state| state.last);
                 return Err(LoadError::MetadataAhead { applied: saved.applied, last });
             }
@@ -202,14 +205,14 @@ impl<M: Machine> Shared<M> {
         // The first round writes a state that has waited, and the second one the current state.
         for _ in 0..2 {
             if saving.pending.is_none() {
-                saving.pending = self.take(&saving);
+                saving.pending = self.prepare_save(&saving);
             }
             let Some((applied, _)) = saving.pending else { return Ok(()) };
             if !self.is_durable(applied) {
                 return Ok(());
             }
             let (_, batch) = saving.pending.take().expect("a state is pending");
-            // A later state includes what could not be written.
+            // If the write fails, the batch is dropped. The next save includes its rows.
             match self.kv.write(batch) {
                 Err(KvError::Lost) => {
                     self.lacks_rows.notify_one();
@@ -225,8 +228,9 @@ impl<M: Machine> Shared<M> {
         Ok(())
     }
 
-    /// State to save; `None` if the current one is saved already.
-    fn take(&self, saving: &Saving) -> Option<(EntryId, Batch)> {
+    /// Encodes the current state and its new rows as a batch for Kv. Returns `None` if that state is saved already,
+    /// or if no entry has been applied.
+    fn prepare_save(&self, saving: &Saving) -> Option<(EntryId, Batch)> {
         let mut state = self.state.write();
         let applied = state.applied.as_ref().map(types::entry_id)?;
         if saving.saved == Some(applied) {
@@ -237,7 +241,8 @@ impl<M: Machine> Shared<M> {
         let rows = state.machine.rows();
         let mut batch = Batch::new();
         if M::COMPACTION_POINT == CompactionPoint::Trimmed {
-            // Without the earlier rows, the next start would take the state for complete.
+            // The write has to fail if Kv has lost earlier rows. The next start would otherwise find this state,
+            // and assume that all its rows exist.
             batch.expect_losses(saving.losses);
         }
         SavedState { applied, membership: state.membership.clone(), snapshot }.write(self.key, rows, &mut batch);
@@ -261,9 +266,9 @@ impl<M: Machine> Shared<M> {
     /// Returns true if the entries through `applied` in this replica's journal are on stable
     /// storage.
     ///
-    /// If an entry is durable whose term and index are both at least those of `applied`, then
-    /// `applied` is durable too: it is committed, so that no newer log lacks it. The journal has
-    /// no entries for the state of a snapshot.
+    /// If an entry is durable whose term and index are both at least those of `applied`, then `applied` is durable
+    /// too: it is committed, so no newer log lacks it. After an installed snapshot, `applied` may lie beyond the
+    /// journal's last entry. Only the entries that the journal has count then.
     fn is_durable(&self, applied: EntryId) -> bool {
         let Some(held) = self.journal.replica(self.key).and_then(|state| state.last) else { return true };
         let through = held.min(applied);
@@ -294,6 +299,7 @@ impl<M: Machine> Shared<M> {
         if due || self.saving.lock().pending.is_some() { self.save_state() } else { Ok(()) }
     }
 
+    /// Applies the next entry, and returns the machine's reply if the entry is a command.
     fn apply(&self, entry: types::Entry) -> io::Result<AnyReply> {
         let mut state = self.state.write();
         let log_id = entry.log_id();

@@ -25,7 +25,8 @@ impl<M: Machine> Shared<M> {
     /// `machine` has applied nothing.
     ///
     /// # Errors
-    /// It also fails if the saved state is far behind. A running replica saves a newer one.
+    /// Fails if the journal or Kv cannot be read. It also fails if the saved state is far behind the journal: the
+    /// caller then has to start the replica, which saves a newer state.
     pub async fn committed_state(
         machine: M,
         journal: &Journal,
@@ -81,9 +82,10 @@ impl<M: Machine> Shared<M> {
         Ok(newest)
     }
 
-    /// Applies all entries in the journal, committed or not, and writes nothing. `look` gets the state
-    /// after those that the journal has as committed. `machine` has applied nothing. The result knows the
-    /// replica's compaction point.
+    /// Applies all entries in the journal, committed or not, and writes nothing. `machine` has applied nothing.
+    ///
+    /// Returns the result of `look` on the state after the committed entries, the state after all entries, and the
+    /// last membership. The returned state has been told the replica's compaction point.
     pub async fn replay_all<T>(
         machine: M,
         journal: &Journal,
@@ -99,12 +101,12 @@ impl<M: Machine> Shared<M> {
         let saved = applied.map(|applied| SavedState { applied, membership: opened.membership(), snapshot });
         let held = journal.replica(key).unwrap_or_default();
         let committed = Self::advance(&mut state, journal, key, saved, held.committed).await?;
-        let looked = look(&state);
+        let committed_view = look(&state);
         let last = Self::advance(&mut state, journal, key, committed, held.last).await?;
         if let Some(in_journal) = compaction::load(journal, key).await? {
             state.compacted(&in_journal.snapshot).map_err(io::Error::other)?;
         }
-        Ok((looked, state, last.map(|last| last.membership).unwrap_or_default()))
+        Ok((committed_view, state, last.map(|last| last.membership).unwrap_or_default()))
     }
 
     /// Applies the entries after `from` up to `to`, if there are any, and installs the result in `state`.

@@ -25,15 +25,16 @@ const PAYLOAD: u32 = 3;
 /// connection in memory for as long as the journal caches an entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Buffers {
-    /// Empty only if all others are.
+    /// The first buffer. It is empty only if there are no bytes at all.
     first: Bytes,
-    /// None of them is empty.
+    /// The buffers after the first one. None of them is empty.
     later: VecDeque<Bytes>,
     bytes: usize,
 }
 
 impl Buffers {
-    /// Encodes `request`, and shares the large payloads of its entries.
+    /// Encodes `request`. Large payloads of its entries become buffers of their own, and are not copied. For that,
+    /// an append with such payloads is encoded field by field here instead of by prost.
     pub(crate) fn encode(mut request: Request) -> Self {
         let has_large = |append: &Append| append.entries.iter().any(|entry| entry.payload.len() >= MIN_SHARED_BYTES);
         let large = request.kind.take_if(|kind| matches!(kind, request::Kind::Append(append) if has_large(append)));

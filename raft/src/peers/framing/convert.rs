@@ -1,11 +1,14 @@
 //! Converts openraft's messages to messages between nodes, and back.
 //!
-//! A message that cannot be read is refused with a reason. So is one with a term or an index
-//! above `MAX_COUNTER`: openraft counts on from them, and a replica that saved the largest
-//! possible term could never campaign again. So is one that no log can produce: openraft relies
-//! on terms that never decrease along a log, and on leaders without entries of a later term
-//! than their own. The commit index in an append is limited to the entries that the append is
-//! about.
+//! A message is refused with a reason in three cases:
+//!
+//! - It cannot be decoded.
+//! - A term or an index is above `MAX_COUNTER`. openraft counts on from these numbers, and a replica that saved the
+//!   largest possible term could never campaign again.
+//! - No Raft log can produce it. openraft relies on terms that never decrease along a log, and on leaders without
+//!   entries of a later term than their own.
+//!
+//! The commit index in an append is lowered to the append's last entry.
 
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
@@ -51,14 +54,22 @@ pub(crate) fn vote(ballot: Option<peer::Ballot>) -> Result<Vote, Unreadable> {
     })
 }
 
-/// Converts the vote of a leader, which a majority has granted, or that of a candidate.
-fn vote_of(ballot: Option<peer::Ballot>, is_leader: bool) -> Result<Vote, Unreadable> {
+/// Converts the vote in a leader's message, which a majority must have granted.
+fn leader_vote(ballot: Option<peer::Ballot>) -> Result<Vote, Unreadable> {
     let vote = vote(ballot)?;
-    match (vote.committed, is_leader) {
-        (false, true) => Err(unreadable("a leader's message", "its vote was not granted by a majority")),
-        (true, false) => Err(unreadable("a candidate's message", "its vote is that of a leader")),
-        _ => Ok(vote),
+    if !vote.committed {
+        return Err(unreadable("a leader's message", "its vote was not granted by a majority"));
     }
+    Ok(vote)
+}
+
+/// Converts the vote in a candidate's message, which no majority can have granted yet.
+fn candidate_vote(ballot: Option<peer::Ballot>) -> Result<Vote, Unreadable> {
+    let vote = vote(ballot)?;
+    if vote.committed {
+        return Err(unreadable("a candidate's message", "its vote is that of a leader"));
+    }
+    Ok(vote)
 }
 
 /// Checks the vote in an answer to a request of `term`.
@@ -110,8 +121,10 @@ pub(crate) fn send_append(request: &AppendEntriesRequest<TypeConfig>, pipeline: 
     }
 }
 
+/// Converts an append. Fails unless its entries are consecutive, their terms never decrease, and no term is above
+/// the leader's.
 pub(crate) fn receive_append(append: peer::Append) -> Result<AppendEntriesRequest<TypeConfig>, Unreadable> {
-    let vote = vote_of(append.ballot, true)?;
+    let vote = leader_vote(append.ballot)?;
     let mut next = append.previous.map_or(0, |id| id.index.saturating_add(1));
     let mut term = append.previous.map_or(0, |id| id.term);
     let mut entries = Vec::new();
@@ -161,9 +174,9 @@ fn committed(
         Some(entry) if entry.index == commit.index => (entry == commit, Some(entry)),
         Some(last) => (last.leader_id.term <= term, Some(last)),
         None => {
-            // openraft compares terms first. It would treat an entry of an earlier term as one
-            // that it has, whatever its index. The leader soon commits an entry of its own
-            // term.
+            // The committed entry lies before this append. openraft compares terms first, so it would assume that
+            // it has any entry of an earlier term, whatever its index. Such a commit is therefore not passed on.
+            // Little is lost: the leader soon commits an entry of its own term.
             let known = previous.filter(|previous| previous.leader_id.term == term);
             (previous.is_none_or(|previous| term <= previous.leader_id.term), known.map(|_| commit))
         }
@@ -213,7 +226,7 @@ pub(crate) fn send_vote(request: &VoteRequest<TypeConfig>) -> peer::Vote {
 
 pub(crate) fn receive_vote(request: peer::Vote) -> Result<VoteRequest<TypeConfig>, Unreadable> {
     Ok(VoteRequest {
-        vote: vote_of(request.ballot, false)?,
+        vote: candidate_vote(request.ballot)?,
         last_log_id: request.last.map(log_id).transpose()?,
         leadership_transfer_from: request.transfer_from.map(|from| vote(Some(from))).transpose()?,
     })
@@ -265,7 +278,7 @@ pub(crate) fn receive_snapshot(sent: peer::Snapshot) -> Result<(Vote, RaftSnapsh
         last_log_id: sent.last.map(log_id).transpose()?,
         last_membership: types::StoredMembership::new(sent.membership_entry.map(log_id).transpose()?, membership),
     };
-    let vote = vote_of(sent.ballot, true)?;
+    let vote = leader_vote(sent.ballot)?;
     if *meta.last_membership.log_id() > meta.last_log_id {
         return Err(unreadable("a snapshot", "its membership was set behind its last entry"));
     }

@@ -41,6 +41,7 @@ pub(in crate::peers) struct ReportedClocks {
 pub(in crate::peers) struct Readings {
     /// Numbers of the readings that were sent, and the times of sending.
     sent: VecDeque<(u64, Duration)>,
+    /// Number of the last reading that was sent.
     count: u64,
     /// Number of the peer's newest reading, and the time of its arrival.
     held: Option<(u64, Duration)>,
@@ -76,18 +77,18 @@ impl Readings {
             self.held = Some((reading.number, now));
         }
         let (_, sent) = self.sent.iter().find(|(number, _)| *number == reading.answers)?;
-        // Fails if the peer claims to have held the reading for longer than the round trip
-        // took.
+        // The reading is ignored if the peer claims to have held it for longer than the round trip took.
         let on_the_way = now.checked_sub(*sent)?.checked_sub(Duration::from_micros(reading.held_us))?;
         let half_ms = i64::try_from((on_the_way / 2).as_millis()).ok()?;
         let now_ms = i64::try_from(now.as_millis()).ok()?;
-        let seen = |wall_ms: i64, error_ms: u64| ClockEstimate {
+        let estimate = |wall_ms: i64, error_ms: u64| ClockEstimate {
             at_zero_ms: wall_ms.saturating_sub(now_ms - half_ms),
             // Both clocks were rounded down to the millisecond.
             error_ms: i64::try_from(error_ms).unwrap_or(i64::MAX).saturating_add(half_ms + 2),
         };
-        let others = reading.others.iter().map(|other| (NodeId::new(other.node), seen(other.wall_ms, other.error_ms)));
-        Some(ReportedClocks { peer: seen(reading.wall_ms, 0), others: others.collect() })
+        let others =
+            reading.others.iter().map(|other| (NodeId::new(other.node), estimate(other.wall_ms, other.error_ms)));
+        Some(ReportedClocks { peer: estimate(reading.wall_ms, 0), others: others.collect() })
     }
 }
 

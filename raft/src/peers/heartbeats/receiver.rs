@@ -13,7 +13,7 @@ use crate::peers::{Peers, convert, refusal};
 /// State of the heartbeats on one stream.
 #[derive(Default)]
 pub(in crate::peers) struct HeartbeatReceiver {
-    /// The key is the replica id of the follower.
+    /// The peer's current claims, by the replica id of their follower.
     claims: BTreeMap<u64, Claim>,
     /// Stamp and time of the last answer.
     answered: Option<(u64, Duration)>,
@@ -56,7 +56,9 @@ impl HeartbeatReceiver {
         Ok(NodeHeartbeatReply { stamp, refused, low_space, is_read, newly_read })
     }
 
-    /// Applies the changes. Returns the moment of this node's clock that `majority_ms` stands for, if that is known.
+    /// Applies the heartbeat's changes to the claims. Returns a moment of this node's clock at or after which the
+    /// peer's leaders had their majorities, or `None` if the heartbeat echoes no stamp. A claim's `further_ms`
+    /// moves that moment back for its own leader.
     fn update(&mut self, heartbeat: &NodeHeartbeat) -> Result<Option<Duration>, Refusal> {
         let answered = self.answered.take().filter(|(stamp, _)| *stamp == heartbeat.echo);
         if heartbeat.echo == 0 {

@@ -18,10 +18,11 @@ use crate::peers::framing::buffers::Buffers;
 use crate::peers::framing::pieces::Flow;
 use crate::peers::{Peers, StreamKind, convert};
 
-/// No replica has this flow.
+/// Flow of the node's heartbeats. The flows of replicas derive from their ids, and never have this number.
 const FLOW: Flow = Flow(u64::MAX);
 
-/// Additional cost of a changed claim, in unchanged ones. Its follower tells openraft of a commit.
+/// Additional cost of a changed claim, as a multiple of the cost of an unchanged one. A change usually makes the
+/// follower report a commit to openraft.
 const COST_OF_CHANGE: usize = 4;
 
 /// The heartbeats of one node. At most one is in flight to each peer.
@@ -31,20 +32,22 @@ pub struct HeartbeatSender {
     in_flight: FuturesUnordered<BoxFuture<'static, (NodeId, Option<NodeHeartbeatReply>)>>,
 }
 
+/// State of the heartbeats to one peer.
 #[derive(Default)]
 struct Receiver {
     /// Claims of the last heartbeat, sorted by their followers, and its time.
     sent: Vec<Claim>,
     sent_at: Duration,
-    /// Stamp of its answer; 0 without one.
+    /// Stamp of the answer to the last heartbeat; 0 without an answer.
     echo: u64,
+    /// Followers that have refused their claim in the last answer.
     refused: BTreeSet<u64>,
     /// Claims of the heartbeat that is being prepared, or is in flight.
     pending: Vec<PendingClaim>,
     is_in_flight: bool,
     /// Work that the last heartbeat has caused, in unchanged claims.
     cost: usize,
-    /// True if its answer has accepted all claims, and no follower is read.
+    /// True if the last answer has accepted all claims, and reported no follower with readers.
     can_wait: bool,
 }
 
@@ -123,9 +126,10 @@ impl Receiver {
     ///
     /// Each of `claims` comes with the last moment at which a majority followed its leader.
     fn next_heartbeat(&mut self, claims: Vec<(Claim, Duration)>, now: Duration) -> NodeHeartbeat {
-        // The last heartbeat has confirmed nearly all leaders.
-        let usual = std::mem::replace(&mut self.sent_at, now);
-        let dated = |(claim, as_of)| Claim { further_ms: millis_up(usual.saturating_sub(as_of)), ..claim };
+        // Nearly all leaders were confirmed by the previous heartbeat. Its time is sent once, and each claim states
+        // only how much older its own confirmation is.
+        let previous_sent_at = std::mem::replace(&mut self.sent_at, now);
+        let dated = |(claim, as_of)| Claim { further_ms: millis_up(previous_sent_at.saturating_sub(as_of)), ..claim };
         let mut claims: Vec<Claim> = claims.into_iter().map(dated).collect();
         claims.sort_unstable_by_key(|claim| claim.to);
         let echo = std::mem::take(&mut self.echo);
@@ -134,7 +138,7 @@ impl Receiver {
         let withdrawn = known.iter().map(|claim| claim.to).filter(|to| find(&claims, *to).is_none()).collect();
         self.cost = claims.len() + COST_OF_CHANGE * changed.len();
         self.sent = claims;
-        NodeHeartbeat { echo, majority_ms: millis_up(now.saturating_sub(usual)), changed, withdrawn }
+        NodeHeartbeat { echo, majority_ms: millis_up(now.saturating_sub(previous_sent_at)), changed, withdrawn }
     }
 }
 

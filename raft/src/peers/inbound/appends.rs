@@ -1,4 +1,5 @@
-//! Passes a leader's appends to the local replica, no faster than its disk's space is checked.
+//! Passes a leader's appends to the local replica. They overlap while the disk has space. On a nearly full disk,
+//! they are checked and written one at a time.
 
 use std::sync::Arc;
 
@@ -29,7 +30,8 @@ pub(super) fn handle<M: Machine>(group: &Group<M>, requests: Requests) -> Answer
     answers.inspect_ok(move |answer| missed_beats.on_answer(answer)).boxed()
 }
 
-/// Appends overlap up to the journal's window: only writing them shows that the space is low.
+/// Lets appends overlap, up to the journal's window of unwritten bytes. More would be unsafe, because the journal
+/// notices a shortage of space only when it writes them.
 fn pipelined<M: Machine>(group: &Group<M>, requests: Requests) -> Answers {
     let raft = group.raft().clone();
     let journal = group.space_gate().journal().clone();

@@ -49,7 +49,7 @@ pub trait Endpoint: Send + Sync {
     fn accept_claim(&self, claim: &Claim, majority_as_of: Option<Duration>, now: Duration) -> bool;
     /// Readers that wait for the replica's commits.
     fn readers(&self) -> &Readers;
-    /// Pace of its followers, as a leader.
+    /// State of the pauses in which this replica, as a leader, holds back entries from its slowest follower.
     fn spare_follower(&self) -> Arc<SpareFollower>;
     /// True while the replica's disk completes no writes.
     fn is_stalled(&self) -> bool;
@@ -71,7 +71,7 @@ pub trait Endpoint: Send + Sync {
     fn follower_ages(&self) -> BTreeMap<ReplicaId, Duration>;
     /// Changes the group's membership, as its leader. Voters are changed only within `term`.
     fn change_membership(&self, change: MembershipChange, term: Term) -> ReplyFuture<()>;
-    /// [`Machine::appended_bytes`] if this replica leads, and `to` is its learner.
+    /// Returns [`Machine::appended_bytes`] if this replica leads and `to` is its learner.
     fn bytes_for_learner(&self, to: ReplicaId) -> Option<u64>;
     /// Completes when the status may have changed since this call.
     fn status_changes(&self) -> BoxFuture<'static, ()>;
@@ -121,7 +121,7 @@ impl<M: Machine> Endpoint for Group<M> {
         requests: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
     ) -> BoxStream<'static, Result<AppendAnswer, EndpointError>> {
         let admission = self.admission().clone();
-        // The stream ends here, and the sender begins another stream.
+        // The stream ends at the first implausible append. The sender then begins another stream.
         let requests = requests.take_while(move |request| {
             let admitted = admission.check_append(request);
             if let Err(why) = &admitted {
@@ -261,6 +261,8 @@ impl<M: Machine> Endpoint for Group<M> {
             group.spare().release();
             drop(group);
             let ids = |set: BTreeSet<ReplicaId>| set.into_iter().map(ReplicaId::get).collect::<BTreeSet<u64>>();
+            // The `false` arguments below mean: do not wait for a learner to catch up, and do not keep removed
+            // voters as learners.
             let done = match change {
                 MembershipChange::AddLearner { replica, node } => {
                     raft.add_learner(replica.get(), Member { node }, false).await

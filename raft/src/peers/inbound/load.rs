@@ -40,7 +40,7 @@ pub(in crate::peers) struct Load {
     pub(in crate::peers) handled_bytes: Level,
     /// Incomplete messages.
     pub(in crate::peers) unfinished: Level,
-    /// Bytes that have arrived of them.
+    /// Total size of the received pieces of incomplete messages, in bytes.
     pub(in crate::peers) unfinished_bytes: Level,
     /// Replies to send.
     pub(in crate::peers) replies: Level,
@@ -50,7 +50,7 @@ pub(in crate::peers) struct Load {
     pub(in crate::peers) lanes: Level,
 }
 
-/// Current amount.
+/// Current value of one measure of a [`Load`].
 #[derive(Default)]
 pub(in crate::peers) struct Level(AtomicUsize);
 
@@ -83,10 +83,10 @@ impl<'a> ServedStream<'a> {
         let (sender, replaced) = oneshot::channel();
         let (gone, replicas_gone) = mpsc::unbounded_channel();
         let load = Arc::new(Load::default());
-        let holder = StreamEntry { load: Arc::clone(&load), gone, _replaced: sender };
+        let entry = StreamEntry { load: Arc::clone(&load), gone, _replaced: sender };
         let mut streams = all.lock();
         let streams = streams.entry((node, stream_kind)).or_default();
-        streams.push_back(holder);
+        streams.push_back(entry);
         if streams.len() > MAX_STREAMS {
             streams.pop_front();
         }
@@ -104,7 +104,7 @@ impl Drop for ServedStream<'_> {
     fn drop(&mut self) {
         let mut all = self.all.lock();
         if let Some(streams) = all.get_mut(&self.owner) {
-            streams.retain(|holder| !Arc::ptr_eq(&holder.load, &self.load));
+            streams.retain(|entry| !Arc::ptr_eq(&entry.load, &self.load));
             if streams.is_empty() {
                 all.remove(&self.owner);
             }
@@ -131,15 +131,15 @@ pub(in crate::peers) fn end(all: &ServedStreams, node: NodeId) {
 pub(in crate::peers) fn forget_replica(all: &ServedStreams, key: ReplicaKey) {
     let all = all.lock();
     let data = all.iter().filter(|((_, stream_kind), _)| *stream_kind == StreamKind::Data);
-    for holder in data.flat_map(|(_, streams)| streams) {
+    for entry in data.flat_map(|(_, streams)| streams) {
         // A stream that has ended keeps nothing.
-        let _ = holder.gone.send(key);
+        let _ = entry.gone.send(key);
     }
 }
 
 /// Load of each stream that is served.
 pub(in crate::peers) fn loads(all: &ServedStreams) -> Vec<Arc<Load>> {
-    all.lock().values().flatten().map(|holder| Arc::clone(&holder.load)).collect()
+    all.lock().values().flatten().map(|entry| Arc::clone(&entry.load)).collect()
 }
 
 #[cfg(test)]

@@ -44,7 +44,7 @@ pub struct Registry {
 /// A replica that runs on this node.
 #[derive(Clone)]
 pub struct LocalReplica {
-    /// Its id.
+    /// Id of the replica.
     pub replica: ReplicaId,
     /// Interface for its peers.
     pub endpoint: Arc<dyn Endpoint>,
@@ -53,8 +53,11 @@ pub struct LocalReplica {
 /// State of the registry relative to the catalog.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct CatalogProgress {
+    /// Number of times that a replica was inserted or removed.
     changes: u64,
+    /// Newest version of the catalog that the node has processed.
     version: u64,
+    /// True once the node is shutting down.
     closed: bool,
 }
 
@@ -95,9 +98,9 @@ impl Registry {
     /// Records that every replica that the catalog's `version` assigns here is known to the node.
     pub fn settle(&self, version: u64) {
         self.changes.send_if_modified(|settled| {
-            let later = version > settled.version;
+            let is_newer = version > settled.version;
             settled.version = settled.version.max(version);
-            later
+            is_newer
         });
     }
 
@@ -143,8 +146,8 @@ impl Registry {
                 }
                 match self.get(group) {
                     Some(local) if local.replica == to => return Ok(local.endpoint),
-                    // The catalog's replica itself receives new versions, so no message waits
-                    // for it.
+                    // Waiting helps only if a newer catalog can bring the replica. A message to the catalog's own
+                    // replica never waits, because new versions arrive through that replica.
                     _ if settled.closed || group == LogId::CATALOG || settled.version >= version => {
                         return Err(self.unknown(group, to));
                     }

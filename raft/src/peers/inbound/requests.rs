@@ -12,7 +12,7 @@ use crate::peers::framing::convert;
 use crate::peers::{GroupNetwork, Peers, refusal};
 use crate::points::replica_point;
 
-/// Group, sender and recipient of appends.
+/// Identifies the appends from one replica to another: their group, their sender and their recipient.
 pub(super) type LaneKey = (LogId, ReplicaId, ReplicaId);
 
 /// Recipient and sender of a request.
@@ -21,6 +21,7 @@ pub(super) struct Address {
     group: LogId,
     from: ReplicaId,
     to: ReplicaId,
+    /// Version of the sender's catalog. The recipient waits for it if it does not know the replica yet.
     catalog_version: u64,
     /// Term of the sender, if it claims to lead.
     leader_term: Option<Term>,
@@ -56,7 +57,7 @@ impl Address {
         peers.registry().find(self.group, self.to, self.catalog_version, self.leader_term).await
     }
 
-    /// Returns the recipient's answer to a request that belongs to no lane.
+    /// Returns the recipient's answer to a single request, which is any request but a pipelined append.
     pub(super) async fn answer(&self, peers: &Arc<Peers>, kind: request::Kind) -> Result<reply::Kind, Refusal> {
         let key = ReplicaKey { group: self.group, replica: self.to };
         let control = || peers.registry().sleep_control().ok_or_else(|| stopped("the node has ended"));
@@ -115,7 +116,7 @@ async fn try_answer(endpoint: &dyn Endpoint, kind: request::Kind) -> Result<repl
         request::Kind::Append(mut append) => {
             let heartbeat = append.heartbeat;
             let retained = append.retained.take();
-            // The converted request names no entry that this replica lacks.
+            // The leader's commit index is read first, because the conversion lowers it to the append's last entry.
             let commit = append.commit.map_or(0, |id| id.index);
             let answer = endpoint.append(convert::receive_append(append).map_err(malformed)?).await.map_err(stopped)?;
             if let Some(heartbeat) = heartbeat {
@@ -159,7 +160,8 @@ async fn try_answer(endpoint: &dyn Endpoint, kind: request::Kind) -> Result<repl
     })
 }
 
-/// Marks the moment at which `reply` leaves. `last` is the last entry of its append, or of its candidate.
+/// Reports to the simulator that `reply` is being sent. `last` is the last entry of the acknowledged append, or of
+/// the candidate that gets the vote.
 pub(super) fn announce(key: ReplicaKey, last: Option<EntryId>, reply: &reply::Kind) {
     match reply {
         reply::Kind::Appended(peer::Appended { outcome: Some(peer::appended::Outcome::Done(_)), .. }) => match last {

@@ -8,13 +8,13 @@
 //!   sent            entries  notice entries         entries  ·· 1 ms ·· notice
 //! ```
 //!
-//! A notice waits only if the one before it was followed by entries within [`MAX_DELAY`]. Followers
-//! of a log with pauses between its appends learn of each commit at once. A notice also waits in the
-//! middle of a change of the membership, because the next step follows.
+//! A notice waits only if the previous notice was followed by entries within [`MAX_DELAY`]. So if a log has pauses
+//! between its appends, its followers learn of each commit at once. A notice also waits in the middle of a change
+//! of the membership, because the next step of the change follows soon.
 //!
-//! If nobody reads from the follower, the notice of a command waits without a limit. The next heartbeat of the
-//! node has the commit index, too. Small appends leave it to that heartbeat as well, so that the follower applies
-//! many entries at once.
+//! If nobody reads from the follower, the notice for a command waits without a limit, because the node's next
+//! heartbeat has the commit index too. Small appends to that follower then also repeat the old commit index, so
+//! that it applies many entries at once.
 
 use std::time::Duration;
 
@@ -30,8 +30,8 @@ const MAX_DELAY: Duration = Duration::from_millis(1);
 /// Longest time for which a notice waits between two steps of a change of the membership.
 const MAX_DELAY_IN_CHANGE: Duration = Duration::from_millis(50);
 
-/// Limits of the entries that an unread follower receives without a newer commit index. It has to apply them before it
-/// can lead.
+/// Limits of the entries that a follower without readers receives without a newer commit index. They bound the
+/// backlog that it has to apply before it can lead.
 const MAX_UNTOLD_ENTRIES: usize = 64;
 const MAX_UNTOLD_BYTES: usize = 256 << 10;
 
@@ -41,8 +41,8 @@ type Append = AppendEntriesRequest<TypeConfig>;
 #[derive(Debug)]
 pub(super) struct Combined {
     pub(super) append: Append,
-    /// Number of notices before it that are not sent. They have the same previous entry, so that the
-    /// success of this append is theirs too.
+    /// Number of earlier notices that are not sent, because this append has the same previous entry. Its success is
+    /// reported as their success too.
     pub(super) replaces: usize,
 }
 
@@ -53,11 +53,13 @@ pub(super) struct CommitNotices {
     pub(super) is_unread: bool,
     /// True if the last entry is a command.
     is_after_command: bool,
+    /// True if entries followed the previous notice within [`MAX_DELAY`].
     is_busy: bool,
     /// True if the last entry is a membership with a learner, or with two sets of voters.
     is_in_change: bool,
     /// Time of the first notice after the last entries.
     first_at: Option<Duration>,
+    /// The notice that is being held back.
     waiting: Option<Combined>,
     told: Told,
 }
@@ -71,6 +73,8 @@ struct Told {
 }
 
 impl Told {
+    /// Counts the entries of `append`. If the commit index `may_wait` and the limits allow, replaces it with the
+    /// last one that was sent.
     fn on_entries(&mut self, append: &mut Append, may_wait: bool) {
         self.entries += append.entries.len();
         self.bytes += append.entries.iter().map(payload_bytes).sum::<usize>();

@@ -1,5 +1,4 @@
-//! Unary calls to a peer: hello, join, propose, status, fetch, confirm down, compare, locate, transact, confirm
-//! store, and those for chunks.
+//! Unary calls to a peer, which have one request and one reply.
 //!
 //! Most are rare and small, and work before either side has a cluster. Therefore each call
 //! contains an introduction, and the calls share a connection apart from the streams.
@@ -210,8 +209,8 @@ impl Peers {
         }
     }
 
-    /// Makes the replica `key` on `node` fetch and fsync `chunks`. Returns true if it has them all, or
-    /// the shortage of its disk.
+    /// Makes the replica `key` on `node` fetch and fsync `chunks`. The inner result is true if the replica has them
+    /// all, and an error if its disk is nearly full.
     pub async fn secure_chunks(
         &self,
         node: NodeId,

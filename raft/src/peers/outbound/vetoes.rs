@@ -4,7 +4,8 @@
 //! their commit, and a peer that crashes forgets the last reports. Such a loss looks like a crash before the write.
 //!
 //! So after a start of its node, a replica is *unconfirmed*: its own log does not prove that a candidate has all
-//! committed entries. Before its vote counts, for itself or for another one, it asks the remaining voters.
+//! committed entries. Before it votes, for itself or for another candidate, it asks the remaining voters. Each of
+//! them can veto the vote.
 //!
 //! ```text
 //!   A  1 2      has lost 3, which A and B have committed
@@ -14,8 +15,8 @@
 //!
 //! A late answer counts as a veto: the start of many logs makes nodes slow just when the answers matter.
 //!
-//! A veto only withholds a vote, so that it cannot break a rule of Raft. Neither can it keep a majority from electing
-//! a leader for long: a node that is down or silent has no veto, and that of a voter which fails to win expires.
+//! A veto only withholds a vote, so it cannot break a rule of Raft. Neither can it keep a majority from electing a
+//! leader for long. A node that is down or silent has no veto, and vetoes stop counting after [`MAX_DELAY`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,13 +26,16 @@ use quipu_storage::journal::{EntryId, ReplicaKey};
 
 use crate::group::GroupStatus;
 
-/// Time for which vetoes can delay a replica's vote, in deadlines of control requests: 20 s by default.
+/// Total time for which vetoes can delay a replica's vote, as a multiple of the deadline of control requests. It is
+/// 20 s by default.
 const MAX_DELAY: u32 = 50;
 
-/// Time from a question until a node without any message is absent, in the same unit: about that of a failover.
+/// Time after a question without any message from a node, after which the node counts as absent. It is a multiple
+/// of the deadline of control requests, and about as long as a failover.
 const MAX_SILENCE: u32 = 4;
 
-/// Largest part of [`MAX_DELAY`] for one veto. In a longer pause between two of them, no candidate was waiting.
+/// Most that one veto adds to a replica's delay, as a multiple of the deadline of control requests. If two vetoes
+/// are further apart, no candidate was waiting in between.
 const MAX_PAUSE: u32 = 5;
 
 /// Reason for which a vote is withheld.
@@ -53,7 +57,7 @@ pub(crate) struct Vetoes {
 
 /// Time without a message of a node.
 struct Silence {
-    /// Time of the first question in it.
+    /// Time of the first question since the node's last message.
     since: Duration,
     is_absent: bool,
 }
@@ -64,7 +68,9 @@ struct Unconfirmed {
     term: Term,
     /// Last entry of a candidate that each voter has accepted.
     accepted: BTreeMap<ReplicaId, Option<EntryId>>,
+    /// Time of the last veto.
     vetoed_at: Option<Duration>,
+    /// Total time for which vetoes have delayed this replica's vote.
     delay: Duration,
 }
 
@@ -85,13 +91,16 @@ impl Vetoes {
         last: Option<EntryId>,
     ) -> Vec<(ReplicaId, NodeId)> {
         let Some(replica) = self.unconfirmed.get(&key) else { return Vec::new() };
-        // The entries of a later leader follow all committed ones. The same leader would have refused the disk.
+        // A replica is confirmed once it has an entry of the current term, in two cases. A leader of a later term
+        // has all committed entries before its own. A leader from before the start would have refused a disk
+        // that lost entries.
+        let has_entry_of_term = status.last.is_some_and(|own| own.term == status.term);
         let has_same_leader = has_followed && status.leader.is_some_and(|(leader, _)| leader != key.replica);
-        if status.last.is_some_and(|own| own.term == status.term) && (status.term > replica.term || has_same_leader) {
+        if has_entry_of_term && (status.term > replica.term || has_same_leader) {
             self.unconfirmed.remove(&key);
             return Vec::new();
         }
-        // openraft refuses this candidate.
+        // The candidate's log is older than this replica's, so openraft refuses the vote anyway.
         if last < status.last {
             return Vec::new();
         }
@@ -102,7 +111,8 @@ impl Vetoes {
         status.membership.replicas.iter().map(|(id, node)| (*id, *node)).filter(|(id, _)| may_veto(*id)).collect()
     }
 
-    /// Returns true if an answer of `node` has to be awaited. An absent node is awaited once, and not for each log.
+    /// Returns true if an answer of `node` has to be awaited. The silence is measured for the node, so an absent
+    /// node causes one wait in total, not one for each log.
     pub(super) fn awaits(&mut self, node: NodeId, last_message: Option<Duration>, now: Duration) -> bool {
         if self.silences.get(&node).is_none_or(|silence| last_message >= Some(silence.since)) {
             self.silences.insert(node, Silence { since: now, is_absent: false });

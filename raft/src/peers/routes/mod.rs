@@ -75,7 +75,7 @@ struct PeerRoute {
 }
 
 impl Routes {
-    /// Unless it `is_enabled`, the node neither uses relays nor acts as one.
+    /// Creates direct routes to all peers. If `is_enabled` is false, the node neither uses relays nor acts as one.
     pub(super) fn new(is_enabled: bool) -> Self {
         Self { is_enabled, peers: Mutex::default(), relayed: Arc::new(Semaphore::new(MAX_RELAYED)) }
     }
@@ -93,7 +93,7 @@ impl Routes {
         Gauge { name: "relayed-connections", value, bound: MAX_RELAYED as u64 }
     }
 
-    fn of(&self, node: NodeId) -> Route {
+    fn route_to(&self, node: NodeId) -> Route {
         self.peers.lock().get(&node).map_or(Route::Direct, |peer| *peer.route.borrow())
     }
 
@@ -102,7 +102,7 @@ impl Routes {
     }
 
     fn set(&self, node: NodeId, route: Route) {
-        if self.of(node) == route {
+        if self.route_to(node) == route {
             return;
         }
         if let Route::Through(relay) = route {
@@ -125,7 +125,7 @@ impl Peers {
 
     /// Returns true if this node reaches `node` only through a relay.
     pub fn has_detour_to(&self, node: NodeId) -> bool {
-        self.routes.of(node) != Route::Direct
+        self.routes.route_to(node) != Route::Direct
     }
 
     /// The peers that this node reaches through a relay.
@@ -197,7 +197,7 @@ impl Peers {
 
     /// Returns the first relay through which `node` answers. The present one has a head start.
     async fn find_relay(&self, node: NodeId) -> Option<NodeId> {
-        let present = self.routes.of(node);
+        let present = self.routes.route_to(node);
         let probe = |relay| async move {
             let route = Route::Through(relay);
             if present != Route::Direct && present != route {
@@ -214,13 +214,14 @@ impl Peers {
         None
     }
 
-    /// Nodes that may relay to `node`: the present relay, and others from a random one on.
+    /// Nodes that may relay to `node`: the present relay first, then other directly reachable nodes, starting with
+    /// a random one.
     fn candidates(&self, node: NodeId) -> Vec<NodeId> {
         let mut candidates = self.others();
-        candidates.retain(|other| *other != node && self.routes.of(*other) == Route::Direct);
+        candidates.retain(|other| *other != node && self.routes.route_to(*other) == Route::Direct);
         let first = self.environment.random.next().checked_rem(candidates.len() as u64).unwrap_or(0);
         candidates.rotate_left(usize::try_from(first).unwrap_or(0));
-        let present = self.routes.of(node);
+        let present = self.routes.route_to(node);
         candidates.sort_by_key(|relay| Route::Through(*relay) != present);
         candidates.truncate(MAX_CANDIDATES);
         candidates
@@ -239,6 +240,7 @@ impl Peers {
         greeting.await.is_ok()
     }
 
+    /// Opens a connection to `node` over `route`, through at most `max_relays` relays.
     async fn open(
         &self,
         node: NodeId,
@@ -286,10 +288,10 @@ async fn search_until_direct(peers: Weak<Peers>, node: NodeId) {
         failures = if found.is_some() { 0 } else { failures + 1 };
         let route = match found {
             Some(route) => route,
-            None if failures < MAX_FAILED_SEARCHES => peers.routes.of(node),
+            None if failures < MAX_FAILED_SEARCHES => peers.routes.route_to(node),
             None => Route::Direct,
         };
-        if route != peers.routes.of(node) {
+        if route != peers.routes.route_to(node) {
             peers.routes.set(node, route);
             peers.resume_links(node);
         }

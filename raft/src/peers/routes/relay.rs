@@ -37,7 +37,7 @@ impl Peers {
     ) -> io::Result<Box<dyn Connection>> {
         let failed = |reason: &str| io::Error::other(format!("node {relay} does not relay: {reason}"));
         let address = self.address(relay).ok_or_else(|| failed("its address is not known"))?;
-        // Each has a connection of its own, so that entries do not delay votes.
+        // Each relayed connection gets its own connection to the relay, so that entries do not delay votes.
         let channel = transport::channel(&self.environment, &address, ChannelOptions::to_node(relay))
             .map_err(|error| failed(&error.to_string()))?;
         let (outbound, messages) = mpsc::channel(STREAM_QUEUE);
@@ -61,7 +61,8 @@ impl Peers {
         Ok(Box::new(ours))
     }
 
-    /// Relays the connection that a peer's `opening` message asks for, unless that was not `admitted`. Returns the messages for the peer.
+    /// Relays the connection that a peer's `opening` message asks for. If the peer was not `admitted`, or the
+    /// target cannot be reached, it is sent a refusal instead. Returns the messages for the peer.
     pub async fn relay(
         &self,
         admitted: Result<(), Refusal>,

@@ -80,7 +80,7 @@ messages! {
     }
 }
 
-/// The only struct that may be null. A byte before it says so.
+/// Encodes the only struct that may be null. A byte before it is negative for null, and 1 otherwise.
 impl Wire for Option<consumer_group_heartbeat::Assignment> {
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
         (i8::read(reader)? >= 0).then(|| Wire::read(reader)).transpose()

@@ -21,6 +21,8 @@ macro_rules! messages {
     )*};
 }
 
+/// Defines one struct with its `Default` and its codec. A field is read and written only in the versions after
+/// `in`. Outside of the versions after `null`, an `Option` is encoded like its content.
 macro_rules! structure {
     ($name:ident { $($field:ident: $type:ty $(= $default:expr)? $(, in $versions:expr)? $(, null $null:expr)?;)* }) => {
         #[derive(Clone, Debug, PartialEq)]
@@ -58,6 +60,7 @@ macro_rules! structure {
     };
 }
 
+/// Expands to its first argument. With an optional first argument, that selects a field's default.
 macro_rules! first {
     ($first:expr $(, $fallback:expr)?) => {
         $first

@@ -29,10 +29,15 @@ type MediumSector = Option<Box<Sector>>;
 /// A file's bytes, and the state that determines what a power cut leaves.
 #[derive(Clone, Debug, Default)]
 pub(super) struct File {
+    /// Content that reads return.
     live: Vec<u8>,
+    /// Length of the file on the medium.
     synced_length: usize,
+    /// Content on the medium of each sector that was written since the last sync.
     unsynced: BTreeMap<usize, MediumSector>,
+    /// Content on the medium of each sector whose write a failed sync has dropped.
     lost: BTreeMap<usize, MediumSector>,
+    /// Sectors whose reads fail.
     unreadable: BTreeSet<usize>,
 }
 
@@ -90,7 +95,7 @@ impl File {
         self.lost.append(&mut self.unsynced);
     }
 
-    /// Fails a sync of a file with direct access. `landed`: the writes reached the medium
+    /// Fails a sync of a file with direct access. If `landed` is true, the writes have reached the medium
     /// nevertheless.
     pub(super) fn fail_direct_sync(&mut self, landed: bool) {
         for (sector, held) in std::mem::take(&mut self.unsynced) {
@@ -125,22 +130,23 @@ impl File {
 
     /// The file after a power cut, drawn from `rng`.
     pub(super) fn after_power_cut(&self, rng: &mut StdRng) -> Self {
-        let mut left = self.live.clone();
+        let mut surviving = self.live.clone();
         let outcome = CutOutcome::draw(rng, self.live.len().div_ceil(SECTOR));
         for (sector, held) in &self.unsynced {
-            outcome.decide(rng, *sector, held, slice(&mut left, *sector));
+            outcome.decide(rng, *sector, held, slice(&mut surviving, *sector));
         }
         let lost_landed = landed_without_sync(rng);
         for (sector, held) in &self.lost {
             if !lost_landed {
-                revert(held, slice(&mut left, *sector));
+                revert(held, slice(&mut surviving, *sector));
             }
         }
-        left.truncate(outcome.length(rng, self.synced_length, self.live.len()));
-        let synced_length = left.len();
-        Self { live: left, synced_length, unreadable: self.unreadable.clone(), ..Self::default() }
+        surviving.truncate(outcome.length(rng, self.synced_length, self.live.len()));
+        let synced_length = surviving.len();
+        Self { live: surviving, synced_length, unreadable: self.unreadable.clone(), ..Self::default() }
     }
 
+    /// Copies the current content of `sector`.
     fn sector(&self, sector: usize) -> MediumSector {
         let start = (sector * SECTOR).min(self.live.len());
         let end = (start + SECTOR).min(self.live.len());
@@ -177,21 +183,23 @@ impl CutOutcome {
         }
     }
 
-    fn decide(&self, rng: &mut StdRng, sector: usize, held: &MediumSector, left: &mut [u8]) {
+    /// Decides the fate of one unsynced sector. `bytes` has its new content, and `held` its old one on the medium.
+    fn decide(&self, rng: &mut StdRng, sector: usize, held: &MediumSector, bytes: &mut [u8]) {
         match self {
             Self::AllNew => {}
-            Self::AllOld => revert(held, left),
+            Self::AllOld => revert(held, bytes),
             Self::Prefix(end) if sector < *end => {}
-            Self::Prefix(_) => revert(held, left),
+            Self::Prefix(_) => revert(held, bytes),
             Self::Mixed => match rng.random_range(0..8) {
                 0..=2 => {}
-                3..=5 => revert(held, left),
-                6 => left.fill(0),
-                _ => rng.fill_bytes(left),
+                3..=5 => revert(held, bytes),
+                6 => bytes.fill(0),
+                _ => rng.fill_bytes(bytes),
             },
         }
     }
 
+    /// Length of the file after the cut: between its `synced` and its `live` length.
     fn length(&self, rng: &mut StdRng, synced: usize, live: usize) -> usize {
         match self {
             Self::AllNew => live,
@@ -207,10 +215,11 @@ pub(super) fn landed_without_sync(rng: &mut StdRng) -> bool {
     rng.random_range(0..4) == 0
 }
 
-fn revert(held: &MediumSector, left: &mut [u8]) {
+/// Sets `bytes` back to the content that the medium has `held`.
+fn revert(held: &MediumSector, bytes: &mut [u8]) {
     match held {
-        Some(held) => left.copy_from_slice(&held[..left.len()]),
-        None => left.fill(0),
+        Some(held) => bytes.copy_from_slice(&held[..bytes.len()]),
+        None => bytes.fill(0),
     }
 }
 

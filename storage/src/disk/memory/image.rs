@@ -22,9 +22,8 @@ pub(super) struct Image {
     next_inode: Inode,
 }
 
-/// Names of files as processes see them (`live`) and on the medium (`durable`), with the
-/// steps from the latter to the former. Steps reach the medium in order, as in a file
-/// system with a journal.
+/// Names of files as processes see them (`live`) and on the medium (`durable`). The `pending` steps lead from
+/// `durable` to `live`. Steps reach the medium in order, as in a file system with a journal.
 #[derive(Clone, Debug, Default)]
 struct Directory {
     live: Names,
@@ -70,11 +69,11 @@ impl Image {
 
     /// The paths of all files, sorted.
     pub(super) fn list_files(&self) -> Vec<String> {
-        let within = |(path, directory): (&String, &Directory)| -> Vec<String> {
+        let paths_in = |(path, directory): (&String, &Directory)| -> Vec<String> {
             let join = |name: &String| if path.is_empty() { name.clone() } else { format!("{path}/{name}") };
             directory.live.keys().map(join).collect()
         };
-        let mut paths: Vec<String> = self.directories.iter().flat_map(within).collect();
+        let mut paths: Vec<String> = self.directories.iter().flat_map(paths_in).collect();
         paths.sort_unstable();
         paths
     }
@@ -86,9 +85,9 @@ impl Image {
 
     pub(super) fn list(&self, directory: &str) -> io::Result<Vec<String>> {
         let names = self.directory(directory)?.live.keys().cloned();
-        let within = self.directories.keys().filter(|path| !path.is_empty());
-        let within = within.map(|path| request::split(path)).filter(|(parent, _)| *parent == directory);
-        let mut all: Vec<String> = names.chain(within.map(|(_, name)| name.to_owned())).collect();
+        let subdirectories = self.directories.keys().filter(|path| !path.is_empty());
+        let subdirectories = subdirectories.map(|path| request::split(path)).filter(|(parent, _)| *parent == directory);
+        let mut all: Vec<String> = names.chain(subdirectories.map(|(_, name)| name.to_owned())).collect();
         all.sort_unstable();
         Ok(all)
     }
@@ -165,16 +164,17 @@ impl Image {
 
     /// The file system after a power cut, drawn from `rng`.
     pub(super) fn after_power_cut(&self, rng: &mut StdRng) -> Self {
-        let mut left = Self::new();
-        left.next_inode = self.next_inode;
+        let mut surviving = Self::new();
+        surviving.next_inode = self.next_inode;
         for (path, directory) in &self.directories {
             let names = directory.after_power_cut(rng);
-            left.directories
+            surviving
+                .directories
                 .insert(path.clone(), Directory { live: names.clone(), durable: names, pending: Vec::new() });
         }
-        left.files = self.files.iter().map(|(inode, file)| (*inode, file.after_power_cut(rng))).collect();
-        left.drop_unnamed(&BTreeSet::new());
-        left
+        surviving.files = self.files.iter().map(|(inode, file)| (*inode, file.after_power_cut(rng))).collect();
+        surviving.drop_unnamed(&BTreeSet::new());
+        surviving
     }
 
     fn directory(&self, path: &str) -> io::Result<&Directory> {

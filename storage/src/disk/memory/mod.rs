@@ -38,11 +38,16 @@ struct DiskState {
     next_file: u64,
     rng: StdRng,
     faults: Faults,
+    /// Number of operations so far that change the disk.
     changes: u64,
     powered: bool,
+    /// Submitted operations that have not run yet.
     waiting: BTreeMap<Lane, VecDeque<Waiting>>,
+    /// Number of operations that were submitted, which orders them across lanes.
     submitted: u64,
+    /// True while a test holds back submitted operations.
     held: bool,
+    /// True while a call of `run_all` runs the waiting operations.
     running: bool,
 }
 
@@ -292,8 +297,8 @@ impl MemoryDisk {
             self.run(next);
             state = self.state.lock();
         }
-        // The flag is cleared under the same lock as the check that none waits, so that later operations start their
-        // own loop.
+        // The flag is cleared under the same lock as the check that no operation waits. An operation that is
+        // submitted later therefore starts its own loop.
         state.running = false;
         // `Running` needs the lock if the caller is unwinding.
         drop(state);

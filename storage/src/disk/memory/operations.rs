@@ -47,7 +47,7 @@ impl Disk for MemoryDisk {
         let mut state = self.state.lock();
         state.check_power()?;
         let open = state.handle(file)?;
-        let wrong = state.faults.misread.as_ref().filter(|(path, _)| *path == open.path).map(|(_, at)| *at);
+        let misread_at = state.faults.misread.as_ref().filter(|(path, _)| *path == open.path).map(|(_, at)| *at);
         let file = state.image.file(open.inode);
         let start = position(offset).min(file.bytes().len());
         let end = (start + buffer.len()).min(file.bytes().len());
@@ -55,7 +55,7 @@ impl Disk for MemoryDisk {
             return Err(failed("read", &open.path, rustix::io::Errno::IO.into()));
         }
         buffer[..end - start].copy_from_slice(&file.bytes()[start..end]);
-        if let Some(at) = wrong.filter(|at| (start..end).contains(at)) {
+        if let Some(at) = misread_at.filter(|at| (start..end).contains(at)) {
             buffer[at - start] ^= 1;
             state.faults.misread = None;
         }
@@ -216,7 +216,7 @@ impl DiskState {
         if self.faults.limit_bytes.is_some_and(exceeds) { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
-    /// Counts a change.
+    /// Counts a change, and cuts the power if the cut is due with this change.
     fn begin(&mut self) -> io::Result<Power> {
         self.check_power()?;
         self.changes += 1;
@@ -258,6 +258,7 @@ impl DiskState {
         self.image.drop_unnamed(&open);
     }
 
+    /// Removes the waiting operation that was submitted first, whatever its lane.
     pub(super) fn oldest(&mut self) -> Option<Waiting> {
         let lane = self.waiting.values_mut().filter(|lane| !lane.is_empty()).min_by_key(|lane| lane[0].order);
         lane.and_then(VecDeque::pop_front)

@@ -122,7 +122,7 @@ impl OpenFile {
         })
     }
 
-    /// An error here is final: the kernel may have dropped the pages that it could not
+    /// Makes the file's data durable. An error is final: the kernel may have dropped the pages that it could not
     /// write, and would report success for the next sync.
     pub(super) fn sync(&self) -> io::Result<()> {
         self.file.sync_data().map_err(|error| failed("sync", &self.path, error))

@@ -41,6 +41,7 @@ pub struct SystemDisk {
     making_directories: Mutex<()>,
     lanes: Lanes,
     removals: Removals,
+    /// Pretended size of the file system: see [`Self::with_capacity`].
     capacity: Option<u64>,
     /// Only kept open: closing it releases the directory.
     _lock: File,
@@ -109,14 +110,15 @@ impl SystemDisk {
         })
     }
 
-    /// Reports the space of a file system of so many bytes that has only this directory. Writes beyond it succeed.
+    /// Makes the disk report its space as if the data directory were alone on a file system of `bytes` bytes.
+    /// Writes beyond that size still succeed. With `None`, the real file system is measured.
     #[must_use]
     pub fn with_capacity(mut self, bytes: Option<u64>) -> Self {
         self.capacity = bytes;
         self
     }
 
-    /// Free bytes, and all bytes.
+    /// Free and total bytes of the file system; `None` if it reports no size.
     fn space(&self) -> io::Result<Option<(u64, u64)>> {
         match self.capacity {
             Some(total) => Ok(Some((total.saturating_sub(bytes_below(&self.root)?), total))),
@@ -128,7 +130,8 @@ impl SystemDisk {
         if path.is_empty() { self.root.clone() } else { self.root.join(path) }
     }
 
-    fn keep(&self, file: OpenFile) -> FileId {
+    /// Registers an open file, and returns its handle.
+    fn register(&self, file: OpenFile) -> FileId {
         let mut open = self.open.write();
         let id = FileId(open.next);
         open.next += 1;
@@ -173,14 +176,16 @@ fn space_of(root: &Path) -> io::Result<Option<(u64, u64)>> {
     Ok((total > 0).then_some((if lacks_inodes { 0 } else { free }, total)))
 }
 
-/// See [`Disk::bytes_below`]. Files may be removed meanwhile.
+/// Implements [`Disk::bytes_below`]. A file that is removed during the walk counts as empty.
 fn bytes_below(path: &Path) -> io::Result<u64> {
     let measured = fs::symlink_metadata(path).and_then(|metadata| {
         if metadata.is_dir() {
             fs::read_dir(path)?.map(|entry| bytes_below(&entry?.path())).sum()
         } else {
-            // RocksDB allocates megabytes beyond the ends of its files.
-            Ok(Some(metadata.blocks() * 512).filter(|all| *all > metadata.len() + (1 << 20)).unwrap_or(metadata.len()))
+            // RocksDB allocates megabytes beyond the ends of its files. The allocated size counts in that case.
+            let allocated = metadata.blocks() * 512;
+            let is_preallocated = allocated > metadata.len() + (1 << 20);
+            Ok(if is_preallocated { allocated } else { metadata.len() })
         }
     });
     measured.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(0) } else { Err(error) })
@@ -190,13 +195,13 @@ impl Disk for SystemDisk {
     fn open(&self, path: &str, access: Access) -> io::Result<FileId> {
         check_file_path(path)?;
         let file = OpenFile::open(path, &self.absolute(path), access, &self.warning);
-        Ok(self.keep(file.map_err(|error| failed("open", path, error))?))
+        Ok(self.register(file.map_err(|error| failed("open", path, error))?))
     }
 
     fn create(&self, path: &str, access: Access) -> io::Result<FileId> {
         check_file_path(path)?;
         let file = OpenFile::create(path, &self.absolute(path), access, &self.warning);
-        Ok(self.keep(file.map_err(|error| failed("create", path, error))?))
+        Ok(self.register(file.map_err(|error| failed("create", path, error))?))
     }
 
     fn close(&self, file: FileId) {
@@ -252,9 +257,11 @@ impl Disk for SystemDisk {
 
     fn remove_gradually(&self, path: &str) -> io::Result<()> {
         check_file_path(path)?;
+        // The open handle keeps the blocks allocated after the name is gone, so that they can be freed in steps.
         let file = File::options().write(true).open(self.absolute(path));
         self.remove(path)?;
         let is_open = self.open.read().files.values().any(|file| file.path() == path);
+        // A file that is still open elsewhere must not shrink under its reader.
         if !is_open && let Ok(file) = file {
             self.removals.push(file);
         }
@@ -312,8 +319,8 @@ fn take_lock(root: &Path) -> io::Result<Lock> {
         }
         Err(TryLockError::Error(error)) => return Err(error),
     }
-    // For people only: the lock itself is held by the kernel. The number overwrites the former one, which needs
-    // no new block. If a full disk refuses it all the same, the node has to start without it.
+    // The process id is only for people: the kernel holds the lock itself. It overwrites the former id, which needs
+    // no new block. If a full disk refuses the write all the same, the node starts without it.
     let holder = format!("{}\n", std::process::id());
     let written = lock.write_all(holder.as_bytes()).map_or(0, |()| holder.len());
     lock.set_len(written as u64)?;

@@ -1,9 +1,10 @@
 //! Frees the blocks of large removed files in steps, on a thread of its own.
 //!
-//! A file system that discards freed blocks keeps the disk busy meanwhile: for 0.2 s with one segment. Appends would
-//! wait behind that. So a removed file stays open and shrinks, with a pause as long as each step has taken.
+//! A file system that discards freed blocks keeps the disk busy meanwhile, for about 0.2 s per journal segment.
+//! Appends would wait behind that. So a removed file stays open and is truncated in steps. Each step is followed by
+//! a pause of the same length.
 //!
-//! The files have no name any more. The operating system frees their rest when the process ends.
+//! The files have no name any more, so the operating system frees what is left of them when the process ends.
 //! Blocks count as used until they are freed, so that no write is accepted for space that is not there yet.
 
 use std::fs::File;
@@ -13,9 +14,11 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 use std::time::Instant;
 
+/// Number of bytes that one step frees.
 const STEP_BYTES: u64 = 2 << 20;
 
-/// Each one takes a file descriptor. Further files are freed at once.
+/// Largest number of files that wait to be freed, since each takes a file descriptor. Further files are freed at
+/// once.
 const MAX_WAITING_FILES: usize = 128;
 
 /// The files that wait for the thread. The thread ends once this is dropped, and no file waits.
@@ -51,7 +54,8 @@ impl Removals {
         Ok(())
     }
 
-    /// Takes a file whose name was removed. One with another name, such as a hard link in a backup, stays whole.
+    /// Queues a file whose name was removed. A file that has another name, such as a hard link in a backup, is not
+    /// truncated.
     pub(super) fn push(&self, file: File) {
         if file.metadata().is_ok_and(|metadata| metadata.nlink() == 0) {
             let _ = self.waiting.try_send(file);
@@ -59,7 +63,7 @@ impl Removals {
     }
 }
 
-/// Lengths through which a file of so many `bytes` shrinks.
+/// Lengths through which a file of `bytes` bytes shrinks, down to 0.
 fn steps(bytes: u64) -> impl Iterator<Item = u64> {
     (0..bytes.div_ceil(STEP_BYTES)).rev().map(|step| step * STEP_BYTES)
 }

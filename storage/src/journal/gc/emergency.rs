@@ -1,6 +1,9 @@
-//! Reclaims space below the low-space mark. Few appends are accepted there, so segments
-//! rarely fill up and start the regular garbage collection. A quiet journal
-//! has the same problem, and makes such rounds over segments that are mostly dead.
+//! Reclaims space while the disk is below the low-space mark.
+//!
+//! The regular garbage collection starts when a segment fills up. On a nearly full disk few appends are accepted,
+//! so that rarely happens. This module instead works in *rounds*, each of which empties and reclaims some of the
+//! oldest segments. A quiet journal fills no segments either, and makes such rounds over segments that are mostly
+//! dead.
 //!
 //! ```text
 //!   estimate the gain ─► relocate live data of the ─► durable and marked
@@ -16,12 +19,13 @@
 //! to relocated ones, whose new location is kept in memory.
 //!
 //! # Invariants
-//! - Each round leaves room for other writes ([`Shared::kept_by_round`]). If those take the
-//!   room that it had planned with, it reclaims the segments that it has emptied so far.
-//! - Each round is a step towards a segment up to which at least a quarter of a segment is
-//!   freed, and either 1/16 of the reclaimed bytes or all the missing space.
-//! - A reclaimed segment holds nothing that replay needs after a crash: all its live
-//!   data is in a later segment, followed by a mark.
+//! - Each round leaves room for other writes ([`Shared::kept_by_round`]). If those writes take the room that the
+//!   round had planned to use, it reclaims the segments that it has emptied so far.
+//! - A round begins only if reclaiming all segments up to some target is worthwhile. That has to free at least a
+//!   quarter of a segment, and either 1/16 of the reclaimed bytes or all the missing space. It may take several
+//!   rounds to reach the target.
+//! - A reclaimed segment holds nothing that replay needs after a crash: all its live data is in a later segment,
+//!   followed by a durable mark.
 
 use std::sync::Arc;
 
@@ -30,6 +34,7 @@ use quipu_protocol::point;
 use crate::journal::manifest::Segment;
 use crate::journal::write::committer::Event;
 use crate::journal::write::packing::Packing;
+use crate::journal::write::state::Liveness;
 use crate::journal::{Shared, index};
 use crate::kv::KvError;
 
@@ -45,8 +50,8 @@ const MAX_RELOCATED_SEGMENTS: u64 = 16;
 /// Assumed frame size of hard state and snapshots, in bytes.
 const STATE_PIECE_BYTES: u64 = 4 << 10;
 
-/// A round must free at least 1 in this many reclaimed bytes. Otherwise appends stay
-/// refused: too much would be rewritten for too little space.
+/// The net gain of a round must be at least the reclaimed bytes divided by this number. Otherwise too much would be
+/// rewritten for too little space, and appends stay refused.
 const WORTH: u64 = 16;
 
 /// Progress of a round.
@@ -57,13 +62,12 @@ pub(in crate::journal) enum Round {
     Idle,
     /// Live data of the segments through this one is being relocated.
     Writing { through: u64 },
-    /// It is relocated, as far as there was room.
+    /// The relocation from the segments through this one has ended, as far as there was room.
     Written { through: u64 },
-    /// These segments hold no live data once all frames staged through `frame` are
-    /// marked.
+    /// The segments through this one hold no live data, once a durable mark follows all frames that were staged
+    /// through `frame`.
     Settling { through: u64, frame: u64 },
-    /// These segments hold no live data, but reads with a number below `barrier` may
-    /// still use them.
+    /// The segments through this one hold no live data, but reads with a number below `barrier` may still use them.
     Dead { through: u64, barrier: u64 },
 }
 
@@ -110,6 +114,7 @@ impl Shared {
         self.submit_task(collect, |shared, _| shared.lock().emergency_gc_queued = false);
     }
 
+    /// Advances the round from state to state, until it has to wait or has ended.
     fn continue_round(self: &Arc<Self>) -> Result<(), KvError> {
         self.load_last_indexed()?;
         self.reclaim_dead();
@@ -129,8 +134,8 @@ impl Shared {
         }
     }
 
-    /// Loads the last indexed segment: after a start, none has been sealed that would set
-    /// it.
+    /// Loads the number of the last indexed segment from Kv, unless it is known. After a start it is unknown until
+    /// a segment is sealed.
     fn load_last_indexed(&self) -> Result<(), KvError> {
         let mut background = self.background();
         if background.gc.has_indexed() {
@@ -143,11 +148,12 @@ impl Shared {
         Ok(())
     }
 
-    /// Begins a round if anything changed since the last one was not worthwhile.
+    /// Begins a round if one is worthwhile. That is estimated only if data may have died since the last estimate.
     fn begin_round(self: &Arc<Self>) -> Result<(), KvError> {
         let has_changed = || {
             let state = &mut *self.lock();
-            std::mem::take(if state.low_space.is_some() { &mut state.may_free } else { &mut state.may_free_quietly })
+            let may_free = if state.low_space.is_some() { &mut state.may_free } else { &mut state.may_free_quietly };
+            std::mem::take(may_free)
         };
         if self.background().gc.is_relocating() || !has_changed() {
             return Ok(());
@@ -163,8 +169,13 @@ impl Shared {
         Ok(())
     }
 
-    /// The last segment to relocate live data from, and the room that the oldest one leaves.
-    /// The data must fit into the available space, and the round must free enough.
+    /// Plans a round. Returns the last segment to relocate live data from, and the room that the relocation of the
+    /// oldest segment has to leave. Returns `None` if no round is worthwhile.
+    ///
+    /// 1. It simulates the relocation of one segment after the other, oldest first.
+    /// 2. `fitting` becomes the last segment whose live data still fits into the available space.
+    /// 3. `best` becomes the last segment up to which the gain is worth the writes.
+    /// 4. The round ends at the earlier of the two.
     fn worthwhile_round(&self) -> Result<Option<(u64, u64)>, KvError> {
         let segment_bytes = self.config.segment_bytes;
         let candidates = self.background().reclaimable();
@@ -174,7 +185,7 @@ impl Shared {
         let spares = state.committer.spares() as u64;
         let low = state.low_space;
         let segments = spares + low.map_or(0, |low| self.reserve(low));
-        // Nothing is freed without the oldest segment, so that may take the last space.
+        // Nothing is freed before the oldest segment is, so its relocation may use all free space.
         let for_oldest = spares + low.map_or(0, |low| low.free / segment_bytes);
         let state_bytes = state.state_bytes.clone();
         drop(state);
@@ -197,7 +208,7 @@ impl Shared {
             let kept = self.kept_by_round(ordinal == 0, live_bytes);
             kept_by_oldest = if ordinal == 0 { kept } else { kept_by_oldest };
             fits &= match ordinal {
-                // As a last resort its pass takes the kept room, too.
+                // As a last resort, the oldest segment may also use the room that is kept for other writes.
                 0 => packing.segments() <= for_oldest,
                 _ => packing.segments() + u64::from(packing.left() < kept) <= segments,
             };
@@ -235,9 +246,9 @@ impl Shared {
         }
     }
 
-    /// The segment up to which dead entries take the `missing` bytes, or are worth their
-    /// round. Any number of segments with live data may lie before them: each round moves
-    /// some of those to the end of the journal.
+    /// Returns the first segment up to which the dead entries add up to the `missing` bytes, or to enough to be
+    /// worth the rewriting. Any number of segments with live data may lie before it. Each round moves some of them
+    /// to the end of the journal.
     fn end_of_dead_entries(&self, candidates: &[Segment], missing: u64) -> Result<Option<u64>, KvError> {
         let mut gained = 0;
         let mut freed = 0;
@@ -307,16 +318,17 @@ impl Shared {
             let portion = self.live_frames(id, at, self.config.rewrite_bytes)?;
             let state = self.lock();
             for (key, frame) in portion.frames {
-                match state.replicas.get(&key).map_or(Some(false), |replica| replica.is_only_copy(&frame)) {
-                    Some(true) => {
+                match state.replicas.get(&key).map_or(Liveness::Dead, |replica| replica.liveness_unless_copied(&frame))
+                {
+                    Liveness::Live => {
                         let length = u64::from(frame.length);
                         live_bytes += length;
                         if !pack(packing, length) {
                             return Ok(None);
                         }
                     }
-                    Some(false) => {}
-                    None => return Ok(None),
+                    Liveness::Dead => {}
+                    Liveness::Unknown => return Ok(None),
                 }
             }
             packing.end_commit();
@@ -334,8 +346,9 @@ impl Shared {
         loop {
             let portion = self.live_frames(id, at, LOOK_BYTES)?;
             let state = self.lock();
-            let lives =
-                |key, frame| state.replicas.get(key).is_some_and(|replica| replica.is_only_copy(frame) != Some(false));
+            let lives = |key, frame| {
+                state.replicas.get(key).is_some_and(|replica| replica.liveness_unless_copied(frame) != Liveness::Dead)
+            };
             if portion.frames.iter().any(|(key, frame)| lives(key, frame)) {
                 return Ok(true);
             }
@@ -372,6 +385,7 @@ impl Shared {
         self.mark();
     }
 
+    /// Requests a durable mark behind everything that is staged.
     fn mark(self: &Arc<Self>) {
         self.lock().step(Event::MarkWanted);
         self.drive();
@@ -389,13 +403,15 @@ impl Shared {
             dead = Some(segment.id);
         }
         let mut background = self.background();
-        // A purge may have been staged just now. Dead data stays dead.
+        // The purge that made the data dead may only be staged. So the round waits until everything staged so far
+        // is marked.
         let frame = self.lock().committer.staged_through();
         background.gc.round = dead.map_or(Round::Idle, |through| Round::Settling { through, frame });
         Ok(())
     }
 
-    /// Waits until no crash can make data of the segments live again.
+    /// Advances the round to [`Round::Dead`] if no crash can make data of the segments live again. Otherwise
+    /// requests the durable mark that ensures this.
     fn settle(self: &Arc<Self>, through: u64, frame: u64) {
         let mut background = self.background();
         let state = self.lock();
@@ -407,6 +423,7 @@ impl Shared {
         self.mark();
     }
 
+    /// Reclaims the segments through `through` and ends the round, unless a read from before `barrier` still runs.
     fn reclaim_through(self: &Arc<Self>, through: u64, barrier: u64) {
         if self.lock().reads_before(barrier) {
             return;

@@ -30,7 +30,7 @@ use crate::journal::{Background, Shared, index};
 /// different rates leave segments that are partly dead, which takes more space than a
 /// single log does. Files for reuse must not add to that.
 const SPACE_PERCENT: u64 = 130;
-/// See [`SPACE_PERCENT`].
+/// Number of segments that the journal may take in addition to [`SPACE_PERCENT`] of its live bytes.
 const SPACE_SEGMENTS: u64 = 4;
 
 impl Shared {
@@ -45,7 +45,7 @@ impl Shared {
         }
     }
 
-    /// The oldest segment, if it holds no live data.
+    /// The oldest segment, if it holds no live data and no read can still use it.
     fn dead(&self) -> Option<Segment> {
         let background = self.background();
         let oldest = background.manifest.segments.first().copied()?;
@@ -67,6 +67,8 @@ impl Shared {
         }
     }
 
+    /// Removes the oldest segment `old` from the manifest and from the index. Its file then becomes a spare, or is
+    /// deleted.
     pub(in crate::journal) fn reclaim(self: &Arc<Self>, old: Segment) -> io::Result<()> {
         self.make_space_for_manifest();
         let mut background = self.background();

@@ -9,10 +9,11 @@
 //!   reclaim
 //! ```
 //!
-//! Runs on the background lane, after a segment was sealed. Below the low-space mark it
-//! runs only if it frees more space than it takes (emergency). One portion is staged at a
-//! time, and the next one is read once that is durable: an append never waits for more
-//! than one portion.
+//! Runs on the background lane, after a segment was sealed. Below the low-space mark it runs only as part of an
+//! [emergency round](super::emergency), which frees more space than it takes.
+//!
+//! A *pass* relocates one segment, in *portions*. One portion is staged at a time, and the next one is read once
+//! that is durable. An append therefore never waits for more than one portion.
 //!
 //! The entries of the newest sealed segment wait until the next one is sealed. A log that keeps less
 //! than a segment has purged them by then, and nothing is copied.
@@ -36,7 +37,7 @@ use crate::journal::index::{self, FrameRef, LiveBytes, StateBytes};
 use crate::journal::manifest::{Manifest, Segment};
 use crate::journal::segment::path;
 use crate::journal::write::space::Need;
-use crate::journal::write::state::JournalState;
+use crate::journal::write::state::{JournalState, Liveness};
 use crate::journal::{Done, Shared};
 
 /// Number of index rows, or of replicas, that are processed at once.
@@ -65,15 +66,16 @@ pub(in crate::journal) struct GcState {
 struct Pass {
     segment: Segment,
     stage: Stage,
-    /// True if some data must be examined again later.
+    /// True if some data was passed over, so that a later pass has to examine the segment again.
     skipped: bool,
-    /// True if it is part of a [`Round`].
+    /// True if the pass is part of a [`Round`].
     is_emergency: bool,
-    /// True if the entries stay where they are for now.
+    /// True if only hard state and snapshots are relocated, and the entries stay where they are for now.
     is_state_only: bool,
-    /// Room in prepared segments that it leaves to other writes while space is low, in bytes.
+    /// Room in prepared segments that the pass leaves to other writes while space is low, in bytes.
     kept_bytes: u64,
-    /// True if it is the first of a [`Round`]. It may take any free space and, after that, the kept room.
+    /// True if the pass is the first of a [`Round`]. It may then take any free space and, after that, the kept
+    /// room.
     is_first: bool,
 }
 
@@ -86,21 +88,22 @@ impl Pass {
 
 #[derive(Clone, Copy, Debug)]
 enum Stage {
-    /// Hard state and snapshots of the replicas after this one.
+    /// Relocating the hard state and snapshots of the replicas after `after`, or of all if that is `None`.
     State { after: Option<ReplicaKey> },
-    /// Entries: of this replica from this index on, then of the replicas after it.
+    /// Relocating entries, from the replica and the index `at` on, or from the beginning if that is `None`.
     Entries { at: Option<(ReplicaKey, Index)> },
 }
 
 /// Result of a step.
 enum Step {
-    /// Staged; the next step follows when it is durable.
+    /// A portion was staged. The next step follows when it is durable.
     Staged,
     /// There was nothing to write.
     Nothing,
     /// The pass is complete.
     Finished,
-    /// The journal has not accepted the portion. More segments help only if no frame is longer than one.
+    /// The journal has no room for the portion. `fits_segments` is true if each frame fits into a segment of the
+    /// usual size, so that preparing another one would help.
     Refused { fits_segments: bool },
     /// The pass cannot continue now.
     Aborted,
@@ -145,7 +148,7 @@ impl GcState {
         self.pass.is_some()
     }
 
-    /// Begins with the next segment of a round. Its copies leave `kept_bytes` of room.
+    /// Begins the pass over the next segment of a round. The pass leaves `kept_bytes` of room to other writes.
     pub(in crate::journal) fn begin_emergency(&mut self, segment: Segment, kept_bytes: u64, is_first: bool) {
         self.pass = Some(Pass { kept_bytes, is_first, ..Pass::over(segment, true) });
     }
@@ -163,20 +166,22 @@ impl GcState {
 
     /// The segment to relocate next, if one is due.
     fn next(&self, manifest: &Manifest, config: &crate::journal::JournalConfig) -> Option<Segment> {
-        let left = || {
+        let remaining = || {
             manifest.segments.iter().filter(|segment| segment.id > self.relocated_through && segment.id <= self.indexed)
         };
-        let oldest = *left().next()?;
+        let oldest = *remaining().next()?;
+        // The argument is the number of oldest segments that are considered together.
         let is_mostly_dead = |count| {
             let live = |segment: &Segment| {
                 self.live_bytes.usage(segment.id).live_bytes + self.state_bytes.in_segment(segment.id)
             };
-            let written: u64 = left().take(count).map(|segment| segment.sealed.unwrap_or(segment.bytes)).sum();
-            left().take(count).map(live).sum::<u64>() * 100 <= written * (100 - config.mostly_dead_percent)
+            let written: u64 = remaining().take(count).map(|segment| segment.sealed.unwrap_or(segment.bytes)).sum();
+            remaining().take(count).map(live).sum::<u64>() * 100 <= written * (100 - config.mostly_dead_percent)
         };
-        // A live segment must not hold up any number of later ones that are full of padding and old votes.
+        // All remaining segments are also considered together. Otherwise one live segment would hold up any number
+        // of later ones that contain only padding and old votes.
         let mostly_dead = is_mostly_dead(1) || is_mostly_dead(usize::MAX);
-        let usages = left().map(|segment| self.live_bytes.usage(segment.id));
+        let usages = remaining().map(|segment| self.live_bytes.usage(segment.id));
         let (entry_bytes, live_bytes) =
             usages.fold((0, 0), |(entries, live), usage| (entries + usage.entry_bytes, live + usage.live_bytes));
         let allowed = entry_bytes * config.max_dead_percent / 100 + config.segment_bytes;
@@ -256,7 +261,8 @@ impl Shared {
                 Step::Finished if pass.is_emergency && self.next_of_round(pass.segment.id) => {}
                 Step::Finished if pass.is_emergency || pass.skipped => return,
                 Step::Finished if self.begin_pass() => {}
-                // The segments before this one return the room that their copies took.
+                // The round ends early. Reclaiming the segments before this one returns the room that their copies
+                // took.
                 Step::Refused { .. } if pass.is_emergency => return self.end_writing(),
                 Step::Finished | Step::Refused { .. } | Step::Aborted => return,
             }
@@ -285,7 +291,7 @@ impl Shared {
     /// Relocates votes, purge points, snapshots and damage records.
     fn relocate_state(self: &Arc<Self>, pass: &mut Pass, after: Option<ReplicaKey>) -> Step {
         let id = pass.segment.id;
-        let (keys, over) = self.replicas_with_state(id, after);
+        let (keys, is_last_page) = self.replicas_with_state(id, after);
         let mut snapshots = Vec::new();
         for key in &keys {
             let snapshot = self.lock().replicas.get(key).and_then(|replica| replica.snapshot_through(id));
@@ -296,7 +302,7 @@ impl Shared {
             }
         }
         pass.stage = match keys.last() {
-            Some(last) if !over => Stage::State { after: Some(*last) },
+            Some(last) if !is_last_page => Stage::State { after: Some(*last) },
             _ => Stage::Entries { at: None },
         };
         // The newest vote is read and staged under the same lock. Otherwise a newer one
@@ -322,8 +328,8 @@ impl Shared {
         if is_staged { Step::Staged } else { refused }
     }
 
-    /// The next replicas after `after` with hard state or a snapshot in a segment through
-    /// `id`, and whether they are the last ones.
+    /// Returns the next replicas after `after` that have hard state or a snapshot in a segment through `id`. The
+    /// flag is true if no further replica has.
     fn replicas_with_state(&self, id: u64, after: Option<ReplicaKey>) -> (Vec<ReplicaKey>, bool) {
         use std::ops::Bound::{Excluded, Unbounded};
         let state = self.lock();
@@ -355,10 +361,10 @@ impl Shared {
         let mut read = Vec::new();
         let mut buffer = AlignedBuffer::new();
         for (key, frame) in found.frames {
-            match self.lock().replicas.get(&key).map_or(Some(false), |replica| replica.must_relocate(&frame)) {
-                Some(true) => {}
-                Some(false) => continue,
-                None => {
+            match self.lock().replicas.get(&key).map_or(Liveness::Dead, |replica| replica.liveness(&frame)) {
+                Liveness::Live => {}
+                Liveness::Dead => continue,
+                Liveness::Unknown => {
                     pass.skipped = true;
                     continue;
                 }
@@ -388,6 +394,7 @@ impl Shared {
         self.stage_entries(pass, read)
     }
 
+    /// Stages the copies of the frames that were `read`, as far as they are still live.
     fn stage_entries(self: &Arc<Self>, pass: &mut Pass, read: Vec<(ReplicaKey, FrameRef, Vec<Entry>)>) -> Step {
         let mut frames = Vec::new();
         let mut moved = Vec::new();
@@ -396,16 +403,16 @@ impl Shared {
         // valid at exactly that position of the file.
         let mut state = self.lock();
         for (key, frame, entries) in read {
-            match state.replicas.get(&key).map_or(Some(false), |replica| replica.must_relocate(&frame)) {
-                Some(true) => {
+            match state.replicas.get(&key).map_or(Liveness::Dead, |replica| replica.liveness(&frame)) {
+                Liveness::Live => {
                     bytes += frame::payload_bytes(&entries);
                     frames.push((key, Frame::Relocated(entries)));
                     if pass.is_emergency {
                         moved.push((key, frame.first));
                     }
                 }
-                Some(false) => {}
-                None => pass.skipped = true,
+                Liveness::Dead => {}
+                Liveness::Unknown => pass.skipped = true,
             }
         }
         if frames.is_empty() {
@@ -420,12 +427,13 @@ impl Shared {
         Step::Staged
     }
 
+    /// The step to report if `frames` cannot be staged.
     fn refusal(&self, state: &JournalState, frames: &[(ReplicaKey, Frame)]) -> Step {
         let needed = state.committer.segment_for_all(frames.iter().map(|(_, frame)| frame.length()));
         Step::Refused { fits_segments: needed <= self.config.segment_bytes }
     }
 
-    /// The next live frames of a segment, about `portion_bytes` of them.
+    /// Returns the next live frames of segment `id` from the position `at` on, about `portion_bytes` of them.
     pub(in crate::journal) fn live_frames(
         &self,
         id: u64,
@@ -468,10 +476,12 @@ impl Shared {
         }
     }
 
-    /// Handles a frame that cannot be read. Damage is recorded for its replica. A
-    /// frame with a damaged payload stays: its header is needed to
-    /// verify a peer's copy. Otherwise its row is dropped, and only the damage record is
-    /// relocated. After a disk error the next pass tries again.
+    /// Handles a frame that cannot be read.
+    ///
+    /// - After an error of the disk, the pass is aborted, and the next one tries again.
+    /// - A damaged payload or snapshot is recorded, and aborts the pass. The frame stays, because its header is
+    ///   needed to verify a peer's copy.
+    /// - Other damage to a frame of entries is recorded, and the frame's row is dropped. The pass continues.
     fn unreadable(self: &Arc<Self>, pass: &Pass, key: ReplicaKey, frame: Option<&FrameRef>, error: &ReadError) -> Step {
         let path = path(pass.segment.id);
         let ReadError::Damaged { damage, .. } = error else {

@@ -6,8 +6,10 @@ use quipu_protocol::{Index, LogId, ReplicaId};
 
 use crate::journal::entry::ReplicaKey;
 
+/// Key of the row that names the last indexed segment.
 pub(super) const INDEXED: &[u8] = b"j";
 
+/// Key of the frame of the replica `key` that begins with the entry `first`.
 pub(super) fn frame(key: ReplicaKey, first: u64) -> Bytes {
     let mut bytes = Vec::with_capacity(25);
     put(&mut bytes, b'e', key);
@@ -15,6 +17,7 @@ pub(super) fn frame(key: ReplicaKey, first: u64) -> Bytes {
     bytes.into()
 }
 
+/// Key of a replica's state.
 pub(super) fn replica(key: ReplicaKey) -> Bytes {
     let mut bytes = Vec::with_capacity(17);
     put(&mut bytes, b'r', key);
@@ -24,6 +27,7 @@ pub(super) fn replica(key: ReplicaKey) -> Bytes {
 /// Below every replica's key.
 pub(super) const FIRST: ReplicaKey = ReplicaKey { group: LogId::new(0), replica: ReplicaId::new(0) };
 
+/// Key of a segment's usage with the tag `s`. With the tag `t`, the prefix of the segment's [`sealed`] keys.
 pub(super) fn segment(tag: u8, id: u64) -> Bytes {
     let mut bytes = Vec::with_capacity(9);
     bytes.put_u8(tag);
@@ -35,6 +39,7 @@ pub(super) fn read_segment(bytes: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(bytes.strip_prefix(b"s")?.try_into().ok()?))
 }
 
+/// Key of the range of entries that the replica `key` has in `segment`.
 pub(super) fn sealed(segment: u64, key: ReplicaKey) -> Bytes {
     let mut bytes = Vec::with_capacity(25);
     bytes.put_u8(b't');
@@ -67,6 +72,7 @@ fn read_key(bytes: &[u8]) -> Option<ReplicaKey> {
     })
 }
 
+/// Reads the first index from the key of a frame.
 pub(super) fn read_first(bytes: &[u8]) -> Option<Index> {
     let first = bytes.strip_prefix(b"e")?.get(16..24)?;
     Some(Index::new(u64::from_be_bytes(first.try_into().ok()?)))

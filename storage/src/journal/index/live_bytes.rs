@@ -1,7 +1,7 @@
 //! Live bytes of each segment.
 //!
-//! Determines which segments are relocated. Whether one can be reclaimed is determined by
-//! the rows themselves.
+//! These numbers decide which segments are relocated. They do not decide if a segment can be reclaimed: for that,
+//! the rows of its frames are read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +13,7 @@ use crate::kv::{Batch, Kv, KvError, Space};
 #[derive(Debug, Default)]
 pub(in crate::journal) struct LiveBytes {
     usages: BTreeMap<u64, SegmentUsage>,
+    /// Segments whose usage has changed since it was last written.
     changed: BTreeSet<u64>,
 }
 
@@ -63,6 +64,7 @@ impl LiveBytes {
         self.changed.insert(frame.place.segment);
     }
 
+    /// Forgets the segments through `id`.
     pub(super) fn drop_through(&mut self, id: u64) {
         self.usages = self.usages.split_off(&(id + 1));
         self.changed = self.changed.split_off(&(id + 1));

@@ -131,8 +131,8 @@ pub(super) struct FileReplica {
     pub(super) retired: bool,
     pub(super) snapshot: Option<SnapshotRef>,
     pub(super) hard_state_segments: HardStateSegments,
-    /// True if `last` is exact. A replay that begins in the middle reads purges and
-    /// relocated entries first, which give only a lower bound.
+    /// True if `last` is exact. A replay that begins in the middle of the log may first read purges and relocated
+    /// entries, which give only a lower bound.
     anchored: bool,
     /// Frames of segments that are not indexed yet, ascending, without gaps.
     pub(super) frames: VecDeque<FrameRef>,
@@ -228,7 +228,7 @@ impl FileReplica {
     /// Returns the changes that the index must take over when segment `id` is sealed.
     /// Called after all of its frames, and none of the next segment's, were applied.
     pub(super) fn seal(&mut self, key: ReplicaKey, id: u64) -> SealedReplica {
-        // A frame that was repaired or copied again within the segment counts once.
+        // A frame that was repaired or copied again within the segment counts once, with its last copy.
         let mut relocated = std::mem::take(&mut self.relocated);
         let mut firsts = BTreeSet::new();
         relocated.reverse();
@@ -251,10 +251,9 @@ impl FileReplica {
         &self.relocated
     }
 
-    /// Records damage that replay found. Damage other than that of a payload is
-    /// unrepairable: the lost data is unknown and may have been a vote, so a later repair
-    /// does not undo it. Unrepairable damage replaces the other kind; of equals the first
-    /// is kept.
+    /// Records damage that replay found. Only damage to a payload is repairable. Otherwise the lost data is unknown
+    /// and may have been a vote, so a later repair does not undo it. The first damage is kept, unless it is
+    /// repairable and the new one is not.
     pub(super) fn add_damage(&mut self, damage: Damage) {
         let is_unrepairable = !damage.part.is_repairable();
         if self.damage.is_none() || (is_unrepairable && !self.has_unrepairable) {
@@ -270,7 +269,7 @@ impl FileReplica {
             self.frames.pop_front();
         }
         if self.frames.is_empty() {
-            // The log may stay idle.
+            // The memory is released, because the log may stay idle for long.
             self.frames.shrink_to_fit();
         }
     }
@@ -329,7 +328,8 @@ pub(super) fn frame_of(kv: &dyn Kv, key: ReplicaKey, index: Index) -> Result<Opt
     Ok(frame.filter(|frame| frame.first <= index && index < frame.end()))
 }
 
-/// Returns whether `row` is a valid value of any kind; `key` is a frame's.
+/// Returns true if `row` decodes as a frame with the key `key`, as a replica, or as the last indexed segment. For
+/// fuzzing.
 pub(super) fn is_valid_row(key: &[u8], row: &[u8]) -> bool {
     rows::read_frame(key, row).is_some() || rows::read_replica(row).is_some() || rows::read_indexed(row).is_some()
 }

@@ -54,7 +54,7 @@ fn put_run(row: &mut Vec<u8>, count: u32, term: Term) {
     row.put_u64_le(term.get());
 }
 
-/// A valid frame has at least one entry, and its runs cover the terms of all entries.
+/// Decodes the row of a frame. A valid frame has at least one entry, and its runs cover the terms of all entries.
 pub(super) fn read_frame(key: &[u8], row: &[u8]) -> Option<FrameRef> {
     let first = keys::read_first(key)?;
     let mut row = Reader(row);
@@ -77,6 +77,7 @@ pub(super) fn read_frame(key: &[u8], row: &[u8]) -> Option<FrameRef> {
         [(_, term)] => Terms::One(term),
         _ => Terms::Runs(runs.into()),
     };
+    // The index after the frame's last entry must not overflow.
     first.get().checked_add(u64::from(count))?;
     Some(FrameRef { first, count, length, place, terms })
 }
@@ -108,10 +109,10 @@ pub(super) fn replica(replica: &FileReplica) -> Vec<u8> {
         row.put_u32_le(snapshot.length);
     });
     let HardStateSegments { vote, purged, committed, damage } = replica.hard_state_segments;
-    for home in [vote, purged, committed, damage] {
-        row.put_u64_le(home);
+    for segment in [vote, purged, committed, damage] {
+        row.put_u64_le(segment);
     }
-    // A replay that was interrupted goes on from this row.
+    // These two flags are stored, because a replay that was interrupted continues from this row.
     row.put_slice(&[replica.anchored, replica.has_unrepairable].map(u8::from));
     row
 }
@@ -136,8 +137,8 @@ pub(super) fn read_replica(row: &[u8]) -> Option<FileReplica> {
     let purged = row.option(id)?;
     let last = row.option(id)?;
     let committed = row.option(id)?;
-    // The purged entry counts as a last one, as it did when the purge was applied. Otherwise the next copy of the
-    // purge would move the end of the log.
+    // The log ends no earlier than at the purged entry, as it did when the purge was applied. Otherwise replaying a
+    // relocated copy of the purge would move the end of the log.
     let last = purged.into_iter().chain(last).max_by_key(|id| id.index);
     let damage = row.option(|row| {
         Some(Damage {

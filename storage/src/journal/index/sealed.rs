@@ -8,18 +8,20 @@ use super::{FileReplica, FrameRef, LiveBytes, ROWS, StateBytes, keys};
 use crate::journal::entry::{EntryId, ReplicaKey};
 use crate::kv::{Batch, Kv, KvError, Space};
 
-/// Number of lookups of missing rows from which on one scan replaces them.
+/// From this number of new frames on, one scan checks that none has a row yet, instead of one lookup for each.
 const LOOKUPS_PER_SCAN: usize = 16;
 
 /// Changes of one replica to the index, from one segment.
 #[derive(Clone, Debug)]
 pub(in crate::journal) struct SealedReplica {
     pub(super) key: ReplicaKey,
+    /// State of the replica at the end of the segment, without its frames.
     pub(super) state: FileReplica,
-    /// The lowest truncation in it.
+    /// Lowest index from which entries were truncated in the segment.
     pub(super) truncated: Option<Index>,
-    /// In ascending order.
+    /// Frames that were appended in the segment, in ascending order.
     pub(super) frames: Vec<FrameRef>,
+    /// Frames that were copied into the segment from older ones.
     pub(super) relocated: Vec<FrameRef>,
 }
 
@@ -40,11 +42,12 @@ pub(in crate::journal) fn add_segment(
     indexed: Indexed,
 ) -> Result<(), KvError> {
     let mut rows = Batch::new();
+    // The rows of the replicas and of the last indexed segment go into one batch, after all other rows.
     let mut heads = Batch::new();
     live_bytes.sealed(indexed.segment, indexed.entry_bytes);
     for replica in replicas {
         replica.add(kv, live_bytes, &mut rows, &mut heads)?;
-        replica.note(indexed.segment, &mut rows);
+        replica.record_range(indexed.segment, &mut rows);
         if rows.len() >= ROWS {
             live_bytes.put_changed(&mut rows);
             kv.write(std::mem::take(&mut rows))?;
@@ -67,6 +70,8 @@ impl SealedReplica {
         self.state.retired
     }
 
+    /// Adds the changes to the replica's frames to `rows`, and its state to `heads`: first the truncation, then the
+    /// purge, then the new frames.
     fn add(&self, kv: &dyn Kv, live_bytes: &mut LiveBytes, rows: &mut Batch, heads: &mut Batch) -> Result<(), KvError> {
         let key = self.key;
         if self.state.retired {
@@ -80,7 +85,8 @@ impl SealedReplica {
             remove(kv, live_bytes, rows, keys::frame(key, from.get()), keys::frame(key, u64::MAX))?;
         }
         let purged = self.state.purged;
-        // The last row before the truncation, which may have lost entries at its end.
+        // The last row that begins before the truncation may have lost entries at its end. It is rewritten, unless
+        // the purge removes it.
         if let Some((row_key, mut frame)) = self.row_before(kv, self.truncated)?
             && self.truncated.is_some_and(|from| frame.end() > from)
             && self.truncated.is_some_and(|from| frame.truncate(from))
@@ -107,7 +113,8 @@ impl SealedReplica {
         Ok(())
     }
 
-    /// Returns false only if no frame has a row yet. One exists if the frame was relocated, or if this is repeated.
+    /// Returns false if it is certain that none of the new frames has a row yet. A frame has one if it was
+    /// relocated, or if an earlier attempt to index this segment failed halfway.
     fn may_have_rows(&self, kv: &dyn Kv) -> Result<bool, KvError> {
         if self.frames.len() < LOOKUPS_PER_SCAN || !self.relocated.is_empty() {
             return Ok(true);
@@ -140,7 +147,7 @@ impl SealedReplica {
     }
 
     /// Records the range of the replica's entries in the segment.
-    fn note(&self, segment: u64, rows: &mut Batch) {
+    fn record_range(&self, segment: u64, rows: &mut Batch) {
         let frames = || self.frames.iter().chain(&self.relocated);
         let first = frames().map(|frame| frame.first).min();
         let end = frames().map(FrameRef::end).max();

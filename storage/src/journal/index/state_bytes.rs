@@ -24,7 +24,7 @@ impl StateBytes {
         self.0.get(&id).copied().unwrap_or(0)
     }
 
-    /// The oldest segment that has any.
+    /// The oldest segment that has any hard state or snapshot.
     pub(in crate::journal) fn first_segment(&self) -> Option<u64> {
         self.0.keys().next().copied()
     }

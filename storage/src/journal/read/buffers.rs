@@ -12,7 +12,8 @@ use parking_lot::Mutex;
 use super::SPAN_BYTES;
 use crate::disk::{ALIGNMENT, AlignedBuffer};
 
-/// Size of a buffer in bytes: a span that begins and ends within sectors.
+/// Size of a buffer in bytes. It holds the longest span, which is one contiguous read, plus a partial sector at
+/// each end.
 #[expect(clippy::cast_possible_truncation, reason = "a few MiB")]
 const BUFFER_BYTES: usize = SPAN_BYTES as usize + 2 * ALIGNMENT;
 

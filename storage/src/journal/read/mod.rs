@@ -47,11 +47,12 @@ const ROWS: usize = 256;
 struct Plan {
     key: ReplicaKey,
     range: Range<Index>,
-    /// First index that needs no disk: there `recent` continues, or `range` ends.
+    /// First index that is not read from the disk: there `recent` continues, or `range` ends.
     disk_end: Index,
     max_bytes: u64,
     /// Frames in memory that may be needed, ascending.
     memory: Vec<FrameRef>,
+    /// Entries from the tail cache that follow those on the disk.
     recent: Vec<Entry>,
     /// Frames whose location in the index is outdated.
     moved: BTreeMap<Index, FrameRef>,
@@ -72,7 +73,7 @@ impl Shared {
             done(result);
             return None;
         }
-        // Planned when the read begins, so that a waiting read holds no entries.
+        // The read is planned only when its turn comes, so that it holds no entries in memory while it waits.
         let read = move |shared: &Arc<Self>| match shared.plan(key, range, max_bytes)? {
             Source::Memory(entries) => Ok(entries),
             Source::Disk(plan) => shared.execute_read(plan),
@@ -98,7 +99,8 @@ impl Shared {
         let mut bytes = 0;
         for frame in frames.range(first..).take_while(|frame| frame.first < disk_end) {
             if bytes > max_bytes {
-                // Enough frames, although their headers count as well.
+                // These frames are enough. Their lengths include headers, so the read may return a little less than
+                // `max_bytes`.
                 disk_end = frame.first;
                 recent.clear();
                 break;
@@ -164,6 +166,7 @@ impl Shared {
         Ok(Bytes::copy_from_slice(payload))
     }
 
+    /// Reads the planned entries. After an error, the entries before it are returned if there are any.
     fn execute_read(self: &Arc<Self>, plan: Plan) -> Result<Vec<Entry>, ReadError> {
         let mut reading = Reading { entries: Vec::new(), next: plan.range.start, left: plan.max_bytes };
         let read = self.read_disk(&plan, &mut reading);
@@ -194,7 +197,8 @@ impl Shared {
             }
             let mut rest = &frames[..];
             while !rest.is_empty() && reading.has_space() {
-                // The next read would have to read a partly returned frame again.
+                // Only whole frames are read, but at least one. The next read would have to read a partly returned
+                // frame again.
                 let span = whole_frames(&rest[..span(rest, reading.left)], reading.left);
                 let span = span.max(reading.entries.is_empty().into());
                 if span == 0 {
@@ -217,9 +221,9 @@ impl Shared {
             let fitting = first.as_ref().and_then(|first| wanted_bytes.checked_div(first.length.into()));
             let rows = fitting.and_then(|count| usize::try_from(count).ok()).unwrap_or(ROWS).clamp(MIN_ROWS, ROWS);
             let following = index::frames_from(self.kv.as_ref(), plan.key, next.next(), until, rows)?;
-            let looked = searched_end(&following, rows, until);
+            let searched_until = searched_end(&following, rows, until);
             frames.extend(first.into_iter().chain(following));
-            update_locations(&mut frames, &plan.moved, next..looked);
+            update_locations(&mut frames, &plan.moved, next..searched_until);
             clip(&mut frames, until);
             frames.retain(|frame| frame.end() > next);
         } else {
@@ -275,7 +279,8 @@ impl Shared {
         Ok(())
     }
 
-    /// A missing entry is no error if it was deleted meanwhile.
+    /// Decides the result of a read that has failed with `error`. A missing entry that was purged meanwhile is
+    /// reported as purged, and one that was truncated yields no entries.
     fn check_missing(&self, plan: &Plan, reading: &Reading, error: ReadError) -> Result<Vec<Entry>, ReadError> {
         if !matches!(error, ReadError::Missing { .. }) {
             return Err(error);
@@ -407,11 +412,11 @@ fn span(frames: &[FrameRef], wanted: u64) -> usize {
     let mut useful = u64::from(first.length);
     let mut count = 1;
     for (before, frame) in frames.iter().zip(&frames[1..]) {
-        let gapless = before.end() == frame.first;
-        let near = (end..end.saturating_add(GAP_BYTES)).contains(&frame.place.byte);
-        let small = frame_end(frame).saturating_sub(first.place.byte) <= SPAN_BYTES;
-        let same = first.place.segment == frame.place.segment;
-        if !(gapless && near && small && same && useful < wanted) {
+        let is_consecutive = before.end() == frame.first;
+        let is_near = (end..end.saturating_add(GAP_BYTES)).contains(&frame.place.byte);
+        let fits_span = frame_end(frame).saturating_sub(first.place.byte) <= SPAN_BYTES;
+        let is_in_same_segment = first.place.segment == frame.place.segment;
+        if !(is_consecutive && is_near && fits_span && is_in_same_segment && useful < wanted) {
             break;
         }
         end = frame_end(frame);

@@ -111,7 +111,7 @@ impl Reads {
 }
 
 impl ReadQueue {
-    /// No code that may panic runs under the lock.
+    /// Locks the queue. No code that may panic runs under this lock.
     fn lock(&self) -> MutexGuard<'_, Reads> {
         self.0.lock()
     }
@@ -170,7 +170,8 @@ impl Shared {
         loop {
             let mut reads = self.reads.lock();
             let Some(start) = reads.next() else {
-                // Under the same lock as the check that no read is due.
+                // The flag is cleared under the same lock as the check that no read is due, so that no new read is
+                // overlooked.
                 reads.starting = false;
                 return;
             };

@@ -33,10 +33,9 @@ use super::read::{NONE, clip, searched_end, update_locations};
 use super::{Done, Shared};
 use crate::disk::AlignedBuffer;
 
-/// Maximum number of frames that one call surveys, and their size in bytes. At least one
-/// frame is surveyed.
+/// Maximum number of frames that one call surveys.
 const SURVEY_FRAMES: usize = 256;
-/// See [`SURVEY_FRAMES`].
+/// Size of the frames after which a call ends, in bytes. At least one frame is surveyed.
 const SURVEY_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Result of one call of a survey.
@@ -105,6 +104,8 @@ impl Shared {
         });
     }
 
+    /// Checks the next frames of a replica, from the index `from` on. The first call, with index 0, also checks the
+    /// snapshot and reports the damage that replay found.
     fn survey_portion(&self, key: ReplicaKey, from: Index) -> Result<Survey, ReadError> {
         let mut survey = Survey::default();
         // Replay may have found damage to other data than entries, which reading the
@@ -213,9 +214,9 @@ impl Shared {
             let first = index::frame_of(self.kv.as_ref(), key, start)?;
             let after = if first.is_some() { start.next() } else { start };
             let following = index::frames_from(self.kv.as_ref(), key, after, memory_start, SURVEY_FRAMES)?;
-            let looked = searched_end(&following, SURVEY_FRAMES, memory_start);
+            let searched_until = searched_end(&following, SURVEY_FRAMES, memory_start);
             durable.frames.extend(first.into_iter().chain(following));
-            update_locations(&mut durable.frames, &moved, start..looked);
+            update_locations(&mut durable.frames, &moved, start..searched_until);
             clip(&mut durable.frames, memory_start);
         }
         // No indexed frame is left: continue with those in memory.
@@ -292,6 +293,7 @@ impl Shared {
         Ok(whole)
     }
 
+    /// Writes the verified `entries` as a relocated frame, and redirects reads to it once it is durable.
     fn stage_repaired(self: &Arc<Self>, key: ReplicaKey, entries: Vec<Entry>, done: RepairDone) {
         let first = entries.first().map_or(Index::new(0), |entry| entry.id.index);
         let count = entries.len() as u64;
@@ -322,8 +324,10 @@ impl Shared {
             drop(state);
             return done(Ok(()));
         };
-        let stays = replica.unrepairable().or_else(|| replica.damage().filter(|_| replica.findings != findings));
-        if let Some(damage) = stays {
+        // Damage remains if it is unrepairable, or if it was found after the caller's survey began.
+        let remaining_damage =
+            replica.unrepairable().or_else(|| replica.damage().filter(|_| replica.findings != findings));
+        if let Some(damage) = remaining_damage {
             drop(state);
             return done(Err(JournalError::Damaged { key, damage }));
         }

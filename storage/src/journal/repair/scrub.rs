@@ -14,14 +14,14 @@ use crate::journal::error::ReadError;
 use crate::journal::index::{self, SnapshotRef};
 use crate::journal::manifest::Segment;
 use crate::journal::read::queue::ReadClass;
-use crate::journal::write::state::Replica;
+use crate::journal::write::state::{Liveness, Replica};
 
 /// Position of a scrub.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScrubPosition {
     segment: u64,
-    /// Entries of this replica from this index on. `None` is the start, where the
-    /// segment's snapshots are read.
+    /// The replica and the index at which the scrub of entries continues. `None` is the start of the segment, where
+    /// its snapshots are read.
     at: Option<(ReplicaKey, Index)>,
 }
 
@@ -58,9 +58,9 @@ impl Shared {
         let portion = self.live_frames(segment.id, at, max_bytes)?;
         let mut buffer = AlignedBuffer::new();
         for (key, frame) in portion.frames {
-            let wanted =
-                self.lock().replicas.get(&key).is_some_and(|replica| replica.must_relocate(&frame) == Some(true));
-            if wanted {
+            let is_live =
+                self.lock().replicas.get(&key).is_some_and(|replica| replica.liveness(&frame) == Liveness::Live);
+            if is_live {
                 scrubbed.bytes += u64::from(frame.length);
                 let read = self.read_frame(segment, key, &frame, frame.first, &mut buffer);
                 self.record_result(key, read.map(drop), &mut scrubbed)?;
@@ -85,10 +85,10 @@ impl Shared {
         let Some(indexed) = index::indexed(self.kv.as_ref())? else { return Ok(None) };
         let first = from.map_or(0, |from| from.segment);
         let state = self.lock();
-        let mut left = state.segments.range(first..=indexed.segment.max(first)).map(|(_, segment)| *segment);
-        let Some(segment) = left.next().filter(|segment| segment.id <= indexed.segment) else { return Ok(None) };
+        let mut remaining = state.segments.range(first..=indexed.segment.max(first)).map(|(_, segment)| *segment);
+        let Some(segment) = remaining.next().filter(|segment| segment.id <= indexed.segment) else { return Ok(None) };
         let at = from.filter(|from| from.segment == segment.id).and_then(|from| from.at);
-        Ok(Some((segment, at, left.next().map(|segment| segment.id))))
+        Ok(Some((segment, at, remaining.next().map(|segment| segment.id))))
     }
 
     /// The newest snapshots that are in segment `id`.

@@ -13,9 +13,11 @@ pub(in crate::journal) struct Finding {
     pub(in crate::journal) key: ReplicaKey,
     pub(in crate::journal) byte: u64,
     pub(in crate::journal) length: u32,
+    /// Code of the frame's kind.
     pub(in crate::journal) kind: u8,
+    /// Index of the frame's first entry, if it has entries and its header is valid.
     pub(in crate::journal) index: Option<Index>,
-    /// Its effect, if its header is valid.
+    /// The frame's effect, if its header is valid.
     pub(in crate::journal) change: Option<Change>,
     pub(in crate::journal) damage: Option<DamagedPart>,
 }
@@ -46,6 +48,7 @@ pub(in crate::journal) fn examine(
     let mut findings = Vec::new();
     for ordinal in 0..header.frames as usize {
         let item = DirectoryItem::decode(ordinal, commit);
+        // A frame that reaches beyond its commit yields no bytes, and so counts as a damaged header.
         let frame = commit.get(at..at.saturating_add(item.length as usize)).unwrap_or_default();
         let byte = byte + at as u64;
         let whole = FrameHeader::decode(nonce, byte, frame).filter(|frame| {

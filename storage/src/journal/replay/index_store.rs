@@ -40,12 +40,12 @@ impl IndexStore {
         Self { kv, losses }
     }
 
-    fn is_whole(&self) -> bool {
+    fn is_complete(&self) -> bool {
         self.kv.losses() == self.losses.load(Ordering::Acquire)
     }
 
-    /// Result of `read`, unless rows are missing.
-    fn whole<T>(&self, read: impl FnOnce(&dyn Kv) -> Result<T, KvError>) -> Result<T, KvError> {
+    /// Returns the result of `read`, or [`KvError::Lost`] if the index lacks rows.
+    fn read_if_complete<T>(&self, read: impl FnOnce(&dyn Kv) -> Result<T, KvError>) -> Result<T, KvError> {
         let losses = self.losses.load(Ordering::Acquire);
         let found = read(self.kv.as_ref())?;
         // The store counts a loss before it serves reads again.
@@ -55,15 +55,15 @@ impl IndexStore {
 
 impl Kv for IndexStore {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, KvError> {
-        self.whole(|kv| kv.get(space, key))
+        self.read_if_complete(|kv| kv.get(space, key))
     }
 
     fn scan(&self, space: Space, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>, KvError> {
-        self.whole(|kv| kv.scan(space, start, end, limit))
+        self.read_if_complete(|kv| kv.scan(space, start, end, limit))
     }
 
     fn last_before(&self, space: Space, lower: &[u8], key: &[u8]) -> Result<Option<(Bytes, Bytes)>, KvError> {
-        self.whole(|kv| kv.last_before(space, lower, key))
+        self.read_if_complete(|kv| kv.last_before(space, lower, key))
     }
 
     fn write(&self, mut batch: Batch) -> Result<(), KvError> {
@@ -83,8 +83,8 @@ impl Kv for IndexStore {
         self.kv.has_failed()
     }
 
-    fn reopen(&self, meanwhile: &dyn Fn()) -> Result<(), KvError> {
-        self.kv.reopen(meanwhile)
+    fn reopen(&self, on_progress: &dyn Fn()) -> Result<(), KvError> {
+        self.kv.reopen(on_progress)
     }
 
     fn losses(&self) -> u64 {
@@ -97,10 +97,10 @@ impl Kv for IndexStore {
 }
 
 impl Shared {
-    /// Starts a replay of the store if one of its operations has failed, unless one is
-    /// queued already.
+    /// Queues the recovery of the store if one of its operations has failed or the index lacks rows, unless a
+    /// recovery is queued already.
     pub(in crate::journal) fn retry_store(self: &Arc<Self>) {
-        if !self.store.has_failed() && self.store.is_whole() {
+        if !self.store.has_failed() && self.store.is_complete() {
             return;
         }
         let mut state = self.lock();
@@ -127,8 +127,8 @@ impl Shared {
         }
     }
 
-    /// Prepares a segment now if that task is queued behind this one: appends may wait
-    /// for it.
+    /// Prepares a segment now if the task for that is queued behind the recovery. Appends may be waiting for the
+    /// segment, and the recovery can take long.
     fn prepare_if_waiting(self: &Arc<Self>) {
         if self.lock().preparing {
             self.prepare_for(Need::Ahead);
@@ -137,12 +137,13 @@ impl Shared {
 
     /// Adds the rows that the store has lost.
     fn reindex(self: &Arc<Self>) -> Result<(), OpenError> {
-        if self.store.is_whole() {
+        if self.store.is_complete() {
             return Ok(());
         }
         let losses = self.store.losses();
-        // Segments that are not indexed yet are added later, in order. The manifest cannot tell which are full: its
-        // write may have failed before the last start.
+        // The scan ends before the first segment that was never indexed: those segments are added later, in order.
+        // That bound comes from memory, because the manifest may not say which segments are full: its write may
+        // have failed before the last start.
         let state = self.lock();
         let until =
             state.unindexed.iter().map(|sealed| sealed.indexed.segment).chain(state.writable.keys().copied()).next();

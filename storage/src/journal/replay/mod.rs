@@ -17,9 +17,9 @@
 //! Between two valid headers every sector was synced, so frames can be searched there
 //! without their commit's header.
 //!
-//! **Owner of the damage.** A commit's directory names the replica of each frame. If that
-//! header is damaged, the headers of the frames do. A damaged replica is not started; if
-//! the owner of damaged bytes is unknown, no replica is.
+//! **Owner of the damage.** A commit's directory names the replica of each frame. If the commit's header is
+//! damaged, the headers of the frames name their replicas. A damaged replica is not started. If the owner of
+//! damaged bytes is unknown, no replica is started.
 
 mod finding;
 pub(super) mod index_store;
@@ -321,7 +321,8 @@ impl<'a> Replay<'a> {
         Ok(self.next_start(next, header.sequence)?.is_some())
     }
 
-    /// Finds the next commit after the damage at `byte`, if it is damage.
+    /// Decides what the invalid bytes at `byte` are, by searching for the next commit in this segment and in
+    /// `next`. They are damage if a later commit exists, and otherwise the end of the journal.
     fn resync(&self, scanner: &mut Scanner<'_>, byte: u64, next: Option<&Segment>) -> Result<Resync, OpenError> {
         let last = self.sequence.unwrap_or(0);
         if let Some((at, header)) = scanner.next_commit(byte, last)? {
@@ -364,8 +365,8 @@ impl<'a> Replay<'a> {
         Ok(later.map(|(_, header)| NextStart { mark: None, sequence: header.sequence - 1 }))
     }
 
-    /// Applies the frames that are found in `from..to`. Its commit headers are damaged,
-    /// and it was synced before the commit `before`.
+    /// Applies the frames that are found in `from..to`, a synced region whose commit headers are damaged. `before`
+    /// is the sequence of the first commit after the region, if it is known.
     fn rescue(&mut self, scanner: &mut Scanner<'_>, from: u64, to: u64, before: Option<u64>) -> Result<(), OpenError> {
         let last = self.sequence.unwrap_or(0);
         let rescued = rescue::frames(scanner, from, to, last, before.unwrap_or(u64::MAX))?;
@@ -375,8 +376,8 @@ impl<'a> Replay<'a> {
             self.apply(segment, finding);
         }
         // If sequences are missing without any bytes between, whole commits are lost.
-        let nothing = from == to && self.sequence.is_some_and(|last| last + 1 < before);
-        if let Some(byte) = rescued.unexplained.or(nothing.then_some(from)) {
+        let lacks_commits = from == to && self.sequence.is_some_and(|last| last + 1 < before);
+        if let Some(byte) = rescued.unexplained.or(lacks_commits.then_some(from)) {
             let damage = Damage { segment, byte, index: None, part: DamagedPart::Unattributed };
             self.report.damage.push((None, damage));
             self.unattributed.get_or_insert(damage);
@@ -389,6 +390,7 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
+    /// Applies one frame to its replica, and records any damage to it.
     fn apply(&mut self, segment: u64, finding: Finding) {
         self.touched.insert(finding.key);
         if [Kind::Entries.code(), Kind::Relocated.code()].contains(&finding.kind) {
@@ -413,8 +415,8 @@ impl<'a> Replay<'a> {
         self.report.damage.push((Some(finding.key), damage));
     }
 
-    /// Records damage of unknown owners for every known replica, even if only later
-    /// frames of it were found.
+    /// If damage of an unknown owner was found, records it for every known replica, including those whose frames
+    /// all come after it.
     fn damage_all_replicas(&mut self) {
         let Some(damage) = self.unattributed else { return };
         for (key, replica) in self.replicas.iter_mut().filter(|(key, _)| peers::is_replica(key)) {

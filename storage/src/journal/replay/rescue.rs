@@ -27,7 +27,8 @@ pub(in crate::journal) struct Rescued {
     pub(in crate::journal) sequence: u64,
 }
 
-/// Searches `from..to` for the frames of the commits after `last` and before `before`.
+/// Searches the bytes `from..to` for the frames of the commits whose sequences lie strictly between `last` and
+/// `before`.
 pub(in crate::journal) fn frames(
     scanner: &mut Scanner<'_>,
     from: u64,
@@ -42,7 +43,7 @@ pub(in crate::journal) fn frames(
         let erased = header.iter().all(|byte| *byte == 0);
         let expected = commit + COMMIT_HEADER as u64;
         let Some((first, mut frame)) = next_frame(scanner, expected, to, last, before)? else {
-            // A mark is a header and nothing else.
+            // No frame was found. That is explained only by a mark: one sector with a commit header and zeros.
             if erased || to - commit != SECTOR || !scanner.is_zero(expected, to)? {
                 rescued.unexplained.get_or_insert(commit);
             }

@@ -18,6 +18,7 @@ pub(in crate::journal) struct Scanner<'a> {
     window: AlignedBuffer,
     /// Offset of the window in the segment.
     start: u64,
+    /// Number of bytes read from the disk.
     read: u64,
     /// Unreadable sectors in the part that the window has passed.
     unreadable: BTreeSet<u64>,
@@ -52,8 +53,8 @@ impl<'a> Scanner<'a> {
         Ok(&self.window[from..to])
     }
 
-    /// Moves the window to `byte..until`. Sectors that the disk fails to read twice are
-    /// filled with [`UNREADABLE`].
+    /// Moves the window to `byte..until`, and returns its offset in the segment. Sectors that the disk fails to
+    /// read twice are filled with [`UNREADABLE`].
     fn fill(&mut self, byte: u64, until: u64) -> Result<u64, OpenError> {
         let failed = |source| OpenError::disk("read", &path(self.segment.id), source);
         match self.file.read_sectors(byte, until, &mut self.window) {

@@ -77,9 +77,9 @@ impl Shared {
             need
         };
         // An entry, or data from an older configuration, may need a longer one.
-        let least = if starved { state.committer.least_segment() } else { 0 };
+        let min_bytes = if starved { state.committer.least_segment() } else { 0 };
         drop(state);
-        let bytes = self.config.segment_bytes.max(least);
+        let bytes = self.config.segment_bytes.max(min_bytes);
         // A reclaimed segment may have become a spare meanwhile.
         let wanted = need != Need::Ahead || lacks_spare;
         let prepared = if wanted { self.may_prepare_segment(need, bytes) } else { Ok(false) };
@@ -97,8 +97,8 @@ impl Shared {
                 }
                 return true;
             }
-            // A spare exists, or the space is kept for when nothing can continue without
-            // one.
+            // No segment was prepared: a spare exists already, or the remaining space is kept for writes that
+            // cannot continue without it.
             Ok(None) => {
                 let mut state = self.lock();
                 state.preparing = false;
@@ -116,7 +116,8 @@ impl Shared {
 
     /// Adds a segment that can be written to from now on.
     pub(in crate::journal) fn spare_ready(self: &Arc<Self>, file: SegmentFile) {
-        // If it may be the last one, only writes that fit into it are accepted.
+        // If the disk has no space for a further segment, `no_space` stays set, so that only writes which fit are
+        // accepted.
         let is_last = self.disk.free_bytes().map_or(true, |free| self.check_reserve(free).is_err());
         let mut state = self.lock();
         let was_refused = !is_last && state.no_space.take().is_some();
@@ -183,7 +184,8 @@ impl Shared {
             tracing::error!(%error, "no journal segment can be prepared");
         }
         state.no_space = Some(reason.clone());
-        // Writes that began to wait during the attempt get one of their own.
+        // If accepted writes began to wait during this attempt, the committer is not told of the failure, which
+        // would stop it. They get another attempt, which may use all free space.
         if need == Need::Promised || !state.committer.is_blocked() {
             state.step(Event::NoSpare { reason });
         }
@@ -264,7 +266,7 @@ impl Shared {
         if background.manifest.seal(indexed.segment, indexed.end)
             && let Err(error) = background.manifest.write(self.disk.as_ref())
         {
-            // The next segment's first commit records the same.
+            // This is harmless: the next segment's first commit also records the end of this one.
             tracing::warn!(%error, segment = indexed.segment, "cannot record in the manifest that a segment is full");
         }
         point!("segment-sealed");
@@ -301,6 +303,7 @@ impl Shared {
         self.collect_garbage();
     }
 
+    /// Flushes the index, and then reports that the journal is closed.
     pub(in crate::journal) fn flush_and_close(self: &Arc<Self>) {
         if let Err(error) = self.kv.flush() {
             tracing::warn!(%error, "cannot flush the journal's index");
@@ -308,6 +311,7 @@ impl Shared {
         self.closed();
     }
 
+    /// Calls the callbacks that wait for the journal to close.
     pub(in crate::journal) fn closed(self: &Arc<Self>) {
         let closers = std::mem::take(&mut self.lock().closers);
         for done in closers {

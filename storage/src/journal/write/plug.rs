@@ -1,9 +1,10 @@
-//! Lets appends that are staged within a moment share a commit, as the plug of a block device does.
+//! Lets appends that are staged within a moment share a commit. The name is that of the same technique in Linux's
+//! block layer.
 
 use super::committer::Event;
 use crate::journal::Journal;
 
-/// No commit begins while it exists.
+/// Guard that keeps the next commit from beginning until it is dropped.
 pub struct Plug<'a>(&'a Journal);
 
 impl Journal {

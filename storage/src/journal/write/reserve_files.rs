@@ -1,8 +1,8 @@
 //! Files without content, which keep space for the moment when another program has filled the disk.
 //!
-//! Commits go into prepared segments, and need no free space. But a start, the index and the
-//! manifest write new files, and no segment is reclaimed without them. Each removes one reserve
-//! file if it finds the disk full. The files are created again once there is space.
+//! Commits go into prepared segments, and need no free space. But the start of a node, the index and the manifest
+//! write new files, and no segment is reclaimed without the latter two. Each of the three removes one reserve file
+//! if it finds the disk full. The files are created again once there is space.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -30,12 +30,13 @@ pub fn make_space_to_start(disk: &dyn Disk, config: &JournalConfig) {
     release(disk, config, &FILES);
 }
 
-/// Removes one of `files` if less than its length is free. Returns true if it did.
+/// Removes one of `files` if the disk has less free space than one file takes. Returns true if it did.
 fn release(disk: &dyn Disk, config: &JournalConfig, files: &[&str]) -> bool {
     let is_full = disk.free_bytes().is_ok_and(|free| free < file_bytes(config));
     let released = is_full && files.iter().rev().any(|path| disk.remove(path).is_ok());
     if released {
-        // A file system reuses the space once the removal is durable. The next write reports a failure.
+        // A file system reuses the space once the removal is durable. If this sync fails, the caller's write fails
+        // and reports that.
         let _ = disk.sync_directory("");
         point!("reserve-file-released");
         tracing::warn!("the file system is full: a reserve file is removed");
@@ -65,13 +66,15 @@ impl Shared {
         FILES.iter().map(|path| self.disk.bytes_below(path)).sum()
     }
 
-    /// Makes space for the key-value store. All files but one wait for a purge or a retirement: the
-    /// other program may take their space too, before anything can be freed.
+    /// Makes space for the key-value store if the disk is full. Until entries are purged or a replica is retired,
+    /// only the last file may be removed. The other program could otherwise take the space of all files before
+    /// anything can be freed.
     pub(in crate::journal) fn make_space_for_index(&self) {
         let has_purged = self.lock().has_purged_while_low;
         self.release_one_of(if has_purged { &FILES } else { &FILES[2..] });
     }
 
+    /// Makes space for a new manifest if the disk is full.
     pub(in crate::journal) fn make_space_for_manifest(&self) {
         self.release_one_of(&FILES);
     }
@@ -82,8 +85,8 @@ impl Shared {
         }
     }
 
-    /// Creates missing files on the background lane, as long as the length of one stays free. The
-    /// other program may take any space that is left unused.
+    /// Creates missing files on the background lane, as long as the length of one file stays free. They are created
+    /// early, because the other program may take any space that is left unused.
     pub(in crate::journal) fn restore_reserve_files(self: &Arc<Self>, free: u64) {
         let bytes = file_bytes(&self.config);
         if bytes == 0 || free < 2 * bytes || std::mem::replace(&mut self.lock().has_reserve_files, true) {

@@ -29,23 +29,24 @@ pub struct LowSpace {
     pub bound: u64,
 }
 
-/// Importance of entries for a journal whose disk is nearly full.
+/// Importance of entries that another node sends to a journal whose disk is nearly full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Urgency {
-    /// They have to leave the room for garbage collection.
+    /// The entries are accepted only if they leave the room for garbage collection.
     CanWait,
-    /// No trim can follow without them. They have to leave only the room for small writes.
+    /// No trim can commit without the entries. They have to leave only the room for small writes.
     BlocksTrims,
 }
 
-/// How much a further segment is needed. That decides which space it may take.
+/// Urgency of preparing a further segment, which decides what space the segment may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::journal) enum Need {
-    /// For later writes: only space above the mark.
+    /// The segment is for later writes. It takes only space above the low-space mark.
     Ahead,
-    /// For a mark or for garbage collection: three quarters of the reserve.
+    /// A durable mark or the garbage collection needs the segment. It may take three quarters of the space below
+    /// the low-space mark.
     Now,
-    /// For writes that were accepted, and for the oldest segment of an emergency collection: any space.
+    /// Accepted writes, or the oldest segment of an emergency collection, need the segment. It may take any space.
     Promised,
 }
 
@@ -54,7 +55,7 @@ pub(in crate::journal) enum Need {
 pub struct JournalBytes {
     /// Bytes of segments that were written to, live or dead.
     pub written: u64,
-    /// Bytes of segments that were not, and of the reserve files.
+    /// Bytes of segments that were not written to yet, and of the reserve files.
     pub reserved: u64,
 }
 
@@ -92,8 +93,8 @@ impl Shared {
         Ok(JournalBytes { written: all.saturating_sub(unused), reserved: unused + files })
     }
 
-    /// Records at once if the segment that was just prepared has left too little space. Until
-    /// the next check, appends would use the room for garbage collection.
+    /// Records low space at once if the segment that was just prepared has left too little. Otherwise appends would
+    /// use the room for garbage collection until the next periodic check.
     pub(in crate::journal) fn note_low_space(&self) {
         let bound = self.space_bound();
         let Some(free) = self.disk.free_bytes().ok().filter(|free| *free < bound) else { return };
@@ -105,22 +106,22 @@ impl Shared {
 
     /// See [`Journal::check_space`](crate::journal::Journal::check_space).
     pub(in crate::journal) fn check_space(self: &Arc<Self>) -> io::Result<()> {
-        // Until these succeed, no segment is reclaimed.
+        // No segment is reclaimed while the store or the indexing has failed, so both are retried first.
         self.retry_store();
         self.retry_index();
         self.limit_writes()?;
         let free = self.disk.free_bytes()?;
         let bound = self.space_bound();
         let mut state = self.lock();
-        // There may be free space, but no prepared segment yet.
-        // A file system without a size is known to be full only by that.
-        let known = if free == u64::MAX { 0 } else { free };
-        let low = (free < bound || state.no_space.is_some()).then_some(LowSpace { free: known, bound });
+        // Space also counts as low if no segment could be prepared, whatever the file system reports. For a file
+        // system without a size that is the only sign, and its free space then counts as 0.
+        let known_free = if free == u64::MAX { 0 } else { free };
+        let low = (free < bound || state.no_space.is_some()).then_some(LowSpace { free: known_free, bound });
         state.capacity = (free < u64::MAX).then(|| state.used_bytes().saturating_add(free).saturating_sub(bound));
         let before = std::mem::replace(&mut state.low_space, low);
         state.has_purged_while_low &= low.is_some();
         // A round that was too large before may be possible now.
-        state.may_free |= before.is_some_and(|before| known > before.free);
+        state.may_free |= before.is_some_and(|before| known_free > before.free);
         let makes_room = low.is_some() && !state.emergency_gc_queued;
         if makes_room {
             state.emergency_gc_queued = true;

@@ -13,8 +13,8 @@ use std::time::Duration;
 /// stalled.
 pub const STALLED_AFTER: Duration = Duration::from_secs(2);
 
-/// Time between two checks. A check that comes later, after a pause of the process or
-/// the machine, counts as one in time.
+/// Time between two checks. If a check comes later, after a pause of the process or the machine, only this much
+/// time counts towards a stall.
 pub const CHECK_PROGRESS_EVERY: Duration = Duration::from_millis(500);
 
 /// Progress of the disk between checks.
@@ -22,6 +22,7 @@ pub const CHECK_PROGRESS_EVERY: Duration = Duration::from_millis(500);
 pub(in crate::journal) struct Progress {
     /// Number of completed operations at the last check.
     completed: u64,
+    /// Time of the last check.
     checked: Duration,
     /// Time for which a write has been awaited and nothing was completed.
     silent: Duration,

@@ -23,7 +23,8 @@ const ENTRY_COST: u64 = size_of::<Recent>() as u64;
 /// Memory overhead of an append, in bytes.
 const APPEND_COST: u64 = size_of::<(ReplicaKey, Ticket)>() as u64;
 
-/// A replica rarely has so many entries that are not durable.
+/// Number of newest entries that are searched one by one for the last durable entry. A replica rarely has more
+/// entries that are not durable.
 const USUALLY_STAGED: usize = 8;
 
 /// Position of an operation in the order of staging.
@@ -89,9 +90,8 @@ impl Tail {
         in_memory.or_else(|| self.base.filter(|base| base.index == index))
     }
 
-    /// The entries of `range` in memory, as many as fit into `max_bytes`, at
-    /// least one if `range` starts in memory and `entries` is empty; appended
-    /// to `entries`.
+    /// Appends the entries of `range` to `entries`, as many as fit into `max_bytes`, but at least one if `entries`
+    /// is empty. Appends nothing unless `range` starts in memory.
     pub(in crate::journal) fn read(&self, range: &Range<Index>, max_bytes: u64, entries: &mut Vec<Entry>) {
         let Some(start) = self.position(range.start) else { return };
         let mut bytes = 0;

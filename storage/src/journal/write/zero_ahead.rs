@@ -56,6 +56,7 @@ impl ZeroAhead {
         self.small_commits += 1;
         self.small_bytes += length;
         let end = offset + length;
+        // A file in a later epoch is being reused, so its blocks were written before.
         let was_written = self.is_disabled || segment.epoch > 1 || (segment.id, end) <= self.zeroed;
         if was_written || self.small_commits < MIN_SMALL_COMMITS {
             return 0;

@@ -26,7 +26,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::kv::engine::{BLOCK_CACHE_BYTES, Engine, MEMTABLE_BYTES, MIN_BLOB_BYTES, OPEN_FILES, Row, failed};
 use crate::kv::{Change, KvError, Space};
 
-/// Nobody reads an older version of a row.
+/// Sequence number that sees the newest version of each row. Older versions are never read.
 const NEWEST: SeqNo = SeqNo::MAX;
 
 /// Size of a table, in bytes. A compaction rewrites about ten.
@@ -37,6 +37,7 @@ pub struct Lsm {
     sequence: SequenceNumberCounter,
     /// Exclusive during a batch, so that reads and flushes include all of it or nothing.
     batches: RwLock<()>,
+    /// Bytes of all tables that were written.
     written: Arc<AtomicU64>,
 }
 
@@ -64,12 +65,8 @@ impl Engine for Lsm {
 
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, KvError> {
         let _whole = self.batches.read();
-        Ok(self
-            .tree
-            .get(key_in(space, key), NEWEST)
-            .map_err(failed("read a key"))?
-            .as_deref()
-            .map(Bytes::copy_from_slice))
+        let value = self.tree.get(key_in(space, key), NEWEST).map_err(failed("read a key"))?;
+        Ok(value.as_deref().map(Bytes::copy_from_slice))
     }
 
     fn scan(&self, space: Space, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<Row>, KvError> {
@@ -100,9 +97,9 @@ impl Engine for Lsm {
     }
 
     fn flush(&self) -> Result<(), KvError> {
-        let alone = self.tree.get_flush_lock();
-        let write_sealed = || self.counting(|| self.tree.flush(&alone, NEWEST).map(drop)).map_err(failed("flush"));
-        // That of a failed flush first, so that at most one waits.
+        let flush_lock = self.tree.get_flush_lock();
+        let write_sealed = || self.counting(|| self.tree.flush(&flush_lock, NEWEST).map(drop)).map_err(failed("flush"));
+        // A memtable that a failed flush has left sealed is written first, so that at most one waits.
         write_sealed()?;
         {
             let _whole = self.batches.read();
@@ -126,7 +123,8 @@ impl Engine for Lsm {
 }
 
 impl Lsm {
-    /// The last value of each changed key. The tree cannot delete a range, so that its keys are listed.
+    /// Returns the final value of each key that `changes` touch, with `None` for a deletion. The tree cannot delete
+    /// a range, so the keys in a range are listed and deleted one by one.
     fn rows_after<'a>(&self, changes: &'a [Change]) -> Result<BTreeMap<Vec<u8>, Option<&'a [u8]>>, KvError> {
         let mut rows = BTreeMap::new();
         for change in changes {
@@ -147,7 +145,7 @@ impl Lsm {
         Ok(rows)
     }
 
-    /// Counts the bytes of the tables that `step` writes. Returns false if it has changed no file.
+    /// Runs `step`, and counts the bytes of the tables that it writes. Returns false if it has changed no file.
     fn counting(&self, step: impl FnOnce() -> lsm_tree::Result<()>) -> lsm_tree::Result<bool> {
         let before = self.tree.current_version().id();
         let first_new = self.tree.next_table_id();
@@ -159,7 +157,8 @@ impl Lsm {
     }
 }
 
-/// The file `current` has the number and the checksum of the manifest, which the tree writes but does not verify.
+/// Verifies the checksum of the manifest, which the tree writes but does not verify. The file `current` has the
+/// manifest's number and its checksum.
 fn check_manifest(path: &Path) -> io::Result<()> {
     let current = match fs::read(path.join("current")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound && !path.exists() => return Ok(()),
@@ -170,7 +169,8 @@ fn check_manifest(path: &Path) -> io::Result<()> {
     verify(&manifest, checksum)
 }
 
-/// Each file ends with a table of contents. The tree allocates by a number in it before it verifies its checksum.
+/// Verifies the table of contents at the end of each file. The tree allocates memory by a number in that table
+/// before it verifies the checksum, so a damaged number could exhaust the memory.
 fn check_contents(path: &Path) -> io::Result<()> {
     /// `SFA!`, two bytes of versions, and then the checksum (16), the position (8) and the length (8) of the contents.
     const TRAILER_BYTES: usize = 38;
@@ -191,13 +191,14 @@ fn check_contents(path: &Path) -> io::Result<()> {
 }
 
 fn verify(bytes: &[u8], checksum: &[u8]) -> io::Result<()> {
-    checksum.starts_with(&xxh3_128(bytes).to_le_bytes()).then_some(()).ok_or_else(|| io::Error::other("wrong checksum"))
+    if checksum.starts_with(&xxh3_128(bytes).to_le_bytes()) { Ok(()) } else { Err(io::Error::other("wrong checksum")) }
 }
 
 fn key_in(space: Space, key: &[u8]) -> Vec<u8> {
     [&[space as u8], key].concat()
 }
 
+/// Copies a row of the tree, without the first byte of its key, which names the space.
 fn read(row: impl Guard) -> Result<Row, KvError> {
     let (key, value) = row.into_inner().map_err(failed("read a row"))?;
     Ok((Bytes::copy_from_slice(key.get(1..).unwrap_or_default()), Bytes::copy_from_slice(&value)))

@@ -1,7 +1,9 @@
-//! A [`Kv`] in a directory: what all engines share, above all the recovery from their failures.
+//! A [`Kv`] in a directory, with fjall or RocksDB as its engine. This module has what both share, above all the
+//! recovery from their failures.
 //!
-//! An engine that refuses writes is opened again once the disk accepts them. One whose files cannot be read
-//! is replaced by an empty one, as are the files of the other engine.
+//! The store can be rebuilt from the journal, so its files may be discarded. An engine that refuses writes is
+//! opened again once the disk accepts them. Files that cannot be read, and files that the other engine has written,
+//! are replaced by an empty store.
 
 mod lsm;
 
@@ -17,8 +19,8 @@ use parking_lot::RwLock;
 use super::engine::{Engine, Row, failed};
 use super::{Batch, Kv, KvError, Space};
 
-/// Number of rows after which a read of all data calls `meanwhile`.
-const ROWS_AT_ONCE: usize = 16_384;
+/// Number of rows between two calls of the progress callback, while all data is read.
+const ROWS_PER_PROGRESS_CALL: usize = 16_384;
 
 /// Size of a test file, in bytes. The disk must accept it before the engine is opened
 /// again.
@@ -33,33 +35,52 @@ pub type OpenKv = fn(&Path) -> Result<Arc<dyn Kv>, KvError>;
 /// A [`Kv`] in a directory.
 pub struct FileKv<E: Engine> {
     path: PathBuf,
-    engine: RwLock<Status<E>>,
+    status: RwLock<Status<E>>,
     counters: E::Counters,
-    failed: AtomicBool,
+    /// True from a failure of the engine until its recovery. It is only a hint to call [`Kv::reopen`], and guards
+    /// no data, so relaxed ordering suffices.
+    needs_reopen: AtomicBool,
+    /// Number of times that the engine was replaced, each of which may have lost rows. It changes only under the
+    /// write lock of `status`, which orders it with the writes.
     losses: AtomicU64,
+}
+
+/// Result of reading all rows of the engine.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Health {
+    Readable,
+    Unreadable,
+    /// There is no open engine, so nothing is known about the files.
+    NotOpen,
 }
 
 enum Status<E> {
     Open(E),
-    /// Its files could not be opened again.
+    /// The engine's files could not be opened again.
     Down(KvError),
+    /// [`Kv::close`] was called.
     Closed,
 }
 
 impl<E: Engine> FileKv<E> {
-    /// Opens the store at `path`, and creates it if there is none. No other process may use it. If its files cannot
-    /// be opened, they are moved to a directory with the extension `damaged`, and the store starts empty.
+    /// Opens the store at `path`, and creates it if there is none. No other process may use it.
+    ///
+    /// The store starts empty in two cases. Files that cannot be opened are moved to a directory with the extension
+    /// `damaged`. Files of the other engine are deleted. In both cases, an earlier `damaged` directory is deleted.
     ///
     /// # Errors
-    /// If no new store can be created either.
+    /// If the other engine's files cannot be deleted, or if no new store can be created.
     pub fn open(path: &Path) -> Result<Self, KvError> {
         if path.join(E::FOREIGN_FILE).exists() {
             tracing::info!("the metadata has the format of another engine: rebuilding it from the journal");
-            put_aside(path).and_then(fs::remove_dir_all).map_err(failed("remove the files of another engine"))?;
+            let removed = put_aside(path).and_then(fs::remove_dir_all);
+            removed.map_err(failed("remove the files of another engine"))?;
         }
         let counters = E::Counters::default();
-        let engine = RwLock::new(Status::Open(open_or_put_aside(path, || E::open(path, &counters))?));
-        Ok(Self { path: path.to_owned(), engine, counters, failed: AtomicBool::new(false), losses: AtomicU64::new(0) })
+        let engine = open_or_put_aside(path, || E::open(path, &counters))?;
+        let status = RwLock::new(Status::Open(engine));
+        let needs_reopen = AtomicBool::new(false);
+        Ok(Self { path: path.to_owned(), status, counters, needs_reopen, losses: AtomicU64::new(0) })
     }
 
     /// Calls [`open`](Self::open), and has the signature of [`OpenKv`].
@@ -70,14 +91,14 @@ impl<E: Engine> FileKv<E> {
         Ok(Arc::new(Self::open(path)?))
     }
 
-    /// Runs `act` on the engine, and notes whether the engine has failed.
+    /// Runs `act` on the engine. If the engine fails, records that it has to be opened again.
     fn with_engine<T>(&self, act: impl FnOnce(&E) -> Result<T, KvError>) -> Result<T, KvError> {
-        let engine = self.engine.read();
-        match &*engine {
+        let status = self.status.read();
+        match &*status {
             Status::Open(engine) => {
                 let outcome = act(engine);
                 if matches!(outcome, Err(KvError::Engine { .. })) {
-                    self.failed.store(true, Ordering::Relaxed);
+                    self.needs_reopen.store(true, Ordering::Relaxed);
                 }
                 outcome
             }
@@ -86,18 +107,43 @@ impl<E: Engine> FileKv<E> {
         }
     }
 
-    /// Returns whether all data of the engine can be read; `None` if the engine is not
-    /// open.
-    fn is_readable(&self, meanwhile: &dyn Fn()) -> Option<bool> {
-        match self.with_engine(|engine| read_all(engine, meanwhile)) {
-            Err(KvError::Closed) => None,
-            Err(_) if !self.is_open() => None,
-            read => Some(read.is_ok()),
+    /// Reads all rows, to find out if the engine's files are intact.
+    fn check_health(&self, on_progress: &dyn Fn()) -> Health {
+        match self.with_engine(|engine| read_all(engine, on_progress)) {
+            Ok(()) => Health::Readable,
+            Err(KvError::Closed) => Health::NotOpen,
+            Err(_) if !self.is_open() => Health::NotOpen,
+            Err(_) => Health::Unreadable,
         }
     }
 
     fn is_open(&self) -> bool {
-        matches!(&*self.engine.read(), Status::Open(_))
+        matches!(&*self.status.read(), Status::Open(_))
+    }
+
+    /// Drops the engine and opens a new one: on the same files, or on an empty store if they are unreadable.
+    fn replace_engine(&self, health: Health) -> Result<(), KvError> {
+        let mut status = self.status.write();
+        if matches!(*status, Status::Closed) {
+            return Err(KvError::Closed);
+        }
+        // This drops the old engine, which releases the lock on its files.
+        *status = Status::Down(KvError::Lost);
+        if health == Health::Unreadable {
+            put_aside(&self.path).map_err(failed("move its files aside"))?;
+        }
+        match open_or_put_aside(&self.path, || E::open(&self.path, &self.counters)) {
+            Ok(opened) => *status = Status::Open(opened),
+            Err(error) => {
+                *status = Status::Down(error.clone());
+                return Err(error);
+            }
+        }
+        // Even intact files may lack unflushed writes. The loss is counted before the lock is released, so that a
+        // batch which depends on lost rows is rejected.
+        self.losses.fetch_add(1, Ordering::Relaxed);
+        self.needs_reopen.store(false, Ordering::Relaxed);
+        Ok(())
     }
 }
 
@@ -108,13 +154,14 @@ fn open_or_put_aside<T>(path: &Path, open: impl Fn() -> Result<T, KvError>) -> R
         Ok(store) => return Ok(store),
         Err(error) => error,
     };
+    // If the files cannot be moved, the error of opening them is the one that explains the failure.
     let Ok(aside) = put_aside(path) else { return Err(error) };
     let opened = open();
     if opened.is_ok() {
         let aside = aside.display();
         tracing::warn!(%error, %aside, "the metadata cannot be opened: rebuilding it from the journal");
     } else {
-        // If this fails, the next start begins with an empty store.
+        // The original files are put back. If that fails, the next start begins with an empty store.
         let _ = fs::remove_dir_all(path);
         let _ = fs::rename(&aside, path);
     }
@@ -124,18 +171,22 @@ fn open_or_put_aside<T>(path: &Path, open: impl Fn() -> Result<T, KvError>) -> R
 /// Moves the files at `path` aside, replacing those that were moved before.
 fn put_aside(path: &Path) -> io::Result<PathBuf> {
     let aside = path.with_extension("damaged");
-    match fs::remove_dir_all(&aside) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => fs::rename(path, &aside).map(|()| aside),
+    if let Err(error) = fs::remove_dir_all(&aside)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        return Err(error);
     }
+    fs::rename(path, &aside)?;
+    Ok(aside)
 }
 
-/// Fails if anything cannot be read. Calls `meanwhile` after each [`ROWS_AT_ONCE`].
-fn read_all(engine: &impl Engine, meanwhile: &dyn Fn()) -> Result<(), KvError> {
-    for (row, read) in engine.check_rows().zip(1_usize..) {
+/// Reads every row, and fails if one cannot be read. Calls `on_progress` after each [`ROWS_PER_PROGRESS_CALL`]
+/// rows.
+fn read_all(engine: &impl Engine, on_progress: &dyn Fn()) -> Result<(), KvError> {
+    for (row, rows_read) in engine.check_rows().zip(1_usize..) {
         row?;
-        if read.is_multiple_of(ROWS_AT_ONCE) {
-            meanwhile();
+        if rows_read.is_multiple_of(ROWS_PER_PROGRESS_CALL) {
+            on_progress();
         }
     }
     Ok(())
@@ -146,7 +197,9 @@ fn probe_disk(path: &Path) -> io::Result<()> {
     let probe = path.with_extension("probe");
     let mut file = File::create(&probe)?;
     let written = file.write_all(&vec![0; PROBE_BYTES]).and_then(|()| file.sync_all());
-    written.and(fs::remove_file(&probe))
+    let removed = fs::remove_file(&probe);
+    written?;
+    removed
 }
 
 impl<E: Engine> Kv for FileKv<E> {
@@ -155,10 +208,12 @@ impl<E: Engine> Kv for FileKv<E> {
     }
 
     fn scan(&self, space: Space, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<Row>, KvError> {
+        // An engine must not get an empty range. `end` is exclusive.
         self.with_engine(|engine| if start < end { engine.scan(space, start, end, limit) } else { Ok(Vec::new()) })
     }
 
     fn last_before(&self, space: Space, lower: &[u8], key: &[u8]) -> Result<Option<Row>, KvError> {
+        // An engine must not get an empty range. Both bounds are inclusive.
         self.with_engine(|engine| if lower <= key { engine.last_before(space, lower, key) } else { Ok(None) })
     }
 
@@ -178,10 +233,10 @@ impl<E: Engine> Kv for FileKv<E> {
     }
 
     fn has_failed(&self) -> bool {
-        self.failed.load(Ordering::Relaxed)
+        self.needs_reopen.load(Ordering::Relaxed)
     }
 
-    fn reopen(&self, meanwhile: &dyn Fn()) -> Result<(), KvError> {
+    fn reopen(&self, on_progress: &dyn Fn()) -> Result<(), KvError> {
         if !self.has_failed() {
             return Ok(());
         }
@@ -191,32 +246,13 @@ impl<E: Engine> Kv for FileKv<E> {
             // it.
             probe_disk(&self.path).map_err(failed("create a file"))?;
         }
-        let is_readable = self.is_readable(meanwhile);
-        if accepts_writes && is_readable == Some(true) {
+        let health = self.check_health(on_progress);
+        if accepts_writes && health == Health::Readable {
             // The cause is gone, such as a full disk or too many open files.
-            self.failed.store(false, Ordering::Relaxed);
+            self.needs_reopen.store(false, Ordering::Relaxed);
             return Ok(());
         }
-        let mut engine = self.engine.write();
-        if matches!(*engine, Status::Closed) {
-            return Err(KvError::Closed);
-        }
-        // Closed first: it holds a lock on its files.
-        *engine = Status::Down(KvError::Lost);
-        if is_readable == Some(false) {
-            put_aside(&self.path).map_err(failed("move its files aside"))?;
-        }
-        match open_or_put_aside(&self.path, || E::open(&self.path, &self.counters)) {
-            Ok(opened) => *engine = Status::Open(opened),
-            Err(error) => {
-                *engine = Status::Down(error.clone());
-                return Err(error);
-            }
-        }
-        // Counted under the lock, before any write can depend on lost rows.
-        self.losses.fetch_add(1, Ordering::Relaxed);
-        self.failed.store(false, Ordering::Relaxed);
-        Ok(())
+        self.replace_engine(health)
     }
 
     fn losses(&self) -> u64 {
@@ -224,9 +260,10 @@ impl<E: Engine> Kv for FileKv<E> {
     }
 
     fn close(&self) -> Result<(), KvError> {
+        // If the flush fails, the engine stays open.
         self.flush()?;
-        let mut engine = self.engine.write();
-        match std::mem::replace(&mut *engine, Status::Closed) {
+        let mut status = self.status.write();
+        match std::mem::replace(&mut *status, Status::Closed) {
             Status::Open(engine) => {
                 engine.close();
                 Ok(())

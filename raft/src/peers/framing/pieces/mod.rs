@@ -33,6 +33,7 @@ pub(crate) struct Outgoing {
     started_bytes: usize,
 }
 
+/// A queued message. `rest` is the part that is not sent yet, and `size` the length of the whole.
 struct Body {
     request: u64,
     rest: Buffers,
@@ -143,7 +144,8 @@ pub(crate) enum Arrived {
     Part {
         /// Request to which the message belongs.
         request: u64,
-        /// True once for each [`PIECE_BYTES`] of the message.
+        /// True once for each [`PIECE_BYTES`] of the message. The receiver then sends an empty piece back, which
+        /// shows the sender that its call makes progress.
         needs_receipt: bool,
     },
     /// The message is complete.
@@ -213,7 +215,7 @@ impl Incoming {
         Ok(Arrived::Whole { request, body: self.forget(request).unwrap_or_default() })
     }
 
-    /// Number of incomplete messages, and the bytes that have arrived of them.
+    /// Number of incomplete messages, and the total size of their received pieces.
     pub(crate) fn unfinished(&self) -> (usize, usize) {
         (self.unfinished.len(), self.bytes)
     }

@@ -1,5 +1,8 @@
-//! The lanes of an inbound stream. Each passes the appends of one pipeline to a local replica, and returns its answers
-//! in their order.
+//! The lanes of an inbound stream.
+//!
+//! A pipeline is one run of appends from a leader to a follower, with several in flight. Its sender numbers it, and
+//! begins a new one after a failure. A lane is the receiving end of a pipeline: it passes the appends to the local
+//! replica, and returns the answers in order.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,11 +21,11 @@ use crate::peers::inbound::requests::{Address, LaneKey, announce, stopped};
 use crate::peers::{Peers, refusal};
 use crate::types::{self, TypeConfig};
 
-/// The appends of one stream.
+/// The receiving end of one pipeline.
 pub(super) struct AppendLane {
     key: LaneKey,
     pipeline: u64,
-    /// Passes appends to the replica; `None` once the stream has ended.
+    /// Passes appends to the replica; `None` once the lane is closed.
     entrance: Option<mpsc::UnboundedSender<AppendEntriesRequest<TypeConfig>>>,
     /// Requests without an answer, in order, each with the last entry that its success acknowledges.
     unanswered: VecDeque<(u64, Option<EntryId>)>,
@@ -35,8 +38,8 @@ pub(super) struct LaneEvent {
 }
 
 impl InboundStream {
-    /// Passes an append to the replica. Appends of one stream keep the order of their arrival,
-    /// and do not wait for each other's answers.
+    /// Passes the append with the request id `id` to the replica. Appends of one pipeline keep the order of their
+    /// arrival, and do not wait for each other's answers.
     pub(super) fn enter_lane(&mut self, id: u64, to: Address, pipeline: u64, append: AppendEntriesRequest<TypeConfig>) {
         let number = match self.current_lanes.get(&to.key()) {
             Some(&current) if self.lanes.get(&current).is_some_and(|lane| lane.pipeline == pipeline) => current,
@@ -89,8 +92,8 @@ impl InboundStream {
         }
     }
 
-    /// Refuses the remaining appends of a lane. The current lane of a replica stays, closed, to
-    /// refuse later appends of its stream. Nothing is kept for a replica that is not here.
+    /// Closes a lane and refuses its remaining appends. The current lane of a replica is kept, so that it refuses
+    /// later appends of its pipeline. Nothing is kept for a replica that does not run here.
     fn lane_ended(&mut self, number: u64) {
         let Some(lane) = self.lanes.get_mut(&number) else { return };
         lane.entrance = None;

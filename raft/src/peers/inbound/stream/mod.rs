@@ -137,10 +137,12 @@ struct InboundStream {
     heartbeats: HeartbeatReceiver,
     incoming: Incoming,
     outgoing: Outgoing,
-    /// Requests for which a receipt has to be sent.
+    /// Requests for which a receipt has to be sent. A receipt is an empty piece, which shows the sender of a large
+    /// request that it makes progress.
     receipts: Vec<u64>,
     handled: Handled,
     handlers: FuturesUnordered<BoxFuture<'static, Answered>>,
+    /// Lanes by their number.
     lanes: BTreeMap<u64, AppendLane>,
     /// Newest lane of each pair of replicas.
     current_lanes: BTreeMap<LaneKey, u64>,
@@ -151,6 +153,7 @@ struct InboundStream {
 /// Requests in progress.
 #[derive(Default)]
 struct Handled {
+    /// Size of each request in bytes, by its id.
     sizes: BTreeMap<u64, usize>,
     bytes: usize,
 }
@@ -202,6 +205,8 @@ impl InboundStream {
         }
     }
 
+    /// Waits for one event and handles it. Sending comes first and reading last, so that finished work leaves
+    /// before new work is accepted.
     async fn step(&mut self) -> Result<(), StreamEnd> {
         let sending = !self.outgoing.is_empty() || !self.receipts.is_empty();
         tokio::select! {
@@ -264,6 +269,7 @@ impl InboundStream {
         self.handled.has_room() && self.outgoing.len() < MAX_HANDLED && self.receipts.len() < MAX_HANDLED
     }
 
+    /// Processes a frame of the peer. An error ends the stream.
     fn receive(&mut self, frame: Frame) -> Result<(), StreamEnd> {
         let piece = match frame.kind {
             Some(frame::Kind::Piece(piece)) => piece,
@@ -302,6 +308,7 @@ impl InboundStream {
         Ok(())
     }
 
+    /// Decodes a complete request, and answers it, queues it in its lane, or starts a handler for it.
     fn handle(&mut self, id: u64, body: Buffers) {
         self.handled.begin(id, body.remaining());
         let refuse = |reason, why: String| Answered { request: id, kind: reply::Kind::Refusal(refusal(reason, why)) };
@@ -341,6 +348,7 @@ impl InboundStream {
         }
     }
 
+    /// Queues the reply to a request, which then no longer counts as in progress.
     fn answer(&mut self, mut answered: Answered) {
         self.handled.end(answered.request);
         if let reply::Kind::Appended(appended) = &mut answered.kind {

@@ -63,8 +63,10 @@ pub(crate) struct Link {
     clock: Arc<dyn Clock>,
     deadline: Duration,
     queued: Arc<QueueUsage>,
+    /// Time at which any piece was last sent or received.
     progress: Arc<Moment>,
     last_received: Arc<Moment>,
+    /// Ends the task's pause after a failure.
     resume: Arc<Notify>,
     _task: Arc<Task>,
 }
@@ -130,18 +132,19 @@ struct Reservation {
 }
 
 impl Reservation {
-    /// Reserves space for a call of so many bytes. A single call is always accepted.
+    /// Reserves space for a call of `bytes` bytes. A single call is always accepted.
     fn take(queued: &Arc<QueueUsage>, bytes: u64) -> Result<Self, CallError> {
         let calls = queued.calls.fetch_add(1, Ordering::Relaxed);
         let before = queued.bytes.fetch_add(bytes, Ordering::Relaxed);
-        let room = Self { bytes, queued: Arc::clone(queued) };
+        // The reservation exists before the checks, so that dropping it undoes the additions if they fail.
+        let reservation = Self { bytes, queued: Arc::clone(queued) };
         if calls >= MAX_CALLS as u64 {
             return Err(CallError::Overloaded { bound: "max_calls", limit: MAX_CALLS as u64 });
         }
         if before > 0 && before + bytes > MAX_QUEUED_BYTES {
             return Err(CallError::Overloaded { bound: "max_queued_bytes", limit: MAX_QUEUED_BYTES });
         }
-        Ok(room)
+        Ok(reservation)
     }
 }
 
@@ -241,14 +244,14 @@ impl Link {
         reply: oneshot::Sender<Result<Buffers, CallError>>,
         state: Arc<CallState>,
     ) -> Result<(), CallError> {
-        let over = |bound, limit| Err(CallError::Overloaded { bound, limit });
+        let overloaded = |bound, limit| Err(CallError::Overloaded { bound, limit });
         if body.remaining() > MAX_MESSAGE_BYTES {
-            return over("max_message_bytes", MAX_MESSAGE_BYTES as u64);
+            return overloaded("max_message_bytes", MAX_MESSAGE_BYTES as u64);
         }
-        let room = Reservation::take(&self.queued, body.remaining() as u64)?;
-        match self.calls.try_send(Call { flow, body, reply, state, _reservation: room }) {
+        let reservation = Reservation::take(&self.queued, body.remaining() as u64)?;
+        match self.calls.try_send(Call { flow, body, reply, state, _reservation: reservation }) {
             Ok(()) => Ok(()),
-            Err(mpsc::error::TrySendError::Full(_)) => over("max_calls", MAX_CALLS as u64),
+            Err(mpsc::error::TrySendError::Full(_)) => overloaded("max_calls", MAX_CALLS as u64),
             Err(mpsc::error::TrySendError::Closed(_)) => Err(CallError::Unreachable("the link ended".to_owned())),
         }
     }

@@ -31,11 +31,12 @@ pub(super) struct Stream<'a> {
     next_request: u64,
     /// Time of the first call since the peer's last message, even if no caller waits for it any
     /// more.
-    asked: Option<Duration>,
+    unanswered_since: Option<Duration>,
     /// Time of the last call.
-    took: Duration,
+    last_call_at: Duration,
     /// Time of the next check for a silent peer. Later calls do not postpone it.
     check_at: Duration,
+    /// True once any call has been answered.
     answered: bool,
     readings: Readings,
 }
@@ -70,8 +71,8 @@ impl<'a> Stream<'a> {
             incoming: Incoming::default(),
             pending: BTreeMap::new(),
             next_request: 1,
-            asked: None,
-            took: Duration::ZERO,
+            unanswered_since: None,
+            last_call_at: Duration::ZERO,
             check_at: Duration::ZERO,
             answered: false,
             readings: Readings::default(),
@@ -80,7 +81,7 @@ impl<'a> Stream<'a> {
 
     /// Serves calls until the stream breaks. The calls without an answer fail then.
     pub(super) async fn serve(mut self, first: Call) -> Ended {
-        self.take(first);
+        self.enqueue(first);
         let why = loop {
             if let Err(why) = self.step().await {
                 break why.to_string();
@@ -105,14 +106,14 @@ impl<'a> Stream<'a> {
                 let room = room.map_err(|_| StreamEnd::Closed)?;
                 crate::runtime::gather().await;
                 while self.pending.len() < MAX_CALLS && let Ok(call) = self.link.calls.try_recv() {
-                    self.take(call);
+                    self.enqueue(call);
                 }
                 room.send(bundles::collect(|| self.next_piece()));
                 Ok(())
             }
             call = self.link.calls.recv(), if self.pending.len() < MAX_CALLS => match call {
                 Some(call) => {
-                    self.take(call);
+                    self.enqueue(call);
                     Ok(())
                 }
                 None => Err(StreamEnd::LinkEnded),
@@ -140,20 +141,21 @@ impl<'a> Stream<'a> {
         Some(piece)
     }
 
-    fn take(&mut self, call: Call) {
+    /// Numbers a call and queues it for sending, unless its caller has stopped waiting.
+    fn enqueue(&mut self, call: Call) {
         if call.reply.is_closed() {
             return;
         }
         let now = self.link.clock.monotonic();
         // Calls that were cancelled long ago say nothing about the present state of the link.
-        if self.pending.is_empty() && now.saturating_sub(self.took) > self.link.deadline {
-            self.asked = None;
+        if self.pending.is_empty() && now.saturating_sub(self.last_call_at) > self.link.deadline {
+            self.unanswered_since = None;
         }
         if self.pending.is_empty() {
             self.check_after(now);
         }
-        self.asked.get_or_insert(now);
-        self.took = now;
+        self.unanswered_since.get_or_insert(now);
+        self.last_call_at = now;
         let request = self.next_request;
         self.next_request += 1;
         self.outgoing.push(call.flow, request, call.body);
@@ -167,7 +169,7 @@ impl<'a> Stream<'a> {
             None => return Err(StreamEnd::EndedByPeer),
         };
         let now = self.link.clock.monotonic();
-        self.asked = None;
+        self.unanswered_since = None;
         self.link.progress.set(now);
         self.link.last_received.set(now);
         let piece = match frame.kind {
@@ -214,12 +216,12 @@ impl<'a> Stream<'a> {
     fn check(&mut self) -> Result<(), StreamEnd> {
         let now = self.link.clock.monotonic();
         self.check_after(now);
-        let silent = self.asked.map_or(Duration::ZERO, |asked| now.saturating_sub(asked));
+        let silent = self.unanswered_since.map_or(Duration::ZERO, |since| now.saturating_sub(since));
         if silent >= self.link.deadline {
             return Err(StreamEnd::Silent { node: self.link.node, silent });
         }
         self.pending.retain(|_, pending| !pending.reply.is_closed());
-        // Their share of the queue has been released, so they must not stay.
+        // Dropping a call has released its share of the link's queue, so its unsent data must be dropped too.
         self.outgoing.drop_unwanted(|request| self.pending.contains_key(&request));
         Ok(())
     }

@@ -14,8 +14,8 @@ use crate::peers::framing::bundles;
 use crate::peers::framing::readings::ReportedClocks;
 use crate::peers::{DiskReports, Peers};
 
-/// Number of consecutive failures after which the operator is informed. A peer that restarts is
-/// back by then. One whose address does not resolve is not.
+/// Number of consecutive failures after which a warning is logged. A peer that merely restarts is back by then, so
+/// the warning points to a lasting problem, such as an address that does not resolve.
 const REPORTED_FAILURE: u32 = 6;
 
 /// Reason why a stream was not opened.

@@ -23,8 +23,10 @@ pub(super) struct Appends<'s, S> {
     notices: CommitNotices,
     spare: Arc<SpareFollower>,
     under_way: InFlight<dyn Future<Output = Sent> + Send>,
+    /// Total size of the appends in flight.
     bytes: usize,
-    /// An answered append that comes after notices which are not answered yet.
+    /// An answered append whose answer is held back until openraft has received those for the notices that it
+    /// replaced.
     answered: Option<Sent>,
 }
 
@@ -63,13 +65,13 @@ where
         loop {
             state.notices.is_unread = state.link.is_unread.load(Ordering::Relaxed);
             let has_input = state.input.is_some();
-            let next = async {
+            let next_request = async {
                 state.spare.wait(state.link.to, &**clock).await;
                 next_of(&mut state.input).await
             };
             let deadline = state.notices.deadline();
             let is_due = async { clock.sleep(deadline.unwrap_or_default().saturating_sub(clock.monotonic())).await };
-            let room = state.under_way.is_empty()
+            let has_room = state.under_way.is_empty()
                 || (state.under_way.len() < MAX_APPENDS_IN_FLIGHT && state.bytes < MAX_APPEND_BYTES_IN_FLIGHT);
             tokio::select! {
                 biased;
@@ -77,7 +79,7 @@ where
                     state.bytes -= sent.bytes;
                     return Some(state.answer(sent));
                 }
-                request = next, if room && has_input => match request {
+                request = next_request, if has_room && has_input => match request {
                     Some(request) => {
                         let appends = state.notices.on_append(request, clock.monotonic());
                         for append in appends.into_iter().flatten() {

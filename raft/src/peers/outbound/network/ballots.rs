@@ -18,7 +18,8 @@ use crate::types::{Member, TypeConfig};
 
 impl GroupNetwork {
     /// Checks that this replica's vote may count for a candidate whose log ends with `last`: see
-    /// [`vetoes`](crate::peers::outbound::vetoes). The `other` replica of the ballot is not asked, because Raft compares its log.
+    /// [`vetoes`](crate::peers::outbound::vetoes). `other` is the other party of the vote request. It is not asked,
+    /// because Raft compares its log anyway.
     pub(in crate::peers) async fn check_candidate(&self, other: ReplicaId, last: Option<EntryId>) -> Result<(), Veto> {
         let peers = &self.peers;
         let key = ReplicaKey { group: self.group, replica: self.from };
@@ -39,6 +40,7 @@ impl GroupNetwork {
         outcome
     }
 
+    /// Asks one voter if it has an entry after `last`. A voter that is absent, down or unable to lead has no veto.
     async fn ask_for_veto(&self, (voter, node): (ReplicaId, NodeId), last: Option<EntryId>) -> Result<(), Veto> {
         let peers = &self.peers;
         let key = ReplicaKey { group: self.group, replica: self.from };
@@ -50,7 +52,8 @@ impl GroupNetwork {
         let question = request::Kind::CheckCandidate(peer::CheckCandidate { last: last.map(convert::send_entry_id) });
         let ask = || link.send(StreamKind::Control, FlowKind::Ballot, question);
         if !is_awaited() {
-            // This opens the link, which ends the absence of a node that is back.
+            // The answer is not awaited. Sending the question still opens the link, so that a node that is back
+            // stops counting as absent.
             drop(ask());
             return Ok(());
         }

@@ -111,8 +111,9 @@ pub struct ReplicaLink {
     from: ReplicaId,
     to: ReplicaId,
     node: NodeId,
+    /// True if the node has a newer replica of the group than `to`. Every request then fails without being sent.
     is_replaced: bool,
-    /// Stream for its appends.
+    /// Stream on which the appends travel: the control stream for heartbeats, and the data stream for entries.
     stream_kind: StreamKind,
     matched: Mutex<Matched>,
     /// Stamp of the last answer to a heartbeat; 0 before the first one.
@@ -210,24 +211,25 @@ impl ReplicaLink {
 
     /// Returns `request` once the [pace of copies](crate::peers::copy_pace) allows it.
     async fn paced(&self, request: AppendEntriesRequest<TypeConfig>) -> AppendEntriesRequest<TypeConfig> {
-        let appended = || self.peers.registry().get(self.group)?.endpoint.bytes_for_learner(self.to);
+        let appended_bytes = || self.peers.registry().get(self.group)?.endpoint.bytes_for_learner(self.to);
         let is_committed = request.entries.first().is_some_and(|first| Some(first.log_id) <= request.leader_commit);
         if !is_committed {
             return request;
         }
-        let Some(log_bytes) = appended() else { return request };
+        let Some(log_bytes) = appended_bytes() else { return request };
         let bytes = request.entries.iter().map(payload_bytes).sum::<usize>() as u64;
         let charged_bytes = bytes - self.take_credit(log_bytes, bytes);
         let is_peer_busy = || {
             // The wait ends once the follower is no longer a learner of this leader.
-            let must_wait = appended().is_some() && charged_bytes > 0;
+            let must_wait = appended_bytes().is_some() && charged_bytes > 0;
             must_wait.then(|| self.is_peer_busy.load(Ordering::Relaxed))
         };
         self.peers.copy_pace().admit(&*self.peers.environment().clock, charged_bytes, is_peer_busy).await;
         request
     }
 
-    /// Returns the part of `bytes` that is not charged, because the log has grown to `log_bytes` during its copy.
+    /// Returns the part of `bytes` that is not charged to the rate limit. The log, which now has `log_bytes`, may
+    /// have grown during its copy. That growth is free, so that a copy ends at any rate limit.
     fn take_credit(&self, log_bytes: u64, bytes: u64) -> u64 {
         let mut credited = self.credited_bytes.lock();
         let credited = credited.get_or_insert(log_bytes);
@@ -238,7 +240,7 @@ impl ReplicaLink {
 
     /// Progress of this leader, which a heartbeat reports in addition to openraft's content.
     fn heartbeat(&self) -> Option<peer::Heartbeat> {
-        // The echo is read before the state that is reported.
+        // The echo is read first: the reported state must be at least as new as the echoed stamp.
         let echo = self.echo.load(Ordering::Acquire);
         if self.stream_kind != StreamKind::Control || echo == 0 {
             return None;
@@ -255,7 +257,8 @@ impl ReplicaLink {
         self.peers.registry().get(self.group).filter(|local| local.replica == self.from)?.endpoint.retained()
     }
 
-    /// Converts a failed call for openraft. After all errors except a timeout, it pauses.
+    /// Returns a function that converts a failed call to openraft's error. openraft backs off after every error
+    /// except a timeout.
     fn failed(&self, action: RPCTypes) -> impl Fn(CallError) -> RpcError + Send + use<> {
         let id = self.from.get();
         let target = self.to.get();

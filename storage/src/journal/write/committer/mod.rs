@@ -27,7 +27,7 @@ pub(in crate::journal) enum Event {
     /// A frame of this length was staged. If it does not force a commit, it waits for the
     /// next one.
     Staged { length: u64, forces: bool },
-    /// More frames are about to be staged, or no longer. No commit begins meanwhile.
+    /// With true, no commit begins, because more frames are about to be staged. False ends that delay.
     Plugged(bool),
     /// The journal is idle: the last commit needs its mark.
     MarkWanted,
@@ -102,11 +102,16 @@ enum Phase {
 #[derive(Debug)]
 pub(in crate::journal) struct Committer {
     phase: Phase,
+    /// Position of the commit in flight, or of the next one.
     place: Position,
+    /// Length of the open segment, in bytes.
     segment_bytes: u64,
+    /// Sequence of the commit in flight, or of the next one.
     sequence: u64,
+    /// End of the last synced commit.
     mark: Position,
-    /// Frames are numbered from 1, which stands for all that replay found.
+    /// Progress of the frames. They are numbered in the order of staging, and number 1 stands for all that replay
+    /// found.
     frames: Frames,
     mark_wanted: bool,
     closing: bool,
@@ -115,6 +120,7 @@ pub(in crate::journal) struct Committer {
     /// Number of waiting frames that force a commit.
     forcing: usize,
     waiting_bytes: u64,
+    /// Number and length in bytes of each prepared segment, in the order of use.
     spares: VecDeque<(u64, u64)>,
 }
 
@@ -123,7 +129,7 @@ pub(in crate::journal) struct Committer {
 struct Frames {
     /// The last one that was staged.
     staged: u64,
-    /// The last one of those that force a commit.
+    /// The last one that forces a commit.
     forcing: u64,
     /// The last one in a commit that is on stable storage.
     synced: u64,
@@ -182,7 +188,7 @@ impl Committer {
                 if self.is_blocked() {
                     return self.stop(format!("no segment can be prepared: {reason}").into(), commands);
                 }
-                // A mark alone can wait until it is wanted again.
+                // Only a mark was waiting for the segment. It is given up until it is wanted again.
                 self.mark_wanted = false;
             }
             Event::Synced => self.synced(commands),
@@ -363,9 +369,9 @@ impl Committer {
         if self.phase != Phase::Idle || self.is_plugged {
             return;
         }
-        let leftovers = self.closing && !self.waiting.is_empty();
-        let marks = self.is_unmarked() && (self.mark_wanted || self.closing);
-        if self.forcing == 0 && !marks && !leftovers {
+        let has_leftovers = self.closing && !self.waiting.is_empty();
+        let needs_mark = self.is_unmarked() && (self.mark_wanted || self.closing);
+        if self.forcing == 0 && !needs_mark && !has_leftovers {
             self.mark_wanted = false;
             if self.closing {
                 self.phase = Phase::Closed;

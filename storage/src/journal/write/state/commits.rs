@@ -14,8 +14,8 @@ use crate::journal::write::committer::Commit;
 use crate::journal::{Done, peers};
 
 impl JournalState {
-    /// Takes the frames of a commit; their changes are applied by
-    /// [`placed`](Self::placed).
+    /// Takes the frames of a commit from the queue, and updates the hints among them to their newest values. The
+    /// frames' changes are applied by [`placed`](Self::placed).
     pub(in crate::journal) fn take(&mut self, commit: &Commit) -> Vec<StagedFrame> {
         assert!(self.in_flight.is_empty(), "one commit is in flight at a time");
         let mut items: Vec<StagedFrame> = self.staged.drain(..commit.frames).collect();

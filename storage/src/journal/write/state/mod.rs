@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use quipu_protocol::Incarnation;
 
-pub(in crate::journal) use self::replica::Replica;
+pub(in crate::journal) use self::replica::{Liveness, Replica};
 use super::committer::{Command, Committer, Event};
 use super::space::LowSpace;
 use super::stall::Progress;
@@ -49,7 +49,8 @@ const MAX_RETIRED_KEYS: usize = 4096;
 pub(in crate::journal) struct StagedFrame {
     pub(in crate::journal) key: ReplicaKey,
     pub(in crate::journal) frame: Frame,
-    /// True if the frame may be updated to a newer value when it is written.
+    /// True if the frame is a hint: a committed entry or a peer's commit that no caller waits for. A hint may be
+    /// updated to a newer value when it is written.
     hint: bool,
     ticket: Ticket,
     pub(in crate::journal) done: Option<Done>,
@@ -66,13 +67,16 @@ pub(in crate::journal) enum Located {
 /// All state of a running journal that is behind its lock.
 pub(in crate::journal) struct JournalState {
     pub(in crate::journal) committer: Committer,
-    /// Usual size of a segment, and size limit of a frame with several entries, in bytes.
+    /// Usual size of a segment, in bytes.
     segment_bytes: u64,
+    /// Size limit of a frame with several entries, in bytes.
     max_frame_bytes: u64,
     pub(in crate::journal) commands: VecDeque<Command>,
     /// True while a thread executes commands.
     pub(in crate::journal) driving: bool,
+    /// Frames that wait for a commit, in order.
     staged: VecDeque<StagedFrame>,
+    /// Frames of the commit that is being written.
     pub(in crate::journal) in_flight: Vec<StagedFrame>,
     /// Memory that entries of abandoned frames use in the cache, in bytes.
     abandoned_bytes: u64,
@@ -88,7 +92,9 @@ pub(in crate::journal) struct JournalState {
     /// [`MAX_RETIRED_KEYS`] of them.
     retired_keys: VecDeque<ReplicaKey>,
     cache: TailCache,
+    /// Last ticket that was given to a staged frame.
     tickets: Ticket,
+    /// Ticket of the last frame on stable storage.
     pub(in crate::journal) synced: Ticket,
     /// Full segments that the index does not cover yet, oldest first.
     pub(in crate::journal) unindexed: VecDeque<SealedSegment>,
@@ -108,6 +114,7 @@ pub(in crate::journal) struct JournalState {
     /// Buffer of the last commit, for the next one.
     pub(in crate::journal) buffer: AlignedBuffer,
     pub(in crate::journal) zero_ahead: ZeroAhead,
+    /// True while a task that prepares a segment is queued or running.
     pub(in crate::journal) preparing: bool,
     /// Numbers of the reads that are running.
     reads: BTreeSet<u64>,
@@ -117,6 +124,7 @@ pub(in crate::journal) struct JournalState {
     pub(in crate::journal) awaits_reads: bool,
     /// Reason why the last attempt to prepare a segment failed.
     pub(in crate::journal) no_space: Option<Arc<str>>,
+    /// Set while the disk is nearly full.
     pub(in crate::journal) low_space: Option<LowSpace>,
     /// Size of all segments at which space is low, as of the last check, in bytes; `None` if it is unknown.
     pub(in crate::journal) capacity: Option<u64>,
@@ -133,6 +141,7 @@ pub(in crate::journal) struct JournalState {
     pub(in crate::journal) emergency_gc_queued: bool,
     pub(in crate::journal) progress: Progress,
     closing: bool,
+    /// Callbacks that wait for the journal to close.
     pub(in crate::journal) closers: Vec<Done>,
     pub(in crate::journal) counters: Counters,
 }

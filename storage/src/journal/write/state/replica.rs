@@ -17,11 +17,11 @@ pub(in crate::journal) struct Replica {
     pub(super) vote: Option<Vote>,
     pub(super) purged: Option<EntryId>,
     pub(super) committed: Option<EntryId>,
-    /// Set while a frame with the committed entry is staged. It may be updated up to this
-    /// index: later entries are written after it.
+    /// Set while a hint with the committed entry is staged. The hint may be updated to an entry up to this index.
+    /// Later entries are written after the hint, so it must not name them.
     pub(super) hinted: Option<Index>,
-    /// True while a frame with the last commit of a peer is staged. It is written with
-    /// the newest one.
+    /// True while a hint with the last commit of a peer is staged. The hint is updated to the newest report when it
+    /// is written.
     pub(super) is_report_staged: bool,
     pub(super) retired: bool,
     /// Truncations that the index does not cover yet.
@@ -55,7 +55,7 @@ impl Replica {
             hinted: None,
             is_report_staged: false,
             retired: file.retired,
-            // The index reflects it with the segment that is open.
+            // The index will cover this truncation once the open segment is indexed.
             truncation: file.truncated().map(|lowest| UnindexedTruncation { lowest, staged: 0, segment: 0 }),
             snapshot: file.snapshot,
             staged_snapshots: 0,
@@ -89,36 +89,35 @@ impl Replica {
         self.damage_at_open.filter(|damage| !self.retired && !damage.part.is_repairable())
     }
 
-    /// Returns whether an indexed frame must be relocated before its segment is
-    /// reclaimed; `None` if that is unknown until the next segment is indexed.
-    pub(in crate::journal) fn must_relocate(&self, frame: &FrameRef) -> Option<bool> {
+    /// Decides if an indexed frame is live, so that it must be relocated before its segment is reclaimed.
+    pub(in crate::journal) fn liveness(&self, frame: &FrameRef) -> Liveness {
         if self.retired || self.purged.is_some_and(|purged| frame.end() <= purged.index.next()) {
-            return Some(false);
+            return Liveness::Dead;
         }
-        // The copy of a frame after the end of the log would move that end.
+        // A copy of a frame that reaches beyond the end of the log would move that end.
         let is_after_end = self.tail.last().is_none_or(|last| last.index.get() < frame.end().get() - 1);
         if is_after_end || self.moved.contains_key(&frame.first) {
-            return None;
+            return Liveness::Unknown;
         }
         if self.truncation.as_ref().is_some_and(|truncation| truncation.lowest < frame.end()) {
-            None
+            Liveness::Unknown
         } else {
-            Some(true)
+            Liveness::Live
         }
     }
 
-    /// Returns whether an indexed frame is needed and has no other copy; `None` if that
-    /// is unknown until the next segment is indexed.
-    pub(in crate::journal) fn is_only_copy(&self, frame: &FrameRef) -> Option<bool> {
-        match self.must_relocate(frame) {
+    /// Like [`liveness`](Self::liveness), but a frame that already has a durable copy elsewhere counts as dead.
+    pub(in crate::journal) fn liveness_unless_copied(&self, frame: &FrameRef) -> Liveness {
+        match self.liveness(frame) {
             // If the replica is damaged, the copy may be the damaged one.
-            None if self.damage().is_none()
-                && self.moved.contains_key(&frame.first)
-                && self.truncation.as_ref().is_none_or(|truncation| frame.end() <= truncation.lowest) =>
+            Liveness::Unknown
+                if self.damage().is_none()
+                    && self.moved.contains_key(&frame.first)
+                    && self.truncation.as_ref().is_none_or(|truncation| frame.end() <= truncation.lowest) =>
             {
-                Some(false)
+                Liveness::Dead
             }
-            wanted => wanted,
+            liveness => liveness,
         }
     }
 
@@ -144,11 +143,11 @@ impl Replica {
     /// Current values of the hard state whose newest frames are in segments through `id`.
     pub(in crate::journal) fn hard_state_through(&self, id: u64) -> Vec<Frame> {
         let FileReplica { hard_state_segments, damage, .. } = &self.file;
-        let here = |home: u64| (1..=id).contains(&home);
-        let vote = self.vote.filter(|_| here(hard_state_segments.vote)).map(Frame::Vote);
-        let purged = self.purged.filter(|_| here(hard_state_segments.purged)).map(Frame::Purge);
-        let committed = self.committed.filter(|_| here(hard_state_segments.committed)).map(Frame::Committed);
-        let damage = damage.filter(|_| here(hard_state_segments.damage)).map(Frame::Damaged);
+        let is_affected = |segment: u64| (1..=id).contains(&segment);
+        let vote = self.vote.filter(|_| is_affected(hard_state_segments.vote)).map(Frame::Vote);
+        let purged = self.purged.filter(|_| is_affected(hard_state_segments.purged)).map(Frame::Purge);
+        let committed = self.committed.filter(|_| is_affected(hard_state_segments.committed)).map(Frame::Committed);
+        let damage = damage.filter(|_| is_affected(hard_state_segments.damage)).map(Frame::Damaged);
         if self.retired { Vec::new() } else { [vote, purged, committed, damage].into_iter().flatten().collect() }
     }
 
@@ -175,6 +174,15 @@ impl Replica {
             self.truncation = None;
         }
     }
+}
+
+/// Tells if a replica still needs an indexed frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::journal) enum Liveness {
+    Live,
+    Dead,
+    /// The index does not reflect a truncation or a copy yet. The answer is known once the next segment is indexed.
+    Unknown,
 }
 
 /// Truncations that the index does not cover yet. Entries from the lowest one on may be

@@ -93,8 +93,8 @@ impl JournalState {
         let replica = self.replicas.entry(key).or_default();
         self.cache.truncate(&mut replica.tail, from, last);
         replica.moved.retain(|first, _| *first < from);
-        // New entries in their place are written after a staged hint, which must not
-        // cover them.
+        // Entries that replace the truncated ones are written after a staged hint, so the hint must not be updated
+        // to them.
         let before = Index::new(from.get().saturating_sub(1));
         replica.hinted = replica.hinted.map(|limit| limit.min(before));
         let truncation = replica.truncation.get_or_insert(UnindexedTruncation { lowest: from, staged: 0, segment: 0 });
@@ -135,6 +135,8 @@ impl JournalState {
         Ok(())
     }
 
+    /// Records the group's committed entry, and stages a hint with it unless one is staged. Does nothing if the
+    /// replica accepts no writes, lacks the entry, or has a later one recorded.
     pub(in crate::journal) fn save_committed(&mut self, key: ReplicaKey, committed: EntryId) {
         if self.check(key).is_err() {
             return;
@@ -172,6 +174,7 @@ impl JournalState {
         Ok(())
     }
 
+    /// Records a peer's last commit, and stages a hint with it unless one is staged. Does nothing without space.
     pub(in crate::journal) fn save_peer_commit(&mut self, disk: Incarnation, reported: PeerCommit) {
         let key = peers::key(disk);
         let vote = reported.to_vote();
@@ -202,7 +205,7 @@ impl JournalState {
         self.stage_unforced(key, Frame::Committed(committed), true);
     }
 
-    /// Stages a frame that rides with the next commit.
+    /// Stages a frame that is written with the next commit, but causes none.
     fn stage_unforced(&mut self, key: ReplicaKey, frame: Frame, hint: bool) {
         let length = frame.length();
         let ticket = self.tickets.next();
