@@ -114,6 +114,7 @@ struct ExportTask {
     /// Wall-clock time at which the monotonic clock was 0, since 1970.
     epoch: Duration,
     environment: Environment,
+    /// Monotonic time of the last warning about lost spans.
     warned: Option<Duration>,
 }
 
@@ -154,13 +155,14 @@ impl ExportTask {
         }
     }
 
+    /// Returns true at most once in each [`WARNING_INTERVAL`].
     fn may_warn(&mut self) -> bool {
         let now = self.environment.clock.monotonic();
-        let may = self.warned.is_none_or(|before| now.saturating_sub(before) >= WARNING_INTERVAL);
-        if may {
+        let is_due = self.warned.is_none_or(|before| now.saturating_sub(before) >= WARNING_INTERVAL);
+        if is_due {
             self.warned = Some(now);
         }
-        may
+        is_due
     }
 
     fn request(&self, spans: Vec<Span>) -> ExportTraceServiceRequest {
@@ -183,9 +185,9 @@ impl ExportTask {
 /// Attributes of this node, with OpenTelemetry's names.
 fn resource(node: NodeId) -> Resource {
     let attributes = vec![
-        word("service.name", "quipu".to_owned()),
-        word("service.version", env!("CARGO_PKG_VERSION").to_owned()),
-        word("service.instance.id", node.to_string()),
+        string_attribute("service.name", "quipu".to_owned()),
+        string_attribute("service.version", env!("CARGO_PKG_VERSION").to_owned()),
+        string_attribute("service.instance.id", node.to_string()),
     ];
     Resource { attributes, ..Resource::default() }
 }
@@ -205,7 +207,7 @@ fn exported(span: Span, epoch: Duration) -> Exported {
         // Attributes have signed numbers.
         attribute(key, Value::IntValue(i64::try_from(number).unwrap_or(i64::MAX)))
     });
-    let words = span.words.into_iter().map(|(key, text)| word(key, text));
+    let words = span.words.into_iter().map(|(key, text)| string_attribute(key, text));
     let failed = |message| Status { message, code: StatusCode::Error.into() };
     Exported {
         trace_id: trace(span.context),
@@ -222,7 +224,7 @@ fn exported(span: Span, epoch: Duration) -> Exported {
     }
 }
 
-fn word(key: &'static str, text: String) -> KeyValue {
+fn string_attribute(key: &'static str, text: String) -> KeyValue {
     attribute(key, Value::StringValue(text))
 }
 

@@ -1,9 +1,10 @@
 //! Health of the node, for `/readyz`, `grpc.health.v1`, the metrics and systemd.
 //!
-//! A node *serves* while it takes part in its cluster. It is *ready* if, in addition, it can stand
-//! in for another node, and the replicated states of the program that embeds it can serve. In
-//! `grpc.health.v1`, each service reports the first, and the node as a whole
-//! (the empty name) the second.
+//! A node *serves* while it takes part in its cluster. It is *ready* if, in addition, another node could be stopped
+//! without harm, and the replicated states of the program that embeds it can serve.
+//!
+//! In `grpc.health.v1`, each named service reports whether the node serves. The empty name, which stands for the whole
+//! node, reports whether it is ready.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -34,7 +35,7 @@ const SERVICES: [&str; 5] = [
 const PEERS: &str = <PeersServer<()> as NamedService>::NAME;
 const WHOLE_NODE: &str = "";
 
-/// Number of absent replicas that the reason of a node names.
+/// Maximum number of absent replicas that [`Health::why_not_ready`] names.
 const MAX_NAMED: usize = 10;
 
 /// Sets the health that the service reports.
@@ -149,6 +150,8 @@ impl Health {
         *self.serving.borrow()
     }
 
+    /// Returns true if this node could take over the work of another one: its disk and certificate are in order, and
+    /// all its replicas are present.
     fn can_stand_in(&self) -> bool {
         let disk_works = self.node.disk_stalled().is_none() && self.node.journal().low_space().is_none();
         disk_works
@@ -159,7 +162,8 @@ impl Health {
             && self.states.why_not_ready().is_none()
     }
 
-    /// Reports changes only, because each report is a message to all that watch.
+    /// Reports the readiness of the whole node, but only if it has changed, because each report sends a message to
+    /// every watcher.
     async fn report_ready(&self, is_ready: impl FnOnce() -> bool) {
         let mut reported = self.reported_ready.lock().await;
         let is_ready = is_ready();

@@ -96,7 +96,8 @@ impl Endpoint {
     }
 }
 
-/// Serves connections until `severed` is cancelled. That ends a shutdown, which operators can watch until then.
+/// Serves connections until `severed` is cancelled. That happens at the end of a shutdown, so operators can watch the
+/// shutdown's progress.
 pub(crate) async fn serve(
     listener: Box<dyn Listener>,
     environment: Environment,
@@ -154,10 +155,8 @@ async fn answer_one(connection: Incoming, environment: &Environment, state: Arc<
 async fn answer(state: &HttpState, client: Option<Arc<Connection>>, request: Request<Body>) -> Response<Full<Bytes>> {
     let (request, body) = request.into_parts();
     let path = request.uri.path();
-    if state.shared.security.is_none()
-        && state.shared.settings.insecure == 0
-        && request.headers.get(HOST).is_some_and(is_public_name)
-    {
+    let is_local_only = state.shared.security.is_none() && state.shared.settings.insecure == 0;
+    if is_local_only && request.headers.get(HOST).is_some_and(is_public_name) {
         return text(StatusCode::FORBIDDEN, "this Host is refused: use localhost or an IP address, or set up TLS\n");
     }
     let Some(endpoint) = Endpoint::at(path, state.paths) else {
@@ -299,8 +298,8 @@ fn healthz(state: &HttpState) -> Response<Full<Bytes>> {
     }
 }
 
-/// A line for each replica that should run here and does not. Restarting the process would not help
-/// them, because the node restarts them itself.
+/// Returns a line for each replica that should run here and does not. These do not make `/healthz` fail: restarting the
+/// process would not help, because the node restarts them itself.
 fn failed_replicas(state: &HttpState) -> String {
     let failed = state.shared.node.failed_replicas().into_iter();
     failed

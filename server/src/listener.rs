@@ -24,7 +24,7 @@ const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum interval between warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A listener that accepts nothing yet.
+/// A listener that is bound to its address, before its accept loop has started.
 pub(crate) struct Bound {
     pub(crate) listener: Box<dyn Listener>,
     pub(crate) address: std::net::SocketAddr,
@@ -113,6 +113,7 @@ impl Warnings {
         Self { clock, last: None }
     }
 
+    /// Calls `log`, unless it was called less than [`WARNING_INTERVAL`] ago.
     pub(crate) fn warn(&mut self, log: impl FnOnce()) {
         let now = self.clock.monotonic();
         if self.last.is_none_or(|last| now.saturating_sub(last) >= WARNING_INTERVAL) {

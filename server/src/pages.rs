@@ -1,4 +1,4 @@
-//! The place of a web console on a node's HTTP port.
+//! The hook with which a program mounts a web console on a node's HTTP port.
 
 use std::sync::Arc;
 
@@ -6,5 +6,6 @@ use bytes::Bytes;
 use http::{Request, Response};
 use quipu_protocol::environment::BoxFuture;
 
-/// Answers a request, and checks its login. A node with TLS passes on only encrypted requests.
+/// A function that answers the console's requests. It has to check the login itself. A node with TLS passes it only
+/// encrypted requests.
 pub type Pages = Arc<dyn Fn(Request<Bytes>) -> BoxFuture<'static, Response<Bytes>> + Send + Sync>;

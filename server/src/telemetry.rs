@@ -114,9 +114,8 @@ fn refused(filter: &str, reason: String) -> TelemetryError {
     TelemetryError { filter: filter.to_owned(), reason }
 }
 
-/// Limits a plain level to Quipu, alone or beside levels of modules. Other libraries log only
-/// errors: they warn about normal events in a cluster, such as a peer that is down, which Quipu
-/// reports itself.
+/// Rewrites a bare level such as `info` so that it applies only to Quipu's crates. Other libraries then log only
+/// errors, because they warn about normal events, such as a peer that is down, which Quipu reports itself.
 fn quiet_libraries(directive: &str) -> String {
     match directive.to_ascii_lowercase().as_str() {
         "error" => format!("error,{MUTED_LOGS}"),

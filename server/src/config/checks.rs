@@ -11,7 +11,7 @@ use super::settings::{INTERNAL, SETTINGS, Setting, Settings};
 use super::{ConfigError, MAX_NODES, ServerConfig};
 
 impl Draft {
-    /// Checks all values that are set. Others may still follow.
+    /// Checks all values that are set. Missing values are no error here, because a later layer may set them.
     pub fn check(&self) -> Result<(), ConfigError> {
         check_settings(&self.settings)?;
         check_peers(self.node.map(NodeId::new), &self.peers)?;
@@ -209,7 +209,7 @@ fn check_peers(node: Option<NodeId>, peers: &BTreeMap<NodeId, String>) -> Result
         }
     }
     let find = |is_sought: fn(&str) -> bool| peers.iter().find(|(_, address)| is_sought(host(address)));
-    if let (Some((local, address)), Some((remote, other))) = (find(is_loopback), find(is_of_a_network)) {
+    if let (Some((local, address)), Some((remote, other))) = (find(is_loopback), find(is_network_address)) {
         return Err(ConfigError::Contradiction {
             first: format!("{PEERS}.{local} = {address}"),
             second: format!("{PEERS}.{remote} = {other}"),
@@ -260,12 +260,13 @@ fn is_loopback(host: &str) -> bool {
     host.eq_ignore_ascii_case("localhost") || ip(host).is_some_and(|ip| ip.is_loopback())
 }
 
-/// Returns true if `host` is an IP address of other machines than this one.
-fn is_of_a_network(host: &str) -> bool {
+/// Returns true if `host` is an IP address other than loopback. A host name gives false, because it may resolve to
+/// either.
+fn is_network_address(host: &str) -> bool {
     ip(host).is_some_and(|ip| !ip.is_loopback())
 }
 
-/// Permission of port 0, for which the operating system selects a port.
+/// Says if an address may have port 0, for which the operating system selects a free port.
 #[derive(PartialEq)]
 enum Port {
     Known,
@@ -273,13 +274,13 @@ enum Port {
 }
 
 fn check_address(key: &str, address: &str, port: Port) -> Result<(), ConfigError> {
-    let right = address.rsplit_once(':').is_some_and(|(host, digits)| {
+    let is_valid = address.rsplit_once(':').is_some_and(|(host, digits)| {
         let bracketed = host.starts_with('[') && host.ends_with(']');
         let plain = host.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_'));
         let number = digits.parse::<u16>();
         !host.is_empty() && (bracketed || plain) && number.is_ok_and(|number| number > 0 || port == Port::MayBeZero)
     });
-    if right {
+    if is_valid {
         return Ok(());
     }
     let expected = "host:port, such as 127.0.0.1:7001";

@@ -76,28 +76,30 @@ impl Draft {
                         self = self.setting(&format!("{key}.{name}"), &value)?;
                     }
                 }
-                (_, value) if is_section(&key) => return Err(bad(&key, &value, "a table of settings")),
-                _ => return Err(unknown(&key)),
+                (_, value) if is_section(&key) => return Err(bad_value(&key, &value, "a table of settings")),
+                _ => return Err(unknown_key(&key)),
             }
         }
         Ok(self)
     }
 
+    /// Sets a key that stands outside of any section of the file.
     fn top_level(self, key: &str, value: Value) -> Result<Self, ConfigError> {
         match (key, value) {
             (NODE_ID, Value::Integer(number)) if number >= 1 => Ok(self.node(number.unsigned_abs())),
-            (NODE_ID, value) => Err(bad(key, &value, "a number from 1")),
+            (NODE_ID, value) => Err(bad_value(key, &value, "a number from 1")),
             (LISTEN, Value::String(address)) => Ok(self.listen(address)),
             (JOIN, Value::String(address)) => Ok(self.join(address)),
             (ZONE, Value::String(zone)) => Ok(self.zone(zone)),
             (HTTP, Value::String(address)) => Ok(self.http(address)),
             (METRICS, Value::String(address)) => Ok(self.metrics(address)),
             (DATA_DIR, Value::String(path)) => Ok(self.data_directory(path)),
-            (PEERS, value) => Err(bad(key, &value, "a table of node numbers and addresses")),
-            (_, value) => Err(bad(key, &value, "a string")),
+            (PEERS, value) => Err(bad_value(key, &value, "a table of node numbers and addresses")),
+            (_, value) => Err(bad_value(key, &value, "a string")),
         }
     }
 
+    /// Sets a key from a section of the file. `key` has the form `section.name`.
     fn setting(self, key: &str, value: &Value) -> Result<Self, ConfigError> {
         match value {
             Value::String(endpoint) if key == OTLP_ENDPOINT => Ok(self.otlp_endpoint(endpoint)),
@@ -106,13 +108,13 @@ impl Draft {
             Value::String(address) if key == KAFKA_ADVERTISE => Ok(self.kafka_advertise(address)),
             Value::String(address) if key == STORE => Ok(self.store(address)),
             Value::String(path) if key == KEY_FILE => Ok(self.key_file(path)),
-            value if OTHERS.contains(&key) => Err(bad(key, value, "a string")),
-            _ if Setting::find(key).is_none() => Err(unknown(key)),
+            value if OTHERS.contains(&key) => Err(bad_value(key, value, "a string")),
+            _ if Setting::find(key).is_none() => Err(unknown_key(key)),
             Value::Boolean(yes) if Setting::find(key).is_some_and(|setting| setting.unit == Unit::Switch) => {
                 self.set(key, u64::from(*yes))
             }
             Value::Integer(number) if *number >= 0 => self.set(key, number.unsigned_abs()),
-            value => Err(bad(key, value, "a number that is not negative")),
+            value => Err(bad_value(key, value, "a number that is not negative")),
         }
     }
 
@@ -266,7 +268,7 @@ impl Draft {
     /// Changes one setting, or an internal parameter: see
     /// [`set_internal_text`](Self::set_internal_text).
     pub fn set(mut self, key: &str, value: u64) -> Result<Self, ConfigError> {
-        let setting = Setting::find(key).or_else(|| Setting::find_internal(key)).ok_or_else(|| unknown(key))?;
+        let setting = Setting::find(key).or_else(|| Setting::find_internal(key)).ok_or_else(|| unknown_key(key))?;
         setting.set(&mut self.settings, value);
         Ok(self.note_origin(setting.key))
     }
@@ -282,7 +284,7 @@ impl Draft {
             KAFKA_LISTEN => Ok(self.kafka(value)),
             KAFKA_ADVERTISE => Ok(self.kafka_advertise(value)),
             _ => {
-                let setting = Setting::find(key).ok_or_else(|| unknown(key))?;
+                let setting = Setting::find(key).ok_or_else(|| unknown_key(key))?;
                 self.set(key, number(setting, value)?)
             }
         }
@@ -292,7 +294,7 @@ impl Draft {
     /// sooner with it.
     pub fn set_internal_text(self, text: &str) -> Result<Self, ConfigError> {
         let (key, value) = key_and_value("--internal", text)?;
-        let parameter = Setting::find_internal(key).ok_or_else(|| unknown(key))?;
+        let parameter = Setting::find_internal(key).ok_or_else(|| unknown_key(key))?;
         self.set(key, number(parameter, value)?)
     }
 
@@ -342,8 +344,8 @@ fn peers_of_table(table: &Table) -> Result<BTreeMap<NodeId, String>, ConfigError
     let mut peers = BTreeMap::new();
     for (node, value) in table {
         let key = format!("{PEERS}.{node}");
-        let number = node.parse().map_err(|_| bad(&key, value, "a node number as the key"))?;
-        let Value::String(address) = value else { return Err(bad(&key, value, "a string with host:port")) };
+        let number = node.parse().map_err(|_| bad_value(&key, value, "a node number as the key"))?;
+        let Value::String(address) = value else { return Err(bad_value(&key, value, "a string with host:port")) };
         peers.insert(NodeId::new(number), address.clone());
     }
     Ok(peers)
@@ -353,13 +355,13 @@ fn is_section(name: &str) -> bool {
     SETTINGS.iter().any(|setting| setting.key.split_once('.').is_some_and(|(section, _)| section == name))
 }
 
-fn unknown(key: &str) -> ConfigError {
+fn unknown_key(key: &str) -> ConfigError {
     let known = SETTINGS.iter().map(|setting| setting.key).chain(OTHERS);
     let sections = ["raft", "log", "journal", "storage", "archive", "server", "kafka", "security", "telemetry"];
     ConfigError::UnknownKey { key: key.to_owned(), nearest: nearest(key, known.chain(sections)) }
 }
 
-fn bad(key: &str, value: &Value, expected: &'static str) -> ConfigError {
+fn bad_value(key: &str, value: &Value, expected: &'static str) -> ConfigError {
     ConfigError::BadValue { key: key.to_owned(), found: value.to_string(), expected }
 }
 

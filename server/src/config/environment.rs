@@ -19,7 +19,7 @@ use super::origin::Origin;
 use super::settings::SETTINGS;
 use super::{ConfigError, Setting};
 
-/// Variables of the command line.
+/// Variables that the command line reads. They are not settings of a node, and are not reported as unknown.
 const OTHERS: [&str; 17] = [
     "QUIPU_BACKUP_KEY_FILE",
     "QUIPU_BACKUP_STORE",
@@ -58,7 +58,7 @@ fn is_of_kubernetes(name: &str, value: &str) -> bool {
         || name.split_once("_PORT_").is_some_and(|(_, rest)| is_link(rest))
 }
 
-/// Describes a variable that is no setting. `keys` has the variables that are.
+/// Describes a variable that is not a setting. `keys` maps the variables of all settings to their keys.
 fn ignored(name: String, value: &OsStr, keys: &BTreeMap<String, &str>) -> IgnoredVariable {
     if is_of_kubernetes(&name, &value.to_string_lossy()) {
         return IgnoredVariable { name, is_of_kubernetes: true, nearest: None };

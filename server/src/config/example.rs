@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use super::settings::{SETTINGS, Unit};
 
-/// Width of its comments.
+/// Maximum width of a comment's text in the example file.
 const WIDTH: usize = 78;
 
 /// Example file: each key with its meaning, default and range.
@@ -119,6 +119,7 @@ fn digits(number: u64) -> String {
     grouped
 }
 
+/// Returns a trailing comment with a size in KiB or MiB; empty for other values.
 fn size(unit: Unit, value: u64) -> String {
     match unit {
         Unit::Bytes if value >= 1 << 20 => format!(" # {} MiB", value >> 20),

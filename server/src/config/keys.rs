@@ -17,7 +17,7 @@ pub(super) const KEY_FILE: &str = "archive.key_file";
 pub(super) const KAFKA_LISTEN: &str = "kafka.listen";
 pub(super) const KAFKA_ADVERTISE: &str = "kafka.advertise";
 pub(super) const OTLP_ENDPOINT: &str = "telemetry.otlp_endpoint";
-/// All of them, in order of the example file.
+/// All keys that are not in the table of settings, in the order of the example file.
 pub(super) const OTHERS: [&str; 14] = [
     NODE_ID,
     LISTEN,
@@ -46,7 +46,7 @@ pub fn variable_of(key: &str) -> String {
 /// A variable that begins with `QUIPU_` and is not a setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IgnoredVariable {
-    /// Its name.
+    /// Name of the variable.
     pub name: String,
     /// True if Kubernetes sets it for a service.
     pub is_of_kubernetes: bool,

@@ -123,7 +123,7 @@ impl ServerConfig {
         self.join.as_deref()
     }
 
-    /// Its rack or availability zone; `None` if it names none.
+    /// The node's rack or availability zone; `None` if it is not set.
     pub fn zone(&self) -> Option<&str> {
         self.zone.as_deref()
     }

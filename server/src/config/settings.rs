@@ -53,8 +53,9 @@ pub struct Setting {
     pub least: u64,
     /// Largest allowed value.
     pub most: u64,
-    /// Its effect, for operators.
+    /// Description of the setting's effect, for operators.
     pub about: &'static str,
+    /// Returns the field of [`Settings`] that holds the value.
     slot: fn(&mut Settings) -> &mut u64,
 }
 

@@ -89,7 +89,7 @@ where
             request.extensions_mut().insert(Caller::UNCHECKED);
             return Box::pin(self.services.call(request));
         };
-        // The call goes to the instance that was found ready.
+        // `poll_ready` was called on `self.services`, so that instance must handle the call. A clone takes its place.
         let next = self.services.clone();
         let mut services = std::mem::replace(&mut self.services, next);
         Box::pin(async move {
@@ -112,7 +112,7 @@ where
 enum Admitted {
     /// Up to the size limit of its service.
     Any,
-    /// Up to so many bytes.
+    /// The body may have at most this number of bytes.
     UpTo(usize),
     /// A health check on this connection.
     HealthCheck(Arc<Connection>),
@@ -143,7 +143,8 @@ async fn identify(security: Arc<Security>, head: &mut http::request::Parts) -> R
     if let Some(node) = caller.node() {
         head.extensions.insert(CertifiedNode(node));
     }
-    // A stream is read only after its check. Other requests are in memory before it.
+    // A single request is loaded into memory before its permission is checked, so only callers that may write get the
+    // large limit. The append stream is exempt, because its permission is checked before it is read.
     let may_write = |action| caller.may(&Need::AnyLog(action));
     let is_large = call == APPEND_STREAM
         || call.starts_with(BETWEEN_NODES)

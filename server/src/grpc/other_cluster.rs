@@ -1,8 +1,8 @@
 //! Rejection of calls for another cluster.
 //!
-//! An address may pass to a node of another cluster, which has logs of the same names. Clients
-//! therefore name their cluster in every call ([`CLUSTER_ID`]), and a node of another one rejects
-//! all of them. Calls without a cluster are accepted.
+//! An address may be reassigned to a node of another cluster, which may have logs with the same names. Clients
+//! therefore name their cluster in every call ([`CLUSTER_ID`]), and a node rejects calls that name a different one.
+//! Calls that name no cluster are accepted.
 //!
 //! A node without a cluster rejects calls that name one, too. They would wait for the catalog, and
 //! then be served by whatever cluster the node joins.
@@ -14,7 +14,7 @@ use tonic::{Request, Status};
 
 use crate::services::SharedNode;
 
-/// Rejects calls for another cluster than that of this node.
+/// Rejects calls that name a cluster other than this node's.
 #[derive(Clone)]
 pub(crate) struct ClusterCheck {
     shared: SharedNode,

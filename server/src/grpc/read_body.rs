@@ -24,7 +24,7 @@ use crate::services::read_buffers::{Buffered, SendQueue};
 /// Size of the flag and the length before each message of gRPC.
 const PREFIX_BYTES: usize = 5;
 
-/// Extension of a response. Extensions have to be `Clone` and `Sync`.
+/// The body that a service attaches to its response. It is wrapped, because extensions have to be `Clone` and `Sync`.
 #[derive(Clone)]
 struct Attached(Arc<Mutex<Body>>);
 
@@ -35,7 +35,8 @@ pub(super) fn send_queue<T>(services: &Services, request: &Request<T>) -> Result
     Ok(services.0.read_buffers.send_queue(connection.close.clone()))
 }
 
-/// Returns a response that sends `answers` up to the first error. Its own message is never sent.
+/// Returns a response that sends `answers` up to the first error. tonic requires a message, `unused`, which is never
+/// sent.
 pub(super) fn response<T, M: Message>(
     unused: T,
     queue: Arc<SendQueue>,
@@ -79,7 +80,7 @@ fn encode(message: &impl Message) -> Vec<u8> {
 
 fn trailers(status: &Status) -> Frame<Bytes> {
     let mut trailers = http::HeaderMap::new();
-    // The code comes first. A message that is no valid header is left out.
+    // This fails only if the message is not a valid header value. The status code has been added by then.
     let _ = status.add_header(&mut trailers);
     Frame::trailers(trailers)
 }

@@ -1,4 +1,7 @@
-//! One request after its login, and the way from the topics that it names to their partitions.
+//! The context of one request from a logged-in client.
+//!
+//! A [`Call`] resolves the names in a request to topics, partitions, consumer groups and transactional ids, and checks
+//! the sender's permissions for each of them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,16 +21,17 @@ use crate::services::{ConsumerGroupHandle, Directory, Partition, Sender, Service
 /// Number of partitions of one request that are handled at a time.
 const CONCURRENT_PARTITIONS: usize = 4_096;
 
-/// Number of topics or groups in a request whose answers are much larger than their names.
+/// Maximum number of topics or groups in one request. The limit applies where a short name causes a much larger answer.
 const MAX_RESOURCES: usize = 10_000;
 
-/// Longest wait for the newest catalog. After it, known topics are described as they were.
+/// Longest wait for an update of this node's copy of the catalog. After that time, the request uses the older copy.
 const REFRESH_WAIT: Duration = Duration::from_millis(100);
 
-/// A request's sender, and its access to the node.
+/// The context that every handler gets: the request's header, its sender, and the services that it may call.
 pub(super) struct Call {
     pub(super) services: Services,
     pub(super) sender: Sender,
+    /// Looks up topics with the sender's permissions.
     pub(super) directory: Directory,
     pub(super) header: RequestHeader,
     pub(super) from: SocketAddr,
@@ -78,6 +82,7 @@ impl Call {
         }
     }
 
+    /// Returns the id of the cluster. A node accepts Kafka's connections only once it is ready, and so knows the id.
     pub(super) fn cluster(&self) -> ClusterId {
         self.services.0.node.cluster().unwrap_or_default()
     }
@@ -102,7 +107,7 @@ impl Call {
         self.topic_for(Action::Monitor, key).await
     }
 
-    /// Finds a topic. If `key` is a name, the sender needs the permission `action`, which a denial then names.
+    /// Finds a topic. A lookup by name needs the permission `action`, and a lookup by id needs `monitor`.
     async fn topic_for(&self, action: Action, key: &TopicKey) -> Result<Arc<Topic>, Failure> {
         if key.id == 0 {
             return Ok(self.directory.topic(action, &key.name).await?);
@@ -114,6 +119,7 @@ impl Call {
         })
     }
 
+    /// Opens the partition `number` of `topic`, if the sender has the permission for one of `actions`.
     pub(super) async fn partition(
         &self,
         actions: &'static [Action],
@@ -135,19 +141,20 @@ impl Call {
         request: ByPartition<T>,
         handle: impl Fn(Partition, T) -> BoxFuture<'a, Result<R, Failure>>,
     ) -> ByPartition<Result<R, Failure>> {
-        let mut asked = Vec::new();
+        let mut requested = Vec::new();
         let mut round = Vec::new();
         let mut outcomes = Vec::new();
         for (key, partitions) in request {
             let mut topic = self.topic_for(actions[0], &key).await;
             let numbers: Vec<i32> = partitions.iter().map(|(number, _)| *number).collect();
-            asked.push((key, numbers));
+            requested.push((key, numbers));
             for (number, value) in partitions {
                 let opened = match &topic {
                     Ok(topic) => self.partition(actions, topic, number).await,
                     Err(failure) => Err(failure.clone()),
                 };
-                // Each denial waits for the newest rules, and is audited. So the first one applies to the whole topic.
+                // A denial is expensive: it waits for the newest access rules, and is audited. So the remaining
+                // partitions of the topic reuse the first denial.
                 if let Err(denied @ Failure { code: ErrorCode::TOPIC_AUTHORIZATION_FAILED, .. }) = &opened {
                     topic = Err(denied.clone());
                 }
@@ -160,7 +167,7 @@ impl Call {
             }
         }
         outcomes.extend(join_all(round).await);
-        group_by_topic(asked, outcomes)
+        group_by_topic(requested, outcomes)
     }
 
     /// Opens a transactional id that the sender may see.
@@ -168,14 +175,14 @@ impl Call {
         TransactionHandle::open(&self.directory, id).await.map_err(Failure::of_transaction)
     }
 
-    /// Returns the log of each partition in `asked`, which has the numbers of the partitions for each topic.
+    /// Looks up the log of each partition. `requested` lists each topic with the numbers of its partitions.
     pub(super) async fn logs_of(
         &self,
         actions: &'static [Action],
-        asked: Vec<(TopicKey, Vec<i32>)>,
+        requested: Vec<(TopicKey, Vec<i32>)>,
     ) -> ByPartition<Result<LogId, Failure>> {
         let mut request = Vec::new();
-        for (key, numbers) in asked {
+        for (key, numbers) in requested {
             let partitions = numbers.into_iter().map(|number| (number, ())).collect();
             request.push((key, partitions));
         }
@@ -188,14 +195,14 @@ impl Call {
     }
 }
 
-/// Pairs each partition in `asked` with its outcome. Both have the same order.
-fn group_by_topic<T>(asked: Vec<(TopicKey, Vec<i32>)>, outcomes: Vec<T>) -> ByPartition<T> {
-    let partitions: usize = asked.iter().map(|(_, numbers)| numbers.len()).sum();
+/// Pairs each partition in `requested` with its outcome. Both have the same order.
+fn group_by_topic<T>(requested: Vec<(TopicKey, Vec<i32>)>, outcomes: Vec<T>) -> ByPartition<T> {
+    let partitions: usize = requested.iter().map(|(_, numbers)| numbers.len()).sum();
     assert_eq!(outcomes.len(), partitions, "the number of outcomes differs from the number of partitions");
 
     let mut outcomes = outcomes.into_iter();
     let mut topics = Vec::new();
-    for (key, numbers) in asked {
+    for (key, numbers) in requested {
         let partitions = numbers.into_iter().zip(&mut outcomes).collect();
         topics.push((key, partitions));
     }
@@ -216,7 +223,7 @@ pub(super) fn respond<T, P, R>(
     topics
 }
 
-/// Checks the number of topics or groups in a request.
+/// Closes the connection if a request names more than [`MAX_RESOURCES`] topics or groups.
 pub(super) fn check_count(resources: usize) -> Result<(), Close> {
     if resources > MAX_RESOURCES {
         Err(Close(format!("a request names {resources} resources: the limit is {MAX_RESOURCES}")))
@@ -225,7 +232,7 @@ pub(super) fn check_count(resources: usize) -> Result<(), Close> {
     }
 }
 
-/// Converts a number for the wire, which has signed ones only.
+/// Converts a number to the `i32` of Kafka's protocol. A number that does not fit becomes `i32::MAX`.
 pub(super) fn int(number: impl TryInto<i32>) -> i32 {
     number.try_into().unwrap_or(i32::MAX)
 }

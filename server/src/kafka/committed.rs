@@ -1,5 +1,7 @@
-//! Committed offsets of consumer groups. They belong to the id of a log, so that a topic that is created again
-//! begins without any.
+//! The requests that commit, fetch and delete the offsets of consumer groups.
+//!
+//! An offset is stored under the id of the partition's log, not under the topic's name. So a topic that is deleted and
+//! created again begins without offsets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,18 +21,21 @@ use super::call::{ByPartition, Call, TopicKey, check_count, int, respond, succes
 use super::failure::{Close, Failure};
 use crate::services::{ConsumerGroupHandle, MAX_OFFSET_METADATA_BYTES};
 
-/// Stands for the lack of a committed offset.
+/// The offset in a response for a partition that has no committed offset.
 const NO_OFFSET: i64 = -1;
 
-/// Stands for an offset that an open transaction may change. To librdkafka, it means "ask the coordinator". If its
-/// assignment has changed meanwhile, that client ignores the error, and would take [`NO_OFFSET`] for the answer.
+/// The offset in a response for a partition whose offset an open transaction may still change.
+///
+/// librdkafka reads this value as "ask the coordinator". [`NO_OFFSET`] would not do: if the assignment has changed
+/// during the request, librdkafka ignores the error code, and would conclude that nothing was committed.
 const UNSTABLE_OFFSET: i64 = -1_000;
 
+/// Answers OffsetCommit, which stores offsets outside of a transaction.
 pub(super) async fn offset_commit(call: &Call, request: commit::Request) -> Result<commit::Response, Close> {
     let offset = |partition: commit::RequestPartition| {
         (partition.partition_index, (partition.committed_offset, partition.committed_metadata))
     };
-    let asked = request
+    let requested = request
         .topics
         .into_iter()
         .map(|topic| (topic.name.into(), topic.partitions.into_iter().map(offset).collect()))
@@ -47,7 +52,7 @@ pub(super) async fn offset_commit(call: &Call, request: commit::Request) -> Resu
         let group = call.group(&request.group_id).await?;
         Ok(group.commit(sender, offsets, None).await?)
     };
-    Ok(commit::Response { topics: commit_with(call, asked, store).await, throttle_time_ms: 0 })
+    Ok(commit::Response { topics: commit_with(call, requested, store).await, throttle_time_ms: 0 })
 }
 
 /// Stores offsets as part of a transaction. The coordinator of the consumer group takes part in it like a log: it keeps
@@ -56,7 +61,7 @@ pub(super) async fn txn_offset_commit(call: &Call, request: txn::Request) -> Res
     let offset = |partition: txn::RequestPartition| {
         (partition.partition_index, (partition.committed_offset, partition.committed_metadata))
     };
-    let asked = request
+    let requested = request
         .topics
         .into_iter()
         .map(|topic| (topic.name.into(), topic.partitions.into_iter().map(offset).collect()))
@@ -74,31 +79,35 @@ pub(super) async fn txn_offset_commit(call: &Call, request: txn::Request) -> Res
         let group = call.group(&request.group_id).await?;
         let coordinator =
             ConsumerGroupHandle::coordinator(&call.directory, &request.group_id).await.map_err(Failure::of_group)?;
+        let knows_abortable = call.header.version >= 4;
+        // Version 5 belongs to transaction protocol 2, in which the client sends no AddOffsetsToTxn first.
         let enlistment = if call.header.version >= 5 { Enlistment::Add } else { Enlistment::Verify };
         let key = transaction
             .enlist(producer, &[coordinator], enlistment)
             .await
-            .map_err(|error| Failure::of_enlisting(error, call.header.version >= 4))?;
+            .map_err(|error| Failure::of_enlisting(error, knows_abortable))?;
         let stored = group.commit(sender, offsets, Some(key)).await;
         stored.map_err(|error| {
             Failure::from(error).replacing(ErrorCode::STALE_MEMBER_EPOCH, ErrorCode::ILLEGAL_GENERATION)
         })
     };
-    Ok(txn::Response { topics: commit_with(call, asked, store).await, throttle_time_ms: 0 })
+    Ok(txn::Response { topics: commit_with(call, requested, store).await, throttle_time_ms: 0 })
 }
 
 /// Checks each offset with its metadata, and passes the valid ones to `store`.
 ///
-/// An error of the consumer group precedes that of the metadata: a member has to learn that it must join again.
+/// If `store` fails, its error is also reported for the partitions whose metadata is too large. The error may be the
+/// only sign to a member that it must join its group again.
 async fn commit_with<F: Future<Output = Result<usize, Failure>>>(
     call: &Call,
-    asked: ByPartition<(i64, Option<String>)>,
+    requested: ByPartition<(i64, Option<String>)>,
     store: impl FnOnce(Vec<CommittedOffset>) -> F,
 ) -> Vec<commit::ResponseTopic> {
-    let outcomes = call.for_partitions(&[Action::Read], asked, |partition, (offset, metadata)| {
+    let outcomes = call.for_partitions(&[Action::Read], requested, |partition, (offset, metadata)| {
         let metadata = metadata.unwrap_or_default();
         let fits = metadata.len() <= MAX_OFFSET_METADATA_BYTES;
         let offset = CommittedOffset { log: partition.id().get(), offset, metadata, ..Default::default() };
+        // `None` marks an offset whose metadata is too large. It is not stored.
         Box::pin(ready(Ok(fits.then_some(offset))))
     });
     let outcomes = outcomes.await;
@@ -117,10 +126,11 @@ async fn commit_with<F: Future<Output = Result<usize, Failure>>>(
     respond(outcomes, partition, |key, partitions| commit::ResponseTopic { name: key.name, partitions })
 }
 
+/// Answers OffsetFetch. A request names one consumer group before version 8, and a list of groups from then on.
 pub(super) async fn offset_fetch(call: &Call, request: fetch::Request) -> Result<fetch::Response, Close> {
     if call.header.version < 8 {
         let fetch::ResponseGroup { topics, error_code, .. } =
-            offsets_of(call, request.group_id, request.topics, request.require_stable).await;
+            fetch_group_offsets(call, request.group_id, request.topics, request.require_stable).await;
         return Ok(fetch::Response { topics, error_code, ..Default::default() });
     }
     check_count(request.groups.len())?;
@@ -128,7 +138,7 @@ pub(super) async fn offset_fetch(call: &Call, request: fetch::Request) -> Result
     let mut seen = BTreeSet::new();
     for group in request.groups {
         if seen.insert(group.group_id.clone()) {
-            groups.push(offsets_of(call, group.group_id, group.topics, request.require_stable).await);
+            groups.push(fetch_group_offsets(call, group.group_id, group.topics, request.require_stable).await);
         }
     }
     Ok(fetch::Response { groups, ..Default::default() })
@@ -142,18 +152,19 @@ struct Offsets {
     unstable: BTreeSet<LogId>,
 }
 
-/// Answers for one consumer group: with the `asked` partitions, or else with all that have an offset.
-async fn offsets_of(
+/// Returns the offsets of one consumer group for the `requested` partitions. If that is `None`, returns all its offsets
+/// in the topics that the sender may see.
+async fn fetch_group_offsets(
     call: &Call,
     group_id: String,
-    asked: Option<Vec<fetch::RequestTopic>>,
+    requested: Option<Vec<fetch::RequestTopic>>,
     requires_stable: bool,
 ) -> fetch::ResponseGroup {
     let offsets = read_offsets(call, &group_id, requires_stable).await;
     let error_code = code_of(&offsets);
     let offsets = offsets.unwrap_or_default();
-    let logs = match asked {
-        Some(asked) => call.logs_of(&[Action::Monitor], distinct_partitions(asked)).await,
+    let logs = match requested {
+        Some(requested) => call.logs_of(&[Action::Monitor], distinct_partitions(requested)).await,
         None => partitions_with_offsets(call, &offsets),
     };
     let partition = |partition_index, log| fetched_partition(partition_index, &log, &offsets, error_code);
@@ -162,7 +173,8 @@ async fn offsets_of(
 }
 
 async fn read_offsets(call: &Call, group_id: &str, requires_stable: bool) -> Result<Offsets, Failure> {
-    // With an older catalog, a name could stand for a deleted log, and its offset for that of the successor.
+    // In an outdated catalog, a topic's name could still refer to a deleted log. The client would then get the deleted
+    // log's offset for the new topic of the same name.
     call.directory.refresh().await?;
     let read = |group: &ConsumerGroup| {
         let mut unstable = BTreeSet::new();
@@ -175,9 +187,10 @@ async fn read_offsets(call: &Call, group_id: &str, requires_stable: bool) -> Res
     Ok(group.look(|group| group.map(read).unwrap_or_default()).await?)
 }
 
-fn distinct_partitions(asked: Vec<fetch::RequestTopic>) -> Vec<(TopicKey, Vec<i32>)> {
+/// Merges the topics and partitions that a request names more than once.
+fn distinct_partitions(requested: Vec<fetch::RequestTopic>) -> Vec<(TopicKey, Vec<i32>)> {
     let mut distinct = BTreeMap::<_, BTreeSet<i32>>::new();
-    for topic in asked {
+    for topic in requested {
         distinct.entry(topic.name).or_default().extend(topic.partition_indexes);
     }
     distinct.into_iter().map(|(name, numbers)| (name.into(), numbers.into_iter().collect())).collect()
@@ -194,7 +207,8 @@ fn partitions_with_offsets(call: &Call, offsets: &Offsets) -> ByPartition<Result
     topics.into_iter().collect()
 }
 
-/// Answers for one partition. It repeats `group_code`, the error of the consumer group, unless it has one of its own.
+/// Builds the response for one partition. The partition's own error takes precedence over `group_code`, the error of
+/// the whole consumer group.
 fn fetched_partition(
     partition_index: i32,
     log: &Result<LogId, Failure>,
@@ -223,13 +237,14 @@ fn fetched_partition(
     }
 }
 
+/// Answers OffsetDelete.
 pub(super) async fn offset_delete(call: &Call, request: delete::Request) -> Result<delete::Response, Close> {
-    let asked = request
+    let requested = request
         .topics
         .into_iter()
         .map(|topic| (topic.name.into(), topic.partitions.iter().map(|partition| partition.partition_index).collect()))
         .collect();
-    let deleted = delete_offsets(call, &request.group_id, asked).await;
+    let deleted = delete_offsets(call, &request.group_id, requested).await;
     let error_code = code_of(&deleted);
     let partition = |partition_index, log| delete::ResponsePartition { partition_index, error_code: code_of(&log) };
     let topic = |key: TopicKey, partitions| delete::ResponseTopic { name: key.name, partitions };
@@ -237,15 +252,16 @@ pub(super) async fn offset_delete(call: &Call, request: delete::Request) -> Resu
     Ok(delete::Response { error_code, topics, throttle_time_ms: 0 })
 }
 
-/// Deletes the offsets of the `asked` partitions, except in topics that a member reads. Returns the outcome of each.
+/// Deletes the offsets of the `requested` partitions, except in topics that a member reads. Returns each partition's
+/// outcome.
 async fn delete_offsets(
     call: &Call,
     group_id: &str,
-    asked: Vec<(TopicKey, Vec<i32>)>,
+    requested: Vec<(TopicKey, Vec<i32>)>,
 ) -> Result<ByPartition<Result<LogId, Failure>>, Failure> {
     let group = call.group(group_id).await?;
     let subscribed = group.look(subscriptions).await??;
-    let mut logs = call.logs_of(&[Action::Read], asked).await;
+    let mut logs = call.logs_of(&[Action::Read], requested).await;
     for (topic, partitions) in &mut logs {
         if !subscribed.contains(&topic.name) {
             continue;
@@ -259,7 +275,8 @@ async fn delete_offsets(
     Ok(logs)
 }
 
-/// Returns the topics that the members of a consumer group read.
+/// Returns the topics that the members of a consumer group read. Fails if the group does not exist, or if its members
+/// are not consumers, so that their topics are unknown.
 fn subscriptions(group: Option<&ConsumerGroup>) -> Result<BTreeSet<String>, Failure> {
     match group {
         None => Err(Failure::new(ErrorCode::GROUP_ID_NOT_FOUND, "there is no such group")),
@@ -270,6 +287,7 @@ fn subscriptions(group: Option<&ConsumerGroup>) -> Result<BTreeSet<String>, Fail
     }
 }
 
+/// Returns the error code for `outcome`. An unavailable node is reported as an unavailable coordinator.
 fn code_of<T>(outcome: &Result<T, Failure>) -> ErrorCode {
     Failure::of(outcome).or_retry_with(ErrorCode::COORDINATOR_NOT_AVAILABLE).code
 }

@@ -6,8 +6,12 @@
 //!    └── while the window has room, and the quota allows
 //! ```
 //!
-//! A full window stops the reading, because a refused batch would let the next one overtake it. Proposed
-//! batches outlive the connection: with `acks=0`, a client may close it after its last write.
+//! The window counts the requests whose responses are not written yet, and their bytes. While it is full, the
+//! connection stops reading. It must not refuse a batch instead, because the producer's next batch could then be stored
+//! before the refused one.
+//!
+//! A proposed batch is still committed after its connection has closed: with `acks=0`, a client may close the
+//! connection right after its last write.
 
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
@@ -45,11 +49,13 @@ const MAX_REQUEST_BYTES: usize = 8 << 20;
 /// Memory for the outcome of one topic or partition of a Produce request, in bytes.
 const OUTCOME_BYTES: usize = 1 << 10;
 
-/// Longest pause after which a quota is read again.
+/// Interval at which a throttled connection checks its quota again.
 const QUOTA_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Idle time after `AddOffsetsToTxn` that closes the connection. librdkafka waits for ever for a group's coordinator that
-/// has left the metadata, unless the state of a connection changes after more than a second (its issue 5511).
+/// Time after which a connection is closed if its client sends nothing after `AddOffsetsToTxn`.
+///
+/// This works around issue 5511 of librdkafka. If a group's coordinator has disappeared from the metadata, librdkafka
+/// waits for it for ever. The wait ends only if a connection changes its state more than a second later.
 const IDLE_AFTER_OFFSETS: Duration = Duration::from_secs(2);
 
 /// A request whose response is not written yet.
@@ -69,14 +75,15 @@ impl Pending {
 /// State that the reading and the writing side share.
 struct Link {
     services: Services,
-    /// The requests without a written response.
+    /// Number and size of the requests whose responses are not written yet.
     window: watch::Sender<Window>,
+    /// Accounts for the memory of fetched records until they are written.
     send_queue: Arc<SendQueue>,
     /// Cancelled when no further request is to be read.
     ended: CancellationToken,
 }
 
-/// The reading side.
+/// The reading side of a connection: it decodes the requests, and runs their handlers.
 struct Requests<'a> {
     link: &'a Link,
     from: SocketAddr,
@@ -86,6 +93,7 @@ struct Requests<'a> {
     login: Login,
     fetches: fetch::Session,
     unconfirmed: Arc<Unconfirmed>,
+    /// Kind of the previous request, which decides whether [`IDLE_AFTER_OFFSETS`] applies.
     last_key: Option<ApiKey>,
 }
 
@@ -123,8 +131,9 @@ impl Link {
         &self.services.0
     }
 
-    /// Runs `step`, unless the client lets it wait beyond `limit`, by default the configured one.
-    async fn unless_idle<T>(&self, limit: Option<Duration>, step: impl Future<Output = T>) -> Option<T> {
+    /// Runs `step`, which waits for the client. Returns `None` if it takes longer than `limit`, or than the configured
+    /// idle timeout if `limit` is `None`.
+    async fn with_idle_timeout<T>(&self, limit: Option<Duration>, step: impl Future<Output = T>) -> Option<T> {
         let limit = limit.unwrap_or(Duration::from_millis(self.shared().settings.kafka_idle_timeout_ms));
         self.shared().environment.clock.timeout(limit, step).await.ok()
     }
@@ -170,14 +179,15 @@ impl Link {
         outcome
     }
 
-    /// Returns false if the connection has failed, or the client does not read the response in time.
+    /// Writes one response. Returns false if the connection has failed, or the client does not read the response in
+    /// time.
     async fn write_response(&self, connection: &mut WriteHalf<Accepted>, pieces: &[Bytes]) -> bool {
         // A Produce request with `acks=0` has no response.
         if pieces.is_empty() {
             return true;
         }
         let written = frames::write(connection, pieces, || self.send_queue.on_progress());
-        matches!(self.unless_idle(None, written).await, Some(Ok(())))
+        matches!(self.with_idle_timeout(None, written).await, Some(Ok(())))
     }
 }
 
@@ -201,7 +211,7 @@ impl Requests<'_> {
         let login = &self.login;
         let next = self.frames.next(|key| size_limit(login, key));
         let idle_limit = (self.last_key == Some(ApiKey::AddOffsetsToTxn)).then_some(IDLE_AFTER_OFFSETS);
-        match link.ended.run_until_cancelled(link.unless_idle(idle_limit, next)).await {
+        match link.ended.run_until_cancelled(link.with_idle_timeout(idle_limit, next)).await {
             Some(Some(frame)) => frame,
             Some(None) | None => Ok(None),
         }
@@ -231,6 +241,7 @@ impl Requests<'_> {
         self.last_key = Some(key);
         tracing::trace!(from = %self.from, ?key, header.version, header.client_id, "Kafka request");
         if key != ApiKey::Produce {
+            // Here, `appends` counts all unanswered requests of the connection.
             self.link.wait_for_window(|window| window.appends == 0).await;
         }
 
@@ -266,7 +277,10 @@ impl Requests<'_> {
         Ok(Pending { bytes, response: response.boxed() })
     }
 
-    /// Runs the handler of a request. Returns `None` if the connection ends during a request that may wait for long.
+    /// Runs the handler of a request, and charges the response to the read quota.
+    ///
+    /// Fetch, JoinGroup and SyncGroup may wait for a long time. They are cancelled if the connection ends, and the
+    /// result is then `None`.
     async fn answer(&mut self, call: &Call, key: ApiKey, body: Bytes) -> Result<Option<Response>, Close> {
         let may_wait = matches!(key, ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup);
         let response = tokio::select! {
@@ -279,8 +293,9 @@ impl Requests<'_> {
         Ok(Some(response))
     }
 
-    /// Delays a request until the user's quota covers its earlier ones, and charges its `bytes`. Breaks if the
-    /// connection ends first.
+    /// Delays a request until the user's earlier traffic is within its quota. A request that writes is charged its
+    /// `bytes` here, while a read is charged later, for its response. Returns `Break` if the connection ends during a
+    /// long pause.
     async fn wait_for_quota(&mut self, call: &Call, key: ApiKey, bytes: usize) -> ControlFlow<()> {
         let (traffic, bytes) = match key {
             ApiKey::Produce | ApiKey::OffsetCommit | ApiKey::TxnOffsetCommit => (Traffic::Append, bytes as u64),
@@ -294,7 +309,8 @@ impl Requests<'_> {
             | ApiKey::ListTransactions => (Traffic::Read, 0),
             _ => return ControlFlow::Continue(()),
         };
-        // A long pause is taken in steps, because the quota may change meanwhile.
+        // A long pause is taken in steps, because the quota may change meanwhile. Charging 0 bytes only asks for the
+        // remaining pause.
         let mut pause = call.directory.charge(traffic, 0);
         while pause > QUOTA_CHECK_INTERVAL {
             tokio::select! {

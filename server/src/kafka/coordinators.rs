@@ -1,4 +1,7 @@
-//! FindCoordinator: the node that leads the coordinator of a consumer group or of a transactional id.
+//! FindCoordinator, which tells a client the node that serves a consumer group or a transactional id.
+//!
+//! In Quipu, a coordinator is a Raft group that stores many groups and ids. The client is sent to that Raft group's
+//! leader.
 
 use quipu_kafka::{ErrorCode, find_coordinator, metadata};
 use quipu_node::Locations;
@@ -51,6 +54,7 @@ async fn coordinator_of(call: &Call, key_type: i8, key: &str) -> Result<LogId, F
     }
 }
 
+/// Returns the broker that leads `coordinator`. Fails if there is no leader, or its node is not available.
 fn leader_of(coordinator: LogId, locations: &Locations) -> Result<metadata::Broker, Failure> {
     let leader = locations.logs.get(&coordinator).and_then(|location| location.leader);
     match leader.and_then(|node| locations.brokers.get_key_value(&node)) {

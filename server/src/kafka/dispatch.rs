@@ -1,4 +1,4 @@
-//! The handler of each request that is answered before the next one is read.
+//! Maps each kind of request to its handler. Produce, ApiVersions and the SASL requests are handled in `connection`.
 
 use std::sync::Arc;
 
@@ -16,10 +16,11 @@ use crate::services::read_buffers::{SendQueue, Unsent};
 /// Maximum number of array elements in one request. One byte on the wire can become a hundred in memory.
 pub(super) const MAX_ELEMENTS: usize = 100_000;
 
-/// An encoded response, and the memory of its records.
+/// An encoded response.
 #[derive(Default)]
 pub(super) struct Response {
     pub(super) pieces: Vec<Bytes>,
+    /// Keeps the memory of fetched records reserved until the response is dropped.
     _memory: Option<Unsent>,
 }
 
@@ -92,7 +93,8 @@ fn run<'a, R: Request, F>(
 where
     F: Future<Output = Result<R::Response, Close>> + Send + 'a,
 {
-    // The future does not hold `call`: rustc takes seconds to prove here that a whole node may move between threads.
+    // The handler is called outside of the async block, so that the block does not capture `call`. Otherwise rustc
+    // would need seconds to prove that the whole node behind `call` may be shared between threads.
     let header = &call.header;
     let answer = decode_request(header, body, MAX_ELEMENTS).map(|request| handler(call, request));
     Box::pin(async move {

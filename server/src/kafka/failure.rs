@@ -8,10 +8,11 @@ use quipu_state::{ConsumerRefusal, CoordinatorError, Refused};
 
 use crate::services::ConsumerGroupError;
 
-/// Reason to close a connection, where the protocol has no error. It goes into the node's log.
+/// The reason to close a connection, for problems that Kafka's protocol has no error code for. The text is logged by
+/// the node, and is not sent to the client.
 pub(super) struct Close(pub(super) String);
 
-/// An error in a response.
+/// An error code and its message, for a response. The default value means success.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Failure {
     pub(super) code: ErrorCode,
@@ -23,12 +24,20 @@ impl Failure {
         Self { code, message: Some(message.to_string()) }
     }
 
+    /// Creates an error for a response that has no field for a message.
+    pub(super) const fn from_code(code: ErrorCode) -> Self {
+        Self { code, message: None }
+    }
+
     /// Returns the error of an outcome; [`ErrorCode::NONE`] after a success.
     pub(super) fn of<T>(outcome: &Result<T, Self>) -> Self {
         outcome.as_ref().err().cloned().unwrap_or_default()
     }
 
-    /// Uses `code` if the node is unavailable, for a request that is not about a partition's leader.
+    /// Replaces the two codes that mean "this node cannot answer now" by `code`.
+    ///
+    /// Each kind of request has its own codes after which clients retry. For example, only producers retry after
+    /// NOT_ENOUGH_REPLICAS, so Fetch reports NOT_LEADER_OR_FOLLOWER instead.
     pub(super) fn or_retry_with(self, code: ErrorCode) -> Self {
         match self.code {
             ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::NOT_ENOUGH_REPLICAS => Self { code, ..self },
@@ -63,6 +72,7 @@ impl Failure {
                 TransactionReason::UnknownId => ErrorCode::INVALID_PRODUCER_ID_MAPPING,
                 TransactionReason::Fenced => ErrorCode::INVALID_PRODUCER_EPOCH,
                 TransactionReason::NotOpen => ErrorCode::INVALID_TXN_STATE,
+                // For EndTxn, this code is a signal to close the connection, and is not sent.
                 TransactionReason::Delayed => ErrorCode::NETWORK_EXCEPTION,
             },
             Some(Kind::PermissionDenied(_) | Kind::Unauthenticated(_)) => {
@@ -74,13 +84,17 @@ impl Failure {
             Some(Kind::InvalidArgument(_)) => ErrorCode::INVALID_REQUEST,
             Some(Kind::QuotaExceeded(_) | Kind::TooLarge(_)) => ErrorCode::POLICY_VIOLATION,
             Some(Kind::NotLeader(_)) => ErrorCode::NOT_COORDINATOR,
+            // This includes an unknown outcome after a failover, and a previous transaction that is still ending
+            // (Kafka's CONCURRENT_TRANSACTIONS). Clients repeat their request after this code.
             _ => ErrorCode::COORDINATOR_NOT_AVAILABLE,
         };
         Self::new(code, error.message)
     }
 
-    /// Converts the error of a write in a transaction. A client that knows TRANSACTION_ABORTABLE survives a write to a
-    /// partition that it has not added.
+    /// Converts the error of adding a partition or a group to a transaction, or of verifying that it was added.
+    ///
+    /// `knows_abortable` is true if the client understands TRANSACTION_ABORTABLE. That code lets it abort and continue
+    /// after it has written to a partition that it had not added, whereas INVALID_TXN_STATE is fatal.
     pub(super) fn of_enlisting(error: v1::Error, knows_abortable: bool) -> Self {
         let failure = Self::of_transaction(error);
         if knows_abortable {
@@ -98,7 +112,7 @@ impl Failure {
         }
     }
 
-    /// Converts the error of a request that has not reached a group.
+    /// Converts the error of a request about a consumer group.
     pub(super) fn of_group(error: v1::Error) -> Self {
         let code = match error.kind {
             Some(Kind::PermissionDenied(_)) => ErrorCode::GROUP_AUTHORIZATION_FAILED,
@@ -117,7 +131,8 @@ impl From<v1::Error> for Failure {
             // After NOT_LEADER_OR_FOLLOWER, librdkafka would assume that the batch is not stored.
             Kind::OutcomeUnknown(_) => ErrorCode::REQUEST_TIMED_OUT,
             Kind::NotLeader(_) | Kind::Unavailable(_) | Kind::NoSuchReplica(_) => ErrorCode::NOT_LEADER_OR_FOLLOWER,
-            // Only a confirmed range may make a client reset its position.
+            // OFFSET_OUT_OF_RANGE would make the client reset its position, and this replica may merely be behind.
+            // Fetch sends that code itself, once it has confirmed the log's range.
             Kind::OutOfRange(_) => ErrorCode::NOT_LEADER_OR_FOLLOWER,
             Kind::Overloaded(_) | Kind::Throttled(_) => ErrorCode::NOT_ENOUGH_REPLICAS,
             Kind::NoSpace(_) | Kind::Damaged(_) => ErrorCode::KAFKA_STORAGE_ERROR,

@@ -1,4 +1,4 @@
-//! Frames of a connection: a length of four bytes, and so many bytes.
+//! Reads and writes the frames of a connection. A frame is a four-byte length, followed by that number of bytes.
 
 use std::io::{self, IoSlice};
 
@@ -11,10 +11,11 @@ use crate::security::Accepted;
 const LENGTH_BYTES: usize = 4;
 /// Space that is reserved beyond the missing bytes, so that one read can bring further requests.
 const READ_BYTES: usize = 8 << 10;
-/// Memory that a frame may get before its bytes have arrived. Beyond that, its buffer doubles as they arrive.
+/// Memory that is reserved for a frame on the strength of its declared length alone. Beyond this size, the buffer
+/// doubles only as bytes arrive, so that a false length cannot claim much memory.
 const TRUSTED_BYTES: usize = 1 << 20;
 
-/// Reads frames.
+/// Splits the bytes of a connection into frames.
 pub(super) struct FrameReader {
     connection: ReadHalf<Accepted>,
     buffer: BytesMut,
@@ -25,7 +26,9 @@ impl FrameReader {
         Self { connection, buffer: BytesMut::new() }
     }
 
-    /// Returns the next frame; `None` at the end of the connection. `limit` gets its first two bytes: the API key.
+    /// Returns the next frame without its length; `None` at the end of the connection.
+    ///
+    /// `limit` is called with the frame's API key, and returns the largest length allowed for that kind of request.
     pub(super) async fn next(&mut self, limit: impl FnOnce(i16) -> usize) -> Result<Option<Bytes>, Close> {
         if !self.fill(LENGTH_BYTES + 2).await {
             return Ok(None);
@@ -43,7 +46,8 @@ impl FrameReader {
             frame = Some(with_length.slice(LENGTH_BYTES..));
         }
         if length > TRUSTED_BYTES {
-            // An idle connection would keep the frame's memory.
+            // The buffer shares its allocation with the large frame. It is replaced, so that an idle connection does
+            // not keep that memory.
             self.buffer = BytesMut::from(&self.buffer[..]);
         }
         Ok(frame)
@@ -68,7 +72,7 @@ impl FrameReader {
         }
     }
 
-    /// Reads until the buffer has so many `bytes`. Returns false if the connection ends before.
+    /// Reads until the buffer contains at least `bytes` bytes. Returns false if the connection ends or fails first.
     async fn fill(&mut self, bytes: usize) -> bool {
         while self.buffer.len() < bytes {
             let missing = bytes - self.buffer.len();
@@ -94,11 +98,11 @@ pub(super) async fn write(
 ) -> io::Result<()> {
     let mut slices: Vec<IoSlice<'_>> =
         pieces.iter().filter(|piece| !piece.is_empty()).map(|piece| IoSlice::new(piece)).collect();
-    let mut left = &mut slices[..];
-    while !left.is_empty() {
-        match connection.write_vectored(left).await? {
+    let mut unwritten = &mut slices[..];
+    while !unwritten.is_empty() {
+        match connection.write_vectored(unwritten).await? {
             0 => return Err(io::ErrorKind::WriteZero.into()),
-            written => IoSlice::advance_slices(&mut left, written),
+            written => IoSlice::advance_slices(&mut unwritten, written),
         }
         on_progress();
     }

@@ -16,7 +16,7 @@ use super::call::{Call, check_count};
 use super::failure::{Close, Failure};
 use crate::services::ConsumerGroupHandle;
 
-/// Longest session, in ms: that of Kafka.
+/// Longest session timeout that a member may ask for, in ms. It equals Kafka's default maximum.
 const MAX_SESSION_MS: u64 = 1_800_000;
 /// Largest number of protocols that a member may name.
 const MAX_PROTOCOLS: usize = 16;
@@ -25,6 +25,7 @@ pub(super) const MAX_NAME_BYTES: usize = 255;
 /// Largest size of the metadata of all protocols of a member.
 const MAX_METADATA_BYTES: usize = 1 << 20;
 
+/// Answers JoinGroup.
 pub(super) async fn join_group(call: &Call, request: join_group::Request) -> Result<join_group::Response, Close> {
     let mut member_id = request.member_id.clone();
     let joined = join(call, request, &mut member_id).await;
@@ -59,7 +60,8 @@ async fn join(
         delay_ms: call.settings().kafka_initial_rebalance_delay_ms.try_into().unwrap_or(u32::MAX),
     };
     let mut joined = group.join(join).await?;
-    // A restarted static member must not assign again. Older clients do that unless another member leads.
+    // A static member that leads its group and restarts must not compute new assignments. From version 9 on,
+    // `skip_assignment` says so. An older client is instead told that another member leads.
     let skip_assignment = joined.is_assigned && joined.leader == *member_id;
     if skip_assignment && call.header.version < 9 {
         joined.leader = format!("former-{member_id}");
@@ -81,7 +83,8 @@ async fn join(
     })
 }
 
-/// Checks a request, and returns its member without an id.
+/// Checks a JoinGroup request against the limits, and returns the member that it describes. The member's id is left
+/// empty.
 fn consumer_of(call: &Call, request: &join_group::Request) -> Result<Consumer, Failure> {
     let session_ms = request.session_timeout_ms.try_into().unwrap_or(0_u32);
     if !(call.settings().kafka_min_session_timeout_ms..=MAX_SESSION_MS).contains(&session_ms.into()) {
@@ -93,10 +96,12 @@ fn consumer_of(call: &Call, request: &join_group::Request) -> Result<Consumer, F
         .map(|protocol| &protocol.name)
         .chain([&request.protocol_type])
         .chain(&request.group_instance_id);
-    let bytes: usize = protocols.iter().map(|protocol| protocol.metadata.len()).sum();
-    if protocols.len() > MAX_PROTOCOLS || bytes > MAX_METADATA_BYTES || names.any(|name| name.len() > MAX_NAME_BYTES) {
+    let has_long_name = names.any(|name| name.len() > MAX_NAME_BYTES);
+    let metadata_bytes: usize = protocols.iter().map(|protocol| protocol.metadata.len()).sum();
+    if protocols.len() > MAX_PROTOCOLS || metadata_bytes > MAX_METADATA_BYTES || has_long_name {
         return Err(Failure::new(ErrorCode::INVALID_REQUEST, "the member's protocols are too large"));
     }
+    // Only consumers list topics in their metadata. Other members, and metadata that cannot be decoded, have none.
     let subscription = protocols.first().filter(|_| request.protocol_type == "consumer");
     let mut topics =
         subscription.and_then(|protocol| consumer::subscribed_topics(&protocol.metadata)).unwrap_or_default();
@@ -116,6 +121,7 @@ fn consumer_of(call: &Call, request: &join_group::Request) -> Result<Consumer, F
     })
 }
 
+/// Answers SyncGroup. The group's leader sends the assignments of all members, and each member waits for its own.
 pub(super) async fn sync_group(call: &Call, request: sync_group::Request) -> Result<sync_group::Response, Close> {
     let sender = ConsumerId {
         member: request.member_id,
@@ -143,6 +149,7 @@ pub(super) async fn sync_group(call: &Call, request: sync_group::Request) -> Res
     })
 }
 
+/// Answers Heartbeat, which renews a member's session.
 pub(super) async fn heartbeat(call: &Call, request: heartbeat::Request) -> Result<heartbeat::Response, Close> {
     let sender = ConsumerId {
         member: request.member_id,
@@ -156,6 +163,7 @@ pub(super) async fn heartbeat(call: &Call, request: heartbeat::Request) -> Resul
     Ok(heartbeat::Response { error_code: Failure::of(&renewed).code, throttle_time_ms: 0 })
 }
 
+/// Answers LeaveGroup.
 pub(super) async fn leave_group(call: &Call, request: leave_group::Request) -> Result<leave_group::Response, Close> {
     let is_single = call.header.version < 3;
     let leaving = if is_single {
@@ -171,10 +179,10 @@ pub(super) async fn leave_group(call: &Call, request: leave_group::Request) -> R
         }
     };
     let mut members = Vec::new();
-    for (asked, outcome) in leaving.into_iter().zip(outcomes) {
+    for (leaving_member, outcome) in leaving.into_iter().zip(outcomes) {
         members.push(leave_group::ResponseMember {
-            member_id: asked.member_id,
-            group_instance_id: asked.group_instance_id,
+            member_id: leaving_member.member_id,
+            group_instance_id: leaving_member.group_instance_id,
             error_code: Failure::of(&outcome).code,
         });
     }
@@ -190,7 +198,8 @@ async fn leave(
     leaving: &[leave_group::RequestMember],
 ) -> Result<Vec<Result<String, Failure>>, Failure> {
     let group = call.group(group_id).await?;
-    let ids: Vec<_> = group.look(|group| leaving.iter().map(|member| id_of(group, member)).collect()).await?;
+    let ids: Vec<_> =
+        group.look(|group| leaving.iter().map(|member| leaving_member_id(group, member)).collect()).await?;
     let members: Vec<String> = ids.iter().flatten().cloned().collect();
     if !members.is_empty() {
         group.change(None, Action::Leave(Leave { members })).await?;
@@ -199,7 +208,7 @@ async fn leave(
 }
 
 /// Returns the id of the member that is to leave. An operator names a static member by its instance id alone.
-fn id_of(group: Option<&ConsumerGroup>, leaving: &leave_group::RequestMember) -> Result<String, Failure> {
+fn leaving_member_id(group: Option<&ConsumerGroup>, leaving: &leave_group::RequestMember) -> Result<String, Failure> {
     let group = group.ok_or(Refused::UnknownMember)?;
     let member = match leaving.group_instance_id.as_deref() {
         Some(instance) if leaving.member_id.is_empty() => group.static_member(instance).ok_or(Refused::UnknownMember),
@@ -208,6 +217,7 @@ fn id_of(group: Option<&ConsumerGroup>, leaving: &leave_group::RequestMember) ->
     Ok(member?.id.clone())
 }
 
+/// Answers DescribeGroups. A group that is named twice is described once.
 pub(super) async fn describe_groups(
     call: &Call,
     request: describe_groups::Request,
@@ -227,7 +237,8 @@ pub(super) async fn describe_groups(
     Ok(describe_groups::Response { groups, throttle_time_ms: 0 })
 }
 
-/// Describes a consumer group with the classic protocol. Any other one counts as missing.
+/// Describes a consumer group that uses the classic protocol. A group with `group.protocol=consumer` is reported as
+/// missing.
 async fn describe_classic(call: &Call, group_id: &str) -> Result<describe_groups::ResponseGroup, Failure> {
     let group = call.group(group_id).await?;
     let described = group.look(|group| group.filter(|group| !group.is_server_assigned).map(describe)).await?;
@@ -243,7 +254,8 @@ fn dead_group() -> describe_groups::ResponseGroup {
     describe_groups::ResponseGroup { group_state: "Dead".to_owned(), ..Default::default() }
 }
 
-/// Only a stable consumer group shows its protocol and its assignments.
+/// Describes an existing consumer group. Its protocol, and its members' metadata and assignments, are shown only while
+/// it is stable.
 fn describe(group: &ConsumerGroup) -> describe_groups::ResponseGroup {
     let is_stable = group.state == State::Stable;
     let member = |member: &Consumer| describe_groups::ResponseMember {
@@ -290,7 +302,8 @@ impl GroupProtocol {
     }
 }
 
-/// Clients ask every node, and each lists the consumer groups that it coordinates.
+/// Answers ListGroups with the consumer groups that this node coordinates. Clients ask every node, and merge the
+/// answers.
 pub(super) async fn list_groups(call: &Call, request: list_groups::Request) -> Result<list_groups::Response, Close> {
     let Ok(groups) = ConsumerGroupHandle::list_local(&call.directory).await else {
         return Ok(list_groups::Response { error_code: ErrorCode::COORDINATOR_LOAD_IN_PROGRESS, ..Default::default() });
@@ -313,7 +326,7 @@ pub(super) async fn list_groups(call: &Call, request: list_groups::Request) -> R
     Ok(list_groups::Response { groups: listed, ..Default::default() })
 }
 
-/// Accepts some names, in upper or lower case. Without any, it accepts all.
+/// A filter of a request that accepts the listed names, ignoring case. An empty filter accepts every name.
 struct NameFilter {
     lowercase: BTreeSet<String>,
 }
@@ -328,6 +341,7 @@ impl NameFilter {
     }
 }
 
+/// Answers DeleteGroups.
 pub(super) async fn delete_groups(
     call: &Call,
     request: delete_groups::Request,

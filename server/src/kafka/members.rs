@@ -1,6 +1,8 @@
 //! Members of consumer groups under `group.protocol=consumer` (KIP-848).
 //!
-//! Each heartbeat looks up the member's topics with its own permissions. So a coordinator watches no catalog.
+//! In this protocol, the coordinator assigns the partitions. It does not watch the catalog for new topics or
+//! partitions. Instead, each heartbeat looks up the member's topics, with the member's permissions, and passes them to
+//! the coordinator.
 
 use std::collections::BTreeSet;
 
@@ -17,11 +19,12 @@ use super::failure::{Close, Failure};
 use super::groups::{GroupProtocol, MAX_NAME_BYTES};
 use super::regex;
 
-/// Number of heartbeats in the time of a session.
-const HEARTBEATS: u64 = 15;
+/// Number of heartbeats that a member of a stable group sends within one session timeout.
+const HEARTBEATS_PER_SESSION: u64 = 15;
 /// Longest interval of heartbeats while partitions move, in ms.
 const RECONCILING_INTERVAL_MS: u64 = 250;
 
+/// Answers ConsumerGroupHeartbeat, with which a member joins its group, stays in it and leaves it.
 pub(super) async fn consumer_group_heartbeat(
     call: &Call,
     request: heartbeat::Request,
@@ -40,7 +43,7 @@ pub(super) async fn consumer_group_heartbeat(
 /// A request has only the fields that have changed. So it is handled in three steps:
 /// 1. The member is read from the coordinator, or created for a join.
 /// 2. The fields of the request are applied to it, and its topics are looked up.
-/// 3. The coordinator receives the whole member, and moves it towards its target.
+/// 3. The coordinator receives the whole member, and moves its assignment one step towards the target assignment.
 async fn answer(call: &Call, request: heartbeat::Request) -> Result<heartbeat::Response, Failure> {
     check(&request)?;
     let group = call.group(&request.group_id).await?;
@@ -67,7 +70,8 @@ async fn answer(call: &Call, request: heartbeat::Request) -> Result<heartbeat::R
 
     let owned = owned_partitions(call, &request);
     let reports_owned = joins || request.topic_partitions.is_some();
-    // A client sends all fields after it has missed an answer.
+    // A client that has missed a response sends all fields again, including the rebalance timeout, which is otherwise
+    // -1. It then needs its assignment even if that has not changed.
     let is_full = request.rebalance_timeout_ms >= 0;
     let member = subscribe(call, member, request).await?;
 
@@ -81,6 +85,7 @@ async fn answer(call: &Call, request: heartbeat::Request) -> Result<heartbeat::R
     })
 }
 
+/// Checks the assignor, the ids and the epoch of a heartbeat, and that a join has all the fields it needs.
 fn check(request: &heartbeat::Request) -> Result<(), Failure> {
     if let Some(name) = &request.server_assignor
         && !ASSIGNORS.contains(&name.as_str())
@@ -113,7 +118,7 @@ fn owned_partitions(call: &Call, request: &heartbeat::Request) -> Vec<TopicParti
 }
 
 fn heartbeat_interval_ms(call: &Call, state: State) -> u64 {
-    let interval_ms = call.settings().kafka_consumer_session_timeout_ms / HEARTBEATS;
+    let interval_ms = call.settings().kafka_consumer_session_timeout_ms / HEARTBEATS_PER_SESSION;
     if state == State::Stable { interval_ms } else { interval_ms.min(RECONCILING_INTERVAL_MS) }
 }
 
@@ -122,6 +127,7 @@ fn assignment_of(call: &Call, sorted: &[TopicPartition]) -> heartbeat::Assignmen
     heartbeat::Assignment { topic_partitions: by_topic(sorted).map(topic).collect() }
 }
 
+/// Creates the member for a join. Its subscription is filled in by [`subscribe`].
 fn newcomer(call: &Call, sender: &ConsumerId) -> Consumer {
     Consumer {
         id: sender.member.clone(),
@@ -148,7 +154,10 @@ async fn subscribe(call: &Call, mut member: Consumer, request: heartbeat::Reques
     Ok(Consumer { subscription: Some(subscription), ..member })
 }
 
-/// Returns the last partition of each existing topic that has one of the `names`, or that matches `pattern` and may be read.
+/// Returns the last partition of each subscribed topic, from which the coordinator learns the number of partitions.
+///
+/// A topic is subscribed if it is in `names`, or if it matches `pattern` and the sender may read it. Names of topics
+/// that do not exist are skipped. A pattern never matches the audit log.
 async fn last_partitions(call: &Call, names: &[String], pattern: &str) -> Result<Vec<TopicPartition>, Failure> {
     let mut topics = Vec::new();
     for name in names {
@@ -173,7 +182,8 @@ async fn last_partitions(call: &Call, names: &[String], pattern: &str) -> Result
     Ok(last.into_iter().collect())
 }
 
-/// Clients ask for a classic consumer group with DescribeGroups once it is not found here.
+/// Answers ConsumerGroupDescribe. A group with the classic protocol is reported as not found, after which clients ask
+/// again with DescribeGroups.
 pub(super) async fn consumer_group_describe(
     call: &Call,
     request: describe::Request,
@@ -238,7 +248,7 @@ fn description(call: &Call, group: ConsumerGroup) -> describe::Group {
     }
 }
 
-/// Returns the first log of each topic, with the numbers of its partitions.
+/// Groups sorted partitions by topic. A topic is identified by the id of its first partition's log.
 fn by_topic(sorted: &[TopicPartition]) -> impl Iterator<Item = (LogId, Vec<i32>)> {
     let topics = sorted.chunk_by(|one, other| one.topic == other.topic);
     topics.map(|topic| (LogId::new(topic[0].topic), topic.iter().map(|partition| int(partition.number)).collect()))

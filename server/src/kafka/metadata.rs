@@ -20,7 +20,7 @@ use super::failure::{Close, Failure};
 use super::topics;
 use crate::services::check_not_internal_to_kafka;
 
-/// Longest time for which unknown topics delay the others of a request.
+/// Longest time that a request for several topics waits to confirm that some of them do not exist.
 const UNKNOWN_TOPIC_WAIT: Duration = Duration::from_millis(500);
 
 /// Kafka's operations on a topic, each as the number of its bit, and the action that allows it.
@@ -66,11 +66,11 @@ pub(super) async fn metadata(call: &Call, request: metadata::Request) -> Result<
     call.refresh_briefly().await;
     let may_create = Defaults::of(call).creates_on_first_use && request.allow_auto_topic_creation;
     // Version 0 cannot send null, and asks for all topics with an empty list.
-    let asked = request.topics.filter(|topics| call.header.version > 0 || !topics.is_empty());
-    let found: Vec<Found> = match asked {
+    let requested = request.topics.filter(|topics| call.header.version > 0 || !topics.is_empty());
+    let found: Vec<Found> = match requested {
         None => call.directory.topics().await?.into_iter().map(Ok).collect(),
-        Some(asked) => {
-            let keys = asked.into_iter().map(|topic| key_of(topic.name, topic.topic_id)).collect();
+        Some(requested) => {
+            let keys = requested.into_iter().map(|topic| key_of(topic.name, topic.topic_id)).collect();
             find_all(call, keys, may_create).await
         }
     };
@@ -112,7 +112,7 @@ fn key_of(name: Option<String>, Uuid(id): Uuid) -> TopicKey {
     }
 }
 
-/// Finds each of the topics once, in their order.
+/// Looks up the topics in the order of `keys`, and skips repeated ones. Creates missing topics if `may_create` is true.
 async fn find_all(call: &Call, keys: Vec<TopicKey>, may_create: bool) -> Vec<Found> {
     // Only the catalog's leader can confirm that a topic is unknown. The other topics do not wait for a slow leader.
     let deadline = (keys.len() > 1).then(|| call.clock().monotonic() + UNKNOWN_TOPIC_WAIT);
@@ -136,14 +136,16 @@ async fn find_all(call: &Call, keys: Vec<TopicKey>, may_create: bool) -> Vec<Fou
 /// Finds a topic. Gives up at the monotonic time `deadline`.
 async fn find(call: &Call, key: &TopicKey, deadline: Option<Duration>) -> Result<Arc<Topic>, Failure> {
     let Some(deadline) = deadline else { return call.topic(key).await };
-    let left = deadline.saturating_sub(call.clock().monotonic());
-    // A known topic is found without a wait, and so also after the deadline.
-    match call.clock().timeout(left, tokio::task::unconstrained(call.topic(key))).await {
+    let time_left = deadline.saturating_sub(call.clock().monotonic());
+    // `unconstrained` keeps the runtime from interrupting the lookup. A known topic is therefore found at the first
+    // poll, even after the deadline.
+    match call.clock().timeout(time_left, tokio::task::unconstrained(call.topic(key))).await {
         Ok(found) => found,
         Err(_) => Err(Failure::new(ErrorCode::LEADER_NOT_AVAILABLE, "the catalog's leader is slow")),
     }
 }
 
+/// Creates a topic with the cluster's defaults, and returns it.
 async fn create_on_first_use(call: &Call, key: &TopicKey) -> Result<Arc<Topic>, Failure> {
     let request = topics::with_defaults(call, &key.name);
     let created = Box::pin(call.services.create_topic(call.sender.clone(), request)).await;
@@ -157,8 +159,8 @@ async fn create_on_first_use(call: &Call, key: &TopicKey) -> Result<Arc<Topic>, 
 
 /// Locates the leaders of the Raft groups `groups`.
 ///
-/// Closes the connection if this node reaches no majority. It would name only itself, and its clients would drop all
-/// other nodes.
+/// Closes the connection if this node cannot reach a majority. Its response would list only itself as a broker, and the
+/// client would then discard the addresses of all other nodes.
 pub(super) async fn locate(call: &Call, groups: &BTreeSet<LogId>) -> Result<Locations, Close> {
     let locations = call.directory.locate(groups).await;
     if !locations.has_majority {
@@ -207,6 +209,7 @@ fn describe_partition(partition_index: i32, log: LogId, locations: &Locations) -
     }
 }
 
+/// Converts a node to a broker of a response. The node's zone becomes the broker's rack.
 pub(super) fn broker((node, broker): (&NodeId, &Broker)) -> metadata::Broker {
     let (host, port) = broker.address.rsplit_once(':').unwrap_or_default();
     metadata::Broker {
@@ -231,8 +234,8 @@ fn cluster_operations(call: &Call) -> i32 {
     bits.iter().map(|bit| 1 << bit).sum()
 }
 
-/// Chooses the node to which clients send administrative requests. Every node accepts them, so all nodes name the
-/// first one that answers.
+/// Chooses the node to which clients send administrative requests. Every node accepts them, so the reachable node with
+/// the lowest id is named. Returns -1 if there is none.
 fn controller(locations: &Locations) -> i32 {
     let first = locations.brokers.iter().find(|(_, broker)| !broker.is_late);
     first.map_or(-1, |(node, _)| int(node.get()))
@@ -277,18 +280,18 @@ pub(super) async fn describe_cluster(
 pub(super) async fn describe_log_dirs(call: &Call, request: dirs::Request) -> Result<dirs::Response, Close> {
     // A request without a list asks for all partitions.
     let asks_for_all = request.topics.is_none();
-    let mut asked: BTreeMap<String, BTreeSet<i32>> = BTreeMap::new();
+    let mut requested: BTreeMap<String, BTreeSet<i32>> = BTreeMap::new();
     for topic in request.topics.unwrap_or_default() {
-        asked.insert(topic.topic, topic.partitions.into_iter().collect());
+        requested.insert(topic.topic, topic.partitions.into_iter().collect());
     }
 
     let mut topics = Vec::new();
     for (name, sizes) in call.directory.local_sizes().await? {
-        let asked_numbers = asked.get(name.as_str());
+        let requested_numbers = requested.get(name.as_str());
         let mut partitions = Vec::new();
         for (number, bytes) in sizes {
             let partition_index = int(number);
-            if asks_for_all || asked_numbers.is_some_and(|numbers| numbers.contains(&partition_index)) {
+            if asks_for_all || requested_numbers.is_some_and(|numbers| numbers.contains(&partition_index)) {
                 let partition_size = bytes.cast_signed();
                 partitions.push(dirs::ResponsePartition { partition_index, partition_size, ..Default::default() });
             }

@@ -10,9 +10,13 @@
 //!
 //! # Invariants
 //! - Responses have the order of their requests. No batch is proposed before one of an earlier request.
-//! - Every `acks` means `all`. An unknown outcome is never reported as a refusal.
-//! - The leader epoch is −1 everywhere: each wake-up raises the term, and clients read only what a majority has.
-//! - Only Produce and DeleteRecords wake a log whose replicas agree.
+//! - A batch is acknowledged only once a majority has stored it, whatever `acks` asks for. A batch that may be stored
+//!   is never reported as refused.
+//! - Responses give −1 (unknown) as the leader epoch. Clients use it to detect truncation, which they never see here,
+//!   because they read only committed records. Raft's term would not suit either: it rises whenever an idle log wakes
+//!   up.
+//! - An idle log sleeps: its Raft group does not run. Only writes wake it: Produce, DeleteRecords and the markers that
+//!   end a transaction. A read does so only if the replicas do not agree on the log's range.
 
 mod call;
 mod committed;
@@ -44,7 +48,7 @@ use tokio_util::sync::CancellationToken;
 use crate::listener::{self, Warnings};
 use crate::services::Services;
 
-/// Accepts connections until a shutdown begins. They end once `severed` is cancelled, at the latest.
+/// Accepts connections until a shutdown begins. Cancelling `severed` closes the connections that are still open.
 pub(crate) async fn serve(listener: Box<dyn Listener>, services: Services, severed: CancellationToken) {
     let shared = Arc::clone(&services.0);
     let arriving = listener::connections(listener, &shared.environment, shared.connections.clone(), severed.clone());

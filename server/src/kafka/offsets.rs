@@ -1,5 +1,7 @@
-//! Requests about the start and the end of partitions. All use confirmed ranges: Connect and Streams read up
-//! to an end, and then trust their state.
+//! Requests about the start and the end of partitions.
+//!
+//! Each first confirms that this node's range includes every acknowledged record. An outdated end would do harm: Kafka
+//! Connect and Kafka Streams read up to the end, and then assume that their state is complete.
 
 use futures_util::FutureExt as _;
 use quipu_kafka::{ErrorCode, delete_records, list_offsets, offset_for_leader_epoch as epoch};
@@ -21,16 +23,17 @@ const LATEST_TIERED: i64 = -5;
 /// Timestamp in a response whose offset was not found by a time.
 const NO_TIMESTAMP: Timestamp = Timestamp::new(-1);
 
+/// Answers ListOffsets.
 pub(super) async fn list_offsets(call: &Call, request: list_offsets::Request) -> Result<list_offsets::Response, Close> {
     let isolation = isolation(request.isolation_level);
-    let mut asked = Vec::new();
+    let mut requested = Vec::new();
     for topic in request.topics {
         let times = topic.partitions.iter().map(|partition| (partition.partition_index, partition.timestamp));
-        asked.push((topic.name.into(), times.collect()));
+        requested.push((topic.name.into(), times.collect()));
     }
 
     let find = |partition, at| offset_at(partition, at, isolation).boxed();
-    let outcomes = call.for_partitions(&[Action::Monitor], asked, find).await;
+    let outcomes = call.for_partitions(&[Action::Monitor], requested, find).await;
 
     let partition = |partition_index, outcome: Result<Option<(Offset, Timestamp)>, _>| {
         let error_code = Failure::of(&outcome).or_retry_with(ErrorCode::NOT_LEADER_OR_FOLLOWER).code;
@@ -45,8 +48,10 @@ pub(super) async fn list_offsets(call: &Call, request: list_offsets::Request) ->
     Ok(list_offsets::Response { topics, ..Default::default() })
 }
 
-/// Returns the offset that the timestamp `at` of a request asks for, and the time of its record. `None` if there is
-/// none.
+/// Resolves the timestamp field `at` of a request, which is a time or a special value such as [`LATEST`].
+///
+/// Returns the offset, with the record's time if the offset was found by time. Returns `None` if no readable record
+/// matches.
 async fn offset_at(
     partition: Partition,
     at: i64,
@@ -76,7 +81,8 @@ async fn offset_at(
 
 /// Finds the record with the newest timestamp, by a binary search over the times.
 ///
-/// A record with the time `low` is known, and none is newer than `high`. A step above the newest time reads nothing.
+/// Invariant: `newest` has the time `low` (-1 before the first find), and no record is newer than `high`. Probing a
+/// time above the newest record is cheap, because it reads no batch.
 async fn newest_record(partition: &Partition) -> Result<Option<(Offset, Timestamp)>, v1::Error> {
     let mut newest = None;
     let mut low = -1;
@@ -97,10 +103,10 @@ async fn newest_record(partition: &Partition) -> Result<Option<(Offset, Timestam
 /// Answers OffsetForLeaderEpoch with the log's end for every epoch. Clients read only committed records, so that none
 /// of them has to go back after a change of the leader.
 pub(super) async fn offset_for_leader_epoch(call: &Call, request: epoch::Request) -> Result<epoch::Response, Close> {
-    let mut asked = Vec::new();
+    let mut requested = Vec::new();
     for topic in request.topics {
         let epochs = topic.partitions.iter().map(|partition| (partition.partition, partition.leader_epoch));
-        asked.push((topic.topic.into(), epochs.collect()));
+        requested.push((topic.topic.into(), epochs.collect()));
     }
 
     let end_of_epoch = |partition: Partition, epoch: i32| {
@@ -111,7 +117,7 @@ pub(super) async fn offset_for_leader_epoch(call: &Call, request: epoch::Request
         }
         .boxed()
     };
-    let outcomes = call.for_partitions(&[Action::Monitor], asked, end_of_epoch).await;
+    let outcomes = call.for_partitions(&[Action::Monitor], requested, end_of_epoch).await;
     let partition = |partition, outcome: Result<(i32, i64), _>| {
         let error_code = Failure::of(&outcome).code;
         let (leader_epoch, end_offset) = outcome.unwrap_or((-1, -1));
@@ -121,17 +127,18 @@ pub(super) async fn offset_for_leader_epoch(call: &Call, request: epoch::Request
     Ok(epoch::Response { topics, ..Default::default() })
 }
 
+/// Answers DeleteRecords, which trims the logs of partitions.
 pub(super) async fn delete_records(
     call: &Call,
     request: delete_records::Request,
 ) -> Result<delete_records::Response, Close> {
-    let mut asked = Vec::new();
+    let mut requested = Vec::new();
     for topic in request.topics {
         let offsets = topic.partitions.iter().map(|partition| (partition.partition_index, partition.offset));
-        asked.push((topic.name.into(), offsets.collect()));
+        requested.push((topic.name.into(), offsets.collect()));
     }
     let outcomes =
-        call.for_partitions(&[Action::Delete], asked, |partition, to| trim(call, partition, to).boxed()).await;
+        call.for_partitions(&[Action::Delete], requested, |partition, to| trim(call, partition, to).boxed()).await;
     let partition = |partition_index, outcome: Result<u64, _>| delete_records::ResponsePartition {
         partition_index,
         error_code: Failure::of(&outcome).code,
@@ -149,7 +156,7 @@ async fn trim(call: &Call, partition: Partition, to: i64) -> Result<u64, Failure
     if to > range.end().get() {
         return Err(Failure::new(ErrorCode::OFFSET_OUT_OF_RANGE, "the offset is above the end"));
     }
-    // Kafka Streams repeats its last request, which must not keep the log awake.
+    // Kafka Streams repeats its last request periodically. Answering without a proposal lets an idle log stay asleep.
     if to <= range.start().get() {
         return Ok(range.start().get());
     }

@@ -21,7 +21,8 @@ use crate::services::{PendingAppend, Position};
 const MIN_TIMEOUT_MS: i32 = 1_000;
 const MAX_TIMEOUT_MS: i32 = 300_000;
 
-/// The start of a log and the future outcome of a batch, unless that was refused at once.
+/// The result of proposing one batch: the log's start offset and the future outcome of the append, or an immediate
+/// refusal.
 type Proposal = Result<(Offset, PendingAppend), Failure>;
 
 /// Proposes the batches of a request. Returns the future of its response, which is empty with `acks=0`.
@@ -73,7 +74,8 @@ pub(super) async fn produce(
     })
 }
 
-/// Closes the connection if a batch with `acks=0` has failed. Nothing else makes its client look for the leader again.
+/// Closes the connection if a batch with `acks=0` has failed. The client reads no response, so only a closed connection
+/// makes it look up the partition's leader again.
 fn check_all_stored(responses: Vec<produce::ResponseTopic>) -> Result<(), Close> {
     let mut partitions = responses.into_iter().flat_map(|topic| topic.partition_responses);
     match partitions.find_map(|partition| partition.error_message) {
@@ -82,8 +84,10 @@ fn check_all_stored(responses: Vec<produce::ResponseTopic>) -> Result<(), Close>
     }
 }
 
-/// Notes the batches of a request in `unconfirmed`. Returns them with their positions, and the note of each one in the
-/// same order. A batch without a producer id has no note.
+/// Registers the batches of a request in `unconfirmed`.
+///
+/// Returns the batches, each with its position among its producer's unconfirmed batches. Also returns a [`Received`]
+/// for each batch, in the same order, which is `None` for a batch without a producer id.
 fn receive(
     topics: Vec<produce::RequestTopic>,
     unconfirmed: &Unconfirmed,

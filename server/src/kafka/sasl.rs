@@ -4,7 +4,8 @@
 //!   SaslHandshake ─▶ PLAIN: one token │ SCRAM: two tokens ─▶ logged in, or closed
 //! ```
 //!
-//! After version 0 of the handshake, tokens are frames of their own. Otherwise SaslAuthenticate carries them.
+//! A token is one message of the SASL exchange. After a handshake of version 0, each token is sent as a bare frame
+//! without a request header. After later versions, tokens are sent in SaslAuthenticate requests.
 
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ use super::failure::{Close, Failure};
 use crate::security::{Caller, Connection, ScramExchange, Security};
 use crate::services::{Sender, Shared};
 
-/// The mechanisms, each with the hash of its SCRAM exchange.
+/// The supported SASL mechanisms, each with its SCRAM hash. PLAIN has none.
 const MECHANISMS: [(&str, Option<ScramHash>); 3] =
     [("PLAIN", None), ("SCRAM-SHA-256", Some(ScramHash::Sha256)), ("SCRAM-SHA-512", Some(ScramHash::Sha512))];
 
@@ -33,6 +34,7 @@ const CALL: &str = "kafka/SaslAuthenticate";
 pub(super) struct Login {
     /// `None` on a node without TLS.
     secured: Option<(Arc<Security>, Arc<Connection>)>,
+    /// The queue in which this connection's requests wait for sleeping logs to wake up.
     lane: WakeLane,
     step: Step,
     /// True after version 0 of the handshake, whose tokens have no request header.
@@ -45,7 +47,7 @@ enum Step {
     /// No exchange is running.
     #[default]
     Idle,
-    /// The first token: that of SCRAM with this hash, or that of PLAIN without one.
+    /// The client's first token. It belongs to SCRAM with this hash, or to PLAIN if there is no hash.
     First(Option<ScramHash>),
     /// The second token of SCRAM.
     Proof(ScramExchange),
@@ -58,10 +60,12 @@ impl Login {
         Self { secured, lane: WakeLane::default(), step: Step::Idle, has_raw_tokens: false }
     }
 
+    /// Returns true if the client has identified itself, or need not do so because the node has no TLS.
     pub(super) fn is_complete(&self) -> bool {
         self.secured.as_ref().is_none_or(|(_, client)| client.has_identity())
     }
 
+    /// Returns true if the next frame is a bare SASL token instead of a request.
     pub(super) fn expects_raw_token(&self) -> bool {
         self.has_raw_tokens && !matches!(self.step, Step::Idle)
     }
@@ -115,13 +119,14 @@ impl Login {
         Ok(encode_response::<sasl_authenticate::Request>(header, &response))
     }
 
-    /// Answers a token that is a frame of its own, with another such frame.
+    /// Answers a token that was sent as a bare frame. The answer is a bare frame too.
     pub(super) async fn answer_raw_token(&mut self, shared: &Shared, token: &[u8]) -> Result<Vec<Bytes>, Close> {
         let answer = self.advance(shared, token).await?;
         let length = u32::try_from(answer.len()).unwrap_or(u32::MAX);
         Ok(vec![Bytes::copy_from_slice(&length.to_be_bytes()), answer.into()])
     }
 
+    /// Begins an exchange with the mechanism that the client has chosen. Without TLS, no mechanism is offered.
     fn handshake(&mut self, request: &sasl_handshake::Request) -> sasl_handshake::Response {
         let uses_tls = self.secured.as_ref().is_some_and(|(_, client)| client.uses_tls());
         let offered = if uses_tls { &MECHANISMS[..] } else { &[] };
@@ -161,7 +166,8 @@ impl Login {
     }
 }
 
-/// Converts a token of PLAIN (RFC 4616) to the header of a login. An invalid one fails like a wrong secret.
+/// Converts a PLAIN token (RFC 4616) to an HTTP `Basic` authorization header, so that both protocols share one login.
+/// An invalid token becomes an empty header, whose login fails.
 fn basic_header(token: &[u8]) -> String {
     let fields: Vec<&[u8]> = token.splitn(3, |byte| *byte == 0).collect();
     match fields[..] {

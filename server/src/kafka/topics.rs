@@ -1,4 +1,5 @@
-//! Creation, growth and deletion of topics. Each is a call of `quipu.v1`, with its permission and its audit record.
+//! The requests that create topics, add partitions to them and delete them. Each calls the same service as the
+//! `quipu.v1` API, and so has the same permission check and audit record.
 
 use quipu_kafka::{ErrorCode, create_partitions, create_topics, delete_topics};
 use quipu_protocol::{LogId, v1};
@@ -8,7 +9,7 @@ use super::configs;
 use super::failure::{Close, Failure};
 use crate::services::check_not_internal_to_kafka;
 
-/// A number of partitions or replicas that the cluster chooses.
+/// The number of partitions or replicas with which a client asks for the cluster's default.
 const DEFAULT: i32 = -1;
 
 /// Returns the request that creates the topic `name` with the defaults of the cluster.
@@ -17,6 +18,7 @@ pub(super) fn with_defaults(call: &Call, name: &str) -> v1::CreateTopicRequest {
     v1::CreateTopicRequest { name: name.to_owned(), partitions, config: Some(config), ..Default::default() }
 }
 
+/// Answers CreateTopics.
 pub(super) async fn create_topics(
     call: &Call,
     request: create_topics::Request,
@@ -80,8 +82,8 @@ async fn create(
     let default_config = defaults.config.unwrap_or_default();
     let settings = topic.configs.into_iter().map(|config| (config.name, config.value)).collect();
     let (change, properties) = configs::parse(&default_config, settings)?;
-    let replicas = count(counts.replicas, "replicas")?;
-    let partitions = count(counts.partitions, "partitions")?.unwrap_or(defaults.partitions);
+    let replicas = parse_count(counts.replicas, "replicas")?;
+    let partitions = parse_count(counts.partitions, "partitions")?.unwrap_or(defaults.partitions);
     let config = change.applied_to(default_config).map_err(v1::Error::from)?;
 
     let request = v1::CreateTopicRequest {
@@ -126,7 +128,7 @@ impl Counts {
 }
 
 /// Checks the number in a request's `field`. Returns `None` for [`DEFAULT`].
-fn count(number: i32, field: &str) -> Result<Option<u32>, v1::Error> {
+fn parse_count(number: i32, field: &str) -> Result<Option<u32>, v1::Error> {
     match number {
         DEFAULT => Ok(None),
         1.. => Ok(Some(number.unsigned_abs())),
@@ -138,6 +140,7 @@ fn nodes(brokers: &[i32]) -> v1::PartitionNodes {
     v1::PartitionNodes { nodes: brokers.iter().map(|id| id.cast_unsigned().into()).collect() }
 }
 
+/// Answers CreatePartitions.
 pub(super) async fn create_partitions(
     call: &Call,
     request: create_partitions::Request,
@@ -163,11 +166,11 @@ async fn grow(
     dry_run: bool,
 ) -> Result<v1::TopicChanged, Failure> {
     call.directory.refresh().await?;
-    let present = call.topic(&topic.name.clone().into()).await?.count();
-    if topic.count <= int(present) {
+    let current_count = call.topic(&topic.name.clone().into()).await?.count();
+    if topic.count <= int(current_count) {
         return Err(Failure::new(
             ErrorCode::INVALID_PARTITIONS,
-            format!("the topic has {present} partitions: expected more than that, not {}", topic.count),
+            format!("the topic has {current_count} partitions: expected more than that, not {}", topic.count),
         ));
     }
     let request = v1::AlterTopicRequest {
@@ -180,6 +183,7 @@ async fn grow(
     call.services.alter_topic(call.sender.clone(), request).await.map_err(Failure::of_change)
 }
 
+/// Answers DeleteTopics.
 pub(super) async fn delete_topics(
     call: &Call,
     request: delete_topics::Request,
@@ -205,13 +209,13 @@ pub(super) async fn delete_topics(
     Ok(delete_topics::Response { responses, throttle_time_ms: 0 })
 }
 
-/// Deletes one topic. Once it is found, `asked` gets both its name and its id, for the response.
-async fn delete(call: &Call, asked: &mut delete_topics::RequestTopic) -> Result<(), Failure> {
+/// Deletes one topic. Once it is found, `requested` gets both its name and its id, for the response.
+async fn delete(call: &Call, requested: &mut delete_topics::RequestTopic) -> Result<(), Failure> {
     call.directory.refresh().await?;
-    let key = TopicKey { name: asked.name.clone().unwrap_or_default(), id: asked.topic_id.0 };
+    let key = TopicKey { name: requested.name.clone().unwrap_or_default(), id: requested.topic_id.0 };
     let topic = call.topic(&key).await?;
-    asked.name = Some(topic.name.to_string());
-    asked.topic_id = call.topic_id(topic.id());
+    requested.name = Some(topic.name.to_string());
+    requested.topic_id = call.topic_id(topic.id());
 
     let request = v1::DeleteTopicRequest { name: topic.name.to_string(), id: topic.id().get() };
     call.services.delete_topic(call.sender.clone(), request).await?;

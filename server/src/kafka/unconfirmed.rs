@@ -1,18 +1,19 @@
 //! The batches of a connection's idempotent producers that are in flight, or have failed.
 //!
-//! A log lets a producer that it has forgotten resume at any sequence. Only the connection can see that a batch is not
-//! that producer's oldest one:
+//! A log drops idle producers from its table, and lets such a producer resume at any sequence number. That is safe only
+//! for the producer's oldest outstanding batch. The log cannot know which batch that is, but the connection can:
 //!
 //! ```text
 //!   sequence 6 ─▶ refused: no leader yet
 //!   sequence 7 ─▶ must not resume, or the retry of 6 is out of order for ever
 //! ```
 //!
-//! Sequence 7 then gets the error of 6, and not the log's OUT_OF_ORDER_SEQUENCE_NUMBER. After that one, librdkafka raises
-//! its epoch, and sends batches of other partitions again that are stored already (its issue 4953).
+//! The client then gets the same error for batch 7 as for batch 6, instead of the log's OUT_OF_ORDER_SEQUENCE_NUMBER.
+//! That code would make librdkafka raise its epoch, and send batches of other partitions again that are already stored
+//! (librdkafka's issue 4953).
 //!
-//! In a transaction, sequence 7 is not confirmed even if it is stored. librdkafka would take that as the confirmation of
-//! 6 too, although the log's sequence 6 may be that of an aborted batch.
+//! In a transaction, batch 7 is not acknowledged even if it is stored. librdkafka would conclude that batch 6 is stored
+//! too, although the batch with sequence 6 in the log may be an earlier, aborted one.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
@@ -27,10 +28,11 @@ use super::call::TopicKey;
 use super::failure::Failure;
 use crate::services::Position;
 
-/// Number of streams that a connection remembers: about 1 MB.
+/// Number of [`Stream`]s that a connection remembers. They take about 1 MB.
 const MAX_STREAMS: usize = 16_384;
 
-/// Time for which a failed batch is remembered. Its retry may succeed on another node, and a log forgets no producer sooner.
+/// Time for which a failed batch is remembered. The entry has to expire, because the batch's retry may succeed on
+/// another node. It is not needed for longer, because a log remembers a producer for at least this time.
 const EXPIRY: Duration = Duration::from_secs(5 * 60);
 
 /// A batch of an idempotent producer.
@@ -127,9 +129,10 @@ fn outcome_of_later_batch<T>(
 ) -> Result<T, Failure> {
     match outcome {
         Err(failure) if reports_gap(failure.code) => {
-            // A forgotten producer may resume with this batch once it is its oldest one.
-            let own = failure.replacing(ErrorCode::UNKNOWN_PRODUCER_ID, ErrorCode::REQUEST_TIMED_OUT).code;
-            Err(Failure::new(earlier_refusal.unwrap_or(own), "the log expects an earlier batch first"))
+            // The error has to be retriable: an unknown producer may resume with this batch once the earlier ones are
+            // stored.
+            let own_code = failure.replacing(ErrorCode::UNKNOWN_PRODUCER_ID, ErrorCode::REQUEST_TIMED_OUT).code;
+            Err(Failure::new(earlier_refusal.unwrap_or(own_code), "the log expects an earlier batch first"))
         }
         Ok(_) if batch.is_transactional && earlier_refusal.is_some() => {
             Err(Failure::new(ErrorCode::REQUEST_TIMED_OUT, "the batch before this one has failed: repeat both"))

@@ -39,8 +39,9 @@ pub struct MetricsSnapshot {
     age_retention_held: bool,
     journal: Counters,
     space_low: bool,
+    /// Use and limit of each bounded resource.
     bounded: Vec<Gauge>,
-    /// Names without `_total`, which the output appends.
+    /// Name, help text and value of the services' counters. The output appends `_total` to each name.
     counts: Vec<(&'static str, &'static str, u64)>,
     /// Number of errors by the name of their kind.
     append_errors: Vec<(&'static str, u64)>,
@@ -53,6 +54,7 @@ pub struct MetricsSnapshot {
     failed_replicas: Vec<FailedReplica>,
     absences: Absences,
     leaderless_internal_groups: usize,
+    /// Number of leading entries of `logs` that get series of their own.
     shown: usize,
     cursors: Vec<CursorLag>,
     cursors_left_out: usize,
@@ -79,6 +81,7 @@ impl MetricsSnapshot {
         text
     }
 
+    /// Gathers the metrics of a node. `cpu_micros` is the CPU time of its process, if that is to be included.
     pub(crate) async fn of(shared: &SharedNode, health: &Health, cpu_micros: Option<u64>) -> Self {
         let node = &shared.node;
         let metrics = &shared.metrics;
@@ -86,11 +89,11 @@ impl MetricsSnapshot {
         let (skew, age_retention_held) = node.skew();
         let shown = usize::try_from(shared.settings.metrics_logs).unwrap_or(usize::MAX);
         let logs = node.reports().observe_logs(shown).await;
-        let most = usize::try_from(shared.settings.metrics_cursors).unwrap_or(usize::MAX);
-        let (cursors, cursors_left_out) = node.reports().cursor_lags(most).await;
+        let max_series = usize::try_from(shared.settings.metrics_cursors).unwrap_or(usize::MAX);
+        let (cursors, cursors_left_out) = node.reports().cursor_lags(max_series).await;
         let mut groups = crate::services::group_lags(node).await;
-        let groups_left_out = groups.len().saturating_sub(most);
-        groups.truncate(most);
+        let groups_left_out = groups.len().saturating_sub(max_series);
+        groups.truncate(max_series);
         let holds = node.reports().held_records(&logs[..logs.len().min(shown)]);
         Self {
             version: shared.version.clone(),
@@ -157,24 +160,24 @@ impl MetricsSnapshot {
 impl Collector for MetricsSnapshot {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut page = Page(encoder);
-        self.node(&mut page)?;
-        self.journal(&mut page)?;
-        self.services(&mut page)?;
-        self.replicas(&mut page)?;
-        self.each_log(&mut page)?;
-        self.each_group(&mut page)?;
-        self.each_cursor(&mut page)?;
-        self.transactions(&mut page)?;
-        self.chunks(&mut page)?;
-        self.archives(&mut page)?;
-        self.resyncs(&mut page)?;
+        self.write_node(&mut page)?;
+        self.write_journal(&mut page)?;
+        self.write_services(&mut page)?;
+        self.write_replicas(&mut page)?;
+        self.write_log_series(&mut page)?;
+        self.write_group_series(&mut page)?;
+        self.write_cursor_series(&mut page)?;
+        self.write_transactions(&mut page)?;
+        self.write_chunks(&mut page)?;
+        self.write_archives(&mut page)?;
+        self.write_resyncs(&mut page)?;
         self.states.write(&mut page)?;
         self.security.write(&mut page)
     }
 }
 
 impl MetricsSnapshot {
-    fn node(&self, page: &mut Page<'_>) -> fmt::Result {
+    fn write_node(&self, page: &mut Page<'_>) -> fmt::Result {
         let version = [("version", self.version.as_str())];
         page.gauges("quipu_build_info", "Software version; always 1", [(version, 1)])?;
         page.gauge(
@@ -186,21 +189,21 @@ impl MetricsSnapshot {
         if let Some(seconds) = self.cpu_seconds {
             page.counter("process_cpu_seconds", "CPU time of the node's process", seconds)?;
         }
-        let ahead = "Difference between the node's clock and the median of its peers' clocks; absent while unknown";
-        page.gauge_if_known("quipu_clock_ahead_seconds", ahead, self.clock_ahead_seconds)?;
-        let held = "1 while logs led here are not trimmed by age, because the node's clock may be wrong";
-        page.gauge("quipu_age_retention_held", held, u64::from(self.age_retention_held))?;
+        let help = "Difference between the node's clock and the median of its peers' clocks; absent while unknown";
+        page.gauge_if_known("quipu_clock_ahead_seconds", help, self.clock_ahead_seconds)?;
+        let help = "1 while logs led here are not trimmed by age, because the node's clock may be wrong";
+        page.gauge("quipu_age_retention_held", help, u64::from(self.age_retention_held))?;
         let names: Vec<String> = self.bounded.iter().map(|gauge| gauge.name.replace('-', "_")).collect();
-        let of = |value: fn(&Gauge) -> u64| {
+        let per_resource = |value: fn(&Gauge) -> u64| {
             let labelled = names.iter().zip(&self.bounded);
             labelled.map(move |(name, gauge)| ([("resource", name.as_str())], value(gauge)))
         };
-        let used = "Use of a limited resource, in bytes if its name says so; of several of a kind, the fullest";
-        page.gauges("quipu_resource_used", used, of(|gauge| gauge.value))?;
-        page.gauges("quipu_resource_limit", "Limit of the resource", of(|gauge| gauge.bound))
+        let help = "Use of a limited resource, in bytes if its name says so; of several of a kind, the fullest";
+        page.gauges("quipu_resource_used", help, per_resource(|gauge| gauge.value))?;
+        page.gauges("quipu_resource_limit", "Limit of the resource", per_resource(|gauge| gauge.bound))
     }
 
-    fn journal(&self, page: &mut Page<'_>) -> fmt::Result {
+    fn write_journal(&self, page: &mut Page<'_>) -> fmt::Result {
         let Counters {
             commits,
             fsyncs,
@@ -229,10 +232,10 @@ impl MetricsSnapshot {
         page.counter("quipu_journal_created_segments", "Segments that needed a new file", created_segments)?;
         page.counter("quipu_journal_recycled_segments", "Segments freed", recycled_segments)?;
         page.counter("quipu_journal_damage_found", "Replicas found damaged while the node ran", damage_found)?;
-        let misread = "Reads with a wrong checksum that were right when repeated";
-        page.counter("quipu_journal_misreads", misread, misreads)?;
-        let refetched = "Damaged entries replaced from peers";
-        page.counter("quipu_journal_refetched_entries", refetched, repaired_entries)?;
+        let help = "Reads with a wrong checksum that were right when repeated";
+        page.counter("quipu_journal_misreads", help, misreads)?;
+        let help = "Damaged entries replaced from peers";
+        page.counter("quipu_journal_refetched_entries", help, repaired_entries)?;
         page.counter(
             "quipu_journal_refetched_bytes",
             "Payload bytes of damaged entries replaced from peers",
@@ -244,15 +247,15 @@ impl MetricsSnapshot {
         page.gauge("quipu_space_low", "1 while appends are rejected for lack of disk space", u64::from(self.space_low))
     }
 
-    fn services(&self, page: &mut Page<'_>) -> fmt::Result {
+    fn write_services(&self, page: &mut Page<'_>) -> fmt::Result {
         for (name, help, count) in &self.counts {
             page.counter(name, help, *count)?;
         }
         let by_reason = |counts: &[(&'static str, u64)]| {
             counts.iter().map(|(reason, count)| ([("reason", *reason)], *count)).collect::<Vec<_>>()
         };
-        let appends = "Appends that were not acknowledged; all but outcome_unknown have changed nothing";
-        page.counters("quipu_append_errors", appends, by_reason(&self.append_errors))?;
+        let help = "Appends that were not acknowledged; all but outcome_unknown have changed nothing";
+        page.counters("quipu_append_errors", help, by_reason(&self.append_errors))?;
         page.counters(
             "quipu_read_errors",
             "Read streams that were rejected or ended by an error",
@@ -260,14 +263,14 @@ impl MetricsSnapshot {
         )
     }
 
-    fn chunks(&self, page: &mut Page<'_>) -> fmt::Result {
+    fn write_chunks(&self, page: &mut Page<'_>) -> fmt::Result {
         let ChunkCounters { fetched_bytes, removed, missing, .. } = self.chunks;
         page.counter("quipu_chunks_fetched_bytes", "Bytes of chunks of checkpoints fetched from peers", fetched_bytes)?;
         page.counter("quipu_chunks_removed", "Chunks removed because no checkpoint names them", removed)?;
         page.gauge("quipu_chunks_missing", "Chunks of checkpoints that are missing or damaged here", missing)
     }
 
-    fn archives(&self, page: &mut Page<'_>) -> fmt::Result {
+    fn write_archives(&self, page: &mut Page<'_>) -> fmt::Result {
         let archive = &self.archive;
         page.gauge(
             "quipu_archive_upload_lag_bytes",
@@ -293,32 +296,36 @@ impl MetricsSnapshot {
         )
     }
 
-    fn resyncs(&self, page: &mut Page<'_>) -> fmt::Result {
+    fn write_resyncs(&self, page: &mut Page<'_>) -> fmt::Result {
         let phases = [("checkpoint", Phase::Checkpoint), ("records", Phase::Records), ("live", Phase::Live)];
         let count = |phase| self.sessions.iter().filter(|session| session.phase() == phase).count() as u64;
         let counts = phases.map(|(name, phase)| ([("phase", name)], count(phase)));
         page.gauges("quipu_resync_sessions", "Resync sessions that read from this node", counts)?;
         // Sessions of one name and log share a series, which shows the one that is furthest behind.
-        let of = |value: fn(&Session, &SessionReport) -> u64| {
+        let max_per_session = |value: fn(&Session, &SessionReport) -> u64| {
             let mut series = BTreeMap::new();
             for session in &self.sessions {
                 let Some(report) = &session.report else { continue };
-                let most =
+                let highest =
                     series.entry([("log", session.log.as_str()), ("session", report.name.as_str())]).or_insert(0);
-                *most = value(session, report).max(*most);
+                *highest = value(session, report).max(*highest);
             }
             series
         };
-        let left = "Bytes that a resync session has to receive before it follows its log";
-        page.gauges("quipu_resync_remaining_bytes", left, of(|_, report| report.total_bytes - report.done_bytes))?;
+        let help = "Bytes that a resync session has to receive before it follows its log";
+        page.gauges(
+            "quipu_resync_remaining_bytes",
+            help,
+            max_per_session(|_, report| report.total_bytes - report.done_bytes),
+        )?;
         page.gauges(
             "quipu_resync_lag_records",
             "Records from a session's next one to the log's end",
-            of(|session, _| session.end - session.next),
+            max_per_session(|session, _| session.end - session.next),
         )
     }
 
-    fn transactions(&self, page: &mut Page<'_>) -> fmt::Result {
+    fn write_transactions(&self, page: &mut Page<'_>) -> fmt::Result {
         let transactions = self.transactions;
         page.gauge(
             "quipu_transactions_unfinished",

@@ -18,6 +18,7 @@ impl Page<'_> {
         ConstGauge::new(value).encode(encoder)
     }
 
+    /// Writes a gauge's description, and its value unless that is `None`.
     pub(super) fn gauge_if_known(&mut self, name: &str, help: &str, value: Option<f64>) -> fmt::Result {
         let encoder = self.0.encode_descriptor(name, help, None, MetricType::Gauge)?;
         let Some(value) = value else { return Ok(()) };
@@ -29,6 +30,7 @@ impl Page<'_> {
         ConstCounter::new(value).encode(encoder)
     }
 
+    /// Writes a gauge with several series, each given as its labels and its value.
     pub(super) fn gauges<L: EncodeLabelSet>(
         &mut self,
         name: &str,
@@ -42,6 +44,7 @@ impl Page<'_> {
         Ok(())
     }
 
+    /// Writes a counter with several series, each given as its labels and its value.
     pub(super) fn counters<L: EncodeLabelSet>(
         &mut self,
         name: &str,

@@ -8,7 +8,7 @@ use quipu_protocol::v1::NodeSecurity;
 use super::Page;
 use crate::security::Security;
 
-/// The default is for a node without TLS.
+/// The security metrics at one moment. A node without TLS reports the default value.
 #[derive(Debug, Default)]
 pub(super) struct SecurityMetrics {
     report: Option<NodeSecurity>,
@@ -46,17 +46,17 @@ impl SecurityMetrics {
         let required = report.is_some_and(|report| !report.allows_plaintext);
         page.gauge("quipu_tls_required", "1 if the node accepts calls over TLS only", u64::from(required))?;
         let seconds = |ms: i64| u64::try_from(ms / 1_000).unwrap_or(0);
-        let ends = report
+        let expiries = report
             .into_iter()
             .flat_map(|report| [("node", report.certificate_expires_at), ("ca", report.authority_expires_at)]);
-        let ends = ends.map(|(certificate, ms)| ([("certificate", certificate)], seconds(ms)));
+        let expiries = expiries.map(|(certificate, ms)| ([("certificate", certificate)], seconds(ms)));
         page.gauges(
             "quipu_certificate_expiry_timestamp_seconds",
             "End of the node's certificate, and of its CA's",
-            ends,
+            expiries,
         )?;
-        let invalid = "1 while the files of the certificates are invalid, and the former ones are used";
-        page.gauge("quipu_certificate_reload_failing", invalid, u64::from(self.reload_fails))?;
+        let help = "1 while the files of the certificates are invalid, and the former ones are used";
+        page.gauge("quipu_certificate_reload_failing", help, u64::from(self.reload_fails))?;
         let plaintext = report.map_or(0, |report| report.plaintext_connections);
         page.gauge(
             "quipu_plaintext_connections",
@@ -66,8 +66,8 @@ impl SecurityMetrics {
         let age = "Upper bound of the age of the node's copy of users and permissions; absent while unknown";
         page.gauge_if_known("quipu_access_rules_age_seconds", age, self.rules_age_seconds)?;
         page.counter("quipu_failed_logins", "Refused certificates, secrets and join tokens", self.failed_logins)?;
-        let closed = "Connections that were closed because they did not log in in time, or too many did not";
-        page.counter("quipu_connections_closed_before_login", closed, self.closed_before_login)?;
+        let help = "Connections that were closed because they did not log in in time, or too many did not";
+        page.counter("quipu_connections_closed_before_login", help, self.closed_before_login)?;
         page.counter("quipu_denied_calls", "Calls without the permission that they need", self.denials)?;
         page.counter("quipu_quota_delays", "Requests that a quota has delayed", self.delayed)?;
         page.counter(
@@ -75,8 +75,8 @@ impl SecurityMetrics {
             "Requests and logins that a quota of this node has refused",
             self.throttled,
         )?;
-        let delay = "Time for which the oldest audit record has waited for its append";
-        page.gauge_if_known("quipu_audit_delay_seconds", delay, Some(self.audit_delay_seconds))?;
+        let help = "Time for which the oldest audit record has waited for its append";
+        page.gauge_if_known("quipu_audit_delay_seconds", help, Some(self.audit_delay_seconds))?;
         page.counter("quipu_audit_records_dropped", "Audit records that exceeded a limit", self.dropped_audit_records)
     }
 }

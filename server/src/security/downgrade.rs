@@ -1,4 +1,5 @@
-//! Keeps a data directory that was served with TLS from being served without, by a forgotten option.
+//! Prevents a node from accidentally starting without TLS on a data directory that was served with TLS. A marker file
+//! in the directory records that.
 
 use std::io::ErrorKind;
 
@@ -33,7 +34,8 @@ fn is_marked(disk: &dyn Disk) -> bool {
             disk.close(file);
             true
         }
-        // In doubt, a node with TLS writes nothing, and one without does not start.
+        // If it is unclear whether the file exists, it is assumed to. That is the safe choice: a node without TLS then
+        // does not start.
         Err(error) => !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
     }
 }

@@ -19,8 +19,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::Security;
 use super::connections::{self, Port, Registration};
 
-/// Bytes that are read from a connection before its login. Reading then pauses, since the first
-/// call of a real client may carry a large batch. The count begins anew after a health check.
+/// Number of bytes that are read from a connection before its login.
+///
+/// At this limit, reading pauses until the login. The connection is not closed, because the first call of a real client
+/// may carry a large batch. The count starts again after each health check.
 const BYTES_BEFORE_LOGIN: usize = 64 << 10;
 /// Time for a client to receive the answer to a failed login.
 const TIME_AFTER_FAILURE: Duration = Duration::from_secs(1);
@@ -45,32 +47,38 @@ impl Accepted {
     /// Accepts a connection on `port`. Without `security`, it is used as it is.
     pub(crate) fn new(security: Option<&Arc<Security>>, connection: Incoming, port: Port) -> Self {
         let protocol = if port == Port::Grpc { HttpVersion::Http2 } else { HttpVersion::Http1 };
-        Self::speaking(security, connection, port, protocol)
+        Self::with_protocol(security, connection, port, protocol)
     }
 
     /// Accepts a connection of one of Kafka's clients, whose handshake selects no protocol.
     pub(crate) fn of_kafka(security: Option<&Arc<Security>>, connection: Incoming) -> Self {
-        Self::speaking(security, connection, Port::Grpc, HttpVersion::Http1)
+        Self::with_protocol(security, connection, Port::Grpc, HttpVersion::Http1)
     }
 
-    fn speaking(security: Option<&Arc<Security>>, connection: Incoming, port: Port, protocol: HttpVersion) -> Self {
+    fn with_protocol(
+        security: Option<&Arc<Security>>,
+        connection: Incoming,
+        port: Port,
+        protocol: HttpVersion,
+    ) -> Self {
         let (closed, close) = abortable(pending());
         let Some(security) = security.cloned() else {
             return Self { state: State::Open(Box::new(connection)), client: None, closed, close };
         };
         let registration = security.connections.register(connection.peer_address(), port);
         let client = Arc::clone(&registration.client);
-        // The limit for the first bytes is lifted. The gate's timeout for the login replaces it, and has a metric.
+        // This disables the listener's timeout for the first bytes. The gate's login timeout replaces it, and is
+        // counted in a metric.
         let connection = connection.close_if_silent_until(Box::pin(pending()));
         let gate = Box::new(Gate::new(Box::new(connection), registration));
-        let shaking = Arc::clone(&client);
+        let handshake_client = Arc::clone(&client);
         let handshake = async move {
-            let accepted = security.connections.tls().accept(gate, shaking.from, protocol).await;
+            let accepted = security.connections.tls().accept(gate, handshake_client.from, protocol).await;
             if let Err(error) = &accepted {
-                security.on_failed_handshake(&shaking, error);
+                security.on_failed_handshake(&handshake_client, error);
             }
             let Handshake { connection, peer } = accepted?;
-            security.on_handshake(&shaking, peer);
+            security.on_handshake(&handshake_client, peer);
             Ok(connection)
         };
         Self { state: State::Handshake(Box::pin(handshake)), client: Some(client), closed, close }
@@ -106,11 +114,11 @@ impl Accepted {
     }
 }
 
-/// A connection that fails once its client is closed, or has neither logged in nor checked the
-/// node's health in time.
+/// A connection that fails when the node closes it, shortly after a failed login, or when its client has neither logged
+/// in nor called the health service within the login timeout.
 pub(super) struct Gate {
     connection: Box<dyn Connection>,
-    /// `None` once it has resolved.
+    /// Completes when the connection has to fail. It is `None` from then on.
     end: Option<BoxFuture<'static, ()>>,
     /// `None` after the login.
     before_login: Option<ReadLimit>,
@@ -120,8 +128,8 @@ pub(super) struct Gate {
 /// The limit of the bytes that are read before a login.
 struct ReadLimit {
     /// Bytes that may still be read.
-    left: usize,
-    /// Number of finished health checks that have renewed `left`.
+    bytes_left: usize,
+    /// Number of finished health checks that have renewed `bytes_left`.
     checks: u64,
     /// Completes at the login, which lifts the limit.
     login: BoxFuture<'static, ()>,
@@ -152,7 +160,7 @@ impl Gate {
                 () = deadline => connections.on_login_timeout(),
             }
         };
-        let limit = ReadLimit { left: BYTES_BEFORE_LOGIN, checks: 0, login };
+        let limit = ReadLimit { bytes_left: BYTES_BEFORE_LOGIN, checks: 0, login };
         Self { connection, end: Some(Box::pin(end)), before_login: Some(limit), client }
     }
 
@@ -166,7 +174,7 @@ impl Gate {
         let checks = self.client.finished_checks.load(Ordering::Relaxed);
         if checks != limit.checks {
             limit.checks = checks;
-            limit.left = BYTES_BEFORE_LOGIN;
+            limit.bytes_left = BYTES_BEFORE_LOGIN;
         }
     }
 
@@ -193,7 +201,7 @@ impl AsyncRead for Accepted {
 impl AsyncRead for Gate {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         self.update_limit(cx);
-        let is_paused = self.before_login.as_ref().is_some_and(|limit| limit.left == 0);
+        let is_paused = self.before_login.as_ref().is_some_and(|limit| limit.bytes_left == 0);
         let before = buffer.filled().len();
         let connection = ready!(self.poll_open(cx))?;
         if is_paused {
@@ -201,7 +209,7 @@ impl AsyncRead for Gate {
         }
         ready!(connection.poll_read(cx, buffer))?;
         if let Some(limit) = &mut self.before_login {
-            limit.left = limit.left.saturating_sub(buffer.filled().len() - before);
+            limit.bytes_left = limit.bytes_left.saturating_sub(buffer.filled().len() - before);
         }
         Poll::Ready(Ok(()))
     }
@@ -241,7 +249,8 @@ macro_rules! write_when_open {
 write_when_open!(Accepted, Gate);
 
 impl Accepted {
-    /// Returns true while the answer is unknown, because HTTP/2 asks only once, before the handshake.
+    /// Returns true if the connection supports vectored writes. Before the handshake that is unknown, and true is
+    /// assumed, because HTTP/2 asks only once, at that time.
     fn writes_vectored(&self) -> bool {
         match &self.state {
             State::Open(connection) => connection.is_write_vectored(),

@@ -52,7 +52,8 @@ impl Security {
         }
     }
 
-    /// Counts a call that needs no login, and may last.
+    /// Admits a call that needs no login, such as a health watch. A connection without a login may make only
+    /// [`CALLS_WITHOUT_LOGIN`] of them, because each can stay open for a long time.
     pub(crate) async fn admit_without_login(&self, client: &Connection) -> Result<(), v1::Error> {
         let mut calls = client.calls_without_login.lock().await;
         if client.logged_in.is_cancelled() {
@@ -83,7 +84,7 @@ impl Security {
         }
         if *calls >= CALLS_WITHOUT_LOGIN {
             if client.logged_in.is_cancelled() {
-                // A connection with a login has no deadline that would end it.
+                // `failed` would not close a connection that has logged in before, so it is closed directly.
                 client.closed.cancel();
             } else {
                 client.failed.cancel();
@@ -111,9 +112,10 @@ impl Security {
         let mut outcome = self.try_log_in(client, header, call).await;
         // The user or its secret may be newer than this node's rules.
         if let Err(Rejection::Invalid(reason)) = outcome
-            && may_be_new(client, header)
+            && newer_rules_could_accept(client, header)
         {
-            // The delay shows that the secret was wrong, so the attempt counts even without an answer.
+            // The failed login is recorded even if the call is cancelled during the wait. The delay alone tells the
+            // client that its secret was wrong.
             let unanswered = UnlessDisarmed::new(|| self.record_failed_login(client, name_in(header), call, reason));
             self.catch_up().await?;
             if !Arc::ptr_eq(&rules, &self.rules()) {
@@ -124,7 +126,8 @@ impl Security {
         outcome.map_err(|rejection| self.reject(client, name_in(header), call, &rejection))
     }
 
-    /// Records the failed login of a client that has claimed to be `user`, and returns its answer.
+    /// Returns the error for a rejected login. If the credentials were invalid, also records a failed login of `user`,
+    /// the name that the client has claimed.
     pub(super) fn reject(
         &self,
         client: &Connection,
@@ -201,7 +204,7 @@ impl Security {
         count(&self.counters.failed_logins);
         let principal = match client.peer.get() {
             Some(PeerIdentity::Certified(certificate)) => Some(Principal::of(certificate)),
-            // An unknown name is left out: it may be a secret in the wrong place.
+            // An unknown name is not recorded, because it may be a secret that was typed into the wrong field.
             _ => user.filter(|name| self.rules().user(name).is_some()).map(Principal::User),
         };
         let event = Event { principal: principal.as_ref(), key: client.key(), from: client.from, call, target: "" };
@@ -224,7 +227,8 @@ impl Connection {
     pub(crate) async fn check_health<T>(&self, check: impl Future<Output = T>) -> T {
         self.running_checks.fetch_add(1, Ordering::Relaxed);
         let _finished = UnlessDisarmed::new(|| {
-            // Unread requests of other calls must stay within the limit of bytes.
+            // The allowance of bytes is renewed only if no other check and no login is running. Otherwise health checks
+            // could be used to let the unread requests of other calls grow beyond the limit.
             if self.running_checks.fetch_sub(1, Ordering::Relaxed) == 1 && self.calls_without_login.try_lock().is_ok() {
                 count(&self.finished_checks);
             }
@@ -248,7 +252,7 @@ fn known_principal(client: &Connection, header: Option<&[u8]>) -> Option<Result<
 }
 
 /// Returns true if newer rules could accept a login that has failed.
-fn may_be_new(client: &Connection, header: Option<&[u8]>) -> bool {
+fn newer_rules_could_accept(client: &Connection, header: Option<&[u8]>) -> bool {
     match (client.peer.get(), header) {
         (Some(PeerIdentity::Anonymous), Some(header)) => parse_basic_header(header).is_some(),
         (Some(PeerIdentity::Certified(certificate)), None) => matches!(certificate.subject, Subject::User(_)),

@@ -8,7 +8,7 @@
 //!                     └─────────────────────────────────────────────────┘
 //! ```
 //!
-//! Knows no wire protocol. docs/security.md has the threat model.
+//! This module is independent of the wire protocols. docs/security.md has the threat model.
 //!
 //! # Invariants
 //! - A call is allowed only by rules that are at most `security.max_rules_age_ms` old. The age is the
@@ -64,7 +64,7 @@ pub(crate) struct Security {
     node: RaftNode,
     clock: Arc<dyn Clock>,
     pub(crate) connections: Arc<Connections>,
-    /// `None`: unlimited.
+    /// Maximum age of rules that may allow a call; `None` if unlimited.
     max_rules_age: Option<Duration>,
     /// The rules contain every change that was acknowledged before this moment.
     rules_as_of: Mutex<Option<Duration>>,
@@ -81,8 +81,8 @@ pub(crate) struct Security {
 /// The identity under which a connection acts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Principal {
-    /// A connection without TLS, while `security.allow_plaintext` is set. It may do what it could
-    /// before the cluster had users.
+    /// A connection without TLS, while `security.allow_plaintext` is set. It may do everything except manage users and
+    /// permissions, as before the cluster was secured.
     Plaintext,
     /// A node, which may make calls between nodes, and append to the audit log.
     Node(NodeId),
@@ -157,6 +157,7 @@ impl Security {
         (security, tasks)
     }
 
+    /// Copies the access rules from the local catalog at each [`RULES_INTERVAL`].
     async fn follow_rules(self: Arc<Self>) {
         loop {
             self.update_rules(None);
@@ -164,6 +165,7 @@ impl Security {
         }
     }
 
+    /// Reads the certificate files again at each [`RELOAD_INTERVAL`]. An error is logged only when it changes.
     async fn reload_certificates(self: Arc<Self>) {
         let mut reported = None;
         loop {
@@ -186,7 +188,8 @@ fn reconnect() -> v1::Error {
     v1::Error::unavailable("the login of this connection has ended: connect again")
 }
 
-/// Runs a function when it is dropped, such as with the future of a cancelled call.
+/// A guard that runs a function when it is dropped, unless it was disarmed first. It notices when the future that owns
+/// it is cancelled.
 struct UnlessDisarmed<F: FnOnce()>(Option<F>);
 
 impl<F: FnOnce()> UnlessDisarmed<F> {

@@ -7,9 +7,9 @@ use quipu_protocol::{ConsumerGroupId, LogName, LogPattern, ReaderGroupName, Topi
 
 /// The permission that a call needs.
 ///
-/// Rules of any age may allow [`Login`](Self::Login) and [`Metrics`](Self::Metrics). For the built-in
-/// administrator, they may also allow [`Operate`](Self::Operate) and monitoring. An outage can
-/// therefore be diagnosed.
+/// Most needs are granted only by access rules that are recent enough. So that an outage can be diagnosed, outdated
+/// rules may still grant [`Login`](Self::Login) and [`Metrics`](Self::Metrics). For the built-in administrator, they
+/// may also grant [`Operate`](Self::Operate) and the action `monitor`.
 #[derive(Clone, Debug)]
 pub(crate) enum Need {
     /// Any login.
@@ -49,6 +49,8 @@ pub(crate) enum Need {
 }
 
 impl Need {
+    /// Returns true if `permissions` cover this need. It does not check the caller's identity, which
+    /// [`Node`](Self::Node), [`Owner`](Self::Owner) and [`Oneself`](Self::Oneself) depend on: `Caller` does that first.
     pub(super) fn is_met_by<'a>(&self, mut permissions: impl Iterator<Item = &'a Permission> + Clone) -> bool {
         match self {
             Self::Login | Self::Node => true,
@@ -85,7 +87,7 @@ impl Need {
         }
     }
 
-    /// The logs or the user that it is about, for the audit log.
+    /// Returns the name of the log, user or other thing that this need is about, for the audit log. It may be empty.
     pub(super) fn target(&self) -> String {
         match self {
             Self::Log(_, log) => log.to_string(),
@@ -98,7 +100,8 @@ impl Need {
         }
     }
 
-    /// The answer to `user` without this permission. Depends on nothing but the request.
+    /// Returns the error for a `user` who lacks this permission. It is built from the request alone, so that it reveals
+    /// nothing about the logs that exist.
     pub(super) fn denial(&self, user: &str) -> v1::Error {
         let denied = |action: &str, pattern: &str, why: String| {
             let denied =

@@ -20,7 +20,7 @@ use crate::config::{ServerConfig, Settings};
 /// Reason why a node cannot use its certificates.
 #[derive(Debug, thiserror::Error)]
 pub enum SecurityError {
-    /// They are unreadable or invalid.
+    /// The certificates are unreadable or invalid.
     #[error("cannot use the certificates in {}: {source}", directory.display())]
     Certificates {
         /// Value of `security.certs_dir`.
@@ -39,7 +39,7 @@ pub enum SecurityError {
         /// Holder of the certificate.
         found: Option<Subject>,
     },
-    /// The node has none, and its data directory was served with certificates before.
+    /// The node has no certificates, but its data directory was served with certificates before.
     #[error(
         "the data directory was served with certificates, and the node has none now: pass --certs. To let anybody who \
          reaches the node read and change all logs, start it once with security.allow_downgrade"
@@ -47,8 +47,10 @@ pub enum SecurityError {
     Downgrade,
 }
 
-/// Makes `environment` use the node's TLS: its own, or else that of `security.certs_dir`. Returns
-/// `None` if there is neither.
+/// Sets up TLS for a node, and makes the outbound connections of `environment` obey the access rules.
+///
+/// The certificates are taken from `environment.tls`, or else from `security.certs_dir`. Returns `None` if neither is
+/// set.
 pub(crate) fn secure(
     config: &ServerConfig,
     settings: Settings,
@@ -102,7 +104,8 @@ impl NodeTls {
     }
 }
 
-/// Returns true unless the peer has refused a certificate, or this node has ended the handshake for a new route.
+/// Returns true if a failed handshake may mean that the peer has no TLS. That is not so if a certificate was refused,
+/// or if this node has aborted the handshake to use another route.
 fn may_lack_tls(error: &io::Error) -> bool {
     !matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::ConnectionAborted)
 }

@@ -1,8 +1,9 @@
 //! Quotas of bytes per second or day, for each user on this node.
 //!
-//! A user may be that period ahead of its rate. Beyond that, a request waits until the earlier ones are
-//! paid for. One that would wait more than a second is refused. Its own size never counts against
-//! it, so that every batch passes some time.
+//! A user may send one period's worth of bytes in a burst. Beyond that, a request waits until the user's earlier bytes
+//! fit the rate. A request that would wait for more than a second is refused.
+//!
+//! A request's own size delays only later requests. So even a batch that is larger than the quota passes eventually.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,7 +43,7 @@ impl Traffic {
         if self == Self::UrgentAudit { URGENT_AUDIT_RATE } else { quota }
     }
 
-    /// Period of its quota. Unused rate is kept for as long.
+    /// Returns the period to which the quota refers. Unused quota can be saved up for one period.
     const fn period_seconds(self) -> u64 {
         match self {
             Self::Append | Self::Read | Self::UrgentAudit => 1,
@@ -63,7 +64,7 @@ struct Bucket {
 }
 
 impl ByteQuotas {
-    /// Returns the wait before a request. Charges its `bytes` unless that exceeds `patience`.
+    /// Returns the time for which a request has to wait. Charges its `bytes`, unless that time exceeds `patience`.
     pub(super) fn reserve(
         &self,
         (user, traffic): (UserName, Traffic),
@@ -75,7 +76,8 @@ impl ByteQuotas {
         let mut buckets = self.0.lock();
         let seconds = traffic.period_seconds();
         let bucket = buckets.entry((user, traffic)).or_default();
-        // A debt at the former rate would delay a raised quota.
+        // The limiter is reset when the quota changes. Otherwise a wait that was computed at the old rate would keep
+        // delaying a user whose quota was raised.
         if bucket.rate != rate {
             *bucket = Bucket { rate, limiter: RateLimiter::default() };
         }

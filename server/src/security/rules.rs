@@ -33,7 +33,9 @@ impl Security {
     }
 
     /// Copies the rules from the local catalog, and closes the connections that they no longer allow.
-    /// That catalog is known to be complete as of `confirmed`.
+    ///
+    /// `confirmed` is a monotonic time at which the caller knows the local catalog to have been up to date, if there is
+    /// one.
     pub(crate) fn update_rules(&self, confirmed: Option<Duration>) {
         // The lock is held throughout, so that older rules never replace newer ones.
         let mut as_of = self.rules_as_of.lock();

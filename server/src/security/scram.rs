@@ -85,7 +85,8 @@ impl Security {
             Ok(signature) => Ok(format!("v={}", STANDARD.encode(signature))),
             Err(rejection) => {
                 let refusal = self.reject(client, exchange.user, call, &rejection);
-                // Clients give up after a wrong secret, so that a node without the newest rules must not claim one.
+                // Clients do not retry after "wrong secret". So a node that cannot confirm that its rules are the
+                // newest reports that it is unavailable instead.
                 self.catch_up().await?;
                 Err(refusal)
             }
@@ -127,8 +128,9 @@ impl ScramExchange {
         let binding = fields.next()?.strip_prefix("c=")?;
         let nonce = fields.next()?.strip_prefix("r=")?;
         // librdkafka before 2.6.1 sends its own nonce twice.
-        let is_this = nonce.strip_suffix(&self.nonce).is_some_and(|rest| rest.is_empty() || rest == self.client_nonce);
-        if !is_this || binding != self.binding {
+        let is_own_nonce =
+            nonce.strip_suffix(&self.nonce).is_some_and(|rest| rest.is_empty() || rest == self.client_nonce);
+        if !is_own_nonce || binding != self.binding {
             return None;
         }
         let signed = format!("{},{front}", self.transcript);
@@ -137,6 +139,7 @@ impl ScramExchange {
     }
 }
 
+/// A client's first message. `header` is its GS2 header, and `bare` is the rest, which contains the name and the nonce.
 struct FirstMessage<'a> {
     header: &'a str,
     bare: &'a str,

@@ -1,10 +1,13 @@
 //! The quota of stored bytes, for each user on this node.
 //!
-//! A user is charged for the whole size of each log that it may write to. A grant needs no consent. Logs
-//! that a [sponsor](User::sponsors_of) has opened to the user therefore count only for writes to such logs.
+//! A user is charged for the whole size of each log that it may write to.
 //!
-//! Logs are counted at most once a second, and only if everything on the node together exceeds the quota. In
-//! between, the user's accepted bytes are added.
+//! A permission can be granted without the user's consent, so another user could exhaust its quota by granting it a
+//! large log. To prevent that, logs that a [sponsor](User::sponsors_of) has opened to the user count only when the user
+//! writes to such logs.
+//!
+//! The sizes of a user's logs are added up about once a second, and only if all logs on the node together exceed the
+//! quota. Between two counts, the bytes that the user writes are added to the last count.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -35,7 +38,7 @@ struct Count {
     limit: u64,
 }
 
-/// Least precision of a new [`Count`].
+/// The precision that a new [`Count`] needs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Precision {
     /// The size of all logs on the node will do, if that is below the limit.
@@ -44,7 +47,7 @@ enum Precision {
 }
 
 impl StoredBytes {
-    /// Forgets all counts: quotas or permissions may have changed.
+    /// Drops all counts. It is called when quotas or permissions may have changed.
     pub(super) fn clear(&self) {
         self.0.lock().clear();
     }
@@ -86,12 +89,15 @@ impl Security {
         Ok(())
     }
 
-    /// Counts the bytes that `user` is charged for. A `limit` without an amount allows three quarters of the space that
-    /// these bytes and the spare ones make up.
+    /// Counts the bytes that `user` is charged for.
+    ///
+    /// If `limit` names no amount, the user may fill three quarters of the space available to it, which is its stored
+    /// bytes plus the disk's spare bytes.
     fn count_stored(&self, user: &User, sponsors: &BTreeSet<UserName>, limit: Limit, precision: Precision) -> Count {
         let (used, spare) = self.node.reports().used_and_spare_bytes();
         let valid_until = self.clock.monotonic() + Duration::from_millis(COUNT_MS);
-        // A full disk has its own refusal, which says more.
+        // Without spare space, the default limit does not apply. The append is then refused for the full disk, with a
+        // more helpful error.
         let share = |stored: u64| spare.filter(|spare| *spare > 0).map(|spare| stored.saturating_add(spare) / 4 * 3);
         let limit = |stored| limit.amount().or_else(|| share(stored)).unwrap_or(u64::MAX);
         if precision == Precision::UpperBound && used < limit(used) {

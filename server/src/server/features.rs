@@ -19,7 +19,7 @@ pub(super) struct BoundPorts {
     http: Option<Bound>,
     open_metrics: Option<Bound>,
     kafka: Option<Bound>,
-    /// Empty without that port.
+    /// The address that Kafka's clients are told to connect to; empty without a Kafka port.
     pub(super) kafka_advertised: String,
 }
 
@@ -111,7 +111,7 @@ impl BoundPorts {
 }
 
 impl Ports {
-    /// Waits until none of them listens any more.
+    /// Waits until all optional ports have stopped listening.
     pub(super) async fn closed(&self) {
         let accepting = std::mem::take(&mut *self.accepting.lock());
         for task in accepting {

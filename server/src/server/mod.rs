@@ -109,7 +109,7 @@ pub struct NodeEnvironment {
     pub log_filter: Option<LogFilter>,
     /// Maximum number of open file descriptors of the process, if there is one.
     pub max_descriptors: Option<u64>,
-    /// Version of the program, for the status, the metrics and the node's log. Without one, that of this crate.
+    /// Version of the program, for the status, the metrics and the node's log. Default: the version of this crate.
     pub version: Option<String>,
     /// The object store. Without one, the node opens the directory that its configuration names.
     pub store: Option<Store>,
@@ -314,7 +314,7 @@ impl Server {
         })
     }
 
-    /// Address on which it listens.
+    /// The address on which the node listens for gRPC.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -356,8 +356,8 @@ impl Server {
         self.shared.footprint()
     }
 
-    /// Reason for which no other node should be stopped now, in one or more lines. `None` if the
-    /// node is ready in the sense of `/readyz`.
+    /// Returns the reason why the node is not ready in the sense of `/readyz`, in one or more lines; `None` if it is
+    /// ready. While a node is not ready, no other node should be stopped.
     pub fn why_not_ready(&self) -> Option<String> {
         self.health.why_not_ready()
     }
@@ -400,16 +400,16 @@ impl Server {
         self.shared.shutdown.cancel();
         self.health.close().await;
         self.shared.active_requests.close();
-        let left = self.grace.saturating_sub(clock.monotonic().saturating_sub(began));
-        if clock.timeout(left, self.shared.active_requests.wait()).await.is_err() {
+        let time_left = self.grace.saturating_sub(clock.monotonic().saturating_sub(began));
+        if clock.timeout(time_left, self.shared.active_requests.wait()).await.is_err() {
             tracing::warn!(
                 grace_ms = self.grace.as_millis(),
                 "requests did not finish in time: closing their connections"
             );
         }
-        // Requests in flight needed the connections of the peers until here. These do not end by
-        // themselves, and the last answers to clients are still being sent. The timeout owns the
-        // listener and drops it.
+        // The connections of peers were kept until now, because requests in flight needed them. They never close by
+        // themselves, so this wait is short: it only lets the last answers reach the clients. The timeout then drops
+        // the serving task, and with it the listener.
         let _ = clock.timeout(LAST_ANSWERS, serving.join()).await;
         self.severed.cancel();
         self.ports.closed().await;
@@ -511,15 +511,18 @@ fn announce(
 /// Number of connections that may be open. Descriptors are reserved for connections to peers,
 /// journal files and RocksDB.
 fn connections_within(settings: &Settings, max_descriptors: Option<u64>) -> u64 {
-    let most = max_descriptors.map_or(u64::MAX, |most| (most / 2).max(most.saturating_sub(RESERVED_DESCRIPTORS)));
-    if settings.max_connections > most {
+    let affordable = match max_descriptors {
+        Some(descriptors) => (descriptors / 2).max(descriptors.saturating_sub(RESERVED_DESCRIPTORS)),
+        None => u64::MAX,
+    };
+    if settings.max_connections > affordable {
         tracing::warn!(
-            max_connections = most,
+            max_connections = affordable,
             max_descriptors,
             "the limit of open files allows fewer connections than server.max_connections: raise it (ulimit -Hn)"
         );
     }
-    settings.max_connections.min(most)
+    settings.max_connections.min(affordable)
 }
 
 /// Makes a new cluster of the data directory of one node.
@@ -537,7 +540,7 @@ pub fn recover(
     // Without TLS, the recovery would not notice peers that still run.
     security::secure(config, config.settings().clone(), &mut environment)?;
     let mut node_config = node_config(config);
-    // A store that cannot be opened shows in the survey of each log that needs it.
+    // A failure to open the store is ignored here. The recovery reports it for each log that needs the store.
     node_config.archive.store = store.or_else(|| config.store()?.open(no_cloud, &environment).ok());
     Ok(Box::pin(quipu_node::recover(node_config, environment, disk, move || kv(), mode)))
 }
@@ -549,7 +552,7 @@ mod tests {
     #[test]
     fn client_connections_leave_descriptors_for_peers_and_files() {
         let settings = Settings { max_connections: 4_096, ..Settings::default() };
-        let most = [None, Some(1 << 20), Some(4_096), Some(1_024)];
-        assert_eq!(most.map(|most| connections_within(&settings, most)), [4_096, 4_096, 3_072, 512]);
+        let descriptor_limits = [None, Some(1 << 20), Some(4_096), Some(1_024)];
+        assert_eq!(descriptor_limits.map(|limit| connections_within(&settings, limit)), [4_096, 4_096, 3_072, 512]);
     }
 }

@@ -15,7 +15,7 @@ use super::{parse, parse_optional};
 use crate::security::WithoutAudit;
 
 /// Number of users on a page. With all their permissions, they fit into a message of 4 MiB.
-const PAGE: usize = 16;
+const USERS_PER_PAGE: usize = 16;
 
 pub(super) async fn create_user(
     permit: &Permit,
@@ -83,6 +83,7 @@ pub(super) async fn revoke_join_token(
     change(permit, request_id, String::new(), Change::RevokeToken(id)).await
 }
 
+/// Returns the user that the request names, or else a page of all users.
 pub(super) async fn list_users(
     permit: &Permit,
     request: v1::ListUsersRequest,
@@ -92,12 +93,12 @@ pub(super) async fn list_users(
         let users = rules.user(&name).map(|user| describe(permit, &name, user)).into_iter().collect();
         return Ok(v1::ListUsersResponse { users, more: false });
     }
-    let mut later = rules.users_after(&request.after);
-    let users = later.by_ref().take(PAGE).map(|(name, user)| describe(permit, name, user)).collect();
-    Ok(v1::ListUsersResponse { users, more: later.next().is_some() })
+    let mut remaining = rules.users_after(&request.after);
+    let users = remaining.by_ref().take(USERS_PER_PAGE).map(|(name, user)| describe(permit, name, user)).collect();
+    Ok(v1::ListUsersResponse { users, more: remaining.next().is_some() })
 }
 
-/// Returns a permission of a user that allows an action on a log.
+/// Checks if a user may do an action on a log. The response names a permission that allows it, if there is one.
 pub(super) async fn check_permission(
     permit: &Permit,
     request: v1::CheckPermissionRequest,
@@ -194,6 +195,7 @@ async fn change(
     propose(permit, stored::ChangeAccess { request_id, user, change: Some(change), actor, actor_key_id }).await
 }
 
+/// Commits a change in the catalog, and then updates the rules that this node enforces.
 async fn propose(permit: &Permit, change: stored::ChangeAccess) -> Result<v1::AccessChanged, v1::Error> {
     let security = permit.caller().security()?;
     let changed = permit.node().change_access(change).await.map_err(v1::Error::outcome_unknown)?;
@@ -201,7 +203,7 @@ async fn propose(permit: &Permit, change: stored::ChangeAccess) -> Result<v1::Ac
     Ok(v1::AccessChanged { changed: changed? })
 }
 
-/// Returns rules with every change that was acknowledged before.
+/// Returns the access rules, including every change that was acknowledged before this call.
 async fn newest_rules(permit: &Permit) -> Result<Arc<AccessRules>, v1::Error> {
     let security = permit.caller().security()?;
     security.catch_up().await?;

@@ -8,9 +8,12 @@ use parking_lot::Mutex;
 use quipu_protocol::Timestamp;
 use quipu_protocol::v1::{ActivitySample, ServiceCounters};
 
+/// Length of one step.
 const STEP_MS: i64 = 10_000;
+/// Number of finished steps that are kept: one hour.
 const STEPS: usize = 360;
 
+/// The history of a node's appends and fsyncs, which `InspectNode` returns.
 #[derive(Default)]
 pub(crate) struct Activity {
     /// Histogram of the latencies of this step's appends, in microseconds. The highest set bit of a latency selects the
@@ -22,11 +25,13 @@ pub(crate) struct Activity {
 #[derive(Default)]
 struct History {
     samples: VecDeque<ActivitySample>,
-    /// The running step: its end, the counters at its start, and its `fsync_ms` so far.
+    /// The step in progress. `at` is the time at which it ends, and `fsync_ms` is the sum so far. The other counters
+    /// hold the node's totals at the start of the step, and become differences when it ends.
     open: Option<ActivitySample>,
 }
 
 impl Activity {
+    /// Adds the latency of an acknowledged append to the histogram.
     pub(crate) fn on_append(&self, took: Duration) {
         let micros = u32::try_from(took.as_micros()).unwrap_or(u32::MAX).max(4);
         let row = micros.ilog2();
@@ -36,7 +41,8 @@ impl Activity {
 
     /// Closes the running step if `now` is beyond it. It has to be called several times a second.
     ///
-    /// `syncing` is the time between two calls if a commit runs now, and else zero.
+    /// The time spent in fsync is sampled: `syncing` is the interval between two calls if the journal is committing at
+    /// this moment, and zero otherwise.
     pub(crate) fn observe(&self, now: Timestamp, counters: ServiceCounters, fsyncs: u64, syncing: Duration) {
         let at = (now.get() / STEP_MS + 1).saturating_mul(STEP_MS);
         let records = counters.appended_records;

@@ -19,7 +19,7 @@ use quipu_protocol::{LogName, v1};
 use super::parse;
 use crate::security::{Caller, Need, Traffic};
 
-/// Least size that an append is charged with, in bytes. It bounds the number of delayed ones.
+/// Minimum size that an append is charged, in bytes. It limits the number of tiny appends that can be delayed at once.
 const MIN_CHARGE_BYTES: usize = 64;
 
 /// An append that may be proposed, or the number of its request and its refusal.
@@ -39,7 +39,7 @@ pub(super) struct Admission<E> {
     failure: Option<E>,
     /// Appends with the time at which each is due. Bounded by two seconds of the quota, and one batch.
     delayed: VecDeque<(Duration, v1::AppendRequest)>,
-    /// Completes when the first of them is due.
+    /// Completes when the first delayed append is due.
     timer: Option<BoxFuture<'static, ()>>,
     /// The check of a permission that waits for newer rules.
     checking: Option<BoxFuture<'static, Admitted>>,
@@ -73,7 +73,9 @@ impl<E> Admission<E> {
         self.delayed.pop_front().map(|(_, request)| request)
     }
 
-    /// Checks the permission and the stored bytes of an append. Returns `None` if that takes time.
+    /// Checks the caller's permission for an append, and its quota of stored bytes.
+    ///
+    /// Returns `None` if the permission check has to wait for newer access rules. It then continues in `self.checking`.
     fn authorize(&mut self, request: v1::AppendRequest) -> Option<Admitted> {
         let number = request.request;
         let bytes = request.encoded_len() as u64;
@@ -98,7 +100,8 @@ impl<E> Admission<E> {
         None
     }
 
-    /// Charges a new append. Returns `None` if it has to wait.
+    /// Charges a new append to the caller's rate quota, and authorizes it. Returns `None` if the append was put in
+    /// `delayed` or `checking`.
     fn admit(&mut self, request: v1::AppendRequest) -> Option<Admitted> {
         // All fields count, since a delayed request occupies memory.
         let bytes = request.encoded_len().max(MIN_CHARGE_BYTES) as u64;

@@ -6,12 +6,14 @@
 //!                  └ refused: answered at once
 //! ```
 //!
-//! Appends to one log complete in the order in which they were proposed. Only the oldest one of
-//! each log is therefore awaited: an append needs no task and no wake-up of its own. A log that has to be looked
-//! up or woken delays only its own requests. While
-//! `append_stream_appends` or `append_stream_bytes` are in flight, no more requests are read from
-//! the stream. The flow control of the protocol then holds back the client. The appends of logs without a
-//! majority then stop counting, so that they cannot block the other logs. The queues of their logs bound them.
+//! Appends to one log complete in the order in which they were proposed. So the stream awaits only the oldest append of
+//! each log, and needs no task for each append. A log that has to be looked up or woken delays only its own requests.
+//!
+//! The *window* counts the appends in flight. Once it reaches `append_stream_appends` or `append_stream_bytes`, no more
+//! requests are read, and the protocol's flow control holds back the client.
+//!
+//! A log without a majority could fill the window and block all other logs. So when the window is full, the appends of
+//! such a log are marked as *stuck* and no longer counted. The log's own queue still limits their number.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
@@ -36,11 +38,13 @@ use super::permit::Permit;
 use super::windows::Window;
 use super::{cursors, log_id, parse, shutting_down};
 
-/// Number of idle logs that a stream caches. All are dropped when it is reached.
+/// Number of idle logs that a stream caches. At this number, all idle logs are dropped from the cache.
 const MAX_CACHED_LOGS: usize = 4_096;
 
-/// Time for which a stream may check batches before it pauses for other tasks. Small batches can expand very much.
+/// Time for which a stream may check batches before it pauses for other tasks. Even a small batch can take long to
+/// decompress.
 const TIME_SLICE: Duration = Duration::from_millis(50);
+/// Length of the pause after a [`TIME_SLICE`].
 const PAUSE: Duration = Duration::from_millis(1);
 
 /// Interval at which a stream at its limit looks for logs without a majority.
@@ -59,7 +63,8 @@ pub(super) async fn append_one(permit: &Permit, request: v1::AppendRequest) -> R
     Ok(response(request.request, id, Ok(appended)))
 }
 
-/// Returns the id of the log, and the place of the batch in it. An error of the lookup precedes that of `conditions`.
+/// Returns the id of the log, and the place of the batch in it. If both the lookup of the log and `conditions` have
+/// failed, the lookup's error is returned.
 async fn open_and_append(
     permit: &Permit,
     log_id: u64,
@@ -103,21 +108,25 @@ pub(super) fn response(request: u64, log: LogId, outcome: Result<Appended, v1::E
 pub struct Pipeline<E> {
     permit: Permit,
     requests: RequestState<E>,
+    /// The queue of each log that the stream has used recently, by the log's name.
     queues: BTreeMap<Arc<str>, LogQueue>,
     /// The lookup or the oldest append of each busy queue.
     events: FuturesUnordered<BoxFuture<'static, (Arc<str>, Event)>>,
-    /// Requests that were parked, and come before those of the stream.
+    /// Requests that have waited for the lookup of their log. They are routed again before any new request is read.
     resumed: VecDeque<v1::AppendRequest>,
     /// Answers that are ready to be sent.
     answers: VecDeque<v1::AppendResponse>,
-    /// Invariant: the sums of `resumed` and of the queues, without stuck appends. Each is below its limit, but a single
-    /// batch always fits.
+    /// Number and size of the requests in `resumed` and in `queues`, except for stuck appends. A new request is read
+    /// only while both are below their limits, so one batch of any size always fits.
     in_flight: Window,
+    /// Timer for the next search for stuck logs.
     stuck_check: Option<BoxFuture<'static, ()>>,
-    /// Time spent on checks of batches since the last pause, and that pause.
+    /// Time spent on checking batches since the stream last paused or waited for a request.
     worked: Duration,
+    /// The running pause, once `worked` has exceeded [`TIME_SLICE`].
     pause: Option<BoxFuture<'static, ()>>,
     shutdown: Pin<Box<WaitForCancellationFutureOwned>>,
+    /// Makes a shutdown wait for this stream.
     _busy: TaskTrackerToken,
 }
 
@@ -131,19 +140,22 @@ enum RequestState<E> {
 /// Appends to one log on this stream, oldest first.
 struct LogQueue {
     name: Arc<str>,
+    /// The result of the last successful lookup.
     log: Option<WeakLog>,
     /// True while a lookup or the oldest append is among the events.
     is_busy: bool,
-    /// Size of that append.
+    /// Size of the oldest append in flight; `None` if there is none.
     oldest_bytes: Option<usize>,
-    /// True if its appends have left the window. Further ones are refused until they are answered.
+    /// True if the log lacks a majority, and its appends no longer count in the window. New appends to the log are
+    /// refused until these are answered.
     is_stuck: bool,
-    /// The appends after that one.
+    /// The proposed appends that follow the oldest one.
     pending: VecDeque<InFlight>,
     /// Requests that wait for a lookup, which begins once no append is in flight.
     parked: VecDeque<v1::AppendRequest>,
 }
 
+/// The end of the one operation that a busy [`LogQueue`] waits for.
 enum Event {
     /// A lookup has ended. The number is the field `log_id` of the request that began it.
     LookedUp(u64, Result<Log, v1::Error>),
@@ -151,6 +163,7 @@ enum Event {
     Completed(InFlight, Result<Appended, v1::Error>),
 }
 
+/// An append that was proposed, and is not answered yet.
 struct InFlight {
     request: u64,
     bytes: usize,
@@ -171,7 +184,7 @@ impl LogQueue {
         }
     }
 
-    /// Returns the event of `append`, which is now the oldest one in flight.
+    /// Records that `append` is now the oldest one in flight. Returns a future that completes with its outcome.
     fn await_oldest(&mut self, mut append: InFlight) -> BoxFuture<'static, (Arc<str>, Event)> {
         self.oldest_bytes = Some(append.bytes);
         let log = Arc::clone(&self.name);
@@ -322,7 +335,7 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
         }
     }
 
-    /// Answers a request that was not proposed.
+    /// Answers a request that was not proposed. `bytes` is passed to the metrics, which count only the error.
     fn refuse(&mut self, request: u64, bytes: usize, refusal: v1::Error) {
         let outcome = Err(refusal);
         self.permit.shared().metrics.append(bytes, &outcome);
@@ -357,7 +370,8 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
         self.queues.get_mut(name).expect("a busy queue stays")
     }
 
-    /// Refuses the first parked requests whose field `log_id` is `id`. Later ones get a lookup of their own.
+    /// Refuses the parked requests at the front of the queue whose field `log_id` is `id`, after the lookup of that id
+    /// has failed. The first request with another id starts a new lookup.
     fn refuse_parked(&mut self, name: &str, id: u64, refusal: &v1::Error) {
         loop {
             let parked = &mut self.busy_queue(name).parked;
@@ -406,7 +420,8 @@ impl<E: From<v1::Error> + Unpin> Pipeline<E> {
     }
 }
 
-/// Returns the event of the lookup of the log `name`. `id` is the field `log_id` of the request that needs it.
+/// Returns a future that authorizes the caller for the log `name`, and opens it. `id` is the field `log_id` of the
+/// request that needs the log.
 fn look_up(stream: &Permit, name: Arc<str>, id: u64) -> BoxFuture<'static, (Arc<str>, Event)> {
     let permit = parse("log", &name).map(|log| stream.for_log(&[Action::Append], log));
     let shutdown = stream.shared().shutdown.clone();

@@ -11,10 +11,13 @@ use tokio::sync::Mutex;
 
 use super::Shared;
 
+/// Time after the journal's last write for which the node counts as busy.
 const BUSY_FOR: Duration = Duration::from_millis(200);
-/// Unused time that a late read may make up for. Timers are late by about a millisecond.
+/// Longest unused time that the rate limiter credits to the next read. Timers fire about a millisecond late, which
+/// would otherwise lower the rate.
 const MAX_CREDIT: Duration = Duration::from_millis(5);
-/// Size limit of the batches in one answer on a busy node, in bytes. Appends wait for its CPU time.
+/// Size limit of the batches in one answer on a busy node, in bytes. It is small, because appends wait while the CPU
+/// prepares an answer.
 pub(super) const BUSY_ANSWER_BYTES: u64 = 64 << 10;
 /// Size limit of the batches in one answer on an idle node, in bytes. Larger answers are no faster.
 const IDLE_ANSWER_BYTES: u64 = 448 << 10;

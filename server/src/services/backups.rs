@@ -64,7 +64,7 @@ pub(super) async fn import_cluster(
     Ok(v1::ImportClusterResponse {})
 }
 
-/// Exports the state of a log without its records, after checking that this node's replica has the newest one.
+/// Exports the state of a log without its records. First confirms that this node's replica is up to date.
 pub(super) async fn export_log(
     permit: &Permit,
     request: v1::ExportLogRequest,
@@ -91,8 +91,10 @@ fn decode_state(state: Bytes) -> Result<stored::LogState, v1::Error> {
     stored::LogState::decode(state).map_err(|error| v1::Error::invalid_argument("earlier_state", error))
 }
 
-/// Returns a cut through the transactions and the consumer groups, without the groups and logs that the caller may not
-/// see.
+/// Returns a cut: a consistent view of the decided transactions and of the consumer groups' offsets, for a backup.
+///
+/// Groups and logs that the caller may not see are left out. The response lists the visible logs in which a hidden
+/// group has offsets.
 pub(super) async fn cut_transactions(
     permit: &Permit,
     request: v1::CutTransactionsRequest,
@@ -142,6 +144,7 @@ pub(super) async fn open_local(permit: &Permit, id: u64) -> Result<LogReader, v1
     permit.node().local_log(name, id).await.map_err(|error| error_mapping::of_lookup_for_leader(name, error))
 }
 
+/// Stores records from a backup in a log that is being restored.
 pub(super) async fn import_records(
     permit: &Permit,
     request: v1::ImportRecordsRequest,
@@ -157,6 +160,7 @@ pub(super) async fn import_records(
     }
 }
 
+/// Sets the owner of a log that is being restored, and imports its state from a backup.
 pub(super) async fn import_log(
     permit: &Permit,
     request: v1::ImportLogRequest,
@@ -173,10 +177,12 @@ pub(super) async fn import_log(
     Ok(v1::ImportLogResponse {})
 }
 
-/// A log that a restore fills. The two numbers are the fields of [`stored::ImportLog`] with the same names.
+/// A log that is being restored from a backup.
 struct Restoring {
     log: Log,
+    /// Id of the restore that has created the log.
     restored_by: u64,
+    /// New writer epochs and ids start above this number, so that clients of the old cluster are fenced.
     numbered_after: u64,
 }
 

@@ -14,6 +14,7 @@ use super::read_buffers::Buffered;
 use super::resync::{self, SessionRead};
 use super::{background, unless_disk_hangs};
 
+/// Begins the upload of a checkpoint at an offset, and returns the upload's id.
 pub(super) async fn begin_upload(
     permit: &Permit,
     request: v1::BeginUploadRequest,
@@ -33,6 +34,7 @@ pub(super) async fn begin_upload(
     }
 }
 
+/// Adds chunks to an upload. A chunk without data only names its hash, and the response reports it if it is missing.
 pub(super) async fn put_chunks(
     permit: &Permit,
     request: v1::PutChunksRequest,
@@ -57,6 +59,7 @@ pub(super) async fn put_chunks(
     Ok(v1::PutChunksResponse { missing })
 }
 
+/// Turns a complete upload into a checkpoint.
 pub(super) async fn commit_checkpoint(
     permit: &Permit,
     request: v1::CommitCheckpointRequest,
@@ -80,6 +83,7 @@ pub(super) async fn abort_upload(
     Ok(v1::AbortUploadResponse { aborted })
 }
 
+/// Lists the checkpoints of a log: as its leader confirms them, or with `is_local` as this node's replica knows them.
 pub(super) async fn list_checkpoints(
     permit: &Permit,
     request: v1::ListCheckpointsRequest,
@@ -140,9 +144,10 @@ fn digest(field: &str, hash: &[u8]) -> Result<Digest, v1::Error> {
     hash.try_into().map_err(|error| v1::Error::invalid_argument(field, error))
 }
 
-/// Converts the error of a call to the upload or checkpoint `id`. `led` is set for calls to a leader.
-fn refused(led: Option<&Log>, id: CheckpointId, error: CheckpointError) -> v1::Error {
-    match (error, led) {
+/// Converts the error of a call about the upload or checkpoint `id`. `leader_log` is the log if the call needed its
+/// leader, so that the error can refer the client to another node.
+fn refused(leader_log: Option<&Log>, id: CheckpointId, error: CheckpointError) -> v1::Error {
+    match (error, leader_log) {
         (CheckpointError::Refused(refusal), _) => {
             let reason = match refusal {
                 CheckpointRefusal::Gone | CheckpointRefusal::OutOfRange(_) => Reason::Gone,

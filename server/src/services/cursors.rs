@@ -1,4 +1,5 @@
-//! Named positions in a log.
+//! The calls about cursors. A cursor is a named position that is stored in a log. It may have a hold, which keeps the
+//! records from that position on from being trimmed.
 
 use std::collections::BTreeSet;
 
@@ -68,13 +69,13 @@ pub(super) async fn list_cursors(
     let limit = if request.limit == 0 { MAX_CURSORS } else { MAX_CURSORS.min(request.limit as usize) };
     let log = Log::open(permit, request.log_id).await?;
     let read = log.replica()?.cursors(|cursors| {
-        let mut later = cursors.named(&request.prefix, &request.after);
-        let page = later
+        let mut remaining = cursors.named(&request.prefix, &request.after);
+        let page = remaining
             .by_ref()
             .take(limit)
             .map(|(name, cursor)| message(name, cursor, cursors.committed_at(cursor)))
             .collect();
-        (page, later.next().is_some())
+        (page, remaining.next().is_some())
     });
     let ((cursors, more), range) = read.await.map_err(|error| log.unanswered(error))?;
     Ok(v1::ListCursorsResponse {
@@ -108,22 +109,24 @@ pub(super) async fn release_hold(
     Ok(v1::ReleaseHoldResponse { released, log_id: log.id().get() })
 }
 
-/// Checks the further permission that a change of a state report needs. These cursors decide about the readiness and
-/// the checkpoints of users' replicas, so a user who may only read must not change them.
+/// Requires `append` or `checkpoint` if `cursor` is a state report.
+///
+/// A state report is a cursor in which an application's replica publishes its progress. It decides when replicas are
+/// ready and when they write checkpoints, so a user who may only read must not change it.
 async fn authorize_change(permit: &Permit, cursor: &CursorName) -> Result<(), v1::Error> {
     if cursor.as_str().starts_with(CursorName::STATE_REPORTS) {
-        let log = permit.log(0).name.clone();
+        let log = permit.log_name().clone();
         permit.for_log(&[Action::Append, Action::Checkpoint], log).await?;
     }
     Ok(())
 }
 
-/// Decodes the commits that an append carries, and checks them.
+/// Decodes and checks the cursor commits that an append carries in its field `cursors`.
 pub(super) fn carried(encoded: &Bytes) -> Result<Vec<stored::CarriedCommit>, v1::Error> {
     if encoded.is_empty() {
         return Ok(Vec::new());
     }
-    // Decoded, they may take many times as much memory.
+    // The size is checked before decoding, because decoded commits may take many times as much memory.
     let actual = encoded.len() as u64;
     if actual > MAX_CARRIED_BYTES {
         return Err(v1::Error::too_large("max_carried_bytes", MAX_CARRIED_BYTES, actual));
@@ -150,7 +153,7 @@ pub(super) fn carried(encoded: &Bytes) -> Result<Vec<stored::CarriedCommit>, v1:
 /// Checks the size of a commit, and converts it to a command of the log.
 fn command(commit: v1::CursorCommit) -> Result<stored::CommitCursor, v1::Error> {
     use stored::commit_cursor::Expected;
-    use v1::cursor_commit::Expected as Asked;
+    use v1::cursor_commit::Expected as Requested;
     let limit = MAX_CURSOR_METADATA_BYTES as u64;
     let actual = commit.metadata.len() as u64;
     if actual > limit {
@@ -162,8 +165,8 @@ fn command(commit: v1::CursorCommit) -> Result<stored::CommitCursor, v1::Error> 
         generation: commit.generation,
         metadata: commit.metadata,
         expected: commit.expected.map(|expected| match expected {
-            Asked::PositionIs(position) => Expected::PositionIs(position),
-            Asked::NoPosition(_) => Expected::NoPosition(stored::Blank {}),
+            Requested::PositionIs(position) => Expected::PositionIs(position),
+            Requested::NoPosition(_) => Expected::NoPosition(stored::Blank {}),
         }),
         request_id: 0,
         hold_ms: commit.hold_ms,

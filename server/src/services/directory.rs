@@ -30,14 +30,15 @@ pub(crate) struct CatalogRefreshes {
 /// A refresh that has ended.
 #[derive(Default)]
 struct Refresh {
-    /// Its number, from 1; 0 before the first one.
+    /// Sequence number of the refresh, counted from 1. It is 0 until the first refresh has ended.
     number: u64,
     error: Option<v1::Error>,
 }
 
 /// One request's view of the topics and the nodes. It checks the caller's permission for each topic.
 ///
-/// A topic is unknown only if a copy of the catalog that is newer than the request lacks it.
+/// This node's copy of the catalog may be behind. So a topic is reported as unknown only after the copy was refreshed
+/// during this request.
 pub(crate) struct Directory {
     pub(super) permit: Permit,
     /// Number of refreshes that began before the request.
@@ -52,6 +53,7 @@ impl Directory {
         Self { permit, refreshes, turn: Arc::default() }
     }
 
+    /// Creates the directory for the sender of a `quipu.v1` call.
     pub(super) async fn of(permit: &Permit) -> Result<Self, v1::Error> {
         permit.for_need(Need::Login).await.map(Self::new)
     }
@@ -76,7 +78,8 @@ impl Directory {
         Ok(())
     }
 
-    /// Calls `look`, and once more after a refresh if it finds nothing.
+    /// Calls `look`. If that finds nothing, refreshes the catalog and calls it again. `name` describes the missing
+    /// topic for the error.
     async fn find<T>(&self, look: impl Fn() -> Option<T>, name: impl FnOnce() -> String) -> Result<T, v1::Error> {
         if let Some(found) = look() {
             return Ok(found);
@@ -130,7 +133,8 @@ impl Directory {
         Ok(self.permit.node().topics().into_iter().filter(|topic| self.sees(topic)).collect())
     }
 
-    /// Checks that the access rules are new enough to filter an answer.
+    /// Checks that this node's access rules are recent enough to decide which items of a listing the caller may see. A
+    /// caller who may see nothing needs no check.
     pub(super) async fn confirm_rules(&self) -> Result<(), v1::Error> {
         let need = Need::AnyLog(&[Action::Monitor, Action::Group, Action::Transact]);
         if self.permit.caller().may(&need) {
@@ -164,7 +168,8 @@ impl Directory {
         Box::pin(self.permit.node().leaders().locate(groups)).await
     }
 
-    /// Returns the number and the size in bytes of each partition on this node that the caller may see.
+    /// Returns each topic that the caller may see, with `(partition number, bytes)` for its partitions on this node. A
+    /// partition whose size is not known has 0 bytes.
     pub(crate) async fn local_sizes(&self) -> Result<Vec<(TopicName, Vec<(u32, u64)>)>, v1::Error> {
         let node = self.permit.node();
         let sizes: BTreeMap<u64, u64> = node.reports().sizes().into_iter().map(|size| (size.log, size.bytes)).collect();

@@ -19,7 +19,7 @@ pub(super) fn of_lookup_for_leader(name: &LogName, error: LogLookupError) -> v1:
     match error {
         LogLookupError::Unknown { .. } => v1::Error::unknown_log(name.as_str()),
         LogLookupError::WakeUpsExhausted { limit } => v1::Error::overloaded(WAKE_UP_LIMIT, limit),
-        // No other node can answer.
+        // No other node has a replica to which the client could be referred.
         LogLookupError::Damaged { reason, replicas } | LogLookupError::Starting { reason, replicas }
             if replicas.is_empty() =>
         {
@@ -88,7 +88,8 @@ pub(super) fn of_command(node: &RaftNode, log: &LogName, error: CommandError) ->
             v1::Error::no_space(follower, free, bound, Vec::new())
         }
         CommandError::NoSpace { follower: None, free, bound } => {
-            // The caller may not be allowed to see these logs. `quipu status` shows those that it is.
+            // With access control, the largest logs are not named, because the caller may not be allowed to see them.
+            // `quipu status` shows the ones that the caller may see.
             let largest = if node.uses_tls() { Vec::new() } else { node.reports().largest_logs() };
             v1::Error::no_space(node.id(), free, bound, largest.into_iter().map(v1::DiskUsage::of).collect())
         }

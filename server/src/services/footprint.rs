@@ -1,4 +1,5 @@
-//! Use of the node's bounded resources: that of the services, in addition to that of the Raft node.
+//! The node's footprint: the current use and the limit of each bounded resource. This module adds the resources of the
+//! services to the Raft node's.
 
 use quipu_raft::Gauge;
 

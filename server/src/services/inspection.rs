@@ -1,4 +1,4 @@
-//! Facts for consoles and checks.
+//! The calls with which monitoring tools inspect logs and nodes, and with which backups report their results.
 
 use prost::Message as _;
 use quipu_node::MAX_INSPECTED;
@@ -10,6 +10,7 @@ use super::{check_length, error_mapping, parse_optional};
 use crate::config::SETTINGS;
 use crate::security::Need;
 
+/// Maximum size of a backup's report.
 const MAX_REPORT_BYTES: usize = 2_048;
 
 pub(super) async fn inspect_logs(
@@ -40,6 +41,7 @@ pub(super) async fn inspect_logs(
     Ok(page)
 }
 
+/// Returns the settings that differ from their defaults, the node's recent activity, and the reports of backups.
 pub(super) async fn inspect_node(
     permit: &Permit,
     _: v1::InspectNodeRequest,

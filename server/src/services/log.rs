@@ -58,8 +58,8 @@ impl WeakLog {
         self.replica.lacks_majority()
     }
 
-    /// Returns the log for a request that means the log `id`, or any of that name. `None` if it has
-    /// to be found again.
+    /// Returns the log if its replica still runs and, where the request names an `id`, has that id. After `None`, the
+    /// caller has to look the log up again.
     pub(super) fn upgrade(&self, shared: &SharedNode, id: Option<LogId>) -> Option<Log> {
         let replica = self.replica.upgrade().filter(|_| id.is_none_or(|id| id == self.id))?;
         Some(Log { name: self.name.clone(), replica, shared: Arc::clone(shared), user: self.user.clone() })
@@ -144,7 +144,8 @@ impl Log {
         }
 
         let producer = inspected.header.producer;
-        // Most batches continue a known producer, and their entries need not name the user.
+        // The log entry names the user only if the append may create something that has an owner: a producer, a
+        // transaction or a cursor. Most batches continue a known producer, and save those bytes.
         let may_add_producer =
             producer.is_some_and(|producer| producer.sequence.get() == 0 || conditions.newcomers != Newcomers::Strict);
         if may_add_producer || conditions.transaction.is_some() || !conditions.cursors.is_empty() {
@@ -157,7 +158,7 @@ impl Log {
         Ok(async move {
             let outcome = outcome.await;
             if let Err(error @ AppendError::TooManyProducers { .. }) = &outcome {
-                // Kafka's clients retry, and report only a timeout.
+                // Kafka's clients retry this error and finally report only a timeout. So the node logs the real reason.
                 let user = user.as_ref().map(UserName::as_str);
                 shared.warnings.lock().warn(|| tracing::warn!(log = %name, user, %error, "refusing a producer"));
             }
@@ -197,7 +198,7 @@ impl Log {
         }
     }
 
-    /// Settles the outcome of the append that begins with this sequence of a producer.
+    /// Determines for good whether an append was stored. `append` names its producer and its first sequence number.
     pub(super) async fn resolve(&self, append: batch::Producer) -> Result<Resolution, v1::Error> {
         let resolved = self.replica()?.resolve(append, self.user_name()).await;
         resolved.map_err(|error| error_mapping::of_append(&self.shared.node, &self.name, Some(append), error))
@@ -208,6 +209,8 @@ impl Log {
         self.user.as_ref().map(ToString::to_string).unwrap_or_default()
     }
 
+    /// Fails unless the log accepts transactions. A topic's partition does so, and a plain log only if its setting
+    /// `transactions` is on. A log with an exclusive writer never does.
     pub(super) fn check_accepts_transactions(&self) -> Result<(), v1::Error> {
         let settings = self.replica.settings();
         let name = &self.name;
@@ -223,6 +226,8 @@ impl Log {
         Err(v1::Error::not_accepted("transactions", reason))
     }
 
+    /// Returns the limits for this log's batches. Records are decoded only if a setting of the node or the log needs
+    /// that.
     fn limits(&self) -> BatchLimits {
         let settings = &self.shared.settings;
         let config = self.replica.settings();
@@ -258,8 +263,10 @@ impl Log {
         ran.map_err(|error| error_mapping::of_cursor(&self.shared.node, &self.name, cursor, error))
     }
 
-    /// Checks a commit against the settings of the log. Replaces its own id by 0: only such
-    /// positions are compared with its range.
+    /// Checks the hold time of a cursor commit against the log's limit.
+    ///
+    /// `commit.of` is the id of the log that the position refers to, and 0 means this log. This log's own id is
+    /// therefore replaced by 0, so that the position is checked against its range.
     pub(super) fn check_commit(&self, commit: stored::CommitCursor) -> Result<stored::CommitCursor, v1::Error> {
         if let Some(limit) = self.replica()?.settings().max_hold_ms
             && commit.hold_ms > limit
@@ -276,7 +283,7 @@ impl Log {
     }
 }
 
-/// Converts a limit in bytes, for machines that cannot address as many.
+/// Converts a limit in bytes to `usize`. A limit beyond the address space becomes `usize::MAX`.
 pub(super) fn in_memory(bytes: u64) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX)
 }
@@ -290,6 +297,7 @@ pub(super) async fn open_local(permit: &Permit, id: u64) -> Result<LogReader, v1
     Ok(replica)
 }
 
+/// Fails while `log` is being restored from a backup.
 fn check_is_restored(permit: &Permit, log: LogId) -> Result<(), v1::Error> {
     match permit.node().restore_of(log) {
         Some(_) => Err(v1::Error::unavailable(

@@ -11,14 +11,14 @@ use super::permit::{LogRef, Permit};
 use super::{error_mapping, page_size, parse_optional, unless_disk_hangs};
 use crate::security::check_audit_alteration;
 
-/// Least number of logs that are taken from the catalog at a time, if some may be hidden.
+/// Minimum number of logs that a listing takes from the catalog at a time when access control may hide some of them.
 const FILTERED_PAGE: usize = 2_000;
 
 pub(super) async fn create_log(
     permit: &Permit,
     request: v1::CreateLogRequest,
 ) -> Result<v1::CreateLogResponse, v1::Error> {
-    let name = permit.log(0).name;
+    let name = permit.log_name();
     if name.is_audit() {
         return Err(v1::Error::invalid_argument(
             "log",
@@ -106,7 +106,8 @@ pub(super) async fn trim(permit: &Permit, request: v1::TrimRequest) -> Result<v1
     };
     let replica = log.replica()?;
     let to = Offset::new(request.to);
-    // A trim stops at an open transaction.
+    // A trim stops at the first open transaction. That transaction may have ended already, so its marker is fetched
+    // first.
     if replica.log_range().stable_end < to {
         permit.node().transactions().fetch_markers(log.id()).await;
     }
@@ -130,12 +131,12 @@ pub(super) async fn trim(permit: &Permit, request: v1::TrimRequest) -> Result<v1
 
 /// Returns the owners of `holds` that were deleted; `None` if there are none, or that cannot be confirmed.
 ///
-/// Only a requested trim passes their holds. Retention waits for their expiry, so that the deletion of the wrong user
-/// deletes no record.
+/// An explicit trim ends the holds of deleted users. Retention does not: it waits until they expire, so that deleting
+/// the wrong user by mistake deletes no records.
 async fn deleted_owners(permit: &Permit, holds: &[Hold]) -> Option<Vec<String>> {
     // The catalog's leader is asked only if the local copy lacks an owner.
     unknown_owners(permit, holds)?;
-    // An old copy of the catalog also lacks a new user.
+    // The owner may instead be a new user that this node's copy of the catalog does not have yet.
     permit.node().refresh_catalog().await.ok()?;
     unknown_owners(permit, holds)
 }
@@ -188,7 +189,7 @@ pub(super) async fn allocate_producer(
     permit: &Permit,
     request: v1::AllocateProducerRequest,
 ) -> Result<v1::AllocateProducerResponse, v1::Error> {
-    // An id that nobody gets is harmless.
+    // The allocation may be abandoned if the disk hangs, because an id that no client receives is harmless.
     let allocated = async { permit.node().allocate_producer().await.map_err(error_mapping::of_allocate_producer) };
     let (id, allocated_at) = unless_disk_hangs(permit.shared(), allocated).await?;
     // The local copy of the catalog is at least as new as the allocation.

@@ -46,7 +46,7 @@ impl Default for Errors {
 }
 
 impl Metrics {
-    /// Counts an answered append of this size.
+    /// Counts an answered append. `bytes` is the size of its batch, which is counted only if the append has succeeded.
     pub(crate) fn append(&self, bytes: usize, outcome: &Result<Appended, v1::Error>) {
         match outcome {
             Ok(appended) => {
@@ -93,8 +93,8 @@ impl Metrics {
 }
 
 impl Count {
-    pub(super) fn add(&self, more: u64) {
-        self.0.fetch_add(more, Ordering::Relaxed);
+    pub(super) fn add(&self, amount: u64) {
+        self.0.fetch_add(amount, Ordering::Relaxed);
     }
 
     /// Present value.

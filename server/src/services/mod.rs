@@ -86,11 +86,11 @@ pub(crate) use transactions::{ANY_CONNECTION, TransactionHandle};
 /// Maximum of `max_batch_bytes` for every log.
 pub(crate) const MAX_BATCH_BYTES: usize = 64 << 20;
 
-/// All calls of a node's clients. Clones are the same.
+/// All calls of a node's clients. Clones share the same node.
 #[derive(Clone)]
 pub struct Services(pub(crate) SharedNode);
 
-/// A client on a connection that another protocol than gRPC has accepted. It counts as connected until this
+/// A client's connection through a protocol other than gRPC. The connection counts against the limits until this value
 /// is dropped.
 pub struct Login {
     /// `None` on a node without TLS.
@@ -99,7 +99,7 @@ pub struct Login {
 }
 
 impl Services {
-    /// Adds a connection whose handshake has shown `peer`.
+    /// Registers a connection from the address `from`. `peer` is the identity from its TLS handshake.
     pub fn connect(&self, from: SocketAddr, peer: PeerIdentity) -> Login {
         let secured = self.0.security.clone().map(|security| {
             let registration = security.connect(from, peer);
@@ -146,7 +146,8 @@ pub(crate) struct Shared {
     /// Separate slots for Kafka's consumers, which may keep a slot while they pause.
     pub(crate) fetch_ahead: read_ahead::ReadAheadSlots,
     pub(crate) read_buffers: Arc<read_buffers::ReadBuffers>,
-    /// Held while a batch that expands very much is checked on a thread of its own.
+    /// Held while a large compressed batch is decompressed on a separate thread, so that a node does only one at a
+    /// time.
     pub(crate) expanding: tokio::sync::Mutex<()>,
     /// Limits the warnings about refused appends.
     pub(crate) warnings: parking_lot::Mutex<Warnings>,
@@ -167,7 +168,7 @@ fn shutting_down() -> v1::Error {
     v1::Error::unavailable("the node is shutting down")
 }
 
-/// Runs `work`, which changes nothing, unless it waits while the node's disk hangs.
+/// Runs `work`, and cancels it with an error if the node's disk hangs. `work` must therefore be safe to abandon.
 async fn unless_disk_hangs<T>(
     shared: &Shared,
     work: impl Future<Output = Result<T, v1::Error>>,
@@ -203,12 +204,12 @@ fn parse_optional<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<O
     parse(field, text).map(Some)
 }
 
-/// Id in a request's field `log_id`; 0 means any log.
+/// Converts a request's field `log_id`. 0 becomes `None`, which accepts any log with the requested name.
 fn log_id(id: u64) -> Option<LogId> {
     (id != 0).then(|| LogId::new(id))
 }
 
-/// Checks the field `limit` of a listing, and returns the size of its page.
+/// Checks the field `limit` of a listing, and returns the size of its page. A limit of 0 selects the default.
 fn page_size(limit: u32) -> Result<usize, v1::Error> {
     const MAX_PAGE: u32 = 10_000;
     match limit {
@@ -223,8 +224,8 @@ fn check_length(field: &str, bytes: usize, bounds: RangeInclusive<usize>) -> Res
     if bounds.contains(&bytes) {
         return Ok(());
     }
-    let (least, most) = bounds.into_inner();
-    let expected = if least == most { most.to_string() } else { format!("{least} to {most}") };
+    let (min, max) = bounds.into_inner();
+    let expected = if min == max { max.to_string() } else { format!("{min} to {max}") };
     Err(v1::Error::invalid_argument(field, format!("it has {bytes} bytes: expected {expected}")))
 }
 

@@ -4,6 +4,7 @@ use quipu_protocol::v1;
 
 use super::permit::Permit;
 
+/// Replaces the filter of the node's diagnostic log. An empty filter changes nothing, and returns the current one.
 pub(super) async fn change_log_filter(
     permit: &Permit,
     request: v1::ChangeLogFilterRequest,

@@ -3,8 +3,8 @@
 //! The table generates the methods of [`Services`]. Each obtains a [`Permit`], and passes it to a function
 //! that is private to this directory. So no protocol can reach a log without its row.
 //!
-//! A row sees only the request, so that a denial cannot depend on the logs that exist. Rows with a
-//! comment have a second check in their function.
+//! A row's rule is computed from the request alone, so a denial cannot reveal which logs exist. A comment above a row
+//! describes a second check, which the called function makes.
 
 use prost::Message as _;
 use quipu_protocol::access::Action::{self, Alter, Append, Checkpoint, Create, Delete, Monitor, Read};
@@ -79,7 +79,8 @@ impl Services {
     }
 }
 
-/// Readers keep positions in the logs that they read, and pipelines in those that they write.
+/// The actions that each allow the use of cursors. Readers keep cursors in the logs that they read, and pipelines keep
+/// them in the logs that they append to.
 const CURSORS: &[Action] = &[Read, Append];
 
 permissions! {
@@ -334,11 +335,12 @@ permissions! {
         |_| Rule::default().changes();
 }
 
+/// Requires one of `actions` on the log that the request's field `log` names.
 fn log(actions: &'static [Action], name: &str) -> Result<Rule, v1::Error> {
     Ok(Need::Log(actions, parse("log", name)?).into())
 }
 
-/// Returns the rule of [`log`] for a request whose field is `name`.
+/// Requires one of `actions` on the log that the request's field `name` names.
 fn named(actions: &'static [Action], name: &str) -> Result<Rule, v1::Error> {
     Ok(Need::Log(actions, parse("name", name)?).into())
 }
@@ -351,7 +353,8 @@ fn transaction(id: &str) -> Result<Rule, v1::Error> {
     Ok(Need::Transaction(parse("transactional_id", id)?).into())
 }
 
-/// Describes a change of a topic. Shortens only properties that are refused later.
+/// Describes a change of a topic for its audit record. The properties are truncated in number and length, but only
+/// where they are invalid and will be refused anyway.
 fn topic_change(
     name: &str,
     partitions: u32,
@@ -376,11 +379,13 @@ fn topic_change(
     parts.join(", ")
 }
 
+/// Requires one of `actions` on at least one log.
 fn any_log(actions: &'static [Action]) -> Rule {
     Need::AnyLog(actions).into()
 }
 
-/// A name stands for a topic or for a log, and an empty `pattern` for the whole cluster.
+/// Requires `read` on everything that a backup's `pattern` selects. A plain name selects a topic or a log. An empty
+/// pattern selects the whole cluster, which requires an administrator.
 fn read_all(pattern: &str) -> Result<Rule, v1::Error> {
     if pattern.is_empty() {
         return Ok(administer());
@@ -388,13 +393,14 @@ fn read_all(pattern: &str) -> Result<Rule, v1::Error> {
     topic(Read, pattern).or_else(|_| Ok(Need::Logs(Read, parse("pattern", pattern)?).into()))
 }
 
+/// Requires `administer` on all logs.
 fn administer() -> Rule {
     Need::Administer(vec![LogPattern::all()]).into()
 }
 
 /// An administrator of some logs may grant and revoke permissions on them.
 fn administer_patterns(request: &v1::ChangePermissionsRequest) -> Result<Rule, v1::Error> {
-    // The audit record has room for so many.
+    // The number of permissions is limited here already, so that the audit record can list them all.
     if request.permissions.len() > MAX_PERMISSIONS {
         return Err(v1::Error::too_large("max_permissions", MAX_PERMISSIONS as u64, request.permissions.len() as u64));
     }
@@ -410,15 +416,17 @@ fn administer_patterns(request: &v1::ChangePermissionsRequest) -> Result<Rule, v
     Ok(rule.audited(format!("{}: {}", request.user, described.join(", "))))
 }
 
-/// Returns true if the request changes nothing but limits of the records that a log keeps.
+/// Returns true if `change` touches only the limits of retention and holds, and removes none of them. An operator may
+/// need such a change to free a full disk.
 fn frees_space(change: Option<LogAlteration>) -> bool {
     let change = change.unwrap_or_default();
     let LogAlteration { retention_bytes, retention_ms, max_hold_bytes, .. } = change;
-    ![retention_bytes, retention_ms, max_hold_bytes].contains(&Some(None))
-        && change == LogAlteration { retention_bytes, retention_ms, max_hold_bytes, ..LogAlteration::default() }
+    let removes_a_limit = [retention_bytes, retention_ms, max_hold_bytes].contains(&Some(None));
+    let only_limits = LogAlteration { retention_bytes, retention_ms, max_hold_bytes, ..LogAlteration::default() };
+    change == only_limits && !removes_a_limit
 }
 
-/// Names a user, and those of its quotas that are set.
+/// Describes a user and its configured quotas for an audit record.
 fn with_quotas(user: &str, quotas: Option<Quotas>) -> String {
     let described = |quota: &Quota| match quotas?.get(*quota)? {
         Quotas::UNLIMITED => Some(format!("{} unlimited", quota.name())),

@@ -22,13 +22,14 @@ pub struct Sender {
     pub(crate) caller: Caller,
     /// Queue for the wake-ups that its connection needs.
     pub(crate) lane: Option<WakeLane>,
-    /// Span of the client, the parent of those of its appends.
+    /// The client's tracing span. It becomes the parent of the spans of the client's appends.
     pub(crate) span: Option<TraceContext>,
 }
 
-/// A row of the [table](super::permissions), for one request.
+/// The checks that one request has to pass, as its row in the [table](super::permissions) describes them.
 #[derive(Default)]
 pub(super) struct Rule {
+    /// The permission that the caller needs; `None` if the call is open to anyone.
     need: Option<Need>,
     /// Target of the audit record, for an administrative call.
     audited: Option<(String, WithoutAudit)>,
@@ -41,14 +42,14 @@ pub(super) struct Rule {
 /// The quotas that may delay or refuse a call. Every answer is charged to the rate of reads.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Cost {
-    /// None: its answer is small, and it stores nothing in a log.
+    /// No quota delays the call, because its answer is small and it stores nothing in a log.
     #[default]
     Small,
-    /// Its request goes into a log: the rate of appends.
+    /// The request is written to a log, so it is charged to the rate of appends.
     Request,
-    /// Its request has records or chunks: also the stored bytes.
+    /// The request carries records or chunks. It is charged to the rate of appends and to the quota of stored bytes.
     Data,
-    /// Its answer may be large: the rate of reads.
+    /// The answer may be large, so the call waits until the caller is within its rate of reads.
     Answer,
 }
 
@@ -64,11 +65,13 @@ impl Rule {
         Self { audited: Some((target, WithoutAudit::Refused)), ..self }
     }
 
-    /// Marks an audited change that may end an emergency, and so waits for no record.
+    /// Marks an audited change that an operator may need in an emergency. It is executed even if the audit log cannot
+    /// record it.
     pub(super) fn urgent(self, target: String) -> Self {
         self.audited(target).urgent_if(true)
     }
 
+    /// Makes an audited change [urgent](Self::urgent) if `is_urgent` is true.
     pub(super) fn urgent_if(mut self, is_urgent: bool) -> Self {
         if let Some((_, without)) = self.audited.as_mut().filter(|_| is_urgent) {
             *without = WithoutAudit::Allowed;
@@ -80,7 +83,8 @@ impl Rule {
         Self { cost, ..self }
     }
 
-    /// Marks a call that changes nothing and may wait for long. Its answer is checked again.
+    /// Marks a call that changes nothing and may wait for long. The permission is checked again before the answer is
+    /// sent, because it may have been revoked meanwhile.
     pub(super) fn waits(self) -> Self {
         Self { waits: true, ..self }
     }
@@ -90,7 +94,8 @@ impl Rule {
         Self { changes: true, ..self }
     }
 
-    /// Marks a call that a client may send to thousands of logs at once. Its wake-ups wait in the sender's lane.
+    /// Marks a call that a client may send to thousands of logs at once. If those logs sleep, their wake-ups wait in
+    /// the sender's own queue (its lane), so that they do not delay other clients.
     pub(super) fn in_lane(self) -> Self {
         Self { is_in_lane: true, ..self }
     }
@@ -111,14 +116,15 @@ pub(super) struct Permit {
 #[derive(Clone, Copy)]
 pub(super) struct LogRef<'a> {
     pub(super) name: &'a LogName,
-    /// Id, if no other log of that name is meant.
+    /// The id that the log must have; `None` if any log with this name will do.
     pub(super) id: Option<LogId>,
-    /// Queue in which the request waits if the log sleeps; `None` for that of all other requests.
+    /// Queue in which the request waits if the log sleeps; `None` selects the queue that all other requests share.
     pub(super) lane: Option<&'a WakeLane>,
 }
 
 impl Permit {
-    /// Checks a request of so many `bytes`.
+    /// Checks a request against its `rule`: the permission, the quotas and the audit log. `bytes` is the encoded size
+    /// of the request.
     pub(super) async fn obtain(
         shared: &SharedNode,
         sender: Sender,
@@ -130,7 +136,7 @@ impl Permit {
         let audit = if sender.caller.is_unchecked() {
             None
         } else {
-            // Boxed, because it is large.
+            // The future is boxed, because it is large.
             Box::pin(check(&sender.caller, need.as_ref(), audited, cost, bytes as u64)).await?
         };
         let sender = Sender { lane: sender.lane.filter(|_| is_in_lane), ..sender };
@@ -148,7 +154,8 @@ impl Permit {
         async move { permit.caller().authorize(&Need::Log(actions, log)).await.map(|()| permit) }
     }
 
-    /// Obtains a permit to end the lease of `log`. Its holder needs no permission.
+    /// Obtains a permit to end the lease of `log`. That needs `append`, unless the caller is the user who holds the
+    /// lease.
     pub(super) async fn for_lease(&self, log: LogName, id: u64) -> Result<Self, v1::Error> {
         let need = Need::Log(&[Action::Append], log.clone());
         if !self.caller().is_authorized(&need)
@@ -169,6 +176,7 @@ impl Permit {
         Ok(self.derive(need))
     }
 
+    /// Creates a permit for `need` without checking it. The caller has to do the check.
     fn derive(&self, need: Need) -> Self {
         let shared = Arc::clone(&self.shared);
         let sender = self.sender.clone();
@@ -191,16 +199,22 @@ impl Permit {
         self.sender.span
     }
 
+    /// Returns the name of the log that this permit is for. Panics like [`log`](Self::log).
+    pub(super) fn log_name(&self) -> &LogName {
+        self.log(0).name
+    }
+
     /// The log that this permit is for. `id` is the request's field `log_id`.
     ///
     /// # Panics
-    /// If its row names no log.
+    /// Panics if the permit was not obtained for a single log.
     pub(super) fn log(&self, id: u64) -> LogRef<'_> {
         let Some(Need::Log(_, name)) = &self.need else { panic!("the permit is for no log, but for {:?}", self.need) };
         LogRef { name, id: log_id(id), lane: self.sender.lane.as_ref() }
     }
 
-    /// Records the size of the answer, or the refusal.
+    /// Ends the call: charges the answer's size to the read quota, and completes the audit record. For a call that
+    /// [waits](Rule::waits()), fails if the caller has lost the permission meanwhile.
     pub(super) async fn finish(self, answer: Result<usize, &v1::Error>) -> Result<(), v1::Error> {
         let caller = &self.sender.caller;
         caller.charge(Traffic::Read, answer.unwrap_or(0) as u64);

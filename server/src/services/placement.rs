@@ -13,7 +13,7 @@ pub(super) async fn describe_placement(
     request: v1::DescribePlacementRequest,
 ) -> Result<v1::DescribePlacementResponse, v1::Error> {
     let log = parse_optional::<LogName>("log", &request.log)?;
-    let mut answer = permit.node().placement().describe(log.as_ref()).await.map_err(converted)?;
+    let mut answer = permit.node().placement().describe(log.as_ref()).await.map_err(of_placement_error)?;
     answer.moves.retain(|moving| permit.caller().sees_group(&moving.name));
     if let Some(blocked) = &mut answer.blocked {
         blocked.first.retain(|group| permit.caller().sees_group(&group.name));
@@ -31,9 +31,10 @@ pub(super) async fn change_node(
     answer(permit.node().placement().change_node(NodeId::new(request.node), phase, successor).await)
 }
 
+/// Returns the Raft groups that would lack a majority if the request's nodes stopped.
 pub(super) async fn may_stop(permit: &Permit, request: v1::MayStopRequest) -> Result<v1::MayStopResponse, v1::Error> {
     let nodes = request.nodes.into_iter().map(NodeId::new).collect();
-    let mut groups = permit.node().placement().may_stop(&nodes).await.map_err(converted)?;
+    let mut groups = permit.node().placement().may_stop(&nodes).await.map_err(of_placement_error)?;
     groups.first.retain(|group| permit.caller().sees_group(&group.name));
     Ok(v1::MayStopResponse { without_majority: Some(groups) })
 }
@@ -52,6 +53,7 @@ pub(super) async fn cancel_move(
     answer(permit.node().placement().cancel_move(&name, request.revision).await)
 }
 
+/// Transfers the leadership of a log to a node, and records that node as its preferred leader.
 pub(super) async fn lead_log(permit: &Permit, request: v1::LeadLogRequest) -> Result<v1::PlacementChanged, v1::Error> {
     let log = Log::open(permit, request.log_id).await?;
     // The barrier refers the caller to the leader, if that is another node.
@@ -59,7 +61,7 @@ pub(super) async fn lead_log(permit: &Permit, request: v1::LeadLogRequest) -> Re
     let node = NodeId::new(request.node);
     match permit.node().leadership().transfer_to(log.id(), node).await {
         Ok(changed) => {
-            permit.node().placement().prefer_leader(log.id(), node).await.map_err(converted)?;
+            permit.node().placement().prefer_leader(log.id(), node).await.map_err(of_placement_error)?;
             Ok(v1::PlacementChanged { changed })
         }
         Err(TransferError::NotLeader) => Err(log.unanswered(BarrierError::NotLeader { leader: None })),
@@ -76,7 +78,7 @@ pub(super) async fn change_policy(
 }
 
 pub(super) async fn plan_rebalance(permit: &Permit, _: v1::RebalanceRequest) -> Result<v1::RebalancePlan, v1::Error> {
-    permit.node().placement().plan_rebalance().await.map_err(converted)
+    permit.node().placement().plan_rebalance().await.map_err(of_placement_error)
 }
 
 pub(super) async fn rebalance(permit: &Permit, _: v1::RebalanceRequest) -> Result<v1::PlacementChanged, v1::Error> {
@@ -84,10 +86,10 @@ pub(super) async fn rebalance(permit: &Permit, _: v1::RebalanceRequest) -> Resul
 }
 
 fn answer(changed: Result<bool, PlacementError>) -> Result<v1::PlacementChanged, v1::Error> {
-    changed.map(|changed| v1::PlacementChanged { changed }).map_err(converted)
+    changed.map(|changed| v1::PlacementChanged { changed }).map_err(of_placement_error)
 }
 
-fn converted(error: PlacementError) -> v1::Error {
+fn of_placement_error(error: PlacementError) -> v1::Error {
     match error {
         PlacementError::Refused(error) => error,
         PlacementError::Catalog(error) => error_mapping::of_catalog(error),

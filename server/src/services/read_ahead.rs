@@ -1,8 +1,8 @@
 //! Reads a log in large portions ahead of its answers, for background reads and for Kafka's consumers.
 //!
-//! The journal reads whole frames, which may be much larger than an answer. While one portion is sent,
-//! the disk reads the next one. So a reader needs memory for two portions, and the
-//! number of such readers is limited. Further ones read each answer by itself.
+//! The journal reads whole frames, which may be much larger than an answer. While one portion is sent, the disk reads
+//! the next one. So a reader needs memory for two portions, and the number of such readers is limited. A reader that
+//! gets no slot reads each answer directly from the log.
 
 use std::sync::Arc;
 
@@ -43,13 +43,14 @@ impl ReadAheadSlots {
 
 /// The batches after the last answer of one reader.
 pub(super) struct ReadAhead {
+    /// Selects the smaller [`BUSY_PORTION_BYTES`].
     pub(super) is_node_busy: bool,
     slots: ReadAheadSlots,
     /// Held while `rest` or `next` is set.
     slot: Option<OwnedSemaphorePermit>,
     /// The rest of the present portion.
     rest: Option<ReadResult>,
-    /// The read of the next one, which yields `None` if it fails.
+    /// The running read of the next portion. It yields `None` if it fails.
     next: Option<MaybeDone<BoxFuture<'static, Option<ReadResult>>>>,
 }
 
@@ -58,7 +59,8 @@ impl ReadAhead {
         Self { is_node_busy: false, slots, slot: None, rest: None, next: None }
     }
 
-    /// Returns what [`LogReader::read`] would, from the present portion. `from` is the `next` of the last result.
+    /// Reads like [`LogReader::read`], but from the buffered portion. `from` must be the `next` offset of the previous
+    /// result.
     pub(super) async fn read(
         &mut self,
         log: &mut LogReader,
@@ -83,7 +85,8 @@ impl ReadAhead {
         Ok(answer)
     }
 
-    /// Takes back the last result, so that the next read repeats it.
+    /// Takes back the last result, so that the next read returns the same batches. A reader without a slot drops them,
+    /// and reads them from the log again.
     pub(super) fn put_back(&mut self, mut read: ReadResult) {
         if let Some(rest) = self.rest.take() {
             read.batches.extend(rest.batches);
@@ -95,14 +98,15 @@ impl ReadAhead {
     /// Returns the portion that begins at `from`, and starts the read of the one after it.
     async fn next_portion(&mut self, log: &mut LogReader, from: Offset) -> Result<ReadResult, ReadError> {
         let bytes = if self.is_node_busy { BUSY_PORTION_BYTES } else { PORTION_BYTES };
-        let early = match self.next.take() {
+        let read_ahead = match self.next.take() {
             Some(MaybeDone::Future(read)) => read.await,
             Some(MaybeDone::Done(portion)) => portion,
             Some(MaybeDone::Gone) | None => None,
         };
-        let portion = match early {
+        let portion = match read_ahead {
             Some(portion) => portion,
-            // The handle follows a replica that has fallen asleep or woken up, and reports other errors.
+            // Nothing was read ahead, or that read has failed. Reading through `log` succeeds if the replica has merely
+            // fallen asleep or woken up, and reports any other error.
             None => log.read(from, bytes).await?,
         };
         if portion.next < portion.range.end_for(log.isolation) {

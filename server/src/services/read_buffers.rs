@@ -7,11 +7,12 @@
 //!                                                stalled
 //! ```
 //!
-//! While more than half of the memory is used, answers are small, and stalled readers may keep a quarter.
-//! Beyond that, the connections of those that have stalled longest are closed: HTTP/2 frees an answer in no
-//! other way. The SDK continues on a new connection.
+//! Memory is *short* while more than half of it is used. Answers are then kept small, and stalled readers together may
+//! hold at most a quarter of the memory. If they hold more, the connections of the readers that have stalled longest
+//! are closed, because HTTP/2 offers no other way to free an unsent answer. The SDK continues on a new connection.
 //!
-//! Invariant: An answer to a reader has its memory from before its read until the connection has sent it.
+//! Invariant: The memory of an answer is reserved before its records are read, and stays reserved until the connection
+//! has sent it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -38,8 +39,10 @@ pub(crate) struct ReadBuffers {
     limit: usize,
     /// One permit for each free byte.
     free: Arc<Semaphore>,
+    /// The source of the keys in `readers`.
     last_reader: AtomicU64,
     readers: Mutex<BTreeMap<u64, Weak<SendQueue>>>,
+    /// Wakes [`run`](Self::run) when memory becomes short.
     on_shortage: Notify,
 }
 
@@ -50,7 +53,9 @@ pub(crate) struct Buffer(OwnedSemaphorePermit);
 pub(crate) struct SendQueue {
     buffers: Arc<ReadBuffers>,
     number: u64,
+    /// Closes the reader's connection.
     connection: AbortHandle,
+    /// Total size of the unsent answers.
     bytes: AtomicU64,
     /// Monotonic time at which the connection last accepted data, in ms.
     progress_ms: AtomicU64,
@@ -95,15 +100,15 @@ impl ReadBuffers {
         Buffer(Arc::clone(&self.free).acquire_many_owned(permits).await.expect("the semaphore is never closed"))
     }
 
-    /// Changes the size of `buffer` to `bytes`; `None` if it would have to wait for that.
+    /// Shrinks or grows a buffer to `bytes`. If not enough memory is free, releases the buffer and returns `None`.
     pub(crate) fn resize(&self, Buffer(mut held): Buffer, bytes: u64) -> Option<Buffer> {
         let permits = self.permits_for(bytes);
         if let Some(kept) = held.split(permits as usize) {
             return Some(Buffer(kept));
         }
         self.on_shortage.notify_one();
-        let more = permits - u32::try_from(held.num_permits()).ok()?;
-        held.merge(Arc::clone(&self.free).try_acquire_many_owned(more).ok()?);
+        let missing = permits - u32::try_from(held.num_permits()).ok()?;
+        held.merge(Arc::clone(&self.free).try_acquire_many_owned(missing).ok()?);
         Some(Buffer(held))
     }
 
@@ -180,15 +185,19 @@ impl SendQueue {
         Bytes::from_owner(unsent)
     }
 
-    /// Counts an answer of so many `bytes` that the caller keeps, until the result is dropped.
+    /// Counts `bytes` as unsent until the result is dropped. Unlike with [`add`](Self::add), the caller keeps the
+    /// answer's data.
     pub(crate) fn track(self: &Arc<Self>, bytes: u64, buffer: Buffer) -> Unsent {
         self.on_progress();
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
         Unsent { data: Vec::new(), bytes, queue: Arc::clone(self), _buffer: buffer }
     }
 
-    /// Takes the part of `answer` that the connection gets next. It asks for more only after it has made
-    /// space, so that small parts distinguish a slow reader from a stalled one.
+    /// Removes and returns the part of `answer` to pass to the connection next.
+    ///
+    /// The connection asks for a part only after it has sent earlier data, so each call counts as progress. While
+    /// memory is short, the parts are small, so that even a slow reader shows progress and is not taken for a stalled
+    /// one.
     pub(crate) fn next_part(&self, answer: &mut Bytes) -> Bytes {
         self.on_progress();
         if self.buffers.is_short() && answer.len() > SMALL_ANSWER_BYTES {

@@ -15,7 +15,8 @@ use super::permit::Permit;
 use super::{check_length, check_session_timeout, error_mapping, page_size, parse, parse_optional, shutting_down};
 use crate::security::Need;
 
-/// Least number of reader groups that are taken from a coordinator at a time, if some may be hidden.
+/// Minimum number of reader groups that a listing takes from a coordinator at a time when access control may hide some
+/// of them.
 const FILTERED_PAGE: usize = 2_000;
 
 /// Stands for a client that is no member. Members are numbered from 1.
@@ -42,16 +43,19 @@ pub(super) async fn join_group(
     let coordinator = permit.node().coordinator_for(&joining.group).await;
     let group = ReaderGroupHandle::at(permit, joining.group.clone(), coordinator)?;
     if !permit.caller().is_unchecked() {
-        // Joining an empty reader group replaces its pattern, which would lock its former readers out.
+        // Joining an empty reader group replaces its pattern, which could lock its former readers out. So the caller
+        // also needs the permission for the current pattern.
         match group.replica.pattern(&group.name).await {
-            Ok(present) => permit.caller().authorize(&Need::Group(Action::Read, present, group.name.clone())).await?,
+            Ok(current_pattern) => {
+                permit.caller().authorize(&Need::Group(Action::Read, current_pattern, group.name.clone())).await?;
+            }
             Err(CoordinatorError::Refused(Refused::UnknownGroup)) => {}
             Err(error) => return Err(group.refused(NO_MEMBER, error)),
         }
     }
     let joined = group.replica.join(joining).await;
     if let Err(CoordinatorError::Refused(Refused::OtherPattern { pattern })) = &joined {
-        // The refusal reveals the pattern.
+        // The refusal names the group's pattern, so only a caller who may see the group gets it.
         permit.caller().authorize(&monitoring(&group.name, pattern)).await?;
     }
     let joined = joined.map_err(|error| match error {
@@ -201,7 +205,8 @@ impl<'a> ReaderGroupHandle<'a> {
         Ok(Self { permit, name, replica })
     }
 
-    /// Checks that the caller may read the logs of the reader group, and returns that need.
+    /// Checks that the caller may read the logs of the reader group, and returns the checked permission, so that it can
+    /// be checked again after a wait.
     async fn authorize_member(&self, member: MemberId) -> Result<Need, v1::Error> {
         if self.permit.caller().is_unchecked() {
             return Ok(Need::Login);
@@ -229,7 +234,8 @@ impl<'a> ReaderGroupHandle<'a> {
     }
 }
 
-/// The permission to see a reader group with this pattern.
+/// Returns the permission to see a reader group with this pattern. A pattern that cannot be parsed requires the
+/// permission on all logs.
 fn monitoring(group: &ReaderGroupName, pattern: &str) -> Need {
     Need::Group(Action::Monitor, pattern.parse().unwrap_or_else(|_| LogPattern::all()), group.clone())
 }
@@ -246,7 +252,7 @@ pub(super) fn of_lookup(error: CoordinatorLookupError) -> Option<v1::Error> {
     }
 }
 
-/// Converts errors of a coordinator that the request has not caused.
+/// Converts the error of a coordinator. If this node does not lead it, the error refers the client to another node.
 pub(super) fn of_coordinator(node: &RaftNode, replica: &CoordinatorReplica, error: CoordinatorError) -> v1::Error {
     let elsewhere = |leader: Option<(ReplicaId, NodeId)>| {
         let leader = leader.and_then(|(_, leader)| node.peer(leader));

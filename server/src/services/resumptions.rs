@@ -1,7 +1,8 @@
 //! The unknown producers that this node has asked to send their oldest batch again.
 //!
-//! Such a producer may continue at any sequence, but only with a retry: clients repeat their batches in order. Some
-//! clients retry on a new connection, so that the connection cannot tell.
+//! A producer that a log has dropped from its table may continue at any sequence number, but only with its oldest
+//! outstanding batch. To be sure of that, the node refuses the first attempt: clients repeat their batches in order.
+//! The refusals are remembered for the whole node, because some clients retry on a new connection.
 //!
 //! The retry also shows whether the client sets new timestamps for each attempt, as KafkaJS does. The search for a
 //! forgotten batch has to know that.
@@ -32,7 +33,7 @@ type Stream = (ProducerId, ProducerEpoch, LogId);
 #[derive(Default)]
 pub(crate) struct Resumptions(Mutex<Refusals>);
 
-/// A client's treatment of the timestamps of a batch that it repeats.
+/// Shows whether a client keeps the timestamps of a batch when it repeats the batch, or sets new ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stamping {
     Kept,
@@ -61,7 +62,7 @@ impl Resumptions {
     /// Returns true if the batch of `producer` is a retry after a refusal. Otherwise the caller has to refuse it.
     pub(super) fn is_retry(&self, log: LogId, producer: Producer, user: &str) -> bool {
         let mut refusals = self.0.lock();
-        let refused = refusals.of(log, producer, user);
+        let refused = refusals.entry(log, producer, user);
         if refused.sequence.is_some_and(|sequence| !sequence.precedes(producer.sequence)) {
             return true;
         }
@@ -69,8 +70,8 @@ impl Resumptions {
         false
     }
 
-    /// Notes a batch with its newest `timestamp`. Returns `None` until `producer` has repeated one: the caller has to
-    /// refuse the batch then.
+    /// Records the newest `timestamp` of a batch, and returns how the client stamps its retries. That is `None` until
+    /// the producer has repeated a recorded batch, and the caller then has to refuse the batch.
     pub(super) fn stamping(
         &self,
         log: LogId,
@@ -79,7 +80,7 @@ impl Resumptions {
         user: &str,
     ) -> Option<Stamping> {
         let mut refusals = self.0.lock();
-        let refused = refusals.of(log, producer, user);
+        let refused = refusals.entry(log, producer, user);
         if refused.stamping.is_some() {
             return refused.stamping;
         }
@@ -97,7 +98,7 @@ impl Resumptions {
 
 impl Refusals {
     /// Returns the entry for the stream of `producer`, and adds it if it is new.
-    fn of(&mut self, log: LogId, producer: Producer, user: &str) -> &mut Refused {
+    fn entry(&mut self, log: LogId, producer: Producer, user: &str) -> &mut Refused {
         let stream = (producer.id, producer.epoch, log);
         if !self.streams.contains_key(&stream) {
             if self.streams.len() >= MAX_REFUSALS {
@@ -118,8 +119,10 @@ impl Refusals {
     }
 }
 
-/// Returns the earliest timestamp that a client can have set for the producer `id`, if it has set `latest` at about
-/// `now`.
+/// Returns a lower bound for the timestamps of all batches of the producer `id`.
+///
+/// No batch is older than the allocation of the id. That time is converted to the client's clock, which read `latest`
+/// when this node's clock read about `now`.
 pub(super) fn first_timestamp_of(id: ProducerId, latest: Timestamp, now: Timestamp) -> Timestamp {
     let client_is_behind_ms = now.get().saturating_sub(latest.get()).max(0);
     Timestamp::new(allocated_at(id).get().saturating_sub(client_is_behind_ms).saturating_sub(CLOCK_MARGIN_MS))

@@ -1,4 +1,7 @@
-//! The resync sessions that read from this node, for operators. Kept in memory; no read depends on them.
+//! The list of resync sessions that read from this node, for operators.
+//!
+//! A resync session is a client that catches up with a log: it may read a checkpoint, then the records after it, and
+//! then follow the log. The list is kept only in memory, and no read depends on it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,6 +29,7 @@ type Key = (Option<UserName>, u64);
 #[derive(Default)]
 pub(crate) struct ResyncSessions(Mutex<BTreeMap<Key, Listed>>);
 
+/// The last known state of one session.
 struct Listed {
     report: v1::SessionReport,
     log: LogName,
@@ -43,6 +47,7 @@ pub(super) struct SessionRead {
 }
 
 impl ResyncSessions {
+    /// Returns the active sessions, and removes those that have been idle for [`LISTED_FOR`].
     pub(crate) fn list(&self, now: Duration) -> Vec<v1::Session> {
         let mut sessions = self.0.lock();
         sessions.retain(|_, listed| listed.idle(now) < LISTED_FOR);
@@ -74,13 +79,14 @@ impl SessionRead {
         let mut sessions = shared.resync_sessions.0.lock();
         if !sessions.contains_key(&id) {
             sessions.retain(|_, listed| listed.idle(now) < LISTED_FOR);
-            let of_user = sessions.keys().filter(|(owner, _)| owner.is_some() && owner.as_ref() == user).count();
-            if sessions.len() >= MAX_SESSIONS || of_user >= MAX_SESSIONS_OF_USER {
+            let sessions_of_user =
+                sessions.keys().filter(|(owner, _)| owner.is_some() && owner.as_ref() == user).count();
+            if sessions.len() >= MAX_SESSIONS || sessions_of_user >= MAX_SESSIONS_OF_USER {
                 return None;
             }
         }
         let open_reads = sessions.get(&id).map_or(0, |listed| listed.open_reads) + 1;
-        let log = permit.log(0).name.clone();
+        let log = permit.log_name().clone();
         sessions.insert(
             id.clone(),
             Listed { report, log, phase, behind: OffsetRange::default(), open_reads, last_read: now },
@@ -88,7 +94,8 @@ impl SessionRead {
         Some(Self { shared: Arc::clone(shared), id })
     }
 
-    /// Records an answer with so many `bytes`, after which the session is `behind` by these records.
+    /// Adds an answer of `bytes` bytes to the session's progress. `behind` is the range of records that are still
+    /// unread.
     pub(super) fn on_answer(&self, bytes: u64, behind: OffsetRange) {
         if let Some(session) = self.shared.resync_sessions.0.lock().get_mut(&self.id) {
             session.report.done_bytes = session.report.done_bytes.saturating_add(bytes).min(session.report.total_bytes);
@@ -135,6 +142,7 @@ pub(super) async fn count_bytes(
     let log = Log::open(permit, request.log_id).await?;
     let replica = log.replica()?;
     let range = replica.linearizable_range().await.map_err(|error| log.unanswered(error))?;
+    // If the range is not readable, the error names the offset that lies outside the log.
     let outside = if to > range.end() { to } else { from };
     let bytes = replica.bytes_of(OffsetRange::new(from, to));
     let bytes = bytes.map_err(|error| error_mapping::of_read(permit.node().id(), outside, error))?;

@@ -1,10 +1,15 @@
-//! Refuses a transactional batch that has the sequences of another one.
+//! Refuses a transactional batch that reuses the sequence numbers of a different batch.
 //!
 //! After an abort, librdkafka uses the sequences of all batches without an answer again, although these may be stored,
 //! or still on their way. The new batch must not be confirmed as a retry: its transaction would commit without it.
 //!
-//! A log notices that by itself if the earlier batch has the same length, and its transaction has ended. Here are the
-//! two other cases. The refusal is the one after which clients abort, and continue under a new epoch.
+//! The log detects the reuse by itself if the earlier batch has the same number of records and its transaction has
+//! ended. This module handles the two other cases:
+//!
+//! - The log expects a later sequence number, because the batches differ in length.
+//! - The log reports a duplicate, but the stored batch in the open transaction has other records.
+//!
+//! Both are refused as an unknown producer. That error makes clients abort, and continue under a new epoch.
 
 use std::sync::Arc;
 
@@ -40,17 +45,18 @@ impl Sent {
     }
 
     /// Returns true if the open transaction has other records at the offsets of `earlier`. A batch that is delayed past
-    /// its abort joins the next transaction: version 1 of the protocol cannot tell them apart.
+    /// its abort joins the next transaction: transaction protocol 1 cannot tell the two transactions apart.
     async fn differs_from(&self, earlier: &Appended) -> Result<bool, v1::Error> {
         let offset = earlier.range.start();
         if offset < self.replica.log_range().stable_end {
             return Ok(false);
         }
-        let unread = || v1::Error::outcome_unknown("the batch cannot be compared with the one that it repeats");
-        let read = Box::pin(self.replica.read_as(Isolation::Uncommitted, offset, 1)).await.map_err(|_| unread())?;
-        let stored = read.batches.into_iter().next().ok_or_else(unread)?.into_bytes();
+        let cannot_compare = || v1::Error::outcome_unknown("the batch cannot be compared with the one that it repeats");
+        let read =
+            Box::pin(self.replica.read_as(Isolation::Uncommitted, offset, 1)).await.map_err(|_| cannot_compare())?;
+        let stored = read.batches.into_iter().next().ok_or_else(cannot_compare)?.into_bytes();
         // Most retries end here, and so wait for no other user's decompression.
-        if have_same_checksum(&self.batch, &stored).map_err(|_| unread())? {
+        if have_same_checksum(&self.batch, &stored).map_err(|_| cannot_compare())? {
             return Ok(false);
         }
 
@@ -60,7 +66,7 @@ impl Sent {
         let compared =
             self.shared.environment.tasks.compute("inspect", move || have_same_records(&sent, &stored, limit));
         let compared = compared.await.ok_or_else(super::shutting_down)?;
-        let is_same = compared.map_err(|_| unread())?;
+        let is_same = compared.map_err(|_| cannot_compare())?;
         Ok(!is_same)
     }
 }

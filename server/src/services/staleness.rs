@@ -1,7 +1,8 @@
-//! Conditions for the staleness of a replica's answers.
+//! The conditions with which a reader limits how outdated a replica's answers may be.
 //!
-//! There are two, each with its own error: an offset that the replica must have applied, for which
-//! a read waits, and a maximum age of local answers.
+//! There are two conditions, each with its own error. `at_least` is an offset up to which the replica must have applied
+//! the log, and the read waits for that. `max_age_ms` limits the time by which a local replica may be behind its
+//! leader.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ pub(crate) enum Consistency {
 }
 
 impl Consistency {
-    /// Consistency in a request. Default: linearizable.
+    /// Converts a request's field `consistency`. Default: linearizable.
     pub(super) fn of(number: i32) -> Result<Self, v1::Error> {
         match v1::Consistency::try_from(number) {
             Ok(v1::Consistency::Unspecified | v1::Consistency::Linearizable) => Ok(Self::Linearizable),
@@ -79,7 +80,8 @@ impl ReadConditions {
             return outcome;
         }
 
-        // Records behind an open transaction end no wait, although they are applied.
+        // The wait ends only for readable records. Records after an open transaction are applied but not readable, so
+        // the condition may hold although the wait has timed out.
         let end = replica.view().range().end();
         if end > last { Ok(()) } else { Err(v1::Error::not_yet_applied(shared.node_id, self.at_least, end)) }
     }
@@ -104,7 +106,7 @@ impl ReadConditions {
     }
 }
 
-/// Staleness of an answer that is sent now. `before` is that of the replica before the read.
+/// Returns the staleness of an answer that is sent now. `before` is the replica's staleness from before the read.
 pub(super) fn of(shared: &Shared, before: quipu_raft::Staleness) -> v1::Staleness {
     let now = shared.environment.clock.monotonic();
     let age = before.as_of.map(|as_of| now.saturating_sub(as_of));

@@ -28,7 +28,7 @@ pub(super) async fn refill_tier(
     permit: &Permit,
     request: v1::RefillTierRequest,
 ) -> Result<v1::RefillTierResponse, v1::Error> {
-    // This call redirects the caller unless this node leads.
+    // The result is not needed: the call fails, and refers the client to another node, if this replica may be outdated.
     open_newest(permit, request.log_id).await?;
     let log = Log::open(permit, request.log_id).await?;
     let is_refilled = Box::pin(permit.node().tiers().refill(log.replica()?, request.start, request.batches)).await;
@@ -66,7 +66,8 @@ async fn open_newest(permit: &Permit, id: u64) -> Result<LogReader, v1::Error> {
     Ok(log)
 }
 
-/// Converts an error of the archives. It invites a retry only if no operator has to act first.
+/// Converts an error of the archives. Problems that an operator has to solve become invalid arguments, which clients do
+/// not retry. All others are retriable.
 fn refusal(error: ArchiveError) -> v1::Error {
     match error {
         ArchiveError::Refused(reason) => v1::Error::invalid_argument("tier", reason),

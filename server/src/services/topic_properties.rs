@@ -1,7 +1,7 @@
-//! Settings of Kafka's topics that a log's configuration does not have, in one table.
+//! Topic properties: Kafka's topic settings that have no counterpart in a log's configuration.
 //!
-//! None has an effect. They are stored and reported, because Kafka's tools set them.
-//! A value that would promise other records than Quipu returns is refused.
+//! No property has an effect. They are stored and reported only because Kafka's tools set them. A value is refused if
+//! it would promise clients different records, such as `message.timestamp.type=LogAppendTime`.
 
 use quipu_protocol::v1;
 
@@ -11,7 +11,7 @@ const MAX_VALUE_BYTES: usize = 64;
 /// The values that a property may have.
 #[derive(Clone, Copy)]
 pub(crate) enum Values {
-    /// A whole number from this one on.
+    /// Any integer that is at least this one.
     From(i64),
     OneOf(&'static [&'static str]),
 }
@@ -21,14 +21,14 @@ use Values::{From, OneOf};
 impl Values {
     fn contains(self, value: &str) -> bool {
         match self {
-            From(least) => value.parse().is_ok_and(|number: i64| number >= least),
+            From(min) => value.parse().is_ok_and(|number: i64| number >= min),
             OneOf(words) => words.contains(&value),
         }
     }
 
     fn description(self) -> String {
         match self {
-            From(least) => format!("a number from {least}"),
+            From(min) => format!("a number from {min}"),
             OneOf(words) => words.join(" or "),
         }
     }
@@ -57,7 +57,7 @@ pub(crate) const PROPERTIES: &[(&str, &str, Values)] = &[
     ("unclean.leader.election.enable", "false", SWITCH),
 ];
 
-/// Checks names and values.
+/// Checks that each property is known, occurs once, and has a supported value. A property without a value is a reset.
 pub(super) fn check(properties: &[v1::TopicProperty]) -> Result<(), v1::Error> {
     let invalid = |reason: String| Err(v1::Error::invalid_argument("properties", reason));
     for (position, v1::TopicProperty { name, value }) in properties.iter().enumerate() {

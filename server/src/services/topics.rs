@@ -27,7 +27,7 @@ pub(super) async fn alter_topic(
     request: v1::AlterTopicRequest,
 ) -> Result<v1::TopicChanged, v1::Error> {
     topic_properties::check(&request.properties)?;
-    let directory = newest(permit).await?;
+    let directory = refreshed_directory(permit).await?;
     let topic = directory.topic(Action::Alter, &request.name).await?;
     if request.partitions > topic.count() {
         directory.topic(Action::Create, &request.name).await?;
@@ -45,17 +45,18 @@ pub(super) async fn delete_topic(
     permit: &Permit,
     request: v1::DeleteTopicRequest,
 ) -> Result<v1::TopicChanged, v1::Error> {
-    let directory = newest(permit).await?;
-    let asked_id = log_id(request.id);
-    // If the topic with the asked id is gone, an earlier attempt has deleted it.
+    let directory = refreshed_directory(permit).await?;
+    let requested_id = log_id(request.id);
+    // A request with an id is idempotent: if no topic has that name and id any more, the call succeeds without a
+    // change.
     let topic = match directory.topic(Action::Delete, &request.name).await {
         Ok(topic) => topic,
-        Err(v1::Error { kind: Some(v1::error::Kind::UnknownLog(_)), .. }) if asked_id.is_some() => {
+        Err(v1::Error { kind: Some(v1::error::Kind::UnknownLog(_)), .. }) if requested_id.is_some() => {
             return Ok(v1::TopicChanged::default());
         }
         Err(error) => return Err(error),
     };
-    if asked_id.is_some_and(|id| id != topic.id()) {
+    if requested_id.is_some_and(|id| id != topic.id()) {
         return Ok(v1::TopicChanged::default());
     }
     change(permit, Some(topic.id()), Change::Delete(request.name)).await
@@ -71,11 +72,11 @@ pub(super) async fn list_topics(
     request: v1::ListTopicsRequest,
 ) -> Result<v1::ListTopicsResponse, v1::Error> {
     let limit = page_size(request.limit)?;
-    let directory = newest(permit).await?;
+    let directory = refreshed_directory(permit).await?;
     let visible = directory.topics().await?;
-    let mut later = visible.into_iter().filter(|topic| topic.name.as_str() > request.after.as_str());
-    let topics = later.by_ref().take(limit).map(|topic| topic.summary()).collect();
-    Ok(v1::ListTopicsResponse { topics, more: later.next().is_some() })
+    let mut remaining = visible.into_iter().filter(|topic| topic.name.as_str() > request.after.as_str());
+    let topics = remaining.by_ref().take(limit).map(|topic| topic.summary()).collect();
+    Ok(v1::ListTopicsResponse { topics, more: remaining.next().is_some() })
 }
 
 pub(super) async fn describe_topic(
@@ -83,7 +84,8 @@ pub(super) async fn describe_topic(
     request: v1::DescribeTopicRequest,
 ) -> Result<v1::DescribeTopicResponse, v1::Error> {
     let directory = Directory::of(permit).await?;
-    // Without the catalog's leader, a known topic is described as it was.
+    // The error is ignored, so that a known topic can still be described from this node's copy while the catalog has no
+    // leader.
     let _ = directory.refresh().await;
     let topic = directory.topic(Action::Monitor, &request.name).await?;
     let logs = topic.partitions.iter().copied().collect();
@@ -106,12 +108,13 @@ pub(super) async fn describe_topic(
 }
 
 /// Returns a directory that has every change of the catalog from before the request.
-async fn newest(permit: &Permit) -> Result<Directory, v1::Error> {
+async fn refreshed_directory(permit: &Permit) -> Result<Directory, v1::Error> {
     let directory = Directory::of(permit).await?;
     directory.refresh().await?;
     Ok(directory)
 }
 
+/// Proposes `change` to the catalog in the caller's name. `id` is the id that an existing topic must have.
 async fn change(permit: &Permit, id: Option<LogId>, change: Change) -> Result<v1::TopicChanged, v1::Error> {
     Box::pin(permit.node().change_topic(permit.caller().user(), id, change)).await.map_err(error_mapping::of_create_log)
 }

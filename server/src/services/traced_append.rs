@@ -16,13 +16,14 @@ const MILLION: u64 = 1_000_000;
 /// An append that is traced.
 pub(super) struct TracedAppend {
     context: TraceContext,
-    /// Span of the client; 0 without one.
+    /// Id of the client's span; 0 if the client has sent none.
     parent: u64,
     start: Duration,
 }
 
 impl TracedAppend {
-    /// Decides whether to trace an append: as its client has decided, otherwise by chance.
+    /// Starts the trace of an append; `None` if the append is not traced. A client's span decides that if there is one.
+    /// Otherwise appends are sampled at the rate `telemetry.sample_per_million`.
     pub(super) fn start(shared: &Shared, client_span: Option<TraceContext>) -> Option<Self> {
         let environment = &shared.environment;
         environment.spans.as_ref()?;

@@ -18,7 +18,8 @@ pub(crate) struct Windows {
     bytes: AtomicU64,
 }
 
-/// Part of one stream, which is subtracted when dropped.
+/// The appends in flight on one stream. They also count in the node's [`Windows`], until they are removed or this is
+/// dropped.
 pub(crate) struct Window {
     all: Arc<Windows>,
     pub(crate) appends: usize,
@@ -29,12 +30,12 @@ impl Windows {
     /// Returns the sums, and the limits for this number of streams.
     pub(crate) fn footprint(&self, settings: &Settings) -> [Gauge; 2] {
         let streams = self.streams.load(Ordering::Relaxed);
-        // A stream accepts another append while it is below its limit.
+        // A stream accepts another append as long as it is below its limit, so it can exceed the limit by one batch.
         let bytes = settings.append_stream_bytes.saturating_add(MAX_BATCH_BYTES as u64);
-        let gauge = |name, value: &AtomicU64, each: u64| Gauge {
+        let gauge = |name, value: &AtomicU64, per_stream: u64| Gauge {
             name,
             value: value.load(Ordering::Relaxed),
-            bound: streams.saturating_mul(each),
+            bound: streams.saturating_mul(per_stream),
         };
         [
             gauge("append-stream-appends", &self.appends, settings.append_stream_appends),

@@ -1,4 +1,5 @@
-//! Writer sessions, at the coordinators that store them.
+//! The calls about writer sessions. A writer keeps its session alive with heartbeats, and its leases on logs last as
+//! long as the session. A coordinator stores the session.
 
 use quipu_protocol::v1;
 use quipu_state::{CoordinatorError, CoordinatorReplica, Refused, WriterSession};
@@ -94,7 +95,8 @@ async fn find(permit: &Permit, id: Option<v1::WriterSessionId>) -> Result<Locate
     }
 }
 
-/// Executes a request, after a short wait during an election. A shutdown ends it, since each may be repeated.
+/// Executes a request at the coordinator. Waits briefly if an election is running. A shutdown cancels the request,
+/// which is safe because the client may repeat every one of them.
 async fn at_leader<T>(
     shared: &SharedNode,
     replica: &CoordinatorReplica,
@@ -109,6 +111,7 @@ async fn at_leader<T>(
     })
 }
 
+/// Converts a session for a response. `None` is reported as a session that is not alive.
 fn state(session: Option<WriterSession>) -> v1::WriterSessionState {
     let alive = |session: WriterSession| v1::WriterSessionState {
         alive: true,

@@ -50,7 +50,8 @@ pub(super) async fn release_writer(
     Ok(v1::ReleaseWriterResponse {})
 }
 
-/// Returns a log's writer. Waits while that is the one that the client knows.
+/// Returns a log's current writer. While it equals the writer that the client already knows, the call waits for a
+/// change, up to `wait_ms`.
 pub(super) async fn describe_writer(
     permit: &Permit,
     request: v1::DescribeWriterRequest,
@@ -64,8 +65,9 @@ pub(super) async fn describe_writer(
     let described = shared.shutdown.run_until_cancelled(log.replica()?.writer_unless(is_unchanged, wait));
     let described = unless_disk_hangs(shared, async { described.await.ok_or_else(shutting_down) }).await?;
     let (writer, range) = described.map_err(|error| log.unanswered(error))?;
+    // A lease is revoked if its holder has lost the permission to append.
     let is_revoked = match (&shared.security, writer.lease.as_ref().and_then(|lease| lease.user.as_ref())) {
-        (Some(security), Some(user)) => security.denies(user, Action::Append, permit.log(0).name).await,
+        (Some(security), Some(user)) => security.denies(user, Action::Append, permit.log_name()).await,
         _ => false,
     };
     Ok(v1::DescribeWriterResponse {
@@ -77,13 +79,14 @@ pub(super) async fn describe_writer(
         log_id: log.id().get(),
         lease: writer.lease.map(|lease| v1::WriterLease {
             epoch: lease.epoch.get(),
+            // The fence key is hidden, because it allows a client to report a fence for the session.
             session: Some(WriterSessionId { fence_key: 0, ..lease.session }.into()),
             is_revoked,
         }),
     })
 }
 
-/// Settles the outcome of an append.
+/// Determines for good whether an append with an unknown outcome was stored.
 pub(super) async fn resolve(permit: &Permit, request: v1::ResolveRequest) -> Result<v1::ResolveResponse, v1::Error> {
     let append = producer(&request)?;
     let log = Log::open(permit, request.log_id).await?;

@@ -1,5 +1,7 @@
-//! Settings of brokers. The defaults of new topics can be changed, always for the whole cluster: any node may
-//! create the next topic. The others are fixed at a node's start.
+//! The settings that a node shows as a Kafka broker.
+//!
+//! Only the defaults of new topics can be changed. A change always applies to the whole cluster, because any node may
+//! create the next topic. All other settings are fixed when a node starts.
 
 use quipu_kafka::ErrorCode;
 use quipu_protocol::{BadSetting, LogConfig, TopicName, v1};
@@ -9,7 +11,7 @@ use crate::config::Settings;
 use crate::kafka::call::Call;
 use crate::kafka::failure::Failure;
 
-/// Kafka's default limit of a batch is 1 MiB after its offset and its length.
+/// Size of a batch's offset and length fields. Kafka's default `message.max.bytes` is 1 MiB plus these bytes.
 const BATCH_OVERHEAD_BYTES: u64 = 12;
 
 /// The defaults of the topics that Kafka's clients create.
@@ -20,20 +22,20 @@ pub(in crate::kafka) struct Defaults {
     pub(in crate::kafka) config: LogConfig,
 }
 
-/// A setting that can be changed.
+/// A broker setting that can be changed while the nodes run, with the functions that read and write it as text.
 struct Dynamic {
     name: &'static str,
     get: fn(&Defaults) -> String,
     set: fn(&mut Defaults, &str, &Settings) -> Result<(), InvalidValue>,
 }
 
-/// Reason why a text is no value of a [`Dynamic`] setting.
+/// The reason why a text is not a valid value of a [`Dynamic`] setting.
 #[derive(Debug, thiserror::Error)]
 enum InvalidValue {
     #[error("expected true or false")]
     NoSwitch,
-    #[error("expected a number from 1 to {most}")]
-    NoCount { most: u64 },
+    #[error("expected a number from 1 to {max}")]
+    NoCount { max: u64 },
     #[error("expected a number from 0, or -1 for unlimited")]
     NoLimit,
     #[error(transparent)]
@@ -63,7 +65,7 @@ const DYNAMIC: [Dynamic; 5] = [
         name: "message.max.bytes",
         get: |defaults| defaults.config.max_batch_bytes.unwrap_or_default().to_string(),
         set: |defaults, text, settings| {
-            count(text, settings.largest_max_batch_bytes)?;
+            parse_count(text, settings.largest_max_batch_bytes)?;
             defaults.set_as_on_topic("max.message.bytes", text)
         },
     },
@@ -71,17 +73,17 @@ const DYNAMIC: [Dynamic; 5] = [
         name: "num.partitions",
         get: |defaults| defaults.partitions.to_string(),
         set: |defaults, text, _| {
-            defaults.partitions = count(text, TopicName::MAX_PARTITIONS.into())?;
+            defaults.partitions = parse_count(text, TopicName::MAX_PARTITIONS.into())?;
             Ok(())
         },
     },
 ];
 
-/// Parses a number from 1 to `most`.
-fn count(text: &str, most: u64) -> Result<u32, InvalidValue> {
+/// Parses a number from 1 to `max`.
+fn parse_count(text: &str, max: u64) -> Result<u32, InvalidValue> {
     match text.parse::<u32>() {
-        Ok(number) if (1..=most).contains(&u64::from(number)) => Ok(number),
-        _ => Err(InvalidValue::NoCount { most }),
+        Ok(number) if (1..=max).contains(&u64::from(number)) => Ok(number),
+        _ => Err(InvalidValue::NoCount { max }),
     }
 }
 
@@ -102,7 +104,8 @@ impl Defaults {
         };
         for setting in &DYNAMIC {
             let Some(text) = changed.get(setting.name) else { continue };
-            // A value above a limit that was lowered since has no effect.
+            // The value was valid when it was stored, but this node's limit for it may be lower now. In that case the
+            // node keeps its own default.
             let _ = (setting.set)(&mut defaults, text, settings);
         }
         defaults
@@ -117,7 +120,8 @@ impl Defaults {
     }
 }
 
-/// Describes the settings of this node. The empty `name` asks only for those that were set for all brokers.
+/// Describes the settings of this node. `name` is the broker's id in the request. An empty `name` selects only the
+/// settings that were changed for the whole cluster.
 pub(super) async fn describe(call: &Call, name: &str) -> Vec<Described> {
     call.refresh_briefly().await;
     let defaults = Defaults::of(call);
@@ -188,6 +192,7 @@ pub(super) async fn alter(call: &Call, changes: Changes, dry_run: bool) -> Resul
     })
 }
 
+/// Finds the changeable setting `name`. The error lists the valid names.
 fn dynamic_setting(name: &str) -> Result<&'static Dynamic, Failure> {
     DYNAMIC.iter().find(|setting| setting.name == name).ok_or_else(|| {
         let names = DYNAMIC.map(|setting| setting.name).join(", ");

@@ -15,7 +15,8 @@ use crate::services::topic_properties::{PROPERTIES, Values};
 pub(super) use broker::Defaults;
 pub(super) use describe_configs::ResponseConfig as Described;
 
-/// Settings of a topic that its logs have: Kafka's name, ours, and Kafka's number for "unlimited".
+/// Kafka's topic settings that correspond to a setting of a log. Each row has Kafka's name, the name of the log's
+/// setting, and the number that means "unlimited" in Kafka.
 const MAPPED: [(&str, &str, i64); 13] = [
     ("cleanup.policy", "cleanup_policy", 0),
     ("delete.retention.ms", "delete_retention_ms", i64::MAX),
@@ -56,11 +57,13 @@ const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
-/// Values by Kafka's names. `None` is the default.
+/// New values of settings, keyed by Kafka's names. `None` resets a setting to its default.
 type Changes = BTreeMap<String, Option<String>>;
 
-/// Returns the values to which a reset returns the settings of `topic`. A plain log gets no retention, because a reset
-/// must not begin to trim it.
+/// Returns the defaults that apply when a setting of `topic` is reset.
+///
+/// A plain log, one that was not created as a topic, has no default retention. Otherwise a reset would begin to delete
+/// its records.
 fn defaults_of(call: &Call, topic: &v1::TopicSummary) -> LogConfig {
     let defaults = Defaults::of(call).config;
     if topic.is_plain_log { LogConfig { retention_ms: None, retention_bytes: None, ..defaults } } else { defaults }
@@ -72,7 +75,9 @@ fn mapped() -> impl Iterator<Item = (&'static str, &'static LogSetting, i64)> {
     MAPPED.into_iter().map(move |(name, ours, unlimited)| (name, setting(ours), unlimited))
 }
 
-/// Splits `changes` into those of the logs and the properties, which the services check.
+/// Splits `changes` into an alteration of the topic's logs and a list of properties.
+///
+/// A property is any setting that is not in [`MAPPED`]. Properties are not validated here: the services do that.
 pub(super) fn parse(
     defaults: &LogConfig,
     mut changes: Changes,
@@ -106,21 +111,23 @@ fn parse_value(name: &str, setting: &LogSetting, unlimited: i64, text: &str) -> 
     let means_unlimited = |number: i64| (unlimited..0).contains(&number) || number == i64::MAX;
     match text.trim().parse::<i64>() {
         Ok(number) if setting.is_limit() && means_unlimited(number) => Ok(0),
-        // Kafka's 0 becomes 1 unless the setting allows 0, which would remove a limit.
+        // For a log, a limit of 0 means "unlimited", while Kafka means zero. So 0 is rounded up to 1, unless the
+        // setting's minimum is 0.
         Ok(number @ 0..) => Ok(number.unsigned_abs().max(setting.least.min(1))),
         _ => Err(invalid(&format!("expected a number from 0, or {unlimited} for unlimited"))),
     }
 }
 
+/// Returns the value of `setting` in `config`, or the setting's default if `config` does not set it.
 fn value_in(config: &LogConfig, setting: &LogSetting) -> u64 {
     setting.get(config).unwrap_or(setting.default)
 }
 
-/// Describes all settings of a topic: first those of its logs, then its properties.
+/// Describes all settings of a topic: first the settings in [`MAPPED`], then its properties.
 pub(super) fn of_topic(call: &Call, topic: &v1::TopicSummary) -> Vec<Described> {
     let config = topic.config.unwrap_or_default();
     let defaults = defaults_of(call, topic);
-    let of_logs = mapped().map(|(name, setting, unlimited)| {
+    let log_settings = mapped().map(|(name, setting, unlimited)| {
         let value = value_in(&config, setting);
         let source = if value == value_in(&defaults, setting) { DEFAULT } else { SET_ON_TOPIC };
         match setting.unit {
@@ -144,7 +151,7 @@ pub(super) fn of_topic(call: &Call, topic: &v1::TopicSummary) -> Vec<Described> 
             None => described(name, default, kind, DEFAULT),
         }
     });
-    of_logs.chain(properties).collect()
+    log_settings.chain(properties).collect()
 }
 
 /// Returns the type of the numeric setting `name`. Kafka has 32 bits for a few settings, and 64 for the others.
@@ -154,6 +161,7 @@ fn type_of_number(name: &str) -> i8 {
     if is_size || name.starts_with("compression.") || name == "min.insync.replicas" { INT } else { LONG }
 }
 
+/// Builds the description of one setting for a response.
 fn described(name: &str, value: impl ToString, config_type: i8, config_source: i8) -> Described {
     Described {
         name: name.to_owned(),
@@ -175,6 +183,7 @@ async fn find_topic(call: &Call, resource_type: i8, name: &str) -> Result<v1::To
     Ok(topic.summary())
 }
 
+/// Answers DescribeConfigs, for topics and brokers.
 pub(super) async fn describe_configs(
     call: &Call,
     request: describe_configs::Request,
@@ -218,31 +227,38 @@ pub(super) async fn alter_configs(
     check_count(request.resources.len())?;
     let mut responses = Vec::new();
     for alter_configs::RequestResource { resource_type, resource_name, configs } in request.resources {
-        let named = configs.into_iter().map(|config| (config.name, config.value)).collect();
-        let altered = replace_all(call, resource_type, &resource_name, named, request.validate_only).await;
+        let requested = configs.into_iter().map(|config| (config.name, config.value)).collect();
+        let altered = replace_all(call, resource_type, &resource_name, requested, request.validate_only).await;
         let Failure { code: error_code, message: error_message } = Failure::of(&altered);
         responses.push(alter_configs::ResponseResource { error_code, error_message, resource_type, resource_name });
     }
     Ok(alter_configs::Response { responses, throttle_time_ms: 0 })
 }
 
-/// Sets the `named` settings of a resource, and resets the others to their defaults.
-async fn replace_all(call: &Call, resource_type: i8, name: &str, named: Changes, dry_run: bool) -> Result<(), Failure> {
+/// Sets the `requested` settings of a resource, and resets the others to their defaults.
+async fn replace_all(
+    call: &Call,
+    resource_type: i8,
+    name: &str,
+    requested: Changes,
+    dry_run: bool,
+) -> Result<(), Failure> {
     if resource_type == BROKER {
-        let changes = broker::resets().chain(named).collect();
+        let changes = broker::resets().chain(requested).collect();
         return broker::alter(call, changes, dry_run).await;
     }
 
     let topic = find_topic(call, resource_type, name).await?;
     let mut changes = Changes::new();
     for config in of_topic(call, &topic) {
-        // An omission must not begin to delete the records of a topic that keeps all of them.
+        // The cleanup policy and unlimited values (-1) are kept even if the request omits them. Resetting them could
+        // begin to delete records of a topic that was meant to keep all of them.
         let may_keep_records = config.name == "cleanup.policy" || config.value.as_deref() == Some("-1");
         if config.config_source == SET_ON_TOPIC && !may_keep_records {
             changes.insert(config.name, None);
         }
     }
-    changes.extend(named);
+    changes.extend(requested);
     alter(call, topic, changes, dry_run).await
 }
 
@@ -279,16 +295,16 @@ async fn change_some(
     alter(call, topic, changes, dry_run).await
 }
 
-/// Returns the values that result from `operations` on the `present` configuration.
-fn changes_of(present: &LogConfig, operations: Vec<incremental::RequestConfig>) -> Result<Changes, Failure> {
+/// Returns the values that result from `operations` on the `current` configuration.
+fn changes_of(current: &LogConfig, operations: Vec<incremental::RequestConfig>) -> Result<Changes, Failure> {
     let mut changes = Changes::new();
     for config in operations {
         let value = match (config.config_operation, config.value) {
             (SET, Some(value)) => Some(value),
             (DELETE, _) => None,
-            // No other setting is a list.
-            (operation @ (APPEND | SUBTRACT), Some(named)) if config.name == "cleanup.policy" => {
-                Some(edit_list(&present.cleanup_policy.to_string(), operation, &named))
+            // Only lists can be appended to or subtracted from, and `cleanup.policy` is the only list.
+            (operation @ (APPEND | SUBTRACT), Some(requested)) if config.name == "cleanup.policy" => {
+                Some(edit_list(&current.cleanup_policy.to_string(), operation, &requested))
             }
             _ => {
                 let message = format!("{:.100} can be set to a value, or deleted", config.name);
@@ -300,16 +316,17 @@ fn changes_of(present: &LogConfig, operations: Vec<incremental::RequestConfig>) 
     Ok(changes)
 }
 
-/// Appends the `named` items to `list`, or subtracts them from it. Commas separate the items of both.
-fn edit_list(list: &str, operation: i8, named: &str) -> String {
-    let named: Vec<&str> = named.split(',').collect();
-    let mut items: Vec<&str> = list.split(',').filter(|item| !named.contains(item)).collect();
+/// Appends the `requested` items to `list`, or subtracts them from it. Commas separate the items of both.
+fn edit_list(list: &str, operation: i8, requested: &str) -> String {
+    let requested: Vec<&str> = requested.split(',').collect();
+    let mut items: Vec<&str> = list.split(',').filter(|item| !requested.contains(item)).collect();
     if operation == APPEND {
-        items.extend(named);
+        items.extend(requested);
     }
     items.join(",")
 }
 
+/// Applies `changes` to a topic. A dry run only checks them.
 async fn alter(call: &Call, topic: v1::TopicSummary, changes: Changes, dry_run: bool) -> Result<(), Failure> {
     let (change, properties) = parse(&defaults_of(call, &topic), changes)?;
     let request =

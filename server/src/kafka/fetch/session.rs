@@ -1,4 +1,8 @@
-//! The partitions that a connection fetches. A request costs work only for those that have changed.
+//! The partitions that a connection fetches, remembered from one Fetch request to the next. A request then costs work
+//! only for the partitions that have changed.
+//!
+//! A partition's *range* is its start and end offsets. The range is *confirmed* once this node has checked that it
+//! includes every acknowledged record. A partition is *due* while it is queued to be examined.
 //!
 //! ```text
 //!   new ─▶ confirming ─▶ due ─┬─ has records or an error: answered, and due again
@@ -7,10 +11,11 @@
 //!              └─ offset out of range; leader in doubt ─┘
 //! ```
 //!
-//! Confirmations and waits outlast their request. So clients without Kafka's fetch sessions, which repeat
-//! all partitions in each request, get the same treatment.
+//! Confirmations and waits keep running after their request is answered. This also helps clients that do not use
+//! Kafka's fetch sessions and repeat all partitions in each request.
 //!
-//! Invariant: Only a range that was confirmed after the client named an offset makes it "out of range".
+//! Invariant: An offset is reported as out of range only against a range that was confirmed after the client named that
+//! offset.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -28,9 +33,11 @@ use crate::kafka::call::{Call, TopicKey, isolation};
 use crate::kafka::failure::Failure;
 use crate::services::Partition;
 
-/// Number of partitions above which a connection begins anew with those of its next full request.
+/// Number of remembered partitions above which the session is discarded. The client then has to name all its partitions
+/// again.
 const MAX_PARTITIONS: usize = 50_000;
-/// Size of the names of their topics above which it does so too. The names need not be valid.
+/// Total size of the remembered topic names above which the session is discarded. A client may send names of any
+/// length, because invalid names are remembered too.
 const MAX_NAME_BYTES: usize = 4 << 20;
 
 /// The partitions that one connection fetches. They are named by their position in `partitions`.
@@ -38,50 +45,66 @@ const MAX_NAME_BYTES: usize = 4 << 20;
 pub(in crate::kafka) struct Session {
     /// Id of Kafka's fetch session; 0 for none.
     pub(super) id: i32,
+    /// Epoch that the next incremental request must carry.
     next_epoch: i32,
     isolation: Isolation,
-    /// Number of full requests. Each one replaces the set of wanted partitions.
+    /// Number of full requests so far. A full request names all wanted partitions, so it begins a new round in which
+    /// earlier ones are no longer wanted.
     round: u64,
     /// Positions by topic and partition number.
     positions: BTreeMap<Arc<TopicKey>, BTreeMap<i32, usize>>,
+    /// Total size of the topic names in `positions`.
     name_bytes: usize,
-    pub(super) partitions: Vec<Fetched>,
+    pub(super) partitions: Vec<TrackedPartition>,
     /// The partitions that have to be examined. Those that were answered last come last, so that none starves.
     due: VecDeque<usize>,
     /// The confirmations and the waits for records.
     waits: FuturesUnordered<Abortable<Wait>>,
-    /// Number of confirmations that the present request has begun, and that have not ended.
+    /// Number of confirmations that the current request still waits for. It is reset for each request. A confirmation
+    /// of an earlier request also lowers it when it ends, so the number may be too low.
     pub(super) confirming: usize,
 }
 
-/// One partition of a session.
+/// One partition of a session. Its fields encode the states of the module's diagram:
+///
+/// | state | fields |
+/// |---|---|
+/// | due | `is_due` is true, and `wait` is `None` |
+/// | confirming | `wait` is set, and `range` is `None` |
+/// | waiting | `wait` and `range` are set |
+/// | ready to be answered, or no longer wanted | `is_due` is false, and `wait` is `None` |
 #[derive(Default)]
-pub(super) struct Fetched {
+pub(super) struct TrackedPartition {
     pub(super) topic: Arc<TopicKey>,
     pub(super) number: i32,
+    /// Offset of the first record that the client wants.
     pub(super) offset: Offset,
     pub(super) max_bytes: u64,
-    /// The client wants it while this is the session's round.
-    round: u64,
+    /// The last round in which the client asked for this partition; `None` after the client has removed it. The
+    /// partition is wanted only while this equals the session's round.
+    wanted_in_round: Option<u64>,
+    /// `None` before the first examination, and after an error was reported.
     pub(super) opened: Option<Partition>,
-    /// `None` until it is confirmed.
+    /// The partition's start and end offsets; `None` until they are confirmed.
     pub(super) range: Option<LogRange>,
     /// Range in the last response.
     pub(super) sent: Option<LogRange>,
     /// True if the present request already knows that `range` differs from `sent`.
     pub(super) has_news: bool,
+    /// The error to report in the next response.
     pub(super) error: Option<ErrorCode>,
-    /// True while it is in the session's queue. It has no `wait` then.
+    /// True while the partition is in [`Session::due`]. `wait` is `None` then.
     is_due: bool,
+    /// Cancels the partition's entry in [`Session::waits`].
     wait: Option<AbortHandle>,
 }
 
 /// The partitions that belong into a response, by position.
-pub(super) struct Findings {
+pub(super) struct ResponsePartitions {
     /// Partitions with records or an error.
     pub(super) ready: Vec<usize>,
     /// Partitions that are new to the session, or have another range.
-    pub(super) named: Vec<usize>,
+    pub(super) to_report: Vec<usize>,
 }
 
 /// Ends with the position of a partition, and the event that makes it due.
@@ -98,11 +121,11 @@ enum Event {
 
 /// The result of the examination of one partition.
 enum Examined {
-    /// It has records or an error.
+    /// The partition has records or an error.
     Ready,
-    /// It has no record at the wanted offset.
+    /// The partition has no readable record at the wanted offset yet.
     AtEnd(Wait),
-    /// Its range is unknown, or does not reach the wanted offset.
+    /// The partition's range has to be confirmed, because it is unknown or does not contain the wanted offset.
     Unconfirmed(Wait),
 }
 
@@ -147,7 +170,7 @@ impl Session {
     fn forget(&mut self, topic: &TopicKey, numbers: &[i32]) {
         let Some(positions) = self.positions.get(topic) else { return };
         for position in numbers.iter().filter_map(|number| positions.get(number)) {
-            self.partitions[*position].round = 0;
+            self.partitions[*position].wanted_in_round = None;
         }
     }
 
@@ -164,13 +187,13 @@ impl Session {
             let position = *positions.entry(wanted.partition).or_insert(self.partitions.len());
             let is_new = position == self.partitions.len();
             if is_new {
-                self.partitions.push(Fetched {
+                self.partitions.push(TrackedPartition {
                     topic: Arc::clone(&topic),
                     number: wanted.partition,
-                    ..Fetched::default()
+                    ..TrackedPartition::default()
                 });
             }
-            if self.partitions[position].round != self.round {
+            if self.partitions[position].wanted_in_round != Some(self.round) {
                 added.push(position);
             }
             self.want(position, wanted);
@@ -178,34 +201,37 @@ impl Session {
         self.positions.insert(topic, positions);
     }
 
+    /// Stores the offset and the size limit that the client wants for one partition, and queues the partition if
+    /// necessary.
     fn want(&mut self, position: usize, wanted: &fetch::RequestPartition) {
-        let fetched = &mut self.partitions[position];
+        let tracked = &mut self.partitions[position];
         let offset = Offset::new(wanted.fetch_offset.cast_unsigned());
         // A partition that still waits for the same offset costs nothing.
-        let keeps_waiting = fetched.offset == offset && fetched.wait.is_some();
-        fetched.round = self.round;
-        fetched.max_bytes = wanted.partition_max_bytes.try_into().unwrap_or(0);
-        fetched.offset = offset;
+        let keeps_waiting = tracked.offset == offset && tracked.wait.is_some();
+        tracked.wanted_in_round = Some(self.round);
+        tracked.max_bytes = wanted.partition_max_bytes.try_into().unwrap_or(0);
+        tracked.offset = offset;
         if !keeps_waiting {
-            fetched.error = None;
+            tracked.error = None;
             self.make_due(position);
         }
     }
 
     /// Cancels the wait of a partition, and queues it for the next examination.
     pub(super) fn make_due(&mut self, position: usize) {
-        let fetched = &mut self.partitions[position];
-        if let Some(wait) = fetched.wait.take() {
+        let tracked = &mut self.partitions[position];
+        if let Some(wait) = tracked.wait.take() {
             wait.abort();
         }
-        if !fetched.is_due {
-            fetched.is_due = true;
+        if !tracked.is_due {
+            tracked.is_due = true;
             self.due.push_back(position);
         }
     }
 
-    /// Waits until a partition is due. May be cancelled.
-    pub(super) async fn changed(&mut self) {
+    /// Waits until one confirmation or wait ends, stores its result in the partition, and makes the partition due. The
+    /// future may be cancelled without losing an event.
+    pub(super) async fn handle_next_event(&mut self) {
         let (position, event) = loop {
             match self.waits.next().await {
                 Some(Ok(ended)) => break ended,
@@ -213,46 +239,51 @@ impl Session {
                 None => std::future::pending().await,
             }
         };
-        let fetched = &mut self.partitions[position];
+        let tracked = &mut self.partitions[position];
         match event {
             Event::Confirmed(range) => {
                 self.confirming = self.confirming.saturating_sub(1);
-                fetched.range = range;
-                fetched.error = match range {
-                    Some(range) if reaches(range, fetched.offset) => None,
+                tracked.range = range;
+                tracked.error = match range {
+                    Some(range) if reaches(range, tracked.offset) => None,
                     Some(_) => Some(ErrorCode::OFFSET_OUT_OF_RANGE),
                     None => Some(ErrorCode::NOT_LEADER_OR_FOLLOWER),
                 };
             }
             Event::Changed => {}
-            Event::InDoubt => fetched.range = None,
+            Event::InDoubt => tracked.range = None,
         }
         self.make_due(position);
     }
 
+    /// Handles the confirmations and waits that have already ended, without waiting for others.
+    fn handle_pending_events(&mut self) {
+        while self.handle_next_event().now_or_never().is_some() {}
+    }
+
     /// Examines the partitions that are due. Each one begins a wait, or becomes ready. The caller makes the ready ones
     /// due again once it has read them.
-    pub(super) async fn examine(&mut self, call: &Call, findings: &mut Findings) {
-        // All waits that have ended make their partitions due.
-        while self.changed().now_or_never().is_some() {}
+    pub(super) async fn examine(&mut self, call: &Call, selected: &mut ResponsePartitions) {
+        self.handle_pending_events();
         while let Some(position) = self.due.pop_front() {
-            let fetched = &mut self.partitions[position];
-            assert!(fetched.is_due && fetched.wait.is_none(), "a queued partition is not due, or still waits");
-            fetched.is_due = false;
-            let is_wanted = fetched.round == self.round;
+            let tracked = &mut self.partitions[position];
+            assert!(tracked.is_due && tracked.wait.is_none(), "a queued partition is not due, or still waits");
+            tracked.is_due = false;
+            let is_wanted = tracked.wanted_in_round == Some(self.round);
             if !is_wanted {
                 continue;
             }
-            let wait = match fetched.examine(call, self.isolation, position).await {
+            let wait = match tracked.examine(call, self.isolation, position).await {
                 Examined::Ready => {
-                    findings.ready.push(position);
+                    selected.ready.push(position);
                     continue;
                 }
                 Examined::AtEnd(wait) => {
-                    // Behind an open transaction, the range may change any number of times during one request.
-                    if fetched.sent != fetched.range && !fetched.has_news {
-                        fetched.has_news = true;
-                        findings.named.push(position);
+                    // While a transaction is open, the log's end may move many times during one request without any
+                    // record becoming readable. `has_news` ensures that the partition is listed only once.
+                    if tracked.sent != tracked.range && !tracked.has_news {
+                        tracked.has_news = true;
+                        selected.to_report.push(position);
                     }
                     wait
                 }
@@ -262,13 +293,13 @@ impl Session {
                 }
             };
             let (wait, handle) = abortable(wait);
-            fetched.wait = Some(handle);
+            tracked.wait = Some(handle);
             self.waits.push(wait);
         }
     }
 }
 
-impl Fetched {
+impl TrackedPartition {
     /// Returns the partition if it is open and has no error.
     pub(super) fn readable(&self) -> Option<&Partition> {
         self.opened.as_ref().filter(|_| self.error.is_none())

@@ -19,7 +19,8 @@ use crate::services::TransactionHandle;
 /// Number of producers after which a response describes no further partition.
 const MAX_PRODUCERS: usize = 250_000;
 
-/// Kafka's names of the states, in the order of their numbers here. Only Kafka has the last two.
+/// Kafka's names of the transaction states, indexed by [`State`]. The last two never occur in Quipu, but are valid in a
+/// request's filter.
 const STATES: [&str; 8] = [
     "Empty",
     "Ongoing",
@@ -31,18 +32,20 @@ const STATES: [&str; 8] = [
     "Dead",
 ];
 
+/// Answers DescribeProducers with the producers that each partition remembers.
 pub(in crate::kafka) async fn describe_producers(
     call: &Call,
     request: producers::Request,
 ) -> Result<producers::Response, Close> {
-    let asked = request
+    let requested = request
         .topics
         .into_iter()
         .map(|topic| (topic.name.into(), topic.partition_indexes.into_iter().map(|number| (number, ())).collect()));
     let total = &tokio::sync::Mutex::new(0);
-    let outcomes = call.for_partitions(&[Action::Read], asked.collect(), |partition, ()| {
+    let outcomes = call.for_partitions(&[Action::Read], requested.collect(), |partition, ()| {
         Box::pin(async move {
-            // One at a time, so that none is copied once the limit is reached.
+            // The lock makes the partitions take turns, so that no further list of producers is copied once the limit
+            // is exceeded.
             let mut total = total.lock().await;
             if *total > MAX_PRODUCERS {
                 return Err(Failure::new(
@@ -77,6 +80,7 @@ pub(in crate::kafka) async fn describe_producers(
     Ok(producers::Response { topics, throttle_time_ms: 0 })
 }
 
+/// Answers DescribeTransactions.
 pub(in crate::kafka) async fn describe_transactions(
     call: &Call,
     request: describe::Request,
@@ -111,7 +115,8 @@ async fn describe_transaction(call: &Call, transactional_id: String) -> describe
     }
 }
 
-/// The partitions that the `logs` are, by topic.
+/// Converts log names to partition numbers, grouped by topic. Skips logs that no longer exist or that the sender may
+/// not see.
 fn topics_of(call: &Call, logs: &[String]) -> Vec<describe::Topic> {
     let mut topics = BTreeMap::<_, Vec<_>>::new();
     for log in logs {
@@ -123,7 +128,8 @@ fn topics_of(call: &Call, logs: &[String]) -> Vec<describe::Topic> {
     topics.into_iter().map(|(topic, partitions)| describe::Topic { topic, partitions }).collect()
 }
 
-/// Clients ask every node, and each lists the ids that it coordinates.
+/// Answers ListTransactions with the transactional ids that this node coordinates. Clients ask every node, and merge
+/// the answers.
 pub(in crate::kafka) async fn list_transactions(call: &Call, request: list::Request) -> Result<list::Response, Close> {
     let refused = |error_code| Ok(list::Response { error_code, ..Default::default() });
     let Ok(pattern) = regex::compile(&request.transactional_id_pattern.unwrap_or_default()) else {
@@ -140,11 +146,11 @@ pub(in crate::kafka) async fn list_transactions(call: &Call, request: list::Requ
         let state = name_of(transaction.state());
         let producer_id = transaction.producer.unwrap_or_default().id;
         let TransactionDescription { transactional_id, age_ms, .. } = transaction;
-        if (states.is_empty() || states.contains(state))
-            && (producers.is_empty() || producers.contains(&producer_id))
-            && age_ms.cast_signed() > request.duration_filter
-            && pattern.as_ref().is_none_or(|pattern| pattern.is_match(&transactional_id))
-        {
+        let state_matches = states.is_empty() || states.contains(state);
+        let producer_matches = producers.is_empty() || producers.contains(&producer_id);
+        let is_old_enough = age_ms.cast_signed() > request.duration_filter;
+        let passes_filters = state_matches && producer_matches && is_old_enough;
+        if passes_filters && pattern.as_ref().is_none_or(|pattern| pattern.is_match(&transactional_id)) {
             transaction_states.push(list::Transaction {
                 transactional_id,
                 producer_id,

@@ -1,15 +1,16 @@
 //! The requests of transactional producers.
 //!
 //! 1. [`init`] gives the producer its id and epoch, and fences its predecessors.
-//! 2. Each partition and group joins the transaction, as in the table below. Produce asks [`enlist`] for the key under
-//!    which it appends.
-//! 3. [`end_txn()`] has the coordinator decide, in [`TransactionHandle::end`](crate::services::TransactionHandle::end).
-//!    The client gets its answer then. The markers follow without a further request.
+//! 2. Each partition and consumer group joins the transaction, as in the table below. Produce calls [`enlist`] to get
+//!    the [`TransactionKey`], which tells a log the transaction that a batch belongs to.
+//! 3. [`end_txn()`] asks the coordinator to commit or abort, through
+//!    [`TransactionHandle::end`](crate::services::TransactionHandle::end). The client is answered once the coordinator
+//!    has decided. Each partition later gets a marker, a control batch that records the decision.
 //!
-//! | version | a partition or a group joins a transaction | the producer epoch |
+//! | transaction protocol | a partition or a group joins a transaction | the producer epoch |
 //! |---|---|---|
 //! | 1 | by a request to the coordinator | lasts for many transactions |
-//! | 2 (KIP-890) | by its first write | ends with each one, which fences late requests |
+//! | 2 (KIP-890) | by its first write | is raised after every transaction, which fences late requests |
 
 pub(super) mod administration;
 
@@ -17,7 +18,8 @@ use std::collections::BTreeSet;
 
 use quipu_formats::stored::transaction_command::End;
 use quipu_kafka::{
-    ErrorCode, add_offsets_to_txn as add_offsets, add_partitions_to_txn as add, end_txn, init_producer_id, produce,
+    ErrorCode, add_offsets_to_txn as add_offsets, add_partitions_to_txn as add_partitions, end_txn, init_producer_id,
+    produce,
 };
 use quipu_node::Enlistment;
 use quipu_protocol::LogId;
@@ -25,7 +27,7 @@ use quipu_protocol::access::Action;
 use quipu_protocol::batch::{BatchHeader, Producer};
 use quipu_protocol::v1::{TransactionKey, TransactionalProducer};
 
-use super::call::{Call, TopicKey, respond, successes};
+use super::call::{ByPartition, Call, TopicKey, respond, successes};
 use super::failure::{Close, Failure};
 use crate::services::{ANY_CONNECTION, ConsumerGroupHandle};
 
@@ -35,10 +37,12 @@ const FENCED_SINCE_INIT: i16 = 4;
 const FENCED_SINCE: i16 = 2;
 /// First version of Produce whose clients know TRANSACTION_ABORTABLE.
 const ABORTABLE_SINCE_PRODUCE: i16 = 11;
-/// First version of Produce that belongs to version 2 of transactions.
+/// First version of Produce that uses transaction protocol 2.
 const V2_SINCE_PRODUCE: i16 = 12;
-/// First version of EndTxn that belongs to version 2 of transactions.
+/// First version of EndTxn that uses transaction protocol 2.
 const V2_SINCE_END_TXN: i16 = 5;
+/// Kafka's InitProducerId carries no id by which the coordinator could recognize a retry.
+const NO_REQUEST_ID: u64 = 0;
 
 /// Answers InitProducerId for the transactional id `id`.
 pub(super) async fn init(
@@ -46,23 +50,33 @@ pub(super) async fn init(
     id: &str,
     request: &init_producer_id::Request,
 ) -> Result<init_producer_id::Response, ErrorCode> {
+    // A producer that has no id yet sends a negative one.
     let sender = (request.producer_id >= 0).then(|| producer(request.producer_id, request.producer_epoch));
+    // A negative timeout becomes 0, which is refused as invalid.
     let timeout_ms = request.transaction_timeout_ms.try_into().unwrap_or(0);
-    let initialized = async {
-        let transaction = call.transaction(id).await?;
-        transaction.init(sender, timeout_ms, 0).await.map_err(Failure::of_transaction)
-    };
-    match initialized.await {
+    match init_producer(call, id, sender, timeout_ms).await {
         Ok(next) => Ok(init_producer_id::Response {
             producer_id: next.id,
             producer_epoch: epoch_of(next),
             ..Default::default()
         }),
-        failed => Err(code_of(call, &failed, FENCED_SINCE_INIT)),
+        Err(failure) => Err(code_for_client(call, failure, FENCED_SINCE_INIT)),
     }
 }
 
-/// Returns the transaction of a Produce request, with one call for all partitions. `None` if no batch has a producer.
+/// Asks the coordinator of `id` for the next producer id and epoch.
+async fn init_producer(
+    call: &Call,
+    id: &str,
+    sender: Option<TransactionalProducer>,
+    timeout_ms: u64,
+) -> Result<TransactionalProducer, Failure> {
+    let transaction = call.transaction(id).await?;
+    transaction.init(sender, timeout_ms, NO_REQUEST_ID).await.map_err(Failure::of_transaction)
+}
+
+/// Adds the partitions of a Produce request to its transaction (protocol 2), or verifies that the client has added them
+/// (protocol 1). One call to the coordinator covers all partitions. Returns `None` if no batch names a producer.
 pub(super) async fn enlist(
     call: &Call,
     id: &str,
@@ -71,18 +85,20 @@ pub(super) async fn enlist(
     let transaction = call.transaction(id).await?;
     let Some(sender) = first_producer(topics) else { return Ok(None) };
 
-    let mut asked = Vec::new();
+    let mut requested = Vec::new();
     for topic in topics {
         let key = TopicKey { name: topic.name.clone(), id: topic.topic_id.0 };
-        asked.push((key, topic.partition_data.iter().map(|partition| partition.index).collect()));
+        requested.push((key, topic.partition_data.iter().map(|partition| partition.index).collect()));
     }
-    let logs = successes(&call.logs_of(&[Action::Append], asked).await);
+    // A partition that cannot be opened is left out. Produce reports its error when it opens the partition again.
+    let logs = successes(&call.logs_of(&[Action::Append], requested).await);
 
     let enlistment = if call.header.version >= V2_SINCE_PRODUCE { Enlistment::Add } else { Enlistment::Verify };
     match transaction.enlist(sender.into(), &logs, enlistment).await {
         Ok(key) => Ok(Some(Enlisted { key, logs: logs.into_iter().collect() })),
         Err(error) => {
             let failure = Failure::of_enlisting(error, call.header.version >= ABORTABLE_SINCE_PRODUCE);
+            // Clients do not expect errors about coordinators in a Produce response, but retry after this one.
             Err(failure.replacing(ErrorCode::COORDINATOR_NOT_AVAILABLE, ErrorCode::NOT_ENOUGH_REPLICAS))
         }
     }
@@ -95,14 +111,17 @@ fn first_producer(topics: &[produce::RequestTopic]) -> Option<Producer> {
     batches.find_map(|batch| BatchHeader::parse(batch).ok()?.producer)
 }
 
-/// A transaction, and the logs of a request that its coordinator knows.
+/// The transaction of a Produce request, and the request's logs that the coordinator has accepted as part of it.
 pub(super) struct Enlisted {
     key: TransactionKey,
     logs: BTreeSet<LogId>,
 }
 
 impl Enlisted {
-    /// Fails for a partition that has appeared since. It would get no marker.
+    /// Returns the key under which to append to `log`.
+    ///
+    /// Fails if `log` was not enlisted, for example because it was created after [`enlist`] ran. The coordinator would
+    /// never send it a marker.
     pub(super) fn key_for(&self, log: LogId) -> Result<TransactionKey, Failure> {
         if !self.logs.contains(&log) {
             return Err(Failure::new(ErrorCode::NOT_LEADER_OR_FOLLOWER, "the topic has changed"));
@@ -111,60 +130,98 @@ impl Enlisted {
     }
 }
 
-/// Adds all partitions, or none.
-pub(super) async fn add_partitions_to_txn(call: &Call, request: add::Request) -> Result<add::Response, Close> {
-    let asked = request.v3_and_below_topics.into_iter().map(|topic| (topic.name.into(), topic.partitions)).collect();
-    let logs = call.logs_of(&[Action::Append], asked).await;
-    let added = async {
-        let transaction = call.transaction(&request.v3_and_below_transactional_id).await?;
-        if logs.iter().any(|(_, partitions)| partitions.iter().any(|(_, log)| log.is_err())) {
-            return Err(Failure::new(ErrorCode::OPERATION_NOT_ATTEMPTED, ""));
-        }
-        let sender = producer(request.v3_and_below_producer_id, request.v3_and_below_producer_epoch);
-        transaction.add(sender, &successes(&logs), call.connection).await.map_err(Failure::of_transaction)
+/// Answers AddPartitionsToTxn. If one partition cannot be opened, none is added.
+pub(super) async fn add_partitions_to_txn(
+    call: &Call,
+    request: add_partitions::Request,
+) -> Result<add_partitions::Response, Close> {
+    let sender = producer(request.v3_and_below_producer_id, request.v3_and_below_producer_epoch);
+    let requested =
+        request.v3_and_below_topics.into_iter().map(|topic| (topic.name.into(), topic.partitions)).collect();
+    let logs = call.logs_of(&[Action::Append], requested).await;
+    let added = add_logs(call, &request.v3_and_below_transactional_id, sender, &logs).await;
+    let partition = |partition_index, log: Result<LogId, Failure>| {
+        // A partition's own error takes precedence over the error of the whole request.
+        let outcome = log.and(added.clone());
+        let partition_error_code = code_for_client(call, Failure::of(&outcome), FENCED_SINCE);
+        add_partitions::ResponsePartition { partition_index, partition_error_code }
     };
-    let added = added.await;
-    let partition = |partition_index, log: Result<_, _>| add::ResponsePartition {
-        partition_index,
-        partition_error_code: code_of(call, &log.and(added.clone()), FENCED_SINCE),
-    };
-    let topic = |key: TopicKey, results_by_partition| add::ResponseTopic { name: key.name, results_by_partition };
-    Ok(add::Response { results_by_topic_v3_and_below: respond(logs, partition, topic), throttle_time_ms: 0 })
+    let topic =
+        |key: TopicKey, results_by_partition| add_partitions::ResponseTopic { name: key.name, results_by_partition };
+    Ok(add_partitions::Response { results_by_topic_v3_and_below: respond(logs, partition, topic), throttle_time_ms: 0 })
 }
 
-/// Adds the coordinator of a consumer group, so that the transaction can commit offsets of that group.
+/// Adds `logs` to the transaction of `id`, unless the lookup of one of them has failed.
+async fn add_logs(
+    call: &Call,
+    id: &str,
+    sender: TransactionalProducer,
+    logs: &ByPartition<Result<LogId, Failure>>,
+) -> Result<(), Failure> {
+    let transaction = call.transaction(id).await?;
+    let any_lookup_failed = logs.iter().any(|(_, partitions)| partitions.iter().any(|(_, log)| log.is_err()));
+    if any_lookup_failed {
+        return Err(Failure::from_code(ErrorCode::OPERATION_NOT_ATTEMPTED));
+    }
+    transaction.add(sender, &successes(logs), call.connection).await.map_err(Failure::of_transaction)?;
+    Ok(())
+}
+
+/// Answers AddOffsetsToTxn, after which the transaction can commit offsets of a consumer group.
 pub(super) async fn add_offsets_to_txn(
     call: &Call,
     request: add_offsets::Request,
 ) -> Result<add_offsets::Response, Close> {
-    let added = async {
-        let transaction = call.transaction(&request.transactional_id).await?;
-        let coordinator =
-            ConsumerGroupHandle::coordinator(&call.directory, &request.group_id).await.map_err(Failure::of_group)?;
-        let sender = producer(request.producer_id, request.producer_epoch);
-        transaction.add(sender, &[coordinator], call.connection).await.map_err(Failure::of_transaction)
-    };
-    Ok(add_offsets::Response { error_code: code_of(call, &added.await, FENCED_SINCE), throttle_time_ms: 0 })
+    let added = add_group(call, &request).await;
+    let error_code = code_for_client(call, Failure::of(&added), FENCED_SINCE);
+    Ok(add_offsets::Response { error_code, throttle_time_ms: 0 })
+}
+
+/// Adds the coordinator of the request's consumer group to the transaction, as if it were a partition.
+async fn add_group(call: &Call, request: &add_offsets::Request) -> Result<(), Failure> {
+    let transaction = call.transaction(&request.transactional_id).await?;
+    let coordinator =
+        ConsumerGroupHandle::coordinator(&call.directory, &request.group_id).await.map_err(Failure::of_group)?;
+    let sender = producer(request.producer_id, request.producer_epoch);
+    transaction.add(sender, &[coordinator], call.connection).await.map_err(Failure::of_transaction)?;
+    Ok(())
 }
 
 /// Commits or aborts a transaction. The answer does not wait for the markers.
 pub(super) async fn end_txn(call: &Call, request: end_txn::Request) -> Result<end_txn::Response, Close> {
-    match decide(call, &request).await {
+    match commit_or_abort(call, &request).await {
         Ok(next) => {
             Ok(end_txn::Response { producer_id: next.id, producer_epoch: epoch_of(next), ..Default::default() })
         }
-        // A client that still waits for the answer repeats its request on a new connection.
+        // This code stands for the coordinator's refusal `Delayed`: the request may belong to an earlier transaction.
+        // The connection is closed: a client that still waits for the answer repeats its request on a new one.
         Err(Failure { code: ErrorCode::NETWORK_EXCEPTION, message }) => Err(Close(message.unwrap_or_default())),
-        failed => Ok(end_txn::Response { error_code: code_of(call, &failed, FENCED_SINCE), ..Default::default() }),
+        Err(failure) => {
+            let error_code = code_for_client(call, failure, FENCED_SINCE);
+            Ok(end_txn::Response { error_code, ..Default::default() })
+        }
     }
 }
 
-/// Has the coordinator decide. Returns the producer for the next transaction if the outcome is the requested one.
-async fn decide(call: &Call, request: &end_txn::Request) -> Result<TransactionalProducer, Failure> {
+/// Asks the coordinator to commit or abort. If the transaction has ended as requested, returns the producer id and
+/// epoch for the next transaction.
+///
+/// The transaction may have ended before this request, by a timeout or by an earlier attempt of the request:
+///
+/// | request | outcome | answer |
+/// |---|---|---|
+/// | commit | committed | success |
+/// | commit | aborted | INVALID_TXN_STATE if the epoch is unchanged, otherwise fenced |
+/// | abort | committed | INVALID_TXN_STATE |
+/// | abort | aborted | success in protocol 2 or if the epoch is unchanged, otherwise fenced |
+///
+/// Except in the first row, a client that the coordinator gives no next producer is always fenced.
+async fn commit_or_abort(call: &Call, request: &end_txn::Request) -> Result<TransactionalProducer, Failure> {
     let sender = producer(request.producer_id, request.producer_epoch);
     let raises_epoch = call.header.version >= V2_SINCE_END_TXN;
+    // Kafka refuses a commit while no transaction is open, so its clients get the same refusal here.
     let end = End { commit: request.committed, raises_epoch, refuses_empty_commit: true };
-    // In version 1, only its connection distinguishes a late request from that of the next transaction.
+    // Protocol 1 keeps the epoch. So only the connection distinguishes a delayed EndTxn from the next transaction's.
     let connection = if raises_epoch { ANY_CONNECTION } else { call.connection };
     let transaction = call.transaction(&request.transactional_id).await?;
     let ended = transaction.end(sender, end, connection).await.map_err(Failure::of_transaction)?;
@@ -173,30 +230,37 @@ async fn decide(call: &Call, request: &end_txn::Request) -> Result<Transactional
         // Flink repeats a commit after a restart, when its id may have a new producer.
         return Ok(ended.next.unwrap_or(sender));
     }
-    let fenced = || Failure::new(ErrorCode::INVALID_PRODUCER_EPOCH, "");
-    let next = ended.next.ok_or_else(fenced)?;
-    let is_aborted_as_requested = !request.committed && !ended.is_committed;
-    if is_aborted_as_requested && (raises_epoch || next == sender) {
-        return Ok(next);
+    let fenced = Failure::from_code(ErrorCode::INVALID_PRODUCER_EPOCH);
+    let opposite_outcome = Failure::from_code(ErrorCode::INVALID_TXN_STATE);
+    // Without a next producer, the transactional id belongs to another client now.
+    let Some(next) = ended.next else { return Err(fenced) };
+    if ended.is_committed {
+        // The client asks to abort a transaction that is committed already.
+        return Err(opposite_outcome);
     }
-    if ended.is_committed || next == sender {
-        // The transaction had the opposite outcome before this request.
-        return Err(Failure::new(ErrorCode::INVALID_TXN_STATE, ""));
+
+    // The transaction is aborted. If the client has not caused a change of the epoch, the coordinator has fenced it.
+    let is_epoch_unchanged = next == sender;
+    if request.committed {
+        return Err(if is_epoch_unchanged { opposite_outcome } else { fenced });
     }
-    Err(fenced())
+    if raises_epoch || is_epoch_unchanged { Ok(next) } else { Err(fenced) }
 }
 
 fn producer(id: i64, epoch: i16) -> TransactionalProducer {
     TransactionalProducer { id, epoch: epoch.into() }
 }
 
+/// Returns the producer's epoch for a response. It always fits, because a coordinator raises no epoch beyond
+/// `i16::MAX`.
 fn epoch_of(producer: TransactionalProducer) -> i16 {
     producer.epoch.try_into().unwrap_or(i16::MAX)
 }
 
-/// The code for `outcome`. Clients know PRODUCER_FENCED only from the version `fenced_since` of the request on.
-fn code_of<T>(call: &Call, outcome: &Result<T, Failure>, fenced_since: i16) -> ErrorCode {
-    match Failure::of(outcome).or_retry_with(ErrorCode::COORDINATOR_NOT_AVAILABLE).code {
+/// Returns the error code that the client understands for `failure`. Clients know PRODUCER_FENCED only if their request
+/// has at least the version `fenced_since`.
+fn code_for_client(call: &Call, failure: Failure, fenced_since: i16) -> ErrorCode {
+    match failure.or_retry_with(ErrorCode::COORDINATOR_NOT_AVAILABLE).code {
         ErrorCode::INVALID_PRODUCER_EPOCH if call.header.version >= fenced_since => ErrorCode::PRODUCER_FENCED,
         code => code,
     }

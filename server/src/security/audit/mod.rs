@@ -31,16 +31,16 @@ use self::spool::Spool;
 
 pub(super) use self::record::{Event, Outcome};
 
-/// Longest wait of a change for its first record. Once any record has waited so long, changes are
-/// refused at once.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// Pause before a failed append is repeated, and between two records with the number of dropped ones.
+/// Longest time that a change waits for its record "begun" to be appended. While any record has been waiting for this
+/// long, further changes are refused at once.
+const MAX_RECORD_WAIT: Duration = Duration::from_secs(3);
+/// Pause before a failed append is repeated. It is also the minimum interval between two reports of dropped records.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Time after which waiting records are written to the disk.
 const SPOOL_AFTER: Duration = Duration::from_millis(500);
 /// Retention of a new audit log. Its size is unlimited, so that a flood cannot displace older records.
 const RETENTION_MS: u64 = 90 * 24 * 3_600_000;
-/// Least retention that an administrator can set.
+/// Minimum retention that an administrator can set.
 const MIN_RETENTION_MS: u64 = 24 * 3_600_000;
 
 /// The records of this node that are not appended yet.
@@ -58,8 +58,8 @@ pub(crate) struct Audit {
 impl Audit {
     /// Continues with the records that the node's last process has left on `disk`.
     pub(super) fn new(node: NodeId, clock: Arc<dyn Clock>, disk: Arc<dyn Disk>) -> Self {
-        let (spool, left) = Spool::open(disk);
-        let queue = Mutex::new(Queue::of(left, clock.monotonic()));
+        let (spool, spooled) = Spool::open(disk);
+        let queue = Mutex::new(Queue::of(spooled, clock.monotonic()));
         Self { node, clock, queue, changed: watch::Sender::default(), spool: spool.into(), failure: Mutex::default() }
     }
 
@@ -75,7 +75,8 @@ impl Audit {
         if is_queued { record.len() as u64 } else { 0 }
     }
 
-    /// Adds a record, unless the same user has one with the same `key` from the last hour.
+    /// Adds a record, unless one with the same user and `key` was added within the last hour. An event without a user
+    /// is not recorded.
     pub(super) fn record_hourly(&self, event: &Event<'_>, key: Bytes, outcome: Outcome, message: &str) {
         let Some(user) = event.user() else { return };
         let repeated = (user.clone(), key);
@@ -89,8 +90,8 @@ impl Audit {
         }
     }
 
-    /// Counts an administrative call of `user` until [`release`](Self::release), so that its records
-    /// have room.
+    /// Reserves room in the queue for the records of an administrative call of `user`, until [`release`](Self::release)
+    /// is called. Fails if the user's share of the queue is full.
     pub(super) fn reserve(&self, user: &UserName) -> Result<(), v1::Error> {
         self.queue.lock().reserve(user)
     }
@@ -99,9 +100,9 @@ impl Audit {
         self.queue.lock().release(user, 1);
     }
 
-    /// Checks that records reach the log.
+    /// Fails if the oldest record has been waiting for [`MAX_RECORD_WAIT`] or longer.
     pub(super) fn check_progress(&self) -> Result<(), v1::Error> {
-        if self.delay() >= PATIENCE { Err(self.refusal()) } else { Ok(()) }
+        if self.delay() >= MAX_RECORD_WAIT { Err(self.refusal()) } else { Ok(()) }
     }
 
     /// Time for which the oldest record has waited.
@@ -112,7 +113,8 @@ impl Audit {
     /// Waits for a short time until all records so far are appended.
     pub(super) async fn confirm(&self) -> Result<(), v1::Error> {
         let accepted = self.queue.lock().progress().accepted;
-        let appended = self.clock.timeout(PATIENCE, self.until(|queue| queue.progress().appended >= accepted));
+        let appended =
+            self.clock.timeout(MAX_RECORD_WAIT, self.wait_until(|queue| queue.progress().appended >= accepted));
         appended.await.map_err(|_| self.refusal())
     }
 
@@ -125,7 +127,7 @@ impl Audit {
         ))
     }
 
-    /// Size of the waiting records, each in whole KiB, and its limit.
+    /// Returns the size of the waiting records and its limit, in KiB. Each record is rounded up to whole KiB.
     pub(crate) fn waiting(&self) -> (u64, u64) {
         (self.queue.lock().units(), queue::MAX_UNITS)
     }
@@ -135,16 +137,17 @@ impl Audit {
         self.queue.lock().dropped()
     }
 
-    /// Waits up to `limit` until all records so far are appended, and as long to save the others.
+    /// Waits up to `limit` until all records are appended. Then saves any remaining ones to the spool file, which may
+    /// take up to `limit` again.
     pub(crate) async fn flush(&self, limit: Duration) {
-        let appended = self.until(|queue| queue.waiting_since().is_none() && !queue.has_unreported());
+        let appended = self.wait_until(|queue| queue.waiting_since().is_none() && !queue.has_unreported());
         let _ = self.clock.timeout(limit, appended).await;
         let _ = self.clock.timeout(limit, self.save()).await;
     }
 
-    async fn until(&self, holds: impl Fn(&Queue) -> bool) {
-        // The sender lives as long as `self`.
-        let _ = self.changed.subscribe().wait_for(|()| holds(&self.queue.lock())).await;
+    async fn wait_until(&self, condition: impl Fn(&Queue) -> bool) {
+        // The wait cannot fail, because `self` owns the channel's sender.
+        let _ = self.changed.subscribe().wait_for(|()| condition(&self.queue.lock())).await;
     }
 
     /// Appends the records through the nodes at `addresses`, and saves those that wait. Never returns.
@@ -158,10 +161,11 @@ impl Audit {
         let mut producer = None;
         let mut next_report = Duration::ZERO;
         loop {
-            self.until(|queue| queue.waiting_since().is_some() || queue.has_unreported()).await;
-            // Otherwise, a flood would add a record of dropped ones as fast as appends complete.
+            self.wait_until(|queue| queue.waiting_since().is_some() || queue.has_unreported()).await;
+            // If only a report of dropped records is pending, it waits for its turn. Otherwise a flood would cause a
+            // new report after every append.
             let pause = next_report.saturating_sub(self.clock.monotonic());
-            let _ = self.clock.timeout(pause, self.until(|queue| queue.waiting_since().is_some())).await;
+            let _ = self.clock.timeout(pause, self.wait_until(|queue| queue.waiting_since().is_some())).await;
             let (mut records, unreported) = self.queue.lock().next_batch();
             let count = records.len();
             let reported = if self.clock.monotonic() >= next_report { unreported } else { 0 };
@@ -193,11 +197,12 @@ impl Audit {
         }
     }
 
-    /// Keeps the spool file equal to the queue, while that has old records or the file exists.
+    /// Copies the queue to the spool file at intervals. The file is created once a record has waited for
+    /// [`SPOOL_AFTER`], and is removed when the queue is empty.
     async fn save_records(&self) {
         loop {
             if self.spool.lock().await.is_empty() {
-                self.until(|queue| queue.waiting_since().is_some()).await;
+                self.wait_until(|queue| queue.waiting_since().is_some()).await;
             }
             self.clock.sleep(SPOOL_AFTER).await;
             if self.delay() >= SPOOL_AFTER || !self.spool.lock().await.is_empty() {
@@ -230,10 +235,12 @@ async fn append(node: &RaftNode, producer: &Producer, records: &[Bytes]) -> Resu
     Ok(())
 }
 
-/// Checks a change of the audit log's configuration. Others could delete recent records, or block new ones.
+/// Checks a change of the audit log's configuration. Only its retention time may change, and must stay at least a day.
+/// Any other change could delete recent records, or block new ones.
 pub(crate) fn check_alteration(change: LogAlteration) -> Result<(), v1::Error> {
     let keeps_a_day = change.retention_ms.flatten().is_none_or(|ms| ms >= MIN_RETENTION_MS);
-    if keeps_a_day && change == (LogAlteration { retention_ms: change.retention_ms, ..LogAlteration::default() }) {
+    let only_retention = LogAlteration { retention_ms: change.retention_ms, ..LogAlteration::default() };
+    if keeps_a_day && change == only_retention {
         return Ok(());
     }
     Err(v1::Error::invalid_argument("change", "only retention_ms of the audit log can be changed, to a day or more"))

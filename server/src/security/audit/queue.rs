@@ -19,16 +19,19 @@ use super::record::{Event, Outcome};
 
 /// Size of the queue.
 pub(super) const MAX_UNITS: u64 = 8_192;
-/// Share of a user without `administer` on `*`, and of all such users.
+/// Room in the queue for the calls of one user who is not an administrator.
 const USER_UNITS: u64 = 1_024;
+/// Fill level from which the calls of such users, and the records of logins, are no longer accepted. The rest of the
+/// queue is left for administrators.
 const ALL_USERS_UNITS: u64 = MAX_UNITS / 8 * 7;
 /// Size of one append. The largest record is smaller.
 const BATCH_UNITS: u64 = 512;
-/// A node records one unit of rejections per second and user, after a burst of the seconds in this time.
+/// Burst allowance for the records of rejections. A user may cause one unit of them per second, and may save up unused
+/// allowance for this long.
 const REJECTION_BURST: Duration = Duration::from_secs(600);
 /// Time in which a [`Repeated`] event gets no further record.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(3_600);
-/// Number of such events that are remembered for that.
+/// Number of [`Repeated`] events that are remembered. When it is reached, all are dropped.
 const REMEMBERED_EVENTS: usize = 16_384;
 
 /// The records that wait for their append, oldest first.
@@ -40,7 +43,8 @@ pub(super) struct Queue {
     shares: BTreeMap<UserName, u64>,
     /// Number of records that were appended.
     appended: u64,
-    /// Keyed by the user; `None` for other principals, and for all failed logins.
+    /// Rate limiters for the records of rejections, by user. All failed logins, and all callers that are not users,
+    /// share the key `None`.
     rejections: BTreeMap<Option<UserName>, RateLimiter>,
     /// Time of the last record of each repeated event.
     recent: BTreeMap<Repeated, Duration>,
@@ -50,7 +54,8 @@ pub(super) struct Queue {
     reported: u64,
 }
 
-/// A user, and the id of its key or secret for a login, or the name of a call that a quota has refused.
+/// Identifies an event that is recorded at most once an hour. The bytes are the id of the key or secret for a login,
+/// and the name of the call or quota for a refusal by a quota.
 type Repeated = (UserName, Bytes);
 
 /// Numbers of records since the node started. Invariant: `appended <= accepted`.
@@ -63,6 +68,7 @@ pub(super) struct Progress {
 struct Waiting {
     record: Bytes,
     since: Duration,
+    /// The user in whose share of the queue this record counts.
     share: Option<UserName>,
 }
 
@@ -87,7 +93,7 @@ impl Queue {
         };
         if !has_room {
             self.dropped += 1;
-            // The name in a failed login proves nothing, and may be any.
+            // A failed login is not attributed to a user, because a client can claim any name.
             if let Some(user) = event.user()
                 && outcome != Outcome::LoginFailed
             {
@@ -106,7 +112,7 @@ impl Queue {
     /// Returns true if the record of a denial or a failure is accepted, and charges it to the rate of `user` then.
     fn admits_rejection(&mut self, user: Option<UserName>, units: u64, now: Duration) -> bool {
         if !self.rejections.contains_key(&user) {
-            // A bucket without a debt equals a new one.
+            // A limiter that imposes no wait is the same as a new one, so it can be removed to bound the map.
             self.rejections.retain(|_, bucket| !bucket.wait(now, Duration::ZERO).is_zero());
         }
         let bucket = self.rejections.entry(user).or_default();
@@ -129,7 +135,8 @@ impl Queue {
         self.recent.insert(event, now);
     }
 
-    /// Names the users whose records were dropped since the last call, for the end of a sentence.
+    /// Returns the users whose records were dropped since the last call, as text to append to a message: `, 3 of alice,
+    /// 1 of bob`.
     pub(super) fn take_dropped_users(&mut self) -> String {
         let users = std::mem::take(&mut self.dropped_by_user).into_iter();
         users.flat_map(|(user, count)| [format!(", {count} of "), user.to_string()]).collect()
@@ -167,7 +174,8 @@ impl Queue {
         (batch, self.dropped - self.reported)
     }
 
-    /// Removes the first `count` records. The log reports `reported` more dropped ones.
+    /// Removes the first `count` records after their append. `reported` is the number of dropped records that the same
+    /// append has reported.
     pub(super) fn on_appended(&mut self, count: usize, reported: u64) {
         let appended: Vec<Waiting> = self.waiting.drain(..count).collect();
         for Waiting { record, share, .. } in appended {

@@ -11,11 +11,12 @@ use serde::Serialize;
 
 use crate::security::Principal;
 
-/// Maximum length of a target, in bytes. That of every valid call fits.
+/// Maximum length of a target, in bytes. The target of every valid call fits.
 const MAX_TARGET_BYTES: usize = 64 << 10;
 /// Maximum length of a message, in bytes.
 const MAX_MESSAGE_BYTES: usize = 1_024;
-/// Maximum length of a call's name, in bytes. Clients without a login choose it.
+/// Maximum length of a call's name, in bytes. It needs a limit, because even a client without a login can send any
+/// name.
 const MAX_CALL_BYTES: usize = 64;
 
 /// A call that is recorded.
@@ -44,7 +45,7 @@ pub(in crate::security) enum Outcome {
     OverQuota,
     Login,
     LoginFailed,
-    /// No call: the number of dropped records.
+    /// The record belongs to no call. Its message reports how many records were dropped.
     Dropped,
 }
 
@@ -89,7 +90,7 @@ pub(super) fn encode(node: NodeId, now: Timestamp, event: Option<&Event<'_>>, re
     serde_json::to_vec(&record).unwrap_or_default().into()
 }
 
-/// Cuts `text` after `max_bytes`, and says so.
+/// Truncates `text` to at most `max_bytes`, and appends the number of omitted bytes.
 fn shortened(text: &str, max_bytes: usize) -> Cow<'_, str> {
     if text.len() <= max_bytes {
         return text.into();

@@ -18,15 +18,16 @@ const FILE: &str = "AUDIT-WAITING";
 /// The file with the waiting records, and its last known state.
 pub(super) struct Spool {
     disk: Arc<dyn Disk>,
-    /// False if the file may exist.
+    /// True only if the file is known not to exist.
     is_empty: bool,
-    /// Version of the records in the file, if it is known.
+    /// The queue's progress when the file was written; `None` if the file's content is unknown.
     version: Option<Progress>,
+    /// True after a failed write, so that a series of failures causes only one warning.
     is_failing: bool,
 }
 
 impl Spool {
-    /// Returns the spool with its intact records.
+    /// Opens the spool, and returns the records in the file whose hash is correct. Damaged ones are logged and skipped.
     pub(super) fn open(disk: Arc<dyn Disk>) -> (Self, Vec<Bytes>) {
         let content = read_whole_file(&*disk, FILE).unwrap_or_else(|error| {
             tracing::error!(%error, file = FILE, "cannot read the audit records that were waiting");
@@ -50,7 +51,8 @@ impl Spool {
         self.is_empty
     }
 
-    /// Replaces the file's records, unless it has this `version` of them. Removes it if there are none.
+    /// Writes `records` to the file, or removes the file if there are none. Does nothing if the file was already
+    /// written at this `version` of the queue.
     pub(super) async fn replace(&mut self, version: Progress, records: Vec<Bytes>) {
         let is_empty = records.is_empty();
         if self.version == Some(version) || (is_empty && self.is_empty) {

@@ -14,17 +14,18 @@ use crate::security::quotas::{MAX_DELAY, Traffic};
 /// Usual size of an audit record without its target, in bytes.
 const RECORD_BYTES: u64 = 256;
 
-/// An administrative call. It is recorded when this is dropped, also if the client has given up.
+/// A running administrative call. Its result is recorded when this value is dropped, so even a cancelled call gets a
+/// record.
 pub(crate) struct AuditedCall {
     call: Arc<CheckedCall>,
     target: String,
     /// `None` if nothing is to be recorded.
     result: Option<(Outcome, String)>,
-    /// The user in whose share of the waiting records it counts.
+    /// The user for whom room in the audit queue is reserved; `None` if nothing is reserved.
     share: Option<UserName>,
 }
 
-/// Fate of an administrative call while the audit log accepts no records.
+/// Decides if an administrative call may run while the audit log accepts no records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WithoutAudit {
     Refused,
@@ -39,14 +40,16 @@ impl Caller {
     /// 2. It reserves room in its user's share of the waiting records, unless that is an administrator.
     /// 3. If it may not run without a record, it waits until its record "begun" is in the audit log.
     ///
-    /// After each wait, the result holds the record that is written if the call is dropped at that point.
+    /// Before the wait in step 3 and after it, `result` is set to the record to write if the call is cancelled at that
+    /// point.
     ///
     /// # Errors
     /// If the call may not be executed, because it cannot be recorded now.
     pub(crate) async fn audit(&self, target: String, without: WithoutAudit) -> Result<Option<AuditedCall>, v1::Error> {
         let Some(call) = &self.0 else { return Ok(None) };
         let audit = &call.security.audit;
-        // Clients without TLS may do what they could before the cluster had users.
+        // Only users wait for their record. A client without TLS, while those are still allowed, keeps working as it
+        // did before the cluster was secured.
         let records_first = without == WithoutAudit::Refused && self.user().is_some();
         self.pace_audit(&target, without).await?;
         if records_first {
@@ -71,7 +74,8 @@ impl Caller {
     /// Waits for the user's quota of audit records. If that is used up, a call that is allowed without a record has a
     /// second, small quota.
     async fn pace_audit(&self, target: &str, without: WithoutAudit) -> Result<(), v1::Error> {
-        // An urgent call decides by this one reading: another call of the user may use up the quota at any moment.
+        // The quota is read only once for an urgent call. Between two readings, another call of the user could use it
+        // up, and the urgent call would then be refused.
         let charged = self.charge_within(Traffic::Audit, 0, MAX_DELAY);
         let (WithoutAudit::Allowed, Some(Charged { security, wait, .. })) = (without, charged) else {
             return self.pace(Traffic::Audit, 0).await;
@@ -114,7 +118,7 @@ fn outcome_of(error: &v1::Error) -> Option<Outcome> {
     if matches!(kind, v1::error::Kind::QuotaExceeded(_)) {
         return Some(Outcome::OverQuota);
     }
-    // The catalog may still apply a change after it was unavailable.
+    // "unavailable" does not prove that nothing has changed: the catalog may still apply the change later.
     let has_no_effect = refusal.changed == Changed::Nothing && refusal.name != "unavailable";
     Some(if has_no_effect { Outcome::Failed } else { Outcome::Unknown })
 }

@@ -18,7 +18,8 @@ pub(super) struct Charged<'a> {
 }
 
 impl Caller {
-    /// The user's quota for `traffic`, in bytes per period.
+    /// Returns the user's quota for `traffic`, in bytes per period; `None` if there is no limit, or the caller is no
+    /// user.
     pub(crate) fn rate(&self, traffic: Traffic) -> Option<u64> {
         self.0.as_ref()?.security.rules().limit(self.user()?, traffic.quota()).amount()
     }
@@ -66,7 +67,8 @@ impl Caller {
         Ok(())
     }
 
-    /// Charges `bytes` that are sent already. Later requests wait for them.
+    /// Charges `bytes` that were already transferred. This call never waits or fails, but the user's later requests are
+    /// delayed to make up for them.
     pub(crate) fn charge(&self, traffic: Traffic, bytes: u64) {
         self.charge_within(traffic, bytes, Duration::MAX);
     }

@@ -17,7 +17,7 @@ use super::{Principal, Security, UnlessDisarmed, count, reconnect};
 
 pub(crate) use audited::{AuditedCall, WithoutAudit};
 
-/// The calls with which a node appends to the audit log. It may make no others on any log.
+/// The calls with which a node appends to the audit log. A node's certificate allows no other calls on logs.
 const CALLS_OF_NODES: [&str; 6] = [
     "quipu.v1.Cluster/AllocateProducer",
     "quipu.v1.Cluster/ListLogs",
@@ -27,7 +27,7 @@ const CALLS_OF_NODES: [&str; 6] = [
     "quipu.v1.Records/Resolve",
 ];
 
-/// The sender of a call.
+/// The sender of a call. It contains `None` on a node without TLS, where every check passes.
 #[derive(Clone)]
 pub(crate) struct Caller(Option<Arc<CheckedCall>>);
 
@@ -98,7 +98,8 @@ impl Caller {
         self.0.as_ref()?.client.key()
     }
 
-    /// The user with its quotas at a coordinator.
+    /// Returns the user and its quotas, as a coordinator needs them for the things that the user creates. The result is
+    /// empty if the caller is no user.
     pub(crate) fn owner(&self) -> Owner {
         match (&self.0, self.user()) {
             (Some(call), Some(user)) => Owner::new(user, &call.security.rules()),
@@ -106,8 +107,8 @@ impl Caller {
         }
     }
 
-    /// Returns true if the present rules allow `need`, however old they are. It serves to filter the answer of a call
-    /// that is allowed already.
+    /// Returns true if this node's current rules allow `need`, without checking their age. Use it only to filter the
+    /// answer of a call that has already been authorized.
     pub(crate) fn may(&self, need: &Need) -> bool {
         self.0.as_ref().is_none_or(|call| call.is_allowed(need, &call.security.rules()))
     }
@@ -145,9 +146,10 @@ impl Caller {
         if self.is_authorized(need) {
             return Ok(());
         }
-        // No change of the rules helps a user to be a node, or a connection without TLS.
+        // Newer rules matter only for users, and cannot give anyone a node's certificate.
         if !matches!(need, Need::Node) && self.user().is_some() {
-            // A client that cancels slow calls must not probe its permissions without a trace.
+            // The denial is recorded even if the call is cancelled during the wait. Otherwise a client could learn from
+            // the delay that it lacks a permission, and cancel before anything is audited.
             let cancelled = UnlessDisarmed::new(|| {
                 if !self.may(need) {
                     drop(call.deny(need, target));
@@ -166,14 +168,14 @@ impl Caller {
     /// Completes once the rules no longer allow `need`.
     pub(crate) async fn until_denied(&self, need: &Need) {
         if let Some(call) = &self.0 {
-            // The sender lives as long as `self`.
+            // The wait cannot fail, because the channel's sender lives as long as `self`.
             let _ = call.security.connections.watch_rules().wait_for(|rules| !call.is_allowed(need, rules)).await;
         } else {
             std::future::pending::<()>().await;
         }
     }
 
-    /// Records a refused credential other than a login.
+    /// Records a refused credential that was presented outside of a login, such as a join token.
     pub(crate) fn record_failed_login(&self, error: &v1::Error) {
         if let Some(call) = &self.0 {
             count(&call.security.counters.failed_logins);
@@ -212,7 +214,8 @@ impl CheckedCall {
 
     /// Returns true for the calls between nodes, and for those with which a node appends to the audit log.
     fn is_allowed_for_node(&self, need: &Need) -> bool {
-        // The name of the call comes from a protocol, and the actions from the table of permissions.
+        // Both the call's name and its actions are checked. The name comes from the wire protocol, and the actions from
+        // the table of permissions.
         let is_call_of_nodes = || CALLS_OF_NODES.contains(&self.call.as_str());
         match need {
             Need::Node | Need::Login => true,
@@ -222,7 +225,7 @@ impl CheckedCall {
         }
     }
 
-    /// Returns true if rules of any age may allow `need`. [`Need`] lists the cases of users.
+    /// Returns true if `need` may be granted even by outdated rules. [`Need`] explains the cases that apply to users.
     fn accepts_old_rules(&self, need: &Need) -> bool {
         match (&self.principal, need) {
             (Some(Principal::Node(_) | Principal::Plaintext), _) | (_, Need::Login | Need::Metrics) => true,

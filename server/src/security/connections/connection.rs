@@ -30,10 +30,12 @@ pub(crate) struct Connection {
     /// Set by the handshake.
     pub(in crate::security) peer: OnceLock<PeerIdentity>,
     pub(super) login: Mutex<Option<Login>>,
-    /// Held during a login. Counts the calls that were answered without one.
+    /// Number of calls that this connection has made without logging in successfully. The lock is held during a login.
     pub(in crate::security) calls_without_login: tokio::sync::Mutex<u32>,
-    /// Numbers of the health checks that are running, and of those after which no call was running.
+    /// Number of health checks that are running.
     pub(in crate::security) running_checks: AtomicU64,
+    /// Number of times that the last running health check ended while no login was in progress. Each time renews the
+    /// connection's allowance of bytes before a login.
     pub(in crate::security) finished_checks: AtomicU64,
     /// Cancelled at the first call of the health service.
     pub(in crate::security) probed: CancellationToken,
@@ -64,7 +66,7 @@ pub(in crate::security) struct VerifiedSecret {
 
 /// Reason why a login is not accepted.
 pub(in crate::security) enum Rejection {
-    /// The text is for the client and for the audit log.
+    /// The credentials are refused. The text is sent to the client, and written to the audit log.
     Invalid(&'static str),
     /// The user has this many connections, which is its quota.
     TooManyConnections(u64),
@@ -121,7 +123,8 @@ impl Connection {
         self.logged_in.is_cancelled() || matches!(self.peer.get(), Some(PeerIdentity::Certified(_)))
     }
 
-    /// Checks `login` against `rules`. Returns the time of its next end, if it has one.
+    /// Checks that `login` is still valid under `rules`. Returns the time at which its certificate or secret expires,
+    /// if it does.
     pub(super) fn check(
         &self,
         login: &Login,

@@ -1,8 +1,8 @@
 //! The open connections of a node with TLS, and the logins on them.
 //!
-//! Connections without a login are limited for each address and in all. At a limit, the oldest
-//! one is closed and not the newest: a real client logs in within milliseconds, so that silent
-//! connections cannot keep it out.
+//! The number of connections without a login is limited, for each address and in total. At a limit, the oldest of them
+//! is closed rather than the newest. A real client logs in within milliseconds, so an attacker's silent connections
+//! cannot keep it out.
 
 mod connection;
 
@@ -29,10 +29,11 @@ pub(super) use connection::{Login, Rejection, VerifiedSecret};
 /// Maximum number of connections without a login on the gRPC port.
 const MAX_PENDING: u64 = 1_024;
 
-/// Connections that only nodes and the built-in administrator can use, but at most an eighth of all.
+/// Number of connections reserved for nodes and the built-in administrator. At most an eighth of all connections is
+/// reserved.
 const RESERVED: u64 = 512;
-/// Connections that one client may need: the least default quota.
-const OF_ONE_CLIENT: u64 = 4;
+/// Lower bound of a user's default quota of connections. One client may need this many.
+const MIN_DEFAULT_QUOTA: u64 = 4;
 /// Stands for the address of a connection that this node has opened.
 const OUTBOUND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
@@ -63,10 +64,12 @@ struct Open {
     /// Connections of each user, for each [`Port`].
     by_user: BTreeMap<UserName, [u64; 2]>,
     /// Sum of `by_user`.
-    of_users: u64,
+    user_connections: u64,
+    /// Number of gRPC and Kafka connections that were admitted without TLS.
     plaintext: u64,
     /// No certificate or secret of a login ends before this time.
     next_end: Option<Timestamp>,
+    /// Version of the trusted CAs when the logins were last checked.
     trust_version: u64,
 }
 
@@ -78,7 +81,8 @@ struct Pending {
 }
 
 impl Connections {
-    /// `settings.max_connections` is the limit that the process can afford.
+    /// Creates an empty set of connections. `settings.max_connections` must already be lowered to fit the process's
+    /// limit of open files.
     pub(super) fn new(tls: Arc<dyn Tls>, clock: Arc<dyn Clock>, settings: Settings) -> Self {
         let rules = watch::Sender::default();
         let open = Mutex::default();
@@ -121,10 +125,10 @@ impl Connections {
 
     /// Returns the connection that has to make room for a new one from `address`, if a limit is reached.
     fn displaced(&self, pending: &Pending, address: IpAddr, port: Port) -> Option<u64> {
-        if let Some(of_address) = pending.by_address.get(&address)
-            && of_address.len() as u64 >= self.max_pending_of_address(port)
+        if let Some(from_address) = pending.by_address.get(&address)
+            && from_address.len() as u64 >= self.max_pending_of_address(port)
         {
-            return of_address.first().copied();
+            return from_address.first().copied();
         }
         if pending.all.len() as u64 >= self.max_pending(port) {
             return pending.all.first().copied();
@@ -175,7 +179,7 @@ impl Connections {
     }
 
     /// Limit of the connections of all users. The rest is for logins, nodes and the built-in administrator.
-    fn max_of_users(&self) -> u64 {
+    fn max_user_connections(&self) -> u64 {
         self.settings.max_connections - self.max_pending(Port::Grpc) - RESERVED.min(self.settings.max_connections / 8)
     }
 
@@ -184,15 +188,15 @@ impl Connections {
         let limit = match rules.limit(user, Quota::Connections) {
             Limit::Unlimited => u64::MAX,
             Limit::Of(limit) => limit,
-            Limit::Share(_) => (self.max_of_users() / 4).max(OF_ONE_CLIENT),
+            Limit::Share(_) => (self.max_user_connections() / 4).max(MIN_DEFAULT_QUOTA),
         };
         if open.iter().sum::<u64>() >= limit {
             return Err(Rejection::TooManyConnections(limit));
         }
         // A user gets a quarter of the HTTP connections, because the probes of an orchestrator need some too.
-        let of_http = self.settings.http_connections.div_ceil(4);
-        if port == Port::Http && open[port as usize] >= of_http && !rules.is_administrator(user) {
-            return Err(Rejection::TooManyConnections(of_http));
+        let http_limit = self.settings.http_connections.div_ceil(4);
+        if port == Port::Http && open[port as usize] >= http_limit && !rules.is_administrator(user) {
+            return Err(Rejection::TooManyConnections(http_limit));
         }
         Ok(())
     }
@@ -216,10 +220,10 @@ impl Connections {
             (Some(_), _) => return Err(Rejection::Invalid("the connection belongs to another user")),
             (None, Principal::User(name)) => {
                 self.check_quota(&rules, name, client.port, open.by_user.get(name).copied().unwrap_or_default())?;
-                if !name.is_admin() && open.of_users >= self.max_of_users() {
-                    return Err(Rejection::Full(self.max_of_users()));
+                if !name.is_admin() && open.user_connections >= self.max_user_connections() {
+                    return Err(Rejection::Full(self.max_user_connections()));
                 }
-                open.of_users += 1;
+                open.user_connections += 1;
                 open.by_user.entry(name.clone()).or_default()[client.port as usize] += 1;
             }
             (None, Principal::Plaintext) => open.plaintext += u64::from(client.port == Port::Grpc),
@@ -232,8 +236,10 @@ impl Connections {
         Ok(())
     }
 
-    /// Adopts `rules`, and closes the connections whose login has ended. Visits them only if something
-    /// has changed or ended, and returns true then.
+    /// Adopts `rules` if given, and closes the connections whose login is no longer valid.
+    ///
+    /// The logins are checked only if the rules or the trusted CAs have changed, or a credential may have expired.
+    /// Returns true if they were checked.
     pub(super) fn enforce(&self, rules: Option<Arc<AccessRules>>) -> bool {
         let trust_version = self.tls.trust_version();
         let now = self.clock.wall();
@@ -289,7 +295,7 @@ impl Connections {
         (self.open.lock().pending[Port::Grpc as usize].all.len() as u64, self.max_pending(Port::Grpc))
     }
 
-    /// Reason why others refuse this node's certificate, if they do.
+    /// Returns the reason why other nodes and clients would refuse this node's certificate; `None` if it is valid.
     pub(crate) fn defect_of_own_certificate(&self) -> Option<&'static str> {
         let own = self.tls.own()?;
         let now = self.clock.wall();
@@ -322,13 +328,14 @@ impl Connections {
 }
 
 impl Open {
+    /// Closes a connection, and removes it from all counts. Does nothing if it is closed already.
     fn close(&mut self, number: u64) {
         let Some(client) = self.by_number.remove(&number) else { return };
         client.closed.cancel();
         match client.login().map(|login| login.principal) {
             None => self.pending[client.port as usize].remove(&client),
             Some(Principal::User(name)) => {
-                self.of_users -= 1;
+                self.user_connections -= 1;
                 let counts = self.by_user.entry(name.clone()).or_default();
                 counts[client.port as usize] -= 1;
                 if *counts == [0; 2] {
@@ -344,9 +351,9 @@ impl Open {
 impl Pending {
     fn remove(&mut self, client: &Connection) {
         self.all.remove(&client.number);
-        if let Some(of_address) = self.by_address.get_mut(&client.from.ip()) {
-            of_address.remove(&client.number);
-            if of_address.is_empty() {
+        if let Some(from_address) = self.by_address.get_mut(&client.from.ip()) {
+            from_address.remove(&client.number);
+            if from_address.is_empty() {
                 self.by_address.remove(&client.from.ip());
             }
         }

@@ -35,10 +35,10 @@ pub(in crate::services) async fn list_consumer_groups(
         },
     };
     let listed = replica.consumer_groups(|groups| {
-        let mut later = groups.iter().filter(|(id, _)| **id > request.after && sees(permit, id));
+        let mut remaining = groups.iter().filter(|(id, _)| **id > request.after && sees(permit, id));
         let page: Vec<_> =
-            later.by_ref().take(limit).map(|(id, group)| (summary(id, group), offsets_of(group))).collect();
-        (page, later.next().is_some())
+            remaining.by_ref().take(limit).map(|(id, group)| (summary(id, group), offsets_of(group))).collect();
+        (page, remaining.next().is_some())
     });
     let (mut page, more) = listed.await.map_err(|error| of_coordinator(permit.node(), &replica, error))?;
     for (_, offsets) in &mut page {
@@ -126,7 +126,8 @@ pub(in crate::services) async fn delete_consumer_group(
         }
         opened => opened?,
     };
-    // Pending offsets keep a consumer group in use, although their transaction may only lack its marker.
+    // A group with pending offsets cannot be deleted. Their transaction may have ended already, without its marker
+    // having arrived here. So the outstanding markers are fetched first.
     let has_pending_offsets = handle.look(|group| group.is_some_and(|group| !group.pending.is_empty())).await;
     if has_pending_offsets.unwrap_or(false) {
         permit.node().transactions().fetch_markers(handle.replica.group().key().group).await;
@@ -140,7 +141,7 @@ pub(in crate::services) async fn delete_consumer_group(
     Ok(v1::ConsumerGroupChanged { changed })
 }
 
-/// Returns the id, a topic and the lag in that topic, for the consumer groups that this node coordinates.
+/// Returns `(group id, topic, lag in records)` for each topic of each consumer group that this node coordinates.
 pub(crate) async fn group_lags(node: &RaftNode) -> Vec<(String, String, u64)> {
     let mut groups = Vec::new();
     for replica in node.local_coordinators() {
@@ -149,7 +150,8 @@ pub(crate) async fn group_lags(node: &RaftNode) -> Vec<(String, String, u64)> {
         }
         let offsets = replica
             .consumer_groups(|all| all.iter().map(|(id, group)| (id.clone(), offsets_of(group))).collect::<Vec<_>>());
-        // After an error, another node reports them.
+        // An error means that this node cannot confirm its leadership. The coordinator's next leader reports these
+        // groups.
         if let Ok(offsets) = offsets.await {
             groups.extend(offsets);
         }
@@ -173,12 +175,14 @@ fn offsets_of(group: &ConsumerGroup) -> Offsets {
     group.offsets.iter().filter_map(|(log, committed)| Some((*log, committed.offset.try_into().ok()?))).collect()
 }
 
+/// Looks up the start and end offsets of all logs in which `groups` have offsets.
 async fn ranges_of<T>(node: &RaftNode, groups: &[(T, Offsets)]) -> Locations {
     let logs = groups.iter().flat_map(|(_, offsets)| offsets).map(|(log, _)| *log).collect();
     if groups.is_empty() { Locations::default() } else { Box::pin(node.leaders().locate_with_ranges(&logs)).await }
 }
 
-/// Returns the number of offsets from `offset` to the end of `log`. Trimmed ones do not count.
+/// Returns the number of offsets from `offset` to the end of `log`. Trimmed offsets do not count. Returns `None` if the
+/// log's range is unknown.
 fn lag(ranges: &Locations, log: LogId, offset: u64) -> Option<u64> {
     let range = ranges.logs.get(&log)?.range?;
     let next = offset.max(range.start().get());
@@ -200,7 +204,8 @@ fn holders(node: &RaftNode, group: &ConsumerGroup) -> BTreeMap<LogId, String> {
     holders
 }
 
-/// Returns the logs that the coordinator has assigned to `member`, or that the leading member has in the classic protocol.
+/// Returns the logs that are assigned to `member`. Under `group.protocol=consumer`, the coordinator keeps the
+/// assignment in `progress`. In the classic protocol, the group's leader has encoded it in `assignment`.
 fn assigned_logs(node: &RaftNode, member: &Consumer) -> Vec<LogId> {
     let mut logs = Vec::new();
     for partition in member.progress.iter().flat_map(|progress| &progress.assigned) {

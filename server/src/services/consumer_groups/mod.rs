@@ -34,7 +34,8 @@ pub(crate) enum ConsumerGroupError {
     Coordinator(#[from] CoordinatorError),
 }
 
-/// A consumer group that the caller may see. It need not exist. Changes check their own permission.
+/// A handle to a consumer group that the caller may see. The group need not exist. Each method that changes the group
+/// checks the permission for that itself.
 pub(crate) struct ConsumerGroupHandle {
     permit: Permit,
     id: ConsumerGroupId,
@@ -68,7 +69,7 @@ impl ConsumerGroupHandle {
                 .consumer_groups(|groups| groups.iter().map(|(id, group)| summary(id, group)).collect::<Vec<_>>());
             match summaries.await {
                 Ok(summaries) => listed.extend(summaries),
-                // The node of that leader lists them.
+                // Another node leads this coordinator, and lists its groups.
                 Err(CoordinatorError::NotLeader { leader: Some(_) }) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -91,7 +92,7 @@ impl ConsumerGroupHandle {
         Ok(self.replica.issue_member_id(client).await?)
     }
 
-    /// Joins in the classic protocol, and waits until all members have.
+    /// Joins in the classic protocol, and waits until all members have joined.
     pub(crate) async fn join(&self, join: Join) -> Result<JoinedGeneration, ConsumerGroupError> {
         self.authorize_change().await?;
         Ok(self.replica.join_consumer(self.id.as_str(), &self.owner(), join).await?)
@@ -145,7 +146,8 @@ impl ConsumerGroupHandle {
         self.change(sender, Action::Commit(Commit { offsets, retention_ms, transaction })).await
     }
 
-    /// Applies an action other than a join. Returns the number of things that it has changed.
+    /// Applies any action except a join. Returns the number of changes that the coordinator reports; 0 if nothing has
+    /// changed.
     pub(crate) async fn change(&self, sender: Option<ConsumerId>, action: Action) -> Result<usize, ConsumerGroupError> {
         let _busy = self.permit.shared().active_requests.token();
         self.authorize_change().await?;
@@ -171,6 +173,7 @@ fn unknown(id: &ConsumerGroupId) -> v1::Error {
     v1::Error { message: format!("there is no consumer group {id}"), ..v1::Error::unknown_reader_group(id.as_str()) }
 }
 
+/// Summarizes a consumer group. The lag is left at 0, because it needs the ends of the logs.
 fn summary(id: &str, group: &ConsumerGroup) -> v1::ConsumerGroupSummary {
     let mut pending_producers: Vec<i64> = group.pending.keys().map(|(producer, _)| *producer).collect();
     pending_producers.dedup();

@@ -1,4 +1,8 @@
 //! Appends of Kafka's clients to a partition: the checks of a batch, its proposal, and the wait for its outcome.
+//!
+//! A log detects retries with its table of producers, from which idle producers are dropped. Such a *forgotten*
+//! producer may *resume*: it may continue at any sequence number. Its batch may also be the retry of a stored one,
+//! which only a search of the stored batches can reveal.
 
 use std::future::ready;
 use std::ops::Range;
@@ -21,32 +25,35 @@ use crate::services::resumptions::{Stamping, first_timestamp_of};
 use crate::services::reused_sequences::Sent;
 use crate::services::{Shared, shutting_down};
 
-/// Longest wait of an append for the election after a wake-up. A refusal would let later batches overtake it.
+/// Longest time that an append waits for a log that has just woken up to elect a leader. Refusing the batch instead
+/// would let later batches overtake it.
 const ELECTION_WAIT: Duration = Duration::from_secs(2);
 
 /// Time after which an unanswered append checks that its node still leads.
 const LEADER_CHECK_AFTER: Duration = Duration::from_secs(1);
 
-/// Further time for which a batch without a producer id waits for a late majority. Its retry would be stored twice.
+/// Extra time for which a batch without a producer id waits after its leader has lost the majority. Giving up is costly
+/// for such a batch, because the client's retry may store it twice.
 const PATIENCE_WITHOUT_IDEMPOTENCE: Duration = Duration::from_secs(5);
 
-/// Time without a majority after which a leader refuses batches. After a mere timeout, librdkafka would send them to
-/// the same node again.
+/// Time without a majority after which a leader refuses batches. A refusal makes librdkafka look for the new leader,
+/// whereas after a timeout it would retry on this node.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(2);
 
-/// Size of decompressed records that a thread of the runtime checks itself: a few milliseconds of work.
+/// Largest decompressed size that is checked directly on an async worker thread. That takes a few milliseconds.
 const INLINE_BYTES: usize = 4 << 20;
 
-/// Reason to refuse a batch for good. After UNKNOWN_PRODUCER_ID, a client would send it again under a new epoch.
+/// Message for a batch that may be a duplicate, when a search cannot decide that. The error must be final: after
+/// UNKNOWN_PRODUCER_ID, a client would send the batch again under a new epoch.
 const MAY_BE_A_RETRY: &str = "it may be stored already: the partition has so many producers that it forgets those that \
                               are idle for 5 minutes, and its timestamps are like theirs. Continue with a new producer";
 
 /// Position of a batch among those of its producer that are not known to be stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Position {
-    /// A forgotten producer may resume with it.
+    /// No earlier batch is outstanding, so a forgotten producer may resume with this one.
     Oldest,
-    /// It is the oldest one, and the connection has received it before.
+    /// The batch is the oldest outstanding one, and the connection has received it before.
     Repeated,
     /// An earlier batch of its producer is not known to be stored.
     Later,
@@ -70,8 +77,8 @@ struct Proposed {
 }
 
 impl Partition {
-    /// Proposes a batch after all that were proposed before. Returns the log's start, and the outcome, which is
-    /// known or given up by the monotonic time `deadline`.
+    /// Proposes a batch after all that were proposed before. Returns the log's start, and the outcome, which completes
+    /// by the monotonic time `deadline` at the latest, if necessary with "outcome unknown".
     pub(crate) async fn append(
         &self,
         batch: Bytes,
@@ -168,7 +175,7 @@ impl Partition {
         let log = loop {
             match Log::open(permit, self.id.get()).await {
                 Ok(log) => break log,
-                // The wake-up has waited in vain for its turn, and joins the queue again.
+                // Too many logs are waking up, and this one has not had its turn. It queues again.
                 Err(v1::Error { kind: Some(Kind::Overloaded(_)), .. }) if clock.monotonic() < deadline => {}
                 Err(error) => return Err(error),
             }
@@ -180,13 +187,16 @@ impl Partition {
         Ok(log)
     }
 
-    /// Refuses a batch with `doubts`, unless it is a retry. Returns the header to search for: its timestamp is not
-    /// after that of any earlier attempt.
+    /// Refuses a batch about which there are `doubts`, unless the client is already repeating it.
+    ///
+    /// Returns the header with which to search for a stored copy. If the client sets new timestamps for each attempt,
+    /// the header's timestamp is moved back to before the first attempt.
     fn refuse_first_attempt(&self, header: &BatchHeader, doubts: Doubts) -> Result<BatchHeader, v1::Error> {
         let Some(producer) = header.producer else { return Ok(*header) };
         let resumptions = &self.permit.shared().resumptions;
         let user = self.user_name();
-        // An earlier batch may be on its way to a former leader. A client repeats its batches in their order.
+        // The producer's previous batch may still be on its way to a former leader, and this one would overtake it. A
+        // retry is safe, because a client repeats its batches in order.
         let may_overtake = doubts.resumes && !resumptions.is_retry(self.id, producer, user);
         let stamping = if doubts.may_be_forgotten && header.kind == BatchKind::Plain {
             resumptions.stamping(self.id, producer, header.max_timestamp, user)
@@ -227,25 +237,25 @@ impl Partition {
     /// node.
     async fn inspect(&self, batch: Bytes) -> Result<KafkaBatch, v1::Error> {
         let shared = self.permit.shared();
-        let most = in_memory(shared.settings.max_decompressed_bytes);
-        let up_to = |max_decompressed_bytes| BatchLimits {
+        let max_bytes = in_memory(shared.settings.max_decompressed_bytes);
+        let limits_with = |max_decompressed_bytes| BatchLimits {
             max_batch_bytes: usize::MAX,
             max_decompressed_bytes,
             check_records: true,
         };
         let is_compressed = BatchHeader::parse(&batch).is_ok_and(|header| header.compression != Compression::None);
         if !is_compressed {
-            return Ok(KafkaBatch::inspect(batch, &up_to(most))?);
+            return Ok(KafkaBatch::inspect(batch, &limits_with(max_bytes))?);
         }
         let _turn = self.turn().await;
-        match KafkaBatch::inspect(batch.clone(), &up_to(most.min(INLINE_BYTES))) {
-            Err(BatchError::TooLarge { .. }) if most > INLINE_BYTES => {}
+        match KafkaBatch::inspect(batch.clone(), &limits_with(max_bytes.min(INLINE_BYTES))) {
+            Err(BatchError::TooLarge { .. }) if max_bytes > INLINE_BYTES => {}
             inspected => return Ok(inspected?),
         }
         let _alone = shared.expanding.lock().await;
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let inspect = move || {
-            let inspected = KafkaBatch::inspect(batch, &up_to(most));
+            let inspected = KafkaBatch::inspect(batch, &limits_with(max_bytes));
             // The receiver is gone if the request was cancelled.
             let _ = sender.send(inspected);
         };
@@ -258,8 +268,8 @@ impl Partition {
 /// Completes when it is pointless to wait longer for the outcome of an append to `replica`. `time` runs from the
 /// arrival of the append to its deadline.
 ///
-/// That is the case at the deadline, or once the replica has lost its leadership. A batch that is not idempotent waits
-/// on until the replica has lacked a majority for [`PATIENCE_WITHOUT_IDEMPOTENCE`].
+/// That is the case at the deadline, or once the replica has lost its leadership. A batch that is not idempotent keeps
+/// waiting until the replica has lacked a majority for [`PATIENCE_WITHOUT_IDEMPOTENCE`].
 async fn wait_until_hopeless(shared: &Shared, replica: &LogReplica, is_idempotent: bool, time: Range<Duration>) {
     let clock = &shared.environment.clock;
     // The delay counts from the arrival: this future runs only once the earlier requests of its connection are
@@ -278,6 +288,6 @@ async fn wait_until_hopeless(shared: &Shared, replica: &LogReplica, is_idempoten
             }
         }
     };
-    let left = time.end.saturating_sub(clock.monotonic());
-    let _ = clock.timeout(left, Box::pin(is_cut_off)).await;
+    let time_left = time.end.saturating_sub(clock.monotonic());
+    let _ = clock.timeout(time_left, Box::pin(is_cut_off)).await;
 }

@@ -1,4 +1,7 @@
-//! A partition of a topic. Only an append wakes its log.
+//! A partition of a topic, as Kafka's requests use it.
+//!
+//! An append wakes the partition's log if it sleeps. Reads normally do not, but a confirmation of the range does if the
+//! sleeping replicas disagree.
 
 mod append;
 
@@ -24,7 +27,7 @@ pub(crate) use append::Position;
 pub(crate) struct Partition {
     permit: Permit,
     id: LogId,
-    /// Only producers with a lower id may resume at any sequence.
+    /// A producer that the log does not know may continue at any sequence number, but only if its id is below this one.
     resumes_below: ProducerId,
     isolation: Isolation,
     /// The lock that the partitions of one request share.
@@ -55,17 +58,21 @@ impl Partition {
     }
 
     pub(crate) fn name(&self) -> &LogName {
-        self.permit.log(0).name
+        self.permit.log_name()
     }
 
-    /// Lets other tasks run before each decompression or search of one request. A megabyte of it can expand to gigabytes.
+    /// Waits until no other partition of this request is decompressing or searching, and then lets other tasks run
+    /// once. One request must not occupy a thread for long: a megabyte of batches can expand to gigabytes.
     async fn turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
         let turn = self.turn.lock().await;
         tokio::task::yield_now().await;
         turn
     }
 
-    /// Range that includes everything that was acknowledged before the call. The future may be paused.
+    /// Returns the log's range, confirmed to include everything that was acknowledged before the call.
+    ///
+    /// A fetch session does not poll this future between two requests. That is safe, because the future then blocks
+    /// nobody else.
     pub(crate) fn confirmed_range(&self) -> BoxFuture<'static, Result<LogRange, v1::Error>> {
         let shared = Arc::clone(self.permit.shared());
         let id = self.id;
@@ -79,7 +86,8 @@ impl Partition {
     }
 
     /// Returns true once the record at `offset` can be read or the range is no longer `known`, and false if the range
-    /// has to be confirmed again. The future may be paused.
+    /// has to be confirmed again. Like the future of [`confirmed_range`](Self::confirmed_range), this one may be left
+    /// unpolled.
     pub(crate) fn wait_for_change(&self, offset: Offset, known: LogRange) -> BoxFuture<'static, bool> {
         let shared = Arc::clone(self.permit.shared());
         let id = self.id;
@@ -95,15 +103,16 @@ impl Partition {
         view.bytes_of(OffsetRange::new(offset, end.max(offset))).ok()
     }
 
-    /// Reads about `max_bytes` from `offset` on, and at least one batch. `None` if that has more than `limit` bytes.
+    /// Reads about `max_bytes` from `offset` on, and at least one batch if there is one. Returns `None` if the batches
+    /// exceed `hard_limit`.
     ///
-    /// A consumer asks for more only after it has received everything. So the disk reads ahead for one that
-    /// continues after its last read.
+    /// A consumer sends its next fetch only after it has received the previous response. To keep the disk busy
+    /// meanwhile, the log is read ahead for a consumer that continues where its last read ended.
     pub(crate) async fn read(
         &self,
         offset: Offset,
         max_bytes: u64,
-        limit: u64,
+        hard_limit: u64,
     ) -> Result<Option<ReadResult>, v1::Error> {
         let shared = self.permit.shared();
         let last_read = self.last_read.lock().take();
@@ -127,7 +136,7 @@ impl Partition {
         };
         let mut ahead = ahead.unwrap_or_else(|| ReadAhead::new(shared.fetch_ahead.clone()));
         let bytes = read.batches.iter().map(|batch| batch.len() as u64).sum();
-        if bytes > limit {
+        if bytes > hard_limit {
             ahead.put_back(read);
             *self.last_read.lock() = Some(Box::new(LastRead { next: offset, ahead }));
             return Ok(None);
@@ -143,8 +152,8 @@ impl Partition {
         let _turn = self.turn().await;
         let shared = self.permit.shared();
         let mut replica = self.open().await?;
-        let most = in_memory(shared.settings.max_decompressed_bytes);
-        let sought = Box::pin(replica.seek(at, most)).await;
+        let max_decompressed_bytes = in_memory(shared.settings.max_decompressed_bytes);
+        let sought = Box::pin(replica.seek(at, max_decompressed_bytes)).await;
         sought
             .map(|sought| sought.record)
             .map_err(|error| read::refusal(shared, self.name(), &replica, Offset::ZERO, error))

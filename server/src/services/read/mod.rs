@@ -1,14 +1,15 @@
 //! Reads: the start and the end of a log, and its batches from an offset on.
 //!
-//! 1. [`Reader::open`] settles the log's range: a linearizable read awaits a barrier, and a local one takes the replica as
-//!    it is. It then fixes the first offset, and the [`Stop`].
+//! 1. [`Reader::open`] determines the log's range. A linearizable read waits for a read barrier of the leader, while a
+//!    local read uses this node's replica as it is. It then fixes the first offset, and the [`Stop`] at which the read
+//!    ends.
 //! 2. Each [`Reader::answer`] reserves memory, and takes the next batches from a [`LogReader`]. The first answer is sent
 //!    even without records, because it contains the reader's position.
 //! 3. At the last stable offset, the read [waits for more](Reader::wait_for_more), unless it has reached its stop.
 //!
-//! Only background reads read ahead. Otherwise an answer is created when the connection has accepted the last
-//! one, so that a slow reader needs memory for only two. All readers share the node's
-//! [read buffers](super::read_buffers).
+//! Only background reads read ahead. Any other read creates an answer only once the connection has accepted the
+//! previous one, so a slow reader occupies memory for at most two answers. All readers share the node's [read
+//! buffers](super::read_buffers).
 
 mod stop;
 
@@ -35,17 +36,18 @@ use super::{SharedNode, background, error_mapping, shutting_down, unless_disk_ha
 use crate::security::{Caller, Need, Traffic};
 use stop::Stop;
 
-/// Interval at which a linearizable read that waits at the end checks that its replica has the
-/// newest records. At a replica that was cut off, it would wait for ever.
+/// Interval at which a linearizable read that waits at the end checks that its replica has the newest records. Without
+/// this check, a read from a replica that is cut off from the others would wait for ever.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Interval of empty answers while a read without `follow` waits. Its client takes silence for a failure.
+/// Interval of empty answers while a read without `follow` waits. Without them, the client would time out.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// An answer has at most the bytes of a read quota per second divided by this, or one batch.
+/// Number of answers into which one second of a read quota is divided. An answer is at most that large, unless it is a
+/// single batch.
 const ANSWERS_PER_SECOND: u64 = 8;
 
-/// Returns where a log starts and ends.
+/// Returns the start and end offsets of a log.
 pub(super) async fn offsets(permit: &Permit, request: v1::OffsetsRequest) -> Result<v1::OffsetsResponse, v1::Error> {
     let consistency = Consistency::of(request.consistency)?;
     let (replica, mut range) = settled_range(permit, request.log_id, consistency).await?;
@@ -66,8 +68,8 @@ pub(super) async fn offset_at(
     request: v1::OffsetAtRequest,
 ) -> Result<v1::OffsetAtResponse, v1::Error> {
     let (mut replica, _) = settled_range(permit, request.log_id, Consistency::of(request.consistency)?).await?;
-    let most = usize::try_from(permit.shared().settings.max_decompressed_bytes).unwrap_or(usize::MAX);
-    let sought = replica.seek(Timestamp::new(request.timestamp), most).await;
+    let max_decompressed_bytes = usize::try_from(permit.shared().settings.max_decompressed_bytes).unwrap_or(usize::MAX);
+    let sought = replica.seek(Timestamp::new(request.timestamp), max_decompressed_bytes).await;
     let name = permit.log(request.log_id).name;
     let SeekResult { record, range } =
         sought.map_err(|error| refusal(permit.shared(), name, &replica, Offset::ZERO, error))?;
@@ -80,7 +82,7 @@ pub(super) async fn offset_at(
     })
 }
 
-/// Returns the replica here of a log, and the log's readable range, with the given consistency.
+/// Opens this node's replica of a log. Also returns the log's readable range, with the given consistency.
 async fn settled_range(
     permit: &Permit,
     id: u64,
@@ -94,7 +96,8 @@ async fn settled_range(
     Log::open(permit, id).await?.into_reader().await
 }
 
-/// Converts the error of a read. If the replica has stopped, its data may have been deleted.
+/// Converts the error of a read. If the replica has stopped meanwhile, its data may have been deleted. A storage error
+/// is then no sign of damage, and the client is referred to another node.
 pub(super) fn refusal(
     shared: &SharedNode,
     name: &LogName,
@@ -130,7 +133,8 @@ pub struct Reader {
     next: Offset,
     stop: Stop,
     max_bytes: u64,
-    /// Size of the last answer. One batch may exceed any limit.
+    /// Size of the last answer. The next read reserves at least this much, because a single batch may exceed
+    /// `max_bytes`.
     last_bytes: u64,
     consistency: Consistency,
     conditions: ReadConditions,
@@ -139,8 +143,9 @@ pub struct Reader {
     background_bytes: Option<u64>,
     /// Used by background reads only.
     ahead: ReadAhead,
+    /// Reports the progress of a read that belongs to a resync session.
     session: Option<SessionRead>,
-    /// Set if the session yields to appends.
+    /// Paces a resync session that yields to appends; `None` for other reads.
     credit: Option<GrowthCredit>,
     _busy: TaskTrackerToken,
 }
@@ -178,11 +183,13 @@ impl Reader {
         if next < range.start() || next > range.end() {
             return Err(v1::Error::out_of_range(next, *range));
         }
-        // A read waits for the transactions that are open before its barrier.
-        let end = range.end().min(Offset::new(request.at_least)).max(range.stable_end).max(next);
+        // The read ends at the last stable offset, or at `at_least` if that is higher, but never beyond the log's end.
+        // In the second case, it waits for the open transactions before that offset to end.
+        let required_end = range.end().min(Offset::new(request.at_least));
+        let end = required_end.max(range.stable_end).max(next);
         let end = if follow { None } else { Some(end) };
         let max_records = if max_records == 0 { None } else { Some(max_records) };
-        let bound = shared.settings.read_response_bytes;
+        let response_limit = shared.settings.read_response_bytes;
         let phase = if follow { Phase::Live } else { Phase::Records };
         let yields = session.as_ref().is_some_and(|session| session.yields);
         Ok(Self {
@@ -196,7 +203,7 @@ impl Reader {
             replica,
             next,
             stop: Stop::of(max_records, next, end),
-            max_bytes: if max_bytes == 0 { bound } else { bound.min(max_bytes.into()) },
+            max_bytes: if max_bytes == 0 { response_limit } else { response_limit.min(max_bytes.into()) },
             last_bytes: 0,
             consistency,
             conditions,
@@ -263,7 +270,8 @@ impl Reader {
         Ok(records)
     }
 
-    /// Fails if the disk hangs. The replica then gets no new records, and may not notice that it has a successor.
+    /// Reads the next answer. Fails if the disk hangs, because the replica then gets no new records, and may not notice
+    /// that another one has become leader.
     async fn read(&mut self) -> Result<Records, v1::Error> {
         let shared = Arc::clone(&self.shared);
         unless_disk_hangs(&shared, self.read_or_wait()).await
@@ -289,7 +297,8 @@ impl Reader {
             let read = read.map_err(|error| refusal(&self.shared, &self.name, &self.replica, self.next, error))?;
             self.last_bytes = size_of_batches(&read.batches);
             let Some(buffer) = self.shared.read_buffers.resize(buffer, self.last_bytes) else {
-                // A reader that waits for memory must have none. It reads these batches again.
+                // The batches exceed the reservation, and no more memory is free. Readers that wait for memory while
+                // they hold some could deadlock. So the batches are dropped, and read again with a larger reservation.
                 self.ahead = ReadAhead::new(self.shared.read_ahead.clone());
                 continue;
             };
@@ -309,7 +318,7 @@ impl Reader {
         }
     }
 
-    /// Drops the batches behind the stop, and advances the position behind the others.
+    /// Drops the batches at or after the read's stop, and advances `self.next` past the remaining ones.
     fn take(&mut self, read: ReadResult) -> ReadResult {
         self.stop.skip_gaps(self.next, &read);
         let ReadResult { mut batches, mut next, range, compaction } = read;
@@ -324,8 +333,8 @@ impl Reader {
         ReadResult { batches, next, range, compaction }
     }
 
-    /// Waits until the log has grown beyond the reader's position. A linearizable read leaves a replica
-    /// that has lost its leadership.
+    /// Waits until the log has grown beyond the reader's position. Also returns after an interval without growth. A
+    /// linearizable read then checks that its replica is still up to date, and fails otherwise.
     async fn wait_for_more(&mut self) -> Result<(), v1::Error> {
         let Self { shared, name, replica, .. } = self;
         let is_local = self.consistency == Consistency::Local;

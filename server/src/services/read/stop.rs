@@ -29,21 +29,24 @@ impl Stop {
         self.end.is_none()
     }
 
-    /// Records from this offset on are not sent.
+    /// Returns the first offset that is not sent; `None` if the read has no end.
     pub(super) fn before(self) -> Option<Offset> {
         self.counted.into_iter().chain(self.end).min()
     }
 
+    /// Returns true if a read whose next offset is `next` is complete.
     pub(super) fn reached(self, next: Offset) -> bool {
         self.before().is_some_and(|before| next >= before)
     }
 
-    /// Extends the read by the offsets without records in `read`, which was made from `next` on.
+    /// Moves the stop forward by the number of offsets in `read` that hold no record. `next` is the offset at which
+    /// `read` began.
     pub(super) fn skip_gaps(&mut self, mut next: Offset, read: &ReadResult) {
         if let Some(compaction) = read.compaction
             && next.get() < compaction.gaps_end
         {
-            // The records that replace the removed ones may be newer than the read.
+            // Compaction has removed records that newer ones with the same key replace. Those may lie beyond the read's
+            // end, so the read is extended to include them.
             self.end = self.end.map(|end| end.max(Offset::new(compaction.gaps_end)));
         }
         for batch in &read.batches {

@@ -1,8 +1,9 @@
-//! A transactional id, for both protocols. Checks the caller's permission, and passes its requests to the coordinator.
+//! Access to one transactional id, for gRPC and for Kafka's protocol. It checks the caller's permission, and passes the
+//! requests to the id's coordinator.
 //!
-//! A commit ends here with [`TransactionHandle::end`], once the coordinator has applied the decision. The node's
-//! [`Transactions`](quipu_node::Transactions) notice that entry, and write the markers that make the records readable.
-//! The header of their module, `quipu_node::transactions`, has all steps.
+//! [`TransactionHandle::end`] returns once the coordinator has applied the decision to commit or abort. The node's
+//! [`Transactions`](quipu_node::Transactions) then writes a marker to each log, which makes the committed records
+//! readable. The documentation of `quipu_node::transactions` describes all steps.
 
 use futures_util::FutureExt as _;
 use quipu_formats::stored::TransactionCommand;
@@ -22,7 +23,8 @@ use crate::services::{error_mapping, parse};
 /// Number of the connection for requests whose order the coordinator need not check.
 pub(crate) const ANY_CONNECTION: u64 = 0;
 
-/// An id that the caller may see. It need not exist. Changes check their own permission.
+/// A handle to a transactional id that the caller may see. The id need not exist. Each method that changes it checks
+/// the permission for that itself.
 pub(crate) struct TransactionHandle {
     permit: Permit,
     id: TransactionalId,
@@ -43,9 +45,11 @@ impl TransactionHandle {
     pub(crate) async fn list_local(directory: &Directory) -> Result<Vec<TransactionDescription>, v1::Error> {
         directory.confirm_rules().await?;
         let mut listed = Vec::new();
+        let includes_finished = true;
         for replica in directory.permit.node().local_coordinators() {
-            match replica.list_transactions("", true).await {
+            match replica.list_transactions("", includes_finished).await {
                 Ok(all) => listed.extend(all.into_iter().filter(|transaction| sees(&directory.permit, transaction))),
+                // Another node leads this coordinator, and lists its ids.
                 Err(CoordinatorError::NotLeader { leader: Some(_) }) => {}
                 Err(error) => return Err(v1::Error::unavailable(error)),
             }
@@ -53,22 +57,23 @@ impl TransactionHandle {
         Ok(listed)
     }
 
-    /// Id of its coordinator. Creates the coordinators if there are none.
+    /// Returns the id of the coordinator that stores this transactional id. Creates the coordinators if there are none.
     pub(crate) async fn coordinator(&self) -> Result<LogId, v1::Error> {
         let id = self.permit.node().coordinator_id(self.id.stable_hash()).await;
         id.ok_or_else(|| v1::Error::unavailable("the coordinators cannot be created now"))
     }
 
-    /// Begins a producer epoch, and waits until the last transaction is complete.
+    /// Begins a new producer epoch, which fences earlier producers, and waits until the previous transaction has all
+    /// its markers. `producer` is the sender's current id and epoch, if it has one.
     pub(crate) async fn init(
         &self,
         producer: Option<TransactionalProducer>,
         timeout_ms: u64,
         request_id: u64,
     ) -> Result<TransactionalProducer, v1::Error> {
-        let most = self.permit.shared().settings.max_transaction_timeout_ms;
-        if !(1..=most).contains(&timeout_ms) {
-            let reason = format!("{timeout_ms} is not from 1 to {most} (log.max_transaction_timeout_ms)");
+        let max_timeout_ms = self.permit.shared().settings.max_transaction_timeout_ms;
+        if !(1..=max_timeout_ms).contains(&timeout_ms) {
+            let reason = format!("{timeout_ms} is not from 1 to {max_timeout_ms} (log.max_transaction_timeout_ms)");
             return Err(v1::Error::invalid_argument("timeout_ms", reason));
         }
         self.coordinator().await?;
@@ -78,14 +83,16 @@ impl TransactionHandle {
         answer.next.ok_or_else(|| v1::Error::transaction_refused(Reason::Fenced))
     }
 
-    /// Adds participants at the coordinator, in version 1 of Kafka's protocol.
+    /// Adds logs, or coordinators of consumer groups, to the open transaction. Kafka's transaction protocol 1 does this
+    /// with a request of its own. `connection` is the number of the client's connection, by which the coordinator
+    /// recognizes delayed requests.
     pub(crate) async fn add(
         &self,
         producer: TransactionalProducer,
         participants: &[LogId],
         connection: u64,
     ) -> Result<(), v1::Error> {
-        let key = self.key(Some(producer)).await?;
+        let key = self.authorized_key(Some(producer)).await?;
         let replica = self.replica().await?;
         let participants = participants.iter().map(|log| log.get()).collect();
         let added = replica.add_participants(&key, participants, connection).await;
@@ -93,14 +100,15 @@ impl TransactionHandle {
         Ok(())
     }
 
-    /// Returns the key for writes to `participants`, on the node that leads them.
+    /// Adds `participants` to the open transaction, or verifies that they belong to it. Returns the key that writes to
+    /// them must carry. It is called on the node that leads the participants.
     pub(crate) async fn enlist(
         &self,
         producer: TransactionalProducer,
         participants: &[LogId],
         enlistment: Enlistment,
     ) -> Result<TransactionKey, v1::Error> {
-        let key = self.key(Some(producer)).await?;
+        let key = self.authorized_key(Some(producer)).await?;
         self.permit.node().transactions().enlist(key, participants, enlistment).boxed().await
     }
 
@@ -120,7 +128,7 @@ impl TransactionHandle {
         Ok(())
     }
 
-    /// Waits briefly until the last decided transaction is complete.
+    /// Waits briefly until the last decided transaction has a marker in each of its logs. Fails if that takes longer.
     pub(super) async fn wait_for_markers(&self) -> Result<(), v1::Error> {
         if self.replica().await?.wait_for_markers(self.id.as_str()).await {
             Ok(())
@@ -146,7 +154,7 @@ impl TransactionHandle {
     ) -> Result<TransactionAnswer, v1::Error> {
         let node = self.permit.node();
         let _busy = self.permit.shared().active_requests.token();
-        let TransactionKey { transactional_id, .. } = self.key(producer).await?;
+        let TransactionKey { transactional_id, .. } = self.authorized_key(producer).await?;
         let replica = self.replica().await?;
         let mut command =
             TransactionCommand { transactional_id, producer, connection, action: Some(action), ..Default::default() };
@@ -161,12 +169,15 @@ impl TransactionHandle {
         answer.map_err(|error| of_coordinator(node, &replica, error))
     }
 
-    /// Checks the permission for changes, and returns a key without a number.
-    async fn key(&self, producer: Option<TransactionalProducer>) -> Result<TransactionKey, v1::Error> {
+    /// Checks that the caller may change this id. Returns a key whose transaction number is 0, because only the
+    /// coordinator knows the number.
+    async fn authorized_key(&self, producer: Option<TransactionalProducer>) -> Result<TransactionKey, v1::Error> {
         self.permit.for_need(Need::Transaction(self.id.clone())).await?;
         Ok(TransactionKey { transactional_id: self.id.to_string(), producer, number: 0 })
     }
 
+    /// Finds this node's replica of the id's coordinator. If the cluster has no coordinators yet, no id can have been
+    /// initialized, so the id is reported as unknown.
     async fn replica(&self) -> Result<CoordinatorReplica, v1::Error> {
         let replica = Box::pin(self.permit.node().coordinator_of_shard(self.id.stable_hash())).await;
         replica.map_err(|error| of_lookup(error).unwrap_or_else(|| v1::Error::transaction_refused(Reason::UnknownId)))

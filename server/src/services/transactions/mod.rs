@@ -1,4 +1,5 @@
-//! Transactions: the calls of `quipu.v1`. Like version 2 of Kafka's protocol, they use one producer epoch for each.
+//! The transaction calls of `quipu.v1`. Like Kafka's transaction protocol 2, they raise the producer epoch after every
+//! transaction.
 
 mod handle;
 
@@ -54,7 +55,7 @@ pub(super) async fn end_transaction(
     let handle = TransactionHandle::of(permit, &request.transactional_id).await?;
     let end = End { commit: request.commit, raises_epoch: true, refuses_empty_commit: false };
     let ended = handle.end(request.producer.unwrap_or_default(), end, ANY_CONNECTION).await?;
-    // A log without a majority delays its readers, but changes no outcome.
+    // The error is ignored. A log without a majority gets its marker late, but the decision is final either way.
     let _ = handle.wait_for_markers().await;
     Ok(v1::EndTransactionResponse { is_committed: ended.is_committed, next: ended.next })
 }
@@ -71,15 +72,15 @@ pub(super) async fn list_transactions(
             None => return Ok(v1::ListTransactionsResponse::default()),
         },
     };
-    let later = replica
+    let remaining = replica
         .list_transactions(&request.after, request.all)
         .await
         .map_err(|error| of_coordinator(permit.node(), &replica, error))?;
-    let mut later = later.into_iter().filter(|transaction| handle::sees(permit, transaction));
-    let transactions = later.by_ref().take(page_size(0)?).collect();
+    let mut remaining = remaining.into_iter().filter(|transaction| handle::sees(permit, transaction));
+    let transactions = remaining.by_ref().take(page_size(0)?).collect();
     Ok(v1::ListTransactionsResponse {
         transactions,
-        more: later.next().is_some(),
+        more: remaining.next().is_some(),
         coordinators: coordinators.try_into().unwrap_or(u32::MAX),
     })
 }
