@@ -1,8 +1,9 @@
 //! A lock and configuration service. It takes a client and an environment, so that the same code runs over an embedded
 //! node, in the test kit and in the simulator.
 //!
-//! Every process serves every request. A lock expires once any process has seen it unchanged for its time to live, by its
-//! own monotonic clock. An owner that counts from *before* its request therefore gives up first.
+//! Every process serves every request. A lock expires once any process has seen it unrenewed for its time to live, by
+//! that process's monotonic clock. An owner should count the time to live from *before* it sends its request. It then
+//! stops using the lock before any process lets it expire.
 #![forbid(unsafe_code)]
 
 mod state;
@@ -29,7 +30,7 @@ pub struct Service {
     _expiring: Task,
 }
 
-/// The state, in a channel that notifies watches.
+/// The replicated state. It lives in a watch channel, so that [`Service::watch`] can wait for changes.
 struct Machine(watch::Sender<State>);
 
 impl StateMachine for Machine {
@@ -98,20 +99,22 @@ impl Service {
     }
 }
 
-/// Proposes the expiry of each lock whose last renewal this process has seen for its time to live. Never ends.
+/// Proposes the expiry of each lock that has not been renewed for its time to live. That time counts from the moment at
+/// which this process first saw the last renewal. Never returns.
 async fn expire(replica: Replica<Machine>, state: watch::Receiver<State>, clock: Arc<dyn Clock>) {
     let mut deadlines = BTreeMap::new();
     loop {
         let locks = state.borrow().locks.clone();
         let now = clock.monotonic();
-        let known = std::mem::take(&mut deadlines);
+        let earlier_deadlines = std::mem::take(&mut deadlines);
         for (name, Lock { renewal, ttl_ms, .. }) in locks {
-            let deadline = known.get(&renewal).copied().unwrap_or(now + Duration::from_millis(ttl_ms.into()));
+            let deadline =
+                earlier_deadlines.get(&renewal).copied().unwrap_or(now + Duration::from_millis(ttl_ms.into()));
             deadlines.insert(renewal, deadline);
             if deadline <= now
                 && let Ok(request) = serde_json::to_vec(&Request::Expire(name, renewal))
             {
-                // After an error, the next round repeats it.
+                // If the proposal fails, the next round makes it again.
                 let _ = replica.propose(request).await;
             }
         }

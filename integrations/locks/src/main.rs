@@ -26,7 +26,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
 /// Longest wait for a majority, and for a newer value.
-const PATIENCE: Duration = Duration::from_secs(10);
+const MAX_WAIT: Duration = Duration::from_secs(10);
 
 /// A lock and configuration service that is its own cluster.
 #[derive(Parser)]
@@ -94,8 +94,9 @@ async fn serve(node: &Node, address: &str) -> Result<(), BoxError> {
 
 async fn get(service: Shared, Path(key): Path<String>, Query(query): Query<Parameters>) -> Response {
     if let Some(after) = query.after {
-        // Without a change, the answer has the old token. The read notices if this process is cut off.
-        let _ = timeout(PATIENCE, service.watch(&key, after)).await;
+        // After a timeout the answer has the old token. The linearizable read below fails if this process is cut off
+        // from the majority, so an unchanged value is never a stale one.
+        let _ = timeout(MAX_WAIT, service.watch(&key, after)).await;
     }
     respond(&service, Request::Get(key)).await
 }
@@ -115,7 +116,7 @@ async fn release(service: Shared, Path(name): Path<String>, Query(query): Query<
 }
 
 async fn respond(service: &Service, request: Request) -> Response {
-    let outcome = timeout(PATIENCE, service.execute(request)).await.unwrap_or(Err("no majority answers".into()));
+    let outcome = timeout(MAX_WAIT, service.execute(request)).await.unwrap_or(Err("no majority answers".into()));
     outcome
         .map(Json)
         .map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, format!("{error}; a change may still take effect")))

@@ -18,13 +18,13 @@ pub struct State {
 /// A lock that is held.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Lock {
-    /// Its holder.
+    /// Name of the holder.
     pub owner: String,
-    /// Greater than that of every earlier holder.
+    /// Fencing token of the holder. It is greater than the token of every earlier holder.
     pub token: u64,
-    /// Number of the change that has last acquired or renewed it.
+    /// Revision at which the lock was last acquired or renewed.
     pub renewal: u64,
-    /// Time after that change at which it may expire, in milliseconds.
+    /// Time to live in milliseconds, counted from the last renewal.
     pub ttl_ms: u32,
 }
 
@@ -33,13 +33,13 @@ pub struct Lock {
 pub enum Request {
     /// Reads a value.
     Get(String),
-    /// Writes a value.
+    /// Writes a value. The fields are the key and the value.
     Put(String, String),
-    /// Acquires or renews a lock for an owner, for so many milliseconds.
+    /// Acquires or renews a lock. The fields are its name, the owner, and the time to live in milliseconds.
     Acquire(String, String, u32),
-    /// Releases a lock, if it has this token.
+    /// Releases the named lock, if its fencing token is the given one.
     Release(String, u64),
-    /// Releases a lock, if this is still its last renewal.
+    /// Releases the named lock, unless it has been renewed since the given revision.
     Expire(String, u64),
 }
 
@@ -86,9 +86,9 @@ impl State {
         }
     }
 
-    fn release_if(&mut self, name: &str, is_meant: impl Fn(&Lock) -> bool) -> Answer {
+    fn release_if(&mut self, name: &str, should_release: impl Fn(&Lock) -> bool) -> Answer {
         let Some(lock) = self.locks.get(name) else { return Answer::default() };
-        let answer = Answer { ok: is_meant(lock), value: Some(lock.owner.clone()), token: lock.token };
+        let answer = Answer { ok: should_release(lock), value: Some(lock.owner.clone()), token: lock.token };
         if answer.ok {
             self.locks.remove(name);
         }

@@ -77,8 +77,10 @@ pub async fn fetch_with_end(
 
 /// Returns the history file of `timeline`, for a log whose newest timeline has `history`.
 ///
-/// Recovery probes the numbers in order, and takes the last before a missing file as the latest timeline.
-/// A number that the history skips therefore gets a file without entries.
+/// Returns `None` for the first timeline, and for one beyond the newest.
+///
+/// Recovery tries the timeline numbers in order, and takes the last one before a missing file as the latest timeline.
+/// So a number that the history skips gets a file without entries.
 pub fn history_file(history: &History, timeline: TimelineId) -> Option<Bytes> {
     let skipped = Bytes::from_static(b"# This timeline was abandoned. The log has no history of it.\n");
     let exists = TimelineId::FIRST < timeline && timeline <= history.timeline();
@@ -98,7 +100,8 @@ async fn write_segment(
 ) -> Result<FetchedFile, FetchError> {
     let end = segment_size.end_of(start);
     // A timeline has no files before the segment in which it begins.
-    if history.of(timeline).is_none_or(|own| own.position(Lsn::new(end.get() - 1)).timeline != timeline) {
+    let has_begun = history.of(timeline).is_some_and(|own| own.position(Lsn::new(end.get() - 1)).timeline == timeline);
+    if !has_begun {
         return Ok(FetchedFile::ABSENT);
     }
     let mut reader = log.read(history, timeline, start, AtEnd::Stop)?;
@@ -111,24 +114,26 @@ async fn write_segment(
         && let Some(piece) = reader.next().await?
     {
         let bytes = &piece.bytes[..end.since_at_most(written, piece.bytes.len())];
-        let (now, later) = bytes.split_at(last_page.since_at_most(written, bytes.len()));
-        output.write_all(now).await?;
-        held.extend_from_slice(later);
+        let (before_last_page, in_last_page) = bytes.split_at(last_page.since_at_most(written, bytes.len()));
+        output.write_all(before_last_page).await?;
+        held.extend_from_slice(in_last_page);
         ends.push(bytes);
         written = written.advance(bytes.len());
     }
     if written == start {
         return Ok(FetchedFile::ABSENT);
     }
-    // A standby would wait for the next file with the rest of that record, even after a new timeline has abandoned
-    // it. At an invalid page it starts the record again.
+    // If the log ends with this segment and within a record, remove the record's bytes from the last page. Otherwise a
+    // standby would wait for the next file with the rest of the record, even after a new timeline has abandoned it.
+    // When it finds an invalid page instead, it reads the record again from its start.
     if written == end && ends.complete() < end && reader.next().await?.is_none() {
         written = ends.complete().max(last_page);
         held.truncate(written.since_at_most(last_page, PAGE_BYTES));
     }
     output.write_all(&held).await?;
     tokio::io::copy(&mut tokio::io::repeat(0).take(end.since(written)), output).await?;
-    // WAL beyond the end of a timeline is abandoned, unlike WAL beyond the end of the log.
+    // The zeros may stand for the end of the timeline or for the end of the log. Only the end of the log is reported: a
+    // server's WAL beyond it is still valid, but WAL beyond the end of a timeline is abandoned.
     let has_log_end = written < end && reader.timeline_end().is_none_or(|switch| written < switch.lsn);
     let bytes_before_log_end = has_log_end.then(|| written.since(start));
     Ok(FetchedFile { fetched: Fetched::Written, bytes_before_log_end })

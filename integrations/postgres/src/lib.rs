@@ -11,7 +11,8 @@
 //! - [`wal`]: positions, file names and timelines. No I/O.
 //! - [`wire`]: PostgreSQL's messages, for clients and servers.
 //! - [`client`]: a connection to a server.
-//! - [`log`]: the WAL of one database cluster in one Quipu log.
+//! - [`log`]: the WAL of one database cluster in one Quipu log. A *fence* is a record that closes a timeline, so that
+//!   its primary can have no more commits acknowledged.
 //! - [`receive`], [`fetch`], [`backup`], [`restore`], [`serve`]: the operations.
 //! - [`takeover`], [`status`], [`init`]: fail-over, monitoring and set-up.
 //! - [`commands`]: their command line.

@@ -30,7 +30,7 @@ async fn run() -> ExitCode {
     };
     let level = env::var("QUIPU_LOG").ok().and_then(|level| level.parse().ok()).unwrap_or(LevelFilter::INFO);
     let format = tracing_subscriber::fmt().with_writer(io::stderr).with_ansi(io::stderr().is_terminal());
-    // The report of a failed write would panic, since it goes to standard error too.
+    // Do not log failures of logging. That report would go to standard error too, and panic.
     format.log_internal_errors(false).with_target(false).with_max_level(level).init();
     fail_writes_beyond_limit();
     let environment = system::environment();
@@ -39,7 +39,7 @@ async fn run() -> ExitCode {
     }
     match connection.connect(&environment) {
         Ok((client, environment)) => command.run(&connection, &client, &environment).await,
-        // No restart helps, and the units of systemd know this code.
+        // The flags are wrong, so a restart would not help. The systemd units do not restart after this exit code.
         Err(error) => Failure::new(exit, &error).report(),
     }
 }

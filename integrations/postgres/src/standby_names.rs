@@ -7,7 +7,9 @@ use crate::client::SlotName;
 /// Returns an SQL expression: the number of other WAL senders that have the name of the receiver with `slot`.
 /// PostgreSQL accepts the acknowledgement of any of them.
 ///
-/// A receiver that waits for the slot connects for a moment, and does not count. Only privileged roles see its state.
+/// A second receiver that waits for the slot connects for a moment at each attempt, and must not count. It is
+/// recognized by the state `startup`. Only privileged roles see that state, so for other roles a connection counts
+/// unless it is known to be younger than 5 s.
 pub fn namesakes_query(slot: &SlotName) -> String {
     format!(
         "(SELECT count(*) FROM pg_stat_replication WHERE lower(application_name) = '{slot}' \
@@ -53,6 +55,7 @@ impl StandbyNames {
                     names.push(std::mem::take(&mut name));
                 }
                 if character == '(' {
+                    // The words before the parenthesis are no names. The last of them is the count.
                     count = names.last().and_then(|count| count.parse().ok()).unwrap_or(1);
                     names.clear();
                 }
@@ -74,7 +77,8 @@ impl StandbyNames {
         }
     }
 
-    /// Returns a value that requires `standby`. It keeps the other standbys if all of them are required.
+    /// Returns a value of the setting under which every commit waits for `standby`. It keeps the other standbys if all
+    /// of them are required now. Otherwise it names only `standby`.
     pub fn requiring(&self, standby: &str) -> String {
         let quoted = |name: &str| format!("\"{}\"", name.replace('"', "\"\""));
         if self.names.is_empty() || self.names.iter().any(|name| self.synchrony(name) != Synchrony::Required) {

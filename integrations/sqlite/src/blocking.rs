@@ -15,7 +15,7 @@ pub(crate) async fn run<T: Send + 'static>(
     let (sender, outcome) = oneshot::channel();
     let job = move || {
         let outcome = catch_unwind(AssertUnwindSafe(job));
-        // The caller may have gone.
+        // The send fails only if the caller has stopped waiting.
         let _ = sender.send(outcome);
     };
     environment.tasks.spawn_blocking("sqlite", Box::new(job));

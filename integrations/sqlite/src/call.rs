@@ -1,4 +1,5 @@
-//! Decides when the statements of a closure are interrupted: when its caller has gone, its time is over, or the database closes.
+//! Decides when the SQL statements of a user's closure are interrupted: when the caller drops the future, when the time
+//! limit passes, or when the database closes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,7 +9,7 @@ use quipu_sdk::environment::Clock;
 
 use crate::error::Error;
 
-/// The call for which a closure runs.
+/// One call of a [`Database`](crate::Database) method that runs a user's closure.
 #[derive(Clone)]
 pub(crate) struct Call {
     clock: Arc<dyn Clock>,
@@ -17,7 +18,7 @@ pub(crate) struct Call {
     is_closing: Arc<AtomicBool>,
 }
 
-/// A guard in the future of a call. Dropping it abandons the call.
+/// A guard that the future of a call holds. Dropping it marks the call as abandoned.
 pub(crate) struct Caller {
     is_abandoned: Arc<AtomicBool>,
 }
@@ -26,6 +27,7 @@ pub(crate) struct Caller {
 pub(crate) struct RunningCall {
     call: Call,
     deadline: Duration,
+    /// The first reason for which the call's statements were interrupted.
     interruption: Option<Error>,
 }
 
@@ -42,7 +44,7 @@ impl Call {
         self.time_limit
     }
 
-    /// Starts its time. Fails if its caller has gone, so that its closure does not run.
+    /// Starts the time limit. Fails if the call was abandoned already, so that its closure never runs.
     pub(crate) fn begin(&self) -> Result<RunningCall, Error> {
         if self.is_abandoned.load(Ordering::Relaxed) {
             return Err(Error::Closed);
@@ -59,7 +61,7 @@ impl Drop for Caller {
 }
 
 impl RunningCall {
-    /// Returns true if the running statement has to be interrupted, and remembers that.
+    /// Returns true if the running statement has to be interrupted, and stores the reason. Once true, it stays true.
     pub(crate) fn must_end(&mut self) -> bool {
         let Call { clock, time_limit, is_abandoned, is_closing } = &self.call;
         if is_abandoned.load(Ordering::Relaxed) || is_closing.load(Ordering::Relaxed) {

@@ -15,8 +15,8 @@ const MAX_TIME_LIMIT: Duration = Duration::from_secs(86_400);
 /// Configuration of a [`Database`](crate::Database).
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Addresses, login and timeouts. Its `session_timeout` is the time after which a silent primary
-    /// is replaced. Default: 500 ms.
+    /// Addresses, login and timeouts of the client. Its `session_timeout` is the time after which a primary that does
+    /// not respond is replaced. [`Config::new`] sets that timeout to 500 ms.
     pub client: ClientConfig,
     /// Log of the database.
     pub log: LogName,
@@ -30,12 +30,14 @@ pub struct Config {
     pub name: Option<String>,
     /// Lets this copy become the primary. Default: true.
     pub is_candidate: bool,
-    /// Conditions for a checkpoint; `None` for only by hand. Default: [`CheckpointPolicy::default`].
+    /// Conditions for an automatic checkpoint; `None` disables automatic checkpoints. Default:
+    /// [`CheckpointPolicy::default`].
     pub checkpoints: Option<CheckpointPolicy>,
     /// Compression of records. Default: LZ4.
     pub compression: Compression,
-    /// Time after which the statements of a read or of a transaction are interrupted. Default: 10 s, at most a day. A copy
-    /// applies no commit during a read, so raise it only on one that is no candidate.
+    /// Time after which the statements of a read or of a transaction are interrupted. Default: 10 s, at most a day.
+    ///
+    /// A copy applies no commit during a read. So raise the limit only on a copy that cannot become the primary.
     pub time_limit: Duration,
     /// Time limit of `migrate`, `vacuum` and `import`. Default: 10 minutes, at most a day.
     pub migration_time_limit: Duration,
@@ -45,8 +47,9 @@ pub struct Config {
 
 /// A function that prepares each new connection of a copy: it registers functions and collations, and sets pragmas.
 ///
-/// It runs often, since the first read after each commit needs a new connection. It cannot change the database. Give all
-/// copies the same one. Foreign keys and `secure_delete` are on before it runs.
+/// The hook runs often, since the first read after each commit needs a new connection. It cannot change the database.
+/// Give all copies the same hook. Foreign keys are on before it runs, and so is `secure_delete` on the connection that
+/// writes.
 ///
 /// ```
 /// # use quipu_sqlite::rusqlite::functions::FunctionFlags;

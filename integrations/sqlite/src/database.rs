@@ -46,11 +46,14 @@ struct Inner {
     file: Arc<DatabaseFile>,
     reads: Arc<Reads>,
     health: Arc<Health>,
+    /// Passes transactions to the candidate's task.
     queue: mpsc::Sender<Transaction>,
     role: watch::Receiver<Role>,
     /// See [`Candidate::has_resigned`].
     has_resigned: watch::Sender<bool>,
+    /// Set when the database closes. It interrupts all running statements.
     is_closing: Arc<AtomicBool>,
+    /// The task that campaigns and commits; `None` if this copy is no candidate, or was closed.
     candidate: Mutex<Option<Task>>,
     /// The tasks that repair the file, and that watch the copy's health.
     watchers: Mutex<Vec<Task>>,
@@ -118,12 +121,13 @@ impl Database {
     /// Waits until this copy is the primary. It may be deposed at any time afterwards.
     ///
     /// # Errors
-    /// If it never will be: it is closed, has failed, or is no [candidate](Config::is_candidate).
+    /// Fails if this copy will never be the primary: it is closed, has failed, or is no
+    /// [candidate](Config::is_candidate).
     pub async fn primary(&self) -> Result<(), Error> {
         let mut role = self.inner.role.clone();
         let decided = role.wait_for(|role| !matches!(role, Role::Standby)).await;
         let is_primary = decided.is_ok_and(|role| matches!(*role, Role::Primary(_)));
-        if is_primary { Ok(()) } else { Err(self.retirement()) }
+        if is_primary { Ok(()) } else { Err(self.retirement_error()) }
     }
 
     /// True only if this copy is the primary, and no later one exists. Sends no request, and suits a load balancer's
@@ -132,12 +136,12 @@ impl Database {
         self.inner.role.borrow().leadership().is_some_and(|leadership| leadership.may_answer())
     }
 
-    /// Deposes the primary, and waits until this copy has taken its place, for example so that a new version can migrate
-    /// the schema. A transaction that runs there meanwhile fails with [`Error::NotPrimary`].
+    /// Deposes the primary, and waits until this copy has taken its place, for example so that a new version can
+    /// migrate the schema. A transaction that runs on the old primary meanwhile fails with [`Error::NotPrimary`].
     ///
     /// # Errors
-    /// Those of [`primary`](Self::primary), and if the cluster does not answer. [`Error::NotElected`] if this copy cannot
-    /// take the role now.
+    /// Fails like [`primary`](Self::primary), and if the cluster does not answer. Returns [`Error::NotElected`] if this
+    /// copy cannot take the role now.
     pub async fn become_primary(&self) -> Result<(), Error> {
         let Inner { name, client, replica, role, has_resigned, .. } = &*self.inner;
         has_resigned.send_replace(false);
@@ -157,7 +161,8 @@ impl Database {
         Err(Error::NotElected(format!("other copies have won {HANDOVER_ATTEMPTS} elections")))
     }
 
-    /// Waits for the running reads. Fails if this copy would leave an election to the others.
+    /// Waits for the running reads to end. Fails if one does not end in time, or if the replica is stalled or outvoted.
+    /// This copy would not campaign then, so deposing the primary would be useless.
     async fn check_electable(&self) -> Result<(), Error> {
         let Inner { config, environment, replica, reads, .. } = &*self.inner;
         if environment.clock.timeout(config.time_limit.saturating_add(GRACE), reads.ended()).await.is_err() {
@@ -171,6 +176,7 @@ impl Database {
         }
     }
 
+    /// Waits until another copy is the elected writer of the log.
     async fn another_is_elected(&self) -> Result<(), ReplicaError> {
         let mut writers = self.inner.client.watch_writer(self.inner.replica.log());
         loop {
@@ -181,25 +187,27 @@ impl Database {
         }
     }
 
-    /// Gives up the role of the primary, if this copy has it, and leaves the next 2 s to the other copies. It stays a
-    /// standby, and may be elected again.
+    /// Gives up the role of the primary, if this copy has it, and does not campaign for 2 s, so that another copy can
+    /// win. This copy becomes a standby, and may be elected again later.
     ///
     /// # Errors
-    /// If the cluster has not confirmed it. This copy has resigned nevertheless.
+    /// Fails if the cluster has not confirmed the resignation. This copy has resigned nevertheless.
     pub async fn resign(&self) -> Result<(), Error> {
         let mut role = self.inner.role.clone();
         let Some(leadership) = role.borrow_and_update().leadership() else { return Ok(()) };
         self.inner.has_resigned.send_replace(true);
         let resigned = leadership.resign().await;
-        // The next change of the role is its end.
+        // Wait until the role no longer says that this copy is the primary. Its next change can only be that.
         let _ = role.changed().await;
         Ok(resigned.map_err(ReplicaError::from)?)
     }
 
-    /// Runs `work` in a transaction, and returns once that is on stable storage on a majority of the log's
-    /// replicas. An error of `work` rolls it back. Transactions run one after the other, and those that wait
-    /// share one record. If the future is dropped, the transaction is rolled back, unless `work` has
-    /// returned already.
+    /// Runs `work` in a transaction, and returns once the transaction is on stable storage on a majority of the log's
+    /// replicas. An error of `work` rolls it back. If the future is dropped, the transaction is rolled back, unless
+    /// `work` has returned already.
+    ///
+    /// Transactions run one after the other. Those that are waiting at the same time form a *group*, and are appended
+    /// to the log together.
     ///
     /// `work` runs at most once. It may see earlier transactions of its group, which can still fail: pass
     /// data out only through its result. SQLite refuses `BEGIN`, `COMMIT`, `ROLLBACK`, `ATTACH`, `VACUUM`,
@@ -290,10 +298,10 @@ impl Database {
         let run = Box::new(move |sandbox: &mut Sandbox| {
             let _running = reads.begin(time_limit);
             let output = sandbox.run(&call, work);
-            // The caller may have gone.
+            // The send fails only if the caller has stopped waiting.
             let _ = output_sender.send(output);
         });
-        self.inner.queue.send(Transaction { run, time_limit, reply }).await.map_err(|_| self.retirement())?;
+        self.inner.queue.send(Transaction { run, time_limit, reply }).await.map_err(|_| self.retirement_error())?;
 
         let outcome_of_group = outcome_receiver.await.ok();
         let output = match output_receiver.try_recv() {
@@ -308,15 +316,15 @@ impl Database {
             (Some(Err(error)), _) => Err(error),
             // The primary has stopped after the closure had run, perhaps during the append.
             (None, Some(_)) => Err(Error::OutcomeUnknown),
-            (_, None) => Err(self.retirement()),
+            (_, None) => Err(self.retirement_error()),
         }
     }
 
     /// Runs `look` on a state with every transaction that has returned before this call, on any copy. Costs
     /// one round trip, which concurrent reads share.
     ///
-    /// All statements of `look` see the same state. Reads run in parallel, but this copy applies no commit
-    /// meanwhile: run long ones on a standby. That one takes part in no election until they end.
+    /// All statements of `look` see the same state. Reads run in parallel, but this copy applies no commit meanwhile,
+    /// so run long reads on a standby. A standby does not campaign until its long reads have ended.
     pub async fn read<T: Send + 'static>(
         &self,
         look: impl FnOnce(&Connection) -> rusqlite::Result<T> + Send + 'static,
@@ -342,6 +350,7 @@ impl Database {
             };
             let output = reader.run(&call, |reader| look(reader.connection()).map_err(|error| reader.explain(error)));
             reader.check()?;
+            // A connection with an open transaction must not be reused.
             if reader.connection().is_autocommit() {
                 content.keep_reader(reader);
             }
@@ -349,7 +358,7 @@ impl Database {
         });
         let outcome = read.await;
         if let Err(error) = &outcome {
-            self.inner.health.note(error);
+            self.inner.health.record_error(error);
         }
         outcome
     }
@@ -402,7 +411,7 @@ impl Database {
                 candidate.join().await;
             }
         };
-        // The replica waits for the cluster three times. Anything longer is a closure that does not return.
+        // Closing the replica takes at most three requests to the cluster. A longer wait means that a closure is stuck.
         if environment.clock.timeout(3 * config.client.request_timeout + GRACE, close).await.is_err() {
             tracing::warn!(log = %config.log, "a database is closed, although one of its closures has not returned");
         }
@@ -415,11 +424,11 @@ impl Database {
     /// Waits until the file is intact, and has every transaction that has returned before.
     async fn catch_up(&self) -> Result<(), Error> {
         self.inner.replica.read(|_| ()).await?;
-        self.rebuilt().await
+        self.wait_until_intact().await
     }
 
     /// Waits until no damage of the file is known.
-    async fn rebuilt(&self) -> Result<(), Error> {
+    async fn wait_until_intact(&self) -> Result<(), Error> {
         let mut damage = self.inner.file.damage();
         let is_intact = async { damage.wait_for(Option::is_none).await.is_ok() };
         tokio::select! {
@@ -429,7 +438,8 @@ impl Database {
         }
     }
 
-    /// Runs `job` while the file is unchanged, and at least as new as at the call.
+    /// Runs `job` on a blocking thread, with the file locked against changes. The file then has at least the records
+    /// that the replica had applied when this function was called.
     async fn with_file<T, J>(&self, mut job: J) -> Result<T, Error>
     where
         T: Send + 'static,
@@ -438,7 +448,7 @@ impl Database {
         let Inner { config, environment, replica, file, .. } = &*self.inner;
         loop {
             // The wait has a limit, because a rebuild does not begin without a majority.
-            match environment.clock.timeout(config.time_limit, self.rebuilt()).await {
+            match environment.clock.timeout(config.time_limit, self.wait_until_intact()).await {
                 Ok(rebuilt) => rebuilt?,
                 Err(_) => return Err(Error::Damaged(Arc::new(invalid("the rebuild has not ended yet".to_owned())))),
             }
@@ -460,8 +470,8 @@ impl Database {
         }
     }
 
-    /// Returns the reason why this copy has no candidate.
-    fn retirement(&self) -> Error {
+    /// Returns the error that explains why this copy's candidate task has ended, or was never started.
+    fn retirement_error(&self) -> Error {
         match &*self.inner.role.borrow() {
             Role::Retired(Error::Replica(ReplicaError::Closed)) | Role::Standby | Role::Primary(_) => Error::Closed,
             Role::Retired(reason) => reason.clone(),

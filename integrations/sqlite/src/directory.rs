@@ -10,7 +10,8 @@
 //! | `quipu-cache.import-…` | the source of a running import |
 //! | `quipu-cache.lock` | nothing: the running copy locks it |
 //!
-//! Neither the database nor its label is synced. After a crash they may not match, which a start takes for damage.
+//! The *label* says which log and offset the database belongs to, and what its checksum is. Changes of the two files
+//! are not synced. After a crash they may not match, and the next start treats that as damage.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, BufReader, ErrorKind, Read as _};
@@ -30,14 +31,14 @@ const READ_BUFFER_BYTES: usize = 1 << 20;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LocalCopy {
-    /// Its file, which is an ordinary SQLite database.
+    /// Path of the file, which is an ordinary SQLite database.
     pub path: PathBuf,
     /// Name of its log.
     pub log: LogName,
-    /// Its cluster, the id of its log, and the offset of the first record that it lacks.
+    /// The cluster, the id of the log, and the offset of the first record that the file lacks.
     pub position: ResyncPosition,
-    /// True if the file has exactly the pages that follow from these records. False after damage, and after a crash in
-    /// the middle of a write.
+    /// True if the file has exactly the pages that the records before `position` produce. False after damage, and after
+    /// a crash in the middle of a write.
     pub is_intact: bool,
 }
 
@@ -51,7 +52,8 @@ pub(crate) struct Directory {
 pub(crate) enum Found {
     /// No database, or an empty one.
     Nothing,
-    /// A database with the hashes of its pages, if these match its label.
+    /// A database with its label, and the hashes of its pages. The hashes are `None` if the file does not match the
+    /// label.
     Labelled(Label, Option<Hashes>),
     /// A database of unknown origin.
     Unlabelled,
@@ -82,7 +84,7 @@ impl LocalCopy {
 }
 
 impl Directory {
-    /// Creates `directory` if it is missing.
+    /// Locks `directory` for this process, creating it if it is missing. Removes the files of interrupted imports.
     pub(crate) fn lock(directory: &Path) -> Result<Self, Error> {
         let database =
             std::path::absolute(directory.join(DATABASE_FILE)).map_err(|error| Error::of_file(directory, error))?;
@@ -102,19 +104,19 @@ impl Directory {
         &self.database
     }
 
-    /// Reads the whole database.
+    /// Finds out what the directory contains. Reads the whole database to check it against its label.
     pub(crate) fn find(&self) -> Result<Found, Error> {
         find(&self.database).map_err(|error| Error::of_file(&self.database, error))
     }
 
-    /// Gives the database a name with `number`, under which no copy touches it. Returns that path.
+    /// Renames the database to a name with `number`, which no copy will ever touch. Returns the new path.
     pub(crate) fn set_aside(&self, number: u64) -> Result<PathBuf, Error> {
         let path = self.database.with_extension(format!("unknown-{number:016x}.db"));
         fs::rename(&self.database, &path).map_err(|error| Error::of_file(&self.database, error))?;
         Ok(path)
     }
 
-    /// Gives the database a second name, which outlasts its rebuild.
+    /// Keeps the damaged database as `quipu-cache.damaged.db`, so that the rebuild does not erase it.
     pub(crate) fn keep_damaged(&self) -> io::Result<()> {
         self.remove("damaged.db")?;
         let path = self.database.with_extension("damaged.db");
@@ -184,6 +186,7 @@ fn find(database: &Path) -> io::Result<Found> {
         Some(_) | None => return Ok(Found::Nothing),
     };
     let mut input = BufReader::with_capacity(READ_BUFFER_BYTES, File::open(database)?);
+    // A file that is too short, or cannot be read, counts as damaged.
     let hashes = Hashes::of_stream(&mut input, label.summary.pages, &mut io::sink()).ok();
     let is_intact = |hashes: &Hashes| hashes.summary() == label.summary && bytes == size_of_pages(label.summary.pages);
     let hashes = hashes.filter(is_intact);

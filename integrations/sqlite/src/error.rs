@@ -33,7 +33,7 @@ pub enum Error {
     /// The transactions of one group have changed too many pages. All of them are rolled back.
     #[error("a commit changes more than {limit_bytes} bytes of pages: split the transaction")]
     TooLarge {
-        /// The bound.
+        /// Largest size of the pages that one commit may change.
         limit_bytes: usize,
     },
     /// The closure's statements were interrupted.
@@ -49,10 +49,10 @@ pub enum Error {
         /// The limit of that closure.
         limit: Duration,
     },
-    /// A page of the local file is not what the log says. The copy rebuilds itself.
+    /// A page of the local file cannot be read, or differs from what the log has. The copy rebuilds the file.
     #[error("the local file is damaged, and is being rebuilt: repeat the call")]
     Damaged(#[source] Arc<io::Error>),
-    /// The file of an import is that of a copy, and does not match its label.
+    /// The file to import belongs to another copy, and does not match the checksum in that copy's label.
     #[error(
         "{0} is damaged, or was being written during a crash: take the file of another copy, or else rename this one"
     )]
@@ -132,7 +132,8 @@ impl Error {
         if error.has_no_side_effects() { Self::before_commit(error) } else { Self::OutcomeUnknown }
     }
 
-    /// Converts the failure of an earlier record. Without the last one, a group has no effect.
+    /// Converts the failure of a record before the last one of its group. The group then has no effect, because only
+    /// its last record commits it.
     pub(crate) fn before_commit(error: ProposeError) -> Self {
         match error {
             ProposeError::NotAppended(error) => Self::NotAppended(error),
@@ -148,10 +149,12 @@ impl From<rusqlite::Error> for Error {
     }
 }
 
-/// Reason for which nothing that a connection has done may be used.
+/// A failure of a connection's file. Afterwards neither its results nor its changes may be used.
 #[derive(Clone, Debug)]
 pub(crate) enum Failure {
+    /// A page of the database file is damaged.
     Damaged(Arc<io::Error>),
+    /// The connection has written more than [`MAX_GROUP_PAGES`] pages.
     TooLarge,
     /// SQLite has tried to change the size of a page.
     OtherPageSize,

@@ -1,6 +1,7 @@
 //! The local database file, which contains exactly the committed groups before an offset of the log.
 //!
-//! SQLite uses it under the shared lock, and groups are written under the exclusive one.
+//! A *group* is a set of transactions that the log commits together. SQLite reads the file under a shared lock, and
+//! groups are written to it under the exclusive lock.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Write as _};
@@ -37,8 +38,10 @@ pub(crate) struct DatabaseFile {
 /// The known damage of the present file.
 #[derive(Default)]
 struct Damage {
-    /// Number of the damage, from 1, until the file is replaced.
+    /// `Some` while the present file is known to be damaged. Each damaged file gets a new number, counting from 1, so
+    /// that a watcher can tell one case of damage from the next.
     present: watch::Sender<Option<u64>>,
+    /// Number of files that were found damaged so far.
     count: AtomicU64,
 }
 
@@ -47,7 +50,9 @@ pub(crate) struct Content {
     pub(crate) pages: Arc<Pages>,
     /// Offset of the first record that is not applied; `None` after a change has failed halfway.
     next: Option<Offset>,
+    /// Connections that later reads can reuse. Each change of the file drops them.
     idle_readers: Mutex<Vec<Sandbox>>,
+    /// The snapshots that may still need the old content of pages.
     snapshots: Mutex<Vec<Weak<Snapshot>>>,
 }
 
@@ -78,7 +83,7 @@ impl DatabaseFile {
         let opened = Self::new(directory, label.log, file, hashes.unwrap_or_default(), label.position.next);
         if is_damaged {
             opened.content.read().pages.retire();
-            opened.damage.note();
+            opened.damage.record();
         }
         Ok(opened)
     }
@@ -101,15 +106,17 @@ impl DatabaseFile {
     /// Keeps the file unchanged while the guard exists. Also returns the offset of the next record.
     pub(crate) fn hold(&self) -> Result<(RwLockReadGuard<'_, Content>, Offset), Error> {
         let content = self.content.read();
-        let torn = || Error::of_file(self.path(), invalid("a write has failed: open the database again".to_owned()));
-        let next = content.next.ok_or_else(torn)?;
+        let torn_error =
+            || Error::of_file(self.path(), invalid("a write has failed: open the database again".to_owned()));
+        let next = content.next.ok_or_else(torn_error)?;
         Ok((content, next))
     }
 
     /// Writes the records of whole groups, after which the file is at `next`. Returns its summary.
     ///
     /// # Errors
-    /// A group that does not lead to its checksum changes nothing.
+    /// Fails if a write does, or if a group's pages do not give the checksum that the group names. Such a group changes
+    /// nothing, but the groups before it stay written.
     pub(crate) fn write(&self, records: &[Record], next: Offset) -> io::Result<Summary> {
         let mut content = self.content.write();
         for group in records.split_inclusive(|record| record.commit().is_some()) {
@@ -122,7 +129,8 @@ impl DatabaseFile {
     /// Writes a second file from `input`, for [`replace`](Self::replace). Reads continue meanwhile.
     pub(crate) fn stage(&self, input: &mut dyn Read, pages: u32) -> io::Result<Staged> {
         if self.must_keep(&self.content.read()) {
-            // The present file will take its place. Without this, the disk would need room for three.
+            // The present file will be renamed to `outdated.db`. Remove the previous one now, so that the disk needs
+            // room for only two databases.
             self.directory.remove("outdated.db")?;
         }
         let file = self.directory.create_file("next")?;
@@ -140,8 +148,10 @@ impl DatabaseFile {
         }
     }
 
-    /// Returns true for an intact file with transactions. A checkpoint replaces that only after a trim, and nothing then
-    /// shows that the log still has the same history.
+    /// Returns true if the file must be kept under another name when a checkpoint replaces it.
+    ///
+    /// That holds for an intact file with transactions. Such a file is replaced only if the log was trimmed past it. It
+    /// is then impossible to check that the log has the file's transactions.
     fn must_keep(&self, content: &Content) -> bool {
         content.next > Some(Offset::ZERO) && self.damage.present.borrow().is_none() && self.path().exists()
     }
@@ -158,7 +168,8 @@ impl DatabaseFile {
         content.pages.retire();
         *content = Content::new(staged, next, &self.damage);
         self.damage.present.send_replace(None);
-        // The cause of a damage may have removed the label, too. So the next write creates its file again.
+        // The event that has damaged the database may have removed the label's file too. Dropping the handle makes the
+        // next write create it again.
         self.label.lock().take();
         Ok(())
     }
@@ -181,7 +192,7 @@ impl DatabaseFile {
 }
 
 impl Damage {
-    fn note(&self) {
+    fn record(&self) {
         let number = self.count.fetch_add(1, Ordering::SeqCst) + 1;
         self.present.send_replace(Some(number));
     }
@@ -196,7 +207,7 @@ impl Staged {
 impl Content {
     fn new(Staged { file, hashes }: Staged, next: Offset, damage: &Arc<Damage>) -> Self {
         let damage = Arc::clone(damage);
-        let pages = Arc::new(Pages::new(file, hashes, move || damage.note()));
+        let pages = Arc::new(Pages::new(file, hashes, move || damage.record()));
         Self { pages, next: Some(next), idle_readers: Mutex::default(), snapshots: Mutex::default() }
     }
 

@@ -1,4 +1,5 @@
-//! Runs the waiting transactions as one group, on a thread for blocking work.
+//! Runs the waiting transactions as one *group*, on a thread for blocking work. They run one after the other on one
+//! connection, and their changed pages are then committed to the log together.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -27,7 +28,8 @@ pub(crate) struct Transaction {
     pub(crate) reply: oneshot::Sender<Result<(), Error>>,
 }
 
-/// The waiting transactions. A task and a thread take them in turns.
+/// The waiting transactions. The primary's task takes the first transaction of a group from it, and the thread that
+/// runs the group takes the others.
 pub(crate) struct Queue {
     transactions: Mutex<mpsc::Receiver<Transaction>>,
 }
@@ -59,16 +61,16 @@ pub(crate) struct Group {
 }
 
 struct Members {
-    /// `None` once they have got their outcome. No further transaction begins then.
+    /// The reply channel of each transaction. `None` once the outcome was sent; no further transaction may join then.
     replies: Option<Vec<oneshot::Sender<Result<(), Error>>>>,
-    /// Time limit of the last one.
+    /// Time limit of the transaction that has begun last.
     last_time_limit: Duration,
-    /// Monotonic time at which the last one has begun.
+    /// Monotonic time at which that transaction began.
     last_began: Duration,
 }
 
 impl Group {
-    /// Begins a group with `first`. Returns the work of that.
+    /// Begins a group whose first transaction is `first`. Returns the group, and the closure of that transaction.
     pub(crate) fn begin(clock: &Arc<dyn Clock>, first: Transaction) -> (Self, Work) {
         let members = Members {
             replies: Some(vec![first.reply]),
@@ -78,7 +80,10 @@ impl Group {
         (Self { clock: Arc::clone(clock), members: Mutex::new(members) }, first.run)
     }
 
-    /// Runs `first` and the transactions behind it, on the state at `next`. Returns the connection, and their changes.
+    /// Runs `first`, and then further transactions from `queue` until it is empty or [`GROUP_TIME`] has passed. Returns
+    /// the connection for reuse, and the changes of all these transactions.
+    ///
+    /// Fails with [`Error::NotPrimary`] if the file is damaged, or is not at the offset `next`.
     pub(crate) fn execute(
         &self,
         first: Work,
@@ -93,7 +98,7 @@ impl Group {
             return Err(Error::NotPrimary);
         }
         // A rebuild may have replaced the file by one at the same offset.
-        let mut writer = match idle_writer.filter(|writer| writer.is_above(&content.pages)) {
+        let mut writer = match idle_writer.filter(|writer| writer.is_based_on(&content.pages)) {
             Some(writer) => writer,
             None => Sandbox::writer(&content.pages, hook)?,
         };
@@ -109,6 +114,8 @@ impl Group {
         Ok((writer, changes))
     }
 
+    /// Adds the next waiting transaction to the group, and returns its closure. Returns `None` if no transaction waits,
+    /// or if the group already has its outcome.
     fn admit_next(&self, queue: &Queue) -> Option<Work> {
         let mut members = self.members.lock();
         let replies = members.replies.as_mut()?;
@@ -124,19 +131,19 @@ impl Group {
         loop {
             let Members { last_time_limit: limit, last_began: began, .. } = *self.members.lock();
             let deadline = began.saturating_add(limit).saturating_add(GRACE);
-            let left = deadline.saturating_sub(self.clock.monotonic());
-            if left.is_zero() {
+            let remaining = deadline.saturating_sub(self.clock.monotonic());
+            if remaining.is_zero() {
                 return Error::Stuck { limit };
             }
             // The next transaction may have a shorter limit.
-            self.clock.sleep(left.min(GRACE)).await;
+            self.clock.sleep(remaining.min(GRACE)).await;
         }
     }
 
     /// Sends `outcome` to all its transactions.
     pub(crate) fn reply(&self, outcome: &Result<(), Error>) {
         for reply in self.members.lock().replies.take().unwrap_or_default() {
-            // Its caller may have gone.
+            // The send fails only if the caller has stopped waiting.
             let _ = reply.send(outcome.clone());
         }
     }

@@ -1,5 +1,6 @@
-//! Finds what keeps a copy from running closures, although its replica is well. The copy is then not ready, reports that,
-//! and leaves the role of the primary to another one.
+//! Detects *obstacles*: problems that stop a copy from running closures although its replica works. These are a closure
+//! that does not return, and a connection that cannot be prepared. A copy with an obstacle reports that it is not
+//! ready, and leaves the role of the primary to another copy.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,10 +16,10 @@ use crate::machine::Machine;
 use crate::reads::Reads;
 use crate::sandbox::Sandbox;
 
-/// Time between two looks at a copy.
+/// Time between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The obstacles of one copy.
+/// The health check of one copy.
 pub(crate) struct Health {
     environment: Environment,
     file: Arc<DatabaseFile>,
@@ -39,8 +40,8 @@ impl Health {
         Self { environment, file: Arc::clone(file), reads: Arc::clone(reads), hook, cannot_connect: false.into() }
     }
 
-    /// Takes note of the `error` of a call.
-    pub(crate) fn note(&self, error: &Error) {
+    /// Remembers that a connection could not be prepared, if `error` says so. Ignores all other errors.
+    pub(crate) fn record_error(&self, error: &Error) {
         if matches!(error, Error::Connect(_)) {
             self.cannot_connect.store(true, Ordering::SeqCst);
         }
@@ -54,6 +55,7 @@ impl Health {
         }
     }
 
+    /// Describes the present obstacle, if there is one.
     async fn obstacle(&self) -> Option<String> {
         if let Some(limit) = self.reads.exceeded_limit() {
             return Some(format!("runs a closure that has not returned within its time limit of {limit:?}"));
@@ -61,7 +63,7 @@ impl Health {
         if !self.cannot_connect.swap(false, Ordering::SeqCst) {
             return None;
         }
-        // A copy that is not ready gets no calls, which could show that it works again.
+        // A copy that is not ready gets no calls, so no call would show that connecting works again. Test it here.
         let Err(Error::Connect(cause)) = self.try_connections().await else { return None };
         self.cannot_connect.store(true, Ordering::SeqCst);
         Some(format!("cannot prepare a connection: {cause}"))

@@ -10,8 +10,10 @@ use crate::directory::{LocalCopy, private_file};
 use crate::error::Error;
 use crate::limits::PAGE_BYTES;
 
-/// Returns a connection to a copy of the database at `path`, with this crate's page size. The copy is written to
-/// `scratch`, and has no name afterwards. Its schema may need the functions and collations of the `hook`.
+/// Returns a connection to a copy of the database at `path`, with this crate's page size.
+///
+/// The copy is written to `scratch`, which is unlinked once the connection has it open. `hook` prepares the
+/// connections, because the schema may need its functions and collations.
 pub(crate) fn open(path: &Path, scratch: &Path, hook: Option<&ConnectionHook>) -> Result<Connection, Error> {
     if LocalCopy::of_file(path)?.is_some_and(|copy| !copy.is_intact) {
         return Err(Error::DamagedSource(path.to_owned()));

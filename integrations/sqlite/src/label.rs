@@ -5,7 +5,8 @@
 //!   hash of the last record: 32 bytes │ length: u8 │ name of the log │ zeros │ XXH3 of all that: u64      512 bytes
 //! ```
 //!
-//! Its file has it twice, so that one damaged sector leaves the origin of the database known.
+//! The label's file contains two copies of these 512 bytes. So the origin of the database is still known if one sector
+//! is damaged.
 
 use quipu_sdk::{ClusterId, Digest, LogId, LogName, Offset, ResyncPosition};
 use twox_hash::XxHash3_64;

@@ -19,8 +19,8 @@
 //! **Invariant: the database file contains only acknowledged transactions.** SQLite never writes it. The primary's SQLite
 //! commits to memory, which reads do not see. Dropping its connection undoes everything that the log has not acknowledged.
 //!
-//! **Invariant: no page of the file is used unless it has the hash that follows from the log.** The file is a cache, and is
-//! never synced. A damaged one is rebuilt.
+//! **Invariant: no page of the file is used unless its hash matches the hash computed from the log's records.** The
+//! file is a cache, and is never synced. A damaged file is rebuilt from the log.
 #![deny(unsafe_code)]
 
 mod blocking;

@@ -16,11 +16,11 @@ pub(crate) const QUEUED_TRANSACTIONS: usize = 4_096;
 pub(crate) const GROUP_TIME: Duration = Duration::from_millis(20);
 /// Time after which a running read keeps its copy from becoming the primary.
 pub(crate) const LONG_READ: Duration = Duration::from_millis(250);
-/// Time after its limit within which a closure has to return. Otherwise its copy gives up the leadership.
+/// Extra time that a closure gets to return after its time limit has passed. Then its copy gives up the leadership.
 pub(crate) const GRACE: Duration = Duration::from_secs(2);
 /// Time for which a copy that has resigned leaves the election to the others.
 pub(crate) const RESIGNATION_PAUSE: Duration = Duration::from_secs(2);
-/// Largest number of primaries that one call deposes, so that its own copy can take the role.
+/// Number of times that `become_primary` deposes a primary before it gives up.
 pub(crate) const HANDOVER_ATTEMPTS: usize = 4;
 /// Largest number of idle connections for reads.
 pub(crate) const IDLE_READERS: usize = 8;

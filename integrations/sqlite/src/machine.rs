@@ -22,11 +22,12 @@ const MAGIC: [u8; 4] = *b"QSC2";
 
 /// Applies records to the file, each group as a whole or not at all.
 pub(crate) struct Machine {
-    /// `None` for the trial of a checkpoint, which checks the pages and keeps none.
+    /// The database file. `None` in a machine that the replica makes only to try out a checkpoint: that machine checks
+    /// the pages, and stores none.
     file: Option<Arc<DatabaseFile>>,
     /// Position of the file at the start.
     position: Option<ResyncPosition>,
-    /// The database after the last finished group.
+    /// Size and checksum of the database after the last group that was written or restored.
     summary: Summary,
     /// Records of a group whose last record has not arrived.
     unfinished: Vec<Record>,
@@ -58,7 +59,8 @@ impl Machine {
         }
     }
 
-    /// The last position between two groups, given the `present` one.
+    /// Returns the position that the file has when the replica is at `present`. The file lacks the records of an
+    /// unfinished group, so its position is the start of that group.
     fn position_of_file(&self, present: ResyncPosition) -> ResyncPosition {
         if self.unfinished.is_empty() {
             return present;
@@ -147,8 +149,10 @@ impl StateMachine for Machine {
             return Err(format!("a checkpoint begins with \"{}\": expected \"QSC2\"", magic.escape_ascii()).into());
         }
         self.unfinished.clear();
-        for _ in 0..read_count(input, "records", MAX_GROUP_RECORDS)? {
-            let mut bytes = vec![0; read_count(input, "bytes in a record", MAX_RECORD_BYTES)?];
+        let record_count = read_count(input, "records", MAX_GROUP_RECORDS)?;
+        for _ in 0..record_count {
+            let record_bytes = read_count(input, "bytes in a record", MAX_RECORD_BYTES)?;
+            let mut bytes = vec![0; record_bytes];
             input.read_exact(&mut bytes)?;
             self.unfinished.push(Record::decode(bytes.into())?);
         }
@@ -174,11 +178,11 @@ impl StateMachine for Machine {
 
 /// Writes the part of a checkpoint before its pages.
 fn write_head(unfinished: &[Record], summary: Summary, output: &mut dyn Write) -> io::Result<()> {
-    let count = |count: usize| u32::try_from(count).map(u32::to_be_bytes).map_err(io::Error::other);
+    let encode_count = |count: usize| u32::try_from(count).map(u32::to_be_bytes).map_err(io::Error::other);
     output.write_all(&MAGIC)?;
-    output.write_all(&count(unfinished.len())?)?;
+    output.write_all(&encode_count(unfinished.len())?)?;
     for record in unfinished {
-        output.write_all(&count(record.bytes().len())?)?;
+        output.write_all(&encode_count(record.bytes().len())?)?;
         output.write_all(record.bytes())?;
     }
     output.write_all(&summary.pages.to_be_bytes())?;
@@ -191,12 +195,13 @@ fn read_word<const N: usize>(input: &mut dyn Read) -> io::Result<[u8; N]> {
     Ok(word)
 }
 
+/// Reads a 32-bit count, and fails if it exceeds `limit`. `unit` names the counted things in the error.
 fn read_count(input: &mut dyn Read, unit: &str, limit: usize) -> io::Result<usize> {
-    let count = u32::from_be_bytes(read_word(input)?) as usize;
-    if count > limit {
-        return Err(invalid(format!("a checkpoint has {count} {unit}: expected at most {limit}")));
+    let declared = u32::from_be_bytes(read_word(input)?) as usize;
+    if declared > limit {
+        return Err(invalid(format!("a checkpoint has {declared} {unit}: expected at most {limit}")));
     }
-    Ok(count)
+    Ok(declared)
 }
 
 #[cfg(test)]

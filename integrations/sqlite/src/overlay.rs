@@ -1,4 +1,5 @@
-//! The file that one connection of SQLite sees: the verified pages of the database, and above them those that it has written.
+//! The file that one SQLite connection sees: the verified pages of the database, overlaid with the pages that the
+//! connection has written.
 //!
 //! Written pages stay in memory. So dropping the connection undoes everything that the log has not acknowledged.
 
@@ -14,10 +15,12 @@ use crate::record::Changes;
 /// The database as one connection sees it.
 pub(crate) struct Overlay {
     base: Arc<Pages>,
+    /// The pages that the connection has written, by their numbers. The first page has the number 1.
     written: BTreeMap<u32, Vec<u8>>,
-    /// Size of the database with them.
+    /// Number of pages of the database, including the written ones.
     pages: u32,
-    /// The first failure. The caller of SQLite may have ignored its error, and have drawn wrong conclusions.
+    /// The first failure of a read or a write. It is kept because the user's closure may ignore SQLite's error, and go
+    /// on with wrong results.
     failure: Option<Failure>,
 }
 
@@ -26,7 +29,8 @@ impl Overlay {
         Self { pages: base.summary().pages, base, written: BTreeMap::new(), failure: None }
     }
 
-    pub(crate) fn is_above(&self, pages: &Arc<Pages>) -> bool {
+    /// Returns true if `pages` is the file below this overlay.
+    pub(crate) fn is_based_on(&self, pages: &Arc<Pages>) -> bool {
         Arc::ptr_eq(&self.base, pages)
     }
 
@@ -38,7 +42,8 @@ impl Overlay {
         size_of_pages(self.pages)
     }
 
-    /// Fills `buffer`, which has to be a part of one page. Returns false, and zeros, beyond the end.
+    /// Reads the bytes at `offset` into `buffer`, and returns true. They must lie within one page. If `offset` is
+    /// beyond the end of the database, fills `buffer` with zeros and returns false.
     pub(crate) fn read(&mut self, offset: u64, buffer: &mut [u8]) -> Result<bool, Failure> {
         if offset >= self.bytes() {
             buffer.fill(0);
@@ -61,6 +66,7 @@ impl Overlay {
         Ok(true)
     }
 
+    /// Keeps one whole `page` in memory. Fails for any other range of bytes, and if too many pages were written.
     pub(crate) fn write(&mut self, offset: u64, page: &[u8]) -> Result<(), Failure> {
         let (number, start) = place_of(offset);
         if start != 0 || page.len() != PAGE_BYTES {
@@ -80,8 +86,8 @@ impl Overlay {
         self.written.split_off(&self.pages.saturating_add(1));
     }
 
-    /// Removes the written pages, and returns those that differ from the database's. The connection may be used again
-    /// once the database has them.
+    /// Removes the written pages from the overlay, and returns those that differ from the pages in the file. The
+    /// connection must not be used again until these changes have been written to the file.
     pub(crate) fn take_changes(&mut self) -> io::Result<Changes> {
         let mut pages = std::mem::take(&mut self.written);
         self.base.with_hashes(|hashes| {
@@ -102,6 +108,7 @@ impl Overlay {
         })
     }
 
+    /// Records `failure` unless there was an earlier one, and returns the first failure.
     fn fail(&mut self, failure: Failure) -> Failure {
         self.failure.get_or_insert(failure).clone()
     }

@@ -1,7 +1,8 @@
 //! The pages of the database file, each with a hash in memory. No page is read without a check of its hash.
 //!
-//! The hashes follow from the log: they are computed from its records, and never from the file. Their sum is the
-//! *checksum* of the database, which each commit, each checkpoint and the file's label name.
+//! The hashes are computed from the log's records and checkpoints. Only a start computes them from the file, and
+//! accepts them if they match the file's label. Their sum is the *checksum* of the database. Each commit, each
+//! checkpoint and the label state that checksum.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -28,7 +29,7 @@ pub(crate) struct Summary {
 /// The hash of each page, and their sum.
 #[derive(Default)]
 pub(crate) struct Hashes {
-    /// The first page has the number 1, and the position 0.
+    /// The hash of page `n` is at index `n - 1`, because SQLite numbers its pages from 1.
     by_position: Vec<u64>,
     checksum: u64,
 }
@@ -46,11 +47,11 @@ pub(crate) struct Pages {
     hashes: RwLock<Hashes>,
     /// Called at the first damage.
     on_damage: Box<dyn Fn() + Send + Sync>,
-    /// True once damage was found, or once the file was replaced.
-    is_given_up: AtomicBool,
+    /// True once damage has been reported, or the file has been replaced. No further damage is reported then.
+    ignores_damage: AtomicBool,
 }
 
-/// Returns the hash of a page. Its number is a part of that, so that a page in a wrong place is noticed.
+/// Returns the hash of a page. The page's number is the seed, so that a page in the wrong place is detected.
 pub(crate) fn hash_of(number: u32, page: &[u8]) -> u64 {
     XxHash3_64::oneshot_with_seed(number.into(), page)
 }
@@ -88,8 +89,11 @@ impl Hashes {
         self.by_position.get(number.checked_sub(1)? as usize).copied()
     }
 
-    /// Returns the checksum after a change to a size of `pages`, and to the `changed` pages, whose numbers have to ascend.
-    /// New pages that are not among these have only zeros.
+    /// Returns the checksum that the database would have after it is resized to `pages` pages, and the `changed` pages
+    /// are written. New pages that are not among `changed` count as filled with zeros.
+    ///
+    /// Fails if the numbers of `changed` do not ascend or exceed `pages`, or if the database grows by more than
+    /// [`MAX_GROWTH`].
     pub(crate) fn checksum_after(&self, pages: u32, changed: &[PageHash]) -> io::Result<u64> {
         let before = self.summary().pages;
         if pages > before.saturating_add(MAX_GROWTH) {
@@ -107,6 +111,7 @@ impl Hashes {
             checksum = checksum.wrapping_sub(*removed);
         }
         for page in changed {
+            // A new page replaces nothing.
             let replaced = self.get(page.number).unwrap_or(0);
             checksum = checksum.wrapping_sub(replaced).wrapping_add(page.hash);
         }
@@ -136,7 +141,7 @@ fn zero_pages(before: u32, after: u32, changed: &[PageHash]) -> impl Iterator<It
 
 impl Pages {
     pub(crate) fn new(file: File, hashes: Hashes, on_damage: impl Fn() + Send + Sync + 'static) -> Self {
-        Self { file, hashes: RwLock::new(hashes), on_damage: Box::new(on_damage), is_given_up: false.into() }
+        Self { file, hashes: RwLock::new(hashes), on_damage: Box::new(on_damage), ignores_damage: false.into() }
     }
 
     pub(crate) fn summary(&self) -> Summary {
@@ -150,13 +155,13 @@ impl Pages {
     /// Reads a page of the database. Any failure counts as damage.
     pub(crate) fn read(&self, number: u32, page: &mut [u8; PAGE_BYTES]) -> io::Result<()> {
         let expected = self.hashes.read().get(number);
-        let read = self.file.read_exact_at(page, size_of_pages(number.saturating_sub(1)));
-        let error = match read {
+        let outcome = self.file.read_exact_at(page, size_of_pages(number.saturating_sub(1)));
+        let error = match outcome {
             Ok(()) if expected == Some(hash_of(number, page)) => return Ok(()),
             Ok(()) => invalid(format!("page {number} does not have the hash that follows from the log")),
             Err(error) => io::Error::new(error.kind(), format!("page {number} cannot be read: {error}")),
         };
-        if !self.is_given_up.swap(true, Ordering::SeqCst) {
+        if !self.ignores_damage.swap(true, Ordering::SeqCst) {
             tracing::error!(%error, "the local file of a database is damaged, and is rebuilt from the log");
             (self.on_damage)();
         }
@@ -183,7 +188,7 @@ impl Pages {
 
     /// Stops reporting damage, because another file has taken the place of this one.
     pub(crate) fn retire(&self) {
-        self.is_given_up.store(true, Ordering::SeqCst);
+        self.ignores_damage.store(true, Ordering::SeqCst);
     }
 }
 

@@ -7,9 +7,9 @@
 //!      └─────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! One group is in flight at a time, and the next one gathers meanwhile. A group is appended only at the
-//! offset of the state on which it ran. No caller gets an output, an error or a panic of its closure
-//! before the log has confirmed that.
+//! A *group* is the transactions that are committed together. One group is in flight at a time, and the next one
+//! gathers meanwhile. A group is appended only at the offset of the state on which it ran. Callers get the output,
+//! error or panic of their closure only after the log has confirmed that this state was the newest one.
 //!
 //! Invariant: A copy that cannot commit gives up its leadership within a time limit, and does not campaign.
 
@@ -38,7 +38,7 @@ use crate::sandbox::Sandbox;
 pub(crate) enum Role {
     Standby,
     Primary(Weak<Leadership<Machine>>),
-    /// It will never be the primary again.
+    /// The copy will never be the primary again, for this reason.
     Retired(Error),
 }
 
@@ -59,7 +59,8 @@ pub(crate) struct Candidate {
     pub(crate) health: Arc<Health>,
     pub(crate) queue: Arc<Queue>,
     pub(crate) role: watch::Sender<Role>,
-    /// True while this copy leaves the election to the others, after the user has made it resign, or after a failure.
+    /// True while this copy pauses its campaign so that another copy can win. It is set when the user makes the copy
+    /// resign, and when the file or a connection has failed.
     pub(crate) has_resigned: watch::Sender<bool>,
 }
 
@@ -80,7 +81,7 @@ impl Candidate {
         self.queue.close().await;
     }
 
-    /// Has the role of the primary for as long as `leadership` lasts.
+    /// Acts as the primary until `leadership` is lost, or until this copy cannot commit any more.
     async fn serve_as_primary(&self, leadership: Arc<Leadership<Machine>>) {
         tracing::info!(log = %self.replica.log(), epoch = %leadership.epoch(), "this copy is the primary");
         self.role.send_replace(Role::Primary(Arc::downgrade(&leadership)));
@@ -90,7 +91,7 @@ impl Candidate {
         tracing::info!(log = %self.replica.log(), error, "this copy is no longer the primary");
 
         // A copy with a failing disk or hook must not win the next election. A disk that fails also stops the replica.
-        self.health.note(&reason);
+        self.health.record_error(&reason);
         if matches!(reason, Error::File { .. } | Error::Connect(_)) {
             self.has_resigned.send_replace(true);
         }
@@ -104,14 +105,15 @@ impl Candidate {
                 biased;
                 leadership = &mut campaign => return leadership,
                 Some(transaction) = self.queue.next() => {
-                    // Its caller may have gone.
+                    // The send fails only if the caller has stopped waiting.
                     let _ = transaction.reply.send(Err(Error::NotPrimary));
                 }
             }
         }
     }
 
-    /// Waits until this copy is elected, and can commit. During a long read it leaves the election to the others.
+    /// Waits until this copy is elected, and its running reads have ended. A read keeps commits from being applied, so
+    /// the campaign is suspended during a long one.
     async fn campaign(&self) -> Result<Leadership<Machine>, Error> {
         self.pause_after_resignation().await;
         loop {
@@ -133,6 +135,7 @@ impl Candidate {
         }
     }
 
+    /// If this copy has resigned, waits for [`RESIGNATION_PAUSE`]. A call of `become_primary` ends the pause early.
     async fn pause_after_resignation(&self) {
         let mut has_resigned = self.has_resigned.subscribe();
         let is_wanted_again = async { has_resigned.wait_for(|has_resigned| !has_resigned).await.is_ok() };
@@ -145,7 +148,7 @@ impl Candidate {
         self.has_resigned.send_replace(false);
     }
 
-    /// Commits groups, until the leadership or the local state is in doubt.
+    /// Commits one group after the other. Returns the error after which this copy cannot go on as the primary.
     async fn lead(&self, leadership: &Leadership<Machine>) -> Result<std::convert::Infallible, Error> {
         let mut next = leadership.peek(View::next_offset).await?;
         let mut idle_writer = None;
@@ -185,15 +188,16 @@ impl Candidate {
         idle_writer: Option<Sandbox>,
         next: Offset,
     ) -> Result<(Sandbox, Changes), Error> {
-        let running = Arc::clone(group);
+        let running_group = Arc::clone(group);
         let file = Arc::clone(&self.file);
         let queue = Arc::clone(&self.queue);
         let reads = Arc::clone(&self.reads);
         let hook = self.hook.clone();
         let job = move || {
-            // Like a read, a group that was given up keeps this copy from applying commits. Its closures have the limits.
+            // The group counts as a running read: even after it was given up, it holds the file, and keeps commits from
+            // being applied. It has no time limit of its own, because each of its closures has one.
             let _running = reads.begin(Duration::MAX);
-            running.execute(first, &queue, &file, next, idle_writer, hook.as_ref())
+            running_group.execute(first, &queue, &file, next, idle_writer, hook.as_ref())
         };
         tokio::select! {
             biased;
@@ -203,7 +207,8 @@ impl Candidate {
     }
 }
 
-/// Commits `changes`, unless the replica stalls first. A read that does not end would keep the file from getting them.
+/// Commits `changes`, but stops waiting if the replica stalls. A read that never ends would keep the changes from being
+/// applied to the file, and so the commit from returning.
 async fn commit_unless_stalled(
     leadership: &Leadership<Machine>,
     changes: Changes,
@@ -224,13 +229,14 @@ async fn commit_unless_stalled(
 /// Appends `changes` at `next`, and waits until the database file has them.
 async fn commit(leadership: &Leadership<Machine>, changes: Changes, next: &mut Offset) -> Result<(), Error> {
     if changes.pages.is_empty() {
-        // The closures have only read, and a newer primary may have changed the rows.
+        // The closures have only read, so nothing is appended. Their results are valid only if no newer primary has
+        // written to the log meanwhile.
         let end = leadership.replica().read(View::next_offset).await?;
         return if end == *next { Ok(()) } else { Err(Error::NotPrimary) };
     }
     for record in changes.into_records() {
-        let failed = if record.commit().is_some() { Error::of_commit } else { Error::before_commit };
-        leadership.propose_at(*next, record.bytes().clone()).await.map_err(failed)?;
+        let convert_error = if record.commit().is_some() { Error::of_commit } else { Error::before_commit };
+        leadership.propose_at(*next, record.bytes().clone()).await.map_err(convert_error)?;
         *next = next.next();
     }
     Ok(())

@@ -1,4 +1,5 @@
-//! The running reads of a copy. It can apply no commit during one, and so would be a useless primary.
+//! Tracks the running reads of a copy. A copy cannot apply commits during a read, so it should not become the primary
+//! during a long one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use crate::limits::{GRACE, LONG_READ};
 /// The closures that hold the file of a copy at present.
 pub(crate) struct Reads {
     clock: Arc<dyn Clock>,
+    /// Number of the next read. Numbers ascend, so the first entry of `running` is the oldest read.
     next: AtomicU64,
     /// The reads by their numbers.
     running: watch::Sender<BTreeMap<u64, Running>>,
@@ -36,6 +38,7 @@ impl Reads {
         Self { clock, next: AtomicU64::new(0), running: watch::Sender::default() }
     }
 
+    /// Registers a read, until the returned guard is dropped.
     pub(crate) fn begin(&self, time_limit: Duration) -> Read<'_> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let read = Running { began: self.clock.monotonic(), time_limit };
@@ -45,7 +48,7 @@ impl Reads {
         Read { reads: self, number }
     }
 
-    /// Returns the time limit of a closure that should have returned long ago, if there is one.
+    /// Returns the time limit of a closure that has exceeded it by more than [`GRACE`], if there is one.
     pub(crate) fn exceeded_limit(&self) -> Option<Duration> {
         let now = self.clock.monotonic();
         let is_overdue = |read: &&Running| now.saturating_sub(read.began) > read.time_limit.saturating_add(GRACE);
@@ -56,15 +59,16 @@ impl Reads {
     pub(crate) async fn long(&self) {
         let mut running = self.running.subscribe();
         loop {
+            // Neither fallback is reached: the map is not empty, and the sender is a field of `self`.
             let oldest_began = match running.wait_for(|reads| !reads.is_empty()).await {
                 Ok(reads) => reads.values().next().map_or(Duration::ZERO, |oldest| oldest.began),
                 Err(_) => Duration::ZERO,
             };
-            let left = (oldest_began + LONG_READ).saturating_sub(self.clock.monotonic());
-            if left.is_zero() {
+            let remaining = (oldest_began + LONG_READ).saturating_sub(self.clock.monotonic());
+            if remaining.is_zero() {
                 return;
             }
-            self.clock.sleep(left).await;
+            self.clock.sleep(remaining).await;
         }
     }
 

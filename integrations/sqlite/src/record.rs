@@ -4,9 +4,9 @@
 //!   "QSQ2" │ index: u32 │ database pages: u32 │ checksum: u64 │ ( page number: u32 │ 4,096 bytes ) × 1 … 128
 //! ```
 //!
-//! A group of transactions is one or more records with the indexes 0, 1, …. Only its last record has
-//! the database's size and [checksum](crate::pages), and commits it; the others have 0. A record with the index 0 abandons an
-//! unfinished group before it.
+//! A group of transactions is one or more records with the indexes 0, 1, …. The last record commits the group, and has
+//! the database's size and [checksum](crate::pages). In the other records both fields are 0. A record with the index 0
+//! abandons an unfinished group before it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,7 +28,7 @@ pub(crate) const MAX_RECORD_BYTES: usize = HEADER_BYTES + RECORD_PAGES * ENTRY_B
 pub(crate) struct Changes {
     /// Last content of each changed page, by its number. The first page has the number 1.
     pub(crate) pages: BTreeMap<u32, Vec<u8>>,
-    /// The database afterwards.
+    /// Size and checksum of the database after the change.
     pub(crate) after: Summary,
 }
 
@@ -70,7 +70,8 @@ impl Record {
             return Err(invalid(format!("a record begins with \"{start}\": expected \"QSQ2\"")));
         }
         let length = bytes.len();
-        if length <= HEADER_BYTES || length > MAX_RECORD_BYTES || !(length - HEADER_BYTES).is_multiple_of(ENTRY_BYTES) {
+        let has_whole_pages = length > HEADER_BYTES && (length - HEADER_BYTES).is_multiple_of(ENTRY_BYTES);
+        if !has_whole_pages || length > MAX_RECORD_BYTES {
             return Err(invalid(format!("a record has {length} bytes: expected 1 to {RECORD_PAGES} whole pages")));
         }
         let record = Self(bytes);
@@ -78,9 +79,10 @@ impl Record {
             let index = record.index();
             return Err(invalid(format!("a record has the index {index}: expected less than {MAX_GROUP_RECORDS}")));
         }
-        let last = record.commit().map_or(u32::MAX, |after| after.pages);
-        if let Some((number, _)) = record.pages().find(|(number, _)| !(1..=last).contains(number)) {
-            return Err(invalid(format!("a record has page {number}: expected 1 to {last}")));
+        // Only the record that commits a group states the size of the database.
+        let last_page = record.commit().map_or(u32::MAX, |after| after.pages);
+        if let Some((number, _)) = record.pages().find(|(number, _)| !(1..=last_page).contains(number)) {
+            return Err(invalid(format!("a record has page {number}: expected 1 to {last_page}")));
         }
         Ok(record)
     }
@@ -90,7 +92,7 @@ impl Record {
         number_at(&self.0, 4) as usize
     }
 
-    /// The database afterwards, if this record commits its group.
+    /// Returns the size and checksum of the database after the group, if this record commits it.
     pub(crate) fn commit(&self) -> Option<Summary> {
         let checksum = u64::from(number_at(&self.0, 12)) << 32 | u64::from(number_at(&self.0, 16));
         let pages = number_at(&self.0, 8);

@@ -54,7 +54,7 @@ const PRAGMAS_OF_FILES: [&str; 8] = [
 
 pub(crate) const VACUUM: &str = "VACUUM is refused, since each closure is one transaction: call Database::vacuum";
 
-/// Returns the reason for which a closure may not do this.
+/// Returns the reason why a closure may not run the action in `context`, or `None` if the action is allowed.
 pub(crate) fn reason_to_refuse(context: &AuthContext<'_>) -> Option<String> {
     let reason = match context.action {
         AuthAction::Transaction { .. } => {

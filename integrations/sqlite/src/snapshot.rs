@@ -1,5 +1,5 @@
-//! The database as of one moment. A snapshot holds no lock: it gets the old content of each page that is overwritten before
-//! it was copied.
+//! A snapshot of the database as of one moment. It does not block commits: before a commit overwrites a page that the
+//! snapshot has not copied yet, the old content is saved in memory.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -23,12 +23,13 @@ pub(crate) struct Snapshot {
 
 #[derive(Default)]
 struct CopyProgress {
+    /// Number of pages that have been copied, from the first one on.
     copied_pages: u32,
-    /// Old content of later pages that were overwritten.
+    /// Old content of the pages that were overwritten before they were copied, by their numbers.
     preserved: BTreeMap<u32, io::Result<Box<[u8; PAGE_BYTES]>>>,
 }
 
-/// The side of a copy on which it has failed.
+/// Error of copying a snapshot: a page of the database is damaged, or the output cannot be written.
 pub(crate) enum CopyError {
     Damaged(io::Error),
     Output(io::Error),

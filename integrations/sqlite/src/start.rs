@@ -40,7 +40,8 @@ pub(crate) async fn start(
         .replica(&config.log, Machine::new(Arc::clone(&file), position)?)
         .name(name)
         .checkpoints(config.checkpoints)
-        // Each page is checked against the log, so that no checkpoint has to wait for a silent witness.
+        // Each page is checked against the log's checksums already. So a checkpoint need not wait until an unresponsive
+        // copy has compared its state with this one.
         .comparisons(ComparisonPolicy::default().absence_timeout(Duration::ZERO))
         .stall_timeout(config.time_limit.saturating_add(GRACE))
         .producer(ProducerConfig::default().compression(config.compression));
@@ -79,12 +80,12 @@ async fn open_file(
     environment: &Environment,
 ) -> Result<(DatabaseFile, Option<ResyncPosition>), Error> {
     let path = config.directory.clone();
-    let look = move || {
+    let lock_and_inspect = move || {
         let directory = Directory::lock(&path)?;
         let found = directory.find()?;
         Ok((directory, found))
     };
-    let (directory, found) = blocking::run(environment, look).await?;
+    let (directory, found) = blocking::run(environment, lock_and_inspect).await?;
 
     let log = config.log.clone();
     let other_database = |reason: String| Error::OtherDatabase {
@@ -102,19 +103,20 @@ async fn open_file(
         _ => {}
     }
 
-    let number = environment.random.next();
+    let random_suffix = environment.random.next();
     let open = move || match found {
         Found::Nothing => Ok((DatabaseFile::create(directory, log)?, None)),
         Found::Labelled(label, hashes) => {
             let position = label.position;
             if hashes.is_none() {
-                // After a crash it may be newer than its label, and so than the offset that the log is checked for.
+                // After a crash the file may be newer than its label. The log is checked only up to the label's offset,
+                // so the file may have transactions that the log lacks. Keep it.
                 directory.keep_damaged().map_err(|error| Error::of_file(directory.database(), error))?;
             }
             Ok((DatabaseFile::open(directory, label, hashes)?, Some(position)))
         }
         Found::Unlabelled => {
-            let path = directory.set_aside(number)?;
+            let path = directory.set_aside(random_suffix)?;
             tracing::warn!(path = %path.display(), "a database without a label was renamed: delete it unless you need it");
             Ok((DatabaseFile::create(directory, log)?, None))
         }

@@ -1,10 +1,10 @@
 //! Gives SQLite an [`Overlay`] as its database file, through a [virtual file system](https://sqlite.org/vfs.html).
 //!
-//! It is a copy of the default file system with another `xOpen`. Temporary files are ordinary ones. There are no locks,
-//! since each overlay has one connection, and nothing to sync.
+//! The VFS copies SQLite's `unix` VFS, and replaces its `xOpen`. Temporary files stay ordinary files. An overlay needs
+//! no locks, since it has one connection, and no syncs, since it writes to memory.
 //!
-//! SQLite calls these functions with the file that `xOpen` has initialized, on one thread at a time, and until `xClose`.
-//! None of them panics.
+//! Safety contract of all callbacks of a file: SQLite passes the file that `xOpen` has initialized, uses it on one
+//! thread at a time, and no longer after `xClose`. No callback panics.
 #![allow(unsafe_code, reason = "SQLite's file systems are tables of C functions")]
 
 use std::cell::Cell;
@@ -21,7 +21,7 @@ use crate::overlay::Overlay;
 
 const NAME: &CStr = c"quipu";
 
-/// No such file is opened. SQLite only looks for its journal, and finds none.
+/// Placeholder path, which is never opened. SQLite only looks for a journal beside it, and finds none.
 const PATH: &str = "file:/quipu-sqlite";
 
 pub(crate) type SharedOverlay = Arc<Mutex<Overlay>>;
@@ -29,13 +29,14 @@ pub(crate) type SharedOverlay = Arc<Mutex<Overlay>>;
 /// The use that a connection makes of its database.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// It only reads, and assumes that the database never changes.
+    /// The connection only reads, and assumes that the database never changes.
     Read,
     Write,
 }
 
 thread_local! {
-    /// The overlay of the connection that this thread is opening.
+    /// The overlay of the connection that this thread is opening. `xOpen` has no argument for user data, but runs on
+    /// the thread that opens the connection, so it takes the overlay from here.
     static OPENING: Cell<Option<SharedOverlay>> = const { Cell::new(None) };
 }
 
@@ -82,6 +83,7 @@ pub(crate) fn connect(overlay: SharedOverlay, access: Access) -> rusqlite::Resul
     let flags = mode | OpenFlags::SQLITE_OPEN_URI | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     OPENING.set(Some(overlay));
     let connection = Connection::open_with_flags_and_vfs(format!("{PATH}?{parameter}"), flags, NAME);
+    // If opening has failed before `xOpen` was called, the overlay is still there.
     OPENING.take();
     connection
 }
@@ -96,7 +98,9 @@ fn register() -> c_int {
     let mut vfs = unsafe { default.read() };
     vfs.zName = NAME.as_ptr();
     vfs.pNext = ptr::null_mut();
-    vfs.szOsFile = vfs.szOsFile.max(c_int::try_from(size_of::<OpenFile>()).expect("is two pointers"));
+    // The memory of a file must fit both an `OpenFile` and a temporary file of the default VFS.
+    let own_size = c_int::try_from(size_of::<OpenFile>()).expect("is two pointers");
+    vfs.szOsFile = vfs.szOsFile.max(own_size);
     vfs.xOpen = Some(open);
     // SAFETY: The table is complete, and is never freed.
     unsafe { ffi::sqlite3_vfs_register(Box::into_raw(Box::new(vfs)), 0) }
@@ -112,6 +116,7 @@ unsafe extern "C" fn open(
     let is_database = flags & ffi::SQLITE_OPEN_MAIN_DB != 0;
     let overlay = if is_database { OPENING.take() } else { None };
     let Some(overlay) = overlay else {
+        // The default VFS opens all other files: temporary ones, and any database that `connect` is not opening.
         // SAFETY: `register` has found this file system, and has made `file` large enough for it.
         unsafe {
             let default = ffi::sqlite3_vfs_find(c"unix".as_ptr());
@@ -132,7 +137,7 @@ unsafe extern "C" fn open(
 }
 
 /// # Safety
-/// `file` has to be open, and the result must not outlive the call of SQLite.
+/// `file` has to be open, and the result must not outlive the current callback.
 unsafe fn overlay_of<'a>(file: *mut ffi::sqlite3_file) -> &'a Mutex<Overlay> {
     // SAFETY: Only `open` gives a file these methods, and it has written an `OpenFile`.
     unsafe { &(*file.cast::<OpenFile>()).overlay }
@@ -144,28 +149,31 @@ unsafe extern "C" fn close(file: *mut ffi::sqlite3_file) -> c_int {
     ffi::SQLITE_OK
 }
 
-unsafe extern "C" fn read(file: *mut ffi::sqlite3_file, buffer: *mut c_void, bytes: c_int, offset: i64) -> c_int {
-    let (Ok(bytes), Ok(offset)) = (usize::try_from(bytes), u64::try_from(offset)) else {
+unsafe extern "C" fn read(file: *mut ffi::sqlite3_file, buffer: *mut c_void, len: c_int, offset: i64) -> c_int {
+    let (Ok(len), Ok(offset)) = (usize::try_from(len), u64::try_from(offset)) else {
         return ffi::SQLITE_IOERR_READ;
     };
-    // SAFETY: The file is open, and `buffer` has so many bytes. They are initialized before a slice refers to them.
+    // SAFETY: The file is open, and `buffer` is valid for `len` bytes. They are initialized before a slice refers to
+    // them.
     let (overlay, buffer) = unsafe {
-        buffer.cast::<u8>().write_bytes(0, bytes);
-        (overlay_of(file), slice::from_raw_parts_mut(buffer.cast(), bytes))
+        buffer.cast::<u8>().write_bytes(0, len);
+        (overlay_of(file), slice::from_raw_parts_mut(buffer.cast(), len))
     };
     match overlay.lock().read(offset, buffer) {
         Ok(true) => ffi::SQLITE_OK,
+        // The offset is beyond the end. SQLite requires that a short read leaves zeros in the buffer, as this one has.
         Ok(false) => ffi::SQLITE_IOERR_SHORT_READ,
+        // The overlay keeps the cause, and `Sandbox::check` reports it.
         Err(_) => ffi::SQLITE_IOERR_READ,
     }
 }
 
-unsafe extern "C" fn write(file: *mut ffi::sqlite3_file, page: *const c_void, bytes: c_int, offset: i64) -> c_int {
-    let (Ok(bytes), Ok(offset)) = (usize::try_from(bytes), u64::try_from(offset)) else {
+unsafe extern "C" fn write(file: *mut ffi::sqlite3_file, page: *const c_void, len: c_int, offset: i64) -> c_int {
+    let (Ok(len), Ok(offset)) = (usize::try_from(len), u64::try_from(offset)) else {
         return ffi::SQLITE_IOERR_WRITE;
     };
-    // SAFETY: The file is open, and `page` has so many bytes.
-    let (overlay, page) = unsafe { (overlay_of(file), slice::from_raw_parts(page.cast(), bytes)) };
+    // SAFETY: The file is open, and `page` is valid for `len` bytes.
+    let (overlay, page) = unsafe { (overlay_of(file), slice::from_raw_parts(page.cast(), len)) };
     match overlay.lock().write(offset, page) {
         Ok(()) => ffi::SQLITE_OK,
         Err(Failure::TooLarge) => ffi::SQLITE_FULL,
@@ -181,8 +189,11 @@ unsafe extern "C" fn truncate(file: *mut ffi::sqlite3_file, bytes: i64) -> c_int
 }
 
 unsafe extern "C" fn file_size(file: *mut ffi::sqlite3_file, bytes: *mut i64) -> c_int {
-    // SAFETY: The file is open, and `bytes` is valid.
-    unsafe { bytes.write(overlay_of(file).lock().bytes().cast_signed()) };
+    // SAFETY: The file is open.
+    let overlay = unsafe { overlay_of(file) };
+    let size = overlay.lock().bytes().cast_signed();
+    // SAFETY: `bytes` is valid for a write.
+    unsafe { bytes.write(size) };
     ffi::SQLITE_OK
 }
 
@@ -204,6 +215,7 @@ extern "C" fn sector_size(_: *mut ffi::sqlite3_file) -> c_int {
     c_int::try_from(PAGE_BYTES).unwrap_or(c_int::MAX)
 }
 
+/// Declares that a write never damages the bytes around it, so that SQLite need not journal neighbouring pages.
 const extern "C" fn device_characteristics(_: *mut ffi::sqlite3_file) -> c_int {
     ffi::SQLITE_IOCAP_POWERSAFE_OVERWRITE
 }

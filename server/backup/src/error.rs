@@ -17,7 +17,7 @@ pub enum BackupError {
     /// A request to the cluster has failed.
     #[error("{source}")]
     Cluster {
-        /// Its error.
+        /// The error of the request.
         source: Box<dyn Error + Send + Sync>,
         /// True if a repetition may succeed.
         is_retryable: bool,
@@ -27,7 +27,7 @@ pub enum BackupError {
     Format {
         /// Name of the object.
         name: String,
-        /// Its format.
+        /// The format that the object has.
         found: u8,
         /// The format of this version.
         expected: u8,
@@ -55,7 +55,7 @@ pub enum BackupError {
         "{log} has {replicas} replicas, and the cluster can place only {nodes}: add nodes, or restore with --replicas"
     )]
     TooFewNodes {
-        /// Its new name.
+        /// Name under which the log would be restored.
         log: String,
         /// Number of its replicas.
         replicas: u32,

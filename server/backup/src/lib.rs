@@ -9,10 +9,15 @@
 //!   damaged/ID.NUMBER     a note that this part could not be read
 //! ```
 //!
-//! A *run* is one execution of [`Backups::create`]. Its *base* is the earlier run whose parts it takes over.
+//! Terms:
+//! - A *run* is one execution of [`Backups::create`]. Its *base* is the earlier run whose parts it reuses.
+//! - A *part* is one stored object with records, or with a chunk of a checkpoint.
+//! - The *marker of a run* tells a prune that the run is in progress. It is unrelated to the markers in a log, which
+//!   are control batches that end a transaction or stand in for missing records.
+//! - A *cut* is the set of transactions that were committed at one moment, with the offsets that groups had then.
 //!
-//! There are no locks. Of two commands, each first writes its own intent and then looks for that of the other. So at
-//! least one of them sees the other:
+//! There are no locks. When two commands conflict, each first writes its own intent to the store, and then looks for
+//! the intent of the other command. So at least one of them sees the other:
 //!
 //! | one command | the other |
 //! |---|---|

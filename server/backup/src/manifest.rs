@@ -10,11 +10,12 @@ use quipu_sdk::StateReportKind;
 /// A complete backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backup {
-    /// Its id. It begins with a number that is higher for each later backup in the store.
+    /// Id of the backup. It begins with a number that is higher for each later backup in the store.
     pub id: String,
     /// The original cluster.
     pub cluster: ClusterId,
-    /// It has all records and transactions that were acknowledged before this time. By the clock of a node.
+    /// Time of the backup, by the clock of a node. The backup has all records and transactions that were acknowledged
+    /// before it.
     pub created_at: Timestamp,
     /// Pattern of its logs; `None` for the whole cluster.
     pub pattern: Option<String>,
@@ -24,21 +25,22 @@ pub struct Backup {
     pub bytes: u64,
     /// Number of offsets whose records had been given up with `quipu tier accept-loss`.
     pub lost_offsets: u64,
-    /// True if it lacks the offsets of groups that its user could not see.
+    /// True if the backup lacks the offsets of some groups, because the user who made it could not see them.
     pub lacks_groups: bool,
 }
 
-/// A backup, or the part of one that a run has so far.
+/// The description of a complete backup, or of what an unfinished run has copied so far.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Manifest {
+    /// Id of the original cluster.
     #[prost(uint64, tag = "1")]
     pub(crate) cluster: u64,
     #[prost(int64, tag = "2")]
     pub(crate) created_at: i64,
-    /// Time at which it was written, by the clock of the run.
+    /// Time at which a marker or a progress was written, by the clock of the run. A prune finds abandoned runs by it.
     #[prost(int64, tag = "3")]
     pub(crate) updated_at: i64,
-    /// Empty for the whole cluster.
+    /// Pattern that has selected the logs and topics. Empty for the whole cluster.
     #[prost(string, tag = "4")]
     pub(crate) pattern: String,
     /// The cluster's own state, such as its users. Opaque; empty unless the backup is of the whole cluster.
@@ -54,10 +56,10 @@ pub(crate) struct Manifest {
     /// Id of the key with which the run writes.
     #[prost(fixed64, tag = "9")]
     pub(crate) key: u64,
-    /// The transactions that it has.
+    /// Says which transactions were committed at the time of the backup, and so are in it.
     #[prost(message, required, tag = "10")]
     pub(crate) cut: v1::TransactionCut,
-    /// Ids of the logs in which it lacks the offsets of groups that its user might not see. Ascending.
+    /// Ids of the logs, ascending, in which the backup may lack the offsets of groups that its user could not see.
     #[prost(uint64, repeated, tag = "11")]
     pub(crate) logs_with_hidden_groups: Vec<u64>,
 }
@@ -89,27 +91,31 @@ pub(crate) struct SavedLog {
     pub(crate) id: u64,
     #[prost(message, required, tag = "3")]
     pub(crate) config: LogConfig,
+    /// The log's state from its last export: start, ends, checksums, cursors and checkpoints.
     #[prost(message, required, tag = "4")]
     pub(crate) state: v1::ExportLogResponse,
-    /// Offsets before this one may have no record in the parts.
+    /// Offset up to which key compaction may have removed records from the parts.
     #[prost(uint64, tag = "5")]
     pub(crate) gaps_end: u64,
-    /// In the order of their offsets. The first one may begin before the log's start.
+    /// The parts with stable records, in the order of their offsets. The first one may begin before the log's start.
     #[prost(message, repeated, tag = "6")]
     pub(crate) parts: Vec<Part>,
     #[prost(message, repeated, tag = "7")]
     pub(crate) checkpoints: Vec<SavedCheckpoint>,
-    /// Follows the parts. It lacks transactions that may be committed later.
+    /// The parts with the records that follow `parts`. Markers replace the transactions that were not committed at the
+    /// cut. These may have committed since, so a later backup cannot reuse the tail.
     #[prost(message, repeated, tag = "8")]
     pub(crate) tail: Vec<Part>,
-    /// Identifies the history to which the parts belong. Unset if key compaction has made that impossible.
+    /// The log's checksum at the end of the parts or later, by which the next run detects a rollback of the log. `None`
+    /// if key compaction has removed batches that were needed to compute it.
     #[prost(message, optional, tag = "9")]
     pub(crate) history: Option<History>,
     /// Extent of the key compaction when the first part was copied.
     #[prost(message, required, tag = "10")]
     pub(crate) compaction: v1::KeyCompaction,
-    /// Checksums at the ends that earlier runs have seen beyond their parts, and that no run has confirmed yet. The
-    /// markers that say which transactions of these parts are committed lie before those ends.
+    /// The log's checksums at the ends that earlier runs have seen beyond their parts. The commit markers of
+    /// transactions in the parts may lie before those ends. So the next run must compute the same checksums before it
+    /// may keep the parts.
     #[prost(message, repeated, tag = "11")]
     pub(crate) unconfirmed_ends: Vec<History>,
 }
@@ -117,7 +123,7 @@ pub(crate) struct SavedLog {
 /// The checksum that a log had at an offset.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct History {
-    /// Not before the end of the parts.
+    /// Offset up to which `checksum` covers the log. It is never before the end of the parts.
     #[prost(uint64, tag = "1")]
     pub(crate) offset: u64,
     #[prost(fixed64, tag = "2")]
@@ -137,7 +143,8 @@ pub(crate) struct SavedCheckpoint {
     pub(crate) parts: Vec<Part>,
 }
 
-/// An object below `data/`. The fields after its size are set only if it has records.
+/// An object below `data/`, with batches or with one chunk of a checkpoint. A chunk sets only `name`, `hash` and
+/// `bytes`.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Part {
     #[prost(string, tag = "1")]
@@ -158,7 +165,7 @@ pub(crate) struct Part {
     /// True if it has batches of transactions, or markers.
     #[prost(bool, tag = "7")]
     pub(crate) has_transactions: bool,
-    /// Its markers for lost records.
+    /// The ranges of offsets that markers in the part declare as lost.
     #[prost(message, repeated, tag = "8")]
     pub(crate) losses: Vec<Loss>,
 }
@@ -276,12 +283,13 @@ impl SavedCheckpoint {
     }
 }
 
-/// Returns true if the cursor of this `name` is a report of a running replica. It says nothing about a restored log, whose
-/// later records will be others.
-pub(crate) fn is_passing_report(name: &str) -> bool {
+/// Returns true if the cursor `name` is the state report of a running replica, other than a report of divergence. Such
+/// a report is not restored: it would be wrong for the restored log, which goes on with different records.
+pub(crate) fn is_transient_report(name: &str) -> bool {
     StateReportKind::of_cursor(name).is_some_and(|(kind, _)| kind != StateReportKind::Diverged)
 }
 
+/// Returns the total size of `parts`, in bytes.
 pub(crate) fn size<'a>(parts: impl IntoIterator<Item = &'a Part>) -> u64 {
     parts.into_iter().fold(0, |sum, part| sum.saturating_add(part.bytes))
 }

@@ -5,15 +5,19 @@
 //!   number  time of its start   random
 //! ```
 //!
-//! The number is higher than that of every run that the store had at the start. The time is only for people.
-//! A manifest gets a new id if a run that began later has become complete with older records.
+//! The number is higher than the number of every run that was in the store when this run started. It decides the order
+//! of backups; the time is only for people. A backup gets a new, higher id when it finishes, if a run that began later
+//! has already completed a backup with older records.
 
 use std::time::{Duration, SystemTime};
 
 use quipu_protocol::Timestamp;
 
+/// Directory of the manifests, and of the markers and the progress of runs.
 pub(crate) const MANIFESTS: &str = "backups";
+/// Directory of the parts.
 pub(crate) const DATA: &str = "data";
+/// Directory with an empty object for each part that a verification could not read.
 pub(crate) const DAMAGED: &str = "damaged";
 
 /// Returns the id for a new run.
@@ -48,25 +52,32 @@ pub(crate) fn is_ours(name: &str) -> bool {
     number_of(name).is_some()
 }
 
-/// Returns true if `name` is that of the manifest of a complete backup.
+/// Returns true if the object `name` is the manifest of a complete backup.
 pub(crate) fn is_complete(name: &str) -> bool {
     is_ours(name) && name == run_of(name)
 }
 
-/// Returns true if `name` is that of the marker of a run.
+/// Returns true if the object `name` is the marker of a run.
 pub(crate) fn is_marker(name: &str) -> bool {
     is_ours(name) && name == marker_of(name)
 }
 
+/// Returns true if the object `name` is the saved progress of a run.
+pub(crate) fn is_progress(name: &str) -> bool {
+    is_ours(name) && name == progress_of(name)
+}
+
 /// Sorts names by their runs, the oldest first.
-pub(crate) fn sort_by_age(names: &mut [String]) {
+pub(crate) fn sort_oldest_first(names: &mut [String]) {
     names.sort_by_cached_key(|name| (number_of(name), name.clone()));
 }
 
+/// Returns the name of the marker of the run that has written the object `name`.
 pub(crate) fn marker_of(name: &str) -> String {
     format!("{}.running", run_of(name))
 }
 
+/// Returns the name under which the run that has written the object `name` saves its progress.
 pub(crate) fn progress_of(name: &str) -> String {
     format!("{}.progress", run_of(name))
 }
@@ -80,7 +91,7 @@ mod tests {
         let from_the_future = new_id(999_999, Timestamp::new(2_000_000_000_000), 0);
         let later = new_id(1_000_000, Timestamp::new(1_000_000_000_000), 0);
         let mut names = [later.clone(), from_the_future.clone()];
-        sort_by_age(&mut names);
+        sort_oldest_first(&mut names);
         assert_eq!(names, [from_the_future, later]);
     }
 

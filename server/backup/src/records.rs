@@ -7,18 +7,21 @@ use quipu_protocol::v1::AppendTimes;
 
 use crate::error::BackupError;
 
-/// The three lists have one number for each span of [`AppendTimes`]. Differences keep these numbers small.
+/// The batches of a part, and the times of their appends.
+///
+/// The times are a sequence of [`AppendTimes`] spans. Each of the three lists has one number for each span. The numbers
+/// are differences, which keeps their encoding short.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Records {
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) batches: Bytes,
-    /// Its end, less that of the span before.
+    /// End offset of each span, minus the end offset of the previous span.
     #[prost(uint64, repeated, tag = "2")]
     end_steps: Vec<u64>,
-    /// Its latest time, less that of the span before.
+    /// Latest time of each span, minus the latest time of the previous span.
     #[prost(sint64, repeated, tag = "3")]
     time_steps: Vec<i64>,
-    /// Its latest time, less its earliest one.
+    /// Latest time of each span, minus its earliest time.
     #[prost(sint64, repeated, tag = "4")]
     durations: Vec<i64>,
 }
@@ -36,6 +39,7 @@ impl Records {
         records
     }
 
+    /// Decodes the times of the appends.
     pub(crate) fn spans(&self) -> Vec<AppendTimes> {
         let mut spans = Vec::new();
         let mut span = AppendTimes::default();

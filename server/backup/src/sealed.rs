@@ -1,4 +1,5 @@
-//! The frame of objects whose hashes are stored nowhere else.
+//! Stores a message together with its own hash, so that damage is detected. Manifests and the identity need that,
+//! because no other object has their hashes.
 //!
 //! ```text
 //!   BLAKE3 hash of the rest (32)   format (1)   a message, in Protocol Buffers
@@ -13,6 +14,7 @@ use crate::error::BackupError;
 
 const FORMAT: u8 = 2;
 
+/// Encodes `message` as an object with a hash and a format.
 pub(crate) fn seal(message: &impl Message) -> Bytes {
     let content = [&[FORMAT], &message.encode_to_vec()[..]].concat();
     [Digest::of(&content).as_bytes(), &content[..]].concat().into()

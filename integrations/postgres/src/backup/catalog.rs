@@ -8,46 +8,49 @@ use super::holds;
 use super::info::BackupInfo;
 use crate::log::WalLog;
 
-/// Returns the backups, oldest first. Reads about three chunks of each. Omits checkpoints that are no backups,
-/// and with a warning those that are unreadable.
+/// Returns the backups, oldest first. Reads about three chunks of each. Skips checkpoints that are not backups. Skips
+/// unreadable backups too, with a warning.
 pub async fn list(log: &WalLog) -> Result<Vec<BackupInfo>, BackupError> {
-    let mut backups: Vec<_> = stored(log).await?.into_iter().map(|(_, backup)| backup).collect();
-    // Offsets have another order after a fork: a backup's first segment may begin on the parent timeline.
+    let mut backups: Vec<_> = readable_backups(log).await?.into_iter().map(|(_, backup)| backup).collect();
+    // Sort by WAL position and not by offset. The two orders can differ after a fork, because a backup's first segment
+    // may begin on the parent timeline.
     backups.sort_by_key(|backup| (backup.start, backup.id));
     Ok(backups)
 }
 
 /// Returns a reader of a backup's content. The reader fails if the backup is deleted meanwhile.
 pub async fn open(log: &WalLog, backup: &BackupInfo) -> Result<BackupReader, BackupError> {
-    let (all, checkpoint) = find(log, backup.id).await?;
-    Ok(BackupReader::new(all.download(checkpoint), backup.tablespaces.clone()))
+    let (checkpoint_client, checkpoint) = find(log, backup.id).await?;
+    Ok(BackupReader::new(checkpoint_client.download(checkpoint), backup.tablespaces.clone()))
 }
 
-/// Deletes a backup, and with it its hold on the WAL. Refuses a checkpoint that is no backup.
+/// Deletes a backup, so that its WAL may be trimmed. An unreadable backup can be deleted too. Fails for a checkpoint
+/// that is not a backup, and while a restore downloads the backup.
 pub async fn delete(log: &WalLog, id: CheckpointId) -> Result<(), BackupError> {
-    let (all, checkpoint) = find(log, id).await?;
-    match read_summary(&all, checkpoint).await {
+    let (checkpoint_client, checkpoint) = find(log, id).await?;
+    match read_summary(&checkpoint_client, checkpoint).await {
         Ok(None) => return Err(BackupError::Unknown(id)),
         Err(error) if !is_unreadable(&error) => return Err(error),
         Ok(Some(_)) | Err(_) => {}
     }
     holds::check_unused(log, id).await?;
-    all.delete(id).await?;
+    checkpoint_client.delete(id).await?;
     Ok(())
 }
 
-/// Deletes the backups that no restore to `time` or later needs. Returns their ids.
+/// Deletes the backups that no restore to `time` or later needs, and returns their ids. A backup that a restore is
+/// downloading stays.
 pub async fn delete_before(log: &WalLog, time: Timestamp) -> Result<Vec<CheckpointId>, BackupError> {
     let backups = list(log).await?;
     let (_, description) = log.describe().await?;
-    let reaches =
+    let can_restore_to_time =
         |backup: &BackupInfo| backup.finished_at.is_some_and(|at| at <= time) && backup.is_on(&description.history);
-    let Some(needed) = backups.iter().rposition(reaches) else {
+    let Some(first_needed) = backups.iter().rposition(can_restore_to_time) else {
         tracing::warn!("no backup is that old yet; a new one also deletes those beyond the log's keep_checkpoints");
         return Ok(Vec::new());
     };
     let mut deleted = Vec::new();
-    for backup in &backups[..needed] {
+    for backup in &backups[..first_needed] {
         match delete(log, backup.id).await {
             Ok(()) => deleted.push(backup.id),
             Err(error @ BackupError::InUse(_)) => tracing::warn!("{error}"),
@@ -70,7 +73,7 @@ pub struct Trimmed {
 
 /// Deletes the WAL that neither a backup nor a hold needs.
 pub async fn trim(log: &WalLog) -> Result<Trimmed, BackupError> {
-    let (checkpoint, oldest) = stored(log).await?.into_iter().next().ok_or(BackupError::NoBackup)?;
+    let (checkpoint, oldest) = readable_backups(log).await?.into_iter().next().ok_or(BackupError::NoBackup)?;
     let mut end_of_trim = checkpoint.offset;
     let mut held_by = None;
     let holds = holds::active(log, "").await?;
@@ -86,18 +89,18 @@ pub async fn trim(log: &WalLog) -> Result<Trimmed, BackupError> {
 }
 
 /// Returns the readable backups with their checkpoints, in the order of their offsets.
-async fn stored(log: &WalLog) -> Result<Vec<(Checkpoint, BackupInfo)>, BackupError> {
-    let all = log.client().checkpoints(log.reference());
-    let mut checkpoints = all.list().await?;
+async fn readable_backups(log: &WalLog) -> Result<Vec<(Checkpoint, BackupInfo)>, BackupError> {
+    let checkpoint_client = log.client().checkpoints(log.reference());
+    let mut checkpoints = checkpoint_client.list().await?;
     'listing: loop {
         let mut backups = Vec::new();
         for &checkpoint in &checkpoints {
-            match read_summary(&all, checkpoint).await {
+            match read_summary(&checkpoint_client, checkpoint).await {
                 Ok(Some(backup)) => backups.push((checkpoint, backup)),
                 Ok(None) => {}
-                // A new backup may have replaced it, and belongs into the result.
+                // The backup was deleted during the listing. A new one may have replaced it, so list them again.
                 Err(error @ BackupError::Checkpoint(CheckpointError::Gone { .. })) => {
-                    checkpoints = all.list().await?;
+                    checkpoints = checkpoint_client.list().await?;
                     if checkpoints.contains(&checkpoint) {
                         return Err(error);
                     }
@@ -117,8 +120,8 @@ const fn is_unreadable(error: &BackupError) -> bool {
 }
 
 async fn find(log: &WalLog, id: CheckpointId) -> Result<(Checkpoints, Checkpoint), BackupError> {
-    let all = log.client().checkpoints(log.reference());
-    let checkpoint =
-        all.list().await?.into_iter().find(|checkpoint| checkpoint.id == id).ok_or(BackupError::Unknown(id))?;
-    Ok((all, checkpoint))
+    let checkpoint_client = log.client().checkpoints(log.reference());
+    let listed = checkpoint_client.list().await?;
+    let checkpoint = listed.into_iter().find(|checkpoint| checkpoint.id == id).ok_or(BackupError::Unknown(id))?;
+    Ok((checkpoint_client, checkpoint))
 }

@@ -46,7 +46,7 @@ pub enum BackupError {
         /// Position that the backup needs.
         server: Position,
     },
-    /// The log does not grow.
+    /// The log has received no WAL for some time, and lacks WAL that the backup needs.
     #[error(
         "the backup needs the WAL up to {needed}, but the log has ended at {end} for {waited:?}: start `receive`. \
          If it runs, its output says what it waits for, such as a full disk of Quipu"
@@ -79,7 +79,7 @@ pub enum BackupError {
     /// A checkpoint has another format.
     #[error("backup {id} has an invalid {part}: another program or a later version has written it")]
     Malformed {
-        /// Its id.
+        /// Id of the checkpoint.
         id: CheckpointId,
         /// The invalid part.
         part: &'static str,

@@ -48,8 +48,8 @@ struct Summary {
 /// Appends one piece to a backup.
 pub(super) async fn write_piece(upload: &mut CheckpointUpload, piece: &BackupPiece) -> Result<(), BackupError> {
     match piece {
-        BackupPiece::Archive(of) => {
-            let oid = of.as_ref().map_or(0, |tablespace| tablespace.oid);
+        BackupPiece::Archive(tablespace) => {
+            let oid = tablespace.as_ref().map_or(0, |tablespace| tablespace.oid);
             write_frame(upload, b'a', &oid.to_be_bytes()).await?
         }
         BackupPiece::Data(bytes) => write_frame(upload, b'd', bytes).await?,
@@ -77,7 +77,7 @@ pub(super) async fn write_summary(upload: &mut CheckpointUpload, info: &BackupIn
     Ok(upload.write(&[&length[..], MAGIC, &[VERSION]].concat()).await?)
 }
 
-/// Returns the encoded length of `body`.
+/// Appends one frame. Returns the frame's length field, which the footer repeats for the summary.
 async fn write_frame(upload: &mut CheckpointUpload, kind: u8, body: &[u8]) -> Result<[u8; 4], BackupError> {
     let length = match u32::try_from(body.len()) {
         Ok(length) if body.len() <= MAX_BODY_BYTES => length.to_be_bytes(),
@@ -90,10 +90,13 @@ async fn write_frame(upload: &mut CheckpointUpload, kind: u8, body: &[u8]) -> Re
 }
 
 /// Returns the description of a backup; `None` if the checkpoint is something else.
-pub(super) async fn read_summary(all: &Checkpoints, checkpoint: Checkpoint) -> Result<Option<BackupInfo>, BackupError> {
+pub(super) async fn read_summary(
+    checkpoints: &Checkpoints,
+    checkpoint: Checkpoint,
+) -> Result<Option<BackupInfo>, BackupError> {
     let malformed = |part| BackupError::Malformed { id: checkpoint.id, part };
-    let mut last = tail(all, checkpoint, USUAL_TAIL_BYTES).await?;
-    let Some(footer) = last.last_chunk::<FOOTER_BYTES>() else { return Ok(None) };
+    let mut last_bytes = download_tail(checkpoints, checkpoint, USUAL_TAIL_BYTES).await?;
+    let Some(footer) = last_bytes.last_chunk::<FOOTER_BYTES>() else { return Ok(None) };
     let [length_and_magic @ .., version] = *footer;
     let (mut length, magic) = length_and_magic.split_at(4);
     if magic != MAGIC {
@@ -106,11 +109,12 @@ pub(super) async fn read_summary(all: &Checkpoints, checkpoint: Checkpoint) -> R
     if length > MAX_BODY_BYTES {
         return Err(malformed("length"));
     }
-    if last.len() < length + FOOTER_BYTES {
-        last = tail(all, checkpoint, length + FOOTER_BYTES).await?;
+    if last_bytes.len() < length + FOOTER_BYTES {
+        last_bytes = download_tail(checkpoints, checkpoint, length + FOOTER_BYTES).await?;
     }
-    let from = last.len().checked_sub(length + FOOTER_BYTES).ok_or(malformed("length"))?;
-    let summary: Summary = serde_json::from_slice(&last[from..from + length]).map_err(|_| malformed("summary"))?;
+    let from = last_bytes.len().checked_sub(length + FOOTER_BYTES).ok_or(malformed("length"))?;
+    let summary: Summary =
+        serde_json::from_slice(&last_bytes[from..from + length]).map_err(|_| malformed("summary"))?;
     let position = |(timeline, lsn)| {
         TimelineId::new(timeline).map(|timeline| Position { timeline, lsn: Lsn::new(lsn) }).ok_or(malformed("timeline"))
     };
@@ -130,8 +134,12 @@ pub(super) async fn read_summary(all: &Checkpoints, checkpoint: Checkpoint) -> R
 }
 
 /// Returns at least the last `bytes` of a checkpoint, or all of it.
-async fn tail(all: &Checkpoints, checkpoint: Checkpoint, bytes: usize) -> Result<Vec<u8>, CheckpointError> {
-    let mut download = all.download(checkpoint);
+async fn download_tail(
+    checkpoints: &Checkpoints,
+    checkpoint: Checkpoint,
+    bytes: usize,
+) -> Result<Vec<u8>, CheckpointError> {
+    let mut download = checkpoints.download(checkpoint);
     let mut tail = Vec::new();
     download.skip_to_last(bytes as u64).await?;
     download.write_to(&mut tail).await?;
@@ -142,7 +150,7 @@ async fn tail(all: &Checkpoints, checkpoint: Checkpoint, bytes: usize) -> Result
 pub struct BackupReader {
     download: CheckpointDownload,
     tablespaces: Vec<Tablespace>,
-    /// Begins with a frame.
+    /// Downloaded bytes that are not yet returned. They always begin at the start of a frame.
     buffer: BytesMut,
 }
 
@@ -178,6 +186,7 @@ impl BackupReader {
         }))
     }
 
+    /// Downloads chunks until the buffer has at least `bytes` bytes.
     async fn fill(&mut self, bytes: usize) -> Result<(), BackupError> {
         while self.buffer.len() < bytes {
             let chunk = self.download.next().await?.ok_or_else(|| self.malformed("end"))?;

@@ -1,4 +1,5 @@
-//! Holds that keep a backup and its WAL while a restore needs them.
+//! Keeps a backup and its WAL while a restore needs them. A *hold* is a cursor of the log that stops trims at its
+//! offset until it expires or is released.
 //!
 //! | cursor | lasts | effect |
 //! |---|---|---|
@@ -16,7 +17,8 @@ use crate::log::{WalLog, WalLogError};
 
 /// Time after which the hold of a killed download ends.
 const DOWNLOAD_HOLD: Duration = Duration::from_secs(60);
-/// Longest wait of a finished backup for a download. Its upload expires after twice this time.
+/// Longest time for which a finished backup waits for a download of the old backup that it would delete. Its own upload
+/// expires after twice this time.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -32,7 +34,7 @@ impl Download {
     pub async fn begin(log: &WalLog, environment: &Environment, id: CheckpointId) -> Result<Self, BackupError> {
         let all = log.client().checkpoints(log.reference()).list().await?;
         let offset = all.iter().find(|checkpoint| checkpoint.id == id).ok_or(BackupError::Unknown(id))?.offset;
-        let cursor = log.client().cursor(log.reference(), &unique(&download_prefix(id), environment));
+        let cursor = log.client().cursor(log.reference(), &unique_name(&download_prefix(id), environment));
         let hold = cursor.hold_and_renew(offset, DOWNLOAD_HOLD).await?;
         Ok(Self { cursor, offset, hold })
     }
@@ -52,7 +54,7 @@ impl Download {
 
 /// Returns a new name for the hold of a recovery.
 pub fn recovery_hold(environment: &Environment) -> CursorName {
-    unique("recovery-", environment)
+    unique_name("recovery-", environment)
 }
 
 /// Ends a hold, and deletes its cursor. Succeeds if there is none.
@@ -75,14 +77,15 @@ pub(super) async fn check_unused(log: &WalLog, id: CheckpointId) -> Result<(), B
     if active(log, &download_prefix(id)).await?.is_empty() { Ok(()) } else { Err(BackupError::InUse(id)) }
 }
 
-/// Waits until no restore downloads a backup that one more backup would displace.
+/// Waits until no restore is downloading one of the oldest backups, which the log deletes when it gets one more. Fails
+/// after [`DOWNLOAD_TIMEOUT`].
 pub(super) async fn await_downloads(log: &WalLog, environment: &Environment) -> Result<(), BackupError> {
     let config = log.client().describe_log(log.name()).await.map_err(WalLogError::from)?.log.config;
-    let kept = config.keep_checkpoints.unwrap_or(KEPT_CHECKPOINTS) as usize;
+    let kept_count = config.keep_checkpoints.unwrap_or(KEPT_CHECKPOINTS) as usize;
     let all = log.client().checkpoints(log.reference()).list().await?;
     let clock = &environment.clock;
     let deadline = clock.monotonic() + DOWNLOAD_TIMEOUT;
-    let displaced_count = (all.len() + 1).saturating_sub(kept);
+    let displaced_count = (all.len() + 1).saturating_sub(kept_count);
     for displaced in all.iter().take(displaced_count) {
         let mut is_reported = false;
         while let Err(error) = check_unused(log, displaced.id).await {
@@ -103,6 +106,6 @@ fn download_prefix(id: CheckpointId) -> String {
     format!("download-{id}-")
 }
 
-fn unique(prefix: &str, environment: &Environment) -> CursorName {
+fn unique_name(prefix: &str, environment: &Environment) -> CursorName {
     format!("{prefix}{:012x}", environment.random.next() >> 16).parse().expect("a valid name")
 }

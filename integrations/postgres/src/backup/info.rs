@@ -20,9 +20,9 @@ pub struct BackupInfo {
     pub server_version: u32,
     /// Position at which its recovery begins.
     pub start: Position,
-    /// Position from which on it is consistent.
+    /// Position that recovery must reach before the restored database is consistent.
     pub end: Position,
-    /// Time before the server began, on the clock of the program that took it.
+    /// Time just before the server began the backup, on the clock of the program that took it.
     pub started_at: Timestamp,
     /// Time after the server had finished, on the same clock.
     pub finished_at: Option<Timestamp>,
@@ -72,7 +72,8 @@ pub struct Tablespace {
 /// One step of a backup's content.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BackupPiece {
-    /// A tar archive begins; `None` is that of the data directory. Archives have the server's order.
+    /// A tar archive begins, for this tablespace or, with `None`, for the data directory. The archives are in the order
+    /// in which the server has sent them.
     Archive(Option<Tablespace>),
     /// Bytes of the current archive, which ends with two blocks of zeros.
     Data(Bytes),

@@ -1,4 +1,5 @@
-//! The command `BASE_BACKUP`, with one result for all server versions.
+//! Runs the command `BASE_BACKUP`. Its response changed in PostgreSQL 15; this module turns both forms into the same
+//! steps.
 //!
 //! ```text
 //!   before 15   start │ tablespaces │ COPY tar │ … │ COPY tar │ COPY manifest │ end
@@ -27,13 +28,14 @@ pub(super) enum Step {
 /// A running `BASE_BACKUP`.
 pub(super) struct Source {
     connection: Connection,
-    /// True since version 15.
+    /// True if the server sends all archives and the manifest in a single `COPY`, as it does since version 15.
     has_one_copy: bool,
     pub start: Position,
     /// All archives in order; `None` is the data directory.
     pub archives: Vec<Option<Tablespace>>,
     /// Number of archives that have begun.
-    begun: usize,
+    begun_archives: usize,
+    /// True once the manifest has begun. It follows all archives.
     is_in_manifest: bool,
 }
 
@@ -59,23 +61,24 @@ impl Source {
             };
             archives.push(archive);
         }
-        Ok(Self { connection, has_one_copy, start, archives, begun: 0, is_in_manifest: false })
+        Ok(Self { connection, has_one_copy, start, archives, begun_archives: 0, is_in_manifest: false })
     }
 
+    /// Waits for the next piece of the backup, or for its end.
     pub(super) async fn next(&mut self) -> Result<Step, ConnectionError> {
         loop {
             let piece = match self.connection.next().await? {
                 Response::CopyData(message) if self.has_one_copy => self.on_message(message)?,
                 Response::CopyData(bytes) => Some(self.data(bytes)),
                 Response::CopyOut | Response::CopyDone if self.has_one_copy => None,
-                Response::CopyOut if self.begun < self.archives.len() => Some(self.begin_archive()?),
+                Response::CopyOut if self.begun_archives < self.archives.len() => Some(self.begin_archive()?),
                 Response::CopyOut => {
                     self.is_in_manifest = true;
                     None
                 }
                 Response::CopyDone => (!self.is_in_manifest).then(|| self.data(Bytes::from_static(&TAR_END))),
                 Response::Columns | Response::Complete(_) => None,
-                Response::Row(row) if self.is_in_manifest && self.begun == self.archives.len() => {
+                Response::Row(row) if self.is_in_manifest && self.begun_archives == self.archives.len() => {
                     // The server reports damaged pages only after the end's row.
                     while self.connection.next().await? != Response::Ready {}
                     return position(&row).map(Step::End);
@@ -97,10 +100,11 @@ impl Source {
         }
     }
 
+    /// Interprets a message of the single `COPY`. Returns `None` if it yields no piece.
     fn on_message(&mut self, message: Bytes) -> Result<Option<BackupPiece>, ConnectionError> {
         let mut fields = Fields::new(message);
         match fields.u8()? {
-            b'd' if self.begun > 0 => Ok(Some(self.data(fields.rest()))),
+            b'd' if self.begun_archives > 0 => Ok(Some(self.data(fields.rest()))),
             b'n' if !self.is_in_manifest => self.begin_archive().map(Some),
             b'm' => {
                 self.is_in_manifest = true;
@@ -113,8 +117,9 @@ impl Source {
     }
 
     fn begin_archive(&mut self) -> Result<BackupPiece, ConnectionError> {
-        let archive = self.archives.get(self.begun).ok_or_else(|| invalid("more archives than tablespaces"))?;
-        self.begun += 1;
+        let archive =
+            self.archives.get(self.begun_archives).ok_or_else(|| invalid("more archives than tablespaces"))?;
+        self.begun_archives += 1;
         Ok(BackupPiece::Archive(archive.clone()))
     }
 

@@ -20,7 +20,8 @@ const MAX_LABEL_BYTES: usize = 1_000;
 const COMPARED_BYTES: u64 = 1 << 10;
 /// Longest wait for the log's next record. A receiver reconnects sooner.
 const RECEIVER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest wait for the server, its checkpoint included. An idle upload ends after this time too.
+/// Longest wait for each response of the server, including the one that waits for its checkpoint. An idle upload
+/// expires after the same time.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Stores a base backup of `server`. Deletes the oldest backups beyond the log's `keep_checkpoints`.
@@ -40,16 +41,16 @@ pub async fn take(
         return Err(BackupError::Label(label.to_owned()));
     }
     let mut connection = Connection::connect(server, Mode::Replication, environment).await?;
-    let identity = in_time(environment, connection.identify_system()).await?;
-    let history = in_time(environment, connection.history(identity.flushed.timeline)).await?;
-    let server_version = in_time(environment, connection.query_row("SHOW server_version_num")).await?.get(0)?;
+    let identity = with_timeout(environment, connection.identify_system()).await?;
+    let history = with_timeout(environment, connection.history(identity.flushed.timeline)).await?;
+    let server_version = with_timeout(environment, connection.query_row("SHOW server_version_num")).await?.get(0)?;
     let settings = recorded_settings(&mut connection, environment).await?;
     let attempt = Attempt { log, environment, system: identity.system, history };
     let (log_end, description) = log.describe().await?;
     attempt.check(&log_end, &description, identity.flushed)?;
 
     let started_at = environment.clock.wall();
-    let mut source = in_time(environment, Source::begin(connection, label)).await?;
+    let mut source = with_timeout(environment, Source::begin(connection, label)).await?;
     let mut upload = attempt.begin_upload(source.start).await?;
     let stored = async {
         let end = copy_pieces(&mut source, &mut upload, environment).await?;
@@ -93,7 +94,7 @@ async fn recorded_settings(
 ) -> Result<BTreeMap<String, String>, ConnectionError> {
     let mut settings = BTreeMap::new();
     for name in BackupInfo::recorded_settings() {
-        let row = in_time(environment, connection.query_row(&format!("SHOW {name}"))).await?;
+        let row = with_timeout(environment, connection.query_row(&format!("SHOW {name}"))).await?;
         settings.insert(name.to_owned(), row.get(0)?);
     }
     Ok(settings)
@@ -106,7 +107,7 @@ async fn copy_pieces(
     environment: &Environment,
 ) -> Result<Position, BackupError> {
     loop {
-        match in_time(environment, source.next()).await? {
+        match with_timeout(environment, source.next()).await? {
             Step::Piece(piece) => write_piece(upload, &piece).await?,
             Step::End(end) => return Ok(end),
         }
@@ -124,7 +125,8 @@ struct Attempt<'a> {
 impl Attempt<'_> {
     /// Begins an upload that holds the WAL from the segment of `start` on.
     async fn begin_upload(&self, start: Position) -> Result<CheckpointUpload, BackupError> {
-        // The segment has an offset only once it has arrived. This also reports a missing receiver early.
+        // The segment has an offset in the log only once its WAL has arrived. Waiting for it also reports a missing
+        // receiver before the whole backup is copied.
         let description = self.wait_for(start.advance(1)).await?;
         let offset = self.log.seek_segment(&description, start.lsn).await.map_err(|error| match error {
             WalLogError::Missing { wanted, next } => BackupError::BeforeLog { needed: wanted, start: next },
@@ -143,7 +145,7 @@ impl Attempt<'_> {
         // The server is asked first, since a checkpoint may remove this WAL during the wait.
         let connection = Connection::connect(server, Mode::Replication, self.environment).await?;
         let count = end.lsn.since_at_most(from, usize::MAX);
-        let wal = in_time(self.environment, connection.into_wal(Position { lsn: from, ..end }, count)).await?;
+        let wal = with_timeout(self.environment, connection.into_wal(Position { lsn: from, ..end }, count)).await?;
         let log = self.wait_for(end).await?;
         let overlap = Overlap::read(self.log, &log, from, end).await?;
         if overlap.is_some_and(|overlap| overlap.has(0, &wal)) {
@@ -156,18 +158,19 @@ impl Attempt<'_> {
     /// Waits until the log has the server's WAL before `needed`.
     async fn wait_for(&self, needed: Position) -> Result<Description, BackupError> {
         let clock = &self.environment.clock;
-        let mut passed_at = None;
+        let mut passed_switch_at = None;
         loop {
             let (end, description) = self.log.describe().await?;
             self.check(&end, &description, needed)?;
             if end.position >= needed {
                 return Ok(description);
             }
-            // WAL beyond the server's promotion is no progress, however long its old primary writes.
+            // The log may still be getting WAL from the old primary, beyond the point at which this server was
+            // promoted. That WAL is of no use for the backup, so it must not extend the wait for ever.
             let own_switch = self.history.switch_from(end.position.timeline);
             if own_switch.is_some_and(|switch| end.position.lsn > switch.lsn) {
                 let now = clock.monotonic();
-                let since = *passed_at.get_or_insert(now);
+                let since = *passed_switch_at.get_or_insert(now);
                 if now.saturating_sub(since) > RECEIVER_TIMEOUT {
                     return Err(BackupError::Diverged { server: needed });
                 }
@@ -186,15 +189,15 @@ impl Attempt<'_> {
         if self.system != log.system {
             return Err(BackupError::Foreign { server: self.system, log: log.system });
         }
-        let older = needed.timeline.min(log.history.timeline());
-        let is_related = self.history.common_timeline(&log.history).is_some_and(|common| common >= older);
+        let older_timeline = needed.timeline.min(log.history.timeline());
+        let is_related = self.history.common_timeline(&log.history).is_some_and(|common| common >= older_timeline);
         let is_abandoned = needed.timeline < log.history.timeline() && !ends_on(needed, &log.history);
         let is_fenced = end.is_fenced && end.position < needed && needed.timeline < end.min_timeline;
         if is_related && !is_abandoned && !is_fenced { Ok(()) } else { Err(BackupError::Diverged { server: needed }) }
     }
 }
 
-async fn in_time<T>(
+async fn with_timeout<T>(
     environment: &Environment,
     call: impl Future<Output = Result<T, ConnectionError>>,
 ) -> Result<T, ConnectionError> {

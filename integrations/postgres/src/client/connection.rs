@@ -17,7 +17,7 @@ const MAX_RESULT_BYTES: usize = 64 << 20;
 pub enum Response {
     /// A result set begins.
     Columns,
-    /// A row of it.
+    /// A row of the current result set.
     Row(Row),
     /// The server starts to send data (CopyOutResponse).
     CopyOut,
@@ -39,7 +39,7 @@ pub struct Connection {
     server_version: String,
     in_hot_standby: Option<bool>,
     warning: Option<ServerError>,
-    /// A command was sent, and its `Ready` was not yet received.
+    /// True from sending a command until its `Ready` is received.
     is_busy: bool,
 }
 
@@ -67,7 +67,7 @@ impl Connection {
         self.in_hot_standby
     }
 
-    /// Last warning of the last command. A commit whose wait for the standby was canceled has one.
+    /// Last warning of the last command. For example, the server warns if a commit's wait for its standby was canceled.
     pub const fn warning(&self) -> Option<&ServerError> {
         self.warning.as_ref()
     }
@@ -156,7 +156,8 @@ impl Connection {
         Ok(rows)
     }
 
-    /// Returns `None` for messages that may arrive at any time.
+    /// Converts a message into a response. Returns `None` for a message that may arrive at any time, such as a notice
+    /// or a changed parameter. An error message of the server becomes an `Err`.
     fn interpret(&mut self, Frame { kind, body }: Frame) -> Result<Option<Response>, ConnectionError> {
         Ok(Some(match kind {
             b'd' => Response::CopyData(body),

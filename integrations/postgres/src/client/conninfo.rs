@@ -76,11 +76,11 @@ pub enum SslMode {
 /// libpq's `channel_binding`: the use of SCRAM-SHA-256-PLUS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChannelBinding {
-    /// Never.
+    /// Channel binding is never used.
     Disable,
-    /// If the server offers it. The default.
+    /// Channel binding is used if the server offers it. The default.
     Prefer,
-    /// Every other login fails.
+    /// Always. A login without channel binding fails.
     Require,
 }
 
@@ -109,7 +109,7 @@ pub struct Conninfo {
     pub application_name: String,
     /// Command-line options for the server process.
     pub options: Option<String>,
-    /// Time limit for connecting and logging in. Default, and for 0: 10 s.
+    /// Time limit for connecting and logging in. Default: 10 s. The value 0 also selects 10 s.
     pub connect_timeout: Duration,
     /// Use of TLS. Unix sockets never use it.
     pub sslmode: SslMode,
@@ -144,26 +144,26 @@ impl Conninfo {
             values.insert(known, value);
         }
         let get = |keyword: &str| values.get(keyword).filter(|value| !value.is_empty()).cloned();
-        let or = |keyword, default: &str| get(keyword).unwrap_or_else(|| default.to_owned());
-        let invalid = |keyword, expected| ConninfoError::Value { keyword, value: or(keyword, ""), expected };
+        let get_or = |keyword, default: &str| get(keyword).unwrap_or_else(|| default.to_owned());
+        let invalid = |keyword, expected| ConninfoError::Value { keyword, value: get_or(keyword, ""), expected };
         let in_home = |name| variable("HOME").map(|home| Path::new(&home).join(name));
         let host = get("host").or_else(|| get("hostaddr")).unwrap_or_else(|| "localhost".to_owned());
         if host.contains(',') {
             return Err(invalid("host", "one host"));
         }
-        let seconds: u32 = or("connect_timeout", "0").parse().map_err(|_| invalid("connect_timeout", "seconds"))?;
+        let seconds: u32 = get_or("connect_timeout", "0").parse().map_err(|_| invalid("connect_timeout", "seconds"))?;
         Ok(Self {
             host,
             hostaddr: get("hostaddr"),
-            port: or("port", "5432").parse().map_err(|_| ConninfoError::Port)?,
+            port: get_or("port", "5432").parse().map_err(|_| ConninfoError::Port)?,
             user: get("user").or_else(|| variable("USER")).unwrap_or_else(|| "postgres".to_owned()),
-            dbname: or("dbname", "postgres"),
+            dbname: get_or("dbname", "postgres"),
             password: get("password"),
             passfile: get("passfile").map(PathBuf::from).or_else(|| in_home(".pgpass")),
-            application_name: or("application_name", "quipu-postgres"),
+            application_name: get_or("application_name", "quipu-postgres"),
             options: get("options"),
             connect_timeout: Duration::from_secs(if seconds == 0 { 10 } else { seconds.into() }),
-            sslmode: match or("sslmode", "prefer").as_str() {
+            sslmode: match get_or("sslmode", "prefer").as_str() {
                 "disable" => SslMode::Disable,
                 "allow" => SslMode::Allow,
                 "prefer" => SslMode::Prefer,
@@ -177,7 +177,7 @@ impl Conninfo {
                 .or_else(|| in_home(".postgresql/root.crt").filter(|path| path.exists())),
             sslcert: get("sslcert").map(PathBuf::from),
             sslkey: get("sslkey").map(PathBuf::from),
-            channel_binding: match or("channel_binding", "prefer").as_str() {
+            channel_binding: match get_or("channel_binding", "prefer").as_str() {
                 "disable" => ChannelBinding::Disable,
                 "prefer" => ChannelBinding::Prefer,
                 "require" => ChannelBinding::Require,

@@ -43,27 +43,27 @@ pub enum Mode {
 /// Connects and authenticates. The server's parameters follow on the returned wire.
 pub(super) async fn open(info: &Conninfo, mode: Mode, environment: &Environment) -> Result<Wire, ConnectionError> {
     let login = Login { info, mode, environment };
-    let (first, second) = match info.sslmode {
+    let (preferred, fallback) = match info.sslmode {
         _ if info.is_unix_socket() => (Transport::Plain, None),
         SslMode::Disable => (Transport::Plain, None),
         SslMode::Allow => (Transport::Plain, Some(Transport::Tls)),
         SslMode::Prefer => (Transport::Tls, Some(Transport::Plain)),
         SslMode::Require | SslMode::VerifyCa | SslMode::VerifyFull => (Transport::Tls, None),
     };
-    let error = match login.attempt(first).await {
+    let error = match login.attempt(preferred).await {
         Ok(wire) => return Ok(wire),
         Err(error) => error,
     };
-    let Some(second) = second else { return Err(error) };
+    let Some(fallback) = fallback else { return Err(error) };
     if matches!(error, ConnectionError::Tls(_)) {
         let reason = with_sources(&error);
         tracing::warn!("connecting to {info} without TLS, which sslmode=require would prevent: {reason}");
     } else if !error.has_code(NO_MATCHING_HBA_LINE) {
         return Err(error);
     }
-    match login.attempt(second).await {
+    match login.attempt(fallback).await {
         // The first error says more than a rejection of the fallback.
-        Err(later) if later.has_code(NO_MATCHING_HBA_LINE) => Err(error),
+        Err(fallback_error) if fallback_error.has_code(NO_MATCHING_HBA_LINE) => Err(error),
         outcome => outcome,
     }
 }
@@ -81,6 +81,7 @@ struct Login<'a> {
 }
 
 impl Login<'_> {
+    /// Connects over `transport`, and logs in.
     async fn attempt(&self, transport: Transport) -> Result<Wire, ConnectionError> {
         let address = self.info.address();
         let stream = self.connect(&address).await.map_err(|source| ConnectionError::Connect { address, source })?;
@@ -143,10 +144,11 @@ impl Login<'_> {
         });
     }
 
+    /// Answers the server's request for authentication. `binding` is the data for channel binding, if that can be used.
     async fn authenticate(&self, wire: &mut Wire, binding: Option<Vec<u8>>) -> Result<(), ConnectionError> {
         let (code, mut request) = exchange(wire).await?;
         if code != SASL {
-            self.allow_unbound()?;
+            self.check_binding_is_optional()?;
         }
         match code {
             OK => return Ok(()),
@@ -161,7 +163,7 @@ impl Login<'_> {
                 return Err(ConnectionError::Login(reason));
             }
         }
-        expect(wire, OK).await.map(drop)
+        exchange_expecting(wire, OK).await.map(drop)
     }
 
     async fn scram(&self, wire: &mut Wire, mut offer: Fields, binding: Option<Vec<u8>>) -> Result<(), ConnectionError> {
@@ -175,7 +177,7 @@ impl Login<'_> {
             None => (sasl::SCRAM_SHA_256, sasl::ChannelBinding::unsupported()),
         };
         if mechanism != sasl::SCRAM_SHA_256_PLUS {
-            self.allow_unbound()?;
+            self.check_binding_is_optional()?;
         }
         let failed = |error| ConnectionError::Login(format!("the SCRAM exchange failed: {error}"));
         let mut scram = sasl::ScramSha256::new(self.password()?.as_bytes(), binding);
@@ -185,14 +187,15 @@ impl Login<'_> {
             body.put_u32(u32::try_from(scram.message().len()).expect("the first SCRAM message is short"));
             body.put_slice(scram.message());
         });
-        let challenge = expect(wire, SASL_CONTINUE).await?;
+        let challenge = exchange_expecting(wire, SASL_CONTINUE).await?;
         scram.update(&challenge).map_err(failed)?;
         wire.queue(b'p', |body| body.put_slice(scram.message()));
-        let signature = expect(wire, SASL_FINAL).await?;
+        let signature = exchange_expecting(wire, SASL_FINAL).await?;
         scram.finish(&signature).map_err(failed)
     }
 
-    fn allow_unbound(&self) -> Result<(), ConnectionError> {
+    /// Fails if the connection string requires channel binding. Called before a login that has none.
+    fn check_binding_is_optional(&self) -> Result<(), ConnectionError> {
         if self.info.channel_binding == ChannelBinding::Require {
             let reason = "channel_binding=require needs TLS, an RSA or ECDSA certificate, and scram-sha-256";
             return Err(ConnectionError::Login(reason.into()));
@@ -205,7 +208,8 @@ impl Login<'_> {
         self.info.password.clone().or_else(|| self.saved_password()).ok_or(ConnectionError::Login(missing.into()))
     }
 
-    /// Reads the file for each login, so that a password can change while a receiver runs.
+    /// Looks the password up in the password file. Reads the file for each login, so that the password can change while
+    /// a receiver runs. A file that is missing or unreadable has no password, as in libpq.
     fn saved_password(&self) -> Option<String> {
         let info = self.info;
         let path = self.info.passfile.as_ref()?;
@@ -242,7 +246,8 @@ async fn exchange(wire: &mut Wire) -> Result<(u32, Fields), ConnectionError> {
     }
 }
 
-async fn expect(wire: &mut Wire, expected: u32) -> Result<Bytes, ConnectionError> {
+/// Sends the queued message. Returns the data of the next authentication message, which must have the code `expected`.
+async fn exchange_expecting(wire: &mut Wire, expected: u32) -> Result<Bytes, ConnectionError> {
     match exchange(wire).await? {
         (code, fields) if code == expected => Ok(fields.rest()),
         (code, _) => Err(ConnectionError::Login(format!("the server sent authentication code {code}, not {expected}"))),

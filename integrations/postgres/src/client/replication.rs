@@ -14,16 +14,16 @@ use crate::wire::{SenderMessage, ServerError};
 pub struct Identity {
     /// The server's database cluster.
     pub system: SystemId,
-    /// Its timeline, and the end of the WAL that it has flushed.
+    /// The server's timeline, and the end of the WAL that it has flushed.
     pub flushed: Position,
 }
 
 /// A physical replication slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Slot {
-    /// Oldest WAL that it keeps. `None` if it keeps none, and before PostgreSQL 15, which cannot report it.
+    /// Oldest WAL that the slot keeps. `None` if it keeps none, and before PostgreSQL 15, which cannot report it.
     pub restart: Option<Lsn>,
-    /// True if this call has created it.
+    /// True if [`Connection::ensure_slot`] has just created the slot.
     pub is_new: bool,
 }
 
@@ -116,7 +116,7 @@ impl Connection {
     /// Returns `count` bytes of WAL that the server has flushed; fewer if the timeline ends before.
     pub(crate) async fn into_wal(mut self, from: Position, count: usize) -> Result<Bytes, ConnectionError> {
         let mut wal = BytesMut::new();
-        // PostgreSQL 13 and 14 require it before they stream.
+        // PostgreSQL 13 and 14 require `IDENTIFY_SYSTEM` before they stream.
         self.identify_system().await?;
         let is_streaming = count > 0 && self.start_replication(None, from).await?;
         while is_streaming

@@ -18,6 +18,7 @@ impl Row {
         let mut columns = Vec::new();
         for _ in 0..fields.u16()? {
             let column = match fields.u32()? {
+                // The length -1 stands for null.
                 u32::MAX => None,
                 // A slice would keep the whole message in memory.
                 length => Some(Bytes::copy_from_slice(&fields.bytes(length as usize)?)),

@@ -19,7 +19,8 @@ fn keyword_pairs(mut text: &str) -> Result<Pairs, SyntaxError> {
     while !text.trim().is_empty() {
         let pair = text.split_once('=').filter(|(keyword, _)| keyword.split_whitespace().count() == 1);
         let (keyword, rest) = pair.ok_or(SyntaxError("a keyword without \"=\""))?;
-        // Errors show unknown keywords, and the start of a URI with another scheme may contain a password.
+        // A URI with an unknown scheme is parsed here, and its start may contain a password. Reject it now, because the
+        // error for an unknown keyword would quote it.
         if !keyword.trim().bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'_') {
             return Err(SyntaxError("a keyword with other characters than letters and \"_\""));
         }
@@ -57,7 +58,8 @@ fn uri_pairs(uri: &str) -> Result<Pairs, SyntaxError> {
     // The login ends at an `@` before the first `/`. Its password may contain a `?`.
     let (login, rest) = uri.split_once('@').filter(|(login, _)| !login.contains('/')).unwrap_or(("", uri));
     let (user, password) = split(login, ':');
-    // Otherwise a part of a password would become the user, the host or the port, which messages show.
+    // Reject an ambiguous login. A part of the password could otherwise become the user, the host or the port, which
+    // error messages show.
     if rest.contains('@') || user.contains('?') {
         return Err(SyntaxError("an ambiguous \"@\"; in a value, write @ as %40 and / as %2F"));
     }

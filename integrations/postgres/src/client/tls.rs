@@ -66,7 +66,9 @@ fn unusable(path: &Path, error: impl Into<Box<dyn Error + Send + Sync>>) -> Conn
     ConnectionError::File { path: path.to_owned(), source: error.into() }
 }
 
-/// Returns `tls-server-end-point` of RFC 5929: the certificate's hash, by the function of its signature.
+/// Returns the data for channel binding, `tls-server-end-point` of RFC 5929: the certificate hashed with the hash
+/// function of its own signature. Returns `None` for other signatures than RSA and ECDSA, and if the certificate cannot
+/// be parsed.
 pub(crate) fn end_point_hash(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
     // These are the object ids of signatures with RSA and ECDSA. SHA-256 takes the place of SHA-1.
@@ -99,7 +101,8 @@ impl Trusted {
 
 #[derive(Debug)]
 struct Verifier {
-    /// `None` accepts every certificate. Always set from [`SslMode::VerifyCa`] on.
+    /// The trusted certificates. With `None`, every certificate is accepted. Never `None` for [`SslMode::VerifyCa`] and
+    /// [`SslMode::VerifyFull`].
     trusted: Option<Trusted>,
     mode: SslMode,
     algorithms: WebPkiSupportedAlgorithms,

@@ -40,7 +40,7 @@ impl FetchArguments {
         // The exit code of a panic, 101, would end recovery as if the WAL ended here.
         let reason = match AssertUnwindSafe(self.write(client)).catch_unwind().await {
             Ok(Ok(Fetched::Written)) => return Ok(Exit::Success),
-            // Each recovery asks for files that do not exist, so this prints nothing.
+            // Every recovery asks for some files that do not exist. That is no error, so nothing is printed.
             Ok(Ok(Fetched::Absent)) => return Ok(Exit::Failed),
             Ok(Err(FetchError::Log(WalLogError::Missing { wanted, .. }))) if self.is_local(wanted.lsn).await => {
                 return Ok(Exit::Failed);
@@ -55,9 +55,12 @@ impl FetchArguments {
     /// Writes to a temporary file, so that the destination is complete or unchanged.
     async fn write(&self, client: &Client) -> Result<Fetched, FetchError> {
         let mut log = WalLog::open(client, &self.log.log_name).await?;
-        // Later history files stay visible, so that a promotion chooses an unused number.
+        // `--timeline` hides later timelines, but not their history files. The server must see these, so that its
+        // promotion chooses an unused timeline number.
         let file_timeline = TimelineId::of_history_file(&self.file_name);
-        if let Some(timeline) = self.timeline.filter(|timeline| file_timeline <= Some(*timeline)) {
+        if let Some(timeline) = self.timeline
+            && file_timeline.is_none_or(|file_timeline| file_timeline <= timeline)
+        {
             log = log.until(timeline).await?;
         }
         let mut temporary = self.destination.clone().into_os_string();
@@ -72,8 +75,11 @@ impl FetchArguments {
         outcome
     }
 
-    /// Writes to `file` at `path`. PostgreSQL renames a fetched segment over its own, which may have WAL beyond
-    /// the log's end. Such a segment therefore counts as absent if the server's own has all its WAL.
+    /// Writes the requested file to `file`, which is the temporary file at `path`.
+    ///
+    /// PostgreSQL replaces its own copy of a segment by the fetched one. If the log ends within the segment, the
+    /// server's copy may have more WAL, which would be lost. So the segment is reported as absent if the server's copy
+    /// has all the WAL that the log has of it.
     async fn fill(&self, log: &WalLog, file: File, path: &Path) -> Result<Fetched, FetchError> {
         let mut output = BufWriter::with_capacity(BUFFER_BYTES, file);
         let local = self.destination.with_file_name(&self.file_name);
@@ -87,8 +93,8 @@ impl FetchArguments {
         Ok(fetched)
     }
 
-    /// Returns true if the server has the segment that begins at `start` in its own `pg_wal`. It asks the
-    /// archive first even then, and uses its own copy if the archive has none.
+    /// Returns true if the server has the segment that begins at `start` in its own `pg_wal`. PostgreSQL runs
+    /// `restore_command` even for such a segment, and falls back to its own copy if the command finds none.
     async fn is_local(&self, start: Lsn) -> bool {
         let mut header = [0; 16];
         let Ok(mut file) = File::open(self.destination.with_file_name(&self.file_name)).await else { return false };

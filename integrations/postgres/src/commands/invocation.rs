@@ -15,8 +15,11 @@ pub(super) fn program(connection: &ConnectionFlags) -> io::Result<Vec<String>> {
     Ok(words)
 }
 
-/// Returns flags for all values, none of which is a secret. They depend on no profile or working directory:
-/// a server has others, and a profile may name another cluster tomorrow. A server's variables can still add a login.
+/// Returns a flag for each of the `values`. None of them is a secret.
+///
+/// The flags name no profile and no relative path. The PostgreSQL server that runs them has other profiles and another
+/// working directory, and a profile may later name another cluster. The server's environment variables can still add a
+/// login.
 fn connection_arguments(values: Profile, timeout: Option<Duration>) -> io::Result<Vec<String>> {
     let Profile { bootstrap, certs, user, secret_file } = values;
     let mut words = vec![format!("--profile={NO_PROFILE}"), format!("--bootstrap={}", bootstrap.join(","))];

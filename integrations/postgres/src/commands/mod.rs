@@ -142,8 +142,11 @@ impl PostgresCommand {
     }
 }
 
-/// Returns the exit code that a program must use if it fails before [`PostgresCommand::run`], even for an
-/// invalid command line; `None` if its usual codes apply. `arguments` are those of the process.
+/// Returns the exit code for any failure before [`PostgresCommand::run`], including an invalid command line.
+/// `arguments` are the arguments of the process.
+///
+/// Only `fetch` has one, because PostgreSQL would take the usual codes as the end of the WAL. For other commands the
+/// result is `None`, and the usual codes apply.
 pub fn exit_before_run(mut arguments: impl Iterator<Item = std::ffi::OsString>) -> Option<Exit> {
     arguments.any(|argument| argument == "fetch").then_some(Exit::AbortRecovery)
 }

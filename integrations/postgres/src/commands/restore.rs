@@ -86,8 +86,8 @@ impl RestoreArguments {
 
 /// Reports the steps that are left to the operator.
 fn advise(recovery: &Recovery) {
-    let has = |flag: &str| recovery.program.iter().any(|word| word.starts_with(flag));
-    if !has("--secret-file=") && env::var_os("QUIPU_SECRET").is_some() {
+    let has_flag = |flag: &str| recovery.program.iter().any(|word| word.starts_with(flag));
+    if !has_flag("--secret-file=") && env::var_os("QUIPU_SECRET").is_some() {
         tracing::warn!("restore_command contains no secret: set QUIPU_SECRET for the server, or add --secret-file");
     }
     if recovery.standby.is_none() {
@@ -115,7 +115,7 @@ fn restore_point(name: &str) -> Result<String, &'static str> {
 }
 
 fn mapping(text: &str) -> Result<(String, PathBuf), &'static str> {
-    // The old path may contain "=": it cannot be chosen.
+    // Split at the last "=". The user can avoid that character in the new path, but not in the old one.
     let (old, new) = text.rsplit_once('=').filter(|(_, new)| !new.is_empty()).ok_or("expected OLD=NEW")?;
     Ok((old.trim_end_matches('/').to_owned(), new.into()))
 }

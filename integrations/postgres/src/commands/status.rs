@@ -37,7 +37,8 @@ impl StatusArguments {
             Some(source) => ServerStatus::read(source, &self.slot, environment).await.map(Some),
             None => Ok(None),
         };
-        // The state of the log matters most when the server is down.
+        // The state of the log matters most when the server is down. So it is printed first, and an error of the server
+        // is returned afterwards.
         let status = Status::read(&log, server.as_ref().ok().cloned().flatten(), environment).await?;
         self.write(&status, &mut io::stdout().lock()).map_err(|error| Failure::new(Exit::Failed, &error))?;
         server?;

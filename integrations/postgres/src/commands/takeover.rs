@@ -35,7 +35,8 @@ pub struct TakeoverArguments {
 impl TakeoverArguments {
     pub(super) async fn run(self, client: &Client, environment: &Environment) -> Result<(), Failure> {
         let config = ReceiveConfig { force: self.force, ..self.receiver.config()? };
-        // An address in use has to fail before the fence.
+        // Listen first: if the metrics address is in use, the command must fail before it fences, which cannot be
+        // undone.
         let listener = self.receiver.listen(environment).await?;
         let limits = Limits { patience: self.wait, max_timeline: self.from_timeline };
         let config = takeover(client, environment, config, limits).await?;

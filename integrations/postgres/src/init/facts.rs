@@ -9,9 +9,11 @@ use crate::client::{Connection, ConnectionError, Conninfo, Mode, SlotName};
 use crate::standby_names::namesakes_query;
 
 const SERVER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Omits values of this role or database, which are not those of the server.
+/// Query of the server's settings. It omits values that are set for this role or database, since these hide the
+/// server's own.
 const SETTINGS: &str =
     "SELECT name, setting FROM pg_settings WHERE source NOT IN ('global', 'database', 'user', 'database user')";
+/// Query of the values of `synchronous_commit` that are set for a role or a database.
 const OVERRIDES: &str = "SELECT quote_ident(rolname), quote_ident(datname), lower(split_part(item, '=', 2)) \
     FROM pg_db_role_setting CROSS JOIN unnest(setconfig) AS item LEFT JOIN pg_roles ON pg_roles.oid = setrole \
     LEFT JOIN pg_database ON pg_database.oid = setdatabase WHERE item LIKE 'synchronous_commit=%' ORDER BY 1, 2";
@@ -28,10 +30,11 @@ pub struct Facts {
     pub(super) client_address: Option<String>,
     /// The server's reason for rejecting a replication connection.
     pub(super) rejection: Option<String>,
-    /// WAL senders and slots that others than the receiver use.
+    /// Number of WAL senders other than the receiver's.
     pub(super) other_senders: u32,
+    /// Number of replication slots other than the receiver's.
     pub(super) other_slots: u32,
-    /// Other WAL senders with the receiver's name.
+    /// Number of other WAL senders with the receiver's `application_name`.
     pub(super) namesakes: u32,
     pub(super) is_standby: bool,
     pub(super) slot: Option<SlotFacts>,
@@ -41,7 +44,7 @@ pub struct Facts {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SlotFacts {
     pub is_active: bool,
-    /// It is physical, and has not lost WAL.
+    /// True if the slot is physical, and has not lost WAL.
     pub is_usable: bool,
 }
 
@@ -107,10 +110,12 @@ impl Facts {
         Ok(facts)
     }
 
+    /// Returns the value of a setting. It is empty if the server has not reported the setting.
     pub(super) fn setting(&self, name: &str) -> &str {
         self.settings.get(name).map_or("", String::as_str)
     }
 
+    /// Returns the value of a numeric setting, or 0 if the server has not reported a number.
     pub(super) fn number(&self, name: &str) -> u32 {
         self.setting(name).parse().unwrap_or(0)
     }

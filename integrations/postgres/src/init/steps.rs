@@ -1,7 +1,7 @@
 //! The decision which changes a server needs, and in which order. Has no I/O.
 //!
-//! `synchronous_standby_names` comes last: from then on each commit waits for the receiver, even that of an
-//! `ALTER ROLE`.
+//! The change of `synchronous_standby_names` comes last. From then on each commit waits for the receiver, and so would
+//! the `ALTER ROLE` of another step.
 
 use std::fmt;
 
@@ -20,9 +20,9 @@ const RESTART: &str = "-- Then restart the server.";
 /// Importance of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// Without it, the receiver cannot run, or a commit can be lost or wait forever.
+    /// Without the change, the receiver cannot run, or a commit can be lost or wait forever.
     Required,
-    /// It eases operations.
+    /// The change makes operations easier.
     Optional,
 }
 
@@ -51,11 +51,11 @@ impl fmt::Display for Step {
 /// Returns the changes that a server needs. `receive` is the command line that starts its receiver.
 pub fn steps(facts: &Facts, source: &Conninfo, slot: &SlotName, receive: &str) -> Vec<Step> {
     let mut steps = Steps(Vec::new());
-    steps.version(facts);
-    steps.settings(facts);
-    steps.access(facts, source);
-    steps.synchronous_commit(facts);
-    steps.receiver(facts, slot, receive);
+    steps.check_version(facts);
+    steps.check_settings(facts);
+    steps.check_access(facts, source);
+    steps.check_synchronous_commit(facts);
+    steps.check_receiver(facts, slot, receive);
     steps.0
 }
 
@@ -73,6 +73,7 @@ pub fn login_steps(source: &Conninfo, reason: &str) -> Vec<Step> {
     steps.0
 }
 
+/// The steps found so far. Each `check_*` method adds the steps for one topic.
 struct Steps(Vec<Step>);
 
 impl Steps {
@@ -80,7 +81,7 @@ impl Steps {
         self.0.push(Step { need, reason: reason.into(), lines: lines.iter().map(|&line| line.to_owned()).collect() });
     }
 
-    fn version(&mut self, facts: &Facts) {
+    fn check_version(&mut self, facts: &Facts) {
         let number = facts.number("server_version_num");
         let major = number / 10_000;
         let minor = number % 10_000;
@@ -96,7 +97,7 @@ impl Steps {
         }
     }
 
-    fn settings(&mut self, facts: &Facts) {
+    fn check_settings(&mut self, facts: &Facts) {
         if facts.setting("wal_level") == "minimal" {
             self.add(
                 Need::Required,
@@ -139,7 +140,7 @@ impl Steps {
         }
     }
 
-    fn access(&mut self, facts: &Facts, source: &Conninfo) {
+    fn check_access(&mut self, facts: &Facts, source: &Conninfo) {
         let role = &facts.role;
         if !facts.may_replicate {
             self.add(Need::Required, "the role may not stream WAL.", &[&format!("ALTER ROLE {role} REPLICATION;")]);
@@ -147,9 +148,10 @@ impl Steps {
         if let Some(rejection) = &facts.rejection {
             let line = hba_line(source, "replication", facts.client_address.as_deref().unwrap_or_default());
             let reason = format!("a replication connection failed: {rejection}.");
-            // The server checks the senders first, then pg_hba.conf, then the role. Its messages may be translated.
-            let has_cause = !facts.may_replicate || facts.number("max_wal_senders") <= facts.other_senders;
-            if rejection.contains("pg_hba.conf") || !has_cause {
+            // The server checks the number of senders first, then pg_hba.conf, then the role. Its message may be
+            // translated, so pg_hba.conf is also blamed if no other cause is known.
+            let has_other_cause = !facts.may_replicate || facts.number("max_wal_senders") <= facts.other_senders;
+            if rejection.contains("pg_hba.conf") || !has_other_cause {
                 self.add(Need::Required, reason + " Add this line to the top of pg_hba.conf.", &[&line, RELOAD]);
             }
         }
@@ -163,7 +165,7 @@ impl Steps {
         }
     }
 
-    fn synchronous_commit(&mut self, facts: &Facts) {
+    fn check_synchronous_commit(&mut self, facts: &Facts) {
         let flaw = |value: &str| match value {
             "off" | "false" | "no" | "0" | "local" => Some("does not wait for Quipu"),
             "remote_apply" => Some("waits forever, unless the receiver has --report-applied"),
@@ -182,7 +184,7 @@ impl Steps {
         }
     }
 
-    fn receiver(&mut self, facts: &Facts, slot: &SlotName, receive: &str) {
+    fn check_receiver(&mut self, facts: &Facts, slot: &SlotName, receive: &str) {
         let drop = format!("SELECT pg_drop_replication_slot('{slot}');");
         match facts.slot {
             Some(existing) if facts.is_standby && !existing.is_active => {

@@ -77,7 +77,8 @@ impl WalLogError {
             Self::Log(error) => error.is_retryable(),
             Self::Read(error) => error.is_retryable(),
             Self::Writer(error) => error.is_retryable() || matches!(error, WriterError::EpochMismatch { .. }),
-            // A new epoch settles every unknown outcome, and replaces a producer that has stopped.
+            // Acquiring a new epoch decides whether an append with an unknown outcome was stored, and comes with a new
+            // producer. So only these errors would occur again.
             Self::Append(error) => !matches!(
                 error,
                 AppendError::UnknownLog { .. }

@@ -22,7 +22,8 @@ impl WalLog {
     pub async fn fence(&self, timeline: TimelineId, holder: &str) -> Result<LogEnd, WalLogError> {
         loop {
             match self.try_fence(timeline, holder).await {
-                // A receiver has acquired an epoch in between.
+                // Either a receiver has acquired an epoch in between, or the fence was appended. The next attempt reads
+                // the log's end again, and returns it if the timeline is closed.
                 Err(
                     WalLogError::Writer(WriterError::EpochMismatch { .. })
                     | WalLogError::Append(AppendError::WriterFenced { .. }),
@@ -37,13 +38,13 @@ impl WalLog {
     /// Returns the end if `timeline` is closed. Otherwise appends a fence, and returns `None`.
     async fn try_fence(&self, timeline: TimelineId, holder: &str) -> Result<Option<LogEnd>, WalLogError> {
         let empty = || WalLogError::Empty(self.name().clone());
-        let seen = self.client().describe_writer(self.reference()).await?;
-        let end = self.end_of(seen.range).await?.ok_or_else(empty)?;
+        let current_writer = self.client().describe_writer(self.reference()).await?;
+        let end = self.end_of(current_writer.range).await?.ok_or_else(empty)?;
         if end.min_timeline >= timeline.next() {
             return Ok(Some(end));
         }
-        let writer = self.client().acquire_writer(self.reference(), holder).if_epoch(seen.epoch).await?;
-        let end = self.end_of(OffsetRange::new(seen.range.start(), writer.end)).await?.ok_or_else(empty)?;
+        let writer = self.client().acquire_writer(self.reference(), holder).if_epoch(current_writer.epoch).await?;
+        let end = self.end_of(OffsetRange::new(current_writer.range.start(), writer.end)).await?.ok_or_else(empty)?;
         let key = Key {
             kind: Kind::Fence,
             system: end.system,

@@ -1,4 +1,5 @@
-//! The log's last WAL before a position. A server that shares the log's history has the same bytes.
+//! The *overlap*: the last bytes of WAL that the log has before a position. They are compared with a server's WAL, to
+//! check that the server shares the log's history.
 //!
 //! ```text
 //!   segment   │ … … … │ bytes: up to 8 KiB │ zeros: padding after a WAL switch │
@@ -18,7 +19,7 @@ const MAX_BYTES: usize = 8 << 10;
 /// WAL of the log within one segment.
 #[derive(Debug, Default)]
 pub(crate) struct Overlap {
-    /// Its last byte is not zero.
+    /// The WAL without its trailing zeros, so the last byte is never zero.
     bytes: BytesMut,
     /// Number of zeros after `bytes`.
     zeros: usize,
@@ -30,6 +31,8 @@ impl Overlap {
         let Some(segment) = segment_before(server, start) else { return Ok(Self::default()) };
         let near = Lsn::new(start.lsn.get().saturating_sub(MAX_BYTES as u64)).max(segment);
         let overlap = Self::read(log, server, near, start).await?.unwrap_or_default();
+        // If at least half of these bytes are padding, they prove too little. The whole segment is then read, to find
+        // the WAL before the padding.
         if overlap.zeros < MAX_BYTES / 2 {
             return Ok(overlap);
         }
@@ -46,7 +49,7 @@ impl Overlap {
         self.bytes.len()
     }
 
-    /// Returns true if the overlap contains `sent` at the index `at`.
+    /// Returns true if `sent` equals the bytes of the overlap from the index `at` on, including its trailing zeros.
     pub(crate) fn has(&self, at: usize, sent: &[u8]) -> bool {
         let expected = self.bytes.get(at..).unwrap_or_default();
         let (bytes, zeros) = sent.split_at(sent.len().min(expected.len()));
@@ -74,6 +77,7 @@ impl Overlap {
         Ok(Some(overlap))
     }
 
+    /// Adds `wal` at the end. Keeps the last [`MAX_BYTES`] before the trailing zeros, and only counts these zeros.
     fn push(&mut self, wal: &[u8]) {
         let length = wal.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
         if length > 0 {
@@ -89,8 +93,9 @@ impl Overlap {
 
 /// Returns the start of the segment with the last byte before `start`.
 ///
-/// Returns `None` if the timeline of `start` has no such file, since it begins at `start`, with a segment.
-/// The log then has no WAL of that timeline, and the server's history confirms the end of the previous one.
+/// Returns `None` if the timeline of `start` has no file for that segment. That is the case if the timeline begins
+/// exactly at `start`, and on a segment boundary. The log then has no WAL of this timeline to compare, and the server's
+/// history confirms where the previous timeline ends.
 fn segment_before(Description { history, segment_size, .. }: &Description, start: Position) -> Option<Lsn> {
     let last = Lsn::new(start.lsn.get().checked_sub(1)?);
     let segment = segment_size.start_of(last);

@@ -1,4 +1,5 @@
-//! Reading WAL as a server on one timeline has it: the ancestors' bytes up to each switch, then its own.
+//! Reads the WAL of one timeline the way a server on that timeline has it: each ancestor's bytes up to its *switch*,
+//! the LSN at which its child begins, and then the timeline's own bytes.
 
 use bytes::Bytes;
 use quipu_sdk::{ReadFrom, Reader, ReaderConfig, Timestamp};
@@ -37,12 +38,12 @@ pub struct WalReader {
     /// History of the timeline that is read.
     own: History,
     next: Lsn,
-    /// `None` before a seek.
+    /// Reader of the log's records. `None` if the next call first has to seek the record at `next`.
     records: Option<Reader>,
 }
 
 impl WalLog {
-    /// Creates a reader of `timeline` from `from` on. `history` is that of the log's newest description.
+    /// Creates a reader of `timeline`, starting at `from`. `history` must come from the log's newest description.
     pub fn read(
         &self,
         history: &History,
@@ -80,7 +81,7 @@ impl WalReader {
             match record.key.kind {
                 Kind::Description => self.on_history(record.description()?.history)?,
                 Kind::Wal | Kind::CompressedWal if record.key.end() > wanted => {
-                    return self.cut(record, wanted).map(Some);
+                    return self.take_piece(record, wanted).map(Some);
                 }
                 Kind::Wal | Kind::CompressedWal | Kind::Fence => {}
             }
@@ -99,6 +100,7 @@ impl WalReader {
         self.newest.switch_from(self.own.timeline())
     }
 
+    /// Adopts `history` if it has a newer timeline. Fails if it no longer contains the timeline that is read.
     fn on_history(&mut self, history: History) -> Result<(), WalLogError> {
         if history.timeline() > self.newest.timeline() {
             history_of(&history, self.own.timeline())?;
@@ -107,8 +109,9 @@ impl WalReader {
         Ok(())
     }
 
-    /// Returns the part of `record` from `wanted` up to the next switch.
-    fn cut(&mut self, record: Stored, wanted: Position) -> Result<WalPiece, WalLogError> {
+    /// Returns the WAL of `record` from `wanted` on, up to the next switch of timelines, and advances the reader past
+    /// it.
+    fn take_piece(&mut self, record: Stored, wanted: Position) -> Result<WalPiece, WalLogError> {
         let start = record.key.start;
         let time = record.timestamp;
         if start > wanted {
@@ -121,7 +124,7 @@ impl WalReader {
             && switch <= wanted.lsn.advance(bytes.len())
         {
             bytes.truncate(switch.since_at_most(wanted.lsn, bytes.len()));
-            // A seek skips the abandoned WAL, which may be long.
+            // The old timeline may go on for long after the switch. Seek again, to skip that abandoned WAL.
             self.records = None;
         }
         self.next = wanted.lsn.advance(bytes.len());

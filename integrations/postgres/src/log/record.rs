@@ -10,8 +10,9 @@
 //!   f      empty
 //! ```
 //!
-//! Timeline and LSN are the position of the first WAL byte; in `d` and `f`, that of the next one.
-//! Distance is the number of records back to the last `d`, 0 in a `d`.
+//! In `w` and `z`, timeline and LSN are the position of the record's first byte of WAL. In a description (`d`) and a
+//! fence (`f`), they are the position of the next byte of WAL. Min timeline is the lowest timeline that a server must
+//! be on to continue the log. Distance is the number of records back to the last `d`, and 0 in a `d`.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use quipu_sdk::{Offset, ReadRecord};
@@ -67,6 +68,7 @@ pub(super) enum Kind {
     Fence = b'f',
 }
 
+/// The decoded key of a record. The module's documentation explains its fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Key {
     pub kind: Kind,
@@ -133,6 +135,7 @@ impl Stored {
         Ok(Self { offset, timestamp, key, value: value.unwrap_or_default() })
     }
 
+    /// Returns the record's WAL, decompressed. Fails for a description or a fence.
     pub(super) fn wal(self) -> Result<Bytes, WalLogError> {
         let length = self.key.wal_bytes as usize;
         let wal = match self.key.kind {

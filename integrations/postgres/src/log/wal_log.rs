@@ -16,7 +16,7 @@ pub struct WalLog {
     client: Client,
     name: LogName,
     id: LogId,
-    /// Offset from which on records are hidden; see [`until`](Self::until).
+    /// Offset of the first record that this handle hides; see [`until`](Self::until). `None` if it hides none.
     limit: Option<Offset>,
 }
 
@@ -61,7 +61,8 @@ impl WalLog {
         }
     }
 
-    /// Returns the log as it was before the timelines after `timeline`, with the WAL that they have abandoned.
+    /// Returns a view of the log that ends before the first record of any timeline after `timeline`. The view includes
+    /// the WAL of `timeline` that the later timelines have abandoned.
     pub async fn until(&self, timeline: TimelineId) -> Result<Self, WalLogError> {
         let (limit, _) = self.search(|record| record.key.start.timeline > timeline).await?;
         let earlier = Self { limit: Some(limit), ..self.clone() };
@@ -79,7 +80,7 @@ impl WalLog {
         if start < end { self.end_of(OffsetRange::new(start, end)).await } else { Ok(None) }
     }
 
-    /// Returns the number of visible records from `offset` on; `None` for all.
+    /// Returns the number of records from `offset` to the limit of this view; `None` if it has no limit.
     pub(super) fn records_from(&self, offset: Offset) -> Option<u64> {
         self.limit.map(|limit| limit.since(offset.min(limit)))
     }
@@ -158,10 +159,12 @@ impl WalLog {
         }
     }
 
-    /// Returns the offset and the key of the first record that `is_reached`, or else the log's end.
+    /// Finds the first record for which `is_reached` holds, by binary search. Returns its offset and key, or the log's
+    /// end and `None`. `is_reached` must also hold for all later records.
     async fn search(&self, is_reached: impl Fn(&Stored) -> bool) -> Result<(Offset, Option<Key>), WalLogError> {
         let range = self.offsets().await?;
-        // Records below `low` are not reached. `found` is the key at `high`, which is.
+        // Invariant: `is_reached` is false below `low`. It is true at `high`, whose key is `found`, unless `high` is
+        // still the log's end.
         let mut low = range.start();
         let mut high = range.end();
         let mut found = None;
@@ -180,8 +183,8 @@ impl WalLog {
         Ok((high, found))
     }
 
-    /// Returns the offset from which the log suffices to recover from `lsn` on, along the history of
-    /// `description`. It is that of the start of the segment, which may be on an older timeline.
+    /// Returns the offset of the first record that a recovery from `lsn` needs, along the history of `description`.
+    /// That record has the start of the segment of `lsn`, which may be on an older timeline.
     pub async fn seek_segment(&self, description: &Description, lsn: Lsn) -> Result<Offset, WalLogError> {
         self.seek(description.history.position(description.segment_size.start_of(lsn))).await
     }

@@ -23,8 +23,10 @@ pub struct WalWriter {
     producer: Producer,
     description: Description,
     next: Position,
-    /// Records since the last description; `None` if the next record has to be one.
+    /// Number of records since the last description. `None` if the next record has to be a description: at the start,
+    /// and at each segment boundary.
     description_distance: Option<u32>,
+    /// `None` if Zstandard could not be initialized. The WAL is then stored uncompressed.
     compressor: Option<Compressor<'static>>,
 }
 

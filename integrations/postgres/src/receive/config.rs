@@ -21,10 +21,11 @@ pub struct ReceiveConfig {
     pub adopt_slot: bool,
     /// Name of this receiver in the log's writer description. Cut to 128 bytes. Default: `receive`.
     pub name: String,
-    /// Replaces an active receiver instead of waiting for its end. Applies once. Default: false.
+    /// Replaces an active receiver instead of waiting for its end. Applies only until this receiver has first acquired
+    /// the log. Default: false.
     pub take_over: bool,
-    /// Accepts a server that was promoted without a fence, and abandons the log's WAL after that point.
-    /// Applies once. Never overrides a fence. Default: false.
+    /// Accepts a server that was promoted without a fence, and abandons the log's WAL after that point. Applies only
+    /// until the receiver has first streamed. Never overrides a fence. Default: false.
     pub force: bool,
     /// Reports flushed WAL as applied too, for `synchronous_commit = remote_apply`. Default: false.
     pub report_applied: bool,
@@ -75,9 +76,9 @@ pub enum Phase {
 /// `flushed <= written <= server_end`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// Its activity.
+    /// The receiver's present activity.
     pub phase: Phase,
-    /// Its writer epoch.
+    /// The writer epoch that the receiver has last acquired for streaming.
     pub epoch: Option<WriterEpoch>,
     /// The timeline that it streams.
     pub timeline: Option<TimelineId>,

@@ -111,7 +111,7 @@ pub enum ReceiveError {
     /// The last receiver of this timeline has used another slot, and may be active. Retryable.
     #[error("the log's writer is {0:?}: waiting; use its slot, or pass --take-over to replace it")]
     OtherSlot(String),
-    /// The server is a standby. Its receiver would displace that of the primary.
+    /// The server is a standby. A receiver for it would displace the primary's receiver. Retryable.
     #[error("the server is in recovery: waiting for its promotion")]
     InRecovery,
     /// The server skipped or repeated WAL.

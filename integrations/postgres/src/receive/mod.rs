@@ -9,8 +9,8 @@
 //! 3. Acquire the next writer epoch. If the log's end has moved since step 1, start again.
 //! 4. Append, and report each acknowledgement.
 //!
-//! Every retryable failure leads to step 1. Appends of an older epoch cannot arrive later, so that is all
-//! the recovery there is.
+//! Every retryable failure leads back to step 1. No other recovery is needed: once a new epoch is acquired, the log
+//! rejects all appends of older ones.
 
 mod config;
 mod error;
@@ -34,10 +34,10 @@ use crate::wal::{Lsn, Position, TimelineId};
 use plan::Plan;
 use stream::{Source, Stream};
 
-/// First pause between two attempts. It doubles with each one that does not stream.
+/// First pause between two attempts. It doubles after each attempt that has not reached the streaming phase.
 const MIN_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
-/// Separates the name from the slot in the holder of a writer epoch.
+/// Separator in the name under which a receiver holds the writer epoch: `NAME slot=SLOT`.
 const SLOT_MARK: &str = " slot=";
 const MAX_NAME_BYTES: usize = 128;
 /// Bytes of the overlap that are compared at a time.
@@ -51,7 +51,7 @@ pub async fn receive(
     config: ReceiveConfig,
     progress: &watch::Sender<Progress>,
 ) -> Result<Infallible, ReceiveError> {
-    let mut receiver = Receiver { client, environment, config, progress, log: None, served: None };
+    let mut receiver = Receiver { client, environment, config, progress, log: None, served_timeline: None };
     let mut backoff = MIN_BACKOFF;
     let mut last_message = String::new();
     loop {
@@ -90,37 +90,44 @@ struct Receiver<'a> {
     /// Opened once, so that a deleted log is not created again.
     log: Option<WalLog>,
     /// The server's timeline when this receiver last acquired the log.
-    served: Option<TimelineId>,
+    served_timeline: Option<TimelineId>,
 }
 
 impl Receiver<'_> {
-    /// Returns `Ok` if the next attempt has to plan again: the timeline has ended, or the log has moved.
+    /// Makes one attempt, with the steps of the module's documentation.
+    ///
+    /// Returns `Ok` if it has ended without a failure, and the next attempt has to plan again: the timeline has ended,
+    /// the log's end has moved, or another receiver was just displaced.
     async fn attempt(&mut self) -> Result<(), ReceiveError> {
         let log = self.open_log().await?;
-        // The log is read first: an active receiver could move it beyond an older LSN of the server.
-        let seen = self.client.describe_writer(log.reference()).await?;
-        let end = log.end_of(seen.range).await?;
-        if let (Some(end), Some(served)) = (end, self.served)
-            && served < end.min_timeline
+        // Read the log before the server. In the other order, an active receiver could move the log past the server's
+        // LSN that was read, and the server would seem to be behind.
+        let last_writer = self.client.describe_writer(log.reference()).await?;
+        let end = log.end_of(last_writer.range).await?;
+        if let (Some(end), Some(served_timeline)) = (end, self.served_timeline)
+            && served_timeline < end.min_timeline
         {
-            return Err(ReceiveError::Fenced { holder: seen.holder });
+            return Err(ReceiveError::Fenced { holder: last_writer.holder });
         }
         let standby = Conninfo { application_name: self.config.slot.to_string(), ..self.config.source.clone() };
         let mut connection = Connection::connect(&standby, Mode::Replication, self.environment).await?;
         if self.is_in_recovery(&mut connection).await? {
             return Err(ReceiveError::InRecovery);
         }
-        let (identity, server) = self.in_time(identify(&mut connection)).await?;
+        let (identity, server) = self.with_timeout(identify(&mut connection)).await?;
         let plan = match &end {
             Some(end) => Some(Plan::after(&log, end, identity, &server, self.config.force).await?),
             None => None,
         };
         self.check_is_fenced(end.as_ref(), identity)?;
-        self.check_slot_of_writer(&seen, end.as_ref(), identity)?;
-        let slot = self.in_time(connection.ensure_slot(&self.config.slot)).await?;
-        // With the slot of another log, this receiver would acknowledge commits whenever that one's restarts.
+        self.check_slot_of_writer(&last_writer, end.as_ref(), identity)?;
+        let slot = self.with_timeout(connection.ensure_slot(&self.config.slot)).await?;
+        // An empty log must not start with a slot that may belong to another log's receiver. Whenever that receiver
+        // restarted, this one would get the slot and acknowledge commits in its place. A slot that this receiver has
+        // created is its own, in later attempts too.
         self.config.adopt_slot |= slot.is_new;
-        if end.is_none() && !self.config.adopt_slot && self.has_own_slot(&seen) != Some(true) {
+        let may_use_slot = self.config.adopt_slot || self.has_own_slot(&last_writer) == Some(true);
+        if end.is_none() && !may_use_slot {
             return Err(ReceiveError::SlotExists(self.config.slot.clone()));
         }
         let plan = plan.unwrap_or_else(|| Plan::first(&server, slot.restart.unwrap_or(identity.flushed.lsn)));
@@ -128,14 +135,14 @@ impl Receiver<'_> {
         let source = match self.start(connection, &plan, &server, slot).await {
             Err(ReceiveError::SlotInUse(_)) if self.config.take_over => {
                 // The active receiver notices the new epoch, ends, and thereby releases the slot.
-                self.acquire(&log, &seen).await?;
+                self.acquire(&log, &last_writer).await?;
                 return Ok(());
             }
             source => source?,
         };
         let Some(source) = source else { return Ok(()) };
-        let Some(epoch) = self.acquire(&log, &seen).await? else { return Ok(()) };
-        self.served = Some(identity.flushed.timeline);
+        let Some(epoch) = self.acquire(&log, &last_writer).await? else { return Ok(()) };
+        self.served_timeline = Some(identity.flushed.timeline);
         self.progress.send_modify(|progress| progress.epoch = Some(epoch));
         tracing::info!(
             "streaming from {} as standby {} into log {} under epoch {epoch}, from {}",
@@ -149,7 +156,7 @@ impl Receiver<'_> {
         tokio::select! {
             biased;
             ended = Stream::new(source, writer, &self.config, self.environment, self.progress).run() => ended,
-            holder = self.successor(&log, epoch) => Err(ReceiveError::Fenced { holder }),
+            holder = self.wait_for_successor(&log, epoch) => Err(ReceiveError::Fenced { holder }),
         }
     }
 
@@ -162,7 +169,8 @@ impl Receiver<'_> {
         Ok(log)
     }
 
-    /// Fails if the server is on a later timeline than the log's last writer, and nobody has fenced that writer's.
+    /// Fails if the server was promoted to a later timeline than the log's last writer had, and the old timeline was
+    /// not fenced. `force` overrides that.
     fn check_is_fenced(&self, end: Option<&LogEnd>, server: Identity) -> Result<(), Refusal> {
         let Some(end) = end else { return Ok(()) };
         let is_promoted = end.min_timeline < server.flushed.timeline;
@@ -183,7 +191,7 @@ impl Receiver<'_> {
             connection.close().await?;
             Ok::<_, ConnectionError>(is_in_recovery)
         };
-        match self.in_time(query).await {
+        match self.with_timeout(query).await {
             Err(error) if !error.is_retryable() => {
                 tracing::warn!("cannot check with SQL that the server is no standby: {}", with_sources(&error));
                 Ok(false)
@@ -192,15 +200,22 @@ impl Receiver<'_> {
         }
     }
 
-    /// Acquires the epoch after `seen`. Returns `None` if the log no longer ends as in `seen`: the previous
-    /// writer or a fence has appended since, and the plan is void. Only the end at the acquisition is final.
-    async fn acquire(&mut self, log: &WalLog, seen: &WriterDescription) -> Result<Option<WriterEpoch>, ReceiveError> {
-        let acquired = self.client.acquire_writer(log.reference(), &self.holder()).if_epoch(seen.epoch).await?;
+    /// Acquires the epoch that follows the one of `last_writer`.
+    ///
+    /// Returns `None` if the log has grown since `last_writer` was read, by an append of that writer or by a fence. The
+    /// plan is then based on an outdated end. Only the end at the moment of the acquisition is final.
+    async fn acquire(
+        &mut self,
+        log: &WalLog,
+        last_writer: &WriterDescription,
+    ) -> Result<Option<WriterEpoch>, ReceiveError> {
+        let acquired = self.client.acquire_writer(log.reference(), &self.holder()).if_epoch(last_writer.epoch).await?;
         self.config.take_over = false;
-        Ok((acquired.end == seen.range.end()).then_some(acquired.epoch))
+        Ok((acquired.end == last_writer.range.end()).then_some(acquired.epoch))
     }
 
-    /// Starts replication, and verifies the overlap. Returns `None` if the timeline has just ended there.
+    /// Starts replication, and checks that the server sends the same [`Overlap`] as the log has. Returns `None` if the
+    /// server's timeline ends before there is anything to append.
     async fn start(
         &self,
         mut connection: Connection,
@@ -208,12 +223,13 @@ impl Receiver<'_> {
         server: &Description,
         slot: Slot,
     ) -> Result<Option<Source>, ReceiveError> {
-        if !self.request(&mut connection, plan.request()).await? {
+        if !self.request_stream(&mut connection, plan.request()).await? {
             return Ok(None);
         }
         let mut source = Source::new(connection, plan.request().lsn);
-        match self.compare(&mut source, &plan.overlap, plan.start).await {
-            // The slot does not keep the segment that ends at the log's end.
+        match self.compare_overlap(&mut source, &plan.overlap, plan.start).await {
+            // The overlap lies in the segment before the one that the slot keeps, so the server may rightly have
+            // removed it.
             Err(ReceiveError::WalRemoved(_)) if plan.request().lsn < server.segment_size.start_of(plan.start.lsn) => {
                 self.start_by_slot(source.into_session(), plan.start, slot).await
             }
@@ -231,13 +247,13 @@ impl Receiver<'_> {
         mut slot: Slot,
     ) -> Result<Option<Source>, ReceiveError> {
         if !slot.is_new && major_version(connection.server_version()) < 15 {
-            match self.in_time(self.query_restart()).await {
+            match self.with_timeout(self.query_restart()).await {
                 Ok(restart) => slot.restart = restart,
                 Err(error) if error.is_retryable() => return Err(error.into()),
                 Err(error) => tracing::warn!("cannot read the slot with SQL: {}", with_sources(&error)),
             }
         }
-        if !self.request(&mut connection, start).await? {
+        if !self.request_stream(&mut connection, start).await? {
             return Ok(None);
         }
         let mut source = Source::new(connection, start.lsn);
@@ -245,7 +261,7 @@ impl Receiver<'_> {
             return Ok(Some(source));
         }
         // The server may have removed the WAL after the log's end too, which is the more useful error.
-        self.in_time(source.take(1)).await?;
+        self.with_timeout(source.take(1)).await?;
         Err(Refusal::Unverified { log: start, slot: self.config.slot.clone() }.into())
     }
 
@@ -259,18 +275,23 @@ impl Receiver<'_> {
         Ok(restart)
     }
 
-    /// Returns false if the timeline ends at `from`.
-    async fn request(&self, connection: &mut Connection, from: Position) -> Result<bool, ReceiveError> {
+    /// Asks the server to stream from `from` on. Returns false if its timeline ends exactly there.
+    async fn request_stream(&self, connection: &mut Connection, from: Position) -> Result<bool, ReceiveError> {
         let slot = &self.config.slot;
-        let started = self.in_time(connection.start_replication(Some(slot), from)).await;
+        let started = self.with_timeout(connection.start_replication(Some(slot), from)).await;
         started.map_err(|error| ReceiveError::of_start(error, slot))
     }
 
     /// Removes the overlap from `source`, and fails if it differs. Returns false if the timeline ends in it.
-    async fn compare(&self, source: &mut Source, overlap: &Overlap, end: Position) -> Result<bool, ReceiveError> {
+    async fn compare_overlap(
+        &self,
+        source: &mut Source,
+        overlap: &Overlap,
+        end: Position,
+    ) -> Result<bool, ReceiveError> {
         for at in (0..overlap.len()).step_by(COMPARED_BYTES) {
             let count = COMPARED_BYTES.min(overlap.len() - at);
-            let sent = self.in_time(source.take(count)).await?;
+            let sent = self.with_timeout(source.take(count)).await?;
             if !overlap.has(at, &sent) {
                 return Err(Refusal::Diverged { log: end }.into());
             }
@@ -281,16 +302,17 @@ impl Receiver<'_> {
         Ok(true)
     }
 
-    /// Fails if the last receiver of this timeline has another slot, which cannot show that it has ended.
+    /// Fails if the last receiver of this timeline has used another slot, unless `take_over` is set. Getting our own
+    /// slot does not prove that such a receiver has ended.
     fn check_slot_of_writer(
         &self,
-        seen: &WriterDescription,
+        last_writer: &WriterDescription,
         end: Option<&LogEnd>,
         server: Identity,
     ) -> Result<(), ReceiveError> {
         let is_same_timeline = end.is_some_and(|end| !end.is_fenced && end.min_timeline == server.flushed.timeline);
-        if is_same_timeline && self.has_own_slot(seen) == Some(false) && !self.config.take_over {
-            return Err(ReceiveError::OtherSlot(seen.holder.clone()));
+        if is_same_timeline && self.has_own_slot(last_writer) == Some(false) && !self.config.take_over {
+            return Err(ReceiveError::OtherSlot(last_writer.holder.clone()));
         }
         Ok(())
     }
@@ -300,9 +322,9 @@ impl Receiver<'_> {
         writer.holder.rsplit_once(SLOT_MARK).map(|(_, slot)| slot == self.config.slot.to_string())
     }
 
-    /// Waits until another writer has acquired the log, and returns its name. Appends notice that sooner,
-    /// but an idle server causes none.
-    async fn successor(&self, log: &WalLog, epoch: WriterEpoch) -> String {
+    /// Waits until another writer has acquired the log, and returns its name. A rejected append shows that sooner, but
+    /// there are no appends while the server is idle.
+    async fn wait_for_successor(&self, log: &WalLog, epoch: WriterEpoch) -> String {
         loop {
             self.environment.clock.sleep(self.config.status_interval).await;
             match self.client.describe_writer(log.reference()).await {
@@ -313,12 +335,17 @@ impl Receiver<'_> {
         }
     }
 
+    /// Returns the name under which this receiver holds the writer epoch. It includes the slot, for `has_own_slot`.
     fn holder(&self) -> String {
         let characters = self.config.name.char_indices().take_while(|(index, _)| *index < MAX_NAME_BYTES);
-        format!("{}{SLOT_MARK}{}", characters.map(|(_, character)| character).collect::<String>(), self.config.slot)
+        let name: String = characters.map(|(_, character)| character).collect();
+        format!("{name}{SLOT_MARK}{}", self.config.slot)
     }
 
-    async fn in_time<T, E: From<ConnectionError>>(&self, step: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+    async fn with_timeout<T, E: From<ConnectionError>>(
+        &self,
+        step: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
         let limit = self.config.server_timeout;
         self.environment.clock.timeout(limit, step).await.map_err(|_| ConnectionError::Timeout(limit))?
     }
@@ -335,6 +362,7 @@ pub(crate) async fn check_continuation(
     Plan::after(log, end, identity, server, force).await.map(drop)
 }
 
+/// Asks a server for its identity, its segment size and its history.
 pub(crate) async fn identify(connection: &mut Connection) -> Result<(Identity, Description), ConnectionError> {
     let identity = connection.identify_system().await?;
     let description = Description {

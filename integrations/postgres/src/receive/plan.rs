@@ -10,7 +10,8 @@ use crate::wal::{Lsn, Position};
 pub(super) struct Plan {
     /// Position of the first byte to append.
     pub start: Position,
-    /// The log's WAL just before `start`. A server that lost WAL and wrote other WAL there differs in it.
+    /// The log's WAL just before `start`. The server has to send the same bytes. That detects a server which has lost
+    /// WAL, and has written different WAL in its place.
     pub overlap: Overlap,
 }
 
@@ -47,7 +48,8 @@ impl Plan {
         Ok(Self { start, overlap: Overlap::before(log, server, start).await? })
     }
 
-    /// Position from which the server has to send. A segment file contains the bytes of its ancestors too.
+    /// Position from which the server has to send: the start of the overlap. It keeps the timeline of `start` even if
+    /// the overlap is older, because a timeline's first segment file also has the bytes of its ancestors.
     pub(super) fn request(&self) -> Position {
         Position { lsn: Lsn::new(self.start.lsn.get() - self.overlap.len() as u64), ..self.start }
     }

@@ -10,14 +10,15 @@ use crate::wal::{History, Position};
 pub(super) enum Resume {
     /// The server's history contains the whole log. It continues at this position, which has the log's last LSN.
     AtEnd(Position),
-    /// The log's last timeline continues beyond this start of its child. That is harmless only if the
-    /// excess is one unfinished WAL record.
+    /// The server was promoted at this position, but the log has more WAL of the parent timeline. That is harmless only
+    /// if the extra WAL is one unfinished record.
     BeforeEnd(Position),
     /// The server has left an older timeline at this position, and lacks at least one timeline of the log.
     OnBranch(Position),
 }
 
-/// Compares a server with a log. `log_history` is `None` if it was trimmed.
+/// Decides how a server with `history` continues a log that ends at `end`. `log_history` is `None` if the log's
+/// description was trimmed; the server's history then stands in for it.
 pub(super) fn decide(
     end: &LogEnd,
     log_history: Option<&History>,
@@ -42,12 +43,14 @@ pub(super) fn decide(
         .filter_map(|timeline| history.switch_from(timeline).map(|switch| switch.lsn))
         .min()
         .map(|lsn| history.position(lsn));
+    // The first value is `None` if the log ends on the common timeline. Otherwise it is where the log left that
+    // timeline. The second value is where the server left it, if it has.
     match (log_history.switch_from(common), switch) {
         (None, Some(switch)) if switch.lsn < log.lsn => Ok(Resume::BeforeEnd(switch)),
         (None, _) if server.flushed.lsn < log.lsn => Err(Refusal::Behind { server: server.flushed.lsn, log }),
         (None, _) if start >= log => Ok(Resume::AtEnd(start)),
         // Positions in the log never decrease, so it cannot get more WAL of an older timeline.
-        (Some(own), Some(switch)) if switch.lsn <= own.lsn && switch.timeline > log.timeline => {
+        (Some(log_switch), Some(switch)) if switch.lsn <= log_switch.lsn && switch.timeline > log.timeline => {
             Ok(Resume::OnBranch(switch))
         }
         _ => Err(diverged),

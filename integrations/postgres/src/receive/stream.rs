@@ -38,12 +38,15 @@ const TICKS_BETWEEN_WARNINGS: u64 = 30;
 /// A replication stream, and its WAL that is not yet appended.
 pub(super) struct Source {
     connection: Connection,
+    /// WAL that was received, and not yet appended to the log.
     unsent: BytesMut,
     /// End of the received WAL.
     written: Lsn,
+    /// End of the server's WAL, as it has last reported.
     server_end: Lsn,
+    /// True if a status has to be sent: the server has asked for one, WAL was acknowledged, or the interval is over.
     wants_status: bool,
-    /// The server has sent all WAL of the timeline.
+    /// True once the server has sent all WAL of the timeline.
     has_ended: bool,
 }
 
@@ -109,11 +112,12 @@ impl Source {
 pub(super) struct Stream<'a> {
     source: Source,
     writer: WalWriter,
-    /// Oldest first.
+    /// The appends that are not yet acknowledged, oldest first.
     in_flight: VecDeque<PendingAppend>,
     /// End of the WAL that is acknowledged without a gap. Zero before the first acknowledgement.
     flushed: Lsn,
-    /// Time for which the receiver has read without a message, in whole status intervals.
+    /// Time for which the receiver has waited for a message of the server, in whole status intervals. Time during which
+    /// it does not read is not counted.
     silence: Duration,
     /// Number of status intervals for which appends have waited without an acknowledgement.
     waited_ticks: u64,
@@ -178,7 +182,8 @@ impl<'a> Stream<'a> {
     fn status(&self) -> StandbyStatus {
         let durable = self.flushed;
         StandbyStatus {
-            // Received WAL is only in this process's memory, which is too little even for `remote_write`.
+            // Report only durable WAL as written. WAL that was merely received is in this process's memory, which is
+            // too little even for `remote_write`.
             written: durable,
             flushed: durable,
             applied: if self.config.report_applied { durable } else { Lsn::ZERO },
@@ -187,7 +192,8 @@ impl<'a> Stream<'a> {
         }
     }
 
-    /// Returns true if WAL waits, and either few appends are in flight or its record cannot grow any more.
+    /// Returns true if the next append should start now. A record that is not full starts only while fewer appends than
+    /// configured are in flight, so that more WAL can join it meanwhile. A full record may exceed that limit.
     fn may_append(&self) -> bool {
         let limit = match self.source.unsent.len() {
             0 => 0,
@@ -217,6 +223,8 @@ impl<'a> Stream<'a> {
         Ok(())
     }
 
+    /// Runs once in each status interval: requests a status, warns about slow appends, and fails if the server is
+    /// silent.
     fn on_tick(&mut self) -> Result<(), ConnectionError> {
         if self.source.is_readable() {
             self.silence += self.config.status_interval;
@@ -243,6 +251,7 @@ impl<'a> Stream<'a> {
         self.environment.clock.timeout(limit, send).await.unwrap_or(Err(ConnectionError::Timeout(limit)))
     }
 
+    /// Publishes the progress, from the first acknowledgement on.
     fn publish(&self) {
         if self.flushed == Lsn::ZERO {
             return;

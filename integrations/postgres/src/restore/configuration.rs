@@ -15,7 +15,7 @@ use crate::wal::LIMITS;
 const MAIN_FILE: &str = "postgresql.conf";
 const AUTO_FILE: &str = "postgresql.auto.conf";
 /// Prefixes of the settings that name the original's files, or belong to an earlier recovery.
-const OF_THE_ORIGINAL: [&str; 11] = [
+const SETTINGS_OF_ORIGINAL: [&str; 11] = [
     "archive_cleanup_command",
     "data_directory",
     "external_pid_file",
@@ -29,7 +29,7 @@ const OF_THE_ORIGINAL: [&str; 11] = [
     "stats_temp_directory",
 ];
 /// Prefixes of the settings that only a standby keeps, since it is meant to replace the primary.
-const OF_THE_PRIMARY: [&str; 3] = ["archive_command", "archive_library", "archive_mode"];
+const SETTINGS_OF_PRIMARY: [&str; 3] = ["archive_command", "archive_library", "archive_mode"];
 const LOCAL_ACCESS: &str = "\
 # Written by `restore`: the backup has no such file.
 local  all          all                peer
@@ -40,7 +40,12 @@ host   all          all  ::1/128       scram-sha-256
 host   replication  all  ::1/128       scram-sha-256
 ";
 
-/// Edits and adds the files of `data`. `limits` are the lowest values of [`LIMITS`] that its recovery needs.
+/// Edits and adds the configuration files in the data directory `data`. `limits` are the lowest values of [`LIMITS`]
+/// that the recovery needs.
+///
+/// 1. Disable the settings that refer to the original server.
+/// 2. Write substitutes for the files that the backup lacks.
+/// 3. Add the recovery settings, and raise each limit that is too low.
 pub(super) async fn prepare(
     data: &Path,
     backup: &BackupInfo,
@@ -63,8 +68,8 @@ pub(super) async fn prepare(
     }
     let is_raised = |&(name, limit): &(_, u32)| recorded(name).and_then(|text| text.parse().ok()).unwrap_or(0) < limit;
     let raised = LIMITS.into_iter().zip(limits).filter(is_raised).map(|(name, limit)| (name, limit.to_string()));
-    append(&data.join(AUTO_FILE), &(recovery.lasting_settings() + &lines(raised))).await?;
-    append(&data.join(recovery.signal_file()), &recovery.passing_settings()).await?;
+    append(&data.join(AUTO_FILE), &(recovery.permanent_settings() + &lines(raised))).await?;
+    append(&data.join(recovery.signal_file()), &recovery.recovery_only_settings()).await?;
     super::unpack::sync(data).await
 }
 
@@ -86,13 +91,17 @@ async fn disable_references(data: &Path, is_standby: bool) -> Result<bool, Resto
             let is_in = |names: &[&str]| names.iter().any(|prefix| name.starts_with(prefix));
             let is_kept = if name.starts_with("include") {
                 let found = included(&path, &name, &value).await;
+                // An earlier restore includes its signal file, which is gone after recovery. That is no missing
+                // configuration.
                 is_complete &= found.is_some() || value.ends_with(".signal");
                 let is_in_directory = found.is_some();
                 files.extend(found.unwrap_or_default());
                 is_in_directory
             } else {
-                let is_shared = name == "log_directory" && !is_inside(&value);
-                !(is_shared || is_in(&OF_THE_ORIGINAL) || (!is_standby && is_in(&OF_THE_PRIMARY)))
+                let shares_log_directory = name == "log_directory" && !is_inside(&value);
+                let refers_to_original = shares_log_directory || is_in(&SETTINGS_OF_ORIGINAL);
+                let uses_original_archive = !is_standby && is_in(&SETTINGS_OF_PRIMARY);
+                !refers_to_original && !uses_original_archive
             };
             if !is_kept {
                 tracing::info!("disabled {name} in {}", path.display());
@@ -125,6 +134,7 @@ async fn included(file: &Path, directive: &str, value: &str) -> Option<Vec<PathB
     Some(files)
 }
 
+/// Returns true if `path` is relative and has no `..`, so that it cannot lead out of its directory.
 fn is_inside(path: &str) -> bool {
     Path::new(path).components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
 }

@@ -94,7 +94,7 @@ impl From<WalLogError> for RestoreError {
     }
 }
 
-/// Returns a conversion for the errors of `path`.
+/// Returns a function that turns an I/O error into a [`RestoreError::Write`] for `path`.
 pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> RestoreError {
     move |source| RestoreError::Write { path: path.to_owned(), source }
 }

@@ -21,25 +21,30 @@ pub(super) struct Layout {
     /// Tablespaces by oid, except those that are directories in `pg_tblspc`.
     pub(super) linked: BTreeMap<u32, PathBuf>,
     /// Directories of the tablespaces that recovery creates.
-    later: Vec<PathBuf>,
+    created_by_recovery: Vec<PathBuf>,
 }
 
 impl Layout {
-    /// Checks that `config` maps exactly the backup's `tablespaces`, and confirms the `later` ones, which recovery creates.
+    /// Checks that `config` has a directory for each of the backup's `tablespaces` outside the data directory, and maps
+    /// no unknown one.
+    ///
+    /// `created_by_recovery` has the locations of the tablespaces that the WAL creates. PostgreSQL cannot put these
+    /// elsewhere, so `config` must map each of them to itself, as a confirmation.
     pub(super) fn new(
         config: &RestoreConfig,
         tablespaces: &[Tablespace],
-        later: &BTreeMap<String, Lsn>,
+        created_by_recovery: &BTreeMap<String, Lsn>,
     ) -> Result<Self, RestoreError> {
         let is_confirmed =
             |location: &String| config.tablespaces.get(location).is_some_and(|new| new == Path::new(location));
-        if let Some((location, lsn)) = later.iter().find(|(location, _)| !is_confirmed(location)) {
+        if let Some((location, lsn)) = created_by_recovery.iter().find(|(location, _)| !is_confirmed(location)) {
             return Err(RestoreError::LaterTablespace { location: location.clone(), lsn: *lsn });
         }
         let mut outside: Vec<&Tablespace> = tablespaces.iter().collect();
         outside.retain(|tablespace| Path::new(&tablespace.location).is_absolute());
         for old in config.tablespaces.keys() {
-            let is_known = later.contains_key(old) || outside.iter().any(|tablespace| tablespace.location == *old);
+            let is_known =
+                created_by_recovery.contains_key(old) || outside.iter().any(|tablespace| tablespace.location == *old);
             if !is_known {
                 return Err(RestoreError::UnknownTablespace(old.clone()));
             }
@@ -52,17 +57,18 @@ impl Layout {
             let directory = config.tablespaces.get(location).ok_or_else(|| RestoreError::Unmapped(location.clone()))?;
             linked.insert(*oid, absolute(directory)?);
         }
-        let later = later.keys().map(PathBuf::from).collect();
-        Ok(Self { data: absolute(&config.data_directory)?, linked, later })
+        let created_by_recovery = created_by_recovery.keys().map(PathBuf::from).collect();
+        Ok(Self { data: absolute(&config.data_directory)?, linked, created_by_recovery })
     }
 
+    /// Returns the path of the tablespace `oid` in `pg_tblspc`.
     pub(super) fn link(&self, oid: u32) -> PathBuf {
         self.data.join("pg_tblspc").join(oid.to_string())
     }
 
     /// Creates the directories, unless one of them has files.
     pub(super) async fn create(&self, unpacker: &mut Unpacker) -> Result<(), RestoreError> {
-        let directories = || self.linked.values().chain(&self.later).chain([&self.data]);
+        let directories = || self.linked.values().chain(&self.created_by_recovery).chain([&self.data]);
         for directory in directories() {
             let first = async { fs::read_dir(directory).await?.next_entry().await };
             match first.await {
@@ -78,7 +84,8 @@ impl Layout {
         Ok(())
     }
 
-    /// Removes the files of an unfinished restore. [`create`](Self::create) has found no others.
+    /// Removes the files of an unfinished restore. That deletes nothing else, because [`create`](Self::create) has
+    /// checked that the directories were empty.
     pub(super) async fn clear(&self) -> Result<(), RestoreError> {
         for directory in self.linked.values().chain([&self.data]) {
             let cleared = async {

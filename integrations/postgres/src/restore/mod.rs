@@ -68,7 +68,8 @@ pub async fn restore(
     let choose = |backups: &[BackupInfo]| target.choose(backups.to_vec(), &description.history, config.backup);
     let mut backup = choose(&backups)?;
     loop {
-        // A cluster with full disks refuses holds, and a restore has to work then too.
+        // A failure to hold the backup is only a warning: a cluster with full disks refuses holds, and a restore has to
+        // work then too.
         let download = or_warn("hold the backup", Download::begin(log, environment, backup.id).await);
         let restored = restore_from(&wal, &description, &backup, config).await;
         if let Some(download) = download {
@@ -109,11 +110,13 @@ fn or_warn<T>(action: &str, outcome: Result<T, BackupError>) -> Option<T> {
     outcome.ok()
 }
 
+/// Returns true if `error` means that the backup was deleted, or is damaged on all replicas.
 const fn is_backup_lost(error: &RestoreError) -> bool {
     use CheckpointError::{ChunkMissing, Gone};
     matches!(error, RestoreError::Backup(BackupError::Checkpoint(ChunkMissing { .. } | Gone { .. })))
 }
 
+/// Checks the WAL after `backup`, unpacks the backup and configures its recovery. Renames the control file last.
 async fn restore_from(
     log: &WalLog,
     description: &Description,

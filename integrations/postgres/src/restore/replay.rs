@@ -16,9 +16,9 @@ pub(super) struct Replay {
     stop: Option<Lsn>,
     /// Time of the last commit or abort.
     last_commit: Option<TargetTime>,
-    /// Locations of the tablespaces that it creates, each with the LSN of its last creation.
+    /// Locations of the tablespaces that the WAL creates, each with the LSN of its last creation.
     pub tablespaces: BTreeMap<String, Lsn>,
-    /// Highest values that it sets for [`LIMITS`](crate::wal::LIMITS).
+    /// Highest values that the WAL sets for [`LIMITS`](crate::wal::LIMITS).
     pub limits: [u32; 5],
 }
 
@@ -65,7 +65,8 @@ impl Replay {
         }
     }
 
-    /// Fails if a server would not start. A standby may wait for its target.
+    /// Fails if recovery to `target` would fail: it would stop before `backup` is consistent, or the log ends before
+    /// the target. A standby is exempt from the second check, because it waits for more WAL.
     pub(super) fn check_stop(
         &self,
         target: &Target,
@@ -96,11 +97,14 @@ pub(super) async fn check_not_abandoned(
     if timeline == newest.history.timeline() {
         return Ok(());
     }
-    let (earlier, then) = super::view(log, Some(timeline)).await?;
-    let common = then.history.common_timeline(&newest.history);
-    let forks = [&then, newest].map(|description| common.and_then(|common| description.history.switch_from(common)));
+    // At `time` the log was on an older timeline. Find where the newest history forks from it, and look for a commit
+    // between that fork and `time`.
+    let (old_log, old_description) = super::view(log, Some(timeline)).await?;
+    let common = old_description.history.common_timeline(&newest.history);
+    let forks =
+        [&old_description, newest].map(|description| common.and_then(|common| description.history.switch_from(common)));
     let Some(fork) = forks.into_iter().flatten().map(|fork| fork.lsn).min() else { return Ok(()) };
-    match Replay::read(&earlier, &then, fork, &Target::Time(time)).await?.last_commit {
+    match Replay::read(&old_log, &old_description, fork, &Target::Time(time)).await?.last_commit {
         Some(_) => Err(RestoreError::Abandoned { timeline, newest: newest.history.timeline() }),
         None => Ok(()),
     }

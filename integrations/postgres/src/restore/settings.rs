@@ -18,7 +18,7 @@ pub struct Recovery {
     pub timeline: Option<TimelineId>,
     /// `primary_conninfo`, if the server is to be a standby.
     pub standby: Option<String>,
-    /// The hold on its WAL.
+    /// Name of the hold that keeps the WAL from being trimmed until recovery ends.
     pub hold: CursorName,
 }
 
@@ -29,12 +29,12 @@ impl Recovery {
     }
 
     /// Returns lines for the end of `postgresql.auto.conf`.
-    pub(super) fn lasting_settings(&self) -> String {
+    pub(super) fn permanent_settings(&self) -> String {
         let mut settings = vec![
             ("restore_command", self.command(&["fetch"]) + " %f %p"),
             ("primary_conninfo", self.standby.clone().unwrap_or_default()),
         ];
-        // A copy would consume the slots of the original's subscriptions.
+        // Turn subscriptions off. A restored copy would otherwise consume the changes that are meant for the original.
         if self.standby.is_none() {
             settings.push(("max_logical_replication_workers", "0".to_owned()));
         }
@@ -42,8 +42,9 @@ impl Recovery {
         format!("\n# Recovery from Quipu, written by `restore`.\n{}", lines(settings))
     }
 
-    /// Returns the content of the signal file: settings that neither the server nor its standbys may keep.
-    pub(super) fn passing_settings(&self) -> String {
+    /// Returns the settings that apply only during this recovery. They are written into the signal file, which the
+    /// configuration includes. The server removes that file at the end, so neither it nor its later standbys keep them.
+    pub(super) fn recovery_only_settings(&self) -> String {
         let mut settings = vec![
             ("recovery_end_command", self.command(&["backup", "release", self.hold.as_str()])),
             ("recovery_target_action", if self.standby.is_some() { "pause" } else { "promote" }.to_owned()),
@@ -65,6 +66,8 @@ impl Recovery {
         lines(settings)
     }
 
+    /// Returns a shell command that runs this program with `arguments`. Each `%` is doubled, since PostgreSQL expands
+    /// it.
     fn command(&self, arguments: &[&str]) -> String {
         let log = format!("--log={}", self.log);
         let words = self.program.iter().map(String::as_str).chain(arguments.iter().copied()).chain([log.as_str()]);
@@ -101,7 +104,7 @@ mod tests {
             standby: None,
             hold: "h".parse().expect("a name"),
         };
-        let (lasting, passing) = (recovery.lasting_settings(), recovery.passing_settings());
+        let (lasting, passing) = (recovery.permanent_settings(), recovery.recovery_only_settings());
         assert!(lasting.contains(r"restore_command = '''/a b/it''\\''''s 5%%f'' fetch --log=wal %f %p'"), "{lasting}");
         assert!(passing.ends_with("recovery_target_name = 'a''\\nb'\n"), "{passing}");
     }

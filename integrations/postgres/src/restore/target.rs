@@ -42,6 +42,7 @@ impl Target {
         chosen.ok_or(RestoreError::NoneFits)
     }
 
+    /// Returns true unless the target is known to lie before the end of `backup`.
     fn may_follow(&self, backup: &BackupInfo) -> bool {
         match self {
             Self::End | Self::Name(_) => true,

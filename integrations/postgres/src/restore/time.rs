@@ -45,6 +45,8 @@ impl TargetTime {
     }
 
     fn parse(text: &str) -> Option<Self> {
+        // The date and the time of day take 19 characters. The search for the zone skips them, since the date has `-`
+        // too.
         let (local, zone) = text.split_at_checked(19 + text.get(19..)?.find(['Z', '+', '-'])?)?;
         let local = humantime::parse_rfc3339_weak(local).ok()?;
         if zone == "Z" {

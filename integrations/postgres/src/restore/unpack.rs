@@ -24,11 +24,13 @@ pub(super) struct Unpacker {
     header: Vec<u8>,
     /// Destination of the current entry; `None` if it is skipped or complete.
     file: Option<(PathBuf, File)>,
-    /// Bytes that are left of the current entry, and of the padding after it.
-    content: u64,
-    padding: u64,
+    /// Number of bytes of the current entry that have not arrived yet.
+    content_left: u64,
+    /// Number of bytes of the padding after the entry that have not arrived yet.
+    padding_left: u64,
     /// True from the start of an archive to its first block of zeros.
     is_open: bool,
+    /// The files and directories that `finish` has to fsync.
     written: BTreeSet<PathBuf>,
 }
 
@@ -44,19 +46,19 @@ impl Unpacker {
     /// Unpacks the next bytes of the archive.
     pub(super) async fn write(&mut self, mut bytes: &[u8]) -> Result<(), RestoreError> {
         while self.is_open && !bytes.is_empty() {
-            let mut take = |most: u64| {
-                let (front, rest) = bytes.split_at(usize::try_from(most).unwrap_or(usize::MAX).min(bytes.len()));
+            let mut take = |max_bytes: u64| {
+                let (front, rest) = bytes.split_at(usize::try_from(max_bytes).unwrap_or(usize::MAX).min(bytes.len()));
                 bytes = rest;
                 front
             };
-            if self.content > 0 {
-                let content = take(self.content);
-                self.content -= content.len() as u64;
+            if self.content_left > 0 {
+                let content = take(self.content_left);
+                self.content_left -= content.len() as u64;
                 if let Some((path, file)) = &mut self.file {
                     file.write_all(content).await.map_err(at(path))?;
                 }
-            } else if self.padding > 0 {
-                self.padding -= take(self.padding).len() as u64;
+            } else if self.padding_left > 0 {
+                self.padding_left -= take(self.padding_left).len() as u64;
             } else {
                 self.header.extend_from_slice(take((BLOCK_BYTES - self.header.len()) as u64));
                 if self.header.len() == BLOCK_BYTES {
@@ -77,7 +79,7 @@ impl Unpacker {
     /// Creates a directory and its parents, unless they exist.
     pub(super) async fn create_directory(&mut self, path: &Path) -> Result<(), RestoreError> {
         for ancestor in path.ancestors() {
-            // The first one that exists gets a new entry.
+            // Each new directory needs an fsync. So does the first ancestor that exists, because it gets a new entry.
             self.written.insert(ancestor.to_owned());
             if tokio::fs::try_exists(ancestor).await.map_err(at(ancestor))? {
                 break;
@@ -99,6 +101,7 @@ impl Unpacker {
         if self.is_open { Err(invalid("an archive without its end")) } else { Ok(()) }
     }
 
+    /// Finishes the previous entry, and begins the one whose header is `block`. A block of zeros ends the archive.
     async fn on_header(&mut self, block: &[u8]) -> Result<(), RestoreError> {
         if let Some((path, mut file)) = self.file.take() {
             file.flush().await.map_err(at(&path))?;
@@ -109,11 +112,13 @@ impl Unpacker {
         }
         let header = Header::from_byte_slice(block);
         let name = relative(&header.path().map_err(|_| invalid("an entry without a path"))?)?;
-        self.content = header.entry_size().map_err(|_| invalid("an entry without a size"))?;
-        self.padding = self.content.wrapping_neg() % BLOCK_BYTES as u64;
+        self.content_left = header.entry_size().map_err(|_| invalid("an entry without a size"))?;
+        // The padding fills the entry's last block.
+        self.padding_left = self.content_left.wrapping_neg() % BLOCK_BYTES as u64;
         match header.entry_type() {
             EntryType::Directory => self.create_directory(&self.root.join(name)).await?,
-            // The signals of the source would override the requested kind of recovery.
+            // Skip the signal files of the server that was backed up. They would override the requested kind of
+            // recovery.
             EntryType::Regular if name == Path::new("standby.signal") || name == Path::new("recovery.signal") => {}
             EntryType::Regular => {
                 let name = if name == Path::new(CONTROL_FILE) { Path::new(PENDING_CONTROL_FILE) } else { &name };

@@ -23,6 +23,7 @@ const SINGLE_COPY_VERSION: u32 = 150_000;
 /// Bytes between two reports of progress. The client prints each.
 const PROGRESS_BYTES: u64 = 64 << 20;
 
+/// Sends the newest backup that is on the log's present history.
 pub(super) async fn run(peer: &mut Peer, log: &WalLog, options: BackupOptions) -> Result<(), ServeError> {
     let (_, description) = log.describe().await?;
     // A standby from a backup that ends in abandoned WAL could not follow the log.
@@ -32,10 +33,11 @@ pub(super) async fn run(peer: &mut Peer, log: &WalLog, options: BackupOptions) -
     tracing::info!("sending backup {}", backup.id);
 
     queue_position(peer, backup.start);
-    // Only the total size is known.
-    let others =
+    // This result has a row for each tablespace, and then one for the data directory. Only the total size is known, so
+    // the last row reports all of it.
+    let tablespace_rows =
         backup.tablespaces.iter().map(|tablespace| [text(tablespace.oid), text(&tablespace.location), text(0)]);
-    let rows: Vec<_> = others.chain([[None, None, text(backup.bytes / 1_024)]]).collect();
+    let rows: Vec<_> = tablespace_rows.chain([[None, None, text(backup.bytes / 1_024)]]).collect();
     peer.result("SELECT", [("spcoid", Oid), ("spclocation", Text), ("size", Int8)], &rows);
 
     let is_single_copy = backup.server_version >= SINGLE_COPY_VERSION;
@@ -70,9 +72,12 @@ fn queue_position(peer: &mut Peer, position: Position) {
     peer.result("SELECT", [("recptr", Text), ("tli", Int8)], &[[text(position.lsn), text(position.timeline)]]);
 }
 
+/// Sends the pieces of a backup, in the format of the backup's server version.
 struct Output<'a> {
     peer: &'a mut Peer,
+    /// True if all archives and the manifest share one `COPY`, as they do from PostgreSQL 15 on.
     is_single_copy: bool,
+    /// True once the first `COPY` has begun.
     is_copying: bool,
     tar: TarFrames,
     /// Bytes of all archives so far.
@@ -92,10 +97,10 @@ impl Output<'_> {
 
     /// Begins an archive or the manifest.
     fn begin(&mut self, announcement: &[u8]) {
-        if self.is_copying && !self.is_single_copy {
+        if !self.is_copying {
+            self.peer.begin_copy(b'H');
+        } else if !self.is_single_copy {
             self.peer.end_copy();
-        }
-        if !(self.is_copying && self.is_single_copy) {
             self.peer.begin_copy(b'H');
         }
         self.is_copying = true;

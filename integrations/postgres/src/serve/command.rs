@@ -93,7 +93,8 @@ fn backup_options(given: Vec<(String, String)>) -> Result<BackupOptions, Command
         match (name.as_str(), value.as_str()) {
             ("manifest", _) if value != "force-encode" => options.manifest = is_on,
             ("wal", _) if is_on => return Err(CommandError::WalInBackup),
-            // These concern the taking of a backup, or name what a stored one is.
+            // These options are accepted and ignored. They either affect only how a backup is taken, or ask for what a
+            // stored backup already is.
             ("label" | "progress" | "checkpoint" | "fast" | "wait" | "nowait" | "wal", _)
             | ("verify_checksums" | "noverify_checksums" | "tablespace_map", _)
             | ("target", "client")
@@ -161,10 +162,12 @@ impl Tokens {
         is_next
     }
 
+    /// Consumes the optional keyword `PHYSICAL`. Fails at `LOGICAL`.
     fn physical(&mut self) -> Result<(), CommandError> {
         if !self.accept("physical") && self.accept("logical") { Err(CommandError::Logical) } else { Ok(()) }
     }
 
+    /// Consumes and parses the next token. `expected` describes it in the error.
     fn value<T: FromStr>(&mut self, expected: &'static str) -> Result<T, CommandError> {
         match self.0.pop_front() {
             Some(Token::Word(text) | Token::Quoted(text)) => text.parse().map_err(|_| CommandError::Syntax(expected)),

@@ -1,6 +1,7 @@
 //! A connection after the login: the loop over its commands, and those that return one row.
 //!
-//! A temporary slot is only a name. `pg_basebackup` creates one for WAL that the stored backup holds anyway.
+//! A temporary slot is only a name here, and keeps no WAL. `pg_basebackup` creates one to protect the WAL of its
+//! backup, but the stored backup already protects that WAL.
 
 use bytes::BufMut as _;
 use quipu_sdk::{Client, Environment};
@@ -22,6 +23,7 @@ pub(super) struct Conversation<'a> {
     log: WalLog,
     /// The description at the login. Its history may be outdated.
     description: Description,
+    /// Name of this connection's temporary slot, if it has created one.
     slot: Option<String>,
 }
 
@@ -42,7 +44,8 @@ impl<'a> Conversation<'a> {
                 }
             });
         }
-        // This is a positive process id, from which clients derive the name of a slot, and a key for cancellations.
+        // BackendKeyData has a process id in its high 32 bits, and a key for cancellations in the low ones. Both are
+        // random. Clients derive the name of a slot from the id, so the bit operations make it positive and not 0.
         peer.wire.queue(b'K', |body| body.put_u64(environment.random.next() >> 1 | 1 << 32));
         Ok(Self { peer, config, log, description, slot: None })
     }
@@ -145,7 +148,7 @@ fn parameters(description: &Description) -> [[&str; 2]; 7] {
 fn setting(description: &Description, name: &str) -> Option<String> {
     match name {
         "wal_segment_size" => Some(description.segment_size.to_string()),
-        // The log does not record the mode. This is the stricter of the two.
+        // The log does not record the mode. PostgreSQL allows 0700 and 0750, and this is the stricter one.
         "data_directory_mode" => Some("0700".to_owned()),
         _ => parameters(description).into_iter().find(|[known, _]| *known == name).map(|[_, value]| value.to_owned()),
     }

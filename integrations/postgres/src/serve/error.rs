@@ -61,6 +61,7 @@ impl ServeError {
         matches!(self, Self::Wire(_) | Self::Timeout(_))
     }
 
+    /// Returns the SQLSTATE that the client receives.
     pub(super) fn code(&self) -> &'static str {
         match self {
             Self::Wire(_) | Self::Tls(_) | Self::Scram(ScramError::Malformed(_)) => "08P01",

@@ -30,23 +30,23 @@ pub(super) async fn accept(
 ) -> Result<Option<Peer>, ServeError> {
     let mut wire = Wire::new(stream, MAX_BODY_BYTES);
     // Each kind of encryption may be requested once. A repetition counts as an unknown version.
-    let mut asked_tls = false;
-    let mut asked_gss = false;
+    let mut has_requested_tls = false;
+    let mut has_requested_gss = false;
     let (version, parameters) = loop {
         let mut fields = Fields::new(wire.receive_startup().await?);
         match (fields.u32()?, &config.tls) {
             (CANCEL_REQUEST, _) => return Ok(None),
-            (TLS_REQUEST, Some(tls)) if !asked_tls => {
-                asked_tls = true;
-                asked_gss = true;
+            (TLS_REQUEST, Some(tls)) if !has_requested_tls => {
+                has_requested_tls = true;
+                has_requested_gss = true;
                 wire.queue_byte(b'S');
                 wire.flush().await?;
                 let stream = tls.acceptor.accept(wire.into_stream()?).await.map_err(ServeError::Tls)?;
                 wire = Wire::new(Box::new(stream), MAX_BODY_BYTES);
                 continue;
             }
-            (TLS_REQUEST, None) if !asked_tls => asked_tls = true,
-            (GSS_REQUEST, _) if !asked_gss => asked_gss = true,
+            (TLS_REQUEST, None) if !has_requested_tls => has_requested_tls = true,
+            (GSS_REQUEST, _) if !has_requested_gss => has_requested_gss = true,
             (version, _) => break (version, fields),
         }
         wire.queue_byte(b'N');
@@ -55,7 +55,7 @@ pub(super) async fn accept(
     let mut peer = Peer { wire, clock: Arc::clone(&environment.clock), timeout: config.client_timeout };
     let outcome = async {
         negotiate(&mut peer, version, parameters)?;
-        if config.tls.is_some() && !asked_tls {
+        if config.tls.is_some() && !has_requested_tls {
             return Err(ServeError::TlsRequired);
         }
         if let Some(verifier) = &config.password {
@@ -101,6 +101,7 @@ fn negotiate(peer: &mut Peer, version: u32, mut parameters: Fields) -> Result<()
     if is_replication { Ok(()) } else { Err(ServeError::NotReplication) }
 }
 
+/// Runs the server's side of SCRAM. `binding` is the data for channel binding, if the certificate has any.
 async fn authenticate(
     peer: &mut Peer,
     verifier: &Verifier,
@@ -131,6 +132,7 @@ fn queue_request(peer: &mut Peer, code: u32, data: &str) {
     });
 }
 
+/// Sends the queued request, and returns the body of the client's response.
 async fn response(peer: &mut Peer) -> Result<Bytes, ServeError> {
     peer.flush().await?;
     let frame = peer.wire.receive().await?;

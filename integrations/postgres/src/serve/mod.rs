@@ -6,8 +6,8 @@
 //!                            └─────► base_backup: BASE_BACKUP
 //! ```
 //!
-//! Connections share no state, and only read the log. They therefore send only acknowledged WAL, and a
-//! failure of Quipu fails at most a command. No client holds WAL back: only stored backups do.
+//! Connections share no state, and only read the log. They therefore send only acknowledged WAL, and a failure of Quipu
+//! fails at most a command. A client does not keep WAL from being trimmed, however far behind it is.
 
 mod base_backup;
 mod command;
@@ -88,6 +88,7 @@ struct Server {
 }
 
 impl Server {
+    /// Logs a client in, and runs its commands until the connection ends.
     async fn converse(&self, stream: Box<dyn Connection>) -> Result<(), ServeError> {
         let limit = self.config.login_timeout;
         let login = self.environment.clock.timeout(limit, login::accept(stream, &self.config, &self.environment));

@@ -29,9 +29,11 @@ pub(super) fn put_string(body: &mut BytesMut, text: &str) {
     body.put_u8(0);
 }
 
+/// The connection to one client.
 pub(super) struct Peer {
     pub wire: Wire,
     pub clock: Arc<dyn Clock>,
+    /// Time limit for a write, and for the silence of a streaming client.
     pub timeout: Duration,
 }
 
@@ -53,7 +55,8 @@ impl Peer {
             body.put_u16(count);
             for (name, kind) in columns {
                 put_string(body, name);
-                // A column has no table and no attribute, then its type and size, no modifier, and the text format.
+                // The fields after the name are: table and attribute (none), type, size, modifier (none), and format
+                // (text).
                 body.put_bytes(0, 6);
                 body.put_u32(kind as u32);
                 body.put_i16(match kind {
@@ -96,14 +99,15 @@ impl Peer {
         self.wire.queue(b'E', |body| error.encode(body));
     }
 
-    /// Reports the error that ends the connection to the client, and returns `outcome`.
+    /// Returns `outcome`. If it is an error, first sends it to the client as `FATAL`, unless the client has
+    /// disconnected or timed out.
     pub(super) async fn conclude<T>(&mut self, outcome: Result<T, ServeError>) -> Result<T, ServeError> {
         if let Err(error) = &outcome
             && !error.is_disconnect()
             && !matches!(error, ServeError::Timeout(_))
         {
             self.error("FATAL", error);
-            // The first error is the cause, even if the client has left.
+            // A failure to send is ignored, because the caller needs the original error.
             let _ = self.flush().await;
         }
         outcome

@@ -40,10 +40,11 @@ pub struct Verifier {
 pub(super) struct Exchange<'a> {
     verifier: &'a Verifier,
     /// The client's first message without its header.
-    first: String,
+    client_first: String,
     challenge: String,
-    /// Expected attributes of the client's last message.
+    /// The attribute `c=` that the client's last message must have.
     binding: String,
+    /// The attribute `r=` that the client's last message must have.
     nonce: String,
 }
 
@@ -74,7 +75,8 @@ impl Verifier {
         let bound = match (mechanism, flag, offered) {
             (BOUND, "p=tls-server-end-point", Some(data)) => data,
             (UNBOUND, "n", _) | (UNBOUND, "y", None) => &[],
-            // The client could bind, and has not seen the offer.
+            // "y" says that the client supports channel binding, but saw no offer. The server did offer it, so someone
+            // in between has removed the offer.
             (UNBOUND, "y", Some(_)) => return Err(ScramError::Binding),
             _ => return Err(ScramError::Malformed("mechanism or header")),
         };
@@ -85,7 +87,7 @@ impl Verifier {
         let nonce = format!("r={}{own_nonce}", nonce.ok_or(ScramError::Malformed("nonce"))?);
         Ok(Exchange {
             verifier: self,
-            first: first.to_owned(),
+            client_first: first.to_owned(),
             challenge: format!("{nonce},s={},i={ITERATIONS}", BASE64.encode(self.salt)),
             binding: format!("c={}", BASE64.encode([flag.as_bytes(), b",,", bound].concat())),
             nonce,
@@ -116,10 +118,11 @@ impl Exchange<'_> {
             return Err(ScramError::Malformed("nonce"));
         }
         let Verifier { stored_key, server_key, .. } = self.verifier;
-        let transcript = format!("{},{},{last}", self.first, self.challenge);
+        let transcript = format!("{},{},{last}", self.client_first, self.challenge);
         let signature = sign(stored_key.as_ref(), transcript.as_bytes());
         let client_key: Vec<u8> = proof.iter().zip(signature.as_ref()).map(|(left, right)| left ^ right).collect();
-        // Only the right key yields the same signature. `verify` compares in constant time.
+        // The proof is valid if the hash of `client_key` equals `stored_key`. Only then do both give the same
+        // signature, which `verify` compares in constant time.
         let claimed = hmac::Key::new(hmac::HMAC_SHA256, digest::digest(&digest::SHA256, &client_key).as_ref());
         hmac::verify(&claimed, transcript.as_bytes(), signature.as_ref()).map_err(|_| ScramError::Password)?;
         Ok(format!("v={}", BASE64.encode(sign(server_key.as_ref(), transcript.as_bytes()))))

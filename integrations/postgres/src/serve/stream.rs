@@ -16,7 +16,7 @@ use crate::log::WalLog;
 use crate::wal::{Lsn, Position, TimelineId};
 use crate::wire::{SenderMessage, StandbyStatus, WireError, postgres_time};
 
-/// Keepalives within the time limit for a silent client.
+/// Number of keepalive intervals for which a client may be silent.
 const TICKS_PER_TIMEOUT: u32 = 6;
 
 pub(super) async fn run(
@@ -54,7 +54,8 @@ pub(super) async fn run(
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Sending,
-    /// The timeline is sent. The server waits for a status that confirms it, up to the second keepalive.
+    /// The whole timeline is sent. The server waits for a status that confirms it, but at most until the second tick.
+    /// `is_overdue` is true after the first tick.
     Confirming {
         is_overdue: bool,
     },
@@ -62,18 +63,30 @@ enum Phase {
     Ended,
 }
 
+/// Says if a keepalive asks the client for a status.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reply {
+    Requested,
+    NotNeeded,
+}
+
+/// The sending side of one replication stream.
 struct Sender<'a> {
     peer: &'a mut Peer,
+    /// End of the WAL that was sent.
     sent: Lsn,
     /// End of the timeline's WAL at the start of the stream.
     known_end: Lsn,
+    /// Number of keepalive intervals since the client's last message.
     silent_ticks: u32,
 }
 
 impl Sender<'_> {
-    /// Returns the phase in which the client has ended the copy. Keepalives continue while Quipu is unavailable.
+    /// Streams the WAL of `reader` until the client ends the copy, and returns the phase at that moment. Keepalives
+    /// continue while Quipu is unavailable.
     async fn copy(mut self, reader: &mut WholeRecords) -> Result<Phase, ServeError> {
-        // The stream keeps a read across turns of the loop, so that frequent feedback cannot restart a seek.
+        // The stream keeps an unfinished read alive from one turn of the loop to the next. Otherwise each message of
+        // the client would cancel the read, and frequent ones could restart its seek for ever.
         let mut pieces = pin!(stream::unfold(reader, |reader| async { Some((reader.next().await, reader)) }));
         let interval = self.peer.timeout / TICKS_PER_TIMEOUT;
         let mut tick = self.peer.clock.sleep(interval);
@@ -106,7 +119,7 @@ impl Sender<'_> {
                         self.queue(&SenderMessage::Wal { start, server_end, time, bytes: piece.bytes });
                     } else {
                         phase = Phase::Confirming { is_overdue: false };
-                        self.queue_keepalive(true);
+                        self.queue_keepalive(Reply::Requested);
                     }
                 }
             }
@@ -117,11 +130,12 @@ impl Sender<'_> {
         Ok(phase)
     }
 
-    /// `status` is `None` for hot standby feedback, which has no effect without a database.
+    /// Handles a status of the client, and returns the next phase. `status` is `None` for hot standby feedback, which
+    /// has no effect without a database.
     fn on_status(&mut self, status: Option<StandbyStatus>, phase: Phase) -> Phase {
         match (status, phase) {
             (Some(status), Phase::Confirming { .. }) if status.written >= self.sent => return self.end(),
-            (Some(status), _) if status.wants_reply && phase != Phase::Ended => self.queue_keepalive(false),
+            (Some(status), _) if status.wants_reply && phase != Phase::Ended => self.queue_keepalive(Reply::NotNeeded),
             _ => {}
         }
         phase
@@ -134,11 +148,12 @@ impl Sender<'_> {
         }
         Ok(match phase {
             Phase::Sending => {
-                self.queue_keepalive(self.silent_ticks >= TICKS_PER_TIMEOUT / 2);
+                let is_client_quiet = self.silent_ticks >= TICKS_PER_TIMEOUT / 2;
+                self.queue_keepalive(if is_client_quiet { Reply::Requested } else { Reply::NotNeeded });
                 phase
             }
             Phase::Confirming { is_overdue: false } => {
-                self.queue_keepalive(true);
+                self.queue_keepalive(Reply::Requested);
                 Phase::Confirming { is_overdue: true }
             }
             Phase::Confirming { is_overdue: true } => self.end(),
@@ -151,7 +166,8 @@ impl Sender<'_> {
         Phase::Ended
     }
 
-    fn queue_keepalive(&mut self, wants_reply: bool) {
+    fn queue_keepalive(&mut self, reply: Reply) {
+        let wants_reply = reply == Reply::Requested;
         self.queue(&SenderMessage::Keepalive { server_end: self.server_end(), time: self.now(), wants_reply });
     }
 

@@ -1,4 +1,4 @@
-//! A tar in the messages that PostgreSQL sends before version 15. Has no I/O.
+//! Splits a tar archive into the messages that PostgreSQL sends before version 15. Has no I/O.
 //!
 //! `pg_basebackup` of those versions expects each header and each padding as a message of its own, and
 //! appends the two final zero blocks itself.
@@ -16,8 +16,9 @@ pub(super) struct InvalidHeader;
 pub(super) struct TarFrames {
     input: BytesMut,
     /// Bytes of the present file that were not yet returned.
-    content: usize,
-    padding: usize,
+    content_left: usize,
+    /// Bytes of padding after the present file that were not yet returned.
+    padding_left: usize,
 }
 
 impl TarFrames {
@@ -27,28 +28,29 @@ impl TarFrames {
 
     /// Returns the next message; `None` if that needs more input.
     pub(super) fn pop(&mut self) -> Result<Option<Bytes>, InvalidHeader> {
-        if self.content > 0 {
-            let length = self.content.min(self.input.len());
-            self.content -= length;
+        if self.content_left > 0 {
+            let length = self.content_left.min(self.input.len());
+            self.content_left -= length;
             return Ok(self.split(length).filter(|_| length > 0));
         }
-        if self.padding > 0 {
-            let padding = self.split(self.padding);
+        if self.padding_left > 0 {
+            let padding = self.split(self.padding_left);
             if padding.is_some() {
-                self.padding = 0;
+                self.padding_left = 0;
             }
             return Ok(padding);
         }
         while let Some(header) = self.split(BLOCK_BYTES) {
             if header.iter().any(|&byte| byte != 0) {
-                self.content = size(&header[SIZE_FIELD]).ok_or(InvalidHeader)?;
-                self.padding = self.content.wrapping_neg() % BLOCK_BYTES;
+                self.content_left = size(&header[SIZE_FIELD]).ok_or(InvalidHeader)?;
+                self.padding_left = self.content_left.wrapping_neg() % BLOCK_BYTES;
                 return Ok(Some(header));
             }
         }
         Ok(None)
     }
 
+    /// Removes the first `length` bytes of the input. Returns `None`, and removes nothing, if fewer have arrived.
     fn split(&mut self, length: usize) -> Option<Bytes> {
         (length <= self.input.len()).then(|| self.input.split_to(length).freeze())
     }

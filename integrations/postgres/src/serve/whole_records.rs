@@ -5,8 +5,9 @@
 //!   timeline 2           └─►
 //! ```
 //!
-//! A standby that has a part of that record waits for the rest, even on timeline 2. It replays nothing until
-//! that timeline is as long, or forever after a second switch. So a record is sent only once the log has its end.
+//! If a standby has received a part of that record, it waits for the rest, even after it has switched to timeline 2. It
+//! then replays nothing until timeline 2 has grown past that point, and is stuck for ever after a second switch. So a
+//! record is sent only once the log has all of it.
 
 use std::collections::VecDeque;
 
@@ -16,17 +17,21 @@ use crate::wal::{History, Position, RecordEnds};
 /// Most WAL that waits in memory for the end of a record, in bytes. A longer record is read twice.
 const MAX_HELD_BYTES: u64 = 4 << 20;
 
+/// A reader of one timeline that holds each WAL record back until its end is in the log.
 pub(super) struct WholeRecords {
     log: WalLog,
     history: History,
     /// The next byte to return, and the timeline that is read.
     next: Position,
+    /// Reads ahead of `next`, to find the ends of records.
     ahead: WalReader,
+    /// True once `ahead` has reached the end of the timeline.
     has_ended: bool,
     ends: RecordEnds,
-    /// WAL that is not yet returned. `again` fills the gap that a long record leaves in it.
+    /// WAL that `ahead` has read, and that is not yet returned. It is dropped when it exceeds [`MAX_HELD_BYTES`].
     held: VecDeque<WalPiece>,
-    again: Option<WalReader>,
+    /// Reads the WAL that was dropped from `held` a second time, once the end of its long record is known.
+    rereader: Option<WalReader>,
 }
 
 impl WholeRecords {
@@ -35,7 +40,7 @@ impl WholeRecords {
         let ahead = log.read(&history, from.timeline, from.lsn, AtEnd::Follow)?;
         let ends = RecordEnds::new(from.lsn, segment_size);
         let held = VecDeque::new();
-        Ok(Self { log: log.clone(), history, next: from, ahead, has_ended: false, ends, held, again: None })
+        Ok(Self { log: log.clone(), history, next: from, ahead, has_ended: false, ends, held, rereader: None })
     }
 
     /// Start of the next timeline, once it is known.
@@ -58,8 +63,8 @@ impl WholeRecords {
         };
         let mut piece = match self.held.pop_front() {
             Some(piece) if piece.start.lsn == self.next.lsn => piece,
-            Some(later) => {
-                self.held.push_front(later);
+            Some(after_gap) => {
+                self.held.push_front(after_gap);
                 self.read_again().await?
             }
             None => self.read_again().await?,
@@ -73,7 +78,7 @@ impl WholeRecords {
     }
 
     async fn read_ahead(&mut self) -> Result<(), WalLogError> {
-        self.again = None;
+        self.rereader = None;
         if self.ahead.position().since(self.next.lsn) > MAX_HELD_BYTES {
             self.held.clear();
         }
@@ -88,7 +93,7 @@ impl WholeRecords {
     }
 
     async fn read_again(&mut self) -> Result<WalPiece, WalLogError> {
-        let reader = match &mut self.again {
+        let reader = match &mut self.rereader {
             Some(reader) => reader,
             vacant => vacant.insert(self.log.read(&self.history, self.next.timeline, self.next.lsn, AtEnd::Stop)?),
         };

@@ -1,11 +1,12 @@
-//! The end of the receiver's certificate. From then on, all commits wait.
+//! Watches the expiry of the receiver's certificate. Once that has expired, the receiver cannot connect to Quipu, and
+//! all commits wait.
 
 use std::convert::Infallible;
 use std::time::Duration;
 
 use quipu_sdk::Environment;
 
-/// Time before the end from which on a warning is logged.
+/// Remaining validity below which a warning is logged.
 const WARNING_TIME: Duration = Duration::from_secs(30 * 24 * 3_600);
 const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 
@@ -19,7 +20,8 @@ pub(super) fn time_left(environment: &Environment) -> Option<Duration> {
 /// Logs a warning each hour, during the last 30 days of the certificate.
 pub async fn warn_before_expiry(environment: &Environment) -> Infallible {
     loop {
-        // Renewed files count, although the connections still use the old ones.
+        // Read the files again, so that the warnings stop after a renewal, even though open connections still use the
+        // old certificate.
         if let Some(tls) = &environment.tls
             && let Err(error) = tls.reload()
         {

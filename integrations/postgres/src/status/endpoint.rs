@@ -40,7 +40,7 @@ pub async fn serve_metrics(
     config: &ReceiveConfig,
     progress: watch::Receiver<Progress>,
 ) -> Infallible {
-    let endpoint = &Endpoint { client, environment, config, progress, turn: Mutex::new(()) };
+    let endpoint = &Endpoint { client, environment, config, progress, server_lock: Mutex::new(()) };
     let mut connections = FuturesUnordered::new();
     loop {
         tokio::select! {
@@ -51,7 +51,8 @@ pub async fn serve_metrics(
                     let served = http1::Builder::new()
                         .keep_alive(false)
                         .max_buf_size(MAX_HEADER_BYTES)
-                        // Both would use the operating system's clock.
+                        // A header timeout and a date header would both use the operating system's clock instead of the
+                        // environment's.
                         .header_read_timeout(None)
                         .auto_date_header(false)
                         .serve_connection(TokioIo::new(connection), service_fn(move |request| endpoint.respond(request)));
@@ -72,7 +73,7 @@ struct Endpoint<'a> {
     config: &'a ReceiveConfig,
     progress: watch::Receiver<Progress>,
     /// Held while the server is queried, so that scrapes cannot use up its WAL senders.
-    turn: Mutex<()>,
+    server_lock: Mutex<()>,
 }
 
 impl Endpoint<'_> {
@@ -93,7 +94,7 @@ impl Endpoint<'_> {
     }
 
     async fn server(&self) -> Option<ServerStatus> {
-        let _turn = self.turn.lock().await;
+        let _guard = self.server_lock.lock().await;
         let server = ServerStatus::read(&self.config.source, &self.config.slot, self.environment).await;
         if let Err(error) = &server {
             tracing::debug!("no metrics of the server: {error}");

@@ -27,7 +27,8 @@ pub struct Status {
     pub server: Option<ServerStatus>,
     /// Bytes that the server has flushed and the log lacks. `None` unless the server may continue the log.
     pub lag_bytes: Option<u64>,
-    /// Age of the log's last record if it lacks WAL, and 0 otherwise.
+    /// Age of the log's last record if the log lacks WAL of the server, and 0 if it lacks none. `None` if `lag_bytes`
+    /// is.
     pub lag_seconds: Option<f64>,
     /// The backups, oldest first.
     pub backups: Vec<BackupStatus>,
@@ -45,7 +46,8 @@ pub struct BackupStatus {
     pub end_lsn: Lsn,
     /// Time since its start.
     pub age_seconds: f64,
-    /// True if it restores to the log's end: the log has its WAL, and has not abandoned its timeline before it.
+    /// True if the backup can be restored to the log's end: the log still has its WAL, and its end is on the log's
+    /// present history.
     pub restores: bool,
 }
 
@@ -93,7 +95,7 @@ pub struct ServerStatus {
     /// True if every synchronous commit waits for the receiver: `synchronous_standby_names` requires its name,
     /// and it has no namesake.
     pub synchronous: bool,
-    /// Number of other WAL senders with the receiver's name.
+    /// Number of *namesakes*: other WAL senders with the receiver's name. They can acknowledge commits in its place.
     pub namesakes: u32,
     /// The receiver's slot; `None` if it is missing.
     pub slot: Option<SlotStatus>,
@@ -119,18 +121,19 @@ impl Status {
         server: Option<ServerStatus>,
         environment: &Environment,
     ) -> Result<Self, BackupError> {
-        let lag = |log: &LogStatus| {
+        let lag_bytes_of = |log: &LogStatus| {
             let server =
                 server.as_ref().filter(|server| server.system == log.system && server.timeline >= log.min_timeline);
             server.map(|server| server.flushed_lsn.since(log.end_lsn))
         };
         let mut status = LogStatus::read(log, environment).await?;
-        // The first write after an idle hour would otherwise show as an hour of lag.
-        if lag(&status).is_some_and(|bytes| bytes > 0) {
+        // WAL that is only in flight must not count as lag, so wait a moment and read again. Otherwise the first write
+        // after an idle hour would show as an hour of lag.
+        if lag_bytes_of(&status).is_some_and(|bytes| bytes > 0) {
             environment.clock.sleep(LAG_GRACE).await;
             status = LogStatus::read(log, environment).await?;
         }
-        let lag_bytes = lag(&status);
+        let lag_bytes = lag_bytes_of(&status);
         let lag_seconds = lag_bytes.map(|bytes| if bytes == 0 { 0.0 } else { status.last_append_seconds });
         let backups = BackupStatus::read(log, status.start_lsn, environment).await?;
         Ok(Self { log: status, server, lag_bytes, lag_seconds, backups })

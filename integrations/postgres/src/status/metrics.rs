@@ -9,8 +9,8 @@ use prometheus_client::registry::Registry;
 use super::figures::{ServerStatus, Status};
 use crate::receive::{Phase, Progress};
 
-/// Returns the metrics of one scrape. `status` is `None` if the log cannot be read. The figures of the
-/// server matter most then, since its slot grows.
+/// Returns the metrics of one scrape. `status` is `None` if the log cannot be read. `server` is passed separately,
+/// because its figures matter most in that case: its slot then retains more and more WAL.
 pub(super) fn registry(
     progress: &Progress,
     server: Option<&ServerStatus>,

@@ -29,14 +29,16 @@ const OBSTACLES: &str = "SELECT has_function_privilege('pg_promote(boolean, inte
 
 /// State of a server in recovery.
 pub(super) struct Standby {
-    /// End of the last replayed record, with a timeline that the standby had reached before.
+    /// End of the last replayed record. Its timeline was queried just before the LSN, so the standby may have moved on
+    /// to a later one.
     pub replayed: Position,
     /// End of the WAL that it has received by streaming, if it has streamed.
     pub received: Option<Lsn>,
-    /// It streams WAL, or has a `restore_command`.
+    /// True if the standby streams WAL, or has a `restore_command`.
     pub has_source: bool,
 }
 
+/// Two connections to the server that is to be promoted: one for SQL, and one for replication commands.
 pub(super) struct Candidate<'a> {
     sql: Connection,
     replication: Connection,
@@ -66,13 +68,14 @@ impl<'a> Candidate<'a> {
     }
 
     pub(super) async fn identify(&mut self) -> Result<(Identity, Description), ConnectionError> {
-        in_time(self.environment, self.config.server_timeout, identify(&mut self.replication)).await
+        with_timeout(self.environment, self.config.server_timeout, identify(&mut self.replication)).await
     }
 
-    /// Returns `None` if recovery has ended.
+    /// Returns the state of the server's recovery, or `None` if recovery has ended.
     pub(super) async fn standby(&mut self) -> Result<Option<Standby>, ConnectionError> {
-        in_time(self.environment, self.config.server_timeout, async {
-            // In this order, a timeline that a promotion has just started is never taken for a replayed one.
+        with_timeout(self.environment, self.config.server_timeout, async {
+            // Query the timeline before the recovery state. If the server is still in recovery afterwards, the timeline
+            // cannot be one that its own promotion has started.
             let timeline = self.replication.identify_system().await?.flushed.timeline;
             let row = self.sql.query_row(REPLAY).await?;
             if !row.flag(1)? {
@@ -86,7 +89,7 @@ impl<'a> Candidate<'a> {
 
     /// Returns the history of `timeline`; `None` if the server lacks its file.
     pub(super) async fn history(&mut self, timeline: TimelineId) -> Result<Option<History>, ConnectionError> {
-        match in_time(self.environment, self.config.server_timeout, self.replication.history(timeline)).await {
+        match with_timeout(self.environment, self.config.server_timeout, self.replication.history(timeline)).await {
             Err(error) if error.has_code(ServerError::UNDEFINED_FILE) => Ok(None),
             history => history.map(Some),
         }
@@ -94,7 +97,7 @@ impl<'a> Candidate<'a> {
 
     /// Fails if a privilege or a setting would prevent the replay or the promotion.
     pub(super) async fn check_promotable(&mut self) -> Result<(), TakeoverError> {
-        let row = in_time(self.environment, self.config.server_timeout, self.sql.query_row(OBSTACLES)).await?;
+        let row = with_timeout(self.environment, self.config.server_timeout, self.sql.query_row(OBSTACLES)).await?;
         if !row.flag(0)? {
             return Err(TakeoverError::NoPrivilege(self.config.source.user.clone()));
         }
@@ -104,10 +107,11 @@ impl<'a> Candidate<'a> {
         if row.flag(1)? { Err(TakeoverError::Paused) } else { Ok(()) }
     }
 
+    /// Logs a warning if the server could acknowledge commits without the receiver.
     pub(super) async fn warn_unless_synchronous(&mut self) -> Result<(), ConnectionError> {
         let query =
             format!("SELECT current_setting('synchronous_standby_names'), {}", namesakes_query(&self.config.slot));
-        let row = in_time(self.environment, self.config.server_timeout, self.sql.query_row(&query)).await?;
+        let row = with_timeout(self.environment, self.config.server_timeout, self.sql.query_row(&query)).await?;
         let value: String = row.get(0)?;
         let namesakes: u32 = row.get(1)?;
         let name = &self.config.slot.to_string();
@@ -128,13 +132,13 @@ impl<'a> Candidate<'a> {
 
     pub(super) async fn ensure_slot(&mut self) -> Result<(), ConnectionError> {
         let ensure = self.replication.ensure_slot(&self.config.slot);
-        in_time(self.environment, self.config.server_timeout, ensure).await.map(drop)
+        with_timeout(self.environment, self.config.server_timeout, ensure).await.map(drop)
     }
 
     /// Requests the promotion. It does not use the wait of `pg_promote`, which polls only every 100 ms.
     pub(super) async fn promote(&mut self) -> Result<(), ConnectionError> {
         let promote = self.sql.query("SELECT pg_promote(false)");
-        match in_time(self.environment, self.config.server_timeout, promote).await {
+        match with_timeout(self.environment, self.config.server_timeout, promote).await {
             Err(error) if !error.has_code(NOT_IN_RECOVERY) => Err(error),
             _ => Ok(()),
         }
@@ -143,7 +147,7 @@ impl<'a> Candidate<'a> {
     /// Returns `count` bytes of WAL that the server has flushed; fewer if the timeline ends before.
     pub(super) async fn wal(&self, from: Position, count: usize) -> Result<Bytes, ConnectionError> {
         let connection = Connection::connect(&self.config.source, Mode::Replication, self.environment).await?;
-        in_time(self.environment, self.config.server_timeout, connection.into_wal(from, count)).await
+        with_timeout(self.environment, self.config.server_timeout, connection.into_wal(from, count)).await
     }
 
     pub(super) async fn close(self) {
@@ -152,7 +156,7 @@ impl<'a> Candidate<'a> {
     }
 }
 
-async fn in_time<T>(
+async fn with_timeout<T>(
     environment: &Environment,
     limit: Duration,
     step: impl Future<Output = Result<T, ConnectionError>>,

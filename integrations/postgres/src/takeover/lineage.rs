@@ -6,15 +6,16 @@ use crate::wal::{History, Lsn, Position};
 /// Place of a standby relative to the timeline of the log's last byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lineage {
-    /// It replays an ancestor.
+    /// The standby is still on an ancestor of that timeline.
     Earlier,
-    /// It replays that timeline, and has reached this LSN.
+    /// The standby is on that timeline, and has replayed up to this LSN.
     Same(Lsn),
-    /// It has left that timeline at this position.
+    /// The standby has left that timeline, at this position.
     Later(Position),
 }
 
-/// Places a standby with `history` that has replayed up to `replayed`. The log has `log_history`, and ends at `end`.
+/// Locates a standby relative to the log. The standby has `history`, and has replayed up to `replayed`. The log has
+/// `log_history`, and ends at `end`. Fails unless one of the two histories continues the other.
 pub(super) fn place(
     log_history: &History,
     end: Position,
@@ -25,12 +26,14 @@ pub(super) fn place(
     if common != Some(history.timeline().min(log_history.timeline())) {
         return Err(Refusal::Diverged { log: end });
     }
-    let last = log_history.position(Lsn::new(end.lsn.get().saturating_sub(1))).timeline;
-    if history.timeline() < last {
+    let last_timeline = log_history.position(Lsn::new(end.lsn.get().saturating_sub(1))).timeline;
+    if history.timeline() < last_timeline {
         return Ok(Lineage::Earlier);
     }
-    let switches =
-        history.timelines().filter(|&timeline| timeline >= last).filter_map(|timeline| history.switch_from(timeline));
+    let switches = history
+        .timelines()
+        .filter(|&timeline| timeline >= last_timeline)
+        .filter_map(|timeline| history.switch_from(timeline));
     Ok(switches.min_by_key(|switch| switch.lsn).map_or(Lineage::Same(replayed), Lineage::Later))
 }
 

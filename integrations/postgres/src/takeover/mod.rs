@@ -80,21 +80,32 @@ enum Replay {
     Abandoned,
 }
 
+/// The WAL that a standby had received when it was first seen on the log's timeline.
+#[derive(Clone, Copy)]
+enum Backlog {
+    /// The standby has not been seen on that timeline yet.
+    NotSeen,
+    /// The end of that WAL; `None` if the standby had not streamed any.
+    Received(Option<Lsn>),
+}
+
 /// The judgement of a standby before the fence.
 enum Readiness {
-    /// It will reach the log's end.
+    /// The standby will reach the log's end.
     Follows,
-    /// It does not follow yet. If it stays so, the takeover fails with this error.
+    /// The standby does not follow the log yet. If it makes no progress, the takeover fails with this error.
     Waits(TakeoverError),
 }
 
 impl Takeover<'_> {
-    /// Returns true if the receiver may abandon WAL of the log.
+    /// Runs all steps of the takeover. Returns true if the new primary's receiver needs `force`, which lets it abandon
+    /// WAL of the log.
     async fn run(&mut self, end: &LogEnd, description: &Description) -> Result<bool, TakeoverError> {
         self.server.warn_unless_synchronous().await?;
         let mut force = self.config.force;
         if let Some(timeline) = self.check_standby(*end, description.clone()).await? {
-            // The standby may have followed the winner of a race, which must not be fenced.
+            // Another takeover may have won meanwhile, and the standby may have followed its new primary. That primary
+            // must not be fenced.
             let (_, present) = self.log.describe().await?;
             let newest = present.history.timeline();
             if newest > description.history.timeline() || !self.may_fence(timeline) {
@@ -102,7 +113,8 @@ impl Takeover<'_> {
             }
             self.server.ensure_slot().await?;
             let end = self.fence(timeline).await?;
-            // Without a loss of its own, a forced takeover must not displace the winner of a race.
+            // Keep `force` only if this standby really lacks commits. Otherwise it would let the receiver displace a
+            // server that a concurrent takeover has promoted.
             force = self.replay(timeline, &end).await? == Replay::Abandoned;
             self.promote(timeline).await?;
         }
@@ -121,28 +133,31 @@ impl Takeover<'_> {
             return Err(Refusal::Foreign { server: identity.system, log: end.system }.into());
         }
         let newest = description.history.timeline();
-        // It has to replay what it had at first. A busy standby never replays all that it has.
-        let mut backlog = None;
+        // The standby has to replay the WAL that it had received when it was first seen. Its present end would be no
+        // goal, since a busy standby never catches up with that.
+        let mut backlog = Backlog::NotSeen;
         while let Some(standby) = self.server.standby().await? {
             self.server.check_promotable().await?;
             let replayed = standby.replayed;
             let timeline = newest.max(replayed.timeline);
             let readiness = self.judge(&end, &description, &standby, &mut backlog).await?;
-            // A promotion chooses the number after the newest timeline that the standby has a history file of.
-            let outnumbers = self.server.history(timeline).await?.is_some();
+            // A promotion chooses the number after the newest timeline for which the standby has a history file.
+            // Without the file of `timeline`, it could choose a number that the fence closes.
+            let has_history_file = self.server.history(timeline).await?.is_some();
             if end.min_timeline > timeline.next() {
                 return Err(Refusal::Superseded { server: timeline, required: end.min_timeline }.into());
             }
             let obstacle = match readiness {
-                Readiness::Follows if outnumbers => None,
+                Readiness::Follows if has_history_file => None,
                 Readiness::Follows => Some(TakeoverError::NotFollowing { replayed, log: end.position }),
                 Readiness::Waits(obstacle) => Some(obstacle),
             };
             if let Some(obstacle) = obstacle {
-                if self.pause(replayed).await {
+                if self.wait_for_next_poll(replayed).await {
                     continue;
                 }
-                if !(self.config.force && outnumbers) {
+                let may_ignore_obstacle = self.config.force && has_history_file;
+                if !may_ignore_obstacle {
                     return Err(obstacle);
                 }
             }
@@ -165,7 +180,7 @@ impl Takeover<'_> {
         end: &LogEnd,
         description: &Description,
         standby: &Standby,
-        backlog: &mut Option<Option<Lsn>>,
+        backlog: &mut Backlog,
     ) -> Result<Readiness, TakeoverError> {
         let replayed = standby.replayed;
         let not_following = TakeoverError::NotFollowing { replayed, log: end.position };
@@ -181,16 +196,22 @@ impl Takeover<'_> {
         };
         match self.log.seek(description.history.position(lsn)).await {
             Ok(_) => {}
-            // It may still pass the gap, with WAL that it has received already.
+            // The log no longer has the WAL that the standby needs next. The standby may still get past the gap, with
+            // WAL that it has received already.
             Err(WalLogError::Missing { next, .. }) => {
                 return Ok(Readiness::Waits(TakeoverError::BeforeLog { replayed, start: next }));
             }
             Err(error) => return Err(error.into()),
         }
 
-        let first_received = *backlog.get_or_insert(standby.received);
+        let first_received = match *backlog {
+            Backlog::NotSeen => standby.received,
+            Backlog::Received(received) => received,
+        };
+        *backlog = Backlog::Received(first_received);
         let unreplayed = first_received.filter(|received| lsn < *received);
-        if (standby.has_source && unreplayed.is_none()) || self.is_complete(end, description, lsn).await? {
+        let is_keeping_up = standby.has_source && unreplayed.is_none();
+        if is_keeping_up || self.is_complete(end, description, lsn).await? {
             return Ok(Readiness::Follows);
         }
         match unreplayed {
@@ -221,7 +242,7 @@ impl Takeover<'_> {
             {
                 break;
             }
-            if !self.pause(standby.replayed).await {
+            if !self.wait_for_next_poll(standby.replayed).await {
                 self.check_still_fenced(fenced).await?;
                 let is_blocked = standby.received > Some(standby.replayed.lsn);
                 let stalled = TakeoverError::Stalled { replayed: standby.replayed, log: end.position, is_blocked };
@@ -231,16 +252,18 @@ impl Takeover<'_> {
         Ok(Replay::Complete)
     }
 
+    /// Promotes the standby, unless another takeover has moved the log on, and waits until its recovery has ended.
     async fn promote(&mut self, fenced: TimelineId) -> Result<(), TakeoverError> {
-        let overtaken = self.check_still_fenced(fenced).await;
-        // After a promotion by another run, the later timeline may be this server's.
+        let fence_check = self.check_still_fenced(fenced).await;
+        // The check counts only while the server is still a standby. If another run has promoted it already, the log's
+        // later timeline may be this server's own.
         if self.server.standby().await?.is_some() {
-            overtaken?;
+            fence_check?;
             self.server.promote().await?;
         }
         self.progress = None;
         while let Some(standby) = self.server.standby().await? {
-            if !self.pause(standby.replayed).await {
+            if !self.wait_for_next_poll(standby.replayed).await {
                 return Err(TakeoverError::StillInRecovery(self.patience));
             }
         }
@@ -267,7 +290,7 @@ impl Takeover<'_> {
                 && let Some(parent) = server.history.timelines().nth_back(1)
                 && let Some(start) = server.history.switch_from(parent)
             {
-                match self.compare(&end, &description, start.lsn).await {
+                match self.compare_first_piece(&end, &description, start.lsn).await {
                     // The server has removed WAL that an earlier receiver has reported as flushed.
                     Err(TakeoverError::Receive(ReceiveError::WalRemoved(_))) => {}
                     compared => compared?,
@@ -296,7 +319,8 @@ impl Takeover<'_> {
         reader.has_no_record(end.position.lsn, log.segment_size).await
     }
 
-    /// Fails if the standby's last WAL before `to` differs from the log's: it may have lost an earlier race.
+    /// Fails if the standby's last WAL before `to` differs from the log's. That happens if it has followed a server
+    /// that was promoted by a takeover which then lost to a concurrent one.
     async fn compare_replayed(&self, end: &LogEnd, log: &Description, to: Position) -> Result<(), TakeoverError> {
         let overlap = Overlap::before(&self.log, log, to).await?;
         let from = Position { lsn: Lsn::new(to.lsn.get() - overlap.len() as u64), ..to };
@@ -311,7 +335,7 @@ impl Takeover<'_> {
     }
 
     /// Fails if the server's WAL from `from` on differs from the log's first piece there.
-    async fn compare(&self, end: &LogEnd, log: &Description, from: Lsn) -> Result<(), TakeoverError> {
+    async fn compare_first_piece(&self, end: &LogEnd, log: &Description, from: Lsn) -> Result<(), TakeoverError> {
         if from >= end.position.lsn {
             return Ok(());
         }
@@ -326,7 +350,7 @@ impl Takeover<'_> {
     }
 
     /// Waits for the next poll. Returns false if the standby has been at `replayed` for too long.
-    async fn pause(&mut self, replayed: Position) -> bool {
+    async fn wait_for_next_poll(&mut self, replayed: Position) -> bool {
         let now = self.environment.clock.monotonic();
         let since = match self.progress {
             Some((last, since)) if last == replayed => since,
@@ -338,6 +362,7 @@ impl Takeover<'_> {
     }
 }
 
+/// Fails unless the log still ends with the fence of the timeline `fenced`.
 fn check_not_overtaken(fenced: TimelineId, end: &LogEnd) -> Result<(), TakeoverError> {
     let is_latest = end.is_fenced && end.min_timeline == fenced.next();
     if is_latest { Ok(()) } else { Err(TakeoverError::Overtaken(end.min_timeline)) }

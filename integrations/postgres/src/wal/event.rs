@@ -14,7 +14,8 @@ const ORIGIN: u8 = 253;
 const LONG_DATA: u8 = 254;
 const SHORT_DATA: u8 = 255;
 
-/// Settings that a recovering server must not have lower than the server that wrote the WAL, in the record's order.
+/// Settings that must be at least as high on a recovering server as on the server that wrote the WAL. They have the
+/// order in which the WAL record lists them.
 pub const LIMITS: [&str; 5] = [
     "max_connections",
     "max_worker_processes",
@@ -32,13 +33,14 @@ pub enum Event<'a> {
     RestorePoint(&'a [u8]),
     /// `CREATE TABLESPACE` with this location. It is empty for a directory in `pg_tblspc`.
     Tablespace(&'a [u8]),
-    /// A start with other values of [`LIMITS`].
+    /// The server has started with changed settings. These are its values of [`LIMITS`].
     Limits([u32; 5]),
 }
 
 impl<'a> Event<'a> {
     /// Interprets the first bytes of a record. Returns `None` for all other kinds of records.
     pub fn of(head: &'a [u8]) -> Option<Self> {
+        // These are the high bits of `xl_info`, and `xl_rmid`.
         let kind = *head.get(16)? & 0xF0;
         let manager = *head.get(17)?;
         let text = |from: usize| data(head)?.get(from..)?.split(|&byte| byte == 0).next();
@@ -47,11 +49,14 @@ impl<'a> Event<'a> {
             (TRANSACTION, _) if matches!(kind & 0x70, 0x00 | 0x20 | 0x30 | 0x40) => {
                 Some(Self::TransactionEnd(i64::from_ne_bytes(*data(head)?.first_chunk()?)))
             }
+            // 0x60 is `XLOG_PARAMETER_CHANGE`.
             (XLOG, 0x60) => {
                 let (numbers, _) = data(head)?.as_chunks::<4>();
                 Some(Self::Limits(numbers.first_chunk()?.map(u32::from_ne_bytes)))
             }
+            // 0x70 is `XLOG_RESTORE_POINT`. The name follows a timestamp of 8 bytes.
             (XLOG, 0x70) => text(8).map(Self::RestorePoint),
+            // 0x00 is `XLOG_TBLSPC_CREATE`. The location follows an object id of 4 bytes.
             (TABLESPACE, 0x00) => text(4).map(Self::Tablespace),
             _ => None,
         }

@@ -26,7 +26,7 @@ pub struct History {
 struct Ancestor {
     timeline: TimelineId,
     end: Lsn,
-    /// Index of its line in the file.
+    /// Byte offset of the ancestor's line in the history file.
     line_start: usize,
 }
 
@@ -105,9 +105,10 @@ impl History {
 
     /// Returns `lsn` with the timeline that has written the byte there.
     pub fn position(&self, lsn: Lsn) -> Position {
-        // The search begins at the newest one, like PostgreSQL's: a timeline may end before the point at which it began.
-        let later = self.ancestors.iter().rev().take_while(|ancestor| lsn < ancestor.end);
-        Position { timeline: later.last().map_or(self.timeline, |ancestor| ancestor.timeline), lsn }
+        // Search from the newest ancestor backwards, as PostgreSQL does. The ends need not ascend: a timeline may end
+        // before the point at which it began.
+        let ending_after = self.ancestors.iter().rev().take_while(|ancestor| lsn < ancestor.end);
+        Position { timeline: ending_after.last().map_or(self.timeline, |ancestor| ancestor.timeline), lsn }
     }
 
     /// Returns the first LSN after `lsn` that another timeline has written; `None` on the newest one.

@@ -38,7 +38,8 @@ impl Lsn {
         self.0.saturating_sub(earlier.0)
     }
 
-    /// Returns the bytes from `earlier` to this LSN, but at most `limit`. Suits an index into a slice.
+    /// Returns the number of bytes from `earlier` to this LSN, but at most `limit`. The result is a `usize`, for
+    /// slicing.
     pub fn since_at_most(self, earlier: Self, limit: usize) -> usize {
         usize::try_from(self.since(earlier)).map_or(limit, |bytes| bytes.min(limit))
     }
@@ -48,16 +49,19 @@ impl FromStr for Lsn {
     type Err = InvalidLsn;
 
     fn from_str(text: &str) -> Result<Self, InvalidLsn> {
-        let halves = text.split_once('/').and_then(|(high, low)| hexadecimal(high).zip(hexadecimal(low)));
+        let halves = text.split_once('/').and_then(|(high, low)| parse_hex_u32(high).zip(parse_hex_u32(low)));
         let (high, low) = halves.ok_or_else(|| InvalidLsn(text.to_owned()))?;
         Ok(Self(u64::from(high) << 32 | u64::from(low)))
     }
 }
 
 /// Parses 1 to 8 hexadecimal digits.
-pub(super) fn hexadecimal(text: &str) -> Option<u32> {
-    let is_plain = text.len() <= 8 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    u32::from_str_radix(text, 16).ok().filter(|_| is_plain)
+pub(super) fn parse_hex_u32(text: &str) -> Option<u32> {
+    // `from_str_radix` alone would also accept a leading `+`, and any number of leading zeros.
+    if text.len() > 8 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return None;
+    }
+    u32::from_str_radix(text, 16).ok()
 }
 
 /// Number of a timeline, from 1 on. Each promotion starts a timeline with a higher number.
@@ -73,7 +77,7 @@ impl TimelineId {
         NonZeroU32::new(value).map(Self)
     }
 
-    /// Its number.
+    /// Returns the timeline's number, which is at least 1.
     pub const fn get(self) -> u32 {
         self.0.get()
     }
@@ -91,7 +95,11 @@ impl TimelineId {
 
     /// Returns the timeline whose history file has this name.
     pub fn of_history_file(name: &str) -> Option<Self> {
-        name.strip_suffix(".history").filter(|digits| digits.len() == 8).and_then(hexadecimal).and_then(Self::new)
+        let digits = name.strip_suffix(".history")?;
+        if digits.len() != 8 {
+            return None;
+        }
+        Self::new(parse_hex_u32(digits)?)
     }
 }
 
@@ -99,9 +107,9 @@ impl TimelineId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 #[display("{} on timeline {}", self.lsn, self.timeline)]
 pub struct Position {
-    /// The timeline.
+    /// The timeline. It has to stay the first field, because the derived `Ord` compares the fields in order.
     pub timeline: TimelineId,
-    /// The LSN.
+    /// The byte's place in the WAL. Different timelines can have different bytes at one LSN.
     pub lsn: Lsn,
 }
 
@@ -123,7 +131,7 @@ impl SystemId {
         Self(value)
     }
 
-    /// Its number.
+    /// Returns the number that `IDENTIFY_SYSTEM` reports.
     pub const fn get(self) -> u64 {
         self.0
     }

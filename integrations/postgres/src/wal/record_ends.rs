@@ -25,18 +25,21 @@ pub struct RecordEnds {
     next: Lsn,
     complete: Lsn,
     expected: Expected,
-    /// The page header, or the first word of a record, so far.
+    /// The bytes read so far of the current page header, or of the current record's first 8 bytes, which have its
+    /// length.
     field: Vec<u8>,
     /// Start of the current record, unless the walk has begun within it.
     start: Option<Lsn>,
-    /// Its first bytes.
+    /// The first bytes of the current record, up to [`HEAD_BYTES`].
     head: Vec<u8>,
 }
 
+/// The content that the walk expects next, outside of page headers.
 #[derive(Clone, Copy, Debug)]
 enum Expected {
-    /// Anything, up to the next page.
+    /// Bytes that cannot be interpreted. They are skipped up to the next page.
     Unknown,
+    /// The start of a record.
     Record,
     /// The remaining bytes of a record, with its padding.
     Rest(u64),
@@ -73,8 +76,8 @@ impl RecordEnds {
             let in_page = self.next.since_at_most(page, PAGE_BYTES);
             let header_left = self.header_bytes(page).saturating_sub(in_page);
             let wanted = if header_left > 0 { header_left } else { self.bytes_wanted() };
-            let (taken, later) = bytes.split_at(wanted.min(PAGE_BYTES - in_page).min(bytes.len()));
-            bytes = later;
+            let (taken, remaining) = bytes.split_at(wanted.min(PAGE_BYTES - in_page).min(bytes.len()));
+            bytes = remaining;
             self.next = self.next.advance(taken.len());
 
             let is_field = header_left > 0 || matches!(self.expected, Expected::Record);
@@ -138,20 +141,23 @@ impl RecordEnds {
         }
     }
 
-    /// A page that continues no record abandons an unfinished one, as a server does after a crash.
+    /// Returns what follows the page header in `field`, or `None` if that is not the header of `page`.
+    ///
+    /// If the page continues no record, an unfinished record before it is abandoned. A server does that after a crash.
     fn after_header(&self, page: Lsn) -> Option<Expected> {
-        let flags = u16::from_ne_bytes(self.at(2)?);
-        let address = u64::from_ne_bytes(self.at(8)?);
-        let rest = Expected::Rest(padded(u32::from_ne_bytes(self.at(16)?)));
+        let flags = u16::from_ne_bytes(self.field_bytes(2)?);
+        let address = u64::from_ne_bytes(self.field_bytes(8)?);
+        let rest = Expected::Rest(padded(u32::from_ne_bytes(self.field_bytes(16)?)));
         (address == page.get()).then_some(if flags & CONTINUES_RECORD == 0 { Expected::Record } else { rest })
     }
 
+    /// Returns what follows the first word of a record, which is in `field`. Returns `None` if its length is too small.
     fn after_length(&self) -> Option<Expected> {
-        let length = u32::from_ne_bytes(self.at(0)?);
+        let length = u32::from_ne_bytes(self.field_bytes(0)?);
         (length >= RECORD_HEADER_BYTES).then(|| Expected::Rest(padded(length) - ALIGNMENT as u64))
     }
 
-    fn at<const N: usize>(&self, index: usize) -> Option<[u8; N]> {
+    fn field_bytes<const N: usize>(&self, index: usize) -> Option<[u8; N]> {
         self.field.get(index..)?.first_chunk().copied()
     }
 }

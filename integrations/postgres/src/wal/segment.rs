@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::position::{Lsn, Position, TimelineId, hexadecimal};
+use super::position::{Lsn, Position, TimelineId, parse_hex_u32};
 
 /// A server's `wal_segment_size`: a power of two from 1 MiB to 1 GiB. Written like `SHOW` does: `16MB`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +47,9 @@ impl SegmentSize {
 
     /// Returns the timeline and the start of the segment file with this name.
     pub fn parse_file_name(self, name: &str) -> Option<Position> {
-        let part = |start: usize| name.get(start..start + 8).filter(|_| name.len() == 24).and_then(hexadecimal);
+        // The name is three numbers of 8 digits: the timeline, the high half of the LSN, and its low half divided by
+        // the segment size.
+        let part = |start: usize| name.get(start..start + 8).filter(|_| name.len() == 24).and_then(parse_hex_u32);
         let lsn = u64::from(part(8)?) << 32 | u64::from(part(16)?.checked_mul(self.0)?);
         Some(Position { timeline: TimelineId::new(part(0)?)?, lsn: Lsn::new(lsn) })
     }

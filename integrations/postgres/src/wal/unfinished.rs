@@ -51,15 +51,19 @@ impl UnfinishedRecord {
         self.next = self.next.advance(1);
         let header_bytes = if in_segment < PAGE_BYTES { FIRST_PAGE_HEADER_BYTES } else { PAGE_HEADER_BYTES };
         if in_page < header_bytes {
-            // After a crash, a server abandons a partial record and writes others on the next page.
-            return in_page != PAGE_FLAGS_INDEX || (byte & CONTINUES_RECORD != 0) == (self.seen > 0);
+            // Only the flags of a page header matter. They must say that the page continues a record exactly if our
+            // record has begun. After a crash, a server abandons a partial record and writes others on the next page.
+            let page_continues_record = byte & CONTINUES_RECORD != 0;
+            let has_record_begun = self.seen > 0;
+            return in_page != PAGE_FLAGS_INDEX || page_continues_record == has_record_begun;
         }
         if let Some(slot) = self.length.get_mut(self.seen) {
             *slot = byte;
         }
         self.seen += 1;
         let length = u32::from_ne_bytes(self.length);
-        self.seen < self.length.len() || (length >= RECORD_HEADER_BYTES && self.seen < length as usize)
+        let is_length_incomplete = self.seen < self.length.len();
+        is_length_incomplete || (length >= RECORD_HEADER_BYTES && self.seen < length as usize)
     }
 }
 

@@ -30,7 +30,7 @@ pub enum WireError {
     Length {
         /// The length field.
         length: usize,
-        /// Its highest value.
+        /// The largest length that is accepted.
         limit: usize,
     },
     /// A message ends before its last field.
@@ -149,6 +149,8 @@ impl Wire {
         Ok(self.stream.flush().await?)
     }
 
+    /// Removes the first message from the input, and returns its body. Returns `None` until all of it has arrived.
+    /// `length_index` is the position of the length field: 1 after a kind, and 0 in a startup message.
     fn split_body(&mut self, length_index: usize, max_body_bytes: usize) -> Result<Option<Bytes>, WireError> {
         let Some(mut field) = self.input.get(length_index..length_index + 4) else { return Ok(None) };
         let length = field.get_u32() as usize;
@@ -163,6 +165,7 @@ impl Wire {
         Ok(Some(self.input.split_to(length - 4).freeze()))
     }
 
+    /// Reads at least one more byte into the input buffer.
     async fn fill(&mut self) -> Result<(), WireError> {
         if self.input.capacity() - self.input.len() < MIN_READ_BYTES {
             self.input.reserve(GROWN_READ_BYTES);

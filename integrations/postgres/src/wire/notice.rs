@@ -33,7 +33,8 @@ impl ServerError {
         loop {
             match fields.u8()? {
                 0 => return Ok(error),
-                // `V` follows `S`, and is never translated.
+                // `S` is the severity in the server's language. `V` follows it, is always in English, and overwrites
+                // it.
                 b'S' | b'V' => error.severity = fields.string()?,
                 b'C' => error.code = fields.string()?,
                 b'M' => error.message = fields.string()?,

@@ -24,10 +24,11 @@ use crate::record::Changes;
 use crate::vfs::Access;
 use crate::{refusals, vfs};
 
-/// Number of SQLite's instructions between two looks at the call.
+/// Number of SQLite's instructions between two checks of whether the call has to be interrupted.
 const INSTRUCTIONS_PER_CHECK: i32 = 1_000;
 
-/// Settings that a closure can change without SQL. Each closure finds them as the hook has left them.
+/// Settings that a closure can change without SQL. They are reset after each closure, to the values that they had when
+/// the connection was opened.
 const SWITCHES: [DbConfig; 11] = [
     DbConfig::SQLITE_DBCONFIG_DEFENSIVE,
     DbConfig::SQLITE_DBCONFIG_DQS_DDL,
@@ -47,14 +48,17 @@ pub(crate) struct Sandbox {
     connection: Connection,
     overlay: vfs::SharedOverlay,
     shared: Arc<Shared>,
+    /// The value of each of [`SWITCHES`] when the connection was opened.
     switches: [bool; SWITCHES.len()],
 }
 
 /// State that the callbacks of a connection share with it.
 #[derive(Default)]
 struct Shared {
-    /// True during this module's own statements. They bypass the statement cache, where the user would find them.
+    /// True while this module runs its own statements, which the authorizer and the commit hook then allow. These
+    /// statements bypass the statement cache, so that a closure cannot reuse them.
     is_trusted: AtomicBool,
+    /// True if SQLite has rolled back since the present transaction began.
     was_rolled_back: AtomicBool,
     /// Reason for the last refused statement of the call.
     refusal: Mutex<Option<String>>,
@@ -62,12 +66,12 @@ struct Shared {
 }
 
 impl Sandbox {
-    /// Opens a connection that is invalid after any change of `pages`.
+    /// Opens a read-only connection. It must be dropped when `pages` change, since SQLite treats the file as immutable.
     pub(crate) fn reader(pages: &Arc<Pages>, hook: Option<&ConnectionHook>) -> Result<Self, Error> {
         Self::open(pages, Access::Read, hook)
     }
 
-    /// Opens a connection that writes to memory. It has to be dropped unless `pages` get all its changes.
+    /// Opens a connection that writes to memory. It may be reused only if all its changes are then written to `pages`.
     pub(crate) fn writer(pages: &Arc<Pages>, hook: Option<&ConnectionHook>) -> Result<Self, Error> {
         Self::open(pages, Access::Write, hook)
     }
@@ -97,11 +101,11 @@ impl Sandbox {
         &self.connection
     }
 
-    pub(crate) fn is_above(&self, pages: &Arc<Pages>) -> bool {
-        self.overlay.lock().is_above(pages)
+    pub(crate) fn is_based_on(&self, pages: &Arc<Pages>) -> bool {
+        self.overlay.lock().is_based_on(pages)
     }
 
-    /// Fails if nothing that this connection has done may be used.
+    /// Fails if a read or a write of the connection's file has failed. Its results and changes must then be discarded.
     pub(crate) fn check(&self) -> Result<(), Error> {
         let failure: Option<Failure> = self.overlay.lock().failure();
         match failure {
@@ -144,19 +148,19 @@ impl Sandbox {
         work: impl FnOnce(&Connection) -> Result<T, E>,
     ) -> thread::Result<Result<T, E>> {
         let outcome = catch_unwind(AssertUnwindSafe(|| {
-            self.trusted("BEGIN")?;
+            self.execute_trusted("BEGIN")?;
             self.shared.was_rolled_back.store(false, Ordering::Relaxed);
             let output = work(&self.connection)?;
             if self.shared.must_end() || self.shared.was_rolled_back.load(Ordering::Relaxed) {
                 let message = "a statement has rolled the transaction back, and its error was ignored".to_owned();
                 return Err(sqlite_error(ffi::SQLITE_ABORT, message).into());
             }
-            self.trusted("COMMIT")?;
+            self.execute_trusted("COMMIT")?;
             Ok(output)
         }));
         if !self.connection.is_autocommit() {
-            // After a failure the transaction stays open, and `take_changes` fails the whole group.
-            let _ = self.trusted("ROLLBACK");
+            // If this rollback fails, the transaction stays open. `take_changes` then fails the whole group.
+            let _ = self.execute_trusted("ROLLBACK");
         }
         outcome
     }
@@ -195,18 +199,20 @@ impl Sandbox {
 
     /// Rebuilds the database without its free pages, in one transaction.
     pub(crate) fn vacuum(&self) -> rusqlite::Result<()> {
-        self.trusted("VACUUM")
+        self.execute_trusted("VACUUM")
     }
 
     /// Returns the effect of the transactions since the last call. Fails inside a transaction.
     pub(crate) fn take_changes(&mut self) -> Result<Changes, Error> {
         self.check()?;
-        self.trusted("BEGIN; ROLLBACK")?;
+        // `BEGIN` fails if a transaction is still open.
+        self.execute_trusted("BEGIN; ROLLBACK")?;
         let changes = self.overlay.lock().take_changes();
         changes.map_err(|error| sqlite_error(ffi::SQLITE_INTERNAL, error.to_string()).into())
     }
 
-    fn trusted(&self, statements: &str) -> rusqlite::Result<()> {
+    /// Runs `statements` without the restrictions that apply to the user's SQL.
+    fn execute_trusted(&self, statements: &str) -> rusqlite::Result<()> {
         self.shared.is_trusted.store(true, Ordering::Relaxed);
         let outcome = self.connection.execute_batch(statements);
         self.shared.is_trusted.store(false, Ordering::Relaxed);
@@ -214,7 +220,8 @@ impl Sandbox {
     }
 }
 
-/// Sets the defaults, lets `hook` change them, and then installs what no hook may replace.
+/// Sets the defaults, and lets `hook` change them. Then applies the settings and callbacks that replication depends on,
+/// so that the hook cannot override them.
 fn set_up(
     connection: &mut Connection,
     access: Access,
@@ -226,7 +233,8 @@ fn set_up(
         connection.execute_batch("PRAGMA journal_mode = MEMORY; PRAGMA secure_delete = ON")?;
     }
     if let Some(hook) = hook {
-        // The hook runs on every copy, and so must not change the database.
+        // The hook runs on every copy, and so must not change the database. Returning true turns a commit into a
+        // rollback.
         connection.commit_hook(Some(|| true))?;
         match catch_unwind(AssertUnwindSafe(|| hook.call(connection))) {
             Ok(prepared) => prepared?,
@@ -261,7 +269,7 @@ impl Shared {
             return Authorization::Deny;
         }
         let Some(reason) = refusals::reason_to_refuse(context) else { return Authorization::Allow };
-        // A closure with an error type of its own gets only SQLite's message.
+        // Log the reason, because a closure with its own error type gets only SQLite's "not authorized".
         tracing::info!("{reason}");
         *self.refusal.lock() = Some(reason);
         Authorization::Deny

@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Backups, Lookup};
 use crate::error::BackupError;
-use crate::manifest::{Manifest, SavedLog, is_passing_report};
+use crate::manifest::{Manifest, SavedLog, is_transient_report};
 
 /// The findings of a comparison with earlier backups.
 #[derive(Default)]
 pub(super) struct Earlier {
-    /// A sentence for each thing that they have, and that the chosen backup lacks.
+    /// A sentence for each thing that an earlier backup has and the chosen backup lacks.
     pub(super) deleted: Vec<String>,
-    /// An end that each log had reached by the point, under the name of the log.
+    /// For each log name, an end offset that the log had already reached at the point, according to an earlier backup.
     pub(super) ends: BTreeMap<String, EarlierEnd>,
 }
 
@@ -28,7 +28,8 @@ pub(super) struct EarlierEnd {
 impl Backups {
     /// Compares the backups before `id` with `chosen`, for a restore to `time`.
     ///
-    /// `reduce` selects from a manifest of any pattern what was selected from `chosen`.
+    /// `reduce` applies the same patterns and prefix to an earlier manifest as were applied to `chosen`, so that their
+    /// logs can be compared.
     pub(super) async fn compare_with_earlier(
         &self,
         time: i64,
@@ -38,6 +39,7 @@ impl Backups {
     ) -> Result<Earlier, BackupError> {
         let mut earlier_ids = self.ids().await?;
         let position = earlier_ids.iter().position(|other| other == id);
+        // If a prune has deleted the backup `id` meanwhile, nothing is compared.
         earlier_ids.truncate(position.unwrap_or(0));
 
         let mut sentences = Vec::new();
@@ -126,16 +128,16 @@ fn missing_from_log(later: &SavedLog, earlier: &SavedLog, time: i64) -> Vec<Stri
 }
 
 fn cursors_of(log: &SavedLog) -> BTreeSet<&str> {
-    log.state.cursors.iter().map(|cursor| cursor.name.as_str()).filter(|name| !is_passing_report(name)).collect()
+    log.state.cursors.iter().map(|cursor| cursor.name.as_str()).filter(|name| !is_transient_report(name)).collect()
 }
 
 /// Offset and time of the checkpoint that was the newest one at `time`.
 fn last_checkpoint(log: &SavedLog, time: i64) -> Option<(u64, i64)> {
-    let by_then = log.checkpoints.iter().filter(|checkpoint| checkpoint.created_at <= time);
-    by_then.map(|checkpoint| (checkpoint.offset, checkpoint.created_at)).max()
+    let created_by_then = log.checkpoints.iter().filter(|checkpoint| checkpoint.created_at <= time);
+    created_by_then.map(|checkpoint| (checkpoint.offset, checkpoint.created_at)).max()
 }
 
-/// Each group with the id of each log of `manifest` in which it has an offset.
+/// Returns a pair of group name and log id for each offset that a group has in a log of `manifest`.
 fn group_offsets_of(manifest: &Manifest) -> BTreeSet<(&str, u64)> {
     let logs: BTreeSet<u64> = manifest.logs.iter().map(|log| log.id).collect();
     let mut offsets = BTreeSet::new();

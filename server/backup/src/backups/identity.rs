@@ -1,7 +1,7 @@
 //! The key of a store, and its change.
 //!
-//! One object names the key with which all backups are written. So a command with another key file, or without one,
-//! cannot add objects that the others cannot read. Commands that only read do not need that object.
+//! One object, the *identity*, names the key with which all backups are written. It stops a command with another key
+//! file, or without one, from adding objects that other commands cannot read. Commands that only read do not need it.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +29,7 @@ struct Identity {
 /// Outcome of a change of the key, for one object.
 enum Rekeyed {
     Changed,
-    /// It has the new key already, or it is damaged.
+    /// The object has the new key already, or is damaged.
     Unchanged,
     /// The key file lacks the key of the object with this name.
     KeyIsMissing(String),
@@ -46,6 +46,7 @@ impl Backups {
         Ok(Self { store: self.store.encrypting_with(KeyId(identity.key)), ..self.clone() })
     }
 
+    /// Fails if a change of the key is unfinished, and the key file lacks the key that some objects still have.
     fn check_has_former_key(&self, identity: &Identity) -> Result<(), BackupError> {
         if identity.former_key.is_some_and(|key| !self.store.has_key(KeyId(key))) {
             return Err(BackupError::Invalid(
@@ -75,10 +76,11 @@ impl Backups {
 
     /// Encrypts all backups with the first key. Returns the number of changed objects.
     ///
-    /// A backup that runs meanwhile fails. So does a prune, until this call has succeeded.
+    /// A backup that runs meanwhile fails. Every prune fails too, until the change of the key has finished.
     ///
     /// # Errors
-    /// If a backup has a key that the key file lacks. All other backups have the first key nevertheless.
+    /// Fails if a backup is encrypted with a key that the key file lacks. All other backups are re-encrypted
+    /// nevertheless.
     pub async fn rekey(&self) -> Result<u64, BackupError> {
         self.check_is_in_use().await?;
         let key = self.store.key().0;
@@ -116,8 +118,10 @@ impl Backups {
         self.write_identity(&Identity { key, former_key: Some(former_key) }).await
     }
 
-    /// Fails if a backup needs one of the objects whose key is missing. The others are left from runs that an earlier
-    /// change of the key has made fail.
+    /// Fails if a complete backup needs one of the objects in `without_key`, whose key is missing.
+    ///
+    /// Objects that no backup needs are ignored. They were left by runs that failed during an earlier change of the
+    /// key.
     async fn check_no_backup_has(&self, without_key: &BTreeSet<String>) -> Result<(), BackupError> {
         if without_key.is_empty() {
             return Ok(());
@@ -145,14 +149,17 @@ impl Backups {
         )))
     }
 
-    /// Returns true if a cluster also keeps old records of its logs in this store. Only its nodes change their key.
+    /// Returns true if a cluster also uses this store as the tier for old records of its logs. [`rekey`](Self::rekey)
+    /// does not re-encrypt those objects: only the cluster's nodes do.
     pub async fn is_shared_with_tiers(&self) -> Result<bool, BackupError> {
         Ok(!self.store.list("stores").await?.is_empty())
     }
 
-    /// Returns the number of changed objects, and adds those whose key is missing to `without_key`.
+    /// Encrypts the objects in `directory` with the new key, and returns how many it has changed. Adds the objects
+    /// whose key is missing to `without_key`.
     async fn rekey_directory(&self, directory: &str, without_key: &mut BTreeSet<String>) -> Result<u64, BackupError> {
         let mut objects = self.store.list(directory).await?;
+        // A name with `~` is the temporary name of an object that is still being written.
         objects.retain(|name| !name.contains('~') && names::is_ours(name));
         let rekey = |name: String| async move { self.rekey_unless_damaged(&format!("{directory}/{name}")).await };
         let mut outcomes = stream::iter(objects).map(rekey).buffer_unordered(AT_ONCE);
@@ -204,7 +211,8 @@ impl Backups {
 
     /// Writes the identity of a store that has none.
     async fn establish_identity(&self) -> Result<Identity, BackupError> {
-        // The store may have lost only its identity. Its backups then say whether these keys are the right ones.
+        // The store may have backups, and have lost only its identity. Reading the newest backup then shows whether the
+        // key file is the right one.
         if let Some(newest) = self.ids().await?.last()
             && let Err(error) = self.manifest(newest).await
             && !error.concerns_one_object()

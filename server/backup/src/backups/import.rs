@@ -1,6 +1,7 @@
 //! Fills one closed log of a restore: first its records, then its cursors and its writer, then its checkpoints.
 //!
-//! An earlier attempt may have done a part of that. The log's present end and its last checkpoint say where to continue.
+//! A *closed* log accepts only the requests of a restore. An interrupted attempt may already have filled a part of it.
+//! The import continues from the log's present end and from its last checkpoint.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -20,7 +21,7 @@ use crate::records::{Records, invalid_batch};
 /// The new logs of a restore, by the ids of their originals.
 pub(super) type RestoredLogs = BTreeMap<u64, v1::RestoredLog>;
 
-/// The import of the copy `saved` into the new `log`.
+/// The import of one log of a backup, `saved`, into the newly created `log`.
 pub(super) struct Import<'a> {
     pub(super) backups: &'a Backups,
     pub(super) client: &'a Client,
@@ -95,8 +96,8 @@ impl Import<'_> {
             last_present.is_some_and(|last| last.offset == checkpoint.offset && last.bytes == size(&checkpoint.parts))
         };
         let checkpoints = &self.saved.checkpoints;
-        let imported = checkpoints.iter().position(is_last_present).map_or(0, |position| position + 1);
-        for checkpoint in &checkpoints[imported..] {
+        let imported_count = checkpoints.iter().position(is_last_present).map_or(0, |position| position + 1);
+        for checkpoint in &checkpoints[imported_count..] {
             let mut upload = self.client.checkpoints(self.log).upload(Offset::new(checkpoint.offset)).await?;
             for part in &checkpoint.parts {
                 let chunk = self.backups.read(part).await?;
@@ -109,8 +110,10 @@ impl Import<'_> {
     }
 }
 
-/// Returns the batches of `records` that have some of `offsets`, without the records after these. Markers replace those
-/// whose base offsets are `hidden`. A batch that is shortened has at most `max_bytes`.
+/// Returns the encoded batches of `records` that overlap `offsets`.
+///
+/// A batch whose base offset is a key of `hidden` is replaced by a marker. A batch that crosses the end of `offsets` is
+/// shortened to that end, and encoded again in at most `max_bytes`.
 fn batches_within(
     records: &Records,
     offsets: Range<u64>,
@@ -137,7 +140,8 @@ fn batches_within(
     Ok(kept.concat().into())
 }
 
-/// Returns a marker that takes the offsets of `batch` before `end`. A marker for lost records stays one.
+/// Returns a marker that occupies the offsets of `batch` before `end`. If `batch` is a marker for lost records, so is
+/// the result.
 fn marker_in_place_of(header: BatchHeader, batch: &[u8], end: u64) -> Bytes {
     let offsets_before_end = u32::try_from(end - header.base_offset.get()).unwrap_or(u32::MAX);
     let span = header.span.min(offsets_before_end);

@@ -1,6 +1,6 @@
 //! Lists the backups of a store, shows their logs, and verifies their objects.
 //!
-//! A backup that cannot be used is an [`Entry`] like any other, with its problem. It hides no other one.
+//! A backup that cannot be used is listed as an [`Entry`] with a problem. It does not make the whole listing fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,11 +17,11 @@ use crate::names::{DAMAGED, DATA};
 /// A backup in a store.
 #[derive(Debug)]
 pub struct Entry {
-    /// Its id.
+    /// Id of the backup.
     pub id: String,
-    /// Its description; `None` if that cannot be read.
+    /// Description of the backup, or `None` if its manifest cannot be read.
     pub backup: Option<Backup>,
-    /// The first reason for which it cannot be restored as a whole.
+    /// The first problem that prevents a restore of the whole backup, if any is known.
     pub problem: Option<BackupError>,
 }
 
@@ -30,40 +30,45 @@ pub struct Entry {
 pub struct Contents {
     /// The backup.
     pub backup: Backup,
-    /// Its logs, by name.
+    /// The logs of the backup, sorted by name.
     pub logs: Vec<LogContents>,
 }
 
 /// A log in a backup, or in the plan of a restore.
 #[derive(Clone, Debug)]
 pub struct LogContents {
-    /// Its name.
+    /// Name of the log.
     pub name: String,
-    /// Its offsets.
+    /// Offsets from the start of the log to its end.
     pub offsets: OffsetRange,
     /// Size of the objects with its records and checkpoints.
     pub bytes: u64,
     /// Number of its checkpoints.
     pub checkpoints: u64,
-    /// Its offsets whose records had been given up with `quipu tier accept-loss`.
+    /// Ranges of offsets whose records had been given up with `quipu tier accept-loss`.
     pub losses: Vec<OffsetRange>,
-    /// In a plan: number of the backup's offsets that are after the point, or in transactions that committed after it.
+    /// Number of offsets that a restore leaves out, because they are after its point or belong to transactions that
+    /// committed after it. Always 0 outside a plan.
     pub cut_offsets: u64,
 }
 
 /// Parts that are missing, or that a verification could not read.
 pub(super) struct KnownDamage {
+    /// Names of all parts in the store.
     present: BTreeSet<String>,
+    /// Names of the parts that a verification has noted as damaged.
     noted: BTreeSet<String>,
 }
 
 impl Backups {
-    /// The complete backups, the oldest first. With a `pattern`, only those that have such a log or topic, or may have.
+    /// Lists the complete backups, the oldest first. With a `pattern`, lists only the backups that have a matching log
+    /// or topic, and the backups whose manifests cannot be read.
     ///
     /// Reads no parts. A problem is one that [`verify`](Self::verify) has found, or a missing object.
     pub async fn list(&self, pattern: Option<&LogPattern>) -> Result<Vec<Entry>, BackupError> {
         let ids = self.ids().await?;
-        // The parts are listed after the ids. Otherwise those of a backup that has just ended would seem to be missing.
+        // The parts are listed after the ids. Otherwise the parts of a backup that has just finished would seem
+        // missing.
         let damage = self.known_damage().await?;
         let mut entries = Vec::new();
         for id in ids {
@@ -73,7 +78,7 @@ impl Backups {
             {
                 continue;
             }
-            if let Some(entry) = entry(id, lookup, |part| damage.of(part)) {
+            if let Some(entry) = entry(id, lookup, |part| damage.problem_of(part)) {
                 entries.push(entry);
             }
         }
@@ -90,14 +95,14 @@ impl Backups {
 
     /// Reads every object of the backup `id`, or of all backups, and checks its hash.
     ///
-    /// Notes each part that it cannot read in the store, so that no later backup builds on it.
+    /// For each part that cannot be read, writes a note to the store, so that no later backup reuses the part.
     pub async fn verify(&self, id: Option<&str>) -> Result<Vec<Entry>, BackupError> {
         let mut backups = self.look_up_backups(id).await?;
         let manifests = backups.iter().filter_map(|(_, lookup)| match lookup {
             Lookup::Found(manifest) => Some(manifest),
             Lookup::Unreadable(_) | Lookup::Missing => None,
         });
-        let parts = distinct(manifests);
+        let parts = distinct_parts(manifests);
         let failures = self.read_all(&parts).await?;
         self.update_notes(&parts, &failures).await?;
 
@@ -111,7 +116,7 @@ impl Backups {
 
     /// Fails unless every part of `manifest` can be read.
     pub(super) async fn verify_parts(&self, manifest: &Manifest) -> Result<(), BackupError> {
-        let parts = distinct([manifest]);
+        let parts = distinct_parts([manifest]);
         let mut failures = self.read_all(&parts).await?;
         match failures.pop_first() {
             Some((_, error)) => Err(error.into()),
@@ -141,7 +146,8 @@ impl Backups {
         Ok(backups)
     }
 
-    /// Returns the error of each part that cannot be read, by its name.
+    /// Reads all `parts`. Returns the error of each one that cannot be read, by its name. Fails if the store as a whole
+    /// does.
     async fn read_all(&self, parts: &BTreeMap<String, Part>) -> Result<BTreeMap<String, StoreError>, BackupError> {
         (self.report)(Progress::Phase("verifying", size(parts.values())));
         let read = |part: Part| async move {
@@ -186,7 +192,7 @@ impl Backups {
 
 impl KnownDamage {
     /// Returns the known problem of `part`, if it has one.
-    pub(super) fn of(&self, part: &Part) -> Option<BackupError> {
+    pub(super) fn problem_of(&self, part: &Part) -> Option<BackupError> {
         let name = || format!("{DATA}/{}", part.name);
         if !self.present.contains(&part.name) {
             return Some(StoreError::Missing(name()).into());
@@ -240,12 +246,13 @@ fn check_keys(mut entries: Vec<Entry>) -> Result<Vec<Entry>, BackupError> {
 }
 
 /// The parts of `manifests`, by their names.
-fn distinct<'a>(manifests: impl IntoIterator<Item = &'a Manifest>) -> BTreeMap<String, Part> {
+fn distinct_parts<'a>(manifests: impl IntoIterator<Item = &'a Manifest>) -> BTreeMap<String, Part> {
     let parts = manifests.into_iter().flat_map(Manifest::parts);
     let by_name: BTreeMap<&str, &Part> = parts.map(|part| (part.name.as_str(), part)).collect();
     by_name.into_values().map(|part| (part.name.clone(), part.clone())).collect()
 }
 
+/// Returns true if a log or a topic of `manifest` matches `pattern`.
 fn has_log(manifest: &Manifest, pattern: &LogPattern) -> bool {
     let logs = manifest.logs.iter().map(|log| &log.name);
     let topics = manifest.topics.iter().map(|topic| &topic.name);

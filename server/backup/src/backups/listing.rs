@@ -21,10 +21,11 @@ impl Listing {
     /// Lists everything that matches `pattern`, except the logs of a restore that has not ended.
     ///
     /// # Errors
-    /// [`BackupError::Overtaken`] if a topic was created or has grown meanwhile. A denial if the user may not read
-    /// all of it.
+    /// [`BackupError::Overtaken`] if a topic was created or got more partitions between the two listings.
+    /// [`BackupError::NoMatch`] if no log matches `pattern`. A denial if the user may not read everything that matches.
     pub(super) async fn read(client: &Client, pattern: Option<&LogPattern>) -> Result<Self, BackupError> {
-        // The lists lack what the user may not see. Its permissions may change while they are read.
+        // The lists silently omit what the user may not see. Permissions can change while the lists are read, so they
+        // are checked both before and after.
         BackupCalls::new(client).check_readable(pattern).await?;
         // The logs are listed before the topics, so that the partition of a new topic is not taken for a plain log.
         let mut logs = client.list_logs().await?;
@@ -56,12 +57,13 @@ impl Listing {
                 topic.config.replicas = None;
             }
         }
-        let mut topics: Vec<SavedTopic> = topics.into_iter().map(saved).collect();
+        let mut topics: Vec<SavedTopic> = topics.into_iter().map(saved_topic).collect();
         topics.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(Self { logs, topics })
     }
 }
 
+/// Fails if `logs` lack a partition of one of the `topics`.
 fn check_topics_are_whole(topics: &[TopicSummary], logs: &[LogSummary]) -> Result<(), BackupError> {
     let mut partitions: BTreeMap<&str, u32> = BTreeMap::new();
     for (topic, _) in logs.iter().filter_map(|log| log.name.as_partition()) {
@@ -71,14 +73,16 @@ fn check_topics_are_whole(topics: &[TopicSummary], logs: &[LogSummary]) -> Resul
         let listed = partitions.get(topic.name.as_str()).copied().unwrap_or(0);
         if listed < topic.partitions {
             let name = &topic.name;
-            let all = topic.partitions;
-            return Err(BackupError::Overtaken(format!("only {listed} of the {all} partitions of {name} were listed")));
+            let partition_count = topic.partitions;
+            return Err(BackupError::Overtaken(format!(
+                "only {listed} of the {partition_count} partitions of {name} were listed"
+            )));
         }
     }
     Ok(())
 }
 
-fn saved(topic: TopicSummary) -> SavedTopic {
+fn saved_topic(topic: TopicSummary) -> SavedTopic {
     let TopicSummary { name, partitions, config, properties, .. } = topic;
     SavedTopic { name: name.to_string(), partitions, config: config_to_message(config), properties }
 }

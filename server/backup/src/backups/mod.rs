@@ -47,29 +47,31 @@ const AT_ONCE: usize = 8;
 pub struct Backups {
     store: Store,
     environment: Environment,
+    /// Size at which a new part is begun.
     part_bytes: usize,
+    /// Callback that receives the progress of each operation.
     report: Arc<dyn Fn(Progress) + Send + Sync>,
 }
 
 /// A step of an operation.
 #[derive(Clone, Copy, Debug)]
 pub enum Progress {
-    /// A phase with this name begins, of about so many bytes.
+    /// A phase begins. The fields are its name, and an estimate of the bytes that it will process.
     Phase(&'static str, u64),
-    /// So many more bytes are done.
+    /// Number of bytes that were processed since the last report.
     Bytes(u64),
 }
 
-/// Outcome of reading a manifest from a store that answers.
+/// Outcome of reading a manifest, when the store itself has not failed.
 enum Lookup {
     Found(Manifest),
-    /// It is damaged, or has another key or format.
+    /// The manifest is damaged, or has another key or format.
     Unreadable(BackupError),
     Missing,
 }
 
 impl Backups {
-    /// Uses `store`.
+    /// Returns a handle for the backups in `store`. Does no I/O.
     pub fn new(store: Store, environment: Environment) -> Self {
         Self { store, environment, part_bytes: 4 << 20, report: Arc::new(drop) }
     }
@@ -90,11 +92,12 @@ impl Backups {
     pub async fn ids(&self) -> Result<Vec<String>, BackupError> {
         let mut ids = Vec::from_iter(self.store.list(MANIFESTS).await?);
         ids.retain(|name| names::is_complete(name));
-        names::sort_by_age(&mut ids);
+        names::sort_oldest_first(&mut ids);
         Ok(ids)
     }
 
-    /// Fails unless the store has ever had a backup. A share that is not mounted looks like an empty store.
+    /// Fails if the store has no backup, no run and no identity. That catches a network share that is not mounted,
+    /// which looks like an empty store.
     pub async fn check_is_in_use(&self) -> Result<(), BackupError> {
         if self.store.list(MANIFESTS).await?.is_empty() {
             let reason = "the store has no backups: check --store, and that its share is mounted";
@@ -151,6 +154,7 @@ impl Backups {
         Ok(self.store.delete(&format!("{MANIFESTS}/{name}")).await?)
     }
 
+    /// Reads `part` from the store, and checks its hash.
     async fn read(&self, part: &Part) -> Result<Bytes, StoreError> {
         let name = format!("{DATA}/{}", part.name);
         let hash = part.hash[..].try_into().map_err(|_| StoreError::Damaged(name.clone()))?;

@@ -1,7 +1,8 @@
 //! Finds what one log of a backup had at a point.
 //!
-//! A point in time is by the clocks of the nodes: the time at which a record was appended, and at which a transaction
-//! was committed. The timestamps that producers set count only where the archive has lost the exact times.
+//! A *point* is the offset or the time at which a restore ends a log. A time is compared with the clocks of the nodes:
+//! with the time at which a record was appended, or a transaction was committed. The timestamps that producers set
+//! count only where the archive no longer has the exact times.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -22,22 +23,28 @@ const MAX_SKEW_MS: i64 = 60_000;
 /// End of a restored log.
 #[derive(Clone, Copy, Debug, Default)]
 pub enum Point {
-    /// Its end in the backup.
+    /// The log ends where it ends in the backup.
     #[default]
     End,
-    /// Before this offset.
+    /// The log ends before this offset.
     Offset(Offset),
-    /// After the last record that was appended by this time, and without the transactions that committed later.
+    /// The log ends after the last record that was appended by this time. Transactions that committed later are left
+    /// out.
     Time(Timestamp),
 }
 
 /// A log as of a point.
 #[derive(Default)]
 pub(super) struct LogAtPoint {
+    /// Offset after the last record that the log had.
     pub(super) end: u64,
-    /// The end of each batch before `end` whose transaction committed after the point, by its base offset.
+    /// The batches before `end` whose transactions committed after the point, as a map from base offset to end offset.
+    /// The restore replaces them by markers.
     pub(super) hidden: BTreeMap<u64, u64>,
-    /// Time until which the log ended there. Later changes of its cursors and checkpoints are not of the point.
+    /// Time of the point. For an offset, it is the last moment before the record at that offset was appended. `None` if
+    /// the point is at the end of the backup.
+    ///
+    /// A cursor or a checkpoint that changed after this time does not belong to the point.
     pub(super) time: Option<i64>,
     /// True if the timestamps of records have decided the end.
     pub(super) is_by_timestamps: bool,
@@ -88,7 +95,7 @@ pub(super) enum PointError {
 /// The end of the records that were appended by some time.
 struct EndAtTime {
     end: u64,
-    /// True if the timestamps of records have decided it.
+    /// True if `end` was found by the timestamps of records, because the exact times of the appends are unknown.
     is_by_timestamps: bool,
 }
 
@@ -236,7 +243,11 @@ impl Backups {
         Ok(EndAtTime { end, is_by_timestamps: false })
     }
 
-    /// Calls `visit` with each transaction that has a batch before the offset `end`, or near the `time` of that offset.
+    /// Calls `visit` with each committed transaction of `log` that can matter for the offset `end`, which the log
+    /// reached at about `time`. It may visit later transactions too.
+    ///
+    /// The scan stops once it is past `end`, is later than `time` by more than clocks can differ, and no open
+    /// transaction may have begun before `end`.
     async fn for_each_transaction(
         &self,
         log: &SavedLog,
@@ -273,9 +284,9 @@ impl Backups {
 fn part_at_time(parts: &[Part], time: i64) -> Result<Option<&Part>, Unrestorable> {
     let position = parts.partition_point(|part| part.appended_until <= time);
     let (earlier, later) = parts.split_at(position);
-    let has_jumped_back = earlier.iter().any(|part| part.appended_until > time.saturating_add(MAX_SKEW_MS))
-        || later.iter().any(|part| part.appended_until < time.saturating_sub(MAX_SKEW_MS));
-    if has_jumped_back {
+    let has_late_part_before = earlier.iter().any(|part| part.appended_until > time.saturating_add(MAX_SKEW_MS));
+    let has_early_part_after = later.iter().any(|part| part.appended_until < time.saturating_sub(MAX_SKEW_MS));
+    if has_late_part_before || has_early_part_after {
         return Err(Unrestorable::ClockHasJumped);
     }
     Ok(later.first())
@@ -294,15 +305,16 @@ fn end_by_timestamps(
     let mut headers: Vec<&BatchHeader> = batches.iter().map(|(header, _)| header).collect();
     headers.retain(|header| start < header.end().get() && header.end().get() <= span.end);
     let first_later = headers.iter().position(|header| header.max_timestamp.get() > time);
-    let later = &headers[first_later.unwrap_or(headers.len())..];
+    let later_headers = &headers[first_later.unwrap_or(headers.len())..];
 
     let plausible = span.earliest.saturating_sub(MAX_SKEW_MS)..=span.latest.saturating_add(MAX_SKEW_MS);
     let are_plausible = headers.iter().all(|header| plausible.contains(&header.max_timestamp.get()));
-    let are_in_order = later.iter().all(|header| header.max_timestamp.get() >= time.saturating_sub(MAX_SKEW_MS));
+    let are_in_order =
+        later_headers.iter().all(|header| header.max_timestamp.get() >= time.saturating_sub(MAX_SKEW_MS));
     if !are_plausible || !are_in_order {
         return Err(Unrestorable::ImplausibleTimestamps { start, end: span.end });
     }
-    Ok(later.first().map_or(span.end, |header| header.base_offset.get()))
+    Ok(later_headers.first().map_or(span.end, |header| header.base_offset.get()))
 }
 
 /// Fails if a trim or key compaction has removed records that `log` had when it ended at `end`.

@@ -14,6 +14,7 @@ pub(super) async fn check(client: &Client, manifest: &Manifest, nodes: &[NodeSta
     check_groups_are_free(client, manifest).await
 }
 
+/// Fails if a log of `manifest` has more replicas than the cluster has active nodes.
 async fn check_number_of_nodes(client: &Client, manifest: &Manifest) -> Result<(), BackupError> {
     let nodes = client.placement().describe(None).await?.nodes;
     let active = nodes.iter().filter(|node| node.phase == NodePhase::Active).count();
@@ -27,28 +28,29 @@ async fn check_number_of_nodes(client: &Client, manifest: &Manifest) -> Result<(
 
 /// Fails if no placement of the replicas fits the disks. A node whose free space is unknown counts as large enough.
 fn check_room(manifest: &Manifest, nodes: &[NodeStatus]) -> Result<(), BackupError> {
-    let mut one_copy = 0_u64;
-    let mut all_copies = 0_u64;
+    let mut bytes_of_one_copy = 0_u64;
+    let mut bytes_of_all_replicas = 0_u64;
     for log in &manifest.logs {
+        // The records of a tiered log move to the object store, so they do not count against the disks.
         let records = if log.config.is_tiered() { 0 } else { size(&log.parts) };
         let checkpoints = size(log.checkpoints.iter().flat_map(|checkpoint| &checkpoint.parts));
         let bytes = records.saturating_add(checkpoints);
         let default_replicas = if nodes.len() < 3 { 1 } else { 3 };
         let wanted_replicas = log.config.replicas.unwrap_or(default_replicas);
         let replicas = u64::from(wanted_replicas).min(nodes.len() as u64);
-        one_copy = one_copy.saturating_add(bytes);
-        all_copies = all_copies.saturating_add(bytes.saturating_mul(replicas));
+        bytes_of_one_copy = bytes_of_one_copy.saturating_add(bytes);
+        bytes_of_all_replicas = bytes_of_all_replicas.saturating_add(bytes.saturating_mul(replicas));
     }
     let room_of = |node: &NodeStatus| {
         let free = node.disk.as_ref().and_then(|disk| Some(disk.free?.saturating_sub(disk.needed_for_uploads)));
         // A node has at most one replica of each log.
-        free.unwrap_or(u64::MAX).min(one_copy)
+        free.unwrap_or(u64::MAX).min(bytes_of_one_copy)
     };
     let room = nodes.iter().map(room_of).fold(0, u64::saturating_add);
-    if room < all_copies {
+    if room < bytes_of_all_replicas {
         return Err(BackupError::Invalid(format!(
             "the replicas need {}, and the nodes have room for {} of that: add space, or restore fewer logs or replicas",
-            ByteCount(all_copies),
+            ByteCount(bytes_of_all_replicas),
             ByteCount(room)
         )));
     }

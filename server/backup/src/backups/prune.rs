@@ -15,7 +15,7 @@ use crate::names::{
 /// Time without progress after which a run counts as abandoned.
 const ABANDONED_AFTER: Duration = Duration::from_secs(6 * 3_600);
 
-/// Number of listings after which a prune gives up, if each differs from the last.
+/// Number of times that a prune lists the manifests, waiting for two equal listings in a row, before it gives up.
 const MAX_LISTINGS: usize = 20;
 
 /// Result of [`Backups::prune`].
@@ -23,9 +23,10 @@ const MAX_LISTINGS: usize = 20;
 pub struct Pruned {
     /// Number of deleted objects with data.
     pub objects: u64,
-    /// Ids of the backups and runs that cannot be read. All objects that they may need have stayed.
+    /// Ids of the backups and runs whose manifests cannot be read. The prune has kept every part that they may need.
     pub unreadable: BTreeSet<String>,
-    /// Ids of the runs that have not ended. Their objects have stayed, with those that they take over from older backups.
+    /// Ids of the runs that have not finished. The prune has kept their parts, and the parts that they reuse from older
+    /// backups.
     pub unfinished: BTreeSet<String>,
 }
 
@@ -35,7 +36,7 @@ struct Search {
     unused: BTreeSet<String>,
     /// Names of the manifests that have been looked at.
     read: BTreeSet<String>,
-    /// Ids of the backups and runs whose needs are unknown.
+    /// Ids of the backups and runs whose manifests cannot be read, so that it is unknown which parts they need.
     unreadable: BTreeSet<String>,
 }
 
@@ -56,6 +57,7 @@ impl Backups {
         Ok(())
     }
 
+    /// Returns the names of the manifest, the marker and the progress of the run `id`, as far as they exist.
     async fn manifests_of(&self, id: &str) -> Result<BTreeSet<String>, BackupError> {
         let mut names = self.store.list(MANIFESTS).await?;
         names.retain(|name| is_ours(name) && run_of(name) == id);
@@ -100,10 +102,11 @@ impl Backups {
             let mut listing = self.store.list(MANIFESTS).await?;
             listing.retain(|name| is_complete(name) || is_marker(name));
             if last_listing.as_ref() == Some(&listing) {
-                // A backup may name the parts of any run up to its own.
+                // An unreadable backup may need parts of its own run or of any earlier one, so all of these are kept.
                 let newest_unreadable = highest_number(&search.unreadable);
                 search.unused.retain(|part| number_of(part) > newest_unreadable);
-                // A share that caches its listings may hide the marker of a new run.
+                // A network share that caches its listings may hide the marker of a new run. So the parts of runs that
+                // are newer than every known run are kept too.
                 let newest_known = highest_number(&listing).max(newest_deleted);
                 search.unused.retain(|part| number_of(part) <= newest_known);
                 return Ok(search);

@@ -1,7 +1,7 @@
 //! Brings the lost objects of a log's tier back from backups.
 //!
-//! The nodes know the hash of each object, and accept only the batches that it had. So any backup may be tried: one
-//! of another history, or of another log, changes nothing.
+//! The nodes know the hash of each lost object, and accept only the batches that it had. So it is safe to try any
+//! backup: the nodes reject batches of another log, or of the same log before a rollback.
 
 use bytes::Bytes;
 use quipu_sdk::{Client, LogRef, LostObject};
@@ -38,7 +38,8 @@ impl Backups {
         Ok(lost)
     }
 
-    /// Returns the objects that `saved` cannot bring back.
+    /// Refills the `lost` objects from `saved`, the copy of the log in one backup. Returns the objects that are still
+    /// lost.
     async fn refill_from(
         &self,
         saved: &SavedLog,
@@ -46,7 +47,7 @@ impl Backups {
         log: LogRef<'_>,
         lost: Vec<LostObject>,
     ) -> Result<Vec<LostObject>, BackupError> {
-        let mut left = Vec::new();
+        let mut still_lost = Vec::new();
         for object in lost {
             let batches = match self.batches_of(saved, &object).await {
                 Err(error) if error.is_unreadable() => Bytes::new(),
@@ -57,13 +58,14 @@ impl Backups {
             if bytes > 0 && client.tiers().refill(log, object.start, batches).await? {
                 (self.report)(Progress::Bytes(bytes));
             } else {
-                left.push(object);
+                still_lost.push(object);
             }
         }
-        Ok(left)
+        Ok(still_lost)
     }
 
-    /// The batches of `saved` that have the offsets of `object`.
+    /// Returns the batches of `saved` that begin within the offsets of `object`. Returns none if `saved` ends before
+    /// the object does.
     async fn batches_of(&self, saved: &SavedLog, object: &LostObject) -> Result<Bytes, BackupError> {
         let mut batches = Vec::new();
         if saved.tail_end() < object.end {

@@ -7,7 +7,7 @@ use quipu_sdk::{LogName, LogPattern, TopicName};
 use crate::error::BackupError;
 use crate::manifest::Manifest;
 
-/// Keeps the logs and topics that `pattern` selects, and no users.
+/// Keeps the logs and topics that `pattern` selects. Drops the cluster's own state, such as its users.
 pub(super) fn keep_matching(manifest: &mut Manifest, pattern: &LogPattern) -> Result<(), BackupError> {
     manifest.state.clear();
     let mut topics = BTreeSet::new();
@@ -28,7 +28,8 @@ pub(super) fn keep_matching(manifest: &mut Manifest, pattern: &LogPattern) -> Re
     Ok(())
 }
 
-/// Puts `prefix` before all names. With a prefix, no users are restored, and the logs get no owners.
+/// Puts `prefix` before the names of all topics, logs and groups. Unless the prefix is empty, drops the users and the
+/// owners of logs. Also drops a log whose new name is the name of the audit log.
 pub(super) fn add_prefix(manifest: &mut Manifest, prefix: &str) -> Result<(), BackupError> {
     if !prefix.is_empty() {
         manifest.state.clear();

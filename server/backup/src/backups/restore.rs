@@ -6,9 +6,10 @@
 //!
 //! A *closed* log has the setting `restoring`, and accepts only the requests of a restore.
 //!
-//! All progress is stored in the cluster. A closed log has the number of its restore as that setting, and an opened one
-//! has it in its state. The number follows from the backup and the options, so that the same command continues an
-//! interrupted restore, and no other command does.
+//! All progress is stored in the cluster. Each restore has a *number*, a hash of the backup and of what is selected
+//! from it. A closed log has that number as the value of `restoring`, and keeps it as `restored_by` once it is open.
+//! Repeating the same command gives the same number, and so continues an interrupted restore. Any other command gets
+//! another number, and finds the names taken.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,6 +33,7 @@ const OFFSETS_AT_ONCE: usize = 256;
 /// A restore whose checks have passed.
 struct Prepared {
     selection: Selection,
+    /// Identifies this restore in the logs that it creates. See [`number_of`].
     number: u64,
     /// The logs and topics that an earlier attempt has created.
     present: BTreeSet<String>,
@@ -43,7 +45,7 @@ impl Backups {
     pub async fn plan(&self, client: &Client, options: &RestoreOptions) -> Result<Plan, BackupError> {
         let Prepared { selection, .. } = self.prepare(client, options).await?;
         let damage = self.known_damage().await?;
-        if let Some(problem) = selection.manifest.parts().find_map(|part| damage.of(part)) {
+        if let Some(problem) = selection.manifest.parts().find_map(|part| damage.problem_of(part)) {
             return Err(problem);
         }
         Ok(selection.plan())
@@ -61,13 +63,14 @@ impl Backups {
         Ok(selection.plan())
     }
 
+    /// Selects what to restore, and checks that the cluster can take it. Changes nothing.
     async fn prepare(&self, client: &Client, options: &RestoreOptions) -> Result<Prepared, BackupError> {
         // Each restore needs an administrator.
         BackupCalls::new(client).check_readable(None).await?;
         let mut selection = self.select(options).await?;
         let number = number_of(&selection, &options.prefix);
         let nodes = client.status().await?.nodes;
-        adapt(&mut selection, &nodes, number, options.replicas);
+        adapt_configs(&mut selection, &nodes, number, options.replicas);
         let present = Restore::new(self, client, &selection, number).check_names().await?;
         if present.is_empty() {
             preconditions::check(client, &selection.manifest, &nodes).await?;
@@ -105,11 +108,12 @@ fn number_of(selection: &Selection, prefix: &str) -> u64 {
     (u64::from_le_bytes(first_bytes) >> 12) | 1
 }
 
-/// Closes the logs of `selection`, and removes a local retention for which the cluster lacks a store.
-fn adapt(selection: &mut Selection, nodes: &[NodeStatus], number: u64, replicas: Option<u32>) {
-    let of_logs = selection.manifest.logs.iter_mut().map(|log| &mut log.config);
-    let of_topics = selection.manifest.topics.iter_mut().map(|topic| &mut topic.config);
-    for config in of_logs.chain(of_topics) {
+/// Changes the settings of the selected logs and topics for their creation: marks them as closed by the restore
+/// `number`, applies `replicas` if it is given, and removes their local retention if no node has an archive store.
+fn adapt_configs(selection: &mut Selection, nodes: &[NodeStatus], number: u64, replicas: Option<u32>) {
+    let log_configs = selection.manifest.logs.iter_mut().map(|log| &mut log.config);
+    let topic_configs = selection.manifest.topics.iter_mut().map(|topic| &mut topic.config);
+    for config in log_configs.chain(topic_configs) {
         config.restoring = Some(number);
         config.replicas = replicas.or(config.replicas);
         if config.is_tiered() && !nodes.iter().any(|node| node.archive.has_store) {
@@ -211,8 +215,8 @@ impl<'a> Restore<'a> {
             let Some(log) = logs.get(&saved.name) else {
                 return Err(BackupError::Overtaken(format!("{} was deleted", saved.name)));
             };
-            restored
-                .insert(saved.id, v1::RestoredLog { original_id: saved.id, id: log.id.get(), end: saved.state.end });
+            let restored_log = v1::RestoredLog { original_id: saved.id, id: log.id.get(), end: saved.state.end };
+            restored.insert(saved.id, restored_log);
         }
         logs.retain(|_, log| log.config.restoring == Some(self.number));
 
@@ -237,13 +241,14 @@ impl<'a> Restore<'a> {
         import.run(restored).await.map_err(|error| error.of_log(&log.name))
     }
 
-    /// Sets the offsets that groups have in the `closed` logs. In an open log, a group may have read on since.
+    /// Sets the offsets that groups have in the `closed` logs. Logs that an earlier attempt has opened are skipped,
+    /// because a group may have advanced in them since.
     async fn set_group_offsets(&self, closed: &ClosedLogs) -> Result<(), BackupError> {
         let names = self.topics_and_plain_logs(closed);
         for (group, mut offsets) in self.selection.group_offsets() {
             offsets.retain(|offset| names.contains(&offset.topic));
-            for some in offsets.chunks(OFFSETS_AT_ONCE) {
-                self.client.seek_consumer_group(&group.parse()?, some).await?;
+            for chunk in offsets.chunks(OFFSETS_AT_ONCE) {
+                self.client.seek_consumer_group(&group.parse()?, chunk).await?;
             }
         }
         Ok(())
@@ -279,7 +284,7 @@ impl<'a> Restore<'a> {
     }
 }
 
-/// Returns the one of `topics` of which `log` is a partition, or else `log` itself.
+/// Returns the name of the topic if `log` is a partition of one of `topics`. Otherwise returns `log` itself.
 fn topic_or_log(log: &str, topics: &BTreeSet<String>) -> String {
     if let Ok(name) = log.parse::<LogName>()
         && let Some((topic, _)) = name.as_partition()

@@ -7,12 +7,14 @@ use quipu_sdk::Timestamp;
 
 use super::inventory::Entry;
 
-/// The backups that stay, of each cluster and pattern. A backup stays if either rule keeps it.
+/// The rules for which backups to keep. They apply separately to each cluster and pattern. A backup is kept if either
+/// rule keeps it.
 #[derive(Clone, Copy, Debug)]
 pub struct Retention {
-    /// So many of the newest ones without a known problem stay, and all that are newer than these. At least 1.
+    /// Number of the newest intact backups to keep, at least 1. A backup with a known problem does not count, but is
+    /// kept if it is newer than the oldest of these.
     pub count: u64,
-    /// Those stay that are at most this much older than the newest one.
+    /// Keeps every backup that is at most this much older than the newest one. `None` keeps no backup for its age.
     pub age: Option<Duration>,
 }
 
@@ -23,10 +25,12 @@ struct Dated<'a> {
 }
 
 impl Retention {
-    /// Ids of the `entries` that need not stay. The entries are sorted, the oldest first.
+    /// Returns the ids of the `entries` that neither rule keeps. `entries` must be sorted, the oldest first. A backup
+    /// whose manifest cannot be read never expires.
     ///
-    /// A single wrong clock deletes nothing early. An age counts until `now` or until the newest backup, whichever is
-    /// earlier. A backup that follows a young one stays too, whatever its time.
+    /// One wrong clock must not delete backups early. So ages are measured from `now` or from the time of the newest
+    /// backup, whichever is earlier. And once a backup is young enough to be kept, all later ones are kept too,
+    /// whatever their times are.
     pub fn expired(&self, entries: &[Entry], now: Timestamp) -> Vec<String> {
         // A series is the backups of one cluster with one pattern.
         let mut all_series: BTreeMap<_, Vec<Dated<'_>>> = BTreeMap::new();

@@ -28,16 +28,17 @@ use crate::manifest::Manifest;
 /// Number of rounds after which a run gives up.
 const MAX_ROUNDS: u32 = 20;
 
-/// The pause before a round grows by this much. All pauses together outlast the time for which the nodes refuse to
-/// delay the rewrites of a log again.
+/// Increase of the pause from one round to the next. An export asks the nodes to delay the rewrites of a log's archive,
+/// and they refuse to do so again for a while. The sum of all pauses is longer than that.
 const PAUSE_PER_ROUND: Duration = Duration::from_millis(50);
 
 /// Number of logs whose states are requested at a time.
 const EXPORTS_AT_ONCE: usize = 64;
 
-/// The first step ends once a repetition has written at most the size of so many parts.
+/// The first step ends once a repetition has written no more bytes than this number of full parts.
 const FEW_PARTS: u64 = 2;
 
+/// The inputs of the rounds of one run.
 pub(super) struct Rounds<'a> {
     pub(super) backups: &'a Backups,
     pub(super) client: &'a Client,
@@ -54,18 +55,18 @@ pub(super) struct Copied {
     /// The content of the backup.
     pub(super) manifest: Manifest,
     /// The logs that existed at the start.
-    pub(super) first_logs: LogNames,
+    pub(super) logs_at_start: LogNames,
 }
 
 impl Rounds<'_> {
-    /// Repeats the round until nothing overtakes it.
+    /// Runs rounds until one is not disturbed by a change in the cluster. Gives up after [`MAX_ROUNDS`].
     pub(super) async fn run(&self) -> Result<Copied, BackupError> {
-        let mut first_logs = None;
+        let mut logs_at_start = None;
         let mut rounds = 0;
         loop {
             rounds += 1;
-            match self.round(&mut first_logs).await {
-                Ok(manifest) => return Ok(Copied { manifest, first_logs: first_logs.unwrap_or_default() }),
+            match self.round(&mut logs_at_start).await {
+                Ok(manifest) => return Ok(Copied { manifest, logs_at_start: logs_at_start.unwrap_or_default() }),
                 Err(BackupError::Overtaken(_)) if rounds < MAX_ROUNDS => {
                     self.backups.environment.clock.sleep(PAUSE_PER_ROUND * (rounds - 1)).await;
                 }
@@ -74,13 +75,13 @@ impl Rounds<'_> {
         }
     }
 
-    /// Runs the three steps once. The first round that can list the logs notes them in `first_logs`.
-    async fn round(&self, first_logs: &mut Option<LogNames>) -> Result<Manifest, BackupError> {
+    /// Runs the three steps once. The first round that can list the logs notes them in `logs_at_start`.
+    async fn round(&self, logs_at_start: &mut Option<LogNames>) -> Result<Manifest, BackupError> {
         let before = Listing::read(self.client, self.pattern).await?;
-        let is_first_round = first_logs.is_none();
+        let is_first_round = logs_at_start.is_none();
         if is_first_round {
             let names = before.logs.iter().map(|log| (log.id.get(), log.name.to_string()));
-            *first_logs = Some(names.collect());
+            *logs_at_start = Some(names.collect());
         }
         self.copier.keep_only(&before.logs);
         self.catch_up(&before.logs, is_first_round).await?;
@@ -109,7 +110,8 @@ impl Rounds<'_> {
         })
     }
 
-    /// Copies the stable records of `logs`. Repeats that while much is new, and each repetition halves what is new.
+    /// Copies the stable records of `logs`, and then the records that were appended meanwhile, and so on. Stops once a
+    /// repetition copies at most [`FEW_PARTS`] parts, or at least half as much as the one before.
     async fn catch_up(&self, logs: &[LogSummary], is_first_round: bool) -> Result<(), BackupError> {
         let few_bytes = FEW_PARTS * self.backups.part_bytes as u64;
         let mut previous_bytes = None;
@@ -173,7 +175,7 @@ impl Rounds<'_> {
     }
 }
 
-/// The `groups` that have offsets in the logs with these `ids`, with only these offsets.
+/// Keeps only the offsets in the logs with these `ids`, and drops the groups that have none left.
 fn with_offsets_in(mut groups: Vec<v1::GroupOffsets>, ids: &BTreeSet<u64>) -> Vec<v1::GroupOffsets> {
     for group in &mut groups {
         group.offsets.retain(|offset| ids.contains(&offset.log_id));

@@ -26,14 +26,16 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Most milliseconds that parts add to that pause.
 const MAX_ADDED_PAUSE_MS: usize = 600_000;
 
+/// The state of one run.
 pub(super) struct Run<'a> {
     backups: &'a Backups,
     client: &'a Client,
     copier: &'a Copier<'a>,
     id: &'a str,
-    /// The name of its complete manifest. It is its own id, unless a run that began later has made an earlier cut.
+    /// Id of the resulting backup. It equals `id`, unless a run that began later has finished with an earlier cut. This
+    /// backup then gets a higher id, so that it sorts last.
     backup_id: String,
-    /// The fields that all its manifests have.
+    /// The fields that the marker, the progress and the final manifest share: cluster, pattern and key.
     header: Manifest,
 }
 
@@ -55,13 +57,16 @@ impl<'a> Run<'a> {
         Self { backups, client, copier, id, backup_id: id.to_owned(), header }
     }
 
-    /// Writes the marker. Fails if the manifest `keeper`, which has kept the parts of the base until then, is gone.
-    pub(super) async fn begin(&self, keeper: Option<&str>) -> Result<(), BackupError> {
+    /// Writes the marker, which from now on protects the parts of the base from a prune.
+    ///
+    /// `protected_by` names the manifest or marker that has protected them so far. If that is gone, a prune may already
+    /// have deleted them, and the run fails.
+    pub(super) async fn begin(&self, protected_by: Option<&str>) -> Result<(), BackupError> {
         self.write(&marker_of(self.id), &self.progress()).await?;
-        if let Some(keeper) = keeper
-            && !self.backups.has_manifest(keeper).await?
+        if let Some(protected_by) = protected_by
+            && !self.backups.has_manifest(protected_by).await?
         {
-            return Err(self.overtaken(&format!("the base {} was pruned", run_of(keeper))).await);
+            return Err(self.give_up_as_overtaken(&format!("the base {} was pruned", run_of(protected_by))).await);
         }
         Ok(())
     }
@@ -92,16 +97,16 @@ impl<'a> Run<'a> {
         Ok(copied)
     }
 
-    /// Writes the manifest, unless another command has interfered, and returns the id of the backup. The store had the
-    /// manifests `at_start` when the run began.
+    /// Writes the manifest, and returns the id of the backup. Fails if another command has interfered. `at_start` has
+    /// the names of the manifests that were in the store when the run began.
     pub(super) async fn finish(
         &mut self,
         manifest: &Manifest,
         at_start: &BTreeSet<String>,
     ) -> Result<String, BackupError> {
         let damage = self.backups.known_damage().await?;
-        if let Some(error) = manifest.parts().find_map(|part| damage.of(part)) {
-            return Err(self.overtaken(&format!("the store has changed meanwhile: {error}")).await);
+        if let Some(error) = manifest.parts().find_map(|part| damage.problem_of(part)) {
+            return Err(self.give_up_as_overtaken(&format!("the store has changed meanwhile: {error}")).await);
         }
         let rivals = self.rivals(at_start).await?;
         if let Some(number) = number_to_pass(self.id, manifest.created_at, &rivals) {
@@ -148,28 +153,31 @@ impl<'a> Run<'a> {
         Ok(rivals)
     }
 
-    /// Gives up if, among this backup and its rivals, the one with the last id would lack the newest records.
+    /// Gives up if the order of the ids contradicts the order of the cuts. A restore chooses the last id by default, so
+    /// that backup must have the newest records.
     async fn check_order(&self, created_at: i64, at_start: &BTreeSet<String>) -> Result<(), BackupError> {
         let rivals = self.rivals(at_start).await?;
         if let Some(last) = rivals.last()
             && is_misplaced(&self.backup_id, created_at, &rivals)
         {
-            return Err(self.overtaken(&format!("the backup {} has ended meanwhile", last.id)).await);
+            return Err(self.give_up_as_overtaken(&format!("the backup {} has ended meanwhile", last.id)).await);
         }
         Ok(())
     }
 
+    /// Gives up if a prune has deleted the marker of this run, or if the key of the store has changed.
     async fn check_is_undisturbed(&self) -> Result<(), BackupError> {
         if !self.backups.has_manifest(&marker_of(self.id)).await? {
-            return Err(self.overtaken("a prune has taken the backup for abandoned").await);
+            return Err(self.give_up_as_overtaken("a prune has taken the backup for abandoned").await);
         }
         if !self.backups.has_same_key().await? {
-            return Err(self.overtaken("the key of the store has changed meanwhile").await);
+            return Err(self.give_up_as_overtaken("the key of the store has changed meanwhile").await);
         }
         Ok(())
     }
 
-    async fn overtaken(&self, reason: &str) -> BackupError {
+    /// Gives up with [`BackupError::Overtaken`].
+    async fn give_up_as_overtaken(&self, reason: &str) -> BackupError {
         self.give_up(BackupError::Overtaken(reason.to_owned())).await
     }
 
@@ -183,6 +191,7 @@ impl<'a> Run<'a> {
         reason
     }
 
+    /// Returns a manifest with the parts that the run has so far.
     fn progress(&self) -> Manifest {
         let updated_at = self.backups.environment.clock.wall().get();
         Manifest { logs: self.copier.logs(), updated_at, ..self.header.clone() }

@@ -14,7 +14,7 @@ use super::inventory::LogContents;
 use super::point::{LogAtPoint, Point, PointError, Unrestorable};
 use super::renaming::{add_prefix, keep_matching};
 use crate::error::BackupError;
-use crate::manifest::{Backup, Manifest, SavedLog, is_passing_report};
+use crate::manifest::{Backup, Manifest, SavedLog, is_transient_report};
 
 /// The part of a backup to restore.
 #[derive(Clone, Debug, Default)]
@@ -23,12 +23,13 @@ pub struct RestoreOptions {
     pub id: Option<String>,
     /// Logs and topics, by their names in the backup. Default: all.
     pub pattern: Option<LogPattern>,
-    /// Text before the name of each log, topic and consumer group. Users are restored only without it and without a pattern.
+    /// Prefix for the name of each log, topic and consumer group. Users are restored only if it is empty and there is
+    /// no pattern.
     pub prefix: String,
-    /// End of each log.
+    /// The point at which each restored log ends.
     pub until: Point,
-    /// Leaves out the logs, topics, records, checkpoints, cursors and groups that the backup does not have as of that point. Otherwise the
-    /// restore fails with [`BackupError::NotOfThatPoint`].
+    /// Leaves out the logs, topics, records, checkpoints, cursors and groups whose state at that point the backup does
+    /// not have. If false, they make the restore fail with [`BackupError::NotOfThatPoint`].
     pub omits_unknown: bool,
     /// Number of replicas of each log. Default: as in the backup.
     pub replicas: Option<u32>,
@@ -39,7 +40,7 @@ pub struct RestoreOptions {
 pub struct Plan {
     /// The part of the backup that is restored.
     pub backup: Backup,
-    /// Its logs, by their new names.
+    /// The restored logs, sorted by their new names.
     pub logs: Vec<LogContents>,
     /// Results that the caller may not expect, as sentences.
     pub notes: BTreeSet<String>,
@@ -48,7 +49,7 @@ pub struct Plan {
 /// The part of a backup that is restored.
 pub(super) struct Selection {
     pub(super) id: String,
-    /// Its logs have their new names and ends, and their tails among their parts.
+    /// The manifest as it is restored. Each log has its new name and end, and its tail is appended to its parts.
     pub(super) manifest: Manifest,
     /// The omissions of each log, under the id of the original log.
     pub(super) omissions: BTreeMap<u64, Omissions>,
@@ -63,9 +64,10 @@ pub(super) struct Selection {
 pub(super) struct Omissions {
     /// The batches that markers replace, like [`LogAtPoint::hidden`].
     pub(super) hidden: BTreeMap<u64, u64>,
-    /// Number of offsets after its new end.
+    /// Number of offsets that the backup has after the log's new end.
     after_end: u64,
-    /// Time after which it loses transactions, if it ends at an offset.
+    /// Time of the point, if the log ends at an offset and may lose transactions by that. These transactions may have
+    /// committed the offsets of groups, so group offsets from after this time cannot be restored.
     transactions_until: Option<i64>,
     /// Names of the cursors that are left out.
     pub(super) cursors: Vec<String>,
@@ -182,7 +184,7 @@ impl Selection {
         groups
     }
 
-    /// Notes what the backup itself lacks.
+    /// Adds a note for the records and the group offsets that were already missing when the backup was made.
     fn note_gaps(&mut self) {
         for log in &self.manifest.logs {
             for loss in log.losses() {
@@ -194,7 +196,8 @@ impl Selection {
         }
     }
 
-    /// Notes each log that ends before an end which an earlier backup has, as after a rollback of all nodes.
+    /// Reports as unknown the records that an earlier backup has beyond the end of a log. A rollback of all nodes
+    /// causes that.
     fn note_lost_ranges(&mut self, earlier_ends: &BTreeMap<String, EarlierEnd>) {
         for log in &self.manifest.logs {
             let name = &log.name;
@@ -240,9 +243,10 @@ impl Selection {
         let mut omitted = Vec::new();
         for cursor in &log.state.cursors {
             let name = &cursor.name;
-            // At an offset, a reader of this log has read a part of the restored records, or all of them.
+            // `of` is 0 if the cursor tracks the log that stores it. In a restore to an offset, such a cursor is valid
+            // whenever it was committed: its reader has read some of the restored records, or all of them.
             let fits_any_time = cursor.of == 0 && !matches!(point, Point::Time(_));
-            if is_passing_report(name) {
+            if is_transient_report(name) {
                 omitted.push(name.clone());
             } else if at_point.is_before(cursor.committed_at) && !fits_any_time {
                 self.unknown.push(format!("cursor {name} of {}: it has changed after that point", log.name));
@@ -267,7 +271,8 @@ impl Selection {
         let ids: BTreeSet<u64> = self.manifest.logs.iter().map(|log| log.id).collect();
         let time = match point {
             Point::Time(time) => Some(time.get()),
-            // At most one log loses transactions. These may have committed offsets.
+            // `check_splits_no_transaction` has ensured that at most one log loses transactions. The lost transactions
+            // may have committed offsets of groups.
             Point::End | Point::Offset(_) => self.omissions.values().find_map(|omissions| omissions.transactions_until),
         };
         let is_later = |offset: &v1::GroupOffset| time.is_some_and(|time| offset.committed_at > time);
@@ -285,7 +290,8 @@ impl Selection {
     }
 }
 
-/// Fails if several logs have transactions, and one of them loses some. An offset is no common moment of these logs.
+/// Fails if several logs have transactions, and one of them has some after `end`. The logs reached that offset at
+/// different times, so a transaction that spans them could be restored only in part.
 fn check_splits_no_transaction(logs: &[SavedLog], end: u64) -> Result<(), BackupError> {
     let with_transactions: Vec<&SavedLog> = logs.iter().filter(|log| log.has_transactions_after(0)).collect();
     if let [one, other, ..] = with_transactions[..]

@@ -13,7 +13,8 @@ use quipu_protocol::v1::TransactionCut;
 pub(super) struct Transaction {
     /// The offsets of its batches that key compaction has not reached.
     pub(super) batches: Vec<Range<u64>>,
-    /// True if its producer has compacted batches. Their markers are gone, so that some of them may be its own.
+    /// True if the producer has batches in the compacted range of the log. Compaction has removed their commit markers,
+    /// so some of them may belong to this transaction.
     pub(super) may_be_compacted: bool,
     /// Time of its commit, by the clock of its coordinator.
     pub(super) decided_at: i64,
@@ -27,7 +28,8 @@ pub(super) struct OpenTransactions {
 }
 
 impl Transaction {
-    /// Returns the offsets from its first record to its last one.
+    /// Returns the offsets from the transaction's first record to its last one, or `0..0` if all its batches are
+    /// compacted.
     pub(super) fn offsets(&self) -> Range<u64> {
         match (self.batches.first(), self.batches.last()) {
             (Some(first), Some(last)) => first.start..last.end,
@@ -41,7 +43,8 @@ impl OpenTransactions {
         Self { gaps_end, by_producer: BTreeMap::new() }
     }
 
-    /// Takes the next batch of the log. Returns the transaction that it commits, if it is such a marker.
+    /// Processes the next batch of the log. If it is the commit marker of an open transaction, returns that
+    /// transaction.
     pub(super) fn on_batch(&mut self, header: &BatchHeader, batch: &[u8]) -> Option<Transaction> {
         let producer = producer_id_of(batch);
         match header.kind {
@@ -63,7 +66,7 @@ impl OpenTransactions {
         }
     }
 
-    /// Returns true if one of them may have a batch before `offset`.
+    /// Returns true if an open transaction may have a batch before `offset`.
     pub(super) fn may_begin_before(&self, offset: u64) -> bool {
         self.by_producer
             .values()
@@ -72,8 +75,11 @@ impl OpenTransactions {
 
     /// Returns the transactions that are left at the end of the log.
     ///
-    /// Their markers were compacted, or were still on their way during this backup or one from which the log was restored.
-    /// The `cut` has the times of those that this backup has missed. The others count as committed before any point.
+    /// These transactions are committed, but the backup lacks their markers. A marker may have been compacted. Or it
+    /// was not yet written when this backup was made, or an earlier backup from which the log was restored.
+    ///
+    /// `cut` has the commit times of the transactions whose markers this backup has missed. All others get `i64::MIN`,
+    /// so that they count as committed before any point.
     pub(super) fn finish(self, cut: &TransactionCut) -> Vec<Transaction> {
         let committing = cut.coordinators.iter().flat_map(|coordinator| &coordinator.committing);
         let times: BTreeMap<i64, i64> = committing.map(|known| (known.producer_id, known.decided_at)).collect();

@@ -15,18 +15,19 @@ use crate::manifest::{Part, SavedCheckpoint};
 type Chunks = BTreeMap<Bytes, Part>;
 
 impl Copier<'_> {
-    /// Replaces the checkpoints of the copy with those of the exported state. Downloads only those that the copy lacks.
+    /// Replaces the checkpoints in the copy of `log` with the checkpoints of the exported state. Downloads only the
+    /// checkpoints that the copy does not have yet.
     pub(super) async fn copy_checkpoints(&self, log: &LogSummary) -> Result<Attempt, BackupError> {
-        let wanted = self.with_copy(log, |saved| saved.state.checkpoints.clone());
-        let known = self.with_copy(log, |saved| saved.checkpoints.clone());
-        let known_parts = known.iter().flat_map(|checkpoint| &checkpoint.parts);
-        let mut chunks: Chunks = known_parts.map(|part| (part.hash.clone(), part.clone())).collect();
+        let exported_checkpoints = self.with_copy(log, |saved| saved.state.checkpoints.clone());
+        let copied_checkpoints = self.with_copy(log, |saved| saved.checkpoints.clone());
+        let copied_parts = copied_checkpoints.iter().flat_map(|checkpoint| &checkpoint.parts);
+        let mut chunks: Chunks = copied_parts.map(|part| (part.hash.clone(), part.clone())).collect();
 
         let mut copies = Vec::new();
-        for checkpoint in wanted {
+        for checkpoint in exported_checkpoints {
             let v1::Checkpoint { offset, root, created_at, .. } = checkpoint.clone();
-            let parts = match known.iter().find(|known| known.root == root) {
-                Some(known) => Some(known.parts.clone()),
+            let parts = match copied_checkpoints.iter().find(|copied| copied.root == root) {
+                Some(copied) => Some(copied.parts.clone()),
                 None => self.download(log, checkpoint, &mut chunks).await?,
             };
             let Some(parts) = parts else { return Ok(Attempt::Outdated) };
@@ -36,7 +37,8 @@ impl Copier<'_> {
         Ok(Attempt::Complete)
     }
 
-    /// Returns a part for each chunk of `checkpoint`; `None` if that has been deleted.
+    /// Downloads `checkpoint`, and returns a part for each of its chunks. Chunks that are not among `chunks` are stored
+    /// and added to it. Returns `None` if the checkpoint or the log has been deleted meanwhile.
     async fn download(
         &self,
         log: &LogSummary,

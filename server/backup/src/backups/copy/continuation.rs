@@ -1,11 +1,13 @@
-//! Decides whether a log still continues the parts that its copy has. Does no I/O.
+//! Decides whether the parts that were copied earlier are still a prefix of their log. Does no I/O.
 //!
-//! If all nodes go back to a snapshot of their machines, a log gets other records at the same offsets. So each copy
-//! keeps a [`History`]: the checksum that the log had at one offset. The batches from there on must lead to the checksum
-//! that the log has now. Otherwise the copy begins again.
+//! If the machines of all nodes are rolled back to a snapshot, a log gets different records at offsets that were
+//! already copied. To detect that, each copy keeps a [`History`]: the checksum that the log had at one offset. Adding
+//! the later batches to that checksum must give the checksum that the log has now. Otherwise the log is copied from its
+//! start.
 //!
-//! The parts also depend on markers after them, which have committed their transactions. So the checksum also has to
-//! pass through the one that the log had at its end. Until it has, that end is *unconfirmed*.
+//! The parts may also contain transactions whose commit markers lie after the last part. A rollback could have replaced
+//! these markers. So a run saves the checksum at the log's end too, and the next run must compute the same checksum at
+//! that offset. Until it has done so, the saved end is *unconfirmed*.
 
 use quipu_protocol::batch::{BatchHeader, LogChecksum};
 
@@ -22,7 +24,7 @@ pub(super) enum Continuity {
     Confirmed,
     /// The log has other records than the parts.
     Diverged,
-    /// Key compaction has removed the batches by which that could be decided.
+    /// Key compaction has removed the batches that are needed to compare the checksums.
     Unknown,
 }
 
@@ -66,7 +68,7 @@ pub(super) fn drop_small_parts(log: &mut SavedLog, part_bytes: usize) {
     }
 }
 
-/// Ties a copy without parts to the history of the exported state.
+/// Resets a copy that has no parts, so that it starts from the checksum and the key compaction of the exported state.
 pub(super) fn begin_again(log: &mut SavedLog) {
     assert!(log.parts.is_empty(), "the copy of {} begins again, but has {} parts", log.name, log.parts.len());
     log.gaps_end = 0;
@@ -75,7 +77,8 @@ pub(super) fn begin_again(log: &mut SavedLog) {
     log.history = Some(present_history(log));
 }
 
-/// Judges a copy whose parts have reached the last stable offset of the exported state. `run` is the id of this run.
+/// Checks whether the parts belong to the log's present history. The parts must have reached the last stable offset of
+/// the exported state. `run` is the id of this run.
 pub(super) fn continuity(log: &SavedLog, run: &str) -> Continuity {
     match log.history {
         Some(history) if history == present_history(log) && log.unconfirmed_ends.is_empty() => Continuity::Confirmed,
@@ -91,8 +94,10 @@ pub(super) fn present_history(log: &SavedLog) -> History {
     History { offset: log.state.stable_end, checksum: log.state.checksum }
 }
 
-/// Continues `history` with a batch, unless it includes that batch already. Returns `None` if key compaction has removed
-/// batches that it needs: those before `gaps_end` may lack records.
+/// Adds `batch` to the checksum in `history`. Returns `history` unchanged if it already covers the batch.
+///
+/// Returns `None` if `history` lies before `gaps_end`. Key compaction may have removed records up to that offset, so
+/// the log's checksum cannot be computed from the remaining ones.
 pub(super) fn advanced(history: History, header: &BatchHeader, batch: &[u8], gaps_end: u64) -> Option<History> {
     if header.end().get() <= history.offset {
         return Some(history);
@@ -105,14 +110,17 @@ pub(super) fn advanced(history: History, header: &BatchHeader, batch: &[u8], gap
     Some(History { offset: header.end().get(), checksum: checksum.0 })
 }
 
-/// Notes that the replica which is read has gaps only up to `gaps_end`. A follower may lack the last key compaction.
-/// The next run then sees a difference, and copies the log again.
+/// Records that the replica being read has compacted its keys only up to `gaps_end`.
+///
+/// A follower may not have applied the last key compaction yet, so its batches may contain erased values. The next run
+/// then finds that the copy's compaction differs from the log's, and copies the log again.
 pub(super) fn note_lagging_replica(log: &mut SavedLog, gaps_end: u64) {
     if log.state.start < log.compaction.gaps_end {
         log.compaction.gaps_end = log.compaction.gaps_end.min(gaps_end);
     }
 }
 
+/// Returns true if an earlier run than `run` wrote the first part of the copy.
 fn has_inherited_parts(log: &SavedLog, run: &str) -> bool {
     log.parts.first().is_some_and(|first| run_of(&first.name) != run)
 }

@@ -2,7 +2,8 @@
 //!
 //! The *copy* of a log is its entry in the future manifest, a [`SavedLog`]. An *export* asks the cluster for the log's
 //! state: its start, its end and its checkpoints. The records of that state are then read and stored as parts. The log
-//! goes on meanwhile, so the state can become outdated before all of it is read. The log is then exported again.
+//! keeps changing meanwhile: a trim, for example, can remove records before they are read. The exported state is then
+//! *outdated*, and the log is exported again.
 //!
 //! Invariant: At any time, the parts of a log are a prefix that a reader could have received.
 
@@ -41,13 +42,15 @@ pub(super) struct Copier<'a> {
     is_fast: bool,
     /// The copies, by the ids of their logs.
     logs: Mutex<BTreeMap<u64, SavedLog>>,
-    /// Names of the logs that did not continue their copies.
+    /// Names of the logs whose records differ from the parts that were copied earlier.
     diverged: Mutex<BTreeSet<String>>,
+    /// Number in the name of the next part that this run stores.
     next_part_number: AtomicU64,
+    /// Total size of the parts that this run has stored or is storing.
     written_bytes: AtomicU64,
 }
 
-/// Outcome of an attempt to copy something of an exported state.
+/// Outcome of an attempt to copy the records or the checkpoints of an exported state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Attempt {
     Complete,
@@ -56,6 +59,7 @@ enum Attempt {
 }
 
 impl<'a> Copier<'a> {
+    /// Starts with `base`, the copies that the run reuses from an earlier run.
     pub(super) fn new(
         backups: &'a Backups,
         client: &'a Client,
@@ -110,6 +114,7 @@ impl<'a> Copier<'a> {
         }
     }
 
+    /// Returns true if the catalog no longer has `log`. A new log with the same name does not count.
     async fn is_deleted(&self, log: &LogSummary) -> Result<bool, BackupError> {
         let present = self.client.logs(Some(log.name.as_str().parse()?)).next().await?;
         Ok(present.is_none_or(|present| present.id != log.id))

@@ -14,11 +14,14 @@ use crate::records::Records;
 
 /// The batches of the next part.
 pub(super) struct OpenPart {
+    /// First offset that the part covers.
     start: u64,
     /// Offset after its last batch.
     pub(super) end: u64,
+    /// The encoded batches, one after the other.
     batches: Vec<u8>,
     has_transactions: bool,
+    /// The ranges of offsets that markers declare as lost.
     losses: Vec<Loss>,
 }
 
@@ -39,12 +42,13 @@ impl OpenPart {
 }
 
 impl Copier<'_> {
-    /// Returns true if `part` has to be stored before it gets `batch`.
+    /// Returns true if adding `batch` would make `part` larger than the configured size of a part.
     pub(super) fn is_full(&self, part: &OpenPart, batch: &[u8]) -> bool {
         part.batches.len() + batch.len() > self.backups.part_bytes
     }
 
-    /// Stores the batches of `open`, if it has any, and leaves it empty at their end.
+    /// Stores the batches of `open` as a part, and resets `open` to an empty part that starts after them. Returns
+    /// `None` if `open` has no batches.
     pub(super) async fn store_part(&self, log: &LogSummary, open: &mut OpenPart) -> Result<Option<Part>, BackupError> {
         let next = OpenPart::new(open.end);
         let OpenPart { start, end, batches, has_transactions, losses } = std::mem::replace(open, next);

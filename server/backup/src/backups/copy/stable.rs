@@ -68,14 +68,20 @@ impl Copier<'_> {
     async fn copy_records(&self, log: &LogSummary) -> Result<Attempt, BackupError> {
         let start = self.with_copy(log, |saved| saved.parts_end());
         let end = self.with_copy(log, |saved| saved.state.stable_end);
-        let bytes = self.with_copy(log, |saved| lacking_record_bytes(saved));
-        let has_earlier = self.with_copy(log, |saved| !saved.parts.is_empty());
+        let lacking_bytes = self.with_copy(log, |saved| lacking_record_bytes(saved));
+        let has_earlier_parts = self.with_copy(log, |saved| !saved.parts.is_empty());
         let has_ends_to_confirm = self.with_copy(log, |saved| !saved.unconfirmed_ends.is_empty());
         let mut history = self.with_copy(log, |saved| saved.history);
 
         let offsets = OffsetRange::new(Offset::new(start), Offset::new(end));
-        let mut reader =
-            BackupCalls::new(self.client).batches(reference(log), offsets, bytes, has_earlier, !self.is_fast);
+        let yields_on_busy_node = !self.is_fast;
+        let mut reader = BackupCalls::new(self.client).batches(
+            reference(log),
+            offsets,
+            lacking_bytes,
+            has_earlier_parts,
+            yields_on_busy_node,
+        );
         let mut open = OpenPart::new(start);
         while open.end < end {
             let (header, batch) = match reader.next().await {
@@ -85,7 +91,7 @@ impl Copier<'_> {
             };
             let gaps_end = reader.gaps_end().get();
             let base = header.base_offset.get();
-            let is_first_batch = !has_earlier && open.end == start;
+            let is_first_batch = !has_earlier_parts && open.end == start;
             if is_first_batch {
                 self.with_copy(log, |saved| continuation::note_lagging_replica(saved, gaps_end));
             } else if base < open.end {
@@ -111,7 +117,8 @@ impl Copier<'_> {
         Ok(if is_complete { Attempt::Complete } else { Attempt::Outdated })
     }
 
-    /// Reads on from the last stable offset, and confirms each end through which the log's checksum passes.
+    /// Reads the batches after the last stable offset, without storing them. Confirms each end that an earlier run has
+    /// saved, if the checksum of these batches is the same at that offset.
     async fn confirm_unstable_ends(&self, log: &LogSummary) -> Result<Attempt, BackupError> {
         let mut history = self.with_copy(log, |saved| present_history(saved));
         let end = self.with_copy(log, |saved| {
@@ -129,8 +136,10 @@ impl Copier<'_> {
             let gaps_end = page.compaction.unwrap_or_default().gaps_end;
             for batch in batch::split(page.batches) {
                 let (header, batch) = batch.map_err(invalid_batch)?;
-                let Some(later) = advanced(history, &header, &batch, gaps_end) else { return Ok(Attempt::Outdated) };
-                history = later;
+                let Some(next_history) = advanced(history, &header, &batch, gaps_end) else {
+                    return Ok(Attempt::Outdated);
+                };
+                history = next_history;
                 self.confirm_end(log, history);
             }
             if history.offset == from {
@@ -140,12 +149,13 @@ impl Copier<'_> {
         Ok(Attempt::Complete)
     }
 
-    /// Notes that the log's checksum has passed through `reached`.
+    /// Confirms the saved end that has the same offset and checksum as `reached`, if there is one.
     fn confirm_end(&self, log: &LogSummary, reached: History) {
         self.with_copy(log, |saved| saved.unconfirmed_ends.retain(|end| *end != reached));
     }
 
-    /// Stores `open` as the next part. `history` and `gaps_end` are those after its last batch.
+    /// Stores `open` as the next part of the copy, unless it is empty. `history` and `gaps_end` are the values that
+    /// hold after its last batch.
     async fn add_part(
         &self,
         log: &LogSummary,
@@ -162,7 +172,9 @@ impl Copier<'_> {
         Ok(())
     }
 
-    /// Drops the parts of a copy that has reached the exported state, unless they are of that state's history.
+    /// Checks that the parts belong to the history of the exported state, once they have reached its last stable
+    /// offset. If they do not, or if that is unknown, drops them all, so that the next attempt copies the log from its
+    /// start.
     fn confirm_history(&self, log: &mut SavedLog) -> Attempt {
         match continuation::continuity(log, self.run) {
             Continuity::Confirmed => {
@@ -178,7 +190,8 @@ impl Copier<'_> {
         Attempt::Outdated
     }
 
-    /// Drops the parts that the copy must not keep after an export, and those that it had better replace.
+    /// Drops the parts that are trimmed or no longer fit the newly exported state, and small parts that should be
+    /// merged.
     fn drop_useless_parts(&self, log: &mut SavedLog) {
         continuation::drop_trimmed_parts(log);
         if continuation::has_gone_back(log) {
@@ -195,6 +208,7 @@ impl Copier<'_> {
     }
 }
 
+/// Estimates the size of the stable records that are not copied yet.
 fn lacking_record_bytes(log: &SavedLog) -> u64 {
     if log.parts_end() == log.state.stable_end {
         return 0;
@@ -202,6 +216,7 @@ fn lacking_record_bytes(log: &SavedLog) -> u64 {
     log.state.bytes.saturating_sub(size(&log.parts))
 }
 
+/// Returns the size of the exported checkpoints that are not copied yet.
 fn lacking_checkpoint_bytes(log: &SavedLog) -> u64 {
     let is_copied = |checkpoint: &v1::Checkpoint| log.checkpoints.iter().any(|copied| copied.root == checkpoint.root);
     let lacking = log.state.checkpoints.iter().filter(|checkpoint| !is_copied(checkpoint));

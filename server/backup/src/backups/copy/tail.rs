@@ -1,6 +1,8 @@
 //! Copies the records of a log from the end of its stable parts to an end after a cut.
 //!
-//! Any end after the cut will do. So if key compaction or a new checkpoint overtakes the copy, it takes a later one.
+//! These records are the *tail* of the copy. The [cut](Cut) decides which of their transactions the backup has, so the
+//! tail may end at any offset that the log reaches after the cut. If key compaction or a new checkpoint makes the
+//! exported state outdated, the log is exported again and the tail grows to the new end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -20,16 +22,17 @@ use crate::records::invalid_batch;
 /// The transactions that were committed at one moment, and the offsets that groups had then.
 pub(in crate::backups) struct Cut {
     pub(in crate::backups) transactions: TransactionCut,
-    /// The offsets that consumer groups have in each log.
+    /// The offsets that consumer groups have committed, by the id of the log.
     group_offsets: BTreeMap<u64, BTreeSet<u64>>,
 }
 
 /// The state of a log after the cut.
 pub(in crate::backups) struct Tail {
     state: v1::ExportLogResponse,
-    /// The opaque state from before the cut; `None` if the log was not listed then.
+    /// The log's opaque state from the export before the cut, or `None` if the log was not listed then. Later exports
+    /// take their cursors from it, so that no cursor is ahead of the cut.
     earlier_state: Option<Bytes>,
-    /// True once the copy lacks a transaction that readers may get.
+    /// True once the cluster has replaced a transaction in the tail by markers, because it is not in the cut.
     hides_transactions: bool,
 }
 
@@ -92,6 +95,7 @@ impl Copier<'_> {
         Err(outrun(log))
     }
 
+    /// Exports `log` again. Returns `None` if it is a plain log and was deleted.
     async fn state_after_cut(
         &self,
         log: &LogSummary,
@@ -106,8 +110,11 @@ impl Copier<'_> {
         Ok(state)
     }
 
-    /// Makes `state` that of the copy. The copy keeps its start from before the cut, if it has the records from there on:
-    /// the groups of the cut may not have read what was trimmed since.
+    /// Stores `state`, which was exported after the cut, in the copy of `log`.
+    ///
+    /// The log may have been trimmed since the cut, and the groups of the cut may not have read the trimmed records. So
+    /// the copy keeps its earlier start if it has all of these records. Otherwise it drops its parts and starts where
+    /// the log does. That fails the round if a cursor or a group may need the trimmed records.
     fn adopt_state(&self, log: &LogSummary, state: &v1::ExportLogResponse, cut: &Cut) -> Result<(), BackupError> {
         let copied = self.with_copy(log, |saved| saved.state.start..saved.tail_end());
         let is_trimmed_past_copy = state.start > copied.end;
@@ -139,8 +146,8 @@ impl Copier<'_> {
         for saved in self.logs.lock().values() {
             for cursor in &saved.state.cursors {
                 // The id 0 stands for the log that stores the cursor.
-                let position_in = if cursor.of == 0 { saved.id } else { cursor.of };
-                if position_in == log.id.get() {
+                let tracked_log_id = if cursor.of == 0 { saved.id } else { cursor.of };
+                if tracked_log_id == log.id.get() {
                     return true;
                 }
             }
