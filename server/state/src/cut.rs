@@ -6,8 +6,8 @@
 //!                                 cut       └ a backup reads the logs later, and has A and B
 //! ```
 //!
-//! The moment is the same at all coordinators. So a transaction in the cut has read only from others in the cut, and
-//! every log has all their records from then on.
+//! The moment is the same at all coordinators. So a transaction in the cut can only have read the results of other
+//! transactions in the cut. All records of these transactions are in their logs by that moment.
 
 use quipu_protocol::TransactionalId;
 use quipu_protocol::v1::{TransactionCut, TransactionKey};
@@ -17,11 +17,11 @@ use crate::shard::number_of;
 /// State of a transaction at a cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AtCut {
-    /// It was committed at that time. Participants may still lack its marker.
+    /// The transaction was committed at the time `decided_at`. Participants may still lack its marker.
     Committing { decided_at: i64 },
-    /// All participants had its marker, which says whether it was committed.
+    /// All participants had the transaction's marker. Only that marker says whether it was committed.
     Ended,
-    /// It had not begun, was open, or was being aborted.
+    /// The transaction had not begun, was open, or was being aborted.
     Uncommitted,
 }
 

@@ -4,8 +4,8 @@
 //!
 //! Invariants:
 //! - A marker ends only the transaction with its number, so that a late one has no effect.
-//! - A write after its marker is refused. If that marker is forgotten, the write opens a transaction that the
-//!   coordinator does not have open. The participant's leader then ends it.
+//! - A write that arrives after its transaction's marker is refused. If the participant has forgotten that marker, the
+//!   write opens the transaction again. The participant's leader later asks the coordinator about it, and ends it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -47,7 +47,7 @@ impl Participant {
         &self.open
     }
 
-    /// Returns true if it has ever taken part in a transaction.
+    /// Returns true if this participant has ever taken part in a transaction.
     pub(crate) fn is_used(&self) -> bool {
         !self.open.is_empty() || !self.ended.is_empty()
     }
@@ -64,7 +64,8 @@ impl Participant {
         has_same_sender.then_some(open.number)
     }
 
-    /// Returns false if the transaction has ended here, or another one of its producer has not.
+    /// Returns true if the transaction `key` may write here. It may not if its marker has already arrived, or if
+    /// another transaction of its producer is still open here.
     pub(crate) fn admits(&self, key: &TransactionKey) -> bool {
         if self.open.contains_key(&key.producer_id()) {
             return self.number_of(key) == Some(key.number);
@@ -114,7 +115,8 @@ impl Participant {
         }
     }
 
-    /// Limits the open transactions to the `offsets` that a log keeps. Those that begin after them are removed.
+    /// Adapts the open transactions to a log that keeps only `offsets`. A transaction that began earlier now begins at
+    /// their start. One that would then begin at or after their end is removed.
     pub(crate) fn limit_to(&mut self, offsets: Range<u64>) {
         for open in self.open.values_mut() {
             open.first_offset = open.first_offset.max(offsets.start);

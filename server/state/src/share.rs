@@ -3,7 +3,7 @@
 //! A user may take more only while it has less than is free. So the first user gets half of the limit, the second a
 //! quarter, and no single user takes the rest. The rule needs no setting, and is the same on all replicas.
 
-/// Returns true if a user that has `own` of the `used` part of `limit` may take `more`.
+/// Returns true if a user may take `more` of `limit`. All users together have `used`, of which this user has `own`.
 ///
 /// Without access control there are no users to protect from each other: `own` is 0 then.
 pub(crate) const fn has_room(limit: usize, used: usize, own: usize, more: usize) -> bool {

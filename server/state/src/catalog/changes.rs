@@ -6,7 +6,8 @@
 //!             orders   all     orders   payments
 //! ```
 //!
-//! They are no part of the catalog's state: nothing is remembered after a snapshot is installed.
+//! The remembered changes are not part of the catalog's state. After a snapshot is installed there are none, and the
+//! node checks all logs.
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -73,7 +73,8 @@ pub fn create_coordinators(reachable: impl IntoIterator<Item = NodeId>) -> Comma
     Command::CreateCoordinators(stored::CreateCoordinators { reachable })
 }
 
-/// Puts `node` into a `phase`. Its replicas and its vote go to nodes that are `reachable`, first to its `successor`.
+/// Puts `node` into `phase`. If the node is to be emptied, its replicas and its vote in the catalog go to `reachable`
+/// nodes, preferably to `successor`.
 pub fn change_node(
     node: NodeId,
     phase: NodePhase,
@@ -93,7 +94,8 @@ pub fn finish_drain(node: NodeId) -> Command {
     Command::FinishDrain(stored::FinishDrain { node: node.get() })
 }
 
-/// Takes the replica of `log` from one node, gives it one on another, or both. It has so many `bytes`.
+/// Begins a move of `log`: `from` loses its replica, and `to` gets one. With only one of the two, a replica is dropped
+/// or added. `bytes` is the size of the log.
 pub fn begin_move(log: LogId, from: Option<NodeId>, to: Option<NodeId>, bytes: u64) -> Command {
     let [from, to] = [from, to].map(|node| node.map_or(0, NodeId::get));
     Command::BeginMove(stored::BeginMove { log: log.get(), from, to, bytes, ..Default::default() })
@@ -105,7 +107,7 @@ pub fn add_two_replicas(log: LogId, nodes: [NodeId; 2], bytes: u64) -> Command {
     Command::BeginMove(stored::BeginMove { log: log.get(), to, companion, bytes, ..Default::default() })
 }
 
-/// Like [`begin_move`], for a place that an operator has chosen.
+/// Like [`begin_move`], for a move that an operator has requested. Balancing then prefers to move other logs.
 pub fn move_by_operator(log: LogId, from: NodeId, to: NodeId, bytes: u64) -> Command {
     Command::BeginMove(stored::BeginMove {
         log: log.get(),
@@ -117,12 +119,13 @@ pub fn move_by_operator(log: LogId, from: NodeId, to: NodeId, bytes: u64) -> Com
     })
 }
 
-/// Reverses the move of `log`, if it has this `revision`.
+/// Reverses the move of `log`. Has no effect unless the move still has this [revision](super::Move::revision).
 pub fn cancel_move(log: LogId, revision: u64) -> Command {
     Command::CancelMove(stored::MoveRevision { log: log.get(), revision })
 }
 
-/// Reports that `log` has the voters that this `revision` of its move asks for.
+/// Reports that the Raft group of `log` now has the voters that its move aims at. Has no effect unless the move still
+/// has this `revision`.
 pub fn finish_move(log: LogId, revision: u64) -> Command {
     Command::FinishMove(stored::MoveRevision { log: log.get(), revision })
 }

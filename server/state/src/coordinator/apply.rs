@@ -15,7 +15,8 @@ use quipu_storage::journal::EntryId;
 use super::readers::parse_name;
 use super::{COMPACTION_POINT, CoordinatorAnswer, GroupCoordinator, Owner, Refused};
 
-/// Largest number after which a restored cluster continues. The limit keeps the counters from overflowing.
+/// Upper bound of `numbered_after`, above which a restored cluster issues its ids and generations. It keeps the
+/// counters from overflowing.
 const MAX_NUMBERED_AFTER: u64 = 1 << 53;
 
 impl Machine for GroupCoordinator {

@@ -22,9 +22,9 @@ pub struct NewMember {
     pub client: String,
     /// Session timeout in ms.
     pub session_ms: u64,
-    /// Id that no other request has.
+    /// Unique id of the request, by which a retry is recognized.
     pub request_id: Bytes,
-    /// True if it joins even if no log matches.
+    /// True if the client joins even if no log matches the pattern yet.
     pub may_wait: bool,
     /// The user that joins.
     pub owner: Owner,
@@ -80,7 +80,7 @@ pub(super) fn delete_group(group: &ReaderGroupName, pattern: &LogPattern) -> Com
     Command::DeleteGroups(stored::DeleteGroups { groups, pattern, if_empty: false })
 }
 
-/// Deletes those of the reader groups `groups` that have no members.
+/// Deletes each reader group in `groups` that has no members.
 pub(super) fn delete_empty_groups(groups: Vec<String>) -> Command {
     Command::DeleteGroups(stored::DeleteGroups { groups, pattern: None, if_empty: true })
 }
@@ -130,7 +130,8 @@ pub fn encode(stamp: Stamp, command: Command) -> Bytes {
     encode_after(0, stamp, command)
 }
 
-/// Like [`encode`], in a cluster whose numbers continue after those of a restored one.
+/// Like [`encode`], but also tells the coordinator to issue only ids and generations above `numbered_after`. A restored
+/// cluster needs that to avoid the numbers of its original.
 pub(super) fn encode_after(numbered_after: u64, stamp: Stamp, command: Command) -> Bytes {
     let Stamp { at, steady_ms } = stamp;
     let command =

@@ -17,6 +17,7 @@ pub struct Owner(stored::Owner);
 impl Owner {
     /// `user` with its present quotas.
     pub fn new(user: &UserName, rules: &AccessRules) -> Self {
+        // In the stored form, 0 stands for no limit.
         let limit = |quota| rules.limit(user, quota).amount().unwrap_or(0);
         Self(stored::Owner {
             user: user.to_string(),
@@ -37,7 +38,7 @@ impl Owner {
         Self(stored.unwrap_or_default())
     }
 
-    /// The form that commands carry.
+    /// Returns the form that commands and snapshots carry; `None` for a client without a login.
     pub fn to_stored(&self) -> Option<stored::Owner> {
         (*self != Self::default()).then(|| self.0.clone())
     }
@@ -59,7 +60,8 @@ impl Owner {
         self.limit(quota) < usize::MAX
     }
 
-    /// Checks that the user may have the amount that `count` returns. Counts only if it has a limit.
+    /// Fails if the amount that `count` returns exceeds the user's `quota`. Counting may be expensive, so `count` is
+    /// called only if there is a limit.
     pub(super) fn may_have(&self, quota: Quota, count: impl FnOnce() -> usize) -> Result<(), Refused> {
         let limit = self.limit(quota);
         if limit < usize::MAX && count() > limit {

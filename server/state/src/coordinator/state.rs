@@ -27,7 +27,7 @@ pub struct GroupCoordinator {
     pub(super) transactions: TransactionalIds,
 }
 
-/// A snapshot that no coordinator can have written.
+/// A defect in a snapshot of a coordinator.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum InvalidSnapshot {
     #[error(transparent)]
@@ -49,13 +49,15 @@ impl GroupCoordinator {
         coordinator
     }
 
+    /// Makes all new generations, members, writer sessions and transactions get numbers above `last`.
     pub(super) fn number_after(&mut self, last: u64) {
         self.readers.number_after(last);
         self.sessions.number_after(last);
         self.transactions.last_number = self.transactions.last_number.max(last);
     }
 
-    /// Takes the offsets and transactions of a coordinator from before a recovery. No offset stays above the `end` of its log.
+    /// Takes over the committed offsets and the transactions of the `former` coordinator, in a recovery of the cluster.
+    /// Each offset is lowered to the `end` of its log.
     pub fn inherit(&mut self, former: Self, end: impl Fn(LogId) -> Offset) {
         self.transactions.inherit(former.transactions);
         self.time = former.time;

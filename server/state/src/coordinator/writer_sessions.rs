@@ -30,9 +30,10 @@ pub(super) struct WriterSessions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriterSession {
     timeout_ms: u64,
-    /// Number of reports that one of its writer epochs was fenced.
+    /// Number of reports that a writer epoch of this session was fenced. The client sees it in the answers to its
+    /// heartbeats.
     pub fences: u64,
-    /// The user that has opened it; empty without a login.
+    /// The user that has opened the session; empty without a login.
     pub owner: Arc<str>,
     /// Random number that a report of a fence has to present. It is part of the [`WriterSessionId`](quipu_protocol::WriterSessionId).
     pub(super) fence_key: u64,
@@ -73,6 +74,7 @@ impl WriterSessions {
         self.alive.range(number.saturating_add(1)..).map(|(number, session)| (*number, session.clone()))
     }
 
+    /// Opens a session for `owner`, unless a quota or a limit forbids it. The timeout is clamped to the allowed range.
     pub(super) fn open(&mut self, timeout_ms: u64, owner: &Owner, fence_key: u64) -> CoordinatorAnswer {
         let own = || self.alive.values().filter(|session| *session.owner == *owner.user()).count() + 1;
         if let Err(refused) = owner.may_have(Quota::WriterSessions, own) {
@@ -89,7 +91,10 @@ impl WriterSessions {
         CoordinatorAnswer::Opened(self.last)
     }
 
-    /// Ends sessions by an entry of `term`. An expiry names the term that has found it, and a client's close names 0.
+    /// Ends the sessions that `command` names. `term` is the term of its entry.
+    ///
+    /// An expiry carries the term in which the leader has found it, and takes effect only in that term. A close by the
+    /// client carries the term 0, and always takes effect.
     pub(super) fn end(&mut self, command: &stored::EndWriterSessions, term: Term) -> CoordinatorAnswer {
         // A leader between the two terms may have acknowledged heartbeats.
         if command.term != 0 && command.term != term.get() {

@@ -1,6 +1,7 @@
 //! The aborted transactions of a log, as rows in Kv.
 //!
-//! Each row names the one before it, and the log's state names the last one.
+//! The rows form a chain: each row has the offset of the previous abort marker, and the log's state has the offset of
+//! the last one. So a search notices a row that is missing.
 //!
 //! Invariant: A missing row is an error. It never means that nothing was aborted.
 
@@ -18,19 +19,20 @@ use super::offsets::RowsError;
 /// Number of rows in one scan.
 const PAGE: usize = 64;
 
-/// The part of the rows that is in memory.
+/// The end of the chain of aborted transactions, which is kept in memory.
 #[derive(Debug, Default)]
 pub(super) struct Aborted {
-    /// Offset of the last marker; 0 for none.
+    /// Offset of the last abort marker; 0 if no transaction was aborted.
     pub(super) last: u64,
     /// Rows that are not in Kv yet, each with the index of its entry. Not part of the state.
     unsaved: Vec<(Index, AbortedRow)>,
 }
 
-/// A search for the aborted transactions among some stable offsets. It needs no lock of the state.
+/// A search for the aborted transactions that have records in a range before the last stable offset. It has a copy of
+/// the unsaved rows, so that it can read Kv without locking the log's state.
 pub(super) struct Search {
     offsets: Range<u64>,
-    /// Marker of the last row that is only in Kv.
+    /// Offset of the marker of the newest row that has to be read from Kv.
     last_saved: u64,
     found: Vec<AbortedRow>,
 }
@@ -40,6 +42,7 @@ impl Aborted {
         Self { last, unsaved: Vec::new() }
     }
 
+    /// Adds the row of a transaction that `entry` has aborted, and links it to the previous row.
     pub(super) fn push(&mut self, entry: Index, row: AbortedRow) {
         self.unsaved.push((entry, AbortedRow { previous: self.last, ..row }));
         self.last = row.marker;
@@ -53,6 +56,7 @@ impl Aborted {
         })
     }
 
+    /// Drops the rows of the entries up to `applied` from memory, because they are now in Kv.
     pub(super) fn saved(&mut self, applied: Index) {
         self.unsaved.retain(|(entry, _)| *entry > applied);
     }
@@ -60,14 +64,16 @@ impl Aborted {
     /// Begins a search for the aborted transactions that may have records among `offsets`, with the rows in memory.
     pub(super) fn search(&self, offsets: Range<Offset>) -> Search {
         let offsets = offsets.start.get()..offsets.end.get();
-        let later = &self.unsaved[self.unsaved.partition_point(|(_, row)| row.marker <= offsets.start)..];
-        let found = later.iter().map(|(_, row)| *row).filter(|row| row.first_offset < offsets.end).collect();
+        let ending_after_start = &self.unsaved[self.unsaved.partition_point(|(_, row)| row.marker <= offsets.start)..];
+        let found =
+            ending_after_start.iter().map(|(_, row)| *row).filter(|row| row.first_offset < offsets.end).collect();
         Search { offsets, last_saved: self.unsaved.first().map_or(self.last, |(_, row)| row.previous), found }
     }
 }
 
 impl Search {
-    /// Adds the rows from Kv. Each has to name a predecessor at or before the last one that was read.
+    /// Completes the search with the rows from Kv. Fails if the chain has a gap, which shows as a row whose predecessor
+    /// was not read.
     pub(super) fn finish(mut self, kv: &dyn Kv, key: ReplicaKey) -> Result<Vec<AbortedRow>, RowsError> {
         let missing =
             |after| MachineError::new("the aborted transactions", format!("a row after offset {after} is missing"));
@@ -85,7 +91,7 @@ impl Search {
                 if row.first_offset < self.offsets.end {
                     self.found.push(row);
                 }
-                // Later transactions began after these offsets.
+                // At this marker, the last stable offset had passed the searched range. So no later abort concerns it.
                 if row.stable_end >= self.offsets.end {
                     return Ok(self.found);
                 }
@@ -96,7 +102,8 @@ impl Search {
     }
 }
 
-/// Key of the row of a marker. It follows all offset rows.
+/// Returns the key of the row for the marker at this offset. The highest bit is set, so that these keys sort after the
+/// keys of all offset rows, which share their space in Kv.
 pub(super) fn key_of(marker: u64) -> [u8; 8] {
     (marker | 1 << 63).to_be_bytes()
 }

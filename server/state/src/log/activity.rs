@@ -7,24 +7,31 @@ use parking_lot::Mutex;
 use quipu_protocol::Offset;
 use quipu_protocol::environment::Clock;
 
-/// A replica that is used so long after its start was not woken for a single request.
+/// A replica that is still used this long after its start counts as being in lasting use, rather than as woken for a
+/// single request.
 const LASTING_USE: Duration = Duration::from_secs(5);
 
-/// Last use of one replica.
+/// Tracks the use of one running replica, to decide when it may fall asleep.
 pub struct Activity {
     clock: Arc<dyn Clock>,
+    /// Monotonic time at which the replica has started.
     started: Duration,
     usage: Mutex<Usage>,
-    /// Each [`KeepAwake`] has a clone.
+    /// Each [`KeepAwake`] has a clone, so that the reference count shows if one exists.
     guards: Arc<()>,
 }
 
 #[derive(Default)]
 struct Usage {
+    /// Monotonic time of the last request, or of one that is expected soon.
     last: Option<Duration>,
+    /// Length of the sleep before this start; `None` for the first start on this node.
     last_sleep: Option<Duration>,
+    /// End of the log when the replica has started.
     end_at_start: Offset,
+    /// True once the replica is falling asleep, and refuses requests.
     is_closed: bool,
+    /// True once [`Activity::claim_campaign`] was called.
     has_campaigned: bool,
 }
 
@@ -50,14 +57,16 @@ impl Activity {
         self.started
     }
 
-    /// Returns true if the log, which ends at `end`, has grown since this start, and has either slept for less than
-    /// `limit` before it, or is in lasting use.
+    /// Returns true if the log seems to be written often. `end` is its current end.
+    ///
+    /// That is the case if the log has grown since this start, and either its last sleep was shorter than `limit`, or
+    /// it was still used five seconds after the start.
     pub fn is_written_often(&self, limit: Duration, end: Offset) -> bool {
         self.usage.lock().is_written_often(self.started, limit, end)
     }
 
-    /// Records the sleep before this start, in which the log ended at `end`. The first start on a node
-    /// has none.
+    /// Records the `length` of the sleep before this start, and the log's `end` during that sleep. The length is `None`
+    /// for the first start on a node.
     pub fn set_last_sleep(&self, length: Option<Duration>, end: Offset) {
         let mut usage = self.usage.lock();
         usage.last_sleep = length;
@@ -97,7 +106,8 @@ impl Activity {
         true
     }
 
-    /// Returns true the first time. A second campaign would disturb the first one.
+    /// Returns true if the caller may start an election. Only the first caller may, because a second campaign would
+    /// disturb the first one.
     pub fn claim_campaign(&self) -> bool {
         let had_campaigned = std::mem::replace(&mut self.usage.lock().has_campaigned, true);
         !had_campaigned

@@ -1,4 +1,5 @@
-//! The archive in a log's state: the root of the log's old part, and an outline of it.
+//! The *archive* holds a log's older records outside of the journal, in *extents*: runs of batches that are stored as
+//! local chunks or as objects. The log's state has only the root of these chunks, and an outline.
 //!
 //! ```text
 //!   start                               archive end                end
@@ -7,8 +8,13 @@
 //!                             gaps end
 //! ```
 //!
-//! The *outline* merges the extents into a few spans with their sizes and times. Retention and the plan of rewrites need
-//! nothing else, so that the state stays small. The full index is in the chunks below the root.
+//! Key compaction leaves three offsets in the archive, with `tombstones_from <= compacted_end <= gaps_end`:
+//! - Before `tombstones_from`, expired tombstones may have been removed. A reader from there may miss deletions.
+//! - Before `compacted_end`, superseded records were removed. The next compaction begins there.
+//! - Before `gaps_end`, an offset may have no record.
+//!
+//! The *outline* merges the extents into a few spans with their sizes and times. Retention and the plan of rewrites
+//! need nothing else, so that the state stays small. The full index is in the chunks below the root.
 //!
 //! An archive never changes. The leader writes the next one in a *rewrite*, for key compaction or for tiering. One command
 //! commits it, so that all replicas stay equal.
@@ -29,7 +35,7 @@ use quipu_raft::types::{RewriteId, RewriteRefusal};
 
 use super::offsets::{MAX_APPENDED_BYTES, MAX_OFFSET};
 
-/// An archive whose numbers agree with each other. Cheap to clone.
+/// A validated archive. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, derive_more::Deref)]
 #[deref(forward)]
 pub struct Archive(Arc<stored::Archive>);
@@ -64,12 +70,12 @@ impl Archive {
             && bytes <= MAX_APPENDED_BYTES.into()
     }
 
-    /// Id of the rewrite that has written it; 0 before the first one.
+    /// Id of the rewrite that has written this archive; 0 for the empty archive of a log without rewrites.
     pub fn rewrite(&self) -> RewriteId {
         RewriteId::new(self.rewrite)
     }
 
-    /// The root of its chunks; `None` if it has no records.
+    /// The root of the archive's chunks; `None` if the archive has no records.
     pub fn root(&self) -> Option<ChunkRef> {
         let hash = self.root[..].try_into().ok()?;
         Some(ChunkRef { hash, bytes: self.root_bytes })
@@ -80,7 +86,7 @@ impl Archive {
         Offset::new(self.end)
     }
 
-    /// The part of the log that key compaction has changed. All its offsets are 0 before the first compaction.
+    /// The part of the log that key compaction has changed. All offsets in it are 0 before the first compaction.
     pub fn compaction(&self) -> KeyCompaction {
         self.compaction.unwrap_or_default()
     }
@@ -114,8 +120,10 @@ pub(super) struct ArchiveState {
     current: Archive,
     /// The last rewrite that has begun. Only this one can be committed.
     last_rewrite: RewriteId,
+    /// True while `last_rewrite` is neither committed nor aborted.
     is_rewriting: bool,
-    /// First rewrite that may have left unused objects in the store.
+    /// First rewrite that may have left unused objects in the store; `None` if there are none. A *sweep* deletes these
+    /// objects.
     unswept_since: Option<RewriteId>,
 }
 
@@ -144,8 +152,8 @@ impl ArchiveState {
         }
     }
 
-    /// Replaces the archive, if the rewrite of the `new` one is still running. In that case no other archive was
-    /// committed since the rewrite has read the present one.
+    /// Makes `new` the archive, if the rewrite that has written it is still running. Only one rewrite runs at a time,
+    /// so `new` is then based on the current archive.
     pub(super) fn commit_rewrite(&mut self, new: Archive) -> Result<(), RewriteRefusal> {
         if self.running_rewrite() != Some(new.rewrite()) {
             return Err(RewriteRefusal::Ended);
@@ -169,7 +177,7 @@ impl ArchiveState {
         }
     }
 
-    /// Encodes it for a snapshot; `None` before the first rewrite.
+    /// Encodes the archive and its rewrites for a snapshot; `None` before the first rewrite.
     pub(super) fn snapshot(&self) -> Option<stored::ArchiveState> {
         if self.last_rewrite.get() == 0 {
             return None;
@@ -182,7 +190,7 @@ impl ArchiveState {
         })
     }
 
-    /// Takes it out of a snapshot that contains the log's end and its last pin.
+    /// Takes the archive out of a snapshot, and checks it against the snapshot's `end` and `last_pin`.
     pub(super) fn from_snapshot(state: &mut stored::LogState) -> Result<Self, MachineError> {
         let Some(stored::ArchiveState { archive, last_rewrite, is_rewriting, unswept_since }) = state.archive.take()
         else {

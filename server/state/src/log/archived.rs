@@ -17,8 +17,11 @@ use super::seek::first_in;
 
 /// The part of a node that loads extents.
 pub trait ExtentSource: Send + Sync {
-    /// Batches of the first extent that ends after `from`, and has a record of the time `since` or later.
-    /// The future holds no place in a queue: a caller may pause it for any time.
+    /// Loads the batches of the first extent that ends after `from`. With `since`, extents that have only older records
+    /// are skipped. Returns `None` if there is no such extent.
+    ///
+    /// A caller may stop polling the future for any time, as a fetch session does between two requests. That delays no
+    /// other read.
     fn extent(
         self: Arc<Self>,
         key: ReplicaKey,
@@ -33,11 +36,12 @@ pub trait ExtentSource: Send + Sync {
 pub struct ArchiveAccess {
     /// The part of the node that loads extents. Without it, reads from the archive fail as unavailable.
     pub source: Option<Weak<dyn ExtentSource>>,
-    /// Size of new records that is worth a rewrite.
+    /// Size in bytes that new records have to reach before a rewrite is worth its cost.
     pub step_bytes: u64,
 }
 
-/// One archive of one replica, and the range that the log had with it.
+/// A reader of one version of a replica's archive. `range` is the log's range at the moment at which that version was
+/// current.
 pub(super) struct Archived<'a> {
     pub(super) access: &'a ArchiveAccess,
     pub(super) key: ReplicaKey,
@@ -51,6 +55,7 @@ impl Archived<'_> {
         let mut read =
             ReadResult { batches: Vec::new(), next: from, range: self.range, compaction: self.archive.compaction };
         let mut bytes = 0;
+        // A missing extent yields no batches, which is reported as an error below.
         let extent = self.extent(from, None).await?.unwrap_or_default();
         for batch in batch::split(extent) {
             let (header, batch) = batch.map_err(ReadError::storage)?;
@@ -58,9 +63,10 @@ impl Archived<'_> {
                 continue;
             }
             bytes += batch.len() as u64;
-            // Only key compaction leaves gaps. A read never skips any other one.
-            let follows = header.base_offset.get() <= read.next.get().max(self.archive.compaction().gaps_end);
-            if !follows || (bytes > max_bytes && !read.batches.is_empty()) {
+            // Gaps are legitimate only before `gaps_end`, where key compaction has removed records. The read stops at
+            // any other gap, instead of skipping records.
+            let is_contiguous = header.base_offset.get() <= read.next.get().max(self.archive.compaction().gaps_end);
+            if !is_contiguous || (bytes > max_bytes && !read.batches.is_empty()) {
                 break;
             }
             // The batch is copied, because a slow reader would otherwise keep the whole extent in memory.

@@ -9,7 +9,8 @@ use quipu_raft::types::{CheckpointAnswer, CheckpointRefusal, Outcome};
 use super::{LogReplica, checkpoints};
 
 impl LogReplica {
-    /// Proposes a command to a checkpoint or an upload at once. Each may be repeated.
+    /// Proposes a command to a checkpoint or an upload, without waiting to share an entry. Every such command may be
+    /// repeated.
     pub async fn run_checkpoint<T: Outcome<CheckpointAnswer>>(
         &self,
         action: stored::checkpoint_command::Action,
@@ -26,7 +27,8 @@ impl LogReplica {
         Ok(self.inner.group.view(|log| (log.checkpoints().kept().to_vec(), log.range())))
     }
 
-    /// True if `upload` is running here, and was renewed within the last tenth of its time.
+    /// Returns true if `upload` is running, and has more than nine tenths of its lifetime left. It needs no renewal
+    /// then.
     pub fn is_upload_fresh(&self, upload: CheckpointId) -> bool {
         let stamp = self.inner.commands.clock().stamp();
         let (until, now) = self.inner.group.view(|log| (log.checkpoints().expiry(upload), log.log_time().at(stamp)));

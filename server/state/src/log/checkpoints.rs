@@ -8,7 +8,8 @@
 //! ```
 //!
 //! # Invariant
-//! `start <= offset <= end` for each of them: a state is of no use without the records after it.
+//! `start <= offset <= end` for every checkpoint and upload. A checkpoint is an application's state as of its offset,
+//! and is useless without the records after that offset.
 
 use std::collections::BTreeSet;
 
@@ -22,12 +23,12 @@ use quipu_raft::types::{CheckpointAnswer, CheckpointRefusal, Hold};
 
 use super::pins::PinSequence;
 
-/// Maximum number of running uploads of a log. A further one ends the one that expires first.
+/// Maximum number of running uploads of a log. At the limit, a new upload displaces the one that expires first.
 const MAX_UPLOADS: usize = 8;
 /// Log time after which an upload ends unless it is renewed, in ms.
 pub(crate) const UPLOAD_MS: i64 = 10 * 60 * 1_000;
-/// Log time without a renewal after which an exclusive upload may end another one, in ms. An upload
-/// in use is renewed after a tenth of [`UPLOAD_MS`].
+/// An upload that was not renewed for this much log time, in ms, counts as abandoned, and an exclusive upload may end
+/// it. An upload that is in use is renewed after a tenth of [`UPLOAD_MS`].
 const ABANDONED_MS: i64 = UPLOAD_MS / 5;
 
 /// The checkpoints and uploads of one log.
@@ -39,11 +40,14 @@ pub struct LogCheckpoints {
     uploads: Vec<Upload>,
 }
 
+/// A checkpoint whose chunks are still being written. It becomes the checkpoint with the same id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Upload {
     id: CheckpointId,
     offset: Offset,
+    /// Id by which a retry of the request that began the upload is recognized; 0 for none.
     request_id: u64,
+    /// Log time at which the upload expires unless it is renewed.
     until: Timestamp,
 }
 
@@ -68,6 +72,7 @@ impl LogCheckpoints {
         self.uploads.iter().find(|upload| upload.id == id).map(|upload| upload.until)
     }
 
+    /// Returns a hold for each checkpoint and each upload, since they all keep the records from their offset on.
     pub(super) fn holds(&self) -> impl Iterator<Item = Hold> {
         let uploads = self.uploads.iter().map(|upload| hold_of("upload", upload.id, upload.offset, upload.until));
         self.holds_except(&[]).chain(uploads)
@@ -89,20 +94,21 @@ impl LogCheckpoints {
         self.uploads.clear();
     }
 
-    /// Removes everything before the log's new `start`.
+    /// Removes the checkpoints and uploads whose offsets are before the log's new `start`.
     pub(super) fn trim(&mut self, start: Offset) {
         self.kept.retain(|checkpoint| checkpoint.offset >= start);
         self.uploads.retain(|upload| upload.offset >= start);
     }
 
-    /// If `action` commits a running upload, removes the checkpoint with the same offset and content. Returns true if
-    /// there was one.
+    /// If `action` commits an upload that duplicates an existing checkpoint, removes that checkpoint, so that the
+    /// duplicate replaces it. Two checkpoints are duplicates if they have the same offset and content. Returns true if
+    /// one was removed.
     pub(super) fn remove_first_copy(&mut self, action: &Action) -> bool {
         let Action::Commit(commit) = action else { return false };
         let Some(upload) = self.uploads.iter().find(|upload| upload.id.get() == commit.upload) else { return false };
         let is_equal = |kept: &Checkpoint| kept.offset == upload.offset && kept.root.as_bytes()[..] == commit.root[..];
         let Some(position) = self.kept.iter().position(is_equal) else { return false };
-        // The commit of the upload would be refused.
+        // The commit would be refused as superseded, so the existing checkpoint has to stay.
         if self.kept.len() - position > commit.keep as usize {
             return false;
         }
@@ -113,7 +119,7 @@ impl LogCheckpoints {
     /// Executes a command. A new upload has to begin in `range`, or at its end.
     ///
     /// # Errors
-    /// If no leader of this version proposes such a command.
+    /// If the command is malformed, which no leader of this version proposes. A refusal is the inner error.
     pub(super) fn run(
         &mut self,
         action: &Action,
@@ -135,6 +141,7 @@ impl LogCheckpoints {
         })
     }
 
+    /// Begins an upload that expires at `until`, and returns its id. A retry gets the id of the first attempt.
     fn begin(
         &mut self,
         stored::BeginUpload { offset, request_id, unless_checkpoint_from }: stored::BeginUpload,
@@ -164,8 +171,9 @@ impl LogCheckpoints {
         Ok(id)
     }
 
-    /// Ends all uploads for an exclusive one that lasts `until` then, unless it is not needed or
-    /// one of them is in use.
+    /// Makes way for an exclusive upload that would expire at `until`, by ending all other uploads.
+    ///
+    /// Refuses if there is already a checkpoint at or after `from`, or if another upload was renewed recently.
     fn make_exclusive(&mut self, from: Offset, until: Timestamp) -> Result<(), CheckpointRefusal> {
         if let Some(newest) = self.kept.last().filter(|newest| newest.offset >= from) {
             return Err(CheckpointRefusal::NotNeeded(newest.id));
@@ -228,7 +236,7 @@ impl LogCheckpoints {
         Ok(existed)
     }
 
-    /// Encodes them for a snapshot; `None` if there are none.
+    /// Encodes the checkpoints and uploads for a snapshot; `None` if there are none.
     pub(super) fn snapshot(&self) -> Option<stored::Checkpoints> {
         if self.kept.is_empty() && self.uploads.is_empty() {
             return None;
@@ -245,7 +253,7 @@ impl LogCheckpoints {
         })
     }
 
-    /// Takes them out of a snapshot that contains the log's start, its end and its last pin.
+    /// Takes the checkpoints and uploads out of a snapshot, and checks them against its `start`, `end` and `last_pin`.
     pub(super) fn from_snapshot(state: &mut stored::LogState) -> Result<Self, MachineError> {
         let refuse = |reason: String| MachineError::new("the checkpoints of a log's snapshot", reason);
         let last_id = state.last_pin;
@@ -257,7 +265,10 @@ impl LogCheckpoints {
         let of_checkpoints = kept.iter().map(|checkpoint| (checkpoint.id, checkpoint.offset));
         let of_uploads = uploads.iter().map(|upload| (upload.id, upload.offset));
         for (id, offset) in of_checkpoints.chain(of_uploads) {
-            if !(1..=last_id).contains(&id) || !ids.insert(id) || !(state.start..=state.end).contains(&offset) {
+            let was_issued = (1..=last_id).contains(&id);
+            let is_unique = ids.insert(id);
+            let is_in_log = (state.start..=state.end).contains(&offset);
+            if !(was_issued && is_unique && is_in_log) {
                 return Err(refuse(format!("there cannot be one with the id {id} at offset {offset}")));
             }
         }

@@ -14,7 +14,7 @@ use super::archive::{Archive, ArchiveState};
 use super::checkpoints::LogCheckpoints;
 use super::pins::PinSequence;
 
-/// Everything that needs chunks in a log, as of one entry.
+/// The uploads, checkpoints, archive and rewrite whose chunks a replica has to keep, as of one entry.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ChunkOwners {
     last_pin: PinId,
@@ -40,7 +40,8 @@ impl ChunkOwners {
         Self { last_pin: pins.last(), running, roots, archive }
     }
 
-    /// Reads them from a snapshot that has at least the log's start and end.
+    /// Reads the owners from a snapshot. Besides their own fields, it needs only the log's `start`, `end` and
+    /// `last_pin`.
     pub(super) fn from_snapshot(mut state: stored::LogState) -> Result<Self, MachineError> {
         let pins = PinSequence::from_snapshot(&state)?;
         let checkpoints = LogCheckpoints::from_snapshot(&mut state)?;

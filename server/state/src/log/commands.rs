@@ -11,7 +11,8 @@ use quipu_raft::clocks::{NodeClock, Stamp};
 use quipu_raft::machine::RULES;
 use quipu_raft::types;
 
-/// Producer ids that can have been issued.
+/// A view of the catalog that tells a log's leader which producer ids can have been issued. The leader puts these
+/// bounds into its commands, so that all replicas refuse the same forged ids.
 #[derive(Clone, derive_more::Debug)]
 #[debug("IssuedProducers")]
 pub struct IssuedProducers(Arc<dyn Fn(Timestamp) -> ProducerBounds + Send + Sync>);
@@ -56,6 +57,7 @@ impl Commands {
 
     /// Encodes a command with the time `stamp` and the `trace` that it belongs to.
     pub(super) fn at(&self, stamp: Stamp, command: Command, trace: Bytes) -> types::Command {
+        // Without a catalog, both bounds are 0, which the log reads as "no bound".
         let issued = self.issued.as_ref().map(|issued| issued.0(stamp.at)).unwrap_or_default();
         types::Command::encode(&stored::LogCommand {
             stamp: stamp.at.get(),

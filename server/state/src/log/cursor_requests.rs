@@ -40,8 +40,8 @@ impl LogReplica {
         }
     }
 
-    /// Ends the active hold of `cursor` if it has this number, or if that is 0. Returns true if it did.
-    /// Proposed at once, even if the disk is nearly full.
+    /// Ends the active hold of `cursor` if the hold has this `number`. The number 0 matches any hold. Returns true if a
+    /// hold was ended. The command is proposed at once, even if the disk is nearly full.
     ///
     /// # Errors
     /// Releasing the same number again is harmless, whatever the outcome of the first attempt.
@@ -57,8 +57,11 @@ impl LogReplica {
         Ok(self.inner.group.view(|log| (look(CursorView::of(log)), log.range())))
     }
 
-    /// Longest time for which `action` may wait to share an entry; `None` unless it concerns a hold.
-    /// A renewal may wait for half of the time that the hold has left.
+    /// Returns the longest time for which `action` may wait to share an entry with other commands.
+    ///
+    /// That is zero for a commit that begins a hold or moves one backward. For any other action on a cursor with an
+    /// active hold, it is half of the time until the hold expires. Without a hold there is no deadline, and the result
+    /// is `None`.
     fn longest_wait(&self, cursor: &str, action: &CursorAction) -> Option<Duration> {
         let stamp = self.inner.commands.clock().stamp();
         let (hold, now) = self.inner.group.view(|log| (log.cursors().hold_of(cursor), log.log_time().at(stamp)));

@@ -137,7 +137,8 @@ pub enum AppendError {
     /// The log does not remember the producer.
     #[error("the log does not remember the producer")]
     UnknownProducer,
-    /// The log has forgotten the producer since the batch was proposed. For a retry, the leader searches the records.
+    /// The log has forgotten the producer since the batch was proposed. If the batch is sent again, the leader first
+    /// searches the records for it.
     #[error("the log has just forgotten the producer, and may have this batch already: send it again")]
     NotSearched,
     /// The log remembers too many active producers, in all or of this user. The same batch is accepted once some of them
@@ -151,7 +152,8 @@ pub enum AppendError {
         /// Maximum number of slots. A remembered append takes one, and a producer two more.
         limit: u64,
     },
-    /// The transaction has ended here, or an earlier one of its producer has not. A retry asks the coordinator.
+    /// The transaction has already ended in this log, or an earlier transaction of its producer is still open here. On
+    /// a retry, the leader asks the coordinator.
     #[error("the transaction is not open in this log")]
     TransactionNotOpen,
     /// The batch's header cannot be decoded: it was not validated.

@@ -47,7 +47,8 @@ impl LogView {
         self.state.view(|log| log.transactions().is_used())
     }
 
-    /// Reads the first batches of `offsets`. Markers replace those whose transactions were not committed at `cut`.
+    /// Reads the first batches of `offsets`. Each batch of a transaction that was not committed at `cut` is replaced by
+    /// a placeholder that covers the same offsets.
     ///
     /// # Errors
     /// If this replica has not applied these offsets yet, or cannot read them.
@@ -61,7 +62,8 @@ impl LogView {
         read.batches.retain(|batch| batch.base_offset().is_ok_and(|base| base < offsets.end));
         let mut response = v1::ExportRecordsResponse { compaction: read.compaction, ..Default::default() };
         if read.batches.iter().any(is_transactional) {
-            // Only an entry names the transaction of a batch.
+            // Only the journal's entries say which transaction a batch belongs to. If a rewrite has archived these
+            // batches, their state at the cut cannot be determined any more.
             if offsets.start < self.archive().end() {
                 point!("cut-overtaken-by-a-rewrite");
                 response.is_overtaken = true;
@@ -74,14 +76,16 @@ impl LogView {
         Ok(response)
     }
 
-    /// Replaces the batches of `read` that were not committed at `cut`. Returns true if any of them is not aborted.
+    /// Replaces each batch of `read` that was not committed at `cut` with a placeholder. Returns true if it has hidden
+    /// any batch whose transaction is not known here as aborted.
     async fn hide_uncommitted(
         &self,
         from: Offset,
         read: &mut ReadResult,
         cut: &TransactionCut,
     ) -> Result<bool, ReadError> {
-        // The open transactions are read before the aborted ones. So one that is in neither set is committed.
+        // The open transactions are read before the aborted ones. In this order, a transaction that is in neither set
+        // must be committed, even if it ends between the two reads.
         let open = self.state.view(|log| log.transactions().open().clone());
         read::hide_aborted(&self.state, &*self.kv, from, read)?;
         let transactions = self.transactions_in(from..read.next).await?;
@@ -91,7 +95,8 @@ impl LogView {
             let key = transactions.get(&base_offset).ok_or_else(|| ReadError::unavailable("the log has changed"))?;
             let is_committed = match cut::state_at(cut, key) {
                 AtCut::Committing { .. } => true,
-                // A write that arrived after its marker opens a transaction that has ended elsewhere.
+                // The transaction had ended at the cut, and was not aborted. But if the batch belongs to a transaction
+                // that is still open here, it has arrived after its marker, and is not committed.
                 AtCut::Ended => open.get(&key.producer_id()).is_none_or(|open| open.first_offset > base_offset.get()),
                 AtCut::Uncommitted => false,
             };
@@ -105,7 +110,8 @@ impl LogView {
         Ok(hides_any)
     }
 
-    /// The transactions of the batches in the journal that have some of `offsets`, by their base offsets.
+    /// Returns the transaction of each transactional batch that the journal has for `offsets`, by the batch's base
+    /// offset.
     async fn transactions_in(&self, mut offsets: Range<Offset>) -> Result<BTreeMap<Offset, TransactionKey>, ReadError> {
         let mut transactions = BTreeMap::new();
         while !offsets.is_empty() {
@@ -118,7 +124,8 @@ impl LogView {
         Ok(transactions)
     }
 
-    /// The times at which the first of `offsets` were appended. Returns at least one span, unless there are no offsets.
+    /// Returns the times at which records were appended, as spans that begin at the start of `offsets`. The result is
+    /// one page, so it may end before `offsets` does. It has at least one span unless `offsets` is empty.
     ///
     /// # Errors
     /// If this replica has not applied these offsets yet, or cannot read their rows.
@@ -144,7 +151,7 @@ impl LogView {
                 }
             }
         }
-        // The last span is the one that reaches the end of the offsets, cut to that end.
+        // Spans beyond the requested offsets are dropped, and the last one is cut to their end.
         let before_end = spans.partition_point(|span| span.end < offsets.end.get());
         spans.truncate(before_end + 1);
         if let Some(last) = spans.last_mut() {
@@ -153,7 +160,8 @@ impl LogView {
         Ok(spans)
     }
 
-    /// Bounds of the times of the trimmed and the archived records, from offset 0 on.
+    /// Returns spans for the trimmed and the archived records, from offset 0 on. Their exact times are gone with their
+    /// offset rows, so each span has only a lower and an upper bound.
     fn times_before_journal(&self) -> Vec<AppendTimes> {
         let (start, archive, trimmed_at) =
             self.state.view(|log| (log.range().start().get(), log.archive().clone(), log.trimmed_at()));

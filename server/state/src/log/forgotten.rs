@@ -1,8 +1,9 @@
 //! Searches the records for the batch of a producer that a crowded log may have forgotten.
 //!
-//! Kafka's clients keep their producer ids for ever. A batch of such a producer is a retry, or new after a pause, and the
-//! log's state cannot say which. A refusal does not help: Java would send a retry again under a new epoch. But each
-//! stored batch names its producer, so the leader looks for it before it proposes it:
+//! Kafka's clients keep their producer ids for ever. A batch of a forgotten producer is either a retry, or a new batch
+//! after a pause, and the log's state cannot say which. A refusal does not help: the Java client would send a retry
+//! again under a new epoch, and so store it twice. But each stored batch names its producer, so the leader searches for
+//! the batch before it proposes it:
 //!
 //! ```text
 //!   found                                   ─▶ its first answer again
@@ -11,7 +12,8 @@
 //!                                      └─ else                                                    ─▶ refused for good
 //! ```
 //!
-//! The search reads only entries with a timestamp that is at least that of the batch. For a new batch, these are few.
+//! The search skips all entries whose timestamps are older than the batch's timestamp. For a new batch, few entries
+//! remain.
 
 use quipu_protocol::batch::{BatchHeader, PlacedBatch, Producer};
 use quipu_protocol::{Offset, OffsetRange, ProducerId, Timestamp};
@@ -29,15 +31,15 @@ const MAX_READS: usize = 512;
 pub enum ForgottenBatch {
     /// The batch is a retry, and has these offsets.
     Stored(OffsetRange),
-    /// The batch was not stored until this log time.
+    /// The log did not have the batch at this log time, so it can be proposed.
     AbsentAt(Timestamp),
-    /// The batch may be a retry.
+    /// The search was inconclusive: the batch may be a retry.
     Unknown,
 }
 
 impl LogView {
-    /// Returns true if the log knows nothing of the batches that `producer` has sent before this one, and would accept
-    /// it under `rule` all the same.
+    /// Returns true if `producer` is unknown to the log and does not begin at sequence 0, but `rule` accepts its batch
+    /// anyway.
     pub fn would_resume(&self, producer: Producer, rule: Newcomers) -> bool {
         let is_first = producer.sequence.get() == 0;
         !is_first && self.state.view(|log| log.would_resume(producer.id, rule))
@@ -53,7 +55,8 @@ impl LogView {
     /// # Errors
     /// When the records cannot be read.
     pub async fn find_forgotten(&self, header: &BatchHeader, user: &str) -> Result<ForgottenBatch, ReadError> {
-        let (time, is_unlike) = self.state.view(|log| (log.log_time(), log.is_unlike_forgotten(header, user)));
+        let (time, is_ruled_out_by_time) =
+            self.state.view(|log| (log.log_time(), log.is_unlike_forgotten(header, user)));
         let absent = ForgottenBatch::AbsentAt(time.now());
         let Some(producer) = header.producer.filter(|_| may_repeat_forgotten(header)) else { return Ok(absent) };
         let end = self.range().end();
@@ -74,10 +77,11 @@ impl LogView {
         }
 
         let is_complete = from >= end && self.has_all_batches_of(producer.id)?;
-        Ok(if is_complete || is_unlike { absent } else { ForgottenBatch::Unknown })
+        Ok(if is_complete || is_ruled_out_by_time { absent } else { ForgottenBatch::Unknown })
     }
 
-    /// An offset in the first batch from `from` on that is not older than the one with `header`.
+    /// Returns an offset in the first batch from `from` on whose timestamps are not all older than the newest one in
+    /// `header`.
     async fn next_candidate(&self, from: Offset, header: &BatchHeader) -> Result<Option<Offset>, ReadError> {
         // Any offset of that batch will do, so it is not decompressed.
         let max_decompressed_bytes = 0;

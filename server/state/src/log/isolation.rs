@@ -5,10 +5,11 @@ use quipu_protocol::{Offset, OffsetRange};
 /// The records of transactions that a reader gets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Isolation {
-    /// Committed ones, before the last stable offset.
+    /// Only records of committed transactions, up to the last stable offset.
     #[default]
     Committed,
-    /// All that are not archived. Only Kafka's clients can ask for that.
+    /// Also records of open and aborted transactions. In the archive, the aborted records are already gone. Only
+    /// Kafka's clients can ask for this level.
     Uncommitted,
 }
 
@@ -23,7 +24,7 @@ pub struct LogRange {
 }
 
 impl LogRange {
-    /// Offset at which such a reader has to wait.
+    /// Returns the offset at which a reader with this `isolation` has to wait.
     pub fn end_for(&self, isolation: Isolation) -> Offset {
         match isolation {
             Isolation::Committed => self.stable_end,
@@ -35,7 +36,7 @@ impl LogRange {
 /// The condition that ends the wait of a reader.
 #[derive(Clone, Copy, Debug)]
 pub struct Awaited {
-    /// Offset of the next record that it wants.
+    /// Offset of the next record that the reader wants.
     pub offset: Offset,
     /// Decides when that record can be read.
     pub isolation: Isolation,

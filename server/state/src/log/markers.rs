@@ -10,7 +10,8 @@ use crate::participant::Decision;
 impl LogReplica {
     /// Ends a transaction here, even if the disk is nearly full. May be repeated.
     ///
-    /// The markers of a commit have its time in all logs, so that a restore to any point in time has all of it or nothing.
+    /// All markers of a commit carry the time of its decision. So a restore to a point in time has the transaction in
+    /// all logs, or in none.
     pub async fn write_marker(&self, key: &TransactionKey, decision: Decision) -> Result<(), AppendError> {
         let Inner { group, commands, environment, .. } = &*self.inner;
         let producer = (key.producer_id(), key.producer.unwrap_or_default().epoch);
@@ -23,11 +24,12 @@ impl LogReplica {
         match self.append_for(marker.clone(), conditions, None).await {
             Ok(_) | Err(AppendError::TransactionNotOpen) => Ok(()),
             Err(AppendError::Command(CommandError::NoSpace { .. })) => {
-                // The queue refuses appends on a full disk. But no trim passes an open transaction, so the marker bypasses it.
+                // The queue refuses appends on a full disk. But only a trim frees space, no trim passes an open
+                // transaction, and only the marker ends that transaction. So the marker bypasses the queue.
                 let conditions =
                     vec![stored::AppendConditions { transaction: Some(key.clone()), ..Default::default() }];
-                let alone = stored::AppendBatches { batches: vec![marker], conditions, ..Default::default() };
-                group.propose(commands.now(Command::Append(alone))).await.map_err(CommandError::from)?;
+                let marker_entry = stored::AppendBatches { batches: vec![marker], conditions, ..Default::default() };
+                group.propose(commands.now(Command::Append(marker_entry))).await.map_err(CommandError::from)?;
                 Ok(())
             }
             Err(error) => Err(error),

@@ -144,7 +144,8 @@ impl<'a> CursorView<'a> {
 pub enum HoldPolicy {
     /// The trim is refused and reports the holds, unless they all exceed the log's `max_hold_bytes`.
     Refuse,
-    /// The holds that only one of these deleted users has used end. For all others, the policy is [`Refuse`](Self::Refuse).
+    /// Ends each hold that only one of these deleted users has used. For all other holds, the policy is
+    /// [`Refuse`](Self::Refuse).
     EndOf(Vec<String>),
     /// The trim is done and the holds end.
     End,
@@ -192,15 +193,17 @@ struct Inner {
     _proposer: Task,
     /// Retention task. Runs once the log's configuration limits its size or age.
     retention: Mutex<Option<Task>>,
-    /// Makes that task check the log at once.
+    /// Makes the retention task check the log at once.
     retention_due: Arc<Notify>,
     /// Keeps voters from being added while chunks are confirmed.
     voters_lock: Arc<RwLock<()>>,
     /// Held by the task that rewrites the archive.
     rewrite_lock: tokio::sync::Mutex<()>,
-    /// Cloned by each reader that waits for the end of a transaction.
+    /// Each reader that waits for the end of a transaction holds a clone, so that the reference count gives their
+    /// number.
     held_up: Arc<()>,
-    /// Round of the barriers in flight. They share their heartbeats.
+    /// The place in the node's [budget](crate::rounds) that all barriers in flight share, because they share their
+    /// heartbeats too.
     barrier_round: tokio::sync::Mutex<Weak<Round>>,
 }
 
@@ -347,9 +350,10 @@ impl LogReplica {
     pub async fn trim(&self, to: Offset, holds: HoldPolicy) -> Result<Trimmed, TrimError> {
         let Inner { group, commands, .. } = &*self.inner;
         let LogConfig { retention_bytes, max_hold_bytes, .. } = self.settings();
-        let over = group.view(|log| log.over_before(to, retention_bytes, max_hold_bytes, &*self.kv, self.key()));
+        let oversized_before =
+            group.view(|log| log.over_before(to, retention_bytes, max_hold_bytes, &*self.kv, self.key()));
         // While rows are unreadable, every hold counts as within its limit.
-        let past_before = over.unwrap_or_default().get();
+        let past_before = oversized_before.unwrap_or_default().get();
         let mut trim = stored::Trim { to: to.get(), past_before, ..stored::Trim::default() };
         match holds {
             HoldPolicy::Refuse => {}
@@ -374,8 +378,11 @@ impl LogReplica {
         self.inner.group.outcome_of(self.inner.commands.now(LogCommand::Import(import))).await
     }
 
-    /// Locked for reading while chunks are confirmed or committed, and for writing while a voter is added. So the chunks
-    /// are on a majority of the old voters and on the new one, or on a majority of the new voters.
+    /// Returns the lock that orders the confirmation of chunks and the addition of voters.
+    ///
+    /// The lock is held for reading while chunks are confirmed or committed, and for writing while a voter is added. So
+    /// either the chunks come first, and the new voter has to get them before it is added, or the voter comes first,
+    /// and the chunks need a majority of the new voters.
     pub fn voters_lock(&self) -> Arc<RwLock<()>> {
         Arc::clone(&self.inner.voters_lock)
     }
@@ -404,10 +411,10 @@ impl LogReplica {
         *self.inner.queue.settings().borrow()
     }
 
-    /// Uses `config` from now on.
+    /// Makes the replica use `config` from now on. Starts the retention task if `config` needs it.
     pub fn follow(&self, config: LogConfig) {
         let has_changed =
-            self.inner.queue.settings().send_if_modified(|held| std::mem::replace(held, config) != config);
+            self.inner.queue.settings().send_if_modified(|current| std::mem::replace(current, config) != config);
         if has_changed {
             self.start_retention();
         }
@@ -433,7 +440,8 @@ impl LogReplica {
         self.inner.group.barrier().await
     }
 
-    /// Waits for the log's turn on its node, unless another barrier is in flight.
+    /// Waits until the node's budget admits a barrier of this log. A barrier that is already in flight shares its
+    /// place. Returns `None` without a budget, or without a majority.
     async fn barrier_round(&self) -> Option<Arc<Round>> {
         let budget = self.inner.queue.options().rounds.as_ref().filter(|_| !self.inner.group.lacks_majority())?;
         let mut shared = self.inner.barrier_round.lock().await;

@@ -32,7 +32,7 @@ const RECENT_ROWS: usize = 1024;
 /// Offsets of the records of one entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OffsetRow {
-    /// The entry.
+    /// The entry that contains the records.
     pub(crate) entry: EntryId,
     /// First offset.
     pub(crate) base: Offset,
@@ -72,6 +72,7 @@ impl OffsetRow {
 
     fn decode(key: &[u8], value: Bytes) -> Result<Self, MachineError> {
         let refuse = |reason: String| MachineError::new("an offset row", reason);
+        // The key begins with the 16 bytes of the replica's key, and ends with the base offset.
         let base = key.get(16..).and_then(|base| base.try_into().ok()).ok_or_else(|| refuse("bad key".to_owned()))?;
         let base = Offset::new(u64::from_be_bytes(base));
         let row = stored::OffsetRow::decode(value).map_err(|error| refuse(error.to_string()))?;

@@ -1,7 +1,7 @@
 //! The ids under which a log's chunks are pinned.
 //!
-//! Uploads and rewrites take their ids from one sequence. So one number on a replica's disk says up to which id it may
-//! have confirmed chunks.
+//! A *pin* keeps the chunks of a running upload or rewrite from being deleted. Both take their ids from one sequence.
+//! So a replica needs to store only one number to know for which of them it may have confirmed chunks.
 
 use quipu_formats::stored;
 use quipu_raft::machine::MachineError;

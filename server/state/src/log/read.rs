@@ -4,9 +4,11 @@
 //!   offset ─▶ row (entry, base, skipped) ─▶ entry's batches ─▶ place patched in
 //! ```
 //!
-//! Returns the bytes as they were appended, shared with the journal's cache. The two header fields
-//! that depend on the batch's place are inserted when the batch is sent. For a reader of committed records,
-//! a [`Marker`] replaces each aborted batch.
+//! A read returns the bytes as they were appended, shared with the journal's cache. The base offset and the leader
+//! epoch are inserted into the header when the batch is sent.
+//!
+//! A reader of committed records gets a placeholder instead of each aborted batch. The placeholder has the form of a
+//! [`Marker`], and covers the same offsets, so that the reader sees no gap.
 
 use std::collections::BTreeMap;
 
@@ -33,24 +35,26 @@ const MAX_ROWS: usize = 256;
 /// Result of a read.
 #[derive(Clone, Debug)]
 pub struct ReadResult {
-    /// The batches in order, each with its place. The first may begin before the requested offset.
+    /// The batches in order, each with its base offset and leader epoch. The first may begin before the requested
+    /// offset.
     pub batches: Vec<PlacedBatch>,
     /// Offset after the last batch, at which the next read continues.
     pub next: Offset,
     /// Readable range at the time of the read.
     pub range: LogRange,
-    /// Set if key compaction had changed the log by then.
+    /// The part of the log that key compaction had changed at the time of the read; `None` if there was none.
     pub compaction: Option<KeyCompaction>,
 }
 
-/// A batch of an entry that has got offsets. Its bytes do not contain them.
+/// A batch that was appended, with the offsets that it got. The stored bytes do not contain these offsets.
 pub(super) struct AppendedBatch {
     pub(super) base: Offset,
-    /// Number of its records.
+    /// Number of the batch's records.
     pub(super) count: u64,
     pub(super) batch: Bytes,
 }
 
+/// Reads about `max_bytes` of batches from the journal, beginning with the batch that contains `from`.
 pub(super) async fn read(
     state: &Shared<LogMachine>,
     journal: &Journal,
@@ -66,7 +70,8 @@ pub(super) async fn read(
     Ok(read)
 }
 
-/// Replaces each aborted batch of a read from the journal, which began at `from`, with a marker.
+/// Replaces each aborted batch of `read` with a placeholder that covers the same offsets. `read` comes from the
+/// journal, and began at `from`.
 pub(super) fn hide_aborted(
     state: &Shared<LogMachine>,
     kv: &dyn Kv,
@@ -87,14 +92,16 @@ pub(super) fn hide_aborted(
             return Err(error.into());
         }
     };
-    let markers: BTreeMap<_, _> = aborted.iter().map(|row| ((row.producer, row.first_offset), row.marker)).collect();
+    let marker_offsets: BTreeMap<_, _> =
+        aborted.iter().map(|row| ((row.producer, row.first_offset), row.marker)).collect();
     for batch in transactional {
         let base_offset = batch.base_offset().map_err(ReadError::storage)?;
         let header = BatchHeader { base_offset, ..BatchHeader::parse(batch.shared()).map_err(ReadError::storage)? };
         let producer = header.producer.map_or(0, |producer| producer.id.get());
         let base = base_offset.get();
-        // A producer has one transaction at a time. Only its last aborted one that began by this batch can contain it.
-        let last_aborted = markers.range((producer, 0)..=(producer, base)).next_back();
+        // A producer has one transaction at a time. So only one aborted transaction can contain this batch: the last
+        // one of its producer that began at or before the batch.
+        let last_aborted = marker_offsets.range((producer, 0)..=(producer, base)).next_back();
         if last_aborted.is_some_and(|(_, marker)| base < *marker) {
             *batch = Marker::in_place_of(&header).into();
         }
@@ -179,6 +186,8 @@ pub(super) fn rows_from(
         // Rows leave memory only after they have reached Kv.
         None => saved_from(kv, state.key(), from, first_in_memory.unwrap_or(range.end()), MAX_ROWS),
     };
+    // A missing row has three possible causes: its entry has just left the journal, Kv has lost its rows, or the rows
+    // are damaged.
     match rows {
         Ok(rows) if rows.first().is_some_and(|first| first.base <= from && from < first.end()) => Ok((range, rows)),
         _ if state.view(LogMachine::journal_start) > from => {
@@ -197,7 +206,8 @@ fn check_is_kept(log: &LogMachine, from: Offset) -> Result<(), ReadError> {
     if from < range.start() {
         return Err(ReadError::OutOfRange { range });
     }
-    // Only a later entry says if the record was trimmed or archived.
+    // The journal no longer has the record, although the state still lists it. This replica is replaying its entries
+    // after a snapshot, and only a later entry says whether the record was trimmed or archived.
     if from < log.journal_start() {
         return Err(ReadError::unavailable("this replica is catching up"));
     }

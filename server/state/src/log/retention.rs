@@ -67,7 +67,7 @@ impl RetentionTask {
                     }
                 }
             }
-            // On an idle log, nothing else requests the lost rows.
+            // Kv has lost the rows. Calling `lacks_rows` requests them again, which nothing else does on an idle log.
             Err(error) if group.lacks_rows() => {
                 tracing::debug!(key = %group.key(), %error, "a log is trimmed once its rows are written again");
             }

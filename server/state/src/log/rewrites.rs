@@ -10,7 +10,8 @@ use tokio::sync::MutexGuard;
 use super::LogReplica;
 
 impl LogReplica {
-    /// Returns `None` while another task of this node rewrites the archive. Two rewrites would end each other.
+    /// Takes the lock that allows one rewrite of this log at a time, since a second rewrite would end the first.
+    /// Returns `None` if another task has it.
     pub fn lock_for_rewrite(&self) -> Option<MutexGuard<'_, ()>> {
         self.inner.rewrite_lock.try_lock().ok()
     }

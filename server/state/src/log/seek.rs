@@ -50,7 +50,7 @@ pub(super) async fn seek(
                 Err(ReadError::OutOfRange { .. }) => break,
                 Err(error) => return Err(error),
             };
-            let last = rows.last().map_or(block.end, OffsetRow::end);
+            let rows_end = rows.last().map_or(block.end, OffsetRow::end);
             for row in rows.iter().filter(|row| row.newest >= at && row.base < block.end) {
                 let batches = match read::batches_of(journal, state.key(), row).await {
                     Ok(batches) => batches,
@@ -64,12 +64,16 @@ pub(super) async fn seek(
                     }
                 }
             }
-            from = last;
+            from = rows_end;
         }
     }
 }
 
-/// First record of a batch that is neither before offset `from` nor before the time `at`.
+/// Returns the first record of a batch that is neither before the offset `from` nor before the time `at`. The batch has
+/// `count` offsets from `base` on.
+///
+/// If its records cannot be decoded, the search must not skip them. The result is then the batch's first offset from
+/// `from` on, with the batch's newest timestamp.
 pub(super) fn first_in(
     batch: &bytes::Bytes,
     base: Offset,
@@ -82,11 +86,11 @@ pub(super) fn first_in(
     if header.kind == BatchKind::Control || header.max_timestamp < at || base.advance(count) <= from {
         return None;
     }
-    let unreadable = Some((base.max(from), header.max_timestamp));
-    let Ok(records) = batch::records(batch, max_decompressed_bytes) else { return unreadable };
+    let fallback = Some((base.max(from), header.max_timestamp));
+    let Ok(records) = batch::records(batch, max_decompressed_bytes) else { return fallback };
     for record in records {
-        let Ok((claimed, record)) = record else { return unreadable };
-        let offset = base.advance(claimed.since(header.base_offset));
+        let Ok((stored_offset, record)) = record else { return fallback };
+        let offset = base.advance(stored_offset.since(header.base_offset));
         if offset >= from && record.timestamp >= at {
             return Some((offset, record.timestamp));
         }

@@ -93,10 +93,14 @@ impl LogView {
         self.state.has_purgeable(step)
     }
 
-    /// Time until a leader on this node may have to trim, archive or end an upload, unless the log
-    /// changes: zero if it has to now, and `None` if it never has to.
+    /// Returns the time until a leader on this node may have work of its own, unless the log changes: zero if it has
+    /// work now, and `None` if it never will. A sleeping log is woken for that work.
+    ///
+    /// The work is a trim, a rewrite of the archive for key compaction or tiering, the end of an expired upload, or the
+    /// check of an open transaction.
     pub fn until_retention(&self, config: &LogConfig) -> Result<Option<Duration>, ReadError> {
-        // Only a running leader asks about an overdue transaction.
+        // An open transaction may have missed its marker. The running leader then finds out by asking the coordinator,
+        // so the log must not sleep.
         if self.state.view(|log| !log.transactions().open().is_empty()) {
             return Ok(Some(Duration::ZERO));
         }
@@ -145,8 +149,8 @@ impl LogView {
         self.state.on_archived(end.get());
     }
 
-    /// Time at which the record at `offset` was appended, or the first record if that one is trimmed. Without an offset, or
-    /// without such a record, returns the present time.
+    /// Returns the time at which the record at `offset` was appended. A trimmed offset stands for the log's first
+    /// record. Returns the present time if `offset` is `None`, or if the log has no record there.
     pub fn times_of(&self, offset: Option<Offset>) -> Result<AppendTime, ReadError> {
         let stamp = self.clock.stamp();
         self.view_rows(|log| {
@@ -194,7 +198,7 @@ impl LogView {
         self.read_as(Isolation::Committed, from, max_bytes).await
     }
 
-    /// Like [`read`](Self::read), for any reader.
+    /// Like [`read`](Self::read), but with a choice of `isolation`.
     pub async fn read_as(&self, isolation: Isolation, from: Offset, max_bytes: u64) -> Result<ReadResult, ReadError> {
         let Self { state, journal, kv, .. } = self;
         loop {
@@ -260,8 +264,10 @@ impl LogView {
         self.state.view(LogMachine::chunk_owners)
     }
 
-    /// Like [`local_chunk_owners`](Self::local_chunk_owners), or as the leader has reported them to a replica that has no
-    /// space for its entries.
+    /// Like [`local_chunk_owners`](Self::local_chunk_owners), but prefers a newer report from the leader.
+    ///
+    /// The leader sends that report to a replica whose disk is too full for new entries, so that the replica can still
+    /// delete chunks. A report that cannot be decoded is ignored.
     pub fn newest_chunk_owners(&self) -> ChunkOwners {
         let applied = self.applied().map(|id| id.index.get());
         if let Some(reported) = self.state.reported()
@@ -323,8 +329,8 @@ impl LogView {
         Ok(usages.into_iter().map(|usage| HoldUsage { hold: self.by_clock(usage.hold), ..usage }).collect())
     }
 
-    /// Size of the readable batches in bytes. If one hold keeps more than half of that, returns
-    /// the size that it keeps, and the hold.
+    /// Size of the readable batches in the journal, in bytes. If one hold keeps more than half of that, returns the
+    /// size that it keeps, and the hold.
     ///
     /// # Errors
     /// When the rows cannot be read.
@@ -337,8 +343,7 @@ impl LogView {
         Ok((bytes, Some(DiskHold { cursor, until })))
     }
 
-    /// Set while records are past their retention age by this node's clock, but are kept because
-    /// part of that time does not count.
+    /// Reports a delay if records are past their retention age by this node's clock, but not yet in log time.
     ///
     /// # Errors
     /// When the rows cannot be read.
@@ -349,8 +354,8 @@ impl LogView {
         self.view_rows(|log| log.retention_delay(age, now, &**kv, state.key()))
     }
 
-    /// Reads the log's offset rows. Fails with [`KvError::Lost`] if the metadata store has lost
-    /// them: they are rewritten soon.
+    /// Calls `look`, which may read offset rows, with the log's state. If it fails while Kv has lost rows, the error is
+    /// [`KvError::Lost`]. That error is temporary, because the rows are written again.
     pub(super) fn view_rows<T>(
         &self,
         look: impl FnOnce(&LogMachine) -> Result<T, MachineError>,

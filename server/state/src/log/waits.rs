@@ -18,7 +18,8 @@ impl LogReplica {
         let Inner { group, activity, .. } = &*self.inner;
         let _awake = activity.keep_awake();
         let has_leader = group.wait_for_leader().await;
-        // On a full disk, an election for each retry would use up the room for garbage collection.
+        // A request that fails now will be retried, so the log stays awake for it. That includes a full disk, where an
+        // election for each retry would use up the space that garbage collection needs.
         let is_served = has_leader && self.space_shortage().is_none();
         activity.expect_request(if is_served { Duration::ZERO } else { RETRY_WAIT });
     }

@@ -52,10 +52,11 @@ pub struct WriterLease {
     pub epoch: WriterEpoch,
     /// The session. It may have ended.
     pub session: WriterSessionId,
-    /// The user that has acquired it; `None` without a login.
+    /// The user that has acquired the lease; `None` without a login.
     pub user: Option<UserName>,
 }
 
+/// The answer to a request for an epoch, which a retry of that request gets again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Acquisition {
     request_id: Bytes,
@@ -66,13 +67,13 @@ struct Acquisition {
 /// Current writer of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriterStatus {
-    /// Its epoch; 0 if there is none.
+    /// The current writer epoch; 0 if none was ever acquired.
     pub epoch: WriterEpoch,
     /// Name of the holder; empty if there is none.
     pub holder: String,
     /// Time of the acquisition, by the clock of the log's leader.
     pub acquired_at: Timestamp,
-    /// The log's lease, unless it has none.
+    /// The log's lease; `None` if none was acquired, or if it was released.
     pub lease: Option<WriterLease>,
 }
 
@@ -109,13 +110,18 @@ impl Writer {
         Ok(self.acquired(epoch, end))
     }
 
+    /// Returns the answer for the acquisition of `epoch`. It names the session of an older lease, whose holder the new
+    /// writer has to wait for.
     fn acquired(&self, epoch: WriterEpoch, end: Offset) -> Acquired {
         let fenced_session = self.lease().filter(|lease| lease.epoch < epoch).map(|lease| lease.session);
         Acquired { epoch, end, fenced_session }
     }
 
-    /// Fences all writers up to `epoch`, also those whose acquisition was lost. The new holder's name
-    /// ends with the former one, which clients may use to recognize their predecessor.
+    /// Fences all writers of a recovered log by raising the epoch to at least `epoch`. This includes writers whose
+    /// acquisitions were lost.
+    ///
+    /// The name of the new holder ends with the name of the former one, so that clients can recognize their
+    /// predecessor.
     pub(crate) fn recover(&mut self, epoch: WriterEpoch, now: Timestamp) {
         let holder = match &*self.holder {
             "" => RECOVERY.to_owned(),
@@ -160,16 +166,16 @@ impl Writer {
 
     /// Encodes the writer for a snapshot.
     pub(crate) fn snapshot(&self) -> Option<stored::Writer> {
-        let acquisition = |one: &Acquisition| stored::Acquisition {
-            request_id: one.request_id.clone(),
-            epoch: one.epoch.get(),
-            end: one.end.get(),
+        let encode = |acquisition: &Acquisition| stored::Acquisition {
+            request_id: acquisition.request_id.clone(),
+            epoch: acquisition.epoch.get(),
+            end: acquisition.end.get(),
         };
         (self.epoch.get() > 0).then(|| stored::Writer {
             epoch: self.epoch.get(),
             holder: self.holder.clone(),
             acquired_at: self.acquired_at.get(),
-            recent: self.recent.iter().map(acquisition).collect(),
+            recent: self.recent.iter().map(encode).collect(),
             lease: self.lease.as_ref().map(|(lease, request_id)| stored::WriterLease {
                 epoch: lease.epoch.get(),
                 session: Some(lease.session.into()),
@@ -189,7 +195,9 @@ impl Writer {
         if snapshot.recent.len() > REMEMBERED_ACQUISITIONS {
             return Err(refuse(format!("{} acquisitions", snapshot.recent.len())));
         }
-        if let Some(wrong) = snapshot.recent.iter().find(|one| one.epoch > snapshot.epoch || one.end > end.get()) {
+        if let Some(wrong) =
+            snapshot.recent.iter().find(|recent| recent.epoch > snapshot.epoch || recent.end > end.get())
+        {
             return Err(refuse(format!("epoch {} was acquired at {}", wrong.epoch, wrong.end)));
         }
         let lease = match snapshot.lease {
@@ -203,16 +211,16 @@ impl Writer {
             }
             Some(lease) => return Err(refuse(format!("a lease of epoch {} and {:?}", lease.epoch, lease.session))),
         };
-        let acquisition = |one: stored::Acquisition| Acquisition {
-            request_id: one.request_id,
-            epoch: WriterEpoch::new(one.epoch),
-            end: Offset::new(one.end),
+        let decode = |recent: stored::Acquisition| Acquisition {
+            request_id: recent.request_id,
+            epoch: WriterEpoch::new(recent.epoch),
+            end: Offset::new(recent.end),
         };
         Ok(Self {
             epoch: WriterEpoch::new(snapshot.epoch),
             holder: snapshot.holder,
             acquired_at: Timestamp::new(snapshot.acquired_at),
-            recent: snapshot.recent.into_iter().map(acquisition).collect(),
+            recent: snapshot.recent.into_iter().map(decode).collect(),
             lease,
         })
     }

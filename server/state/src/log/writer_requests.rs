@@ -40,8 +40,8 @@ impl LogReplica {
         self.writer_unless(|_| false, Duration::ZERO).await
     }
 
-    /// Like [`writer`](Self::writer), but waits up to `wait` while the writer `is_known` to the
-    /// caller and this replica leads. The log stays awake meanwhile.
+    /// Like [`writer`](Self::writer), but waits for a change: for at most `wait`, as long as `is_known` is true for the
+    /// current writer and this replica leads. The log stays awake meanwhile.
     pub async fn writer_unless(
         &self,
         is_known: impl Fn(&WriterStatus) -> bool,

@@ -7,27 +7,34 @@
 //!                  limit
 //! ```
 //!
-//! The base is the lowest delay since the node last had no queue. A recent delay would not do: it includes the queues
-//! that the entries of other nodes cause, so that the nodes would raise each other's limits. It counts only a little,
-//! for a disk that becomes slow under constant load.
+//! The *base* is the delay of an entry that waits for no other one. It is estimated as the lowest delay since the node
+//! last had no queue. A recent delay would not do: it includes the queues that the entries of other nodes cause, so
+//! that the nodes would raise each other's limits. The recent delay therefore has only a small weight, which covers a
+//! disk that becomes slow under constant load.
+//!
+//! Delays are observed in *windows* of a fixed number of heartbeat intervals (*beats*). A *wave* is a number of waiting
+//! entries that are admitted together, above the limit.
 
 use std::time::Duration;
 
 /// Number of entries that keep one thread busy.
 const ENTRIES_PER_THREAD: usize = 6;
-/// A wave is this part of the queue. A larger one would leave the entries of the others no time to grow.
+/// A wave admits one of this many waiting entries. With larger waves, the logs that keep waiting would have no time to
+/// collect appends.
 const WAITING_PER_ADMITTED: usize = 2;
 /// Largest number of entries in a wave, for each thread.
 const WAVE_PER_THREAD: usize = 48;
+/// For each thread, the number of entries in flight below which a log may always have several of them.
 const PIPELINED_PER_THREAD: usize = 2;
+/// Upper bound of the entries in flight on one node.
 pub(super) const MAX_ENTRIES: usize = 1_024;
-/// Each such part of the base allows one entry: about twice the processor time of an entry.
+/// The limit allows one entry for each multiple of this in the base. It is about twice the processor time of an entry.
 const BASE_PER_ENTRY: Duration = Duration::from_micros(750);
-/// Each such part of the recent delay allows one entry.
+/// The limit also allows one entry for each multiple of this in the recent delay, if that gives more.
 const DELAY_PER_ENTRY: Duration = Duration::from_millis(3);
 /// Limit until the base is known.
 const FIRST_ENTRIES: usize = 64;
-/// Length of a window, from its first entry on.
+/// Length of a window in heartbeat intervals, counted from its first commit.
 const WINDOW_BEATS: u32 = 32;
 
 /// The observed delays of a node's entries, from which its limits follow.
@@ -46,8 +53,10 @@ pub(super) struct Limit {
 /// The observations of the present window.
 #[derive(Debug, Default)]
 struct Window {
+    /// Lowest delay in the window; `None` before its first commit.
     lowest: Option<Duration>,
     beats: u32,
+    /// True if anything had to wait for the budget during the window.
     has_queue: bool,
 }
 
@@ -59,7 +68,7 @@ impl Limit {
     /// Returns the number of entries that may be in flight.
     pub(super) fn entries(&self) -> usize {
         let per_thread = if self.has_slow_logs { WAVE_PER_THREAD } else { ENTRIES_PER_THREAD };
-        self.of_delay().max(self.threads * per_thread).min(MAX_ENTRIES)
+        self.entries_for_delay().max(self.threads * per_thread).min(MAX_ENTRIES)
     }
 
     /// Number of entries in flight at the start of a wave.
@@ -69,10 +78,10 @@ impl Limit {
 
     /// Number of entries below which a log may have several in flight.
     pub(super) fn pipelined_entries(&self) -> usize {
-        (self.of_delay() / 2).max(self.threads * PIPELINED_PER_THREAD)
+        (self.entries_for_delay() / 2).max(self.threads * PIPELINED_PER_THREAD)
     }
 
-    fn of_delay(&self) -> usize {
+    fn entries_for_delay(&self) -> usize {
         let Some(base) = self.base else { return FIRST_ENTRIES };
         let by_base = base.as_nanos() / BASE_PER_ENTRY.as_nanos();
         let by_recent = self.recent.as_nanos() / DELAY_PER_ENTRY.as_nanos();
@@ -92,6 +101,7 @@ impl Limit {
         }
     }
 
+    /// Records the end of a heartbeat interval, and closes the window if that was its last one.
     pub(super) fn on_beat(&mut self, has_slow_logs: bool) {
         self.has_slow_logs = has_slow_logs;
         let Some(lowest) = self.window.lowest else { return };

@@ -1,14 +1,15 @@
-//! Limits the rounds of messages that the logs of a node have in flight: entries, barriers, and
-//! the questions before a sleep.
+//! Limits the *rounds* that the logs of a node have in flight. A round is one exchange of messages between a leader and
+//! its followers: for an entry, for a barrier, or to ask if the log may fall asleep. The last two are *questions*.
 //!
 //! An entry costs about as much as 20 records in it. So the logs of a busy node take turns, in the order of their
 //! arrival, and their appends become larger entries meanwhile. The limit follows from the observed delay. The
 //! catalog and the coordinators never wait.
 //!
-//! A long queue is admitted in waves, whose entries share messages and syncs. The next one begins below the limit.
+//! A long queue is admitted in *waves*: many entries begin together, so that they share messages and disk syncs. A wave
+//! may exceed the limit, and the next wave begins only when the entries in flight are below the limit again.
 //!
-//! A round counts until it ends, or until the second beat after its start. So logs that have just lost their
-//! majority cannot use up the budget.
+//! A *beat* is the end of a heartbeat interval. A round counts until it ends, or until the second beat after its start.
+//! So logs that have just lost their majority cannot use up the budget.
 
 mod limit;
 
@@ -22,7 +23,8 @@ use quipu_protocol::point;
 use quipu_raft::gauge::Gauge;
 use tokio::sync::oneshot;
 
-/// Number of questions in flight. They do not grow while they wait, so this limit only protects the heartbeats.
+/// Maximum number of questions in flight. Unlike an entry, a question gains nothing by waiting. So this limit only
+/// keeps questions from delaying the heartbeats.
 const MAX_QUESTIONS: usize = 64;
 
 /// Budget of one node. Clones share it.
@@ -40,6 +42,7 @@ pub enum Purpose {
 
 #[derive(Debug, Default)]
 struct Budget {
+    /// Number of beats so far.
     beat: u64,
     limit: Limit,
     /// Indexed by `Purpose`.
@@ -48,9 +51,9 @@ struct Budget {
 
 #[derive(Debug, Default)]
 struct Rounds {
-    /// Rounds that began since the last beat.
+    /// Rounds in flight that began since the last beat.
     new: usize,
-    /// Rounds that began in the interval before.
+    /// Rounds in flight that began between the last two beats.
     old: usize,
     /// Rounds that have not ended, however old. Invariant: `new + old <= alive`.
     alive: usize,
@@ -122,7 +125,7 @@ impl RoundBudget {
         Round { budget: Some(self.clone()), purpose, beat: budget.beat }
     }
 
-    /// Gives the free places to those that have waited longest.
+    /// Begins the rounds that have waited longest, as far as the limit or a new wave allows.
     fn admit(&self, budget: &mut Budget, purpose: Purpose) {
         let wave = if purpose == Purpose::Entry && budget.has_room(purpose) {
             budget.limit.wave(budget.rounds[purpose as usize].waiting.len())
@@ -134,7 +137,8 @@ impl RoundBudget {
         {
             let round = self.count(budget, purpose);
             if let Err(mut unwanted) = next.send(round) {
-                // Its log has stopped waiting. The round is ended here, because its drop would lock the budget again.
+                // The log has stopped waiting. The round is ended by hand, because dropping it would lock the budget
+                // again.
                 unwanted.budget = None;
                 budget.rounds[purpose as usize].new -= 1;
                 budget.rounds[purpose as usize].alive -= 1;
@@ -156,7 +160,7 @@ impl RoundBudget {
         }
     }
 
-    /// The places in use.
+    /// Reports the number of rounds that count against the budget.
     pub fn gauge(&self) -> Gauge {
         let budget = self.0.lock();
         let taken = budget.in_flight(Purpose::Entry) + budget.in_flight(Purpose::Question);

@@ -14,24 +14,30 @@ use crate::REQUEST_ID_BYTES;
 use crate::catalog::FIRST_ALLOTTED_REPLICA;
 
 const MAX_USERS: usize = 10_000;
-/// Number of a user's permissions that administrators of the cluster have granted.
+/// Maximum number of permissions that the cluster's administrators may grant to one user.
 pub const MAX_PERMISSIONS: usize = 256;
-/// Number of a user's permissions that one administrator of some logs has granted, and all such ones.
+/// Maximum number of permissions that one *delegate* may grant to one user. A delegate administers only some logs.
 pub(super) const MAX_DELEGATED_BY_ONE: usize = 64;
+/// Maximum number of permissions that all delegates together may grant to one user.
 const MAX_DELEGATED: usize = 768;
 const MAX_REVOKED_KEYS: usize = 10_000;
 const MAX_TOKENS: usize = 1_000;
+const SHA256_BYTES: usize = 32;
 const MAX_HOSTS: usize = 16;
 const MAX_HOST_BYTES: usize = 253;
 const DAY_MS: u64 = 24 * 3_600_000;
+/// Longest time for which a secret stays valid after its rotation.
 const MAX_KEEP_OLD_MS: u64 = 366 * DAY_MS;
+/// Longest lifetime of a join token.
 const MAX_TOKEN_MS: u64 = 7 * DAY_MS;
 /// Number of changes whose request ids are remembered.
 const REMEMBERED_CHANGES: usize = 1_024;
 
 impl AccessRules {
-    /// Applies a change that a leader has stamped with `now`. Returns false if everything was as
-    /// requested before.
+    /// Applies a change that `actor` has requested for `user`, at the leader's time `now`. Returns false if the rules
+    /// were already as requested.
+    ///
+    /// A retry with a remembered `request_id` changes nothing, and gets the answer of the first attempt.
     pub(in crate::catalog) fn apply(
         &mut self,
         request_id: &Bytes,
@@ -49,9 +55,9 @@ impl AccessRules {
         }
         let rotated_user = matches!(change, Change::RotateSecret(_)).then_some(user);
         let changed = match change {
-            Change::CreateUser(create) => self.create_user(name(user)?, create, now)?,
+            Change::CreateUser(create) => self.create_user(parse_user_name(user)?, create, now)?,
             Change::DeleteUser(_) => {
-                self.users.remove(&name(user)?).ok_or_else(|| ApiError::unknown_user(user))?;
+                self.users.remove(&parse_user_name(user)?).ok_or_else(|| ApiError::unknown_user(user))?;
                 true
             }
             Change::RotateSecret(rotate) => self.change_user(user, |user| user.rotate(rotate, now))?,
@@ -62,13 +68,13 @@ impl AccessRules {
             })?,
             Change::Grant(granted) => {
                 let delegate = actor.map(|actor| actor.user).filter(|name| !self.is_administrator(name));
-                self.change_user(user, |user| user.grant(parse(&granted)?, delegate.as_ref()))?
+                self.change_user(user, |user| user.grant(parse_permissions(&granted)?, delegate.as_ref()))?
             }
             Change::Revoke(revoked) => self.change_user(user, |user| {
-                user.revoke(&parse(&revoked)?);
+                user.revoke(&parse_permissions(&revoked)?);
                 Ok(())
             })?,
-            Change::RevokeKey(id) => self.revoke_key(key(&id)?, now)?,
+            Change::RevokeKey(id) => self.revoke_key(parse_key_id(&id)?, now)?,
             Change::CreateToken(create) => self.create_token(create, actor, now)?,
             Change::RevokeToken(id) => {
                 let before = self.tokens.len();
@@ -85,8 +91,9 @@ impl AccessRules {
         Ok(changed)
     }
 
-    /// Removes the join tokens whose creators could not create them any more: they have lost their rights or their key, or
-    /// have logged in with the secret of `rotated_user`.
+    /// Removes each join token whose creator could no longer create it. That is the case if the creator is no
+    /// administrator any more, if its key is revoked, or if it logged in with a secret that was just rotated.
+    /// `rotated_user` is the user whose secret the current change has rotated.
     fn end_tokens_of_former_creators(&mut self, rotated_user: Option<&str>) {
         let has_lost_its_secret =
             |creator: &Actor| creator.key.is_none() && rotated_user == Some(creator.user.as_str());
@@ -98,11 +105,11 @@ impl AccessRules {
     fn create_user(&mut self, name: UserName, create: Create, now: Timestamp) -> Result<bool, ApiError> {
         let quotas = create.quotas.unwrap_or_default();
         quotas.check()?;
-        let secret = create.credentials.map(checked).transpose()?.map(|secret| (secret, now));
+        let secret = create.credentials.map(checked_credentials).transpose()?.map(|secret| (secret, now));
         if self.users.contains_key(&name) {
             return Err(ApiError::user_exists(name.as_str()));
         }
-        at_most("max_users", MAX_USERS, self.users.len() + 1)?;
+        check_limit("max_users", MAX_USERS, self.users.len() + 1)?;
         let permissions = BTreeSet::new();
         let delegated = BTreeMap::new();
         let user = User { created_at: now, secret, old_secret: None, permissions, quotas, delegated };
@@ -110,12 +117,13 @@ impl AccessRules {
         Ok(true)
     }
 
+    /// Applies `change` to a copy of `user`, and stores the copy only on success. Returns true if the user has changed.
     fn change_user(
         &mut self,
         user: &str,
         change: impl FnOnce(&mut User) -> Result<(), ApiError>,
     ) -> Result<bool, ApiError> {
-        let stored = self.users.get_mut(&name(user)?).ok_or_else(|| ApiError::unknown_user(user))?;
+        let stored = self.users.get_mut(&parse_user_name(user)?).ok_or_else(|| ApiError::unknown_user(user))?;
         let mut changed = User::clone(stored);
         change(&mut changed)?;
         let differs = changed != **stored;
@@ -127,7 +135,7 @@ impl AccessRules {
         if self.revoked_keys.contains_key(&key) {
             return Ok(false);
         }
-        at_most("max_revoked_keys", MAX_REVOKED_KEYS, self.revoked_keys.len() + 1)?;
+        check_limit("max_revoked_keys", MAX_REVOKED_KEYS, self.revoked_keys.len() + 1)?;
         self.revoked_keys.insert(key, now);
         Ok(true)
     }
@@ -137,11 +145,11 @@ impl AccessRules {
     }
 
     fn create_token(&mut self, create: CreateToken, actor: Option<Actor>, now: Timestamp) -> Result<bool, ApiError> {
-        // The node that has allowed the call may not have known of a revocation yet.
+        // The creator's rights are checked again: the node that authorized the call may have missed a revocation.
         let revoked = || ApiError::unauthenticated("the rights of the token's creator have ended");
         let creator = actor.filter(|actor| self.may_create_tokens(actor)).ok_or_else(revoked)?;
         let CreateToken { hash, node, hosts, valid_ms } = create;
-        if hash.len() != 32 || self.tokens.contains_key(&hash) {
+        if hash.len() != SHA256_BYTES || self.tokens.contains_key(&hash) {
             return Err(ApiError::invalid_argument("hash", "expected the SHA-256 of a new secret"));
         }
         if !(1..FIRST_ALLOTTED_REPLICA).contains(&node) {
@@ -150,26 +158,27 @@ impl AccessRules {
                 format!("{node} is not from 1 to {}", FIRST_ALLOTTED_REPLICA - 1),
             ));
         }
-        at_most("max_hosts", MAX_HOSTS, hosts.len())?;
+        check_limit("max_hosts", MAX_HOSTS, hosts.len())?;
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:".contains(&byte);
-        if let Some(host) =
-            hosts.iter().find(|host| !(1..=MAX_HOST_BYTES).contains(&host.len()) || !host.bytes().all(is_plain))
-        {
+        let is_host = |host: &str| (1..=MAX_HOST_BYTES).contains(&host.len()) && host.bytes().all(is_plain);
+        if let Some(host) = hosts.iter().find(|host| !is_host(host)) {
             return Err(ApiError::invalid_argument(
                 "hosts",
                 format!("{host:?} is neither a host name nor an IP address"),
             ));
         }
-        let ends_at = after(now, "valid_ms", valid_ms, MAX_TOKEN_MS)?;
-        at_most("max_join_tokens", MAX_TOKENS, self.tokens.values().filter(|token| now < token.ends_at).count() + 1)?;
+        let ends_at = checked_end_time(now, "valid_ms", valid_ms, MAX_TOKEN_MS)?;
+        let unexpired_tokens = self.tokens.values().filter(|token| now < token.ends_at).count();
+        check_limit("max_join_tokens", MAX_TOKENS, unexpired_tokens + 1)?;
         self.tokens.retain(|_, token| now < token.ends_at);
         let token = JoinToken { node: NodeId::new(node), hosts, creator, ends_at, redeemed_for: None };
         self.tokens.insert(owned(&hash), token);
         Ok(true)
     }
 
+    /// Binds a join token to the key that redeems it. Returns false for a retry with the same key.
     fn redeem_token(&mut self, redeem: &RedeemToken, now: Timestamp) -> Result<bool, ApiError> {
-        let key = key(&redeem.key_id)?;
+        let key = parse_key_id(&redeem.key_id)?;
         let is_valid = self.token(&redeem.hash, key, now).is_some();
         let token = self.tokens.get_mut(&redeem.hash).filter(|_| is_valid).ok_or_else(JoinToken::refusal)?;
         let is_first_use = token.redeemed_for.is_none();
@@ -189,26 +198,28 @@ impl JoinToken {
 
 impl User {
     fn rotate(&mut self, rotate: Rotate, now: Timestamp) -> Result<(), ApiError> {
-        let ends_at = after(now, "keep_old_ms", rotate.keep_old_ms, MAX_KEEP_OLD_MS)?;
-        let credentials = checked(rotate.credentials.unwrap_or_default())?;
+        let ends_at = checked_end_time(now, "keep_old_ms", rotate.keep_old_ms, MAX_KEEP_OLD_MS)?;
+        let credentials = checked_credentials(rotate.credentials.unwrap_or_default())?;
         let old = self.secret.replace((credentials, now));
-        // Without a stored end, no clock can keep a leaked secret valid.
+        // With `keep_old_ms == 0` the old secret is dropped instead of given an end time. A node with a slow clock
+        // would otherwise still accept a secret that has leaked.
         self.old_secret = old.filter(|_| rotate.keep_old_ms > 0).map(|(secret, _)| (secret, ends_at));
         Ok(())
     }
 
-    /// Adds permissions. Those of a `delegate`, who administers only some logs, have a limit of their own.
+    /// Adds permissions. `delegate` is the granting user if it administers only some logs. Grants of delegates have
+    /// their own limits, so that they cannot use up the limit of the cluster's administrators.
     fn grant(&mut self, permissions: BTreeSet<Permission>, delegate: Option<&UserName>) -> Result<(), ApiError> {
         for permission in permissions {
             let is_new = self.permissions.insert(permission.clone());
-            if is_new && let Some(by) = delegate {
-                self.delegated.insert(permission, by.clone());
+            if is_new && let Some(grantor) = delegate {
+                self.delegated.insert(permission, grantor.clone());
             }
         }
-        let of_delegate = self.delegated.values().filter(|by| Some(*by) == delegate).count();
-        at_most("max_permissions_by_one_user", MAX_DELEGATED_BY_ONE, of_delegate)?;
-        at_most("max_permissions_by_all_users", MAX_DELEGATED, self.delegated.len())?;
-        at_most("max_permissions", MAX_PERMISSIONS, self.permissions.len().saturating_sub(self.delegated.len()))
+        let granted_by_delegate = self.delegated.values().filter(|grantor| Some(*grantor) == delegate).count();
+        check_limit("max_permissions_by_one_user", MAX_DELEGATED_BY_ONE, granted_by_delegate)?;
+        check_limit("max_permissions_by_all_users", MAX_DELEGATED, self.delegated.len())?;
+        check_limit("max_permissions", MAX_PERMISSIONS, self.permissions.len().saturating_sub(self.delegated.len()))
     }
 
     fn revoke(&mut self, permissions: &BTreeSet<Permission>) {
@@ -217,7 +228,8 @@ impl User {
     }
 }
 
-fn name(user: &str) -> Result<UserName, ApiError> {
+/// Parses the name of a user that may be changed. The built-in administrator may not.
+fn parse_user_name(user: &str) -> Result<UserName, ApiError> {
     match user.parse::<UserName>() {
         Ok(name) if name.is_admin() => {
             let reason = "admin is built in and cannot be changed: `quipu certs revoke` ends one of its certificates";
@@ -227,16 +239,17 @@ fn name(user: &str) -> Result<UserName, ApiError> {
     }
 }
 
-fn parse(permissions: &Permissions) -> Result<BTreeSet<Permission>, ApiError> {
+fn parse_permissions(permissions: &Permissions) -> Result<BTreeSet<Permission>, ApiError> {
     let parsed = permissions.permissions.iter().map(v1::Permission::parse).collect::<Result<_, _>>();
     parsed.map_err(|error| ApiError::invalid_argument("permissions", error))
 }
 
-fn key(id: &[u8]) -> Result<KeyId, ApiError> {
+fn parse_key_id(id: &[u8]) -> Result<KeyId, ApiError> {
     KeyId::try_from(id).map_err(|error| ApiError::invalid_argument("key_id", error))
 }
 
-fn checked(mut credentials: ScramCredentials) -> Result<ScramCredentials, ApiError> {
+/// Validates `credentials`, and copies their bytes out of the command's buffer.
+fn checked_credentials(mut credentials: ScramCredentials) -> Result<ScramCredentials, ApiError> {
     credentials.check()?;
     let ScramCredentials { salt, sha256_stored_key, sha256_server_key, sha512_stored_key, sha512_server_key, .. } =
         &mut credentials;
@@ -246,17 +259,17 @@ fn checked(mut credentials: ScramCredentials) -> Result<ScramCredentials, ApiErr
     Ok(credentials)
 }
 
-/// Copies a slice of a command, which would keep the whole buffer of its entry in memory.
+/// Copies bytes out of a command. A slice would keep the buffer of the whole entry in memory.
 fn owned(bytes: &[u8]) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }
 
-fn at_most(bound: &str, limit: usize, actual: usize) -> Result<(), ApiError> {
+fn check_limit(bound: &str, limit: usize, actual: usize) -> Result<(), ApiError> {
     if actual > limit { Err(ApiError::too_large(bound, limit as u64, actual as u64)) } else { Ok(()) }
 }
 
-/// Returns the time `ms` after `now`.
-fn after(now: Timestamp, field: &str, ms: u64, limit: u64) -> Result<Timestamp, ApiError> {
+/// Returns the time `ms` after `now`. Fails with the name of `field` if `ms` exceeds `limit`.
+fn checked_end_time(now: Timestamp, field: &str, ms: u64, limit: u64) -> Result<Timestamp, ApiError> {
     if ms > limit {
         return Err(ApiError::too_large(field, limit, ms));
     }

@@ -23,57 +23,61 @@ pub use apply::MAX_PERMISSIONS;
 /// The rules of access to a cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct AccessRules {
-    /// The users are shared, because each change copies the rules while requests use the former ones.
+    /// The users by name. Each change copies the rules while requests still read the old ones, so the users are behind
+    /// an `Arc` to keep that copy cheap.
     users: BTreeMap<UserName, Arc<User>>,
+    /// Keys of revoked certificates, each with the time of its revocation.
     revoked_keys: BTreeMap<KeyId, Timestamp>,
     /// The join tokens, by the hashes of their secrets.
     tokens: BTreeMap<Bytes, JoinToken>,
-    /// The last changes, oldest first.
+    /// Request ids and answers of the last changes, oldest first. They make a retry harmless.
     applied: VecDeque<stored::Applied>,
 }
 
 /// A user. The built-in administrator is not stored.
 #[derive(Clone, Debug, PartialEq)]
 pub struct User {
-    /// Time of its creation.
+    /// Time at which the user was created.
     pub created_at: Timestamp,
-    /// Its secret, and the time at which it was set.
+    /// The current secret, and the time at which it was set; `None` if the user has no secret.
     pub secret: Option<(ScramCredentials, Timestamp)>,
-    /// Its secret before the last rotation, and the time at which that ends.
+    /// The secret from before the last rotation, and the time at which it stops being valid.
     pub old_secret: Option<(ScramCredentials, Timestamp)>,
-    /// Its permissions.
+    /// All permissions of the user, whoever has granted them.
     pub permissions: BTreeSet<Permission>,
-    /// Its quotas.
+    /// The quotas that were set for the user. The others have their defaults.
     pub quotas: Quotas,
-    /// Those of its permissions that a user without `administer` on `*` has granted, with that user.
+    /// The subset of `permissions` that *delegates* have granted, each with its delegate. A delegate is a user that
+    /// administers only some logs.
     delegated: BTreeMap<Permission, UserName>,
 }
 
 /// The user that makes a change.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Actor {
-    /// Its name.
+    /// Name of the user.
     pub user: UserName,
-    /// Key of its certificate; `None` if it has logged in with a secret.
+    /// Key of the certificate that the user has logged in with; `None` for a login with a secret.
     pub key: Option<KeyId>,
 }
 
 /// A token for which a node gets one certificate.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JoinToken {
-    /// The node.
+    /// The node that the certificate is for.
     pub node: NodeId,
     /// Host names and IP addresses for the certificate.
     pub hosts: Vec<String>,
-    /// Its creator. Invariant: that may still create tokens, with the same credentials.
+    /// The user that has created the token. The token is removed when that user loses the right to create tokens, or
+    /// the credentials that it has used.
     pub creator: Actor,
-    /// Time at which it ends.
+    /// Time at which the token expires.
     pub ends_at: Timestamp,
-    /// The key that it has yielded a certificate for.
+    /// The key for which the token was redeemed; `None` while it is unused. Only this key can redeem it again.
     pub redeemed_for: Option<KeyId>,
 }
 
-/// Stored rules that no catalog can have written.
+/// A defect in stored access rules.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub(super) enum InvalidRules {
     #[error(transparent)]
@@ -98,33 +102,42 @@ pub(super) enum UserDefect {
 }
 
 impl Actor {
-    /// `key_id` is empty for a login with a secret. `None` if either is invalid.
+    /// Parses an actor. `key_id` is empty for a login with a secret. Returns `None` if the name or the key id is
+    /// invalid.
     pub(in crate::catalog) fn parse(user: &str, key_id: &[u8]) -> Option<Self> {
-        let key = (!key_id.is_empty()).then(|| KeyId::try_from(key_id)).transpose().ok()?;
+        let key = if key_id.is_empty() { None } else { Some(KeyId::try_from(key_id).ok()?) };
         Some(Self { user: user.parse().ok()?, key })
     }
 }
 
 impl User {
-    /// Returns true if it has `administer` on `*`.
+    /// Returns true if the user has `administer` on `*`.
     pub fn is_administrator(&self) -> bool {
         self.permissions.iter().any(|permission| permission.allows_all(Action::Administer, &LogPattern::all()))
     }
 
-    /// The administrators of some logs who have allowed it to write to `log`.
+    /// Returns the delegates that have granted this user a permission to write to `log`. A delegate is a user that
+    /// administers only some logs.
     pub fn sponsors_of(&self, log: &LogName) -> BTreeSet<UserName> {
-        self.delegated.iter().filter(|(permission, _)| writes(permission, log)).map(|(_, by)| by.clone()).collect()
+        self.delegated
+            .iter()
+            .filter(|(permission, _)| allows_writing(permission, log))
+            .map(|(_, delegate)| delegate.clone())
+            .collect()
     }
 
-    /// Returns true if an administrator of the cluster, or one of `sponsors`, has allowed it to write to `log`.
+    /// Returns true if this user may write to `log` by a grant of a cluster administrator, or of one of the delegates
+    /// in `sponsors`.
     pub fn may_write_by(&self, sponsors: &BTreeSet<UserName>, log: &LogName) -> bool {
-        let counts = |permission| self.delegated.get(permission).is_none_or(|by| sponsors.contains(by));
-        self.permissions.iter().any(|permission| writes(permission, log) && counts(permission))
+        let has_accepted_grantor =
+            |permission| self.delegated.get(permission).is_none_or(|delegate| sponsors.contains(delegate));
+        self.permissions.iter().any(|permission| allows_writing(permission, log) && has_accepted_grantor(permission))
     }
 
-    /// Its limit of `quota`.
+    /// Returns the user's limit for `quota`: the configured one, or else the default.
     pub fn limit(&self, quota: Quota) -> Limit {
-        // Most calls ask for a rate, and need no search of the permissions.
+        // Administrators are exempt from the defaults, but finding that out needs a search of the permissions. Most
+        // calls are about a rate that is unlimited anyway, so that case is answered first.
         let limit = self.quotas.limit(quota, false);
         if limit == Limit::Unlimited { limit } else { self.quotas.limit(quota, self.is_administrator()) }
     }
@@ -139,12 +152,12 @@ impl User {
     }
 }
 
-fn writes(permission: &Permission, log: &LogName) -> bool {
+fn allows_writing(permission: &Permission, log: &LogName) -> bool {
     permission.allows(Action::Append, log) || permission.allows(Action::Checkpoint, log)
 }
 
 impl AccessRules {
-    /// Adds the users and the revoked keys of a backup. A present user stays as it is.
+    /// Adds the users and the revoked keys of a backup. A user that exists already is not changed.
     pub(super) fn add_missing(&mut self, backup: Self) {
         for (name, user) in backup.users.into_iter().filter(|(name, _)| !name.is_admin()) {
             self.users.entry(name).or_insert(user);
@@ -152,7 +165,8 @@ impl AccessRules {
         self.revoked_keys.extend(backup.revoked_keys);
     }
 
-    /// Removes all join tokens. An older copy of the rules cannot know which were redeemed since.
+    /// Removes all join tokens. A recovery does this, because its old copy of the rules does not show which tokens were
+    /// redeemed later.
     pub(super) fn remove_tokens(&mut self) {
         self.tokens.clear();
     }
@@ -175,7 +189,8 @@ impl AccessRules {
         }
     }
 
-    /// The limit of `quota` for the user `name`.
+    /// Returns the limit of `quota` for the user `name`. A user that is not stored, like the built-in administrator,
+    /// has no limit.
     pub fn limit(&self, name: &UserName, quota: Quota) -> Limit {
         self.user(name).map_or(Limit::Unlimited, |user| user.limit(quota))
     }
@@ -238,7 +253,7 @@ impl AccessRules {
         }
         for stored::JoinToken { hash, node, hosts, ends_at, key_id, creator, creator_key_id } in stored.tokens {
             let creator = Actor::parse(&creator, &creator_key_id).ok_or(InvalidRules::TokenCreator)?;
-            let redeemed_for = (!key_id.is_empty()).then(|| key(&key_id)).transpose()?;
+            let redeemed_for = if key_id.is_empty() { None } else { Some(key(&key_id)?) };
             let node = NodeId::new(node);
             let ends_at = Timestamp::new(ends_at);
             rules.tokens.insert(hash, JoinToken { node, hosts, creator, ends_at, redeemed_for });
@@ -273,8 +288,10 @@ impl User {
 
     fn from_stored(user: stored::User) -> Result<Self, UserDefect> {
         let quotas = user.quotas.unwrap_or_default();
-        let secrets = user.secret.iter().chain(&user.old_secret).try_for_each(ScramCredentials::check);
-        secrets.and(quotas.check()).map_err(UserDefect::SecretOrQuota)?;
+        for secret in user.secret.iter().chain(&user.old_secret) {
+            secret.check().map_err(UserDefect::SecretOrQuota)?;
+        }
+        quotas.check().map_err(UserDefect::SecretOrQuota)?;
         let permissions = user.permissions.iter().map(v1::Permission::parse).collect::<Result<_, _>>();
         let delegated =
             |grant: &stored::Delegated| Some((grant.permission.as_ref()?.parse().ok()?, grant.by.parse().ok()?));

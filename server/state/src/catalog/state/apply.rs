@@ -62,12 +62,13 @@ impl Catalog {
             Command::RegisterNode(registration) => self.register(&registration),
             Command::ChangeNode(change) => {
                 let changed = self.change_node(&change);
-                // The node may have become active again.
+                // If the node has become active again, there may now be enough nodes for the default number of
+                // replicas.
                 self.grow_default_replicas();
-                placed(changed)
+                placement_outcome(changed)
             }
-            Command::FinishDrain(drain) => placed(Ok(self.finish_drain(&drain))),
-            Command::SetDead(report) => placed(Ok(self.set_dead(&report))),
+            Command::FinishDrain(drain) => placement_outcome(Ok(self.finish_drain(&drain))),
+            Command::SetDead(report) => placement_outcome(Ok(self.set_dead(&report))),
 
             Command::CreateLog(creation) => self.create_log(creation).unwrap_or_else(Outcome::Error),
             Command::AlterLog(alteration) => self.alter_log(&alteration).unwrap_or_else(Outcome::Error),
@@ -79,12 +80,12 @@ impl Catalog {
             Command::AllocateProducers(request) => self.allocate_producers(request),
 
             Command::ReplaceReplica(damaged) => self.replace_replica(&damaged),
-            Command::BeginMove(request) => placed(self.begin_move(&request, stamp)),
-            Command::CancelMove(named) => placed(Ok(self.cancel_move(&named))),
-            Command::FinishMove(named) => placed(Ok(self.finish_move(&named))),
-            Command::PreferLeader(request) => placed(Ok(self.prefer_leader(&request))),
-            Command::ChangePolicy(change) => placed(self.change_policy(change)),
-            Command::SetBalancing(is_balancing) => placed(Ok(self.set_balancing(is_balancing))),
+            Command::BeginMove(request) => placement_outcome(self.begin_move(&request, stamp)),
+            Command::CancelMove(named) => placement_outcome(Ok(self.cancel_move(&named))),
+            Command::FinishMove(named) => placement_outcome(Ok(self.finish_move(&named))),
+            Command::PreferLeader(request) => placement_outcome(Ok(self.prefer_leader(&request))),
+            Command::ChangePolicy(change) => placement_outcome(self.change_policy(change)),
+            Command::SetBalancing(is_balancing) => placement_outcome(Ok(self.set_balancing(is_balancing))),
 
             Command::ImportCluster(import) => self.import(import).map_or_else(Outcome::Error, |()| Outcome::Done(true)),
             Command::SetOwner(change) => Outcome::Done(self.set_owner(&change)),
@@ -98,7 +99,8 @@ impl Catalog {
 
     /// Changes the access rules. Returns `None` if this version does not know the change.
     ///
-    /// Secrets and tokens end by the command's `stamp`, because a wrong clock may have moved the catalog's time far ahead.
+    /// Expiry times of secrets and tokens are counted from the command's `stamp`. The catalog's own time is unsuitable:
+    /// it never goes back, so one wrong clock may have moved it far ahead.
     fn change_access(&mut self, command: stored::ChangeAccess, stamp: Timestamp) -> Option<Outcome> {
         let change = command.change?;
         let actor = Actor::parse(&command.actor, &command.actor_key_id);
@@ -113,6 +115,6 @@ impl Catalog {
     }
 }
 
-fn placed(changed: Result<bool, ApiError>) -> Outcome {
+fn placement_outcome(changed: Result<bool, ApiError>) -> Outcome {
     changed.map_or_else(Outcome::Error, |changed| Outcome::PlacementChanged(v1::PlacementChanged { changed }))
 }

@@ -1,4 +1,7 @@
-//! Logs whose number of replicas nobody has chosen. They begin with as many as the cluster can have, and grow with it.
+//! Logs that were created without a number of replicas.
+//!
+//! In a small cluster, these logs begin with fewer replicas than the default. They grow to the default once the cluster
+//! has enough active nodes.
 
 use std::collections::BTreeSet;
 
@@ -10,14 +13,15 @@ use crate::catalog::DEFAULT_REPLICAS;
 use crate::catalog::changes::Affected;
 
 impl CatalogLog {
+    /// Returns true if the log waits for more nodes in order to get the default number of replicas.
     pub(super) fn replicas_will_grow(&self) -> bool {
         self.has_default_replicas && self.config.replicas < Some(DEFAULT_REPLICAS)
     }
 }
 
 impl Catalog {
-    /// Returns the number of logs that are growing, and still have their only replica on another node than `node`. That
-    /// is 0 if `node` takes no replicas.
+    /// Counts the logs that were raised to the default number of replicas, but still have only one replica, on a node
+    /// other than `node`. Returns 0 if `node` is unknown or not active, since it gets no replicas then.
     pub fn single_copies_elsewhere(&self, node: NodeId) -> usize {
         if self.nodes.get(&node).is_none_or(|node| node.phase != NodePhase::Active) {
             return 0;
@@ -34,11 +38,12 @@ impl Catalog {
         self.logs.get(&log).is_some_and(|log| log.has_default_replicas)
     }
 
-    /// Records whether the number of replicas of `logs` was left open. Returns true if that is a change.
+    /// Records whether `logs` use the default number of replicas, or a chosen one. Returns true if that changes any
+    /// log.
     pub(super) fn set_default_replicas(&mut self, logs: &[LogId], is_default: bool) -> bool {
         let mut has_changed = false;
         for id in logs {
-            // An internal log follows the voters of the catalog.
+            // An internal log is skipped: it always has as many replicas as the catalog has voters.
             if let Some(log) = self.logs.get_mut(id).filter(|log| !log.is_internal()) {
                 has_changed |= log.has_default_replicas != is_default;
                 log.has_default_replicas = is_default;
@@ -47,9 +52,10 @@ impl Catalog {
         has_changed
     }
 
-    /// Raises these logs to the default, if the cluster has enough active nodes. The planner then adds their replicas.
+    /// Raises the configured number of replicas of all logs that use the default, if the cluster has enough active
+    /// nodes for it. The planner then adds the replicas.
     ///
-    /// None grows from one replica to two: the failure of either node would then stop it.
+    /// A log never grows from one replica to two: the failure of either node would then stop it.
     pub(super) fn grow_default_replicas(&mut self) {
         if self.active_nodes().count() < DEFAULT_REPLICAS as usize {
             return;

@@ -39,8 +39,8 @@ impl Catalog {
         Outcome::Done(true)
     }
 
-    /// Gives the internal groups a replica on each new voter of the catalog. Those that are being
-    /// moved get it by a later move.
+    /// Gives each internal group a replica on the new voters of the catalog. A group with a move in progress is
+    /// skipped, and gets that replica by a later move.
     pub(super) fn complete_internal_groups(&mut self) {
         let voters: Vec<NodeId> = self.voters().collect();
         for id in self.internal_groups() {
@@ -57,9 +57,11 @@ impl Catalog {
         }
     }
 
-    /// Founds all coordinators again on the node `here` alone, creating them if there are none. Their
-    /// state is lost. An audit log without a replica there is replaced by an empty one, since changes
-    /// wait for their records. Only a recovery calls this.
+    /// Founds all coordinators again, with the node `here` as their only founder. Creates them if there are none. Only
+    /// a recovery calls this.
+    ///
+    /// The audit log is kept if `here` has a replica of it. Otherwise an empty one replaces it, because audited changes
+    /// wait until their records are written.
     pub(in crate::catalog) fn refound_internal_groups(&mut self, here: NodeId) {
         self.create_coordinators(&stored::CreateCoordinators::default());
         let name = LogName::audit();

@@ -14,76 +14,80 @@ impl Catalog {
     /// Creates a log. It is no error if the log exists with the requested configuration.
     pub(super) fn create_log(&mut self, creation: stored::CreateLog) -> Result<Outcome, ApiError> {
         let name: LogName = creation.name.parse().map_err(|error| ApiError::invalid_argument("log", error))?;
-        let asked = creation.config.unwrap_or_default();
+        let requested = creation.config.unwrap_or_default();
         if let Some((id, log)) = self.log_named(&name) {
             // A request without a number of replicas agrees with any number.
-            let completed = LogConfig { replicas: asked.replicas.or(log.config.replicas), ..asked };
+            let completed = LogConfig { replicas: requested.replicas.or(log.config.replicas), ..requested };
             if completed != log.config {
                 return Err(ApiError::log_exists(name.as_str(), log.config));
             }
             return Ok(Outcome::LogCreated(v1::CreateLogResponse { log: self.summary(id), created: false }));
         }
+        // The owner is empty, and so does not parse, for a client without a login.
         let owner: Option<UserName> = creation.owner.parse().ok();
         self.check_quota(owner.as_ref(), 1)?;
-        self.check_no_topic(&name)?;
-        let config = self.config(&name, asked)?;
+        self.check_name_not_owned_by_topic(&name)?;
+        let config = self.resolve_config(&name, requested)?;
         let created = self.add_log(name.clone(), config, owner, &creation.reachable);
-        self.set_default_replicas(&[self.names[&name]], asked.replicas.is_none());
+        self.set_default_replicas(&[self.names[&name]], requested.replicas.is_none());
         Ok(created)
     }
 
-    /// Checks that `owner` may create so many `more` logs.
-    pub(super) fn check_quota(&self, owner: Option<&UserName>, more: u64) -> Result<(), ApiError> {
+    /// Fails if `added_logs` further logs would exceed the quota of `owner`.
+    pub(super) fn check_quota(&self, owner: Option<&UserName>, added_logs: u64) -> Result<(), ApiError> {
         if let Some(owner) = owner
             && let Some(limit) = self.access.limit(owner, Quota::Logs).amount()
-            && self.logs_of(owner) + more > limit
+            && self.logs_of(owner) + added_logs > limit
         {
             return Err(ApiError::quota_exceeded(Quota::Logs.name(), limit));
         }
         Ok(())
     }
 
-    /// Completes a requested configuration with defaults, and validates it.
-    pub(super) fn config(&self, name: &LogName, asked: LogConfig) -> Result<LogConfig, ApiError> {
+    /// Validates the configuration that was requested for a new log, and fills in the number of replicas. Also fails if
+    /// the cluster has the maximum number of logs.
+    pub(super) fn resolve_config(&self, name: &LogName, requested: LogConfig) -> Result<LogConfig, ApiError> {
         let replicas =
-            if name.is_audit() { self.audit_replicas(asked.replicas)? } else { self.replicas(asked.replicas)? };
-        if asked.max_batch_bytes.is_none() {
+            if name.is_audit() { self.audit_replicas(requested.replicas)? } else { self.replicas(requested.replicas)? };
+        if requested.max_batch_bytes.is_none() {
             return Err(ApiError::invalid_argument("max_batch_bytes", "the proposing node has to choose it"));
         }
-        asked.check()?;
-        asked.check_relations()?;
+        requested.check()?;
+        requested.check_relations()?;
         if self.count() as u64 >= MAX_LOGS {
             return Err(ApiError::too_large("max_logs", MAX_LOGS, MAX_LOGS + 1));
         }
-        Ok(LogConfig { replicas: Some(replicas), ..asked })
+        Ok(LogConfig { replicas: Some(replicas), ..requested })
     }
 
-    /// Number of replicas of a new log.
-    fn replicas(&self, asked: Option<u32>) -> Result<u32, ApiError> {
+    /// Returns the number of replicas for a log: the requested one, or else the default as far as there are nodes.
+    /// Fails if too few nodes can hold a replica.
+    fn replicas(&self, requested: Option<u32>) -> Result<u32, ApiError> {
         let nodes = u32::try_from(self.active_nodes().count()).unwrap_or(u32::MAX);
-        let replicas = asked.unwrap_or(DEFAULT_REPLICAS.min(nodes));
-        // A founder on a disk that does not exist would never vote.
-        let lacking = self.nodes.values().filter(|node| node.is_active() && node.lacks_disk()).count();
-        let nodes = nodes.saturating_sub(u32::try_from(lacking).unwrap_or(u32::MAX));
+        let replicas = requested.unwrap_or(DEFAULT_REPLICAS.min(nodes));
+        // Nodes that have not rejoined since a recovery have no disk, so their replicas could not vote.
+        let nodes_without_disk = self.nodes.values().filter(|node| node.is_active() && node.lacks_disk()).count();
+        let nodes = nodes.saturating_sub(u32::try_from(nodes_without_disk).unwrap_or(u32::MAX));
         if replicas > nodes || nodes == 0 {
             return Err(ApiError::too_few_nodes(replicas, nodes));
         }
         Ok(replicas)
     }
 
-    /// Number of replicas of a new audit log.
-    fn audit_replicas(&self, asked: Option<u32>) -> Result<u32, ApiError> {
+    /// Returns the number of replicas for the audit log, which is always the number of the catalog's voters.
+    fn audit_replicas(&self, requested: Option<u32>) -> Result<u32, ApiError> {
         let voters = u32::try_from(self.voters().count()).unwrap_or(u32::MAX);
         if self.voters().all(|node| self.nodes[&node].lacks_disk()) {
             return Err(ApiError::too_few_nodes(voters.max(1), 0));
         }
-        if asked.is_some_and(|asked| asked != voters) {
-            let why = format!("the audit log has as many as the catalog has voters, which is {voters}");
-            return Err(ApiError::invalid_argument("replicas", why));
+        if requested.is_some_and(|requested| requested != voters) {
+            let reason = format!("the audit log has as many as the catalog has voters, which is {voters}");
+            return Err(ApiError::invalid_argument("replicas", reason));
         }
         Ok(voters)
     }
 
+    /// Changes the configuration of a plain log. A partition can only be changed through its topic.
     pub(super) fn alter_log(&mut self, alteration: &stored::AlterLog) -> Result<Outcome, ApiError> {
         let id = LogId::new(alteration.log);
         let change = alteration.change.unwrap_or_default();
@@ -110,9 +114,9 @@ impl Catalog {
             return Err(ApiError::invalid_argument("restoring", "a restore fills only new logs"));
         }
         let replicas = match config.replicas {
-            asked if asked == log.config.replicas => return Ok(config),
-            asked if log.name.is_audit() => self.audit_replicas(asked)?,
-            asked => self.replicas(asked)?,
+            requested if requested == log.config.replicas => return Ok(config),
+            requested if log.name.is_audit() => self.audit_replicas(requested)?,
+            requested => self.replicas(requested)?,
         };
         Ok(LogConfig { replicas: Some(replicas), ..config })
     }
@@ -123,7 +127,9 @@ impl Catalog {
         if self.is_deleted(id) {
             return Outcome::LogDeleted(LogDeleted { deleted: false });
         }
-        if !self.logs.get(&id).is_some_and(|log| log.kind == GroupKind::Records && log.name.as_str() == deletion.name) {
+        let log = self.logs.get(&id).filter(|log| log.kind == GroupKind::Records);
+        let has_requested_name = log.is_some_and(|log| log.name.as_str() == deletion.name);
+        if !has_requested_name {
             return Outcome::Error(ApiError::unknown_log(&deletion.name));
         }
         match self.topic_of(id).filter(|(topic, _)| !topic.is_plain_log) {
@@ -137,6 +143,7 @@ impl Catalog {
         Outcome::LogDeleted(LogDeleted { deleted: true })
     }
 
+    /// Removes a log from the catalog and from all its indexes. Does nothing if there is no such log.
     pub(super) fn remove_log(&mut self, id: LogId) {
         let Some(log) = self.logs.remove(&id) else { return };
         self.names.remove(&log.name);
@@ -150,6 +157,7 @@ impl Catalog {
         self.changed(Affected::One(id));
     }
 
+    /// Adds a log whose name is free, and whose `config` comes from [`Self::resolve_config`].
     pub(super) fn add_log(
         &mut self,
         name: LogName,
@@ -164,6 +172,7 @@ impl Catalog {
         Outcome::LogCreated(v1::CreateLogResponse { log: self.summary(id), created: true })
     }
 
+    /// Chooses the nodes for a log or a coordinator, and adds its Raft group. Nodes in `reachable` are preferred.
     pub(super) fn add_group(&mut self, kind: GroupKind, name: LogName, config: LogConfig, reachable: &[u64]) -> LogId {
         let reachable = reachable.iter().copied().map(NodeId::new).collect();
         let nodes = if kind == GroupKind::Coordinator || name.is_audit() {
@@ -174,7 +183,8 @@ impl Catalog {
         self.add_group_on(nodes, kind, name, config)
     }
 
-    /// Adds the Raft group of a log or a coordinator, with a new replica on each of `nodes`. The first one is to lead.
+    /// Adds the Raft group of a log or a coordinator, with a new replica on each of `nodes`. The first node is the
+    /// preferred leader.
     pub(super) fn add_group_on(
         &mut self,
         nodes: Vec<NodeId>,
@@ -186,7 +196,7 @@ impl Catalog {
         for node in nodes {
             wanted.push(Place { replica: self.next_replica(), node });
         }
-        // A founder on a disk that does not exist would never vote.
+        // A node that has not rejoined since a recovery cannot be a founder: the group would wait for its vote.
         let founders = wanted.iter().copied().filter(|place| !self.nodes[&place.node].lacks_disk()).collect();
         let id = LogId::new(self.next_log);
         self.next_log += 1;

@@ -12,20 +12,22 @@ use super::Catalog;
 pub struct CatalogLog {
     /// Kind of the group.
     pub kind: GroupKind,
-    /// Its name.
+    /// Name of the log or of the coordinator.
     pub name: LogName,
-    /// Its complete configuration, without open defaults.
+    /// The configuration. Its number of replicas is always set.
     pub config: LogConfig,
-    /// Replicas that it was created with, which write its first entry. The first one campaigns at
-    /// once, so that it becomes the first leader.
+    /// Replicas that the group was created with. They write its first entry. The first founder campaigns at once, so
+    /// that it becomes the first leader.
     pub founders: Vec<Place>,
-    /// Replicas that should run now, including both of a move. The first one is its preferred leader.
+    /// Replicas that should run now. During a move, this includes the arriving and the leaving replica. The first one
+    /// is the preferred leader.
     pub wanted: Vec<Place>,
     /// The move in progress.
     pub moving: Option<Box<Move>>,
-    /// True if an earlier configuration had a local retention.
+    /// True if an earlier configuration had tiering, so that records may still be in the object store.
     pub was_tiered: bool,
-    /// True if nobody has chosen its number of replicas. That then grows to the default once the cluster has enough nodes.
+    /// True if no number of replicas was requested. The number then grows to the default once the cluster has enough
+    /// nodes.
     pub has_default_replicas: bool,
 }
 
@@ -43,34 +45,34 @@ pub enum GroupKind {
 pub struct Place {
     /// The replica.
     pub replica: ReplicaId,
-    /// Its node.
+    /// The node that holds the replica.
     pub node: NodeId,
 }
 
 /// A replica that is moved, added or dropped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Move {
-    /// Version of the catalog that has begun or reversed it.
+    /// Version of the catalog at which the move was begun, or last reversed. Commands name it to identify the move.
     pub revision: u64,
-    /// Node that loses its replica.
+    /// Node that loses its replica; `None` if a replica is only added.
     pub from: Option<NodeId>,
-    /// Node that gets one.
+    /// Node that gets a replica; `None` if a replica is only dropped.
     pub to: Option<NodeId>,
-    /// Second node that gets one, or loses it after a cancellation. A log grows from one replica to three in one
-    /// move: with two voters, the loss of either disk would end it.
+    /// Second node that gets a replica, or loses it again if the move is cancelled. A log grows from one replica to
+    /// three in a single move, because two voters would not survive the loss of either disk.
     pub companion: Option<NodeId>,
-    /// True if it reverses another move.
+    /// True if the move was cancelled. `from` and `to` are swapped then, so that the move undoes itself.
     pub is_cancelled: bool,
-    /// Size of the log at its beginning, in bytes.
+    /// Size of the log when the move began, in bytes.
     pub bytes: u64,
-    /// Time of its beginning.
+    /// Time at which the move began.
     pub began_at: Timestamp,
-    /// Last replica that it has created; 0 for none.
+    /// Id of the last replica that the move has created; 0 if it has created none.
     pub last_replica: ReplicaId,
 }
 
 impl CatalogLog {
-    /// Its replica on `node`.
+    /// Returns the replica that `node` should run for this group.
     pub fn replica_on(&self, node: NodeId) -> Option<ReplicaId> {
         self.wanted.iter().find(|place| place.node == node).map(|place| place.replica)
     }

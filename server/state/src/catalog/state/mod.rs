@@ -54,6 +54,7 @@ pub use zones::Zone;
 /// - Only active nodes get replicas. A node is removed only after its last replica.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Catalog {
+    /// Id of the cluster. It has the default value until the cluster is bootstrapped.
     pub(super) cluster: ClusterId,
     /// Clusters from which this one was recovered, oldest first.
     pub(super) origins: Vec<Origin>,
@@ -66,7 +67,7 @@ pub struct Catalog {
     pub(super) names: BTreeMap<LogName, LogId>,
     /// Coordinators among the logs. Derived from `logs`.
     pub(super) coordinators: BTreeSet<LogId>,
-    /// Logs with a move. Derived from `logs`.
+    /// Logs with a move in progress. Derived from `logs`.
     pub(super) moving: BTreeSet<LogId>,
     pub(super) policy: Policy,
     /// True while the planner evens out the nodes.
@@ -78,14 +79,22 @@ pub struct Catalog {
     pub(super) owners: Owners,
     topics: topics::Topics,
     pub(super) access: Arc<AccessRules>,
+    /// Id for the next log or coordinator.
     pub(super) next_log: u64,
+    /// Id for the next replica.
     pub(super) next_replica: u64,
+    /// Lowest producer id that has not been issued.
     pub(super) next_producer: i64,
-    /// Numbers up to this one may have been issued by the original of a restore.
+    /// Highest id, epoch or generation that the original cluster of a restored backup may have issued; 0 without a
+    /// restore. New ones are issued above it.
     pub(super) numbered_after: u64,
+    /// The last reports of backups, oldest first.
     backups: Vec<quipu_protocol::v1::BackupReport>,
+    /// Id of the object store; `None` before the first upload.
     store: Option<StoreId>,
+    /// Largest stamp of all commands so far.
     pub(super) time: Timestamp,
+    /// Grows with every change that nodes may have to act upon.
     pub(super) version: u64,
     /// The last changes. They are no part of a snapshot.
     pub(super) changes: Changes,

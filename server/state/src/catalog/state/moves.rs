@@ -12,8 +12,8 @@
 //! the wanted replicas without the one that leaves. Only then are that replica's data removed.
 //!
 //! # Invariant
-//! A report counts only for the revision that it names. So a report from before a cancellation removes
-//! no replica.
+//! `FinishMove` takes effect only if it names the current revision of the move. A cancellation changes the revision, so
+//! a report that was sent before it cannot remove a replica.
 
 use quipu_formats::stored;
 use quipu_protocol::{ApiError, LogId, NodeId, ReplicaId, Timestamp};
@@ -22,25 +22,28 @@ use crate::catalog::changes::Affected;
 use crate::catalog::{Catalog, CatalogLog, MAX_MOVES, Move, Place};
 
 impl CatalogLog {
-    /// The replicas that should vote once its move has ended.
+    /// Returns the replicas that remain when the move in progress has finished. Without a move, these are all replicas.
     pub fn staying(&self) -> impl Iterator<Item = Place> {
         let leaving = self.moving.as_ref().map(|moving| moving.leaving()).unwrap_or_default();
         self.wanted.iter().copied().filter(move |place| !leaving.contains(&Some(place.node)))
     }
 
-    /// The nodes that had it before its move, or before the move that was cancelled.
+    /// Returns the nodes that had a replica before the move in progress began. The nodes that the move has added are
+    /// left out, also if it was cancelled.
     pub fn established(&self) -> impl Iterator<Item = NodeId> {
-        let new = self.moving.as_ref().and_then(|moving| if moving.is_cancelled { moving.from } else { moving.to });
+        let added = self.moving.as_ref().and_then(|moving| if moving.is_cancelled { moving.from } else { moving.to });
         let companion = self.moving.as_ref().and_then(|moving| moving.companion);
-        self.wanted.iter().map(|place| place.node).filter(move |node| ![new, companion].contains(&Some(*node)))
+        self.wanted.iter().map(|place| place.node).filter(move |node| ![added, companion].contains(&Some(*node)))
     }
 
     fn position_of(&self, node: NodeId) -> Option<usize> {
         self.wanted.iter().position(|place| place.node == node)
     }
 
-    /// True if a move creates its replica on `node`. No other replica depends on that one yet. False for its
-    /// replacement, since it may have become a voter before it was lost.
+    /// Returns true if the replica on `node` is one that the move in progress has created. No other replica depends on
+    /// it yet.
+    ///
+    /// Returns false once that replica was lost and replaced, because it may have become a voter before the loss.
     pub fn is_arriving_at(&self, node: NodeId) -> bool {
         self.moving.as_ref().is_some_and(|moving| {
             moving.targets().any(|target| target == node) && self.replica_on(node) <= Some(moving.last_replica)
@@ -54,7 +57,7 @@ impl Catalog {
         self.moving.iter().filter_map(|id| Some((*id, self.logs.get(id)?.moving.as_deref()?)))
     }
 
-    /// Number of replicas that `log` should have when it does not move.
+    /// Number of replicas that `log` should have while no move is in progress.
     pub fn replicas_due(&self, log: &CatalogLog) -> usize {
         if log.is_internal() { self.voters().count() } else { log.config.replicas.unwrap_or_default() as usize }
     }
@@ -64,7 +67,7 @@ impl Catalog {
         log.wanted.len() == 1 && self.replicas_due(log) >= 3
     }
 
-    /// Begins a move. Returns false if it is in progress or done already.
+    /// Begins a move. Returns false if the same move is already in progress, or finished.
     pub(super) fn begin_move(&mut self, request: &stored::BeginMove, now: Timestamp) -> Result<bool, ApiError> {
         let id = LogId::new(request.log);
         let from = node_or_none(request.from);
@@ -75,7 +78,8 @@ impl Catalog {
         let companion = node_or_none(request.companion);
         if companion.is_some() {
             self.check_move(id, None, companion)?;
-            if from.is_some() || companion == to || !self.needs_two_more(&self.logs[&id]) {
+            let adds_two_nodes = from.is_none() && companion != to;
+            if !adds_two_nodes || !self.needs_two_more(&self.logs[&id]) {
                 return Err(ApiError::invalid_argument("companion", "expected two nodes for a log with one replica"));
             }
         }
@@ -104,38 +108,41 @@ impl Catalog {
         Ok(true)
     }
 
-    /// Returns true if the move can begin, and false if it is in progress or done already.
+    /// Checks a move of the log `id`. Returns true if it can begin, false if it is already in progress or finished, and
+    /// an error if it is not allowed.
     pub fn check_move(&self, id: LogId, from: Option<NodeId>, to: Option<NodeId>) -> Result<bool, ApiError> {
         let log = self.logs.get(&id).ok_or_else(|| ApiError::unknown_log(&format!("with id {id}")))?;
         let name = self.group_name(id);
         let refuse = |field, reason: String| Err(ApiError::invalid_argument(field, reason));
         let has_replica = |node: &NodeId| log.replica_on(*node).is_some();
-        let nodes = || log.wanted.iter().map(|place| place.node.to_string()).collect::<Vec<_>>().join(", ");
+        let node_list = || log.wanted.iter().map(|place| place.node.to_string()).collect::<Vec<_>>().join(", ");
+        let is_finished = to.is_some_and(|to| has_replica(&to)) && from.is_some_and(|from| !has_replica(&from));
         match &log.moving {
             Some(moving) if (moving.from, moving.to) == (from, to) => return Ok(false),
             Some(_) => return refuse("log", format!("{name} is being moved: wait for that move, or cancel it")),
-            None if to.is_some_and(|to| has_replica(&to)) && from.is_some_and(|from| !has_replica(&from)) => {
-                return Ok(false);
-            }
+            None if is_finished => return Ok(false),
             None => {}
         }
         if let Some(from) = from.filter(|from| !has_replica(from)) {
-            return refuse("from", format!("node {from} has no replica of {name}: its nodes are {}", nodes()));
+            return refuse("from", format!("node {from} has no replica of {name}: its nodes are {}", node_list()));
         }
         if let Some(to) = to {
             self.check_active("to", to)?;
             if has_replica(&to) {
-                return refuse("to", format!("node {to} has a replica of {name} already: its nodes are {}", nodes()));
+                return refuse(
+                    "to",
+                    format!("node {to} has a replica of {name} already: its nodes are {}", node_list()),
+                );
             }
         }
         let due = self.replicas_due(log);
-        let fits = match (from, to) {
+        let approaches_due_count = match (from, to) {
             (Some(_), Some(_)) => true,
             (Some(_), None) => log.wanted.len() > due.max(1),
             (None, Some(_)) => log.wanted.len() < due,
             (None, None) => false,
         };
-        if !fits {
+        if !approaches_due_count {
             return refuse("log", format!("{name} has {} replicas, and should have {due}", log.wanted.len()));
         }
         if self.moving.len() >= MAX_MOVES {
@@ -165,7 +172,7 @@ impl Catalog {
         true
     }
 
-    /// Ends the move of `id`, and drops its replica on `node`.
+    /// Ends the move of the log `id`, and drops the replica on `node` if a node is given.
     pub(super) fn end_move(&mut self, id: LogId, node: Option<NodeId>) {
         self.change_places(id, |log| {
             // The new replica takes the position of the old one, so that the leaders stay spread as they were.
@@ -183,7 +190,8 @@ impl Catalog {
         });
     }
 
-    /// Makes a node the preferred leader of a log. Returns false if it is that already, or has no replica.
+    /// Makes a node the preferred leader of a log. Returns false if the node is already preferred, or has no replica of
+    /// the log.
     pub(super) fn prefer_leader(&mut self, request: &stored::PreferLeader) -> bool {
         let id = LogId::new(request.log);
         let position = self.logs.get(&id).and_then(|log| log.position_of(NodeId::new(request.node)));
@@ -196,13 +204,14 @@ impl Catalog {
         true
     }
 
+    /// Returns the move that a command refers to; `None` if the log has no move with that revision.
     fn named_move(&self, named: &stored::MoveRevision) -> Option<(LogId, Move)> {
         let id = LogId::new(named.log);
         let moving = self.logs.get(&id)?.moving.as_deref().filter(|moving| moving.revision == named.revision)?;
         Some((id, moving.clone()))
     }
 
-    /// Changes the places of a log, and what is derived from them.
+    /// Applies `change` to the replicas or the move of a log, and updates the derived fields `loads` and `moving`.
     fn change_places(&mut self, id: LogId, change: impl FnOnce(&mut CatalogLog)) {
         let Some(log) = self.logs.get_mut(&id) else { return };
         self.loads.remove(log);
@@ -217,7 +226,7 @@ impl Catalog {
 }
 
 impl Move {
-    /// The nodes to which it copies the log. A cancelled move has none.
+    /// Returns the nodes to which the log is being copied. A cancelled move has none.
     pub fn targets(&self) -> impl Iterator<Item = NodeId> {
         self.to.into_iter().chain(self.companion).filter(|_| !self.is_cancelled)
     }

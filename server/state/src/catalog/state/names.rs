@@ -27,12 +27,12 @@ impl Catalog {
         (found.logs, found.left_out)
     }
 
-    /// At most `limit` logs whose names come after `after` and match `pattern`, by name. The flag
-    /// is true if there are more.
+    /// Returns one page of logs in the order of their names: at most `limit` that come after `after` and match
+    /// `pattern`. The flag is true if more logs follow.
     pub fn logs_after(&self, after: &str, pattern: Option<&LogPattern>, limit: usize) -> (Vec<LogSummary>, bool) {
-        let mut later = self.names_after(after, pattern);
-        let page = later.by_ref().take(limit).filter_map(|(_, &id)| self.summary(id)).collect();
-        (page, later.next().is_some())
+        let mut following = self.names_after(after, pattern);
+        let page = following.by_ref().take(limit).filter_map(|(_, &id)| self.summary(id)).collect();
+        (page, following.next().is_some())
     }
 
     /// Names and ids of the logs after a name, in order.
@@ -43,13 +43,13 @@ impl Catalog {
     ) -> impl Iterator<Item = (&'a LogName, &'a LogId)> {
         let prefix = pattern.map_or("", LogPattern::prefix);
         let from = if after < prefix { Bound::Included(prefix) } else { Bound::Excluded(after) };
-        let later = self.names.range::<str, _>((from, Bound::Unbounded));
-        let later = later.take_while(move |(name, _)| name.as_str().starts_with(prefix));
-        later.filter(move |(name, _)| pattern.is_none_or(|pattern| pattern.matches(name)))
+        let candidates = self.names.range::<str, _>((from, Bound::Unbounded));
+        let candidates = candidates.take_while(move |(name, _)| name.as_str().starts_with(prefix));
+        candidates.filter(move |(name, _)| pattern.is_none_or(|pattern| pattern.matches(name)))
     }
 
-    /// Name of a Raft group for operators. That of the catalog or of a coordinator is in parentheses,
-    /// which no log's name has.
+    /// Returns the name under which operators see a Raft group. The catalog and the coordinators get names in
+    /// parentheses, which cannot collide with the name of a log.
     pub fn group_name(&self, id: LogId) -> String {
         if id == LogId::CATALOG {
             return "(catalog)".to_owned();
@@ -77,10 +77,10 @@ pub struct Found {
 /// Finds the `names` that match `pattern`. Returns the first `limit` of them, by id.
 pub fn logs_matching(names: &BTreeMap<LogName, LogId>, pattern: &LogPattern, limit: usize) -> Found {
     let prefix = pattern.prefix();
-    let later = names.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+    let from_prefix = names.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
     let mut looked_at = 0;
     let mut logs: Vec<LogId> = Vec::new();
-    for (name, id) in later.take_while(|(name, _)| name.as_str().starts_with(prefix)) {
+    for (name, id) in from_prefix.take_while(|(name, _)| name.as_str().starts_with(prefix)) {
         looked_at += 1;
         if pattern.matches(name) {
             logs.push(*id);

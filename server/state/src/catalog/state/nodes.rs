@@ -12,33 +12,34 @@ use super::{Catalog, CatalogLog, Place};
 pub struct CatalogNode {
     /// Address for peers and clients, `host:port`. Empty after a recovery, until the node has joined.
     pub address: String,
-    /// Its current disk.
+    /// Identity of the node's current disk.
     pub incarnation: Incarnation,
-    /// Number of the last registered start of that disk.
+    /// Number of the node's last registered start with this disk.
     pub boot_count: BootCount,
-    /// Random number that was drawn at that start.
+    /// Random number that the node drew at that start. It distinguishes two copies of a disk with the same
+    /// `boot_count`.
     pub boot: u64,
-    /// Its replica of the catalog.
+    /// The node's replica of the catalog.
     pub catalog_replica: ReplicaId,
-    /// True if that replica should vote.
+    /// True if `catalog_replica` should be a voter.
     pub catalog_voter: bool,
-    /// Its previous disks.
+    /// Disks that the node had before. They are refused for good.
     pub retired: BTreeSet<Incarnation>,
-    /// Its part in the cluster.
+    /// The phase says if the node is active, or is being drained or removed.
     pub phase: NodePhase,
-    /// Node that is preferred for its replicas while it is drained.
+    /// Node that should receive this node's replicas during a drain.
     pub successor: Option<NodeId>,
-    /// Its zone; empty for none.
+    /// Name of the node's zone; empty if it has none.
     pub zone: String,
     /// Address for Kafka's clients, `host:port`; empty for none.
     pub kafka_address: String,
-    /// True if it has been silent for so long that other nodes get its replicas.
+    /// True if the node has been unreachable for so long that its replicas are restored on other nodes.
     pub is_dead: bool,
 }
 
 impl CatalogNode {
-    /// True if the node has no disk: a recovery has replaced its former one,
-    /// and it has not joined with another one yet.
+    /// Returns true if a recovery of the cluster has retired the node's disk, and the node has not joined with a new
+    /// one yet.
     pub fn lacks_disk(&self) -> bool {
         self.boot_count == BootCount::default() && !self.retired.is_empty()
     }

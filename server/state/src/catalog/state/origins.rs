@@ -7,8 +7,9 @@
 //!               shared └ committed end   └ end
 //! ```
 //!
-//! Between the two ends are entries that the recovered disk did not know as committed. The origin
-//! may have replaced them.
+//! An *origin* is the cluster whose disk was used for a recovery. The records before the committed end are the same in
+//! both clusters. The disk also had the records up to the end, but did not know them as committed, so the origin may
+//! have replaced them later.
 
 use std::collections::BTreeMap;
 
@@ -21,13 +22,13 @@ pub(in crate::catalog) const MAX_ORIGINS: usize = 16;
 /// A cluster from which this one was recovered, directly or by way of others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
-    /// Its id.
+    /// Id of the former cluster.
     pub cluster: ClusterId,
     /// Time of the recovery.
     pub recovered_at: Timestamp,
-    /// Numbers that were issued after the recovery are higher.
+    /// All ids, epochs and generations that were issued after the recovery are above this number.
     pub numbered_after: u64,
-    /// Logs with records from that cluster.
+    /// For each log, the part of the former cluster's records that was recovered.
     pub logs: BTreeMap<LogId, Survived>,
 }
 
@@ -41,12 +42,12 @@ pub struct Survived {
 }
 
 impl Origin {
-    /// Records of `log` that survived; none if it was lost, or created later.
+    /// Returns the part of `log` that survived. Both ends are 0 if the log was lost, or was created after the recovery.
     pub fn survived(&self, log: LogId) -> Survived {
         self.logs.get(&log).copied().unwrap_or_default()
     }
 
-    /// Removes the records that were lost in a `later` recovery.
+    /// Lowers the ends of each log to what has also survived a `later` recovery.
     pub(in crate::catalog) fn limit_to(&mut self, later: &Self) {
         for (log, survived) in &mut self.logs {
             let end = later.survived(*log).end;

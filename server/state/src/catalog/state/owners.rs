@@ -8,11 +8,12 @@ use quipu_protocol::{LogId, UserName};
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::catalog) struct Owners {
     by_log: BTreeMap<LogId, UserName>,
-    /// Derived from `by_log`. No count is 0.
+    /// Number of logs of each user that has any. Derived from `by_log`.
     counts: BTreeMap<UserName, u64>,
 }
 
 impl Owners {
+    /// Makes `owner` the owner of `log`, in place of any previous one. With `None`, the log has no owner.
     pub(in crate::catalog) fn add(&mut self, log: LogId, owner: Option<UserName>) {
         self.remove(log);
         if let Some(owner) = owner {

@@ -19,7 +19,7 @@ use super::moves::node_or_none;
 use crate::catalog::changes::Affected;
 use crate::catalog::{Catalog, CatalogNode, MAX_NODES, catalog_voters};
 
-/// Number of logs that a refusal names.
+/// Maximum number of logs that the error message of a refused drain lists.
 const NAMED_LOGS: usize = 10;
 
 impl CatalogNode {
@@ -28,7 +28,7 @@ impl CatalogNode {
         self.phase == NodePhase::Active
     }
 
-    /// True if the planner may give it replicas.
+    /// True if the planner may place replicas on the node now.
     pub fn is_usable(&self) -> bool {
         self.is_active() && !self.is_dead && !self.lacks_disk()
     }
@@ -40,7 +40,7 @@ impl Catalog {
         self.nodes.iter().filter(|(_, node)| node.is_active()).map(|(id, _)| *id)
     }
 
-    /// Disks of removed nodes. The number of such a node may be in use again, with another disk.
+    /// Disks of removed nodes. A removed node's number may be in use again, with another disk.
     pub fn removed(&self) -> &BTreeMap<NodeId, BTreeSet<Incarnation>> {
         &self.removed
     }
@@ -50,7 +50,7 @@ impl Catalog {
         self.removed.get(&node).is_some_and(|disks| disks.contains(&disk))
     }
 
-    /// Nodes that are being drained, and should have neither a replica nor a vote any more.
+    /// Returns the nodes whose drain can be finished: the catalog wants neither a replica nor a voter on them any more.
     pub fn emptied_nodes(&self) -> impl Iterator<Item = NodeId> {
         let leaving =
             self.nodes.iter().filter(|(_, node)| matches!(node.phase, NodePhase::Draining | NodePhase::Removing));
@@ -76,10 +76,12 @@ impl Catalog {
     /// Puts a node into another phase. Returns false if it is in that phase already.
     pub(super) fn change_node(&mut self, request: &stored::ChangeNode) -> Result<bool, ApiError> {
         let id = NodeId::new(request.node);
+        // `Drained` cannot be requested: a node reaches it only by `finish_drain`.
         let phase = NodePhase::try_from(request.phase).ok().filter(|phase| *phase != NodePhase::Drained);
         let phase =
             phase.ok_or_else(|| ApiError::invalid_argument("phase", "expected active, draining or removing"))?;
-        if phase == NodePhase::Removing && !self.nodes.contains_key(&id) && self.removed.contains_key(&id) {
+        let is_removed_already = !self.nodes.contains_key(&id) && self.removed.contains_key(&id);
+        if phase == NodePhase::Removing && is_removed_already {
             return Ok(false);
         }
         let node = self.node_named("node", id)?;
@@ -127,24 +129,25 @@ impl Catalog {
         true
     }
 
-    /// Checks that other nodes can take everything from `id`.
+    /// Checks that the other active nodes can take over all replicas of the node `id`.
     fn check_drain(&self, id: NodeId, reachable: &BTreeSet<NodeId>) -> Result<(), ApiError> {
         let others: Vec<NodeId> = self.active_nodes().filter(|node| *node != id).collect();
         if !others.iter().any(|node| reachable.contains(node)) {
             let reason = format!("no active node other than node {id} answers: start or add one first");
             return Err(ApiError::invalid_argument("node", reason));
         }
-        let mut homeless = self.logs.values().filter(|log| {
+        let mut unplaceable = self.logs.values().filter(|log| {
             let places = others.iter().filter(|node| reachable.contains(node) || log.replica_on(**node).is_some());
-            // A log that leaves another node, or gets more replicas, may need this node later.
+            // For a log with a replica on this node, only nodes that can take it now count. Any other log needs enough
+            // nodes in total, because it may have to move or grow later.
             let places = if log.replica_on(id).is_some() { places.count() } else { others.len() };
             !log.is_internal() && places < self.replicas_due(log)
         });
-        let names: Vec<&str> = homeless.by_ref().take(NAMED_LOGS).map(|log| log.name.as_str()).collect();
+        let names: Vec<&str> = unplaceable.by_ref().take(NAMED_LOGS).map(|log| log.name.as_str()).collect();
         if names.is_empty() {
             return Ok(());
         }
-        let more = match homeless.count() {
+        let more = match unplaceable.count() {
             0 => String::new(),
             more => format!(" and {more} more"),
         };
@@ -160,17 +163,17 @@ impl Catalog {
         Err(ApiError::invalid_argument("node", reason))
     }
 
-    /// Chooses the catalog's voters among the active nodes: those that answer first, in different zones, and among these the
-    /// present voters, the `successor`, and the lowest numbers.
-    pub(super) fn choose_voters(&mut self, answers: impl Fn(NodeId) -> bool, successor: Option<NodeId>) {
+    /// Chooses the catalog's voters among the active nodes. The preferences are, in this order: nodes that are alive
+    /// and reachable, nodes in different zones, the current voters, the `successor`, and low node numbers.
+    pub(super) fn choose_voters(&mut self, is_reachable: impl Fn(NodeId) -> bool, successor: Option<NodeId>) {
         let count = match self.active_nodes().count() {
             // A second voter would only be a second disk whose loss stops the cluster.
             2 if self.voters().count() == 1 => 1,
             nodes => catalog_voters(nodes),
         };
-        let voters = self.spread(count, |id, neighbours| {
+        let voters = self.spread(count, |id, chosen_in_zone| {
             let node = &self.nodes[&id];
-            (node.is_dead || !answers(id), neighbours, !node.catalog_voter, Some(id) != successor)
+            (node.is_dead || !is_reachable(id), chosen_in_zone, !node.catalog_voter, Some(id) != successor)
         });
         for (id, node) in &mut self.nodes {
             node.catalog_voter = voters.contains(id);
@@ -187,7 +190,8 @@ impl Catalog {
         if node.phase == NodePhase::Draining {
             self.nodes.insert(id, CatalogNode { phase: NodePhase::Drained, successor: None, ..node });
         } else {
-            // A disk that is forgotten is still refused, as one that the catalog has never had.
+            // The list of removed nodes is bounded. A disk that drops out of it is still refused, because the catalog
+            // does not know it.
             if self.removed.len() as u64 >= MAX_NODES {
                 self.removed.pop_first();
             }

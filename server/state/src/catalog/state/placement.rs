@@ -17,12 +17,14 @@ pub(in crate::catalog) struct Loads(BTreeMap<NodeId, Load>);
 /// Load of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Load {
+    /// Number of replicas on the node.
     replicas: u64,
+    /// Number of groups whose preferred leader is on the node.
     leads: u64,
 }
 
 impl Catalog {
-    /// Number of replicas that should run on `node`, without that of the catalog.
+    /// Number of replicas that should run on `node`. The node's replica of the catalog does not count.
     pub fn replicas_on(&self, node: NodeId) -> u64 {
         self.loads.of(node).replicas
     }
@@ -32,11 +34,16 @@ impl Catalog {
         self.loads.of(node).leads
     }
 
-    /// Selects `replicas` nodes for a new log: reachable ones first, then in different zones, then those with the fewest
-    /// replicas of its `topic`, then of all logs, then by number. Only active nodes count, and those without a disk come last.
-    /// The first one of the result leads the log. It is the reachable one that leads the fewest logs.
+    /// Selects `replicas` active nodes for a new log. `topic` is the load that the other partitions of its topic cause.
     ///
-    /// The cluster must have so many nodes.
+    /// The preferences are, in this order: nodes with a disk, reachable nodes, nodes in different zones, few replicas
+    /// of the topic, few replicas in all, and low node numbers.
+    ///
+    /// The first node of the result is to lead the log. It is the reachable node that leads the fewest partitions of
+    /// the topic, and then the fewest logs.
+    ///
+    /// # Panics
+    /// If the cluster has fewer than `replicas` active nodes.
     pub(in crate::catalog) fn place(
         &self,
         replicas: usize,
@@ -45,18 +52,18 @@ impl Catalog {
     ) -> Vec<NodeId> {
         let load = |node: &NodeId| self.loads.of(*node);
         let lacks_disk = |node: &NodeId| self.nodes[node].lacks_disk();
-        let silent = |node: &NodeId| !reachable.contains(node);
+        let is_unreachable = |node: &NodeId| !reachable.contains(node);
 
-        let mut nodes = self.spread(replicas, |node, neighbours| {
-            (lacks_disk(&node), silent(&node), neighbours, topic.of(node).replicas, load(&node).replicas)
+        let mut nodes = self.spread(replicas, |node, chosen_in_zone| {
+            (lacks_disk(&node), is_unreachable(&node), chosen_in_zone, topic.of(node).replicas, load(&node).replicas)
         });
         assert!(replicas == nodes.len(), "{replicas} replicas on {} nodes", nodes.len());
-        nodes.sort_by_key(|node| (silent(node), topic.of(*node).leads, load(node).leads, *node));
+        nodes.sort_by_key(|node| (is_unreachable(node), topic.of(*node).leads, load(node).leads, *node));
         nodes
     }
 
-    /// Selects the nodes for a new internal group: those of the catalog's voters, so that the group
-    /// has a majority whenever the catalog has one. They are ordered as by [`place`](Self::place).
+    /// Selects the nodes for a new internal group. These are the catalog's voters, so that the group has a majority
+    /// whenever the catalog has one. The first node of the result is to lead the group.
     pub(in crate::catalog) fn place_with_voters(&self, reachable: &BTreeSet<NodeId>) -> Vec<NodeId> {
         let mut nodes: Vec<NodeId> = self.voters().collect();
         nodes.sort_by_key(|node| {

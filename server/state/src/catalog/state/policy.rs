@@ -15,7 +15,7 @@ const MIN_RATE: u64 = 100_000;
 /// The checked form of a [`PlacementPolicy`]. A field that is `None` is switched off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// Silence after which the replicas of a node are restored on others.
+    /// Time for which a node has to be unreachable before its replicas are restored on other nodes.
     pub restore_after: Option<Duration>,
     /// Time for which all nodes have to be up before they are balanced.
     pub balance_after: Option<Duration>,
@@ -37,13 +37,13 @@ impl Default for Policy {
 }
 
 impl Policy {
-    /// This policy with the fields that are set in `change`.
+    /// Returns this policy with the fields that are set in `change`. A value of 0 switches its rule off.
     pub(super) fn with(self, change: PlacementPolicy) -> Result<Self, ApiError> {
         let old = PlacementPolicy::from(self);
-        let checked = |field, value: Option<u64>, least| match value.filter(|value| *value > 0) {
-            Some(value) if value < least => Err(ApiError::invalid_argument(
+        let checked = |field, value: Option<u64>, minimum| match value.filter(|value| *value > 0) {
+            Some(value) if value < minimum => Err(ApiError::invalid_argument(
                 field,
-                format!("{field} is {value}: expected at least {least}, or switch it off"),
+                format!("{field} is {value}: expected at least {minimum}, or switch it off"),
             )),
             value => Ok(value),
         };
@@ -75,31 +75,34 @@ impl Catalog {
         self.policy
     }
 
-    /// True while the planner evens out the nodes, and leaderships return to the preferred leaders. Each start
-    /// of a node ends that, and so does each change of its phase.
+    /// True while the planner evens out the nodes, and leaderships return to the preferred leaders. Balancing stops
+    /// whenever a node starts, changes its phase, or is declared dead or alive.
     pub fn is_balancing(&self) -> bool {
         self.is_balancing
     }
 
-    /// True if an operator has chosen nodes or the leader of `log`. The balancing takes other logs first.
+    /// True if an operator has chosen the nodes or the leader of `log`. Balancing prefers to move other logs.
     pub fn is_hand_placed(&self, log: LogId) -> bool {
         self.hand_placed.contains(&log)
     }
 
+    /// Changes the policy. Switching balancing off also stops a balancing that is under way. Returns true if anything
+    /// has changed.
     pub(super) fn change_policy(&mut self, change: PlacementPolicy) -> Result<bool, ApiError> {
         let policy = self.policy.with(change)?;
-        let mut has_ended = false;
+        let mut has_stopped_balancing = false;
         if change.balance_after_ms == Some(0) {
-            has_ended = self.set_balancing(false);
+            has_stopped_balancing = self.set_balancing(false);
         }
         let is_new = self.policy != policy;
         if is_new {
             self.policy = policy;
             self.changed(Affected::NoLog);
         }
-        Ok(is_new || has_ended)
+        Ok(is_new || has_stopped_balancing)
     }
 
+    /// Starts or stops balancing. Returns true if that is a change.
     pub(super) fn set_balancing(&mut self, is_balancing: bool) -> bool {
         let is_new = self.is_balancing != is_balancing;
         if is_new {

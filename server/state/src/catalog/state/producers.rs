@@ -14,14 +14,17 @@ impl Catalog {
         ProducerId::new(self.next_producer)
     }
 
-    /// First producer id that cannot have been issued yet, if no clock is more than `skew_ms`
-    /// ahead of the later one of `now` and the catalog's time. The catalog's time may have jumped
-    /// ahead, and this copy of the catalog may lack the last ids.
+    /// Returns a producer id above all that can have been issued so far, provided that no clock is more than `skew_ms`
+    /// ahead.
+    ///
+    /// The bound follows from the time, because this copy of the catalog may lack the last ids. It uses the later of
+    /// `now` and the catalog's time, which may have jumped ahead.
     pub fn unissued_producer(&self, now: Timestamp, skew_ms: i64) -> ProducerId {
         let latest = self.time.max(now).get().saturating_add(skew_ms);
         next_producer_id(ProducerId::new(self.next_producer), Timestamp::new(latest))
     }
 
+    /// Issues a block of consecutive producer ids.
     pub(super) fn allocate_producers(&mut self, request: stored::AllocateProducers) -> Outcome {
         if !(1..=MAX_PRODUCER_BLOCK).contains(&request.count) {
             let limit = u64::from(MAX_PRODUCER_BLOCK);

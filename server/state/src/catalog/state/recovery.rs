@@ -1,4 +1,6 @@
-//! Turns a copy of a catalog into that of a recovered cluster. That is no command, because no other replica takes part.
+//! Turns a surviving copy of a catalog into the catalog of a recovered cluster.
+//!
+//! This changes the state directly instead of by a command, because no other replica takes part.
 
 use std::sync::Arc;
 
@@ -13,7 +15,7 @@ use crate::catalog::{Catalog, Origin};
 /// Least number of ids that a recovery skips if it cannot trust the clock.
 const SKIPPED_NUMBERS: u64 = 1 << 40;
 
-/// Least number of producer ids that a recovery skips: those of one second.
+/// Least number of producer ids that a recovery skips. It is about the range of ids that belongs to one second.
 const SKIPPED_PRODUCERS: u64 = 1 << 30;
 
 /// A clock that shows more microseconds since 1970 is wrong (the year 2112). Numbers stay below 2^53,
@@ -24,14 +26,15 @@ impl Catalog {
     /// A number above all ids, epochs and generations that this cluster can have issued by `now`, and
     /// any cluster that was recovered from it earlier.
     ///
-    /// It is the time in microseconds: no counter grows that fast. A fixed distance from this copy's
-    /// counters would give two recoveries of one backup the same numbers. With a clock that is
-    /// obviously wrong, the distance is random.
+    /// The number is the time in microseconds, because no counter grows that fast. A fixed distance from this copy's
+    /// counters would give two recoveries of one backup the same numbers. If the clock is obviously wrong, a random
+    /// distance is used instead.
     pub fn unissued_number(&self, now: Timestamp, random: &dyn Random) -> u64 {
         self.unissued_number_after(self.origins.last().map_or(0, |origin| origin.numbered_after), now, random)
     }
 
-    /// Like [`unissued_number`](Self::unissued_number), also for a cluster that had reached the number `known`.
+    /// Like [`unissued_number`](Self::unissued_number), but the result is also above `known`, a number that some
+    /// cluster is known to have reached.
     pub fn unissued_number_after(&self, known: u64, now: Timestamp, random: &dyn Random) -> u64 {
         let known = known.max(self.next_log).max(self.next_replica).max(SKIPPED_NUMBERS);
         let micros = u64::try_from(now.get()).unwrap_or(0).saturating_mul(1_000);
@@ -68,7 +71,7 @@ impl Catalog {
 
     /// Ends all moves, and retires the disks of all nodes but `here`.
     fn keep_only(&mut self, here: NodeId, address: String, random: &dyn Random) {
-        // This node's copies are the only ones, wherever they were to go.
+        // The replicas of `here` are the only ones left. So each move ends in the direction that keeps them.
         let moves: Vec<_> = self.moves().map(|(id, moving)| (id, moving.from, moving.to)).collect();
         for (id, from, to) in moves {
             self.end_move(id, if from == Some(here) { to } else { from });
@@ -80,8 +83,8 @@ impl Catalog {
         }
         let others: Vec<NodeId> = self.nodes.keys().copied().filter(|node| *node != here).collect();
         for node in others {
-            let unused = stored::RegisterNode { incarnation: random.next().max(1), ..Default::default() };
-            self.replace_disk(node, &unused);
+            let placeholder_disk = stored::RegisterNode { incarnation: random.next().max(1), ..Default::default() };
+            self.replace_disk(node, &placeholder_disk);
         }
         if let Some(node) = self.nodes.get_mut(&here) {
             node.address = address;

@@ -20,6 +20,7 @@ enum OlderDisk {
 }
 
 impl Catalog {
+    /// Sets the cluster's id and its first nodes. Does nothing if the cluster is already bootstrapped.
     pub(super) fn bootstrap_cluster(&mut self, bootstrap: stored::BootstrapCluster) -> Outcome {
         if self.cluster().is_none() {
             self.cluster = ClusterId::new(bootstrap.cluster_id);
@@ -89,6 +90,8 @@ impl Catalog {
         }
     }
 
+    /// Adds a node that joins for the first time. It may become a voter, and may allow logs to grow to their default
+    /// number of replicas.
     fn add_node(&mut self, id: NodeId, registration: &stored::RegisterNode) {
         let catalog_replica = self.next_replica();
         let node = CatalogNode {
@@ -111,8 +114,10 @@ impl Catalog {
         self.grow_default_replicas();
     }
 
-    /// Every replica on the old disk gets a new id, so that the node never sends messages, and
-    /// above all never votes, under an old one.
+    /// Retires the current disk of the node `id`, and records the disk in `registration` instead.
+    ///
+    /// Every replica of the node gets a new id. The new disk lacks the old votes, so it must never send a message or
+    /// vote under an old id.
     pub(in crate::catalog) fn replace_disk(&mut self, id: NodeId, registration: &stored::RegisterNode) {
         let catalog_replica = self.next_replica();
         if let Some(node) = self.nodes.get_mut(&id) {
@@ -139,14 +144,16 @@ impl CatalogNode {
     fn started(&mut self, registration: &stored::RegisterNode) -> Result<bool, OlderDisk> {
         let count = BootCount::new(registration.boot_count);
         let boot = registration.boot;
-        if count < self.boot_count || (count == self.boot_count && boot != self.boot && self.boot != 0) {
+        // A `boot` of 0 means that no start is registered yet, so there is nothing to compare with.
+        let is_other_start = count == self.boot_count && boot != self.boot && self.boot != 0;
+        if count < self.boot_count || is_other_start {
             return Err(OlderDisk::Copy { reported: count, registered: self.boot_count });
         }
-        let moved = self.address != registration.address;
+        let has_new_address = self.address != registration.address;
         self.address.clone_from(&registration.address);
         self.boot_count = count;
         self.boot = boot;
-        Ok(moved)
+        Ok(has_new_address)
     }
 }
 

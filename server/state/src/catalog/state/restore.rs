@@ -10,7 +10,7 @@ use super::Catalog;
 use crate::catalog::AccessRules;
 use crate::catalog::changes::Affected;
 
-/// Largest number with which a cluster continues. Every reader of JSON keeps its value.
+/// Upper bound of `numbered_after`. Readers of JSON represent integers exactly only up to this value.
 const MAX_NUMBER: u64 = 1 << 53;
 
 const MAX_BACKUP_REPORTS: usize = 20;
@@ -21,7 +21,8 @@ impl Catalog {
         &self.backups
     }
 
-    /// Replaces the report of the same store and pattern. Returns false for a repeated one.
+    /// Stores the report of a backup, in place of an earlier one with the same store and pattern. Returns false if
+    /// exactly this report is already stored.
     pub(super) fn add_backup(&mut self, report: BackupReport) -> bool {
         if self.backups.contains(&report) {
             return false;
@@ -38,7 +39,8 @@ impl Catalog {
         self.owners.of(log).cloned()
     }
 
-    /// Returns false if the log does not exist. The quota is not checked: the log has existed before.
+    /// Sets the owner of a restored log. Returns false if the log does not exist. The owner's quota is not checked,
+    /// because the log already exists.
     pub(super) fn set_owner(&mut self, change: &stored::SetOwner) -> bool {
         let log = LogId::new(change.log);
         if !self.logs.contains_key(&log) {
@@ -49,7 +51,8 @@ impl Catalog {
         true
     }
 
-    /// Highest number that the original of a restored cluster may have issued; 0 without a restore.
+    /// Highest id, epoch or generation that the original cluster of a restored backup may have issued; 0 without a
+    /// restore.
     pub fn numbered_after(&self) -> u64 {
         self.numbered_after
     }
@@ -65,7 +68,7 @@ impl Catalog {
         stored::ImportCluster {
             numbered_after: self.next_log,
             access,
-            topic_defaults: super::topics::listed(self.topic_defaults()),
+            topic_defaults: super::topics::to_property_list(self.topic_defaults()),
         }
     }
 

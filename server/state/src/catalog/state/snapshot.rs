@@ -18,7 +18,7 @@ use crate::catalog::access::InvalidRules;
 /// it would overflow.
 const MAX_COUNTER: u64 = 1 << 62;
 
-/// A snapshot that no catalog can have written.
+/// A defect in a snapshot of the catalog.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum InvalidSnapshot {
     #[error(transparent)]

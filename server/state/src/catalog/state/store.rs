@@ -18,7 +18,7 @@ impl StoreId {
         NonZeroU64::new(id).map(Self)
     }
 
-    /// Makes an id of any random number.
+    /// Makes an id from a random number. The lowest bit is set, so that the id is never 0.
     pub fn from_random(number: u64) -> Self {
         Self(NonZeroU64::MIN | number)
     }
@@ -35,7 +35,8 @@ impl Catalog {
         self.store
     }
 
-    /// Returns false if another node has changed the id first.
+    /// Changes the store's id from `change.former` to `change.id`, where 0 stands for no id. Returns false, and changes
+    /// nothing, if another node has changed the id first.
     pub(super) fn set_store(&mut self, change: stored::SetStore) -> bool {
         if self.store != StoreId::new(change.former) {
             return false;

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! # Invariants
-//! - Beside a topic `T`, there is no log `T`, and no log `T/<number>` but its partitions.
+//! - If the topic `T` exists, no log is named `T`, and every log named `T/<number>` is a partition of it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -19,37 +19,43 @@ use super::{Catalog, GroupKind};
 use crate::catalog::MAX_LOGS;
 use crate::catalog::changes::Affected;
 
-/// Number of deleted topics whose producers can continue in a successor.
+/// Number of deleted topics that are remembered, so that their producers can write to a re-created topic of the same
+/// name.
 const REMEMBERED_DELETIONS: usize = 1_024;
 
 /// A topic, or a plain log that counts as one.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Topic {
-    /// Its name.
+    /// Name of the topic.
     pub name: TopicName,
-    /// Its logs, by the number of the partition. At least one.
+    /// The log of each partition, indexed by the partition's number. Empty only in the draft of a topic that is not
+    /// stored yet.
     pub partitions: Vec<LogId>,
-    /// Configuration of each partition, as it was requested.
+    /// Configuration that all partitions share. Its number of replicas is set in every stored topic.
     pub config: LogConfig,
-    /// Settings of Kafka that `config` does not have.
+    /// Kafka settings that have no equivalent in `config`.
     pub properties: BTreeMap<String, String>,
-    /// True if its only partition is the log of the same name.
+    /// True if this is a plain log, which counts as a topic with itself as the only partition.
     pub is_plain_log: bool,
-    /// Producers with lower ids may have written to a deleted topic of this name.
+    /// Producers with ids below this one may have written to a deleted topic of the same name, or to a lost partition.
+    /// These producers may resume at any sequence, instead of beginning at 0.
     pub resumes_below: ProducerId,
-    /// Number by which a repeat of its creation is recognized.
+    /// Random id of the request that has created the topic. It identifies a retry of that request.
     creation: u64,
 }
 
 /// The topics of a catalog, without plain logs.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Topics {
+    /// The existing topics.
     by_name: BTreeMap<TopicName, Arc<Topic>>,
+    /// The last [`REMEMBERED_DELETIONS`] deleted topics, oldest first.
     deleted: VecDeque<stored::DeletedTopic>,
+    /// Defaults for new topics, by the names of Kafka's broker settings.
     defaults: BTreeMap<String, String>,
 }
 
-/// A stored topic that no catalog can have written.
+/// A defect in a stored topic.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum InvalidTopic {
     #[error("topic {id}: {error}")]
@@ -60,12 +66,15 @@ pub(super) enum InvalidTopic {
 
 /// The sender of a change.
 struct Proposer {
+    /// User whose quota new partitions count against; `None` without a login.
     owner: Option<UserName>,
+    /// Nodes that respond to the proposing node. New partitions are placed on them if possible.
     reachable: BTreeSet<NodeId>,
 }
 
 impl Topic {
-    /// Its id: that of its first log. Never reused.
+    /// Returns the topic's id, which is the id of its first partition and is never reused. A draft has no partitions
+    /// yet, so a dry run of a creation reports the default id.
     pub fn id(&self) -> LogId {
         self.partitions.first().copied().unwrap_or_default()
     }
@@ -76,23 +85,24 @@ impl Topic {
         Some((id, if self.is_plain_log { self.name.as_log() } else { self.name.partition(number) }))
     }
 
-    /// Number of its partitions.
+    /// Number of the topic's partitions.
     pub fn count(&self) -> u32 {
         u32::try_from(self.partitions.len()).unwrap_or(u32::MAX)
     }
 
-    /// Its description for clients.
+    /// Describes the topic for clients.
     pub fn summary(&self) -> v1::TopicSummary {
         v1::TopicSummary {
             name: self.name.to_string(),
             id: self.id().get(),
             partitions: self.count(),
             config: Some(self.config),
-            properties: listed(&self.properties),
+            properties: to_property_list(&self.properties),
             is_plain_log: self.is_plain_log,
         }
     }
 
+    /// Returns the draft of a topic, without partitions.
     fn new(name: TopicName, config: LogConfig, properties: Vec<v1::TopicProperty>) -> Self {
         let properties = with_changes(BTreeMap::new(), properties);
         Self {
@@ -114,7 +124,10 @@ impl Catalog {
             return Some(Arc::clone(topic));
         }
         let id = *self.names.get(name)?;
-        let topic = Topic::new(name.parse().ok()?, self.logs.get(&id)?.config, Vec::new());
+        // A log whose name is not valid for a topic does not count as a topic. That includes every partition.
+        let name: TopicName = name.parse().ok()?;
+        let config = self.logs.get(&id)?.config;
+        let topic = Topic::new(name, config, Vec::new());
         Some(Arc::new(Topic { partitions: vec![id], is_plain_log: true, ..topic }))
     }
 
@@ -128,9 +141,10 @@ impl Catalog {
 
     /// All topics, by name.
     pub fn topics(&self) -> Vec<Arc<Topic>> {
-        let plain = self.names.keys().map(LogName::as_str).filter(|name| !name.contains('/'));
-        let mut topics: Vec<_> =
-            plain.filter_map(|name| self.topic(name)).chain(self.topics.by_name.values().cloned()).collect();
+        // No name of a topic contains a slash. This skips the partitions without looking them up.
+        let plain_logs = self.names.keys().map(LogName::as_str).filter(|name| !name.contains('/'));
+        let mut topics: Vec<_> = plain_logs.filter_map(|name| self.topic(name)).collect();
+        topics.extend(self.topics.by_name.values().cloned());
         topics.sort_by(|one, other| one.name.cmp(&other.name));
         topics
     }
@@ -140,8 +154,8 @@ impl Catalog {
         &self.topics.defaults
     }
 
-    /// Checks that a new plain log may have this name.
-    pub(super) fn check_no_topic(&self, name: &LogName) -> Result<(), ApiError> {
+    /// Fails if `name` is the name of a topic, or has the form of a partition of an existing topic.
+    pub(super) fn check_name_not_owned_by_topic(&self, name: &LogName) -> Result<(), ApiError> {
         let topic = name.as_partition().map_or(name.as_str(), |(topic, _)| topic);
         if self.topics.by_name.contains_key(topic) {
             Err(ApiError::invalid_argument(
@@ -153,32 +167,47 @@ impl Catalog {
         }
     }
 
-    /// Refuses to `verb` a single partition.
-    pub fn check_no_partition(&self, log: LogId, verb: &str) -> Result<(), ApiError> {
+    /// Fails if `log` is a partition of a topic. The error suggests `quipu topic <subcommand>` instead.
+    pub fn check_no_partition(&self, log: LogId, subcommand: &str) -> Result<(), ApiError> {
         let Some((topic, number)) = self.topic_of(log).filter(|(topic, _)| !topic.is_plain_log) else { return Ok(()) };
         let name = &topic.name;
         Err(ApiError::invalid_argument(
             "log",
-            format!("{name}/{number} is a partition: use `quipu topic {verb} {name}`"),
+            format!("{name}/{number} is a partition: use `quipu topic {subcommand} {name}`"),
         ))
     }
 
+    /// Executes a command to a topic. `command.id` is a random request id for a creation. For an alteration or a
+    /// deletion, it is the id of the topic, so that a late command cannot affect a re-created topic.
     pub(super) fn change_topic(&mut self, command: stored::ChangeTopic) -> Result<v1::TopicChanged, ApiError> {
-        let by = Proposer {
+        // The owner is empty, and so does not parse, for a client without a login.
+        let proposer = Proposer {
             owner: command.owner.parse().ok(),
             reachable: command.reachable.into_iter().map(NodeId::new).collect(),
         };
-        let id = LogId::new(command.id);
-        let meant =
-            |name: &str| self.topic(name).filter(|topic| topic.id() == id).ok_or_else(|| ApiError::unknown_log(name));
         match command.change {
-            Some(Change::Create(request)) => self.create_topic(request, command.id, &by),
-            Some(Change::Alter(request)) => self.alter_topic(&*meant(&request.name)?, request, &by),
-            Some(Change::Delete(_)) if self.is_deleted(id) => Ok(v1::TopicChanged::default()),
-            Some(Change::Delete(name)) => Ok(self.delete_topic(&*meant(&name)?)),
+            Some(Change::Create(request)) => self.create_topic(request, command.id, &proposer),
+            Some(Change::Alter(request)) => {
+                let topic = self.topic_with_id(&request.name, LogId::new(command.id))?;
+                self.alter_topic(&topic, request, &proposer)
+            }
+            Some(Change::Delete(name)) => {
+                let topic_id = LogId::new(command.id);
+                if self.is_deleted(topic_id) {
+                    // A deletion has no request id, so a retry looks like a second deletion. Both report no change.
+                    return Ok(v1::TopicChanged::default());
+                }
+                let topic = self.topic_with_id(&name, topic_id)?;
+                Ok(self.delete_topic(&topic))
+            }
             Some(Change::Defaults(change)) => Ok(self.change_topic_defaults(change.settings)),
             None => Err(ApiError::invalid_argument("change", "it is missing")),
         }
+    }
+
+    /// Returns the topic `name`. Fails if there is none, or if it has another id because it was re-created.
+    fn topic_with_id(&self, name: &str, id: LogId) -> Result<Arc<Topic>, ApiError> {
+        self.topic(name).filter(|topic| topic.id() == id).ok_or_else(|| ApiError::unknown_log(name))
     }
 
     fn change_topic_defaults(&mut self, settings: Vec<v1::TopicProperty>) -> v1::TopicChanged {
@@ -191,47 +220,55 @@ impl Catalog {
         v1::TopicChanged { topic: None, changed }
     }
 
-    /// Creates a topic. It is no error if the topic exists with the same settings, and a repeat of the same `creation` is
-    /// even answered as a change.
+    /// Creates a topic. It is no error if the topic exists with the same settings.
+    ///
+    /// `creation` is the id of the request. A retry of the request that has created the topic reports `changed: true`,
+    /// like the first answer.
     fn create_topic(
         &mut self,
         request: stored::CreateTopic,
         creation: u64,
-        by: &Proposer,
+        proposer: &Proposer,
     ) -> Result<v1::TopicChanged, ApiError> {
         let name: TopicName = request.name.parse().map_err(|error| ApiError::invalid_argument("name", error))?;
-        let mut topic = Topic { creation, ..Topic::new(name, request.config.unwrap_or_default(), request.properties) };
-        if let Some(present) = self.topic(&request.name) {
-            let asked = LogConfig { replicas: topic.config.replicas.or(present.config.replicas), ..topic.config };
-            if asked == present.config
-                && request.partitions == present.count()
-                && topic.properties == present.properties
-            {
-                return Ok(v1::TopicChanged { topic: Some(present.summary()), changed: present.creation == creation });
+        let mut topic = Topic::new(name, request.config.unwrap_or_default(), request.properties);
+        topic.creation = creation;
+        if let Some(existing) = self.topic(&request.name) {
+            // A request without a number of replicas agrees with any number.
+            let replicas = topic.config.replicas.or(existing.config.replicas);
+            let requested_config = LogConfig { replicas, ..topic.config };
+            let has_same_settings = requested_config == existing.config
+                && request.partitions == existing.count()
+                && topic.properties == existing.properties;
+            if has_same_settings {
+                let is_retry = existing.creation == creation;
+                return Ok(v1::TopicChanged { topic: Some(existing.summary()), changed: is_retry });
             }
             let message = format!("topic {0} exists with other settings: see `quipu topic describe {0}`", topic.name);
-            return Err(ApiError { message, ..ApiError::log_exists(&request.name, present.config) });
+            return Err(ApiError { message, ..ApiError::log_exists(&request.name, existing.config) });
         }
         self.check_name_is_free(&topic.name)?;
+        // This has to be read first, because resolving the configuration fills in the number of replicas.
         let has_default_replicas = topic.config.replicas.is_none();
-        topic.config = self.config(&topic.name.as_log(), topic.config)?;
+        topic.config = self.resolve_config(&topic.name.as_log(), topic.config)?;
         let predecessor = self.topics.deleted.iter().rfind(|deleted| deleted.name == request.name);
         topic.resumes_below = ProducerId::new(predecessor.map_or(0, |deleted| deleted.next_producer));
-        self.check_growth(&topic, request.partitions, &request.placement, by)?;
+        self.check_growth(&topic, request.partitions, &request.placement, proposer)?;
         let summary = if request.dry_run {
             v1::TopicSummary { partitions: request.partitions, ..topic.summary() }
         } else {
-            self.store_topic(topic, request.partitions, request.placement, has_default_replicas, by)
+            self.store_topic(topic, request.partitions, request.placement, has_default_replicas, proposer)
         };
         Ok(v1::TopicChanged { topic: Some(summary), changed: true })
     }
 
+    /// Fails if `name` is reserved, or if an existing log has the name that a partition of this topic would get.
     fn check_name_is_free(&self, name: &TopicName) -> Result<(), ApiError> {
         let refuse = |reason: String| Err(ApiError::invalid_argument("name", format!("{reason}: choose another name")));
         let prefix = format!("{name}/");
-        let later = self.names.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
-        let mut below = later.map(|(log, _)| log).take_while(|log| log.as_str().starts_with(&prefix));
-        if let Some(log) = below.find(|log| log.as_partition().is_some()) {
+        let from_prefix = self.names.range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded));
+        let mut logs_with_prefix = from_prefix.map(|(log, _)| log).take_while(|log| log.as_str().starts_with(&prefix));
+        if let Some(log) = logs_with_prefix.find(|log| log.as_partition().is_some()) {
             return refuse(format!("the log {log} has the name of a partition of {name}"));
         }
         if name.as_log().is_audit() || matches!(name.as_str(), "." | "..") {
@@ -240,85 +277,109 @@ impl Catalog {
         Ok(())
     }
 
+    /// Changes the configuration and the properties of a topic, and adds partitions. A dry run only checks the request.
     fn alter_topic(
         &mut self,
-        present: &Topic,
+        existing: &Topic,
         request: stored::AlterTopic,
-        by: &Proposer,
+        proposer: &Proposer,
     ) -> Result<v1::TopicChanged, ApiError> {
         let change = request.change.unwrap_or_default();
-        let replicas = self.altered_config(present.id(), change)?.replicas;
-        let mut topic =
-            Topic { config: LogConfig { replicas, ..change.applied_to(present.config)? }, ..present.clone() };
+        let replicas = self.altered_config(existing.id(), change)?.replicas;
+        let config = LogConfig { replicas, ..change.applied_to(existing.config)? };
+        let mut topic = Topic { config, ..existing.clone() };
         topic.properties = with_changes(topic.properties, request.properties);
+        // A request for 0 partitions keeps their number.
         let count = if request.partitions == 0 { topic.count() } else { request.partitions };
         if topic.is_plain_log && (count != 1 || !topic.properties.is_empty()) {
             let reason =
                 format!("{} is a plain log, with one partition and no properties: create a topic instead", topic.name);
-            return Err(ApiError::invalid_argument(if count == 1 { "properties" } else { "partitions" }, reason));
+            let field = if count == 1 { "properties" } else { "partitions" };
+            return Err(ApiError::invalid_argument(field, reason));
         }
-        if count != topic.count() {
-            self.check_growth(&topic, count, &request.placement, by)?;
+        let changes_count = count != topic.count();
+        if changes_count {
+            self.check_growth(&topic, count, &request.placement, proposer)?;
         }
-        let had_default_replicas = self.has_default_replicas(present.id());
-        let has_default_replicas = change.replicas.map_or(had_default_replicas, |replicas| replicas.is_none());
-        let changed = topic != *present || count != topic.count() || has_default_replicas != had_default_replicas;
+        let had_default_replicas = self.has_default_replicas(existing.id());
+        let has_default_replicas = match change.replicas {
+            // The request does not mention the number of replicas.
+            None => had_default_replicas,
+            // The request resets the number to the default.
+            Some(None) => true,
+            Some(Some(_)) => false,
+        };
+        let changes_settings = topic != *existing || has_default_replicas != had_default_replicas;
+        let changed = changes_settings || changes_count;
         let summary = if request.dry_run || !changed {
             v1::TopicSummary { partitions: count, ..topic.summary() }
         } else {
-            self.store_topic(topic, count, request.placement, has_default_replicas, by)
+            self.store_topic(topic, count, request.placement, has_default_replicas, proposer)
         };
         Ok(v1::TopicChanged { topic: Some(summary), changed })
     }
 
-    /// Checks that `topic` can grow to `count` partitions.
+    /// Checks that `topic` can grow to `count` partitions, within the limits of a topic, of the cluster, and of the
+    /// proposer's quota.
     fn check_growth(
         &self,
         topic: &Topic,
         count: u32,
         placement: &[v1::PartitionNodes],
-        by: &Proposer,
+        proposer: &Proposer,
     ) -> Result<(), ApiError> {
-        let least = topic.count().max(1);
-        let most = TopicName::MAX_PARTITIONS;
-        if !(least..=most).contains(&count) {
+        let min_count = topic.count().max(1);
+        let max_count = TopicName::MAX_PARTITIONS;
+        if !(min_count..=max_count).contains(&count) {
             let hint = if count < topic.count() { ": partitions can only be added" } else { "" };
             return Err(ApiError::invalid_argument(
                 "partitions",
-                format!("{count} is not from {least} to {most}{hint}"),
+                format!("{count} is not from {min_count} to {max_count}{hint}"),
             ));
         }
-        let more = u64::from(count - topic.count());
-        if self.count() as u64 + more > MAX_LOGS {
-            return Err(ApiError::too_large("max_logs", MAX_LOGS, self.count() as u64 + more));
+        let added = u64::from(count - topic.count());
+        let logs_after_growth = self.count() as u64 + added;
+        if logs_after_growth > MAX_LOGS {
+            return Err(ApiError::too_large("max_logs", MAX_LOGS, logs_after_growth));
         }
-        self.check_quota(by.owner.as_ref(), more)?;
-        let replicas = self.config(&topic.name.as_log(), topic.config)?.replicas.unwrap_or_default() as usize;
+        self.check_quota(proposer.owner.as_ref(), added)?;
+        let config = self.resolve_config(&topic.name.as_log(), topic.config)?;
+        // A resolved configuration always has a number of replicas.
+        let replicas = config.replicas.unwrap_or_default() as usize;
+        self.check_placement(placement, replicas, added)
+    }
+
+    /// Checks the nodes that a client has chosen for `added` new partitions. Each partition needs `replicas` distinct
+    /// nodes that are active and have a disk. An empty `placement` leaves the choice to the catalog.
+    fn check_placement(&self, placement: &[v1::PartitionNodes], replicas: usize, added: u64) -> Result<(), ApiError> {
         let usable: BTreeSet<u64> =
             self.active_nodes().filter(|node| !self.lacks_disk(*node)).map(NodeId::get).collect();
         let is_valid = |partition: &v1::PartitionNodes| {
-            partition.nodes.len() == replicas
-                && usable.iter().filter(|node| partition.nodes.contains(node)).count() == replicas
+            let distinct_usable_nodes = usable.iter().filter(|node| partition.nodes.contains(node)).count();
+            partition.nodes.len() == replicas && distinct_usable_nodes == replicas
         };
-        if placement.is_empty() || (placement.len() as u64 == more && placement.iter().all(is_valid)) {
+        if placement.is_empty() || (placement.len() as u64 == added && placement.iter().all(is_valid)) {
             return Ok(());
         }
-        let reason = format!("expected {replicas} different nodes of {usable:?} for each of {more} new partitions");
+        let reason = format!("expected {replicas} different nodes of {usable:?} for each of {added} new partitions");
         Err(ApiError::invalid_argument("placement", reason))
     }
 
-    /// Stores `topic` with `count` partitions, and gives all of them its configuration.
+    /// Stores `topic` with `count` partitions. The existing partitions get its configuration, and the missing ones are
+    /// created. The caller has checked the growth, and has resolved the configuration.
     fn store_topic(
         &mut self,
         mut topic: Topic,
         count: u32,
         placement: Vec<v1::PartitionNodes>,
         has_default_replicas: bool,
-        by: &Proposer,
+        proposer: &Proposer,
     ) -> v1::TopicSummary {
         let config = topic.config;
+        // The load of the topic's own partitions, so that new ones are spread over the nodes.
         let mut loads = Loads::default();
         for id in &topic.partitions {
+            // Every partition exists: a deleted one is replaced at once.
             let Some(log) = self.logs.get_mut(id) else { continue };
             loads.add(log);
             log.set_config(config);
@@ -329,12 +390,12 @@ impl Catalog {
             let chosen = placement.next();
             let nodes = match &chosen {
                 Some(chosen) => chosen.nodes.iter().copied().map(NodeId::new).collect(),
-                None => self.place(config.replicas.unwrap_or_default() as usize, &by.reachable, &loads),
+                None => self.place(config.replicas.unwrap_or_default() as usize, &proposer.reachable, &loads),
             };
             let name = topic.name.partition(number);
             let id = self.add_group_on(nodes, GroupKind::Records, name.clone(), config);
             self.names.insert(name, id);
-            self.owners.add(id, by.owner.clone());
+            self.owners.add(id, proposer.owner.clone());
             if chosen.is_some() {
                 self.hand_placed.insert(id);
             }
@@ -351,20 +412,24 @@ impl Catalog {
     }
 
     /// Deletes the log of a partition, and creates an empty one in its place. Nodes propose that only for a lost log.
+    /// `topic` must not be a plain log.
     pub(super) fn replace_partition(&mut self, topic: &Topic, number: u32) -> Result<(), ApiError> {
         let (lost, name) = topic.partition(number).ok_or_else(|| ApiError::unknown_log(topic.name.as_str()))?;
-        let config = self.config(&name, topic.config)?;
+        let config = self.resolve_config(&name, topic.config)?;
         let owner = self.owners.of(lost).cloned();
         let has_default_replicas = self.has_default_replicas(lost);
         self.remove_log(lost);
+        // A deletion does not say which nodes are reachable, so none is preferred.
         self.add_log(name.clone(), config, owner, &[]);
-        self.set_default_replicas(&[self.names[&name]], has_default_replicas);
+        let replacement = self.names[&name];
+        self.set_default_replicas(&[replacement], has_default_replicas);
         let mut topic = Topic { resumes_below: ProducerId::new(self.next_producer), ..topic.clone() };
-        topic.partitions[number as usize] = self.names[&name];
+        topic.partitions[number as usize] = replacement;
         self.topics.by_name.insert(topic.name.clone(), Arc::new(topic));
         Ok(())
     }
 
+    /// Deletes all partitions of `topic`, and remembers the deletion for the sake of its producers.
     fn delete_topic(&mut self, topic: &Topic) -> v1::TopicChanged {
         for id in &topic.partitions {
             self.remove_log(*id);
@@ -372,33 +437,39 @@ impl Catalog {
         let Topics { by_name, deleted, .. } = &mut self.topics;
         by_name.remove(&topic.name);
         deleted.push_back(stored::DeletedTopic { name: topic.name.to_string(), next_producer: self.next_producer });
-        deleted.drain(..deleted.len().saturating_sub(REMEMBERED_DELETIONS));
+        while deleted.len() > REMEMBERED_DELETIONS {
+            deleted.pop_front();
+        }
         v1::TopicChanged { topic: None, changed: true }
     }
 }
 
 impl Topics {
-    /// Gives each topic of which `logs` has a partition that number of `replicas`.
+    /// Sets the number of `replicas` in the configuration of each topic whose first partition is in `logs`.
     pub(super) fn set_replicas(&mut self, logs: &BTreeSet<LogId>, replicas: u32) {
         for topic in self.by_name.values_mut().filter(|topic| logs.contains(&topic.id())) {
             Arc::make_mut(topic).config.replicas = Some(replicas);
         }
     }
 
+    /// Adds the defaults of a backup. A default that is already set keeps its value.
     pub(super) fn add_missing_defaults(&mut self, defaults: Vec<v1::TopicProperty>) {
-        let imported = with_changes(BTreeMap::new(), defaults);
-        self.defaults = with_changes(imported, listed(&self.defaults));
+        for (name, value) in with_changes(BTreeMap::new(), defaults) {
+            self.defaults.entry(name).or_insert(value);
+        }
     }
 
+    /// Returns the topics, the remembered deletions and the defaults, for a snapshot.
     pub(super) fn to_stored(&self) -> (Vec<stored::Topic>, Vec<stored::DeletedTopic>, Vec<v1::TopicProperty>) {
         let topic = |topic: &Arc<Topic>| stored::Topic {
             summary: Some(topic.summary()),
             creation: topic.creation,
             resumes_below: topic.resumes_below.get(),
         };
-        (self.by_name.values().map(topic).collect(), self.deleted.clone().into(), listed(&self.defaults))
+        (self.by_name.values().map(topic).collect(), self.deleted.clone().into(), to_property_list(&self.defaults))
     }
 
+    /// Decodes the topics of a snapshot. Their partitions are found in `logs` by name.
     pub(super) fn from_stored(
         topics: Vec<stored::Topic>,
         deleted: Vec<stored::DeletedTopic>,
@@ -407,8 +478,10 @@ impl Topics {
     ) -> Result<Self, InvalidTopic> {
         let mut by_name = BTreeMap::new();
         for stored::Topic { summary, creation, resumes_below } in topics {
+            // A missing summary has an empty name, which is refused below.
             let summary = summary.unwrap_or_default();
             let name: TopicName = summary.name.parse().map_err(|error| InvalidTopic::Name { id: summary.id, error })?;
+            // A stored count is always in range. Clamping keeps a corrupt one from giving a topic without partitions.
             let numbers = 0..summary.partitions.clamp(1, TopicName::MAX_PARTITIONS);
             let partitions = numbers.map(|number| logs.get(&name.partition(number)).copied()).collect::<Option<_>>();
             let partitions = partitions.ok_or_else(|| InvalidTopic::MissingPartition { name: name.clone() })?;
@@ -422,17 +495,17 @@ impl Topics {
     }
 }
 
-/// Applies `changes`. One without a value removes its property.
+/// Returns `properties` with `changes` applied. A change without a value removes its property.
 fn with_changes(mut properties: BTreeMap<String, String>, changes: Vec<v1::TopicProperty>) -> BTreeMap<String, String> {
     for v1::TopicProperty { name, value } in changes {
-        properties.remove(&name);
-        if let Some(value) = value {
-            properties.insert(name, value);
-        }
+        match value {
+            Some(value) => properties.insert(name, value),
+            None => properties.remove(&name),
+        };
     }
     properties
 }
 
-pub(super) fn listed(properties: &BTreeMap<String, String>) -> Vec<v1::TopicProperty> {
+pub(super) fn to_property_list(properties: &BTreeMap<String, String>) -> Vec<v1::TopicProperty> {
     properties.clone().into_iter().map(|(name, value)| v1::TopicProperty { name, value: Some(value) }).collect()
 }

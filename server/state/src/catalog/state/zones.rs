@@ -31,7 +31,8 @@ impl Catalog {
         nodes.into_iter().filter(|other| self.zone_of(*other) == zone).count()
     }
 
-    /// A named zone whose loss would leave no majority of `nodes`, and their number in it.
+    /// Returns a named zone that holds at least half of `nodes`, and how many it holds. The loss of that zone would
+    /// leave no majority.
     pub fn fatal_zone(&self, nodes: &[NodeId]) -> Option<(&str, usize)> {
         nodes.iter().find_map(|node| {
             let Zone::Named(zone) = self.zone_of(*node) else { return None };
@@ -46,13 +47,14 @@ impl Catalog {
         let mut candidates: Vec<(NodeId, usize)> = self.active_nodes().map(|node| (node, 0)).collect();
         let mut chosen = Vec::new();
         while chosen.len() < count
-            && let Some(&(best, _)) = candidates.iter().min_by_key(|(node, neighbours)| rank(*node, *neighbours))
+            && let Some(&(best, _)) =
+                candidates.iter().min_by_key(|(node, chosen_in_zone)| rank(*node, *chosen_in_zone))
         {
             chosen.push(best);
             candidates.retain(|(node, _)| *node != best);
-            for (node, neighbours) in &mut candidates {
+            for (node, chosen_in_zone) in &mut candidates {
                 if self.zone_of(*node) == self.zone_of(best) {
-                    *neighbours += 1;
+                    *chosen_in_zone += 1;
                 }
             }
         }

@@ -22,7 +22,8 @@ use super::usage::Usage;
 use crate::coordinator::{ConsumerRefusal, Refused};
 
 impl ConsumerGroup {
-    /// Adds a member, or lets it join again. Returns the first generation that answers it.
+    /// Adds a member, or lets it join again. Returns the generation that the member has to wait for: the present one if
+    /// it stays valid, and otherwise the next one.
     ///
     /// 1. The join is checked, and its predecessor is found: the member itself, or a static one with its instance id.
     /// 2. The member takes the place of its predecessor, with its assignment and its leadership.
@@ -70,7 +71,8 @@ impl ConsumerGroup {
     /// Checks that a member with these protocols could join.
     ///
     /// # Errors
-    /// Unless all present members support one of them. That includes the member itself, if it joins again.
+    /// If the protocol type is empty or differs from the present one, or if none of `protocols` is supported by all
+    /// present members. A member that joins again counts as present, with its old protocols.
     pub fn check_protocols(&self, protocol_type: &str, protocols: &[NamedBytes]) -> Result<(), Refused> {
         let has_other_type =
             !self.members.is_empty() && (self.is_server_assigned || protocol_type != self.protocol_type);
@@ -102,7 +104,9 @@ impl ConsumerGroup {
         }
     }
 
-    /// Stores the assignments of the leading member. A member without one gets nothing.
+    /// Stores the assignments that the leading member has computed, and returns the number of members. A member that is
+    /// not listed gets an empty assignment. Returns 0 and changes nothing if `sender` does not lead, or if no
+    /// assignments are awaited.
     pub(super) fn assign(
         &mut self,
         sender: &ConsumerId,
@@ -130,7 +134,8 @@ impl ConsumerGroup {
         Ok(self.members.len())
     }
 
-    /// Continues without the members that `step` waits for, and returns their number.
+    /// Handles the timeout of a step of a rebalance: removes the members that have not joined, or the leading member
+    /// that has not assigned. Returns the number of removed members. Does nothing if `step` is already over.
     pub(super) fn time_out(&mut self, step: u64) -> usize {
         if self.is_server_assigned || step != self.step {
             return 0;
@@ -154,7 +159,7 @@ impl ConsumerGroup {
         }
     }
 
-    /// Makes all members join again, unless they have to already.
+    /// Begins a rebalance, for which all members have to join again. Does nothing if the members are already joining.
     pub(super) fn prepare_rebalance(&mut self) {
         if self.state != PreparingRebalance {
             for member in self.members.values_mut() {
@@ -164,6 +169,8 @@ impl ConsumerGroup {
         }
     }
 
+    /// Begins the next generation if all members have joined, unless the first rebalance still waits for further
+    /// members.
     pub(super) fn complete_if_all_joined(&mut self) {
         let awaits_newcomers = self.delay_ms > 0 && !self.members.is_empty();
         let have_all_joined = self.members.values().all(|member| member.has_joined);
@@ -224,7 +231,7 @@ fn protocol_names(member: &Consumer) -> impl Iterator<Item = &str> {
     member.protocols.iter().map(|protocol| protocol.name.as_str())
 }
 
-/// Copies a slice of a command, which would keep the whole buffer of its entry in memory.
+/// Copies bytes out of a command. A slice would keep the buffer of the whole entry in memory.
 fn owned(bytes: &[u8]) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }

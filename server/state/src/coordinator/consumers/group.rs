@@ -13,49 +13,52 @@ use crate::coordinator::{ConsumerRefusal, CoordinatorAnswer, Owner, Refused};
 /// Time to keep a consumer group that has neither members nor offsets, in ms.
 const UNUSED_MS: u64 = 10 * 60 * 1_000;
 
-/// Size that each name of a member counts with, in addition to its length.
+/// Bytes that each string of a member is charged against the limits, in addition to its length.
 const NAME_BYTES: usize = 32;
 
-/// Size that each partition of a server-assigned consumer group counts with.
+/// Bytes that each partition of a server-assigned consumer group is charged against the limits.
 pub(super) const PARTITION_BYTES: usize = 32;
 
-/// Checks the size that a consumer group would have after an action.
+/// A check of the limits and quotas. An action calls it, before any change, with the size that the consumer group would
+/// have afterwards.
 pub(super) type Fits<'a> = &'a dyn Fn(Usage) -> Result<(), Refused>;
 
 /// A consumer group. Its members have at least one protocol in common.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ConsumerGroup {
-    /// Its state in the protocol.
+    /// State of the rebalance protocol.
     pub state: State,
     /// Number that fences the members of earlier assignments. Each rebalance raises it.
     pub generation: i32,
-    /// Kind of its members, such as `consumer` or `connect`.
+    /// Kind of the members, such as `consumer` or `connect`.
     pub protocol_type: String,
     /// Protocol of this generation.
     pub protocol: String,
     /// Member that computes the assignments of this generation.
     pub leader: String,
-    /// Its members, by id.
+    /// The members, by id.
     pub members: BTreeMap<String, Consumer>,
-    /// Its committed offsets.
+    /// The committed offset for each log.
     pub offsets: BTreeMap<LogId, CommittedOffset>,
     /// Offsets of open transactions, by producer id and log.
     pub pending: BTreeMap<(i64, LogId), CommittedOffset>,
-    /// True if its last member has joined under `group.protocol=consumer`.
+    /// True if the members use `group.protocol=consumer`, in which the coordinator computes the assignments. An empty
+    /// consumer group keeps the last value.
     pub is_server_assigned: bool,
-    /// The user that has created it.
+    /// The user that has created the consumer group, and whose quotas it counts against.
     pub owner: Owner,
-    /// Number of times that it has entered a state.
+    /// Counts the changes of `state`. A timeout names its step, so that a late one has no effect.
     pub(in crate::coordinator) step: u64,
     /// Time for which the first rebalance waits for further members, in ms; 0 afterwards.
     pub(in crate::coordinator) delay_ms: u32,
-    /// Time of its last change, by the coordinator's clock.
+    /// Time of the last change, by the coordinator's clock.
     pub(super) used_at: Timestamp,
-    /// Time for which it keeps its offsets without being used, in ms.
+    /// Time for which an unused consumer group keeps its offsets, in ms. Each commit sets it.
     pub(super) retention_ms: u64,
-    /// Number of commits that it has received, with and without a transaction.
+    /// Number of commits so far, with and without a transaction. It gives each commit its place in the order of
+    /// arrival.
     pub(super) last_arrival: u64,
-    /// Size of its id, its members and the metadata of its offsets. It is derived from them.
+    /// Size of the id, the members and the metadata of the offsets, in bytes. Derived from these fields.
     pub(super) bytes: usize,
 }
 
@@ -100,7 +103,7 @@ impl ConsumerGroup {
     /// Returns the member with this id, and with this instance id if the request has one.
     ///
     /// # Errors
-    /// If it was removed, or another one has taken its instance id.
+    /// If the member was removed, or if another member has taken its instance id.
     pub fn member(&self, id: &str, instance: Option<&str>) -> Result<&Consumer, Refused> {
         if let Some(member) = self.members.get(id)
             && (instance.is_none() || member.instance.as_deref() == instance)
@@ -127,7 +130,7 @@ impl ConsumerGroup {
         self.members.values().filter(move |member| replaced.is_none_or(|replaced| replaced.id != member.id))
     }
 
-    /// Removes members and begins a rebalance. Returns the number of those that it had.
+    /// Removes `members`, and begins a rebalance if any of them existed. Returns the number of those that existed.
     pub(super) fn remove(&mut self, members: &[String]) -> usize {
         let mut removed = 0;
         for id in members {
@@ -155,19 +158,21 @@ impl ConsumerGroup {
         self.step = self.step.wrapping_add(1);
     }
 
-    /// Returns true if it is not in use, and has not been used for its retention.
+    /// Returns true if the consumer group has neither members nor pending offsets, and was last used longer ago than
+    /// its retention.
     pub(in crate::coordinator) fn has_expired(&self, now: Timestamp) -> bool {
         let keep_ms = if self.offsets.is_empty() { UNUSED_MS } else { self.retention_ms };
         !self.is_in_use() && now.get() > self.used_at.get().saturating_add_unsigned(keep_ms)
     }
 
-    /// Returns true if it has members, or offsets of open transactions.
+    /// Returns true if the consumer group has members, or offsets of open transactions.
     fn is_in_use(&self) -> bool {
         !self.members.is_empty() || !self.pending.is_empty()
     }
 
     pub(super) fn usage(&self) -> Usage {
-        // Either all members have a progress or none, so that a classic consumer group is not searched.
+        // Only members of a server-assigned consumer group have a `progress`, and then all of them do. So for a classic
+        // one, this stops at the first member.
         let progresses = self.members.values().map_while(|member| member.progress.as_ref());
         let partitions: usize = progresses.map(|progress| progress.target.len()).sum();
         Usage {
@@ -179,7 +184,7 @@ impl ConsumerGroup {
     }
 }
 
-/// Returns the size that `member` counts with, apart from its partitions.
+/// Returns the bytes that `member` is charged against the limits, apart from its partitions.
 pub(super) fn bytes_of(member: &Consumer) -> usize {
     let mut bytes = member.assignment.len();
     let names = [&member.id, &member.client, &member.host].into_iter().chain(&member.instance).chain(&member.topics);

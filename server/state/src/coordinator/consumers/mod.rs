@@ -1,7 +1,8 @@
 //! Consumer groups of Kafka's clients, with their committed offsets.
 //!
-//! A consumer group uses one of two protocols. In the `classic` one, a member computes the assignments. In that of
-//! Kafka 4, the coordinator does, and `reconciliation` moves the partitions. Both store `offsets` in the same way.
+//! A consumer group uses one of two protocols. In the `classic` protocol, a member computes the assignments. In the
+//! protocol of Kafka 4, the coordinator computes them, and `reconciliation` moves the partitions. Both store `offsets`
+//! in the same way.
 //!
 //! Every step is an entry, so that a rebalance continues under the coordinator's next leader. Only the timers are in the
 //! leader's memory.
@@ -39,7 +40,7 @@ pub(crate) use usage::Usage;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ConsumerGroups {
     groups: BTreeMap<String, ConsumerGroup>,
-    /// Derived from `groups`.
+    /// The sizes of all consumer groups, in total and by user, for the limits. Derived from `groups`.
     accounts: Accounts,
     /// The transactions that have pending offsets.
     pub(super) transactions: Participant,
@@ -83,7 +84,7 @@ impl ConsumerGroups {
 
         let caller = Owner::from_stored(owner);
         let mut group = self.take(&id).unwrap_or_else(|| ConsumerGroup::new(&id, caller.clone()));
-        // A command of the owner itself brings its present quotas.
+        // Commands carry the quotas of their sender. If that is the owner, its stored quotas are refreshed.
         let owner = if caller.user() == group.owner.user() { caller } else { group.owner.clone() };
         let before = if exists { group.usage() } else { Usage::default() };
         let fits = |after: Usage| self.accounts.check(&owner, before, after);
@@ -132,8 +133,8 @@ impl ConsumerGroups {
         CoordinatorAnswer::Done(ended.groups.len())
     }
 
-    /// Returns the offsets of all consumer groups, including those of the transactions that were committed at `cut` and
-    /// lack their markers.
+    /// Returns the offsets of all consumer groups for a backup. They include the pending offsets of transactions that
+    /// were committed at `cut`, but whose markers have not arrived yet.
     pub(super) fn offsets_at(&self, cut: &v1::TransactionCut) -> Vec<v1::GroupOffsets> {
         let decided_at = |producer: i64| {
             let key = self.transactions.open().get(&producer)?.key.as_ref()?;
@@ -170,7 +171,8 @@ impl ConsumerGroups {
         CoordinatorAnswer::Done(before - self.groups.len())
     }
 
-    /// Returns the consumer groups without their members, and with no offset above the `end` of its log.
+    /// Returns the consumer groups for a recovered cluster. Their members are removed, and each offset is lowered to
+    /// the `end` of its log, so that no consumer skips the records that reuse lost offsets.
     pub(super) fn recovered(self, now: Timestamp, end: impl Fn(LogId) -> Offset) -> Self {
         let mut groups = self.to_stored();
         for group in &mut groups {
@@ -192,6 +194,7 @@ impl ConsumerGroups {
         Some(group)
     }
 
+    /// Adds a consumer group to the state and to the accounts. It must be new, or come from [`Self::take`].
     fn put(&mut self, id: String, group: ConsumerGroup) {
         self.accounts.add(&group.owner, group.usage());
         let replaced = self.groups.insert(id, group);

@@ -18,8 +18,8 @@ use crate::participant::Decision;
 impl ConsumerGroup {
     /// Stores offsets, and returns their number.
     ///
-    /// A client that is no member may commit only while there are no members, or in a transaction. There its producer is
-    /// fenced instead.
+    /// A client that is no member may commit only while there are no members, or in a transaction. A transaction needs
+    /// no membership, because the epoch of its producer fences outdated clients.
     pub(super) fn commit(
         &mut self,
         sender: Option<&ConsumerId>,
@@ -104,8 +104,8 @@ impl ConsumerGroup {
         }
     }
 
-    /// Returns the offsets that it has once some transactions have their markers. `decided_at` returns the time of the
-    /// commit for the producer of each of these.
+    /// Returns the committed offsets as they will be once the markers of some transactions have arrived. `decided_at`
+    /// selects these transactions: for a producer id, it returns the time of the commit, or `None`.
     pub(super) fn offsets_after(&self, decided_at: impl Fn(i64) -> Option<i64>) -> Vec<CommittedOffset> {
         let mut offsets = self.offsets.clone();
         for ((producer, log), pending) in &self.pending {
@@ -129,7 +129,7 @@ impl ConsumerGroup {
         }
     }
 
-    /// Returns the logs for which it has a committed or a pending offset. One may occur several times.
+    /// Returns the logs that have a committed or a pending offset. A log may occur several times.
     pub(in crate::coordinator) fn logs(&self) -> impl Iterator<Item = LogId> {
         let pending = self.pending.keys().map(|(_, log)| *log);
         self.offsets.keys().copied().chain(pending)
@@ -142,9 +142,10 @@ impl ConsumerGroup {
         }
     }
 
-    /// Removes and returns the pending offsets for whose producer and log `is_meant` holds.
-    fn take_pending(&mut self, is_meant: impl Fn(i64, LogId) -> bool) -> Vec<CommittedOffset> {
-        let keys: Vec<_> = self.pending.keys().copied().filter(|(producer, log)| is_meant(*producer, *log)).collect();
+    /// Removes and returns the pending offsets for whose producer and log `is_selected` holds.
+    fn take_pending(&mut self, is_selected: impl Fn(i64, LogId) -> bool) -> Vec<CommittedOffset> {
+        let keys: Vec<_> =
+            self.pending.keys().copied().filter(|(producer, log)| is_selected(*producer, *log)).collect();
         let mut taken = Vec::new();
         for key in &keys {
             if let Some(offset) = self.pending.remove(key) {

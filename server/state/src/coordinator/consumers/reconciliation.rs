@@ -38,8 +38,8 @@ impl ConsumerGroup {
             return false;
         }
         let advanced = self.advance(progress.clone(), heartbeat);
-        let after = Consumer { progress: Some(advanced), ..heartbeat.member.clone().unwrap_or_default() };
-        after == *known
+        let member_after = Consumer { progress: Some(advanced), ..heartbeat.member.clone().unwrap_or_default() };
+        member_after == *known
     }
 
     /// Applies a heartbeat.
@@ -113,7 +113,8 @@ impl ConsumerGroup {
         Ok(member)
     }
 
-    /// Puts `member` in the place of `former`, if the consumer group then fits with all subscribed partitions.
+    /// Puts `member` in the place of `former`. Fails if the consumer group would exceed a limit with all the partitions
+    /// that its members then subscribe to.
     fn replace_member(&mut self, former: Option<&Consumer>, member: Consumer, fits: Fits<'_>) -> Result<(), Refused> {
         let members: Vec<&Consumer> = self.members_without(former).chain([&member]).collect();
         let counts = targets::partition_counts(members.iter().copied());
@@ -177,11 +178,12 @@ impl ConsumerGroup {
             progress.epoch = self.generation;
         }
         let was_own = |partition: &TopicPartition| has(&kept, partition) || has(&released, partition);
-        let awaited: BTreeSet<&TopicPartition> = self
+        let held_by_others: BTreeSet<&TopicPartition> = self
             .held_partitions()
             .filter(|partition| has(&progress.target, partition) && !was_own(partition))
             .collect();
-        progress.assigned = progress.target.iter().filter(|partition| !awaited.contains(partition)).copied().collect();
+        progress.assigned =
+            progress.target.iter().filter(|partition| !held_by_others.contains(partition)).copied().collect();
         progress
     }
 
@@ -194,6 +196,7 @@ impl ConsumerGroup {
         self.members.values().filter_map(|member| member.progress.as_ref())
     }
 
+    /// Returns true if a member has reached its target in the present generation, and has nothing left to release.
     fn has_arrived(&self, progress: &MemberProgress) -> bool {
         progress.epoch == self.generation && progress.assigned == progress.target && progress.revoked.is_empty()
     }

@@ -22,7 +22,7 @@ pub struct Usage {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Accounts {
     total: Usage,
-    /// It has only the users that own a consumer group.
+    /// The sum for each user that owns a consumer group.
     by_user: BTreeMap<String, Usage>,
 }
 
@@ -38,7 +38,8 @@ impl Usage {
         })
     }
 
-    /// Keeps the amounts that grow from `before` to `after`, and sets the others to 0.
+    /// Returns `self` with 0 in each field that does not grow from `before` to `after`. A check of the result therefore
+    /// ignores these fields.
     fn where_growing(self, before: Self, after: Self) -> Self {
         let growth = after.combine(before, usize::saturating_sub);
         self.combine(growth, |amount, growth| if growth > 0 { amount } else { 0 })
@@ -81,7 +82,8 @@ impl Accounts {
         }
     }
 
-    /// Checks that a consumer group of `owner`, which the sums do not include, may change from `before` to `after`.
+    /// Checks that a consumer group of `owner` may change its size from `before` to `after`. The caller has subtracted
+    /// this consumer group from the sums.
     ///
     /// Only the amounts that grow are checked, so that a lowered quota stops no running consumer.
     pub(super) fn check(&self, owner: &Owner, before: Usage, after: Usage) -> Result<(), Refused> {
@@ -96,7 +98,8 @@ impl Accounts {
         check_limit("consumers", MAX_MEMBERS_IN_ALL, all.members)?;
         check_limit("committed_offsets", MAX_OFFSETS, all.offsets)?;
         check_limit("consumer_bytes", MAX_CONSUMER_BYTES, all.bytes)?;
-        // There is no quota of bytes. A user whose members are limited gets a quarter of them.
+        // Bytes have no quota of their own. Instead, a user with a quota of members may use only a quarter of the
+        // coordinator's bytes.
         let max_own_bytes =
             if owner.is_limited_by(Quota::GroupMembers) { MAX_CONSUMER_BYTES / 4 } else { MAX_CONSUMER_BYTES };
         check_limit("a user's share of consumer_bytes", max_own_bytes, own.bytes)

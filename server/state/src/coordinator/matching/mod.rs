@@ -41,14 +41,17 @@ pub(super) struct Matching {
 /// Position in the states of the catalog and the coordinator that a scan has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Position {
+    /// Version of the catalog.
     version: u64,
+    /// Last generation of any reader group.
     generation: Generation,
+    /// Highest id of a log that was seen.
     newest_log: LogId,
     /// Number of logs that were ever deleted.
     deletions: u64,
 }
 
-/// Identifies the logs of a reader group. It changes only when they are matched again.
+/// The pattern and the version of the catalog from which the logs of a reader group were computed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct MatchedVersion {
     pattern: LogPattern,
@@ -58,7 +61,7 @@ struct MatchedVersion {
 /// Result of a scan.
 #[derive(Debug)]
 pub(super) struct Scan {
-    /// Reader groups that have to share other logs.
+    /// Reader groups whose set of logs has to change.
     pub(super) changed: Vec<Change>,
     /// Number of names that were compared with patterns.
     pub(super) matches: usize,
@@ -80,6 +83,7 @@ struct ActiveReaderGroup {
     matched: MatchedVersion,
     /// True if no matching log was left out because of a limit.
     is_complete: bool,
+    /// True if a log was deleted since the last scan, and the reader group still has a deleted log.
     has_deleted_log: bool,
 }
 
@@ -181,8 +185,8 @@ impl AllNames {
     }
 }
 
-/// Returns the logs of a reader group without the deleted ones, and with the matching ones of `created`. Returns `None`
-/// if neither affects it, or if it no longer exists.
+/// Returns the new logs of a reader group: its present ones without those that were deleted, plus those of `created`
+/// that match its pattern. Returns `None` if nothing was deleted or matches, or if the reader group no longer exists.
 fn match_created_logs(
     states: &impl States,
     active: &ActiveReaderGroup,
@@ -203,7 +207,8 @@ fn match_created_logs(
     Some(Matched { version, logs: logs.into_iter().take(MAX_GROUP_LOGS).collect(), left_out })
 }
 
-/// Returns true if a reader group shares other logs than `matched`, and they are not of a newer version of the catalog.
+/// Returns true if `matched` would change the reader group `name`: its logs differ, and it is not older than the logs
+/// that the reader group has.
 fn would_change(states: &impl States, name: &ReaderGroupName, matched: &Matched) -> bool {
     let differs =
         |readers: &ReaderGroup| matched.version >= readers.version && !readers.logs.keys().eq(matched.logs.iter());

@@ -12,7 +12,7 @@ use crate::coordinator::{MAX_GROUP_LOGS, Matched, Owner, Refused};
 /// A reader group.
 ///
 /// # Invariants
-/// - Only its members have its logs.
+/// - Logs are assigned only to members of this reader group.
 /// - While it has members, every log is assigned. Without members, it has no logs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReaderGroup {
@@ -20,7 +20,7 @@ pub struct ReaderGroup {
     pub pattern: LogPattern,
     /// Generation of the last change of its members or of an assignment.
     pub generation: Generation,
-    /// Its members.
+    /// The members, by id.
     pub members: BTreeMap<MemberId, Member>,
     /// The logs and their holders.
     pub logs: BTreeMap<LogId, SharedLog>,
@@ -28,7 +28,7 @@ pub struct ReaderGroup {
     pub version: u64,
     /// Number of further matching logs, which exceed the limit.
     pub left_out: u64,
-    /// Time since which it has had no members, if it has none.
+    /// Time at which the last member has left. It has no meaning while there are members.
     pub empty_since: Timestamp,
     /// The last user that has joined while it had no members. The reader group and its logs count against this user.
     pub owner: Owner,
@@ -39,20 +39,20 @@ pub struct ReaderGroup {
 pub struct Member {
     /// Name that the client has given itself.
     pub client: String,
-    /// Session timeout in ms. A member without heartbeats for so long is removed.
+    /// Session timeout in ms. A member that sends no heartbeat for this long is removed.
     pub session_ms: u64,
     /// The generation at which it joined.
     pub joined: Generation,
     /// Id of the request by which it joined.
     pub request_id: Bytes,
-    /// The user that it counts against; empty without a login.
+    /// The user whose quota the member counts against; empty without a login.
     pub user: String,
 }
 
 /// A log of a reader group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SharedLog {
-    /// Current holder.
+    /// The member that has the log. It is `None` only in the middle of a change, until the next rebalance.
     pub held: Option<LogAssignment>,
 }
 
@@ -148,7 +148,7 @@ impl ReaderGroup {
         planned
     }
 
-    /// Removes members, and returns the number of those that it had.
+    /// Removes `members`, and returns the number of those that existed.
     pub(super) fn drop_members(&mut self, members: &[u64]) -> usize {
         let before = self.members.len();
         for member in members {
@@ -170,12 +170,13 @@ impl ReaderGroup {
         self.free(overdue, |held| held.returning)
     }
 
-    /// Frees those of `logs` that are still assigned at the stated generation and fulfil `is_meant`. Returns their number.
-    fn free(&mut self, logs: &[stored::AssignedLog], is_meant: impl Fn(LogAssignment) -> bool) -> usize {
+    /// Frees each of `logs` that is still assigned at the stated generation, if `may_free` is true for its assignment.
+    /// Returns the number of freed logs.
+    fn free(&mut self, logs: &[stored::AssignedLog], may_free: impl Fn(LogAssignment) -> bool) -> usize {
         let mut freed = 0;
         for &stored::AssignedLog { log, generation } in logs {
             let Some(shared_log) = self.logs.get_mut(&LogId::new(log)) else { continue };
-            if shared_log.held.is_some_and(|held| held.generation.get() == generation && is_meant(held)) {
+            if shared_log.held.is_some_and(|held| held.generation.get() == generation && may_free(held)) {
                 shared_log.held = None;
                 freed += 1;
             }
@@ -183,8 +184,8 @@ impl ReaderGroup {
         freed
     }
 
-    /// Shares the logs in `matched`, but at most `max_logs`, unless the present ones belong to a newer version of the
-    /// catalog. Returns the number of logs that were added or removed.
+    /// Replaces the logs of the reader group with the first `max_logs` of `matched`. Does nothing if the present logs
+    /// come from a newer version of the catalog. Returns the number of logs that were added or removed.
     pub(super) fn match_logs(&mut self, matched: Matched, max_logs: usize) -> usize {
         if matched.version < self.version {
             return 0;

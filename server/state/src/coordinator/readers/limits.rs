@@ -13,7 +13,8 @@ use crate::coordinator::{
 };
 
 impl ReaderGroups {
-    /// Checks that `owner` may have one more member. The first member also brings the reader group and its logs.
+    /// Checks that the quotas of `owner` allow one more member. For the first member, the reader group and its logs
+    /// begin to count too.
     pub(super) fn check_quotas(
         &self,
         name: &ReaderGroupName,
@@ -31,7 +32,8 @@ impl ReaderGroups {
         Ok(())
     }
 
-    /// Checks that the coordinator may have one more member. The first member also brings the logs.
+    /// Checks that the coordinator's limits allow one more member. For the first member, the logs of the reader group
+    /// begin to count too.
     pub(super) fn check_bounds(
         &self,
         name: &ReaderGroupName,
@@ -52,7 +54,8 @@ impl ReaderGroups {
         Ok(())
     }
 
-    /// Returns the number of logs that the reader group `name` of `owner` may share, given those of all others.
+    /// Returns the number of logs that the reader group `name` of `owner` may have: the part of the coordinator's limit
+    /// and of the owner's quota that the other reader groups leave free.
     pub(super) fn max_logs(&self, name: &ReaderGroupName, owner: &Owner) -> usize {
         let free_in_coordinator = MAX_LOGS_IN_ALL.saturating_sub(count_logs(self.others(name)));
         let free_in_quota = owner.limit(Quota::GroupLogs).saturating_sub(count_logs(self.others_of(owner, name)));

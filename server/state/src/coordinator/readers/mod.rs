@@ -38,6 +38,7 @@ pub(super) use snapshot::InvalidReaderGroup;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ReaderGroups {
     pub(super) by_name: BTreeMap<ReaderGroupName, ReaderGroup>,
+    /// Id for the next member of any reader group.
     pub(super) next_member: u64,
     /// Generation of the last change of any reader group.
     pub(super) generation: Generation,
@@ -109,7 +110,8 @@ impl ReaderGroups {
         Ok(answer)
     }
 
-    /// Only a reader group without members accepts another pattern.
+    /// Returns a copy of the reader group `name`, or a new one. Fails if the reader group has members and a different
+    /// `pattern`.
     fn copy_for_join(&self, name: &ReaderGroupName, pattern: LogPattern) -> Result<ReaderGroup, Refused> {
         match self.by_name.get(name) {
             None => Ok(ReaderGroup::new(pattern)),
@@ -170,14 +172,14 @@ impl ReaderGroups {
 
     /// Deletes the named reader groups that fulfil the conditions of `deletion`, and returns their number.
     pub(super) fn delete(&mut self, deletion: &stored::DeleteGroups) -> usize {
-        let is_meant = |readers: &ReaderGroup| {
+        let meets_conditions = |readers: &ReaderGroup| {
             let has_pattern = deletion.pattern.as_ref().is_none_or(|pattern| pattern == readers.pattern.as_str());
             has_pattern && (readers.members.is_empty() || !deletion.if_empty)
         };
         let before = self.by_name.len();
         for name in &deletion.groups {
             let Ok(name) = parse_name(name) else { continue };
-            if self.by_name.get(&name).is_some_and(is_meant) {
+            if self.by_name.get(&name).is_some_and(meets_conditions) {
                 self.by_name.remove(&name);
                 self.generation = self.next_generation();
             }
@@ -198,7 +200,7 @@ impl ReaderGroups {
     }
 }
 
-/// No reader group has an invalid name.
+/// Parses the name of a reader group. An invalid name is reported as unknown, since no reader group can have it.
 pub(super) fn parse_name(name: &str) -> Result<ReaderGroupName, Refused> {
     name.parse().map_err(|_| Refused::UnknownGroup)
 }
@@ -207,6 +209,7 @@ fn joined(id: MemberId, member: &Member) -> CoordinatorAnswer {
     CoordinatorAnswer::Joined { member: id, generation: member.joined, session_ms: member.session_ms }
 }
 
+/// Shortens `text` to at most `max_bytes`, without splitting a character.
 fn truncated(mut text: String, max_bytes: usize) -> String {
     let end = (0..=max_bytes).rfind(|end| text.is_char_boundary(*end));
     text.truncate(end.unwrap_or(0));

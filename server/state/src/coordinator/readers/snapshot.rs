@@ -9,7 +9,7 @@ use super::ReaderGroups;
 use super::group::{LogAssignment, Member, ReaderGroup, SharedLog};
 use crate::coordinator::{MAX_CLIENT_BYTES, MAX_SESSION_MS, MIN_SESSION_MS, Owner};
 
-/// A stored reader group that no coordinator can have written.
+/// A defect in a stored reader group.
 #[derive(Debug, thiserror::Error)]
 pub(in crate::coordinator) enum InvalidReaderGroup {
     #[error("{name:?}: {defect}")]

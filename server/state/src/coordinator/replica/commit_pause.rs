@@ -8,7 +8,8 @@ use std::time::Duration;
 use quipu_protocol::environment::Clock;
 use tokio::sync::watch;
 
-/// After a pause, there is none for so many times as long. So backups cannot take more than a fifth of the time.
+/// After a pause, no other one begins for this many times its length. So backups can pause commits for at most a fifth
+/// of the time.
 pub const REST_PER_PAUSE: u32 = 4;
 
 /// The gate that every commit passes before it is proposed.
@@ -27,7 +28,7 @@ struct Pause {
     end: Duration,
 }
 
-/// A commit that may be proposed. A pause waits for its end.
+/// Permission to propose one commit. A pause waits until all of these are dropped.
 pub(super) struct Admission<'a> {
     in_flight: &'a watch::Sender<usize>,
 }
@@ -37,7 +38,8 @@ impl CommitPause {
         Self { clock, pause: watch::Sender::default(), in_flight: watch::Sender::default() }
     }
 
-    /// Waits for the end of a pause.
+    /// Waits for the end of the current pause, if there is one. The commit counts as in flight until the result is
+    /// dropped.
     pub(super) async fn admit(&self) -> Admission<'_> {
         let end = self.pause.borrow().end;
         let left = end.saturating_sub(self.clock.monotonic());
@@ -50,7 +52,8 @@ impl CommitPause {
         Admission { in_flight: &self.in_flight }
     }
 
-    /// Begins a pause of at most `limit`, unless there has just been one. Waits for the commits in flight.
+    /// Begins a pause of at most `limit`, unless the rest after the last pause still lasts. In both cases, waits for at
+    /// most `limit` until no commit is in flight.
     pub(super) async fn begin(&self, limit: Duration) {
         let now = self.clock.monotonic();
         let last = *self.pause.borrow();

@@ -23,6 +23,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// The progress of the sweeps.
 #[derive(Default)]
 struct Sweeps {
+    /// Monotonic time of the next sweep.
     next_at: Duration,
     /// The catalog's number of deleted logs at the last successful sweep.
     deletions: u64,
@@ -38,7 +39,8 @@ impl Shared {
             applied.mark_unchanged();
             let usage = self.group.view(|coordinator| coordinator.consumers.usage());
             if usage.groups == 0 || self.leads().is_err() {
-                // A new leader always applies an entry.
+                // There is nothing to do until an entry is applied. That includes an election, since a new leader
+                // always applies an entry.
                 if applied.changed().await.is_err() {
                     return;
                 }

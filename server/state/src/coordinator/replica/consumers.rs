@@ -15,13 +15,13 @@ use crate::coordinator::{ConsumerGroup, ConsumerRefusal, Owner, Refused, command
 /// The generation that a consumer has joined.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinedGeneration {
-    /// Its number.
+    /// Number of the generation.
     pub generation: i32,
-    /// Its protocol.
+    /// Protocol that the members have elected, such as `range`.
     pub protocol: String,
     /// Member that computes the assignments.
     pub leader: String,
-    /// All members if the consumer is the leading one; otherwise none.
+    /// All members, if the consumer is the leading member; otherwise empty.
     pub members: Vec<MemberMetadata>,
     /// True if the assignments exist already.
     pub is_assigned: bool,
@@ -30,11 +30,11 @@ pub struct JoinedGeneration {
 /// A member, as the leading member needs it to compute the assignments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberMetadata {
-    /// Its member id.
+    /// Id of the member.
     pub id: String,
-    /// Its instance id, if it is static.
+    /// Instance id of a static member; `None` for any other.
     pub instance: Option<String>,
-    /// Its subscription, in the format of the generation's protocol.
+    /// The member's subscription, in the format of the generation's protocol.
     pub metadata: Bytes,
 }
 
@@ -49,7 +49,7 @@ pub struct SyncedAssignment {
     pub protocol: String,
 }
 
-/// The protocol for which a member wants its assignment, as far as it says so.
+/// The protocol for which a member expects its assignment. A field that is `None` matches anything.
 #[derive(Clone, Debug, Default)]
 pub struct ExpectedProtocol {
     /// Kind of the members, such as `consumer` or `connect`.
@@ -59,7 +59,7 @@ pub struct ExpectedProtocol {
 }
 
 impl ExpectedProtocol {
-    fn is_that_of(&self, group: &ConsumerGroup) -> bool {
+    fn matches(&self, group: &ConsumerGroup) -> bool {
         let has_type = self.protocol_type.as_ref().is_none_or(|expected| *expected == group.protocol_type);
         has_type && self.name.as_ref().is_none_or(|expected| *expected == group.protocol)
     }
@@ -81,7 +81,7 @@ impl CoordinatorReplica {
         Ok(id)
     }
 
-    /// Joins a consumer group, and waits until all its members have.
+    /// Joins a consumer group, and waits until all its members have joined.
     ///
     /// # Errors
     /// Joining again is harmless.
@@ -97,9 +97,9 @@ impl CoordinatorReplica {
         loop {
             join.is_new = shared.issued_ids.lock().redeem(&sender.member);
             let command = commands::change_consumer_group(id, owner, None, Action::Join(join.clone()));
-            let first_answering: i32 = shared.in_time(shared.propose(command)).await?;
+            let awaited_generation: i32 = shared.in_time(shared.propose(command)).await?;
             let outcome = |group: &ConsumerGroup, member: &Consumer| {
-                if group.generation < first_answering {
+                if group.generation < awaited_generation {
                     return Ok(None);
                 }
                 if group.state == State::PreparingRebalance {
@@ -126,13 +126,13 @@ impl CoordinatorReplica {
         assignments: Vec<NamedBytes>,
     ) -> Result<SyncedAssignment, CoordinatorError> {
         let shared = &self.inner.shared;
-        let leads = |group: &ConsumerGroup, member: &Consumer| {
-            if sender.generation == group.generation && !expected.is_that_of(group) {
+        let is_leading_member = |group: &ConsumerGroup, member: &Consumer| {
+            if sender.generation == group.generation && !expected.matches(group) {
                 return Err(ConsumerRefusal::InconsistentProtocol.into());
             }
             Ok(Some(member.id == group.leader))
         };
-        if shared.wait_for_consumer_group(id, sender, leads).await? {
+        if shared.wait_for_consumer_group(id, sender, is_leading_member).await? {
             self.change_consumers(id, owner, Some(sender.clone()), Action::Assign(Assign { assignments })).await?;
         }
         let assigned = |group: &ConsumerGroup, _: &Consumer| {
@@ -236,8 +236,9 @@ impl Shared {
     /// Calls `look` with a consumer group and its member `sender`, until it returns a value. Renews the member's session
     /// meanwhile.
     ///
-    /// A deposed leader must neither refuse a member nor keep it from finding the new one. So the applied state is used
-    /// without a barrier only for a success, and only while a majority has recently accepted this leader.
+    /// A deposed leader has a stale state. It must neither refuse a member because of that state, nor keep the member
+    /// from looking for the new leader. So the barrier is skipped only if `look` succeeds, and a majority has recently
+    /// confirmed this leader.
     async fn wait_for_consumer_group<T>(
         &self,
         id: &str,

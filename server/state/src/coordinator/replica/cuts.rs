@@ -1,7 +1,8 @@
 //! A coordinator's part in a [cut](crate::cut). Each step reports the leader's term and the number of commits.
 //!
-//! The first step begins with a barrier, and the last one ends with one. If both have the same term, this replica has
-//! led in between. Its state then had everything that was acknowledged, so that the pause needs no barrier.
+//! A cut has three steps: `pause_for_cut`, `offsets_for_cut` and `resume_after_cut`. The first step begins with a
+//! barrier, and the last one ends with a barrier. If both report the same term, this replica has led all the time in
+//! between. Its state then had everything that was acknowledged, so no barrier is needed during the pause.
 
 use std::time::Duration;
 
@@ -27,7 +28,8 @@ impl CoordinatorReplica {
         Ok(self.group().view(|state| TransactReply { groups: state.consumers.offsets_at(cut), ..reply(term, state) }))
     }
 
-    /// Ends the pause.
+    /// Ends the pause. The reply has the number of commits at its end, so that the caller can check that none happened
+    /// during the cut.
     pub async fn resume_after_cut(&self) -> Result<TransactReply, CoordinatorError> {
         let commits = self.group().view(|state| state.transactions.commits);
         self.inner.shared.commit_pause.end();

@@ -17,7 +17,7 @@ impl IssuedIds {
         self.0.push_back(member);
     }
 
-    /// Returns true once for an issued id.
+    /// Returns true if `member` was issued and not redeemed before, and removes it.
     pub(super) fn redeem(&mut self, member: &str) -> bool {
         let Some(position) = self.0.iter().rposition(|id| id == member) else { return false };
         self.0.remove(position);

@@ -77,7 +77,8 @@ impl Maintenance {
         let shared = &self.shared;
         let term = shared.settle().await?;
         let due = shared.with_timers(&shared.reader_timers, term, ReaderTimers::check)?;
-        // A check leads to at most one entry. While that is committed, the term may change, and heartbeats may arrive.
+        // At most one entry is proposed for each check. While it is being committed, the term may change and heartbeats
+        // may arrive, so the other results of the check may be outdated.
         if let Some((group, members)) = due.expired.first_key_value() {
             tracing::info!(%group, ?members, "removing members of a reader group that miss heartbeats");
             shared.done(commands::drop_members(group, members)).await?;
@@ -100,8 +101,10 @@ impl Maintenance {
         Ok(due.next_check)
     }
 
-    /// Returns reader groups without members whose owner does not exist. If this node's copy of the catalog only lags,
-    /// nothing but their patterns is lost.
+    /// Returns the names of reader groups that have no members, and whose owner was deleted.
+    ///
+    /// If this node's copy of the catalog lags, a new user looks deleted too. That is acceptable, because an empty
+    /// reader group has nothing to lose but its pattern.
     fn orphans(&self) -> Vec<String> {
         let rules = self.shared.catalog.view(|catalog| Arc::clone(catalog.access()));
         let is_deleted = |user: UserName| !user.is_admin() && rules.user(&user).is_none();

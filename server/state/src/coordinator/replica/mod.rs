@@ -59,6 +59,7 @@ pub(super) struct Shared {
     pub(super) group: Group<GroupCoordinator>,
     pub(super) catalog: Group<Catalog>,
     pub(super) environment: Environment,
+    /// Clock for the time stamps of commands.
     stamps: NodeClock,
     reader_timers: Arc<Mutex<PerTerm<ReaderTimers>>>,
     consumer_timers: Arc<Mutex<PerTerm<ConsumerTimers>>>,
@@ -136,7 +137,7 @@ impl CoordinatorReplica {
         &self.inner.shared.group
     }
 
-    /// Counts everything in its state that has a limit.
+    /// Counts everything in the coordinator's state that has a limit.
     pub fn held(&self) -> CoordinatorFootprint {
         self.group().view(|coordinator| CoordinatorFootprint {
             groups: coordinator.reader_groups().len(),
@@ -210,7 +211,8 @@ impl Shared {
     /// That needs a barrier only at the beginning of a term.
     pub(super) async fn settle(&self) -> Result<Term, CoordinatorError> {
         let term = self.leads()?;
-        // The timers of reader groups enter a term only after this function has returned it.
+        // The term of the reader timers shows if this has happened before: they get a term only after this function has
+        // returned it.
         let is_settled = self.reader_timers.lock().term() == Some(term);
         if !is_settled {
             self.barrier().await?;
@@ -246,7 +248,8 @@ impl Shared {
         self.propose(command).await
     }
 
-    /// Awaits a `proposal` of a client's request, after a short wait during an election, and for at most [`PROPOSAL_TIMEOUT`].
+    /// Runs the `proposal` of a client's request. During an election, it first waits briefly for a leader. After
+    /// [`PROPOSAL_TIMEOUT`], the outcome is reported as unknown.
     async fn in_time<T>(
         &self,
         proposal: impl Future<Output = Result<T, CoordinatorError>>,

@@ -16,11 +16,11 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A member that has joined a reader group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JoinedMember {
-    /// Its number.
+    /// Id of the member.
     pub member: MemberId,
-    /// Generation at which it has joined.
+    /// Generation at which the member has joined.
     pub generation: Generation,
-    /// Its session timeout in ms.
+    /// The member's session timeout in ms.
     pub session_ms: u64,
 }
 
@@ -127,9 +127,9 @@ impl CoordinatorReplica {
         shared.barrier().await?;
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         Ok(shared.group.view(|coordinator| {
-            let mut later = coordinator.reader_groups().range::<ReaderGroupName, _>((from, Bound::Unbounded));
-            let page = later.by_ref().take(limit).map(|(name, readers)| summary(name, readers)).collect();
-            let has_more = later.next().is_some();
+            let mut following = coordinator.reader_groups().range::<ReaderGroupName, _>((from, Bound::Unbounded));
+            let page = following.by_ref().take(limit).map(|(name, readers)| summary(name, readers)).collect();
+            let has_more = following.next().is_some();
             (page, has_more)
         }))
     }
@@ -146,15 +146,16 @@ impl Shared {
         Ok(self.look(name, |readers| session_of(readers, member))?)
     }
 
-    /// Checks that a majority has accepted this replica as its leader within the last half of a
-    /// member's session. A leader that is cut off receives heartbeats that the real leader misses:
-    /// its members must look for that one in time.
+    /// Checks that a majority has confirmed this replica as its leader within the last half of a member's `session`.
+    ///
+    /// A leader that is cut off must fail heartbeats. Otherwise its members would not look for the real leader, which
+    /// would remove them for missing heartbeats.
     async fn check_majority(&self, session: Duration) -> Result<(), CoordinatorError> {
         if self.group.majority_age().is_some_and(|ago| ago <= session / 2) {
             return Ok(());
         }
-        let asked = self.environment.clock.timeout(session / 8, self.barrier()).await;
-        asked.unwrap_or(Err(CoordinatorError::Unavailable { reason: NO_MAJORITY }))
+        let confirmation = self.environment.clock.timeout(session / 8, self.barrier()).await;
+        confirmation.unwrap_or(Err(CoordinatorError::Unavailable { reason: NO_MAJORITY }))
     }
 
     fn renew_reader(&self, name: &ReaderGroupName, member: MemberId, session: Duration) {
@@ -217,7 +218,8 @@ impl Shared {
         name: &ReaderGroupName,
         look: impl Fn(&ReaderGroup) -> Result<T, Refused>,
     ) -> Result<T, CoordinatorError> {
-        // The check and the look share one view, because the reader group may get newer logs between two.
+        // The version is checked under the same lock as the call of `look`. Otherwise the reader group could get newer
+        // logs in between.
         let look_if_known = |readers: &ReaderGroup| {
             if self.catalog.view(Catalog::version) < readers.version {
                 return Ok(None);

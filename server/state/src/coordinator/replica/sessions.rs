@@ -7,8 +7,8 @@
 //!   leader         arrived ─ a majority confirms ─ timer restarts ───────────────── expiry
 //! ```
 //!
-//! This leader's timer ends later. Any later leader is elected after the confirmation has begun, and
-//! then waits a whole timeout.
+//! The session cannot expire before that time. This leader restarts its timer after the heartbeat was sent. Any later
+//! leader is elected after the confirmation has begun, and then waits a whole timeout.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -31,9 +31,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// A writer session that was just opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenedSession {
-    /// Its number at this coordinator.
+    /// Number of the session at this coordinator.
     pub number: u64,
-    /// Random number that a report of a fence has to present.
+    /// Random number that a caller of [`CoordinatorReplica::report_fence`] has to present for this session.
     pub fence_key: u64,
 }
 
@@ -65,7 +65,8 @@ impl CoordinatorReplica {
         let shared = &self.inner.shared;
         let term = shared.leads()?;
         let began = shared.environment.clock.monotonic();
-        // The timer restarts twice, so that the session cannot expire while a slow majority confirms.
+        // The timer restarts both before and after the barrier. The first restart keeps the session from expiring while
+        // a slow majority confirms.
         shared.restart_timer(number, term)?;
         shared.barrier().await?;
         point!(

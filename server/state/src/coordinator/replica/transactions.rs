@@ -19,11 +19,15 @@ use crate::participant::Decision;
 const MARKER_WAIT: Duration = Duration::from_secs(1);
 
 impl CoordinatorReplica {
-    /// Applies a command to a transactional id.
+    /// Proposes a command to a transactional id, and waits until it is applied. For an `End` that commits, this is the
+    /// commit point of the transaction.
+    ///
+    /// A commit first waits while a backup pauses commits in order to fix a consistent set of transactions (a *cut*,
+    /// see the module `cut`).
     pub async fn change_transaction(&self, command: TransactionCommand) -> Result<TransactionAnswer, CoordinatorError> {
         let shared = &self.inner.shared;
         let commits = matches!(&command.action, Some(Action::End(end)) if end.commit);
-        // A cut waits until the admission is dropped, which is after the commit is applied or has failed.
+        // While `_admission` exists, a new pause waits for this commit to be applied or to fail.
         let _admission = if commits { Some(shared.commit_pause.admit().await) } else { None };
         let command = TransactionCommand { proposed_at: shared.environment.clock.wall().get(), ..command };
         shared.in_time(shared.propose(Command::Transaction(command))).await
@@ -36,7 +40,8 @@ impl CoordinatorReplica {
         participants: Vec<u64>,
         connection: u64,
     ) -> Result<u64, CoordinatorError> {
-        // The last transaction often still lacks markers. A refusal would cost the client's backoff each time.
+        // The producer's previous transaction often still waits for its markers. Waiting here is faster than a refusal,
+        // after which the client would back off.
         self.wait_for_markers(&key.transactional_id).await;
         let add = command(&key.transactional_id, Action::Add(Add { participants }));
         let answer = self.change_transaction(TransactionCommand { producer: key.producer, connection, ..add }).await?;
@@ -101,8 +106,11 @@ impl CoordinatorReplica {
         Ok(number)
     }
 
-    /// Returns the state of a transaction that is open in a participant, and the time of its commit if it has one. An unknown one
-    /// counts as aborted: a committed one is replaced only after all its markers.
+    /// Answers a participant that still has the transaction `key` open. Returns the transaction's state, and the time
+    /// of its commit if it was committed.
+    ///
+    /// An unknown transaction counts as aborted. The coordinator forgets a committed one only after all participants
+    /// have its marker, so what is still open cannot belong to it.
     pub async fn resolve_transaction(&self, key: &TransactionKey) -> Result<(TransactionState, i64), CoordinatorError> {
         let state = self.confirmed(|coordinator| {
             let row = coordinator.transactions.all().get(&key.transactional_id)?;
@@ -129,16 +137,16 @@ impl CoordinatorReplica {
         Ok(TransactionDescription { logs, ..summary })
     }
 
-    /// Returns the ids after `after`, without their logs. Those without an unfinished transaction are left out unless `all`
-    /// is true.
+    /// Lists the transactional ids that sort after `after`, without the names of their logs. Ids without an unfinished
+    /// transaction are included only if `all` is true.
     pub async fn list_transactions(
         &self,
         after: &str,
         all: bool,
     ) -> Result<Vec<TransactionDescription>, CoordinatorError> {
         self.confirmed(|coordinator| {
-            let later = coordinator.transactions.all().range::<str, _>((Bound::Excluded(after), Bound::Unbounded));
-            later
+            let following = coordinator.transactions.all().range::<str, _>((Bound::Excluded(after), Bound::Unbounded));
+            following
                 .filter(|(_, row)| all || row.state().is_unfinished())
                 .map(|(_, row)| self.summary(coordinator, row))
                 .collect()

@@ -123,7 +123,8 @@ impl<Key: Clone + Ord> Deadlines<Key> {
         if left.is_zero() {
             return Some(Duration::ZERO);
         }
-        // A pause is noticed only at the next check. So it can use up a quarter of the time that is left, but not all.
+        // A pause of the leader is noticed only at the next check, and counts as running time until then. Checking
+        // after a quarter of the remaining time keeps one pause from using up all of it.
         let interval = (left / 4).max(MIN_CHECK_INTERVAL).min(left);
         self.announce_check(interval, now);
         Some(interval)
@@ -131,7 +132,7 @@ impl<Key: Clone + Ord> Deadlines<Key> {
 
     /// Lets the timers run until a check that follows after `interval`.
     pub(super) fn announce_check(&mut self, interval: Duration, now: Duration) {
-        // The reading keeps a pause that has just ended from being counted afterwards.
+        // The clock is read before `stops_at` moves. Otherwise a pause that has just ended would be counted.
         self.clock.read(now);
         self.clock.stops_at = now + interval + MAX_LATENESS;
     }

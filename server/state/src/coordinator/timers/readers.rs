@@ -46,7 +46,8 @@ impl ReaderTimers {
         self.deadlines.renew((name.clone(), Awaited::Heartbeat(member)), session, now);
     }
 
-    /// Returns the time of the last heartbeat of `member`, or else that of the first check that found it.
+    /// Returns the time of the last heartbeat of `member`. Before its first heartbeat, this is the time at which its
+    /// timer was started. Returns `None` if it has no timer yet.
     pub(in crate::coordinator) fn last_heartbeat(&self, name: &ReaderGroupName, member: MemberId) -> Option<Duration> {
         self.deadlines.started_at(&(name.clone(), Awaited::Heartbeat(member)))
     }

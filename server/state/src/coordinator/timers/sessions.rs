@@ -43,9 +43,11 @@ pub(in crate::coordinator) enum Step {
 /// Outcome of the leader's attempt to confirm its majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::coordinator) enum Confirmation {
+    /// The majority has confirmed at once.
     Prompt,
-    /// The leader may have been cut off from the clients, too.
+    /// The majority has confirmed, but late. The leader may have been cut off from the clients, too.
     Slow,
+    /// No majority has confirmed.
     Failed,
 }
 
@@ -82,8 +84,10 @@ impl SessionTimers {
         }
     }
 
-    /// Expires the sessions that are still due. Without a prompt confirmation they get another
-    /// timeout, but only one if it is merely slow.
+    /// Expires the sessions that are still due after the leader's attempt to confirm its majority.
+    ///
+    /// If that was not prompt, the leader itself may have been cut off, and may have missed heartbeats. So after a
+    /// failed confirmation, the sessions get another timeout. After a slow one they do too, but not twice in a row.
     pub(in crate::coordinator) fn expire(
         &mut self,
         sessions: &WriterSessions,

@@ -56,6 +56,7 @@ const IDLE_MS: i64 = 60_000;
 /// The transactional ids of one coordinator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct TransactionalIds {
+    /// The *row* of each transactional id: its producer and its last transaction.
     rows: BTreeMap<String, TransactionalId>,
     /// Number of the newest transaction of any id.
     pub(super) last_number: u64,
@@ -90,7 +91,8 @@ impl TransactionalIds {
     }
 
     pub(super) fn counts(&self) -> TransactionCounts {
-        // Each number was given to one transaction, which is either still open or was decided.
+        // Each number was given to one transaction, which is either still open or was decided. So the decisions need no
+        // counter of their own in the state. Callers only look for a change, so skipped numbers do not matter.
         let open = self.unfinished.len() - self.decided.len();
         TransactionCounts { unfinished: self.unfinished.len(), decisions: self.last_number.wrapping_sub(open as u64) }
     }
@@ -167,8 +169,9 @@ impl TransactionalIds {
         Ok(answer)
     }
 
-    /// Checks that an id may be added, or may pass to another user. At a limit, the least recently used idle id is removed
-    /// for it. Expired ids are removed in any case.
+    /// Checks the limits for the id `new`, if it is added or passes to another user. At a limit, the least recently
+    /// used idle id is removed to make space. The call fails if no id is idle. A successful check also removes all
+    /// expired ids.
     fn make_space_for(&mut self, new: &TransactionalId, now: Timestamp) -> Result<(), Refused> {
         if self.rows.get(&new.id).is_some_and(|present| user_of(present) == user_of(new)) {
             return Ok(());
@@ -200,7 +203,8 @@ impl TransactionalIds {
                 own += row.participants.len();
             }
         }
-        // There is no quota of participants. A user whose ids are limited gets a quarter of them.
+        // Participants have no quota of their own. Instead, a user with a quota of transactional ids may use only a
+        // quarter of the coordinator's participants.
         if Owner::from_stored(grown.owner.clone()).is_limited_by(Quota::TransactionalIds) {
             check_limit("a user's share of transaction_participants", MAX_PARTICIPANTS / 4, own)?;
         }
@@ -228,7 +232,8 @@ impl TransactionalIds {
         self.rows.insert(row.id.clone(), row);
     }
 
-    /// Takes the outcomes of a coordinator from before a recovery, and fences all its producers.
+    /// Takes over the transactional ids of the `former` coordinator, in a recovery of the cluster. Decisions are kept,
+    /// open transactions are aborted, and all producers are fenced.
     pub(super) fn inherit(&mut self, former: Self) {
         self.last_number = self.last_number.max(former.last_number);
         for row in former.rows.into_values() {

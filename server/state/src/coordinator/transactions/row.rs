@@ -17,7 +17,8 @@ use quipu_protocol::{Term, Timestamp};
 
 use crate::coordinator::Refused;
 
-/// No client gets this epoch. So a timeout can fence the one before it without a new producer id.
+/// The highest epoch, which is never issued to a client. So a timeout can always fence a producer by raising its epoch,
+/// without needing a new producer id.
 const LAST_EPOCH: i32 = i16::MAX as i32;
 /// Stands for a producer whose epochs are used up, so that the next client gets a new producer id.
 const NO_PRODUCER: Sender = Some(TransactionalProducer { id: 0, epoch: LAST_EPOCH });
@@ -58,7 +59,8 @@ impl Row {
                 self.enter(Aborting);
             }
             self.raise_epoch();
-            // A new producer names no sender. So the one that it replaces cannot continue.
+            // A producer that starts anew sends no `sender`. `previous` then becomes `None`, so that the replaced
+            // producer cannot learn the new epoch.
             self.previous = sender;
         }
         self.timeout_ms = init.timeout_ms;
@@ -97,8 +99,16 @@ impl Row {
 
     /// Decides the transaction of `sender`, unless it is decided. Returns true if it is committed.
     ///
-    /// Only the present producer decides. An earlier one gets an answer as long as the row proves it: either the last
-    /// transaction is its own, or it has begun none after that one.
+    /// The result depends on the epoch of `sender`:
+    ///
+    /// | `sender` | effect | result |
+    /// |---|---|---|
+    /// | is the present producer | decides an open transaction | true if it began the last one, and that commits |
+    /// | began the last transaction, under an older epoch | none: this is a retry | true if that one commits |
+    /// | has an older epoch that began none since the last one | none | false |
+    /// | any other | none | fenced, because the row does not show its outcome |
+    ///
+    /// With `refuses_empty_commit`, a commit of the present producer is refused if it has begun no transaction.
     pub(super) fn end(&mut self, sender: Sender, end: End, proposed_at: i64) -> Result<bool, Refused> {
         let has_begun_last = sender.is_some() && sender == self.begun_by;
         if !has_begun_last && !self.may_continue(sender) && !self.is_unused_epoch(sender) {
@@ -171,8 +181,12 @@ impl Row {
 
     /// Refuses an end that arrives on an older connection than the newest participants.
     ///
-    /// In version 1 of Kafka's protocol, only its connection distinguishes a late EndTxn from that of the next transaction.
-    /// All other clients have the connection 0.
+    /// In version 1 of Kafka's transaction protocol, consecutive transactions have the same epoch. So only the
+    /// connection distinguishes a delayed EndTxn from the EndTxn of the next transaction. All other clients use the
+    /// connection 0, which is never refused.
+    ///
+    /// Numbers of connections are comparable only within one term. After an election, nothing is refused until
+    /// participants are added again, even if the same node still leads.
     pub(super) fn check_connection(&self, term: Term, connection: u64) -> Result<(), Reason> {
         let is_older = connection != 0 && connection < self.connection;
         if term.get() == self.connection_term && is_older {
@@ -202,6 +216,7 @@ impl Row {
         self.set_state(next);
     }
 
+    /// Returns true if `sender` is the present producer, and its epoch is one that clients get.
     fn is_held_by(&self, sender: Sender) -> bool {
         sender == self.producer && sender.is_some_and(|sender| sender.epoch < LAST_EPOCH)
     }
@@ -210,9 +225,12 @@ impl Row {
         sender.is_some() && sender == self.previous
     }
 
-    /// Returns true if the epoch of `sender` lies between that of the last transaction and the present one.
+    /// Returns true if `sender` has an epoch after the epoch that began the last transaction, and before the present
+    /// epoch. No transaction was begun under it.
     fn is_unused_epoch(&self, sender: Sender) -> bool {
         let has_same_id = sender.map(|sender| sender.id) == self.producer.map(|producer| producer.id);
+        // Producers are ordered by id and then by epoch, and `None` comes first. A row without any transaction, or one
+        // whose last transaction has an older producer id, therefore passes the first comparison.
         has_same_id && self.begun_by < sender && sender < self.producer
     }
 

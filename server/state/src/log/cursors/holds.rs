@@ -11,8 +11,8 @@
 //!          and its time restarts      └▶ trimmed         a trim is forced, or its only user was deleted
 //! ```
 //!
-//! An ended hold stays with its cursor, and shows the reason. Each commit with a duration begins a
-//! hold with a new number. A release names it, so that a late copy cannot end a newer hold.
+//! An ended hold stays with its cursor, and shows why it has ended. Each commit with a duration begins a hold with a
+//! new number. A release names that number, so that a delayed release cannot end a newer hold.
 //!
 //! # Invariant
 //! `start <= position <= end` in the cursor's own log while its hold is active.
@@ -66,14 +66,15 @@ impl Cursors {
         }
     }
 
-    /// Ends the active hold of a cursor if it has this number, or if that is 0. Returns true if it did.
+    /// Ends the active hold of a cursor if the hold has this `number`. The number 0 matches any hold. Returns true if a
+    /// hold was ended.
     pub(crate) fn release(&mut self, name: &str, number: u64) -> bool {
         let hold = self.get(name).and_then(|cursor| cursor.hold).filter(|hold| hold.state == HoldState::Active);
-        let is_meant = hold.is_some_and(|hold| number == 0 || number == hold.number);
-        if is_meant {
+        let is_named_hold = hold.is_some_and(|hold| number == 0 || number == hold.number);
+        if is_named_hold {
             self.end_hold(name, HoldState::Released);
         }
-        is_meant
+        is_named_hold
     }
 
     /// Ends the active hold of a cursor for the reason `state`.
@@ -92,7 +93,7 @@ impl Cursors {
         CursorHold { number: self.last_hold, ms, state: HoldState::Active, is_shared: false }
     }
 
-    /// True if the log has one active hold more after `commit`.
+    /// Returns true if `commit` begins a hold on a cursor that has no active one.
     pub(super) fn adds_hold(&self, name: &str, commit: &stored::CommitCursor) -> bool {
         commit.hold_ms > 0 && !self.is_holding(name)
     }
@@ -109,7 +110,8 @@ impl Cursors {
         Ok(())
     }
 
-    /// Checks the position of a commit after which the cursor would hold it.
+    /// If the cursor has an active hold after `commit`, checks that the position can be held: it has to be in this log,
+    /// and not before the log's `start`.
     pub(super) fn check_hold(
         &self,
         name: &str,

@@ -15,8 +15,8 @@
 //! 5. The position can be [held](holds), if the cursor is to hold it.
 //! 6. There is room for another cursor, and for another hold, if they are new. Each user has a [share] of it.
 //!
-//! Commits that an append carries pass the same checks from the second on. They take effect if the
-//! append does.
+//! An append can *carry* commits, so that a reader stores its results and its position atomically. These commits pass
+//! checks 2 to 6, and take effect only if the append does.
 //!
 //! A cursor belongs to the user of its last commit or claim. So a program that gets a new login keeps its cursor.
 //!
@@ -66,6 +66,7 @@ const FIXED_BYTES: u64 = 64;
 /// The cursors of one log.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Cursors {
+    /// All cursors, by name. `by_time` and `holding` are derived from them.
     known: BTreeMap<String, Known>,
     /// The names of all cursors, by the log time of their last commit.
     by_time: BTreeSet<(Timestamp, String)>,
@@ -79,12 +80,13 @@ pub struct Cursors {
     written: u64,
 }
 
+/// A cursor, with the bookkeeping that clients do not see.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Known {
     cursor: Cursor,
     /// Request ids of the last commits, oldest first.
     recent: VecDeque<u64>,
-    /// True if an append has ever carried a commit of it.
+    /// True if an append has ever carried a commit of this cursor.
     is_carried: bool,
 }
 
@@ -93,15 +95,15 @@ struct Known {
 pub struct CursorTotals {
     /// Number of cursors.
     pub count: u64,
-    /// Their size in the log's state, in bytes.
+    /// Size of the cursors in the log's state, in bytes.
     pub bytes: u64,
     /// Size of all cursor commands in the log's entries so far, in bytes.
     pub entry_bytes: u64,
 }
 
 impl Cursors {
-    /// Removes the cursors whose last commit or claim is more than `expiry_ms` before the log time
-    /// `now`, except those `named`. 0 disables the expiry.
+    /// Removes the cursors whose last commit or claim is more than `expiry_ms` before the log time `now`. Cursors that
+    /// are `named` or have an active hold stay. An `expiry_ms` of 0 disables the expiry.
     pub(crate) fn expire(&mut self, now: Timestamp, expiry_ms: u64, named: &BTreeSet<&str>) {
         let due = self.due(now, expiry_ms).filter(|name| !named.contains(name));
         let due: Vec<String> = due.map(str::to_owned).collect();
@@ -122,8 +124,10 @@ impl Cursors {
         self.by_time.iter().take_while(is_over).map(|(_, name)| name.as_str()).filter(|name| !self.is_holding(name))
     }
 
-    /// Gives later holds numbers above `number`, and moves positions in other logs back to their `ends`.
-    /// Otherwise their readers would skip the records that get the offsets of lost ones.
+    /// Adapts the cursors to a recovered cluster. New holds get numbers above `number`.
+    ///
+    /// A position in another log is lowered to the end of that log in `ends`. The offsets of lost records will be used
+    /// again, and a reader at the old position would skip the new records.
     pub(crate) fn recover(&mut self, number: u64, ends: &[stored::LogEnd]) {
         self.last_hold = self.last_hold.max(number);
         for Known { cursor, .. } in self.known.values_mut() {
@@ -133,7 +137,7 @@ impl Cursors {
         }
     }
 
-    /// Adds the size of a command in an entry.
+    /// Adds the size of an applied cursor command to the statistics.
     pub(crate) fn count(&mut self, bytes: usize) {
         self.written += bytes as u64;
     }
@@ -154,8 +158,10 @@ impl Cursors {
                     return Ok(CursorAnswer::Committed);
                 }
                 self.check_commit(&name, &commit, range)?;
-                self.check_room_for_holds(user, self.adds_hold(&name, &commit).into())?;
-                self.check_room_for_cursors(user, usize::from(!self.known.contains_key(&name)))?;
+                let added_holds = usize::from(self.adds_hold(&name, &commit));
+                self.check_room_for_holds(user, added_holds)?;
+                let added_cursors = usize::from(!self.known.contains_key(&name));
+                self.check_room_for_cursors(user, added_cursors)?;
                 self.set(name, commit, user, now);
                 Ok(CursorAnswer::Committed)
             }
@@ -164,7 +170,8 @@ impl Cursors {
                 if generation < current {
                     return Err(CursorRefusal::Fenced { generation: current });
                 }
-                self.check_room_for_cursors(user, usize::from(!self.known.contains_key(&name)))?;
+                let added_cursors = usize::from(!self.known.contains_key(&name));
+                self.check_room_for_cursors(user, added_cursors)?;
                 let claimed = self.change(name, user, now, |known| known.cursor.generation = generation);
                 Ok(CursorAnswer::Claimed(claimed))
             }
@@ -176,8 +183,8 @@ impl Cursors {
         }
     }
 
-    /// Checks the commits that an append carries. Returns the first cursor that refuses, with the
-    /// reason. The log would have `range` after the append.
+    /// Checks the commits that an append carries. `range` is the range that the log would have after the append.
+    /// Returns the name of the first cursor that refuses its commit, with the reason; `None` if all accept.
     pub(crate) fn refuses_carried(
         &self,
         carried: &[stored::CarriedCommit],
@@ -205,18 +212,20 @@ impl Cursors {
 
     /// Applies the commits of an append that was applied.
     pub(crate) fn commit_carried(&mut self, carried: Vec<stored::CarriedCommit>, user: &str, now: Timestamp) {
-        for one in carried {
-            self.count(one.encoded_len());
-            if let Some(commit) = one.commit {
+        for carried_commit in carried {
+            self.count(carried_commit.encoded_len());
+            if let Some(commit) = carried_commit.commit {
                 quipu_protocol::point!("cursor-carried");
-                self.set(one.cursor.clone(), commit, user, now);
-                if let Some(known) = self.known.get_mut(&one.cursor) {
+                self.set(carried_commit.cursor.clone(), commit, user, now);
+                if let Some(known) = self.known.get_mut(&carried_commit.cursor) {
                     known.is_carried = true;
                 }
             }
         }
     }
 
+    /// Returns true if `commit` has the request id of one of the cursor's last commits. The id 0 means that the request
+    /// has none.
     fn repeats(&self, name: &str, commit: &stored::CommitCursor) -> bool {
         let known = self.known.get(name).filter(|_| commit.request_id != 0);
         let repeats = known.is_some_and(|known| known.recent.contains(&commit.request_id));
@@ -235,16 +244,19 @@ impl Cursors {
             return Err(CursorRefusal::Fenced { generation });
         }
         let position = current.and_then(|cursor| cursor.position);
-        let of = current.and_then(|cursor| cursor.of);
-        let is_there = match commit.expected {
+        let other_log = current.and_then(|cursor| cursor.of);
+        let is_at_expected_position = match commit.expected {
             None => true,
-            Some(Expected::PositionIs(expected)) => position == Some(Offset::new(expected)) && of == log(commit.of),
+            Some(Expected::PositionIs(expected)) => {
+                position == Some(Offset::new(expected)) && other_log == log(commit.of)
+            }
             Some(Expected::NoPosition(_)) => position.is_none(),
         };
-        if !is_there {
-            return Err(CursorRefusal::Mismatch { position, of });
+        if !is_at_expected_position {
+            return Err(CursorRefusal::Mismatch { position, of: other_log });
         }
-        if commit.of == 0 && commit.position > range.end().get() {
+        let is_in_this_log = commit.of == 0;
+        if is_in_this_log && commit.position > range.end().get() {
             return Err(CursorRefusal::BeyondEnd { end: range.end() });
         }
         self.check_hold(name, commit, range.start())
@@ -262,6 +274,7 @@ impl Cursors {
         Ok(())
     }
 
+    /// Applies a commit that has passed all checks.
     fn set(&mut self, name: String, commit: stored::CommitCursor, user: &str, now: Timestamp) {
         quipu_protocol::point!("cursor-committed");
         let hold = if commit.hold_ms > 0 { Some(self.new_hold(commit.hold_ms)) } else { None };
@@ -281,7 +294,8 @@ impl Cursors {
         });
     }
 
-    /// Changes a cursor or creates it, and returns its new state.
+    /// Applies `change` to a cursor, which is created if it does not exist. Also restarts the cursor's expiry, and
+    /// makes `user` its owner. Returns the new state.
     fn change(&mut self, name: String, user: &str, now: Timestamp, change: impl FnOnce(&mut Known)) -> Cursor {
         let mut known = self.remove(&name).unwrap_or_default();
         let holds_for_others = holds::holds_for_others(&known.cursor, user);
@@ -326,9 +340,11 @@ impl Cursors {
         let from = prefix.max(after);
         let range = self.known.range::<str, _>((std::ops::Bound::Included(from), std::ops::Bound::Unbounded));
         let after = after.to_owned();
-        let fresh = range.filter(move |(name, _)| after.is_empty() || **name > after);
+        let following = range.filter(move |(name, _)| after.is_empty() || **name > after);
         let prefix = prefix.to_owned();
-        fresh.take_while(move |(name, _)| name.starts_with(&prefix)).map(|(name, known)| (name.as_str(), &known.cursor))
+        following
+            .take_while(move |(name, _)| name.starts_with(&prefix))
+            .map(|(name, known)| (name.as_str(), &known.cursor))
     }
 
     pub(crate) fn totals(&self) -> CursorTotals {

@@ -94,7 +94,8 @@ impl Cursors {
         for (name, cursor) in self.named("", "") {
             let is_numbered = cursor.hold.is_none_or(|hold| (1..=self.last_hold).contains(&hold.number));
             let is_inside = cursor.of.is_none() && cursor.position.is_some_and(|at| positions.contains(&at.get()));
-            if !is_numbered || (holds::expiry(cursor).is_some() && !is_inside) {
+            let is_active = holds::expiry(cursor).is_some();
+            if !is_numbered || (is_active && !is_inside) {
                 return Err(refuse(format!(
                     "{name:?} cannot have the hold {:?} at {:?}",
                     cursor.hold, cursor.position

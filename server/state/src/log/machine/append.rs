@@ -37,7 +37,7 @@ impl LogMachine {
         conditions: Vec<stored::AppendConditions>,
     ) -> Result<Vec<BatchOutcome>, MachineError> {
         let mut carried = conditions.iter().flat_map(|conditions| &conditions.cursors);
-        if carried.any(|one| one.commit.is_none()) {
+        if carried.any(|carried_commit| carried_commit.commit.is_none()) {
             return Err(unknown("a commit that an append carries"));
         }
         let mut conditions = conditions.into_iter().peekable();
@@ -87,7 +87,8 @@ impl LogMachine {
 
     /// Checks a batch with records. If it is accepted, applies its effects on producers, cursors and transactions.
     fn append_batch(&mut self, header: &BatchHeader, conditions: stored::AppendConditions) -> BatchOutcome {
-        // Without conditions, the check of the sequence finds repetitions.
+        // Most batches have no conditions. They skip `answer_by_conditions`, because the check of the producer's
+        // sequence below also detects a retry.
         let has_conditions = self.exclusive
             || header.kind != BatchKind::Plain
             || conditions.transaction.is_some()
@@ -98,7 +99,7 @@ impl LogMachine {
         if has_conditions && let Some(answer) = self.answer_by_conditions(header, &conditions) {
             return answer;
         }
-        // Only a snapshot can give a log such an end.
+        // The offsets would overflow. Appends never get this far, but a corrupt snapshot could.
         if self.end.get() > MAX_OFFSET - u64::from(header.count) {
             return BatchOutcome::Malformed;
         }
@@ -123,24 +124,27 @@ impl LogMachine {
         outcome
     }
 
-    /// Checks the conditions of a batch, before its sequence. If its producer is forgotten or its
-    /// producer epoch has ended, it is unknown if the batch repeats an applied one. A refused
-    /// condition would wrongly say that it does not.
+    /// Checks a batch that has conditions. Returns its answer if it must not be appended, and `None` if the check of
+    /// its sequence is next.
+    ///
+    /// The producer is checked first. If it is forgotten, or its epoch has ended, the batch may repeat an applied one.
+    /// A refusal for a failed condition would then wrongly tell the client that the batch is not stored.
     fn answer_by_conditions(
         &self,
         header: &BatchHeader,
         conditions: &stored::AppendConditions,
     ) -> Option<BatchOutcome> {
         if let Some(producer) = header.producer {
-            if let Some(unclear) = self.producers.unknown_outcome(producer, newcomers(conditions)) {
-                return Some(unclear);
+            if let Some(outcome) = self.producers.unknown_outcome(producer, newcomers(conditions)) {
+                return Some(outcome);
             }
             if self.needs_search(header, conditions) {
                 return Some(BatchOutcome::NotSearched);
             }
             if let Some(range) = self.producers.find_repeated(producer, header.count) {
                 let is_retry = !self.reuses_sequence(conditions, range.start());
-                // After this refusal, Kafka's clients abort and take a new epoch.
+                // A reused sequence is refused as `UnknownProducer`, after which Kafka's clients abort and take a new
+                // epoch.
                 return Some(if is_retry { BatchOutcome::Duplicate(range) } else { BatchOutcome::UnknownProducer });
             }
         }
@@ -153,12 +157,14 @@ impl LogMachine {
         if conditions.expected_end.is_some_and(|expected| expected != self.end.get()) {
             return Some(BatchOutcome::OffsetMismatch { end: self.end });
         }
-        let after = OffsetRange::new(self.start, self.end.advance(header.count.into()));
-        let (cursor, refusal) = self.cursors.refuses_carried(&conditions.cursors, &conditions.user, after)?;
+        let range_after_append = OffsetRange::new(self.start, self.end.advance(header.count.into()));
+        let (cursor, refusal) =
+            self.cursors.refuses_carried(&conditions.cursors, &conditions.user, range_after_append)?;
         Some(BatchOutcome::CursorRefused { cursor, refusal })
     }
 
-    /// Records a stored batch whose timestamps are in the future.
+    /// If a stored batch has timestamps too far in the future, keeps its producer for longer: see
+    /// `Producers::on_batch_ahead`.
     fn note_timestamps(&mut self, header: &BatchHeader) {
         let Some(producer) = header.producer else { return };
         let now = self.time.now();
@@ -169,7 +175,8 @@ impl LogMachine {
         }
     }
 
-    /// Returns true if a batch may repeat one that neither the log remembers nor its leader has searched for.
+    /// Returns true if the batch may be the retry of a forgotten producer, and the leader has not ruled that out by a
+    /// search since the producer's last possible append.
     fn needs_search(&self, header: &BatchHeader, conditions: &stored::AppendConditions) -> bool {
         let Some(last_append) = self.crowded_out_at(header) else { return false };
         may_repeat_forgotten(header) && conditions.absent_at.is_none_or(|absent_at| absent_at <= last_append.get())
@@ -180,12 +187,14 @@ impl LogMachine {
         self.producers.would_resume(id, rule)
     }
 
-    /// If the producer of a batch may have been crowded out: the latest log time of its last append.
+    /// Returns the latest log time at which the batch's producer can have appended, if the log may have forgotten it
+    /// early for lack of room.
     pub(in crate::log) fn crowded_out_at(&self, header: &BatchHeader) -> Option<Timestamp> {
         self.producers.crowded_out_at(header.producer?.id, self.time.now())
     }
 
-    /// Returns true if the timestamps of a batch prove that it repeats none that `user` has had crowded out.
+    /// Returns true if the batch's timestamps prove that it is no retry of a batch whose producer the log has forgotten
+    /// early.
     pub(in crate::log) fn is_unlike_forgotten(&self, header: &BatchHeader, user: &str) -> bool {
         let now = self.time.now();
         let ahead_ms = header.max_timestamp.get().saturating_sub(self.time.by_clock(now).get());

@@ -37,7 +37,8 @@ impl LogMachine {
         }
     }
 
-    /// Replaces the archive with the `new` one. The leader has planned it by an older state, so its limits are checked again.
+    /// Replaces the archive with the `new` one. The leader has planned the rewrite from an older state, so the holds
+    /// and the log's end are checked again.
     fn commit_rewrite(&mut self, new: Archive, commit: &stored::CommitRewrite) -> Result<(), RewriteRefusal> {
         let compacted_end = Offset::new(new.compaction().compacted_end);
         let passes_hold = commit.compacts && self.holds().iter().any(|hold| hold.offset < compacted_end);
@@ -61,12 +62,14 @@ impl LogMachine {
         Ok(())
     }
 
-    /// Returns true if no restore has ended, all records are in the archive, and nothing holds them.
+    /// Returns true if a restore may still add records: it has not ended, all records of the log are in the archive,
+    /// and there is no hold.
     fn accepts_imported_records(&self) -> bool {
         self.restored_by == 0 && self.archive().end() == self.end && self.holds().is_empty()
     }
 
-    /// Gives the log the offsets of an archive that was imported from a backup, from `start` on.
+    /// Extends the log over an archive that a restore has imported. Its range then reaches from `start` to the
+    /// archive's end.
     fn extend_to_archive(&mut self, start: Offset) {
         self.start = self.start.max(start);
         self.end = self.archive().end();

@@ -14,7 +14,8 @@ impl LogMachine {
         command: stored::CheckpointCommand,
     ) -> Result<LogReply, MachineError> {
         let action = command.action.ok_or_else(|| unknown("a command to a checkpoint"))?;
-        // A recovered log skips the ids of its original only now. Nodes look for the chunks of every log that has used an id.
+        // A recovered log skips the ids of its original only at its first upload, not at the recovery. Nodes look for
+        // chunks of every log that has used an id, and most logs never need one.
         if matches!(action, Action::Begin(_)) {
             self.pins.skip_to(self.numbered_after);
         }
@@ -34,7 +35,8 @@ impl LogMachine {
         self.trim(&stored::Trim { to, on_holds: stored::OnHolds::Stop.into(), ..stored::Trim::default() });
     }
 
-    /// The offsets after the gaps of key compaction. A checkpoint of a state among the gaps could lack keys.
+    /// Returns the offsets at which a checkpoint may be taken: those after the gaps of key compaction. A state that was
+    /// built from the records up to an earlier offset could lack keys.
     fn range_without_gaps(&self) -> OffsetRange {
         let gaps_end = Offset::new(self.archive().compaction().gaps_end);
         OffsetRange::new(gaps_end.clamp(self.start, self.end), self.end)

@@ -5,8 +5,11 @@
 //! - Time is the log's own ([`GroupTime`]), made of the stamps that leaders put into
 //!   commands. No clock is read.
 //!
-//! [`apply`](Machine::apply) passes each command to the module of its name: `append`, `trim`, `checkpoints`, `archive` or
-//! `restore`. `retention` and `rewrite_plan` change nothing: a leader uses them to decide which commands to propose.
+//! [`apply`](Machine::apply) passes each command to the module of its name: `append`, `trim`, `checkpoints`, `archive`
+//! or `restore`. `retention` and `rewrite_plan` change nothing: a leader uses them to decide which commands to propose.
+//!
+//! In the methods of [`Machine`], *compaction* has Raft's meaning: a snapshot replaces old entries, which are then
+//! purged. *Key compaction*, which removes superseded records, is unrelated. It is planned in `rewrite_plan`.
 
 mod append;
 mod archive;
@@ -51,16 +54,22 @@ use crate::participant::Participant;
 /// The state of one log.
 #[derive(Debug, Default)]
 pub struct LogMachine {
+    /// First offset that has not been trimmed.
     start: Offset,
+    /// Offset that the next record gets.
     end: Offset,
+    /// Log time, by which producers, cursors, holds and uploads expire.
     time: GroupTime,
     producers: Producers,
+    /// The transactions that are open in this log.
     transactions: Participant,
+    /// The aborted transactions, whose records are hidden from readers.
     aborted: Aborted,
     writer: Writer,
     cursors: Cursors,
     checkpoints: LogCheckpoints,
     archive: ArchiveState,
+    /// Source of the ids of uploads and rewrites.
     pins: PinSequence,
     /// New uploads get ids above this number, which a recovery or a restore has set.
     numbered_after: u64,
@@ -72,13 +81,15 @@ pub struct LogMachine {
     /// Size of all appended batches in bytes.
     bytes: u64,
     history: History,
+    /// Index for the search by timestamp.
     times: TimeIndex,
+    /// The most recent offset rows. Not part of the state.
     rows: RecentRows,
     /// Start of this replica's copy of the log. Not part of the state.
     local_start: LocalStart,
-    /// Size of the commands that were applied since a snapshot was installed or the log was
-    /// compacted, in bytes. Not part of the state.
-    since_compaction: u64,
+    /// Size of the commands that were applied since a snapshot was installed or Raft last purged entries, in bytes. Not
+    /// part of the state.
+    bytes_since_purge: u64,
 }
 
 /// Compares the state, which is equal on all replicas.
@@ -104,7 +115,7 @@ impl PartialEq for LogMachine {
             times,
             rows: _,
             local_start: _,
-            since_compaction: _,
+            bytes_since_purge: _,
         } = self;
         (start, end, time, bytes, times) == (&other.start, &other.end, &other.time, &other.bytes, &other.times)
             && *restored_by == other.restored_by
@@ -121,12 +132,15 @@ impl PartialEq for LogMachine {
 struct History {
     /// Checksum of all batches that were ever appended.
     checksum: LogChecksum,
+    /// Time of the last append.
     appended_at: Timestamp,
+    /// Time of the last trim that has moved the start.
     trimmed_at: Timestamp,
+    /// Time at which a restore has ended; 0 if the log was not restored.
     restored_at: Timestamp,
 }
 
-/// Start of a replica's copy of the log.
+/// The first offset that a replica still has in its journal. Each replica purges its entries at its own pace.
 #[derive(Clone, Copy, Debug, Default)]
 struct LocalStart {
     offset: Offset,
@@ -248,7 +262,8 @@ impl LogMachine {
         &self.rows
     }
 
-    /// Row that contains `offset`, from memory or from Kv. A span stands for the rows in the archive.
+    /// Returns the offset row that contains `offset`, from memory or from Kv. Archived offsets have no rows any more,
+    /// so a row is made up for them from the archive's outline.
     pub(super) fn row(&self, offset: Offset, kv: &dyn Kv, key: ReplicaKey) -> Result<OffsetRow, MachineError> {
         if offset < self.archive().end() {
             self.archived_row(offset, kv, key)
@@ -271,7 +286,7 @@ impl LogMachine {
         row.ok_or_else(|| missing(format!("there is none for offset {offset}")))
     }
 
-    /// Advances log time, and ends expired producers, holds and uploads.
+    /// Prepares the state for a command: advances log time, and ends expired producers, holds and uploads.
     fn begin_entry(&mut self, command: &stored::LogCommand) {
         self.time.advance(Stamp { at: Timestamp::new(command.stamp), steady_ms: command.steady_ms });
         let unissued = (command.unissued_producer > 0).then_some(ProducerId::new(command.unissued_producer));
@@ -285,7 +300,8 @@ impl LogMachine {
     /// Removes expired cursors, except those that the entry names: a late command renews its
     /// cursor with its generation, instead of creating a new one.
     fn expire_cursors(&mut self, entry: &stored::AppendBatches) {
-        let carried = entry.conditions.iter().flat_map(|conditions| &conditions.cursors).map(|one| one.cursor.as_str());
+        let carried =
+            entry.conditions.iter().flat_map(|conditions| &conditions.cursors).map(|commit| commit.cursor.as_str());
         let named = entry.commands.iter().map(|command| command.cursor.as_str()).chain(carried).collect();
         self.cursors.expire(self.time.now(), entry.cursor_expiry_ms, &named);
     }
@@ -317,23 +333,23 @@ impl LogMachine {
     }
 }
 
-/// Decodes a command. Every replica does this for every entry, and again when it compacts the log.
-/// Most commands append many batches: their list gets its capacity in advance, so that it is not
-/// copied as it grows.
+/// Decodes a command. Every replica does this for every entry, and again when it purges entries. Most commands append
+/// many batches, so their list gets its capacity in advance, and is not copied as it grows.
 fn decode(command: Bytes) -> Result<stored::LogCommand, prost::DecodeError> {
     use stored::log_command::Command;
     let prepared = stored::AppendBatches { batches: Vec::with_capacity(USUAL_BATCHES), ..Default::default() };
     let mut decoded = stored::LogCommand { command: Some(Command::Append(prepared)), ..Default::default() };
     decoded.merge(command.clone())?;
     match &decoded.command {
-        // The command may be of a kind that this version does not support.
+        // Without batches, this may be the prepared append itself, left in place by a command of an unknown kind. A
+        // plain decoding tells the two apart.
         Some(Command::Append(append)) if append.batches.is_empty() => stored::LogCommand::decode(command),
         _ => Ok(decoded),
     }
 }
 
-/// Refuses a number of a recovery from which counting on could overflow.
-fn check_number(number: u64) -> Result<u64, MachineError> {
+/// Returns `number`, unless it is so large that ids which count on from it could overflow.
+fn check_id_headroom(number: u64) -> Result<u64, MachineError> {
     if number > MAX_RECOVERED_NUMBER {
         return Err(MachineError::new("a log's recovery", format!("{number} is above {MAX_RECOVERED_NUMBER}")));
     }
@@ -356,7 +372,7 @@ impl Machine for LogMachine {
 
     fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<LogReply, MachineError> {
         use stored::log_command::Command;
-        self.since_compaction += command.len() as u64;
+        self.bytes_since_purge += command.len() as u64;
         let command = decode(command.clone()).map_err(|error| MachineError::new(COMMAND, error))?;
         check_rules(COMMAND, command.rules)?;
         self.begin_entry(&command);
@@ -423,15 +439,18 @@ impl Machine for LogMachine {
         self.end.get()
     }
 
+    /// Changes whenever Raft may be able to purge more entries: after a trim, and at intervals while the journal has no
+    /// readable record. This has nothing to do with key compaction.
     fn compaction_trigger(&self) -> (u64, u64) {
         let is_empty = self.start.max(self.archive().end()) == self.end;
-        (self.start.get(), if is_empty { self.since_compaction / EMPTY_STEP_BYTES } else { 0 })
+        (self.start.get(), if is_empty { self.bytes_since_purge / EMPTY_STEP_BYTES } else { 0 })
     }
 
     fn has_records(command: &Bytes) -> bool {
         let command = stored::LogCommand::decode(command.clone()).ok().and_then(|command| command.command);
         let Some(stored::log_command::Command::Append(append)) = command else { return false };
-        // A marker lets trims continue.
+        // An entry with only the marker of a transaction does not count as records. It has to be accepted on a full
+        // disk, because no trim passes an open transaction.
         !matches!(&append.batches[..], [batch] if BatchKind::of(batch) == BatchKind::Control)
     }
 
@@ -450,9 +469,10 @@ impl Machine for LogMachine {
     fn purgeable(&self, kv: &dyn Kv, key: ReplicaKey, start: u64) -> Result<Option<Purgeable>, MachineError> {
         let start = Offset::new(start).clamp(self.start, self.end);
         if start == self.end {
-            // No entry contains a retained record, and a snapshot includes cursors and
-            // the writer. After a restart, `since_compaction` lacks the earlier entries.
-            let bytes = self.since_compaction.max(self.bytes.saturating_sub(self.local_start.bytes));
+            // All entries can be purged: none contains a retained record, and the snapshot includes the cursors and the
+            // writer. `bytes_since_purge` starts at 0 after a restart, so the size of the records serves as a lower
+            // bound.
+            let bytes = self.bytes_since_purge.max(self.bytes.saturating_sub(self.local_start.bytes));
             return Ok((bytes > 0).then_some(Purgeable { first_needed: None, bytes }));
         }
         if start <= self.local_start.offset {
@@ -463,6 +483,7 @@ impl Machine for LogMachine {
         Ok(Some(Purgeable { first_needed: Some(row.entry.index), bytes }))
     }
 
+    /// Records that Raft has purged the entries up to `snapshot`. Returns the keys of the rows that are now obsolete.
     fn compacted(&mut self, snapshot: &Bytes) -> Result<Vec<Range<[u8; 8]>>, MachineError> {
         let state = snapshot::decode(snapshot)?;
         let compacted = LocalStart { offset: Offset::new(state.end), bytes: state.bytes };
@@ -471,7 +492,7 @@ impl Machine for LogMachine {
             return Ok(Vec::new());
         }
         self.local_start = compacted;
-        self.since_compaction = 0;
+        self.bytes_since_purge = 0;
         let offset_rows = 0_u64.to_be_bytes()..state.end.to_be_bytes();
         let mut obsolete_rows = vec![offset_rows];
         if state.last_abort > 0 {

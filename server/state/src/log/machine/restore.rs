@@ -1,4 +1,10 @@
-//! A log that continues one of another cluster: after a recovery, or from a backup.
+//! Exports a log's state for a backup, imports it in a restore, and resets it after the recovery of a cluster.
+//!
+//! A restored or recovered log continues a log of a former cluster, whose clients may still be running. To fence them,
+//! the log issues new writer epochs, hold numbers and upload ids above a bound, `numbered_after`.
+//!
+//! The state uses log time, which means nothing outside of this log. So exported times are by the leader's wall clock:
+//! `by_clock` converts them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,37 +14,45 @@ use quipu_protocol::{Offset, Timestamp, WriterEpoch, v1};
 use quipu_raft::machine::MachineError;
 use quipu_raft::types::{HoldState, LogReply};
 
-use super::{LogMachine, check_number};
+use super::{LogMachine, check_id_headroom};
 use crate::log::cursors::Cursors;
 use crate::log::writer::Writer;
 
 impl LogMachine {
-    /// Ends the work of the former cluster's clients, and skips the numbers that they may have. Trims the records that
-    /// the recovered replica lacks.
+    /// Fences the clients of the former cluster: ends their writer epoch and their uploads, and issues new epochs, hold
+    /// numbers and upload ids above `recovery.numbered_after`.
+    ///
+    /// Also trims the log to `recovery.start`, because the recovered replica lacks the records before it.
     pub(super) fn recover(&mut self, recovery: &stored::RecoverLog) -> Result<LogReply, MachineError> {
-        let number = check_number(recovery.numbered_after)?;
-        self.numbered_after = self.numbered_after.max(number);
-        self.writer.recover(WriterEpoch::new(number), self.time.by_clock(self.time.now()));
-        self.cursors.recover(number, &recovery.ends);
+        let id_floor = check_id_headroom(recovery.numbered_after)?;
+        self.numbered_after = self.numbered_after.max(id_floor);
+        let wall_now = self.time.by_clock(self.time.now());
+        self.writer.recover(WriterEpoch::new(id_floor), wall_now);
+        self.cursors.recover(id_floor, &recovery.ends);
         self.checkpoints.end_uploads();
         let start = recovery.start.min(self.end.get());
         if start > self.start.get() {
-            // Open transactions would stop the trim.
+            // A trim never passes an open transaction. So these are first moved to the new start, or dropped if no
+            // record remains. The trim is forced: it ends the holds and checkpoints before the new start.
             self.transactions.limit_to(start..self.end.get());
-            self.trim(&stored::Trim { to: start, on_holds: stored::OnHolds::End.into(), ..stored::Trim::default() });
+            let forced_trim =
+                stored::Trim { to: start, on_holds: stored::OnHolds::End.into(), ..stored::Trim::default() };
+            self.trim(&forced_trim);
         }
         Ok(LogReply::None)
     }
 
-    /// Time of the last trim, by the leader's clock.
+    /// Time of the last trim, by the leader's wall clock. A backup uses it as the upper bound of the times of trimmed
+    /// records.
     pub(in crate::log) fn trimmed_at(&self) -> Timestamp {
         self.history.trimmed_at
     }
 
-    /// The state that a backup keeps beside records of so many `bytes`. `earlier` is that of an earlier export: see
-    /// [`v1::ExportLogRequest::earlier_state`].
+    /// Exports the log's metadata for a backup. `bytes` is the size of the log's records. `earlier` is the state from a
+    /// previous export: see [`v1::ExportLogRequest::earlier_state`].
     pub(in crate::log) fn export(&self, bytes: u64, earlier: Option<&stored::LogState>) -> v1::ExportLogResponse {
-        // The ids of requests would let a reader release a lease.
+        // The lease and the recent request ids are left out: whoever reads the backup could release the lease with
+        // them.
         let writer = self.writer.snapshot().map(|writer| stored::Writer { recent: Vec::new(), lease: None, ..writer });
         let mut state = stored::LogState { writer, ..Default::default() };
         self.cursors.snapshot(&mut state);
@@ -54,12 +68,14 @@ impl LogMachine {
             committed_at: cursor.committed_at,
         };
         let oldest_open = self.transactions.open().values().min_by_key(|open| open.first_offset);
+        let checksum_at_end = self.history.checksum.0;
+        let checksum_at_stable_end = oldest_open.map_or(checksum_at_end, |open| open.checksum_before);
         v1::ExportLogResponse {
             start: self.start.get(),
             stable_end: self.stable_end().get(),
             end: self.end.get(),
-            checksum: oldest_open.map_or(self.history.checksum.0, |open| open.checksum_before),
-            end_checksum: self.history.checksum.0,
+            checksum: checksum_at_stable_end,
+            end_checksum: checksum_at_end,
             appended_at: self.history.appended_at.get(),
             trimmed_at: self.history.trimmed_at.get(),
             restored_at: self.history.restored_at.get(),
@@ -69,14 +85,17 @@ impl LogMachine {
             cursors: state.cursors.iter().map(describe).collect(),
             state: state.encode_to_vec().into(),
             restored_by: self.restored_by,
-            // Only the catalog knows it.
+            // The owner is left empty here, because only the catalog knows it.
             owner: String::new(),
         }
     }
 
-    /// Takes the cursors and the writer of a backup, once. Changes nothing if they are invalid.
+    /// Ends a restore: installs the cursors and the writer of a backup in this log.
+    ///
+    /// A second import does nothing. An invalid state is refused, and changes nothing.
     pub(super) fn import(&mut self, import: &stored::ImportLog) -> Result<(), MachineError> {
-        if self.restored_by != 0 {
+        let is_imported_already = self.restored_by != 0;
+        if is_imported_already {
             return Ok(());
         }
         let mut state = stored::LogState::decode(import.state.clone())
@@ -88,11 +107,15 @@ impl LogMachine {
         for cursor in &mut state.cursors {
             self.adopt_cursor(cursor, import);
         }
-        // The counters need room to grow.
-        check_number(state.cursor_bytes.max(state.last_hold))?;
+        // Values that could overflow later are refused.
+        check_id_headroom(state.cursor_bytes.max(state.last_hold))?;
         let cursors = Cursors::from_snapshot(&mut state)?;
+        // The log's end serves only to check the recent acquisitions, and an export has none.
         let writer = Writer::from_snapshot(state.writer, Offset::ZERO)?;
-        let numbered_after = check_number(import.numbered_after.max(writer.status().epoch.get() + 1))?;
+        let next_epoch = writer.status().epoch.get() + 1;
+        let numbered_after = check_id_headroom(import.numbered_after.max(next_epoch))?;
+
+        // All checks have passed. `recover` repeats only the last one, so it cannot fail below.
         self.cursors = cursors;
         self.writer = writer;
         self.restored_by = import.restored_by;
@@ -101,32 +124,50 @@ impl LogMachine {
         Ok(())
     }
 
-    /// Fits a cursor of a backup to the restored logs: it gets the new id of its log, and a position that exists there.
+    /// Adapts a cursor of a backup to the restored cluster.
+    ///
+    /// A cursor has a position either in this log, or in another log that its field `of` names. If that log was
+    /// restored, the cursor gets the log's new id, and a position at most at its end. Otherwise the id and the position
+    /// stay as they are.
     fn adopt_cursor(&self, cursor: &mut stored::Cursor, import: &stored::ImportLog) {
-        let end = if cursor.of == 0 {
-            self.end.get()
+        let end = if reads_own_log(cursor) {
+            Some(self.end.get())
         } else if let Some(log) = import.cursor_logs.iter().find(|log| log.original_id == cursor.of) {
             cursor.of = log.id;
-            log.end
+            Some(log.end)
         } else {
-            u64::MAX
+            None
         };
-        cursor.position = cursor.position.map(|position| position.min(end));
-        if cursor.of == 0 && cursor.hold.is_some_and(|hold| hold.state() == HoldState::Active) {
+        if let Some(end) = end {
+            cursor.position = cursor.position.map(|position| position.min(end));
+        }
+        let has_active_hold = cursor.hold.is_some_and(|hold| hold.state() == HoldState::Active);
+        if reads_own_log(cursor) && has_active_hold {
+            // An active hold must not lie before the log's start.
             cursor.position = cursor.position.map(|position| position.max(self.start.get()));
         }
+        // The expiry of the cursor and of its hold is counted from the restore.
         cursor.committed_at = self.time.now().get();
-        // This cluster may not have the original's users, and their holds must not count as those of deleted ones.
+        // The owner is cleared. If that user did not exist in this cluster, the hold would look like the hold of a
+        // deleted user, which a trim may end.
         cursor.owner.clear();
     }
 }
 
-/// The `earlier` cursors, and the `present` ones that an append has carried. Both are sorted by name, as is the result.
-fn carried_or_earlier(present: Vec<stored::Cursor>, earlier: &[stored::Cursor]) -> Vec<stored::Cursor> {
+/// Returns true if the position of `cursor` is in the log that stores it. That is written as the log id 0.
+fn reads_own_log(cursor: &stored::Cursor) -> bool {
+    cursor.of == 0
+}
+
+/// Chooses the version of each `current` cursor that an export contains, and keeps their order.
+///
+/// A cursor that an append has ever committed is *carried*. It moves together with the records, so its current version
+/// is used. Any other cursor gets its `earlier` version, or is left out if it has none.
+fn carried_or_earlier(current: Vec<stored::Cursor>, earlier: &[stored::Cursor]) -> Vec<stored::Cursor> {
     let earlier: BTreeMap<&str, &stored::Cursor> =
         earlier.iter().map(|cursor| (cursor.name.as_str(), cursor)).collect();
     let mut chosen = Vec::new();
-    for cursor in present {
+    for cursor in current {
         if cursor.is_carried {
             chosen.push(cursor);
         } else if let Some(earlier) = earlier.get(cursor.name.as_str()) {

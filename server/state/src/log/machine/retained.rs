@@ -47,8 +47,8 @@ impl LogMachine {
         self.holds().into_iter().filter(|hold| hold.until > now).map(usage).collect()
     }
 
-    /// Size of the batches in the journal, or the hold that keeps most of them with its size. Serves
-    /// [`LogView::disk_usage`](crate::log::LogView::disk_usage).
+    /// Returns the size of the batches in the journal, in bytes. If one hold keeps more than half of that, returns the
+    /// size that it keeps, and the hold. Serves [`LogView::disk_usage`](crate::log::LogView::disk_usage).
     pub(in crate::log) fn disk_usage(
         &self,
         now: Timestamp,
@@ -58,9 +58,11 @@ impl LogMachine {
         let start = self.journal_start();
         let bytes = self.bytes_from(start, kv, key)?;
         let holds = self.holds().into_iter().filter(|hold| hold.until > now);
-        let Some(first) = holds.min_by_key(|hold| (hold.offset, Reverse(hold.until))) else { return Ok((bytes, None)) };
-        let kept = self.bytes_from(first.offset.max(start), kv, key)?;
-        Ok(if kept > bytes / 2 { (kept, Some(first)) } else { (bytes, None) })
+        let Some(oldest_hold) = holds.min_by_key(|hold| (hold.offset, Reverse(hold.until))) else {
+            return Ok((bytes, None));
+        };
+        let kept = self.bytes_from(oldest_hold.offset.max(start), kv, key)?;
+        Ok(if kept > bytes / 2 { (kept, Some(oldest_hold)) } else { (bytes, None) })
     }
 
     /// Size of the batches from the entry with `offset` to the end, in bytes.
@@ -86,11 +88,11 @@ impl LogMachine {
             return Ok(Retained { bytes, entries: 0 });
         }
         let first = self.row(self.journal_start(), kv, key)?;
-        let last = applied.map_or(0, |applied| applied.index.next().get());
+        let applied_end = applied.map_or(0, |applied| applied.index.next().get());
         Ok(Retained {
             bytes,
             // `applied` may be a little older than the state.
-            entries: last.saturating_sub(first.entry.index.get()).max(1),
+            entries: applied_end.saturating_sub(first.entry.index.get()).max(1),
         })
     }
 }

@@ -83,7 +83,8 @@ impl Now {
         Self { log: time.at(stamp), clock: stamp.at }
     }
 
-    /// Age of `row`: the smaller one of its ages in log time and by the clock.
+    /// Returns the age of `row`: the smaller one of its ages in log time and by the clock, so that neither can delete
+    /// it early. If the clock was set back to before the row, only log time counts.
     pub(super) fn age(self, row: &OffsetRow) -> Duration {
         let by_log = self.log.get().saturating_sub(row.time.get());
         let by_clock = self.clock.get().saturating_sub(row.clock.get());
@@ -101,6 +102,7 @@ fn time_step(age: Duration) -> Duration {
     (age / TIME_STEPS_PER_AGE).max(MIN_TIME_STEP)
 }
 
+/// Converts a difference of timestamps to a duration. A negative one becomes zero.
 pub(super) fn milliseconds(passed: i64) -> Duration {
     u64::try_from(passed).map_or(Duration::ZERO, Duration::from_millis)
 }
@@ -175,21 +177,23 @@ impl LogMachine {
         }
         let now = Now::of(self.log_time(), clock.stamp());
         let oldest = self.row(start, kv, key)?;
-        let hold_end = self.holds().iter().filter(|hold| hold.offset <= start).map(|hold| hold.until).max();
-        let held = hold_end.map(|end| milliseconds(end.get().saturating_sub(now.log.get())));
-        let expires = if retention.is_exceeded_by(&oldest, self, now) {
+        let holds = self.holds();
+        let hold_end = holds.iter().filter(|hold| hold.offset <= start).map(|hold| hold.until).max();
+        let until_holds_end = hold_end.map(|end| milliseconds(end.get().saturating_sub(now.log.get())));
+        let until_trim = if retention.is_exceeded_by(&oldest, self, now) {
             // The row is kept by a hold, or because the clock may be wrong.
-            Some(held.unwrap_or_default())
+            Some(until_holds_end.unwrap_or_default())
         } else {
-            retention.age.map(|most| most.saturating_sub(now.age(&oldest)))
+            retention.age.map(|max_age| max_age.saturating_sub(now.age(&oldest)))
         };
-        let passed = milliseconds(now.log.get().saturating_sub(self.time().get()));
-        let time_due = retention.age.map(|most| time_step(most).saturating_sub(passed));
-        Ok(expires.into_iter().chain(time_due).min().map(|left| left.max(CHECK_INTERVAL)))
+        let since_last_entry = milliseconds(now.log.get().saturating_sub(self.time().get()));
+        let until_time_entry = retention.age.map(|max_age| time_step(max_age).saturating_sub(since_last_entry));
+        let earliest = until_trim.into_iter().chain(until_time_entry).min();
+        Ok(earliest.map(|left| left.max(CHECK_INTERVAL)))
     }
 
-    /// Trim that is due; `None` if it would delete nothing. It stops at holds that keep at
-    /// most `max_hold_bytes`. `stamp` is the time with which it would be applied.
+    /// Returns the trim that `retention` requires; `None` if it would delete nothing. The trim stops at holds, except
+    /// those that [keep too many bytes](Self::is_over). `stamp` is the time with which it would be applied.
     fn due_trim(
         &self,
         retention: Retention,
@@ -200,12 +204,13 @@ impl LogMachine {
     ) -> Result<Option<stored::Trim>, MachineError> {
         let now = Now::of(self.log_time(), stamp);
         let start = self.local_range().start();
-        // A hold at the start prevents any trim while it is active. So no other row has to be read.
-        let at_start: Vec<Hold> =
+        // A hold at the start prevents any trim, unless it keeps too many bytes. A checkpoint has no such limit. In
+        // these cases no other row has to be read.
+        let holds_at_start: Vec<Hold> =
             self.holds().into_iter().filter(|hold| hold.offset <= start && hold.until > now.log).collect();
-        if start < self.end && !at_start.is_empty() {
-            let has_no_limit = at_start.iter().any(|hold| hold.is_checkpoint);
-            if has_no_limit || !self.is_over(&self.row(start, kv, key)?, retention.bytes, max_hold_bytes) {
+        if start < self.end && !holds_at_start.is_empty() {
+            let has_checkpoint = holds_at_start.iter().any(|hold| hold.is_checkpoint);
+            if has_checkpoint || !self.is_over(&self.row(start, kv, key)?, retention.bytes, max_hold_bytes) {
                 return Ok(None);
             }
         }
@@ -220,12 +225,12 @@ impl LogMachine {
     /// because the clock was set back.
     fn is_time_due(&self, max_age: Option<Duration>, stamp: Stamp) -> bool {
         let passed = milliseconds(self.log_time().at(stamp).get().saturating_sub(self.time().get()));
-        let is_much = max_age.is_some_and(|age| passed >= time_step(age));
-        !self.local_range().is_empty() && (is_much || self.log_time().is_put_back(stamp))
+        let is_last_entry_old = max_age.is_some_and(|age| passed >= time_step(age));
+        !self.local_range().is_empty() && (is_last_entry_old || self.log_time().is_put_back(stamp))
     }
 
-    /// Set while the oldest records are older than `max_age` by the leader's clock, but are kept
-    /// because part of that time does not count.
+    /// Reports a delay if the oldest records are older than `max_age` by the leader's clock, but not yet in log time.
+    /// Log time is slower if it has skipped a jump of the clock, or a downtime.
     pub(in crate::log) fn retention_delay(
         &self,
         max_age: Duration,
@@ -249,8 +254,10 @@ impl LogMachine {
         Ok(Some(RetentionDelay { uncounted: by_clock - age, until }))
     }
 
-    /// Offset before which holds keep [too many bytes](Self::is_over). Checks the holds
-    /// before `to`. A hold that is over the limit stays over it while the log grows.
+    /// Finds the holds before `to` that [keep too many bytes](Self::is_over). Returns an offset that is after all of
+    /// them, and before all other holds; 0 if there are none.
+    ///
+    /// The answer stays valid until the trim is applied, because a hold only keeps more as the log grows.
     pub(in crate::log) fn over_before(
         &self,
         to: Offset,

@@ -18,11 +18,11 @@ use crate::log::offsets::OffsetRow;
 /// Time of the next rewrite, unless the log changes.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Due {
-    /// It is due now, with this work.
+    /// A rewrite is due now, with this work.
     Now(Work),
-    /// It may be due after this time.
+    /// A rewrite may be due after this time.
     After(Duration),
-    /// None becomes due by time alone.
+    /// No rewrite becomes due by time alone.
     Never,
 }
 
@@ -50,7 +50,8 @@ pub enum Work {
 }
 
 impl LogMachine {
-    /// The rewrite that a leader with this `clock` has to make. Records of `step_bytes` are worth one.
+    /// Returns the next rewrite that a leader with this `clock` has to make. `step_bytes` is the size of new records
+    /// from which on a rewrite is worth its cost.
     pub(in crate::log) fn next_rewrite(
         &self,
         config: &LogConfig,
@@ -67,7 +68,7 @@ impl LogMachine {
         if is_catching_up {
             return Ok(Due::After(CHECK_INTERVAL));
         }
-        // No record gets older by a clock that may be wrong.
+        // While the clock may be wrong, the ages of records are frozen, so that none is rewritten too early.
         let stamp = if clock.is_untrusted() { self.time.standstill() } else { clock.stamp() };
         Planner { log: self, config, step_bytes, now: Now::of(self.time, stamp), kv, key }.plan()
     }
@@ -91,6 +92,7 @@ struct Planner<'a> {
 
 impl Planner<'_> {
     fn plan(&self) -> Result<Due, MachineError> {
+        // Key compaction takes precedence: a compacted log gets no separate moves to the object store.
         let due = if self.config.is_compacted() { self.key_compaction()? } else { self.tiering()? };
         // Any other rewrite tidies too.
         if self.log.is_untidy() && !matches!(due, Due::Now(_)) {
@@ -115,7 +117,7 @@ impl Planner<'_> {
             return Ok(earliest([until_hold_ends]));
         }
         let min_lag = Duration::from_millis(config.min_compaction_lag_ms.unwrap_or(0));
-        let new = from..self.end_of_old(from..limit, |row| now.age(row) >= min_lag)?;
+        let new = from..self.end_of_prefix(from..limit, |row| now.age(row) >= min_lag)?;
         assert!(new.end <= limit, "the new records end at {}, after the limit {limit}", new.end);
 
         let bytes = self.bytes(new.clone())?;
@@ -129,13 +131,14 @@ impl Planner<'_> {
         Ok(earliest([until_hold_ends, until_records_are_due, until_tombstones_are_due, until_more_are_old]))
     }
 
-    /// Time until `hold` expires; `None` for that of a checkpoint, which never does.
+    /// Returns the time until `hold` expires; `None` for the hold of a checkpoint, which never expires.
     fn until_expiry(&self, hold: &Hold) -> Option<Duration> {
         let expires = hold.until.get() < i64::MAX;
         expires.then(|| milliseconds(hold.until.get().saturating_sub(self.now.log.get())))
     }
 
-    /// Age at which new records of so many `bytes`, up to `end`, are compacted; `None` if they wait for further ones.
+    /// Returns the age at which the new records, which have `bytes` and reach up to `end`, are compacted. Returns
+    /// `None` if no age suffices, so that they wait for further records.
     fn longest_wait_of_new_records(&self, bytes: u64, end: Offset) -> Result<Option<Duration>, MachineError> {
         let config = self.config;
         // A compaction copies all records before `end`. That is worth it only if enough of them are new.
@@ -165,7 +168,7 @@ impl Planner<'_> {
     fn until_tombstones_are_due(&self) -> Option<Duration> {
         let oldest = self.log.archive().tombstones.first()?;
         let retention = self.tombstone_retention();
-        // They wait an eighth longer than their retention, so that one compaction removes more of them.
+        // Tombstones wait an eighth longer than their retention, so that one compaction removes more of them.
         Some(retention.saturating_add(retention / 8).saturating_sub(self.age_of(oldest)))
     }
 
@@ -187,7 +190,7 @@ impl Planner<'_> {
         };
         let local = log.start.max(Offset::new(log.archive().stored_end))..log.stable_end();
         let is_beyond = |row: &OffsetRow| local_retention.is_exceeded_by(row, log, now);
-        let offsets = local.start..self.end_of_old(local.clone(), is_beyond)?;
+        let offsets = local.start..self.end_of_prefix(local.clone(), is_beyond)?;
         let bytes = self.bytes(offsets.clone())?;
         // Without this wait, a slow log would get an object for each entry.
         let longest_stay = local_retention.age.map(|age| age.saturating_add(age / 4));
@@ -199,19 +202,21 @@ impl Planner<'_> {
         Ok(earliest([until_overdue]))
     }
 
-    /// Finds the end of the first `offsets` whose rows are old, by bisection.
-    fn end_of_old(
+    /// Returns the end of the longest prefix of `offsets` whose rows all fulfil `condition`. The rows that fulfil it
+    /// must come first, because this is a bisection.
+    fn end_of_prefix(
         &self,
         mut offsets: Range<Offset>,
-        is_old: impl Fn(&OffsetRow) -> bool,
+        condition: impl Fn(&OffsetRow) -> bool,
     ) -> Result<Offset, MachineError> {
-        // Usually all rows are old, or none. So the last one and the first one are examined before the middle.
+        // Usually all rows fulfil the condition, or none does. So the last and the first row are examined before the
+        // middle.
         let mut probes = [offsets.end.get().saturating_sub(1), offsets.start.get()].map(Offset::new).into_iter();
         while !offsets.is_empty() {
             let middle = offsets.start.advance(offsets.end.since(offsets.start) / 2);
             let probe = probes.next().unwrap_or(middle);
             let row = self.log.row(probe, self.kv, self.key)?;
-            if is_old(&row) {
+            if condition(&row) {
                 offsets.start = row.end().min(offsets.end);
             } else {
                 offsets.end = row.base.max(offsets.start);

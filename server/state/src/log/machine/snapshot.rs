@@ -7,7 +7,7 @@ use quipu_protocol::batch::LogChecksum;
 use quipu_protocol::{Offset, ProducerId, Timestamp};
 use quipu_raft::machine::{GroupTime, MachineError};
 
-use super::{History, LocalStart, LogMachine, check_number};
+use super::{History, LocalStart, LogMachine, check_id_headroom};
 use crate::log::aborted::Aborted;
 use crate::log::archive::ArchiveState;
 use crate::log::checkpoints::LogCheckpoints;
@@ -52,7 +52,7 @@ impl LogMachine {
         snapshot
     }
 
-    /// Checks and decodes a snapshot. It does not say if the log is exclusive.
+    /// Checks and decodes a snapshot. Snapshots do not contain `exclusive`, so the caller has to set that field.
     pub(super) fn from_state(mut state: stored::LogState) -> Result<Self, MachineError> {
         if state.start > state.end {
             return Err(refuse(format!("start {} is past end {}", state.start, state.end)));
@@ -64,9 +64,9 @@ impl LogMachine {
             return Err(refuse(format!("{} bytes are more than there can be", state.bytes)));
         }
         let transactions = Participant::from_snapshot(state.transactions.take());
-        if state.last_abort > state.end
-            || transactions.open().values().any(|open| !(state.start..state.end).contains(&open.first_offset))
-        {
+        let is_in_log = |offset: u64| (state.start..state.end).contains(&offset);
+        let are_open_ones_in_log = transactions.open().values().all(|open| is_in_log(open.first_offset));
+        if state.last_abort > state.end || !are_open_ones_in_log {
             return Err(refuse("a transaction is outside of the log".to_owned()));
         }
         let cursors = Cursors::from_snapshot(&mut state)?;
@@ -83,7 +83,7 @@ impl LogMachine {
             checkpoints,
             archive,
             pins,
-            numbered_after: check_number(state.numbered_after)?,
+            numbered_after: check_id_headroom(state.numbered_after)?,
             restored_by: state.restored_by,
             transactions,
             aborted: Aborted::ending_at(state.last_abort),
@@ -98,7 +98,7 @@ impl LogMachine {
             times: TimeIndex::from_snapshot(state.times, Offset::new(state.end))?,
             rows: RecentRows::default(),
             local_start: LocalStart::default(),
-            since_compaction: 0,
+            bytes_since_purge: 0,
         };
         log.producers.begin_entry(ProducerId::new(state.next_producer), None);
         Ok(log)

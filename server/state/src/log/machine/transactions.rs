@@ -66,8 +66,10 @@ impl LogMachine {
         }
     }
 
-    /// Returns true if a batch has the sequences of the one at `earlier`, and still is no retry: its transaction is a
-    /// later one. After an abort, librdkafka uses the sequences of all batches without an answer again.
+    /// Returns true if a batch that has the same sequences as the stored batch at `earlier` is nevertheless no retry,
+    /// because it belongs to a later transaction.
+    ///
+    /// This happens with librdkafka: after an abort, it reuses the sequences of all batches that got no answer.
     pub(super) fn reuses_sequence(&self, conditions: &AppendConditions, earlier: Offset) -> bool {
         let Some(key) = conditions.transaction.as_ref().filter(|key| self.transactions.admits(key)) else {
             return false;

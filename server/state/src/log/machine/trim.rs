@@ -9,25 +9,26 @@ use super::LogMachine;
 impl LogMachine {
     /// Moves the log's start towards `trim.to`, but not past the last stable offset.
     ///
-    /// 1. Find the holds that are in the way. A hold that keeps too many bytes, or whose only user was deleted, is not.
+    /// 1. Find the holds that are in the way. A cursor's hold is ignored if it keeps too many bytes, or if its only
+    ///    user was deleted.
     /// 2. If there are any, the command decides: nothing is trimmed, or only the records before the first hold are, or
     ///    the trim is forced.
     /// 3. Move the start, and end the holds and checkpoints before it.
     pub(super) fn trim(&mut self, trim: &stored::Trim) -> LogReply {
         let mut to = Offset::new(trim.to).min(self.stable_end());
-        let past_before = Offset::new(trim.past_before);
+        let oversized_before = Offset::new(trim.past_before);
         let mut holds = self.holds();
         let is_abandoned = |hold: &Hold| !hold.is_shared && trim.deleted_users.contains(&hold.owner);
-        let has_lapsed = |hold: &Hold| hold.offset < past_before || is_abandoned(hold);
+        let has_lapsed = |hold: &Hold| hold.offset < oversized_before || is_abandoned(hold);
         let is_in_the_way = |hold: &&Hold| hold.offset < to && (hold.is_checkpoint || !has_lapsed(hold));
         let in_the_way: Vec<Hold> = holds.iter().filter(is_in_the_way).cloned().collect();
 
         // A forced trim may name the checkpoints that it is allowed to delete.
         if let Some(deletable) = &trim.deletable {
-            let spared: Vec<Hold> =
+            let protected_checkpoints: Vec<Hold> =
                 self.checkpoints.holds_except(&deletable.ids).filter(|hold| hold.offset < to).collect();
-            if !spared.is_empty() {
-                return LogReply::Held(spared);
+            if !protected_checkpoints.is_empty() {
+                return LogReply::Held(protected_checkpoints);
             }
         }
         match trim.on_holds() {
@@ -44,7 +45,7 @@ impl LogMachine {
         self.advance_start(to);
         holds.retain(|hold| hold.offset < self.start);
         for Hold { cursor, offset, .. } in holds.iter().filter(|hold| !hold.is_checkpoint) {
-            let state = if *offset < past_before { HoldState::TooManyBytes } else { HoldState::Trimmed };
+            let state = if *offset < oversized_before { HoldState::TooManyBytes } else { HoldState::Trimmed };
             self.cursors.end_hold(cursor, state);
         }
         LogReply::Trim(Trimmed { range: self.range(), ended: holds })

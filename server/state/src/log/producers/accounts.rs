@@ -10,14 +10,15 @@ use crate::share;
 
 /// Maximum number of slots of a log. Each takes at most 24 bytes in a snapshot, and about 70 in memory.
 ///
-/// A producer with one append takes three for five minutes. So a log accepts 2,200 new producers a second without end,
-/// and 1,300 from a single user.
+/// A producer with one append takes three slots, for at least five minutes. So a log can accept about 2,200 new
+/// producers a second indefinitely, and 1,300 from a single user.
 pub const MAX_PRODUCER_SLOTS: usize = 2_500_000;
 
 /// Slots of a producer without its appends.
 pub(super) const PRODUCER_SLOTS: usize = 2;
 
-/// Number of slots up to which a user is small: 2,700 producers with one append, or 120 busy ones.
+/// A user with at most this many slots counts as small, which is 2,700 producers with one append, or 120 busy ones. A
+/// crowded log does not forget the producers of small users.
 const SMALL_SLOTS: usize = 8_192;
 
 /// A user, by a hash of its name. Users with the same hash have one share together.
@@ -58,13 +59,14 @@ impl Accounts {
         share::has_room(MAX_PRODUCER_SLOTS, self.total, reserved, PRODUCER_SLOTS + 1)
     }
 
-    /// Returns true if a known producer of `account` may take `more` slots. These continue long after new ones are
-    /// refused: only half of the account's slots counts against it.
+    /// Returns true if a known producer of `account` may take `more` slots. Only half of the account's slots count
+    /// against it here, so that known producers can continue long after new ones are refused.
     pub(super) fn has_reserve(&self, account: Account, more: usize) -> bool {
         share::has_room(MAX_PRODUCER_SLOTS, self.total, self.own(account) / 2, more)
     }
 
-    /// Returns true if `account` is too small to be blamed for a crowd. One user alone cannot end that for the others.
+    /// Returns true if a crowded log keeps the idle producers of `account`, because the account is small. This
+    /// protection ends when three quarters of all slots are used, which no single user can cause.
     pub(super) fn is_spared(&self, account: Account) -> bool {
         let is_small = account != Account::ANONYMOUS && self.own(account) <= SMALL_SLOTS;
         is_small && self.total <= MAX_PRODUCER_SLOTS / 4 * 3
@@ -83,6 +85,8 @@ impl Accounts {
         }
     }
 
+    /// Returns the slots that count against the share of `account`. Anonymous clients have no share, only the total
+    /// limit.
     fn own(&self, account: Account) -> usize {
         if account == Account::ANONYMOUS { 0 } else { self.slots.get(&account).copied().unwrap_or(0) }
     }

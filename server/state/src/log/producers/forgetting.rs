@@ -1,6 +1,7 @@
 //! A log forgets a producer after a day, or after five minutes if the log is crowded.
 //!
-//! A crowded log notes whose producers it has forgotten early, and until when they wrote. A leader needs that to find
+//! A log is *crowded* if it remembers very many producers. A producer that it forgets early for that reason is *crowded
+//! out*. For each user, the log notes the last time at which such a producer has appended. A leader needs that to find
 //! out whether a batch of an unknown producer is a retry.
 
 use quipu_protocol::batch::{BatchHeader, BatchKind};
@@ -24,7 +25,8 @@ pub(in crate::log) const PRODUCER_ACTIVE_MS: i64 = 5 * 60 * 1000;
 /// Time by which the clock of a client or a node may be wrong, in ms. A producer is crowded out only after twice that.
 pub(in crate::log) const MAX_SKEW_MS: i64 = PRODUCER_ACTIVE_MS / 2;
 
-/// The span of the timestamps of some batches from the future, in log time and less [`MAX_SKEW_MS`].
+/// The range of the timestamps of an account's batches that were dated in the future. Both ends are in log time, and
+/// are reduced by [`MAX_SKEW_MS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct AheadBatches {
     pub(super) from: Timestamp,
@@ -32,8 +34,11 @@ pub(super) struct AheadBatches {
 }
 
 impl Producers {
-    /// Forgets the producers that have expired by the log time `now`, and in a crowded log all that are not active.
-    /// Those that `is_kept` accepts count as active instead. In a crowded log, so do those of small users.
+    /// Forgets the producers that have expired by the log time `now`. A crowded log also forgets those that are not
+    /// active.
+    ///
+    /// Two kinds of producers stay, as if they had just appended: those for which `is_kept` is true, and those of small
+    /// users that have not expired.
     pub(crate) fn expire(&mut self, now: Timestamp, is_kept: impl Fn(ProducerId) -> bool) {
         while let Some((last_append, id)) = self.by_time.first().copied() {
             let idle_ms = now.get().saturating_sub(last_append.get());
@@ -57,6 +62,8 @@ impl Producers {
         }
     }
 
+    /// Records that a producer of `account` was forgotten early. Each new account also clears out the notes that have
+    /// expired, which bounds their number.
     fn note_crowded_out(&mut self, account: Account, last_append: Timestamp) {
         let is_new_account = self.crowded_out.insert(account, last_append).is_none();
         if is_new_account {
@@ -66,8 +73,9 @@ impl Producers {
 
     /// Records that the last batch of `id`, appended at `now`, has timestamps in the future, up to the log time `until`.
     ///
-    /// Once its producer is forgotten, its retry would look newer than all forgotten batches. So the producer is kept
-    /// until then. If slots are short, its account remembers the span of such timestamps instead.
+    /// The log recognizes a new batch by a timestamp that is later than the last append of any forgotten producer. The
+    /// retry of a batch from the future would pass that test wrongly. So its producer is kept until `until`. If slots
+    /// are short, the account remembers the range of such timestamps instead.
     pub(crate) fn on_batch_ahead(&mut self, id: ProducerId, now: Timestamp, until: Timestamp) {
         let are_slots_short = self.accounts.total() > CROWDED_SLOTS;
         let mut known = self.remove(id);
@@ -89,6 +97,7 @@ impl Producers {
         self.insert(id, known);
     }
 
+    /// Widens the account's range of future timestamps to include `batches`. An expired range is replaced.
     fn note_ahead(&mut self, account: Account, mut batches: AheadBatches, now: Timestamp) {
         match self.ahead.get(&account).filter(|earlier| is_within_expiry(earlier.until, now)) {
             Some(earlier) => {
@@ -100,14 +109,16 @@ impl Producers {
         self.ahead.insert(account, batches);
     }
 
-    /// Returns true if a batch of `user` with a timestamp at the log time `time` is none whose producer was crowded out.
+    /// Returns true if a batch of `user` cannot be the retry of a producer that was crowded out, judging by its
+    /// timestamp. `time` is that timestamp, converted to log time.
     pub(crate) fn is_unlike_forgotten(&self, user: &str, time: Timestamp, now: Timestamp) -> bool {
         let account = Account::of(user);
         let Some(last_append) = self.crowded_out.get(&account).filter(|until| is_within_expiry(**until, now)) else {
             return true;
         };
         let is_after = |other: Timestamp| time.get() > other.get().saturating_add(MAX_SKEW_MS);
-        // A timestamp counts as at most a day ahead. So until the span has passed, its end may stand for any later one.
+        // Future timestamps are recorded as at most a day ahead, so `ahead.until` may stand for any later one. A time
+        // after the range therefore proves something only once the range has passed.
         let is_outside = |ahead: &AheadBatches| time < ahead.from || (ahead.until < now && is_after(ahead.until));
         is_after(*last_append) && self.ahead.get(&account).is_none_or(is_outside)
     }
@@ -116,8 +127,8 @@ impl Producers {
         self.known.len() > CROWDED_PRODUCERS || self.accounts.total() > CROWDED_SLOTS
     }
 
-    /// If the log may have forgotten the producer `id` although it had not expired by `now`: the latest log time of its
-    /// last append. This considers all users, since a producer may connect again under another login.
+    /// Returns the latest log time at which the producer `id` can have appended, if the log may have forgotten it
+    /// before its expiry. The notes of all users count, since a producer may connect again under another login.
     pub(crate) fn crowded_out_at(&self, id: ProducerId, now: Timestamp) -> Option<Timestamp> {
         if id > self.forgotten || self.known.contains_key(&id) {
             return None;
@@ -127,7 +138,8 @@ impl Producers {
     }
 }
 
-/// Returns false for a transactional batch. A log forgets its producer only between transactions, when that has nothing to retry.
+/// Returns true for a batch without a transaction. A transactional batch never repeats a forgotten one: a log forgets a
+/// producer only between its transactions, when the producer has nothing to retry.
 pub(in crate::log) fn may_repeat_forgotten(header: &BatchHeader) -> bool {
     header.kind == BatchKind::Plain
 }

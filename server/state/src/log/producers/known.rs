@@ -10,16 +10,18 @@ use super::accounts::{Account, PRODUCER_SLOTS};
 /// A producer that the log remembers.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Known {
+    /// The user whose share of the slots this producer uses.
     pub(super) account: Account,
     pub(super) epoch: ProducerEpoch,
-    /// Log time of its last append, or of its newest timestamp if that is in the future.
+    /// Log time of the producer's last append. After a batch with future timestamps, this is in the future too, which
+    /// delays forgetting the producer.
     pub(super) last_append: Timestamp,
-    /// While `last_append` is in the future: the time by which its oldest timestamp in the future is before that.
+    /// While `last_append` is in the future, the producer's future timestamps reach back from it by this many ms.
     pub(super) ahead_span_ms: u32,
     /// Last appends of this epoch, oldest first. Empty only if the epoch was raised without an
     /// append.
     pub(super) appends: VecDeque<Remembered>,
-    /// The previous epoch.
+    /// The last epoch that has ended. It is kept so that the outcome of its appends can still be resolved.
     pub(super) ended: Option<EndedEpoch>,
 }
 
@@ -27,7 +29,7 @@ pub(super) struct Known {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct EndedEpoch {
     pub(super) epoch: ProducerEpoch,
-    /// Next expected sequence at its end.
+    /// The sequence that the next append of this epoch would have had.
     pub(super) next: Sequence,
     pub(super) appends: VecDeque<Remembered>,
 }
@@ -53,7 +55,7 @@ impl Known {
     /// Settles the outcome of the append that begins with `sequence`. If it was not applied, `epoch` ends.
     pub(super) fn resolve(&mut self, epoch: ProducerEpoch, sequence: Sequence) -> Resolution {
         if let Some(ended) = self.ended.as_ref().filter(|ended| ended.epoch == epoch) {
-            return resolved_of(&ended.appends, ended.next, sequence);
+            return resolve_in_epoch(&ended.appends, ended.next, sequence);
         }
         if epoch < self.epoch {
             // Nothing was appended between the remembered epoch and this one.
@@ -67,14 +69,14 @@ impl Known {
             self.raise_epoch();
             return Resolution::NotAppended;
         }
-        let resolved = resolved_of(&self.appends, self.next(), sequence);
+        let resolved = resolve_in_epoch(&self.appends, self.next(), sequence);
         if resolved == Resolution::NotAppended {
             self.raise_epoch();
         }
         resolved
     }
 
-    /// The sequence that follows its last append.
+    /// Returns the sequence that the producer's next append must have.
     pub(super) fn next(&self) -> Sequence {
         self.appends.back().map_or(Sequence::new(0), |append| append.last.advance(1))
     }
@@ -86,8 +88,8 @@ impl Known {
         if append.first == self.next() {
             return None;
         }
-        let same = |earlier: &&Remembered| (earlier.first, earlier.last) == (append.first, append.last);
-        let earlier = self.appends.iter().rev().find(same)?;
+        let has_same_sequences = |earlier: &&Remembered| (earlier.first, earlier.last) == (append.first, append.last);
+        let earlier = self.appends.iter().rev().find(has_same_sequences)?;
         quipu_protocol::point!("append-repeated");
         Some(earlier.range())
     }
@@ -120,6 +122,7 @@ impl Known {
 
 impl Remembered {
     pub(super) fn range(&self) -> OffsetRange {
+        // Sequences have 31 bits, and wrap around.
         let count = (i64::from(self.last.get()) - i64::from(self.first.get())) & 0x7fff_ffff;
         types::range(self.base, count.cast_unsigned() + 1)
     }
@@ -127,7 +130,7 @@ impl Remembered {
 
 /// Outcome of the append that begins with `sequence`, in an epoch with the last appends `appends`
 /// and the next expected sequence `next`.
-fn resolved_of(appends: &VecDeque<Remembered>, next: Sequence, sequence: Sequence) -> Resolution {
+fn resolve_in_epoch(appends: &VecDeque<Remembered>, next: Sequence, sequence: Sequence) -> Resolution {
     if let Some(append) = appends.iter().rev().find(|append| append.first == sequence) {
         return Resolution::Appended(append.range());
     }

@@ -12,16 +12,16 @@
 //!   follows the last append     accepted                       │ else out of sequence
 //! ```
 //!
-//! Stricter than Kafka, which accepts any sequence from an unknown id: there, after an expiry,
-//! sequence 5 can be applied before 0, and a retry can be applied twice. Kafka's clients rely on that,
-//! and get it only where the log cannot know better: see [`Newcomers::Resuming`].
+//! This is stricter than Kafka, which accepts any sequence from an unknown id. In Kafka, after an expiry, sequence 5
+//! can be applied before 0, and a retry can be applied twice. Kafka's clients rely on being accepted after an expiry,
+//! so they get an exception for ids that may have been forgotten: see [`Newcomers::Resuming`].
 //!
 //! # Invariants
 //! - The producers are a function of the log's commands: they expire by log time, and the bounds
 //!   are constants. With other bounds, a replica would accept appends that its peers refuse:
 //!   changing a bound changes the format.
 //! - An active producer is never forgotten. If a user has too many, its new ones are refused.
-//! - The crowd of one user does not make the log forget the few producers of another one.
+//! - Many producers of one user do not make the log forget the few producers of another user.
 
 mod accounts;
 mod forgetting;
@@ -41,8 +41,8 @@ pub use accounts::MAX_PRODUCER_SLOTS;
 pub use forgetting::PRODUCER_EXPIRY_MS;
 pub(in crate::log) use forgetting::{MAX_SKEW_MS, PRODUCER_ACTIVE_MS, may_repeat_forgotten};
 
-/// Number of a producer's appends that are remembered. At most so many may be in flight under one
-/// producer id.
+/// Number of a producer's appends that are remembered. A client must not have more appends than this in flight under
+/// one producer id.
 pub const REMEMBERED_APPENDS: usize = 64;
 
 /// Answer to a batch for which the log or its user has no slot.
@@ -71,11 +71,11 @@ pub fn allocated_at(id: ProducerId) -> Timestamp {
 /// Rule for the first batch of a producer that the log does not know.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Newcomers {
-    /// It has the sequence 0, and its id is newer than all forgotten ones.
+    /// The batch must have the sequence 0, and the producer's id must be newer than all forgotten ids.
     #[default]
     Strict,
-    /// It may also have any sequence if its id may have been forgotten. Kafka's clients keep their ids
-    /// for ever, and would be locked out otherwise.
+    /// The batch may have any sequence if the producer's id may have been forgotten. Kafka's clients keep their ids for
+    /// ever, and would be locked out otherwise.
     Resuming {
         /// Lower ids count as forgotten too: they may have written to a deleted topic of the same name.
         below: ProducerId,
@@ -85,21 +85,22 @@ pub enum Newcomers {
 /// A producer that a log remembers.
 #[derive(Clone, Copy, Debug)]
 pub struct ProducerState {
-    /// Its id.
+    /// Id of the producer.
     pub id: ProducerId,
-    /// Its newest epoch.
+    /// Newest epoch of the producer.
     pub epoch: ProducerEpoch,
-    /// Sequence of its last record under that epoch.
+    /// Sequence of the last record under that epoch; `None` if the epoch has no append.
     pub last_sequence: Option<Sequence>,
-    /// Time of its last append.
+    /// Time of the producer's last append.
     pub last_append: Timestamp,
-    /// First offset of its open transaction.
+    /// First offset of the producer's open transaction; `None` if it has none in this log.
     pub transaction_start: Option<Offset>,
 }
 
 /// The producers of one log.
 #[derive(Debug, Default)]
 pub(crate) struct Producers {
+    /// The producers that the log remembers.
     known: BTreeMap<ProducerId, Known>,
     /// The ids of the known producers, by the log time of their last append.
     by_time: BTreeSet<(Timestamp, ProducerId)>,
@@ -107,7 +108,7 @@ pub(crate) struct Producers {
     accounts: Accounts,
     /// For each account, the log time of the last append of any producer that was forgotten before its expiry.
     crowded_out: BTreeMap<Account, Timestamp>,
-    /// For each account, its batches from the future whose producers are not kept until then.
+    /// For each account, the range of the future timestamps whose producers the log could not keep until that time.
     ahead: BTreeMap<Account, AheadBatches>,
     /// Newest id that was ever forgotten. Ids are allotted in order: refusing unknown ids up to
     /// this one refuses every id that may have appended before, whatever the clocks showed.
@@ -128,22 +129,24 @@ impl PartialEq for Producers {
 }
 
 impl Producers {
-    /// Begins an entry whose leader saw that ids below `next` had been issued, and that those from
-    /// `unissued` on cannot have been.
+    /// Takes the bounds of producer ids from an entry. Its leader knew that the ids below `next` had been issued, and
+    /// that the ids from `unissued` on cannot have been.
     ///
-    /// Ids are ahead of the time if the catalog's clock was. Without `next`, a log whose leader
-    /// has an old copy of the catalog would take them for forged, and not refuse them once they
-    /// are forgotten: a retry could be appended twice.
+    /// An id contains the time of its allotment, so a genuine id lies in the future if the catalog's clock was ahead.
+    /// `next` keeps such an id from being taken for forged. That matters because a forged id is not recorded when it is
+    /// forgotten, so that a retry under it could be appended twice.
     pub(crate) fn begin_entry(&mut self, next: ProducerId, unissued: Option<ProducerId>) {
         self.next = self.next.max(next);
         self.unissued = unissued;
-        // A leader with a clock far ahead may have accepted a forged id, which would refuse all new producers.
+        // A leader whose clock was far ahead may have accepted a forged id. As the newest forgotten id, it would make
+        // the log refuse all new producers, so the bound is lowered again.
         if let Some(unissued) = unissued.filter(|_| self.is_forged(self.forgotten)) {
             self.forgotten = ProducerId::new(unissued.get() - 1);
         }
     }
 
-    /// Returns true if no difference between clocks explains the id.
+    /// Returns true if `id` is not known as issued, and claims a time so far in the future that no difference between
+    /// clocks explains it.
     fn is_forged(&self, id: ProducerId) -> bool {
         let ahead = |unissued| allocated_at(id).get().saturating_sub(allocated_at(unissued).get());
         id >= self.next && self.unissued.is_some_and(|unissued| ahead(unissued) > PRODUCER_EXPIRY_MS)
@@ -173,8 +176,8 @@ impl Producers {
         known
     }
 
-    /// Answer to a batch of which it is unknown if it repeats an applied one; `None` if that is
-    /// known.
+    /// Returns the refusal for a batch if the log cannot tell whether the batch repeats an applied one: its producer
+    /// may have been forgotten, or its epoch has ended. Returns `None` otherwise.
     pub(crate) fn unknown_outcome(&self, producer: Producer, rule: Newcomers) -> Option<BatchOutcome> {
         match self.known.get(&producer.id) {
             None if self.may_resume(producer.id, rule) => None,
@@ -185,8 +188,8 @@ impl Producers {
         }
     }
 
-    /// Returns true if an unknown id can be that of a new producer: it was issued, and cannot have
-    /// been forgotten.
+    /// Returns true if an unknown id can belong to a new producer: the id can have been issued, and cannot have been
+    /// forgotten.
     fn may_be_new(&self, id: ProducerId) -> bool {
         id > self.forgotten && self.unissued.is_none_or(|unissued| id < unissued)
     }
@@ -266,7 +269,7 @@ impl Producers {
             if self.may_resume(producer.id, rule) {
                 quipu_protocol::point!("producer-resumed");
             } else if may_be_new && rule != Newcomers::Strict {
-                // Its earlier batches are being retried.
+                // A new producer must begin at 0. This answer makes the client send its earlier batches again.
                 return BatchOutcome::OutOfSequence { expected: Sequence::new(0) };
             } else {
                 return BatchOutcome::UnknownProducer;
@@ -311,14 +314,17 @@ impl Producers {
             known.raise_epoch();
             self.insert(id, known);
         } else {
-            // Unknown ids up to this one are refused, so that the append cannot be applied any more.
+            // There is no slot to remember the ended epoch. The id counts as forgotten instead, which also keeps the
+            // append from being applied.
             self.forgotten = self.forgotten.max(id);
         }
         Resolution::NotAppended
     }
 
-    /// Returns true if a leader may propose to resolve an append of `id`. This refuses long before [`Self::resolve`] runs
-    /// out of slots, which would lock out the new producers of all users.
+    /// Returns true if a leader may propose to resolve an append of `id`.
+    ///
+    /// The leader refuses long before [`Self::resolve`] would run out of slots. In that case `resolve` marks the id as
+    /// forgotten, which also locks out the new producers of other users.
     pub(crate) fn has_room_to_resolve(&self, id: ProducerId, user: &str) -> bool {
         self.known.contains_key(&id) || self.accounts.has_room_for_producer(Account::of(user))
     }

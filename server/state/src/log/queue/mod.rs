@@ -61,9 +61,8 @@ pub struct LogOptions {
     pub max_batch_bytes: u64,
     /// Maximum number of entries that are proposed and not yet answered.
     pub entries_in_flight: usize,
-    /// Nothing is proposed while so many bytes wait for this node's disk. The entries in flight do
-    /// not bound that: a majority of other nodes can commit entries that this disk has not
-    /// written.
+    /// Nothing is proposed while at least this many bytes wait to be written to this node's disk. `entries_in_flight`
+    /// does not bound that amount, because a majority of other nodes can commit entries that this disk has not written.
     pub staged_bytes: u64,
     /// Interval between entries that contain only cursor commands.
     pub cursor_commit_interval: Duration,
@@ -134,7 +133,7 @@ pub struct AppendConditions {
     pub cursors: Vec<stored::CarriedCommit>,
     /// Rule for a producer that the log does not know.
     pub newcomers: Newcomers,
-    /// Log time until which a search has shown that the batch of a forgotten producer was not stored.
+    /// For the batch of a forgotten producer: the log time at which a search of the records has not found it.
     pub absent_at: Option<Timestamp>,
     /// Transaction of a transactional batch, or of a marker.
     pub transaction: Option<Box<TransactionKey>>,
@@ -148,6 +147,7 @@ type AppendResponder = oneshot::Sender<Result<Appended, AppendError>>;
 struct QueuedAppend {
     batch: Bytes,
     conditions: AppendConditions,
+    /// Monotonic time at which the append was queued.
     since: Duration,
     trace: Option<TraceContext>,
     answer: AppendResponder,
@@ -163,16 +163,19 @@ impl QueuedAppend {
 /// Size of the commits and the transaction that an append carries, in bytes.
 fn carried_bytes(conditions: &AppendConditions) -> u64 {
     let transaction = conditions.transaction.as_ref().map(|key| key.encoded_len() as u64);
-    conditions.cursors.iter().map(|one| one.encoded_len() as u64).chain(transaction).sum()
+    conditions.cursors.iter().map(|commit| commit.encoded_len() as u64).chain(transaction).sum()
 }
 
+/// The appends and cursor commands that wait, under the queue's lock.
 #[derive(Default)]
 pub(super) struct Queue {
     waiting: VecDeque<QueuedAppend>,
+    /// Size of the `waiting` appends in an entry, in bytes.
     bytes: u64,
     pub(super) commands: VecDeque<QueuedCommand>,
     /// Earliest deadline of the waiting commands, if one has a deadline.
     pub(super) commands_due: Option<Duration>,
+    /// Set once the replica has stopped.
     pub(super) closed: Option<StopReason>,
 }
 
@@ -182,6 +185,7 @@ pub(super) struct AppendQueue {
     /// Current configuration of the log.
     settings: watch::Sender<LogConfig>,
     queue: Mutex<Queue>,
+    /// Wakes the proposer when an append or a command is queued.
     pub(super) arrived: Notify,
     /// Number of entries that are proposed and not yet answered.
     in_flight: AtomicUsize,
@@ -284,11 +288,15 @@ impl AppendQueue {
         Ok(outcome)
     }
 
-    /// Waits until there is something to propose, and then for the log's turn on its node.
+    /// Waits until there is something to propose, and then until the node's [budget](crate::rounds) admits an entry of
+    /// this log. Commands without a deadline are due at `turn`.
+    ///
+    /// Returns `None` if the entry does not count against the budget: there is no budget, or the log has no majority.
     async fn next_round(&self, group: &Group<LogMachine>, clock: &dyn Clock, turn: Duration) -> Option<Round> {
         self.arrival(clock, turn).await;
         let budget = self.options.rounds.as_ref().filter(|_| !group.lacks_majority())?;
-        // The proposer calls again as soon as an entry is answered.
+        // On a busy node, a small entry waits for the log's earlier entries, and grows meanwhile. This wait needs no
+        // wake-up for them: the proposer drops this future and calls again whenever an entry is answered.
         while self.in_flight.load(Ordering::Relaxed) > 0 && !self.fills_an_entry() && !budget.allows_pipelining() {
             self.arrived.notified().await;
         }
@@ -322,15 +330,15 @@ impl AppendQueue {
         }
     }
 
-    /// Removes the batches for the next entry from the queue: at most `most_bytes`, or one. Returns
-    /// none if no caller waits any more.
-    fn take(&self, most_bytes: u64) -> Vec<QueuedAppend> {
+    /// Removes the batches for the next entry from the queue: as many as fit into `max_bytes` and `entry_bytes`, or a
+    /// single larger one. Batches whose callers have gone are dropped, so the result may be empty.
+    fn take(&self, max_bytes: u64) -> Vec<QueuedAppend> {
         let mut queue = self.lock();
         let mut bytes = 0;
         let mut taken = Vec::with_capacity(queue.waiting.len().min(USUAL_BATCHES));
         while let Some(next) = queue.waiting.front() {
             let size = next.bytes();
-            if !taken.is_empty() && bytes + size > most_bytes.min(self.options.entry_bytes) {
+            if !taken.is_empty() && bytes + size > max_bytes.min(self.options.entry_bytes) {
                 break;
             }
             let waiting = queue.pop();

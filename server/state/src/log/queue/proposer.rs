@@ -78,13 +78,14 @@ impl Proposer {
         while in_flight.any().await.is_some() {}
     }
 
-    /// Returns the appends of the next entry, or refuses them.
-    async fn take_accepted(&self, most_bytes: u64) -> Vec<QueuedAppend> {
+    /// Takes the appends for the next entry from the queue. If nothing may be proposed now, fails them and the waiting
+    /// commands instead, and returns none. A lack of space does not fail commands that advance a hold.
+    async fn take_accepted(&self, max_bytes: u64) -> Vec<QueuedAppend> {
         let Self { queue, group, journal, .. } = self;
         let options = queue.options();
-        let mut taken = queue.take(most_bytes);
-        let lag = if taken.is_empty() { None } else { shortage_by_lag(group, journal, options).await };
-        if let Some(error) = refused_for(group, journal, options).or(lag) {
+        let mut taken = queue.take(max_bytes);
+        let follower_shortage = if taken.is_empty() { None } else { shortage_by_lag(group, journal, options).await };
+        if let Some(error) = refused_for(group, journal, options).or(follower_shortage) {
             refuse(taken.drain(..).map(|waiting| waiting.answer), &error);
             let lacks_space = matches!(error, CommandError::NoSpace { .. });
             queue.refuse_commands(&error, |command| lacks_space && waiting::advances_hold(group, command));
@@ -101,8 +102,8 @@ impl Proposer {
         turn: &mut Duration,
     ) -> Option<impl Future<Output = ()> + use<'a>> {
         let Self { queue, group, clock, encoder, traces, .. } = self;
-        let asked = || taken.iter().filter_map(|waiting| Some((waiting.trace?, waiting.since)));
-        let traced = traces.as_ref().and_then(|traces| traces.proposed(asked()));
+        let requesting_spans = || taken.iter().filter_map(|waiting| Some((waiting.trace?, waiting.since)));
+        let traced = traces.as_ref().and_then(|traces| traces.proposed(requesting_spans()));
         let conditions = conditions_of(&taken);
         let now = clock.monotonic();
         let waited = taken.first().map(|first| now.saturating_sub(first.since));
@@ -110,8 +111,8 @@ impl Proposer {
             taken.into_iter().map(|waiting| (waiting.batch, waiting.answer)).unzip();
         // The callers of all batches may have gone.
         let has_batches = !batches.is_empty();
-        let are_due = queue.lock().commands_at(*turn).is_some_and(|at| at <= now);
-        let waiting = if has_batches || are_due { queue.take_commands() } else { Vec::new() };
+        let are_commands_due = queue.lock().commands_at(*turn).is_some_and(|at| at <= now);
+        let waiting = if has_batches || are_commands_due { queue.take_commands() } else { Vec::new() };
         let (commands, command_answers): (Vec<_>, Vec<_>) =
             waiting.into_iter().map(|waiting| (waiting.command, waiting.answer)).unzip();
         if !has_batches && commands.is_empty() {
@@ -131,11 +132,12 @@ impl Proposer {
                 return None;
             }
         };
-        // The delay of a log without followers says nothing about the others.
-        let is_typical = !group.is_alone();
+        // The node's budget adapts to the delay of commits. A log without followers commits much faster than the
+        // others, so its delay is not reported.
+        let has_followers = !group.is_alone();
         Some(async move {
             let reply = reply.await;
-            if let Some(round) = round.filter(|_| is_typical && reply.is_ok()) {
+            if let Some(round) = round.filter(|_| has_followers && reply.is_ok()) {
                 let delay = clock.monotonic().saturating_sub(now);
                 group.spare().on_commit(delay);
                 round.end_committed(delay);
@@ -167,8 +169,8 @@ pub(super) fn conditions_of(taken: &[QueuedAppend]) -> Vec<stored::AppendConditi
     numbered.map(conditions).collect()
 }
 
-/// The shortage that forbids appends: of this disk, or of one that a majority needs. `None` on a
-/// follower, which refuses appends for not being the leader.
+/// Returns the error for appends if this node's disk is nearly full, or the disk of a follower that the majority needs.
+/// Returns `None` on a follower, which refuses appends because it does not lead.
 pub(in crate::log) fn space_shortage(
     group: &Group<LogMachine>,
     journal: &Journal,
@@ -194,7 +196,8 @@ pub(in crate::log) fn space_shortage(
     Some(shortage)
 }
 
-/// The shortage of a follower that a majority needs because those with space do not catch up.
+/// Returns the error for a follower that is short of space, if the majority needs that follower because the followers
+/// with space do not catch up. May wait for them first.
 async fn shortage_by_lag(group: &Group<LogMachine>, journal: &Journal, options: &LogOptions) -> Option<CommandError> {
     let space = options.peer_space.as_ref().filter(|space| space.is_any_low())?;
     if space_shortage(group, journal, options).is_some() {
@@ -225,13 +228,17 @@ pub(super) fn answer(
     reply: Result<LogReply, ProposeError>,
 ) {
     match reply.map(<(Vec<BatchOutcome>, Vec<CommandOutcome>)>::of) {
-        Ok((of_batches, of_commands)) => {
-            assert_eq!((of_batches.len(), of_commands.len()), (appends.len(), commands.len()), "each has an outcome");
+        Ok((batch_outcomes, command_outcomes)) => {
+            assert_eq!(
+                (batch_outcomes.len(), command_outcomes.len()),
+                (appends.len(), commands.len()),
+                "each has an outcome"
+            );
             // A caller that has gone treats the outcome as unknown.
-            for (answer, command_outcome) in commands.into_iter().zip(of_commands) {
+            for (answer, command_outcome) in commands.into_iter().zip(command_outcomes) {
                 drop(answer.send(Ok(command_outcome)));
             }
-            for (answer, batch_outcome) in appends.into_iter().zip(of_batches) {
+            for (answer, batch_outcome) in appends.into_iter().zip(batch_outcomes) {
                 drop(answer.send(outcome(batch_outcome)));
             }
         }

@@ -58,7 +58,7 @@ impl AppendQueue {
         now: Duration,
         due: Option<Duration>,
     ) -> Result<oneshot::Receiver<Result<CommandOutcome, CommandError>>, CommandError> {
-        let most = self.options().waiting_commands;
+        let limit = self.options().waiting_commands;
         let (answer, outcome) = oneshot::channel();
         {
             let mut queue = self.lock();
@@ -66,11 +66,11 @@ impl AppendQueue {
                 return Err(CommandError::Stopped(reason.clone()));
             }
             // Commands without a waiting caller make room.
-            if queue.commands.len() >= most {
+            if queue.commands.len() >= limit {
                 queue.commands.retain(|waiting| !waiting.answer.is_closed());
             }
-            if queue.commands.len() >= most {
-                return Err(CommandError::Overloaded { bound: "waiting_commands", limit: most as u64 });
+            if queue.commands.len() >= limit {
+                return Err(CommandError::Overloaded { bound: "waiting_commands", limit: limit as u64 });
             }
             queue.commands_due = earlier(queue.commands_due, due);
             queue.commands.push_back(QueuedCommand { command, since: now, due, answer });
@@ -99,7 +99,7 @@ impl AppendQueue {
         taken
     }
 
-    /// Answers the waiting commands with `error`, apart from those that `is_kept` accepts.
+    /// Fails the waiting commands with `error`. Those for which `is_kept` is true stay in the queue, in their order.
     pub(in crate::log) fn refuse_commands(
         &self,
         error: &CommandError,
@@ -115,8 +115,8 @@ impl AppendQueue {
         queue.commands = kept;
     }
 
-    /// Stamp of the next entry, and the expiry of cursors for it in ms. The expiry is 0 if no
-    /// cursor would expire, or if the clock may be wrong.
+    /// Returns the stamp for the next entry, and the expiry of cursors that the entry is to carry, in ms. The expiry is
+    /// 0, which disables it, if no cursor would expire or if the clock may be wrong.
     pub(in crate::log) fn cursor_expiry(&self, group: &Group<LogMachine>, clock: &NodeClock) -> (Stamp, u64) {
         let expiry = self.settings().borrow().cursor_expiry_ms.unwrap_or(CURSOR_EXPIRY_MS);
         let stamp = clock.stamp();
@@ -171,8 +171,8 @@ pub(in crate::log) fn expire(waiting: &mut VecDeque<QueuedCommand>, since: Durat
 
 /// Rejects the waiting commands permanently.
 pub(in crate::log) fn close(waiting: &mut VecDeque<QueuedCommand>, reason: &StopReason) {
-    for one in waiting.drain(..) {
-        let _ = one.answer.send(Err(CommandError::Stopped(reason.clone())));
+    for command in waiting.drain(..) {
+        let _ = command.answer.send(Err(CommandError::Stopped(reason.clone())));
     }
 }
 
