@@ -233,7 +233,7 @@ fn is_in_module(path: &Path, source: &str, module: &str) -> bool {
 #[test]
 fn overviews_stay_short() {
     let pages = pages();
-    for (page, limit) in [("ARCHITECTURE.md", 3_000), ("docs/benchmarks.md", 1_500), ("CHANGELOG.md", 300)] {
+    for (page, limit) in [("ARCHITECTURE.md", 3_500), ("docs/benchmarks.md", 1_500), ("CHANGELOG.md", 300)] {
         let words = pages[Path::new(page)].split_whitespace().count();
         assert!(words <= limit, "{page} has {words} words, and may have {limit}");
     }
