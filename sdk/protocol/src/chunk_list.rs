@@ -23,8 +23,10 @@ pub const MAX_CHUNKS_PER_CALL: usize = 256;
 /// Maximum number of entries of a root.
 pub const MAX_LISTS: usize = 16_384;
 
-/// Number of entries of every list but the last one: from, to.
-const LIST_ENTRIES: (usize, usize) = (512, 4_096);
+/// Minimum number of entries of every list but the last one.
+const MIN_LIST_ENTRIES: usize = 512;
+/// Maximum number of entries of a list.
+const MAX_LIST_ENTRIES: usize = 4_096;
 
 const VERSION: u8 = 1;
 const HEADER_BYTES: usize = 3;
@@ -40,7 +42,11 @@ pub struct ChunkSize(u8);
 impl ChunkSize {
     /// Returns `None` unless `bytes` is such a size.
     pub fn new(bytes: usize) -> Option<Self> {
-        Self::from_exponent(u8::try_from(bytes.trailing_zeros()).ok().filter(|_| bytes.is_power_of_two())?)
+        if !bytes.is_power_of_two() {
+            return None;
+        }
+        let exponent = u8::try_from(bytes.trailing_zeros()).ok()?;
+        Self::from_exponent(exponent)
     }
 
     /// The size in bytes.
@@ -78,6 +84,16 @@ pub struct ChunkRef {
     pub bytes: u64,
 }
 
+impl ChunkRef {
+    /// Decodes an entry of a list; `None` if it is cut short.
+    fn decode(entry: &[u8]) -> Option<Self> {
+        let (hash, bytes) = entry.split_at_checked(Digest::BYTES)?;
+        let hash = Digest::try_from(hash).ok()?;
+        let bytes = u64::from_le_bytes(bytes.try_into().ok()?);
+        Some(Self { hash, bytes })
+    }
+}
+
 /// A list or a root.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChunkList {
@@ -109,8 +125,7 @@ impl ChunkList {
     pub fn is_at_boundary(&self) -> bool {
         let is_boundary = |last: &ChunkRef| last.hash.as_bytes()[0] == 0 && last.hash.as_bytes()[1] < 128;
         let count = self.entries.len();
-        let (least, most) = LIST_ENTRIES;
-        count >= most || (count >= least && self.entries.last().is_some_and(is_boundary))
+        count >= MAX_LIST_ENTRIES || (count >= MIN_LIST_ENTRIES && self.entries.last().is_some_and(is_boundary))
     }
 
     /// Encodes it as a chunk.
@@ -133,27 +148,26 @@ impl ChunkList {
         let Some((&[version, found, exponent], body)) = chunk.split_first_chunk::<HEADER_BYTES>() else {
             return refuse(format!("it has {} bytes: expected at least {HEADER_BYTES}", chunk.len()));
         };
-        let chunk_size = ChunkSize::from_exponent(exponent).filter(|_| version == VERSION && found == level as u8);
+        let is_expected_kind = version == VERSION && found == level as u8;
+        let chunk_size = if is_expected_kind { ChunkSize::from_exponent(exponent) } else { None };
         let Some(chunk_size) = chunk_size else {
             let expected = format!("version {VERSION}, level {} and 8 to 18", level as u8);
             return refuse(format!("version {version}, level {found} and exponent {exponent}: expected {expected}"));
         };
         let (most, largest) = match level {
-            Level::List => (LIST_ENTRIES.1, MAX_CHUNK_BYTES as u64),
-            Level::Root => (MAX_LISTS, MAX_CHUNK_BYTES as u64 * LIST_ENTRIES.1 as u64),
+            Level::List => (MAX_LIST_ENTRIES, MAX_CHUNK_BYTES as u64),
+            Level::Root => (MAX_LISTS, MAX_CHUNK_BYTES as u64 * MAX_LIST_ENTRIES as u64),
         };
         if body.len() > most * ENTRY_BYTES {
             return refuse(format!("it has {} entries: the limit is {most}", body.len().div_ceil(ENTRY_BYTES)));
         }
-        let entry = |entry: &[u8]| {
-            let (hash, bytes) = entry.split_at_checked(Digest::BYTES)?;
-            let bytes =
-                Some(u64::from_le_bytes(bytes.try_into().ok()?)).filter(|bytes| (1..=largest).contains(bytes))?;
-            Some(ChunkRef { hash: hash.try_into().ok()?, bytes })
-        };
-        let Some(entries) = body.chunks(ENTRY_BYTES).map(entry).collect() else {
-            return refuse(format!("an entry is cut short, or its size is not from 1 to {largest} bytes"));
-        };
+        let mut entries = Vec::with_capacity(body.len() / ENTRY_BYTES);
+        for encoded in body.chunks(ENTRY_BYTES) {
+            match ChunkRef::decode(encoded) {
+                Some(entry) if (1..=largest).contains(&entry.bytes) => entries.push(entry),
+                _ => return refuse(format!("an entry is cut short, or its size is not from 1 to {largest} bytes")),
+            }
+        }
         let list = Self { level, chunk_size, entries };
         if list.bytes() != bytes {
             return refuse(format!("its entries have {} bytes: expected {bytes}", list.bytes()));

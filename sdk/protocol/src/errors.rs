@@ -94,7 +94,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::refusals::{NAMES, one_of_each_kind};
+    use crate::refusals::NAMES;
+    use crate::refusals::tests::one_of_each_kind;
 
     #[test]
     fn every_kind_of_error_survives_a_round_trip_in_a_status() {

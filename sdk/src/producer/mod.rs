@@ -29,7 +29,7 @@ use tokio::sync::{Semaphore, oneshot};
 use crate::cluster::Cluster;
 use crate::{AppendError, CursorCommit, FailedAttempt, LogRef, ProducerConfig, SendError};
 use driver::Driver;
-use send_queue::SendQueue;
+use send_queue::{EncodedAppend, SendQueue};
 use shared::Shared;
 pub use topic::TopicProducer;
 
@@ -169,7 +169,8 @@ impl Producer {
         let taken = self.encode(&records).and_then(|batch| {
             let now = self.handle.cluster.now();
             self.handle.shared.push(|queue| {
-                queue.push_batch((batch, count), (expected_end, cursors), buffer_bytes, waiter, now);
+                let append = EncodedAppend { bytes: batch, count, expected_end, cursors };
+                queue.push_batch(append, buffer_bytes, waiter, now);
                 Ok(())
             })
         });

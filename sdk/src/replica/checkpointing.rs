@@ -102,7 +102,7 @@ impl<M: StateMachine> Shared<M> {
         self: &Arc<Self>,
         needed_from: Option<Offset>,
     ) -> Result<Option<Checkpoint>, ReplicaError> {
-        // In a task of its own: an upload that is left behind would block all replicas for minutes.
+        // The upload has its own task, since a cancelled caller would abandon it and block all replicas for minutes.
         let shared = Arc::clone(self);
         let (report, outcome) = oneshot::channel();
         let task = async move {
@@ -118,6 +118,8 @@ impl<M: StateMachine> Shared<M> {
         outcome.await.unwrap_or(Err(ReplicaError::Closed))
     }
 
+    /// Writes a checkpoint in three steps:
+    ///
     /// 1. Takes an image of the state, and checks that no divergence is open.
     /// 2. Begins the log's only upload, unless the log has a checkpoint that is recent enough.
     /// 3. Uploads, confirms and commits the image. After a failure, it aborts the upload.

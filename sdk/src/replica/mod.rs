@@ -18,6 +18,7 @@ mod applier;
 mod barriers;
 mod blocking;
 mod builder;
+mod catch_up;
 mod checkpointing;
 mod comparison;
 mod confirmation;

@@ -168,7 +168,7 @@ impl<M: StateMachine> Appender<M> {
         let producer = self.producer.clone();
         Box::pin(async move {
             match append?.await {
-                // Boxed, since it is large and rare.
+                // This future is boxed, since it is large and rarely needed.
                 unknown @ Err(AppendError::OutcomeUnknown { .. }) => Box::pin(producer.settle(unknown)).await,
                 known => known,
             }
@@ -181,7 +181,8 @@ impl<M: StateMachine> Appender<M> {
         let error = match outcome {
             Ok(range) => {
                 self.shared.waiters.lock().on_appended(batch, range);
-                return self.shared.on_end(range.end());
+                self.shared.on_end(range.end());
+                return;
             }
             Err(error) => error,
         };
@@ -189,7 +190,9 @@ impl<M: StateMachine> Appender<M> {
         let is_too_large =
             matches!(error, AppendError::TooLarge { .. } | AppendError::NotSent(crate::SendError::TooLarge { .. }));
         if is_too_large && batch.proposals.len() > 1 {
-            self.batch_bytes = self.batch_bytes.min(batch.proposals.iter().map(size).sum::<usize>() / 2);
+            // The proposals are sent again, ahead of all others, in batches of at most half the size.
+            let rejected_bytes: usize = batch.proposals.iter().map(size).sum();
+            self.batch_bytes = self.batch_bytes.min(rejected_bytes / 2);
             self.waiting.splice(..0, batch.proposals);
         } else {
             fail(batch.proposals, &error.into());

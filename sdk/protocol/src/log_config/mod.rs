@@ -7,17 +7,17 @@
 //! To add a setting, add a row with a number that is larger than all others, and the code that uses
 //! the field. A number is never used for another setting.
 
+mod encoding;
+mod setting;
 mod values;
 
 use std::fmt;
 
-use prost::DecodeError;
-use prost::bytes::{Buf, BufMut};
-use prost::encoding::{DecodeContext, WireType, skip_field, uint64};
-
-use crate::batch::{Codecs, UnknownCompression};
+use crate::batch::Codecs;
+use setting::{Field, unless_default};
 use values::Value;
 
+pub use setting::{BadSetting, LogSetting, LogUnit, ParseSettingError};
 pub use values::{CleanupPolicy, Writers};
 
 /// Time to keep a cursor after its last commit, ms: 7 days.
@@ -254,217 +254,6 @@ macro_rules! with_log_settings {
 
 with_log_settings!(log_settings);
 
-/// Unit of a setting.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LogUnit {
-    /// A number of things.
-    Count,
-    /// Bytes.
-    Bytes,
-    /// Milliseconds.
-    Milliseconds,
-    /// A set of [`Codecs`].
-    Codecs,
-    /// [`Writers`].
-    Writers,
-    /// A [`CleanupPolicy`].
-    CleanupPolicy,
-    /// Millionths.
-    Ratio,
-    /// On or off.
-    Switch,
-}
-
-/// A setting of a log. Its values are numbers here, as on the wire.
-#[derive(derive_more::Debug)]
-#[debug("LogSetting({name})")]
-pub struct LogSetting {
-    /// Name of its field.
-    pub name: &'static str,
-    /// Unit of its value.
-    pub unit: LogUnit,
-    /// Smallest value.
-    pub least: u64,
-    /// Largest value.
-    pub most: u64,
-    /// Value that holds while it is not set; 0 if the default is not a number.
-    pub default: u64,
-    /// The default, for people.
-    pub default_text: &'static str,
-    /// Its effect, for people.
-    pub help: &'static str,
-    config: Field<LogConfig>,
-    alteration: Option<Field<LogAlteration>>,
-}
-
-/// A field of a message.
-struct Field<M> {
-    number: u32,
-    get: fn(&M) -> Option<u64>,
-    set: fn(&mut M, Option<u64>),
-}
-
-/// A value is out of its range.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{setting}: {reason}")]
-pub struct BadSetting {
-    /// Name of the setting.
-    pub setting: &'static str,
-    /// The value and the range.
-    pub reason: String,
-}
-
-/// Reason why a text is not a value of a setting.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum ParseSettingError {
-    /// The text has none of the setting's forms.
-    #[error("expected {0}")]
-    Expected(&'static str),
-    /// The text is not a number, or the number is too small.
-    #[error("expected a number from {least}")]
-    Number {
-        /// Smallest number that can be parsed.
-        least: u64,
-    },
-    /// The text names an unknown codec.
-    #[error(transparent)]
-    Codec(#[from] UnknownCompression),
-}
-
-/// Returns `number`, unless it stands for the default.
-fn unless_default(number: u64, default: u64) -> Option<u64> {
-    (number != 0 || default != 0).then_some(number)
-}
-
-impl LogSetting {
-    /// Its value in `config`; `None` while it is not set.
-    pub fn get(&self, config: &LogConfig) -> Option<u64> {
-        (self.config.get)(config).and_then(|value| self.unless_unset(value))
-    }
-
-    /// Sets it in `config`.
-    pub fn set(&self, config: &mut LogConfig, value: u64) {
-        (self.config.set)(config, self.unless_unset(value));
-    }
-
-    /// `value`, or `None` if it is a 0 that is the default, or is not in the range.
-    fn unless_unset(&self, value: u64) -> Option<u64> {
-        (value != 0 || (self.least == 0 && self.default != 0)).then_some(value)
-    }
-
-    /// Returns true if it can be altered while the log is in use.
-    pub const fn is_alterable(&self) -> bool {
-        self.alteration.is_some()
-    }
-
-    /// Returns false for a setting that only programs use.
-    pub fn has_flag(&self) -> bool {
-        self.name != "restoring"
-    }
-
-    /// Changes it with `change`, if it is alterable.
-    pub fn alter(&self, change: &mut LogAlteration, value: u64) {
-        if let Some(field) = &self.alteration {
-            (field.set)(change, Some(value));
-        }
-    }
-
-    const fn number(&self) -> u32 {
-        self.config.number
-    }
-
-    /// 0, which no field has, if it is not alterable.
-    fn number_in_alterations(&self) -> u32 {
-        self.alteration.as_ref().map_or(0, |field| field.number)
-    }
-
-    fn altered(&self, change: &LogAlteration) -> Option<u64> {
-        self.alteration.as_ref().and_then(|field| (field.get)(change))
-    }
-
-    /// Returns true if it is a limit, which `none` removes.
-    pub fn is_limit(&self) -> bool {
-        self.default_text == "unlimited"
-    }
-
-    /// Text of a value.
-    pub fn text(&self, value: u64) -> String {
-        match self.unit {
-            LogUnit::Codecs => Codecs::of(Some(value)).to_string(),
-            LogUnit::Writers => Writers::of(Some(value)).to_string(),
-            LogUnit::CleanupPolicy => CleanupPolicy::of(Some(value)).to_string(),
-            LogUnit::Ratio => (value as f64 / LogConfig::WHOLE_RATIO as f64).to_string(),
-            LogUnit::Switch => if value == 0 { "off" } else { "on" }.to_owned(),
-            LogUnit::Count | LogUnit::Bytes | LogUnit::Milliseconds => value.to_string(),
-        }
-    }
-
-    /// Parses a value.
-    ///
-    /// # Errors
-    /// The message contains what is expected. The cluster checks the range, but 0 is rejected here.
-    pub fn parse(&self, text: &str) -> Result<u64, ParseSettingError> {
-        let least = self.least.min(1);
-        let number = text.parse::<u64>().ok().filter(|value| *value >= least);
-        match self.unit {
-            LogUnit::Codecs => Ok(text.parse::<Codecs>()?.bits().into()),
-            LogUnit::Writers => match text {
-                "shared" => Ok(0),
-                "exclusive" => Ok(1),
-                _ => Err(ParseSettingError::Expected("shared or exclusive")),
-            },
-            LogUnit::CleanupPolicy => match text {
-                "delete" => Ok(0),
-                "compact" => Ok(1),
-                "compact,delete" | "delete,compact" => Ok(2),
-                _ => Err(ParseSettingError::Expected("delete, compact or compact,delete")),
-            },
-            #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is from 0 to a million")]
-            LogUnit::Ratio => match text.parse::<f64>() {
-                Ok(ratio @ 0.0..=1.0) => Ok((ratio * LogConfig::WHOLE_RATIO as f64).round() as u64),
-                _ => Err(ParseSettingError::Expected("a number from 0 to 1")),
-            },
-            LogUnit::Switch => match text {
-                "off" => Ok(0),
-                "on" => Ok(1),
-                _ => Err(ParseSettingError::Expected("on or off")),
-            },
-            _ if self.is_limit() && text == "none" => Ok(0),
-            _ if self.is_limit() => number.ok_or(ParseSettingError::Expected("a number from 1, or none")),
-            _ => number.ok_or(ParseSettingError::Number { least }),
-        }
-    }
-
-    /// Help, range and default, in one paragraph.
-    pub fn description(&self) -> String {
-        format!("{}{} Default: {}", self.help, self.range(), self.default_text)
-    }
-
-    /// ` From 1 to 10.`, or nothing if any number is allowed.
-    fn range(&self) -> String {
-        match (self.unit, self.most) {
-            (LogUnit::Codecs | LogUnit::Writers | LogUnit::CleanupPolicy | LogUnit::Ratio | LogUnit::Switch, _)
-            | (_, u64::MAX) => String::new(),
-            (_, most) => format!(" From {} to {most}.", self.least),
-        }
-    }
-
-    fn check(&self, value: u64) -> Result<(), BadSetting> {
-        if unless_default(value, self.default).is_none_or(|value| (self.least..=self.most).contains(&value)) {
-            return Ok(());
-        }
-        let reason = match self.unit {
-            LogUnit::Codecs => format!("{value:#x} contains an unknown codec: expected {}", self.text(self.most)),
-            LogUnit::Writers => format!("{value} is neither shared (0) nor exclusive (1)"),
-            _ => {
-                format!("{value} is not from {} to {}", self.least, self.most)
-            }
-        };
-        Err(BadSetting { setting: self.name, reason })
-    }
-}
-
 impl LogConfig {
     /// Default of `delete_retention_ms`.
     pub const DELETE_RETENTION_MS: u64 = 24 * 60 * 60 * 1000;
@@ -556,47 +345,6 @@ impl fmt::Display for LogAlteration {
         f.write_str(&settings.join(", "))
     }
 }
-
-/// Encodes the settings that are set, in the order of their numbers, according to `log_config.proto`.
-/// `$number` is the method that returns the number of a field, `$set` the one that sets it.
-macro_rules! message {
-    ($message:ident, $number:ident, $set:ident) => {
-        impl prost::Message for $message {
-            fn encode_raw(&self, buffer: &mut impl BufMut) {
-                for (setting, value) in self.settings() {
-                    uint64::encode(setting.$number(), &value, buffer);
-                }
-            }
-
-            fn merge_field(
-                &mut self,
-                number: u32,
-                wire_type: WireType,
-                buffer: &mut impl Buf,
-                context: DecodeContext,
-            ) -> Result<(), DecodeError> {
-                let Some(setting) = LOG_SETTINGS.iter().find(|setting| setting.$number() == number) else {
-                    return skip_field(wire_type, number, buffer, context);
-                };
-                let mut value = 0;
-                uint64::merge(wire_type, &mut value, buffer, context)?;
-                setting.$set(self, value);
-                Ok(())
-            }
-
-            fn encoded_len(&self) -> usize {
-                self.settings().map(|(setting, value)| uint64::encoded_len(setting.$number(), &value)).sum()
-            }
-
-            fn clear(&mut self) {
-                *self = Self::default();
-            }
-        }
-    };
-}
-
-message!(LogConfig, number, set);
-message!(LogAlteration, number_in_alterations, alter);
 
 #[cfg(test)]
 mod documents;

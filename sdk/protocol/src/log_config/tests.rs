@@ -1,4 +1,5 @@
 use prost::Message as _;
+use prost::encoding::uint64;
 
 use super::*;
 use crate::DESCRIPTORS;

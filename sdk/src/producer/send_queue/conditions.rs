@@ -42,7 +42,13 @@ fn take(queue: &mut SendQueue, records: u32, expected_end: Option<u64>) -> Outco
     }
     let (waiter, outcome) = oneshot::channel();
     let batch = builder.finish(None).expect("not empty");
-    queue.push_batch((batch, records), (expected_end.map(Offset::new), Bytes::new()), 1, waiter, NOW);
+    let expected_end = expected_end.map(Offset::new);
+    queue.push_batch(
+        EncodedAppend { bytes: batch, count: records, expected_end, cursors: Bytes::new() },
+        1,
+        waiter,
+        NOW,
+    );
     outcome
 }
 
@@ -288,7 +294,8 @@ fn retried_batch_carries_its_cursor_commits_each_time() {
     let commit = v1::CursorCommit { cursor: "in".to_owned(), position: 7, ..v1::CursorCommit::default() };
     let commits = v1::CarriedCommits::encoded(vec![commit]);
     let batch = builder.finish(None).expect("not empty");
-    queue.push_batch((batch, 1), (None, commits.clone()), 1, waiter, NOW);
+    let append = EncodedAppend { bytes: batch, count: 1, expected_end: None, cursors: commits.clone() };
+    queue.push_batch(append, 1, waiter, NOW);
     for _ in 0..2 {
         let Next::Request { cursors, .. } = queue.next(NOW) else { panic!("it is sent") };
         assert_eq!(cursors, commits);

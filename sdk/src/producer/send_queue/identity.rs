@@ -16,7 +16,9 @@ pub(super) struct Identity {
 impl SendQueue {
     /// Sets the log's id, from a response or from the caller. The first one stays; 0 is none.
     pub(in crate::producer) fn set_log_id(&mut self, log: LogId) {
-        self.log_id = self.log_id.or_else(|| Some(log).filter(|log| log.get() != 0));
+        if self.log_id.is_none() && log.get() != 0 {
+            self.log_id = Some(log);
+        }
     }
 
     /// Sets a new producer id, and assigns it to all waiting batches.
@@ -38,11 +40,7 @@ impl SendQueue {
     /// Requires that no earlier copy of them can be appended any more.
     pub(super) fn restamp(&mut self) {
         self.fail_successors();
-        for position in 0..self.sent.len() {
-            if self.sent[position].state == BatchState::InFlight {
-                self.off_stream(position);
-            }
-        }
+        self.all_off_stream();
         self.sent.retain(|sent| sent.state == BatchState::Pending);
         for sent in &mut self.sent {
             sent.unconfirmed = 0;

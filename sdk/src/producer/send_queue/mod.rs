@@ -50,6 +50,7 @@ mod faults;
 mod identity;
 mod outcomes;
 mod responses;
+mod sending;
 mod splitting;
 mod unreported;
 
@@ -66,6 +67,8 @@ use super::open_batch::OpenBatch;
 use crate::{AppendError, FailedAttempt, ProducerConfig, SendError};
 use identity::Identity;
 use unreported::{FlushBound, UnreportedFailures};
+
+pub(super) use sending::Next;
 
 /// Queue of a producer's batches; see the [module](self).
 pub(super) struct SendQueue {
@@ -97,8 +100,9 @@ pub(super) struct SendQueue {
     progress_at: Duration,
     next_request: u64,
     next_ticket: u64,
+    /// Bytes of buffer space that were released since [`take_freed`](Self::take_freed).
     freed: usize,
-    flushes: Vec<(u64, oneshot::Sender<()>)>,
+    flushes: Vec<Flush>,
     unreported: UnreportedFailures,
     last_failure: Option<FailedAttempt>,
     /// Ticket of the first batch that failed.
@@ -109,7 +113,15 @@ struct Sent {
     batch: Batch,
     request: u64,
     state: BatchState,
+    /// Number of its copies that were sent and may have been appended.
     unconfirmed: u32,
+}
+
+impl Sent {
+    /// True until its outcome is reported.
+    const fn is_unsettled(&self) -> bool {
+        matches!(self.state, BatchState::InFlight | BatchState::Pending)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,14 +136,20 @@ enum BatchState {
     Gap,
 }
 
-/// Next step of the stream.
-pub(super) enum Next {
-    /// Send this request.
-    Request { request: u64, log: Option<LogId>, batch: Bytes, expected_end: Option<Offset>, cursors: Bytes },
-    /// Nothing to send before this time, unless the queue changes.
-    At(Duration),
-    /// Nothing to send until the queue changes.
-    Nothing,
+/// A caller that waits until all batches before a ticket have an outcome.
+struct Flush {
+    before_ticket: u64,
+    done: oneshot::Sender<()>,
+}
+
+/// The records of one `append`, encoded as a batch, and its conditions.
+pub(super) struct EncodedAppend {
+    pub(super) bytes: Bytes,
+    pub(super) count: u32,
+    /// The log must end there; `None` for any end.
+    pub(super) expected_end: Option<Offset>,
+    /// Commits of cursors that are part of the append.
+    pub(super) cursors: Bytes,
 }
 
 impl SendQueue {
@@ -163,8 +181,6 @@ impl SendQueue {
         }
     }
 
-    // Accepting records.
-
     /// Adds a record to the open batch.
     pub(super) fn push_record(
         &mut self,
@@ -187,8 +203,7 @@ impl SendQueue {
     /// Adds a batch, after everything that was accepted before.
     pub(super) fn push_batch(
         &mut self,
-        (bytes, count): (Bytes, u32),
-        (expected_end, cursors): (Option<Offset>, Bytes),
+        append: EncodedAppend,
         buffer_bytes: usize,
         waiter: oneshot::Sender<Result<OffsetRange, AppendError>>,
         now: Duration,
@@ -196,6 +211,7 @@ impl SendQueue {
         self.close_open_batch();
         let ticket = self.next_ticket;
         self.next_ticket += 1;
+        let EncodedAppend { bytes, count, expected_end, cursors } = append;
         let waiter = Waiter::Append(waiter);
         self.ready.push_back(Batch {
             ticket,
@@ -215,7 +231,7 @@ impl SendQueue {
         self.close_open_batch();
         self.oldest_ticket()?;
         let (sender, receiver) = oneshot::channel();
-        self.flushes.push((self.next_ticket, sender));
+        self.flushes.push(Flush { before_ticket: self.next_ticket, done: sender });
         Some(receiver)
     }
 
@@ -237,163 +253,13 @@ impl SendQueue {
         }
     }
 
-    // Sending.
-
     pub(super) fn is_empty(&self) -> bool {
         self.sent.is_empty() && self.ready.is_empty() && self.open_batch.is_empty()
-    }
-
-    /// True if [`next`](Self::next) would return a request, or another time than it did last.
-    pub(super) fn may_send(&self) -> bool {
-        let has_news = || self.open_batch_due_at().is_some_and(|at| self.asks_at != Some(at));
-        !self.paused
-            && self.has_turn()
-            && (!self.config.idempotent || self.identity.is_some())
-            && (self.cursor < self.sent.len()
-                || (self.sent.len() < self.config.in_flight && (!self.ready.is_empty() || has_news())))
-    }
-
-    pub(super) const fn set_crowded(&mut self, is_crowded: bool) {
-        self.is_crowded = is_crowded;
-    }
-
-    /// Time from which on the open batch may be sent; `None` while it is empty or too small.
-    ///
-    /// Behind two batches in flight, the open one grows until it has half of their bytes. So a steady load is
-    /// divided into about three batches, whatever its rate and the latency. On a crowded stream it grows behind any batch,
-    /// until that is [`CROWDED_INTERVAL`] old.
-    fn open_batch_due_at(&self) -> Option<Duration> {
-        let at = self.open_batch.linger_ends_at()?;
-        if self.is_crowded && self.in_flight > 0 {
-            return Some(at.max(self.sent_at + CROWDED_INTERVAL));
-        }
-        (self.in_flight < 2 || 2 * self.open_batch.buffer_bytes() >= self.in_flight_bytes).then_some(at)
-    }
-
-    pub(super) fn needs_identity(&self) -> bool {
-        self.config.idempotent && self.identity.is_none()
-    }
-
-    /// True if another batch may join those in flight on the stream.
-    const fn has_turn(&self) -> bool {
-        self.is_pipelined || self.in_flight == 0
-    }
-
-    /// Returns the next request for the stream.
-    pub(super) fn next(&mut self, now: Duration) -> Next {
-        self.asks_at = None;
-        if self.paused || self.needs_identity() || !self.has_turn() {
-            return Next::Nothing;
-        }
-        let gap = self.first_gap();
-        while self.cursor < gap.unwrap_or(self.sent.len()) {
-            self.cursor += 1;
-            if self.sent[self.cursor - 1].state == BatchState::Pending {
-                return self.put_on_stream(self.cursor - 1, now);
-            }
-        }
-        if gap.is_some() || self.sent.len() >= self.config.in_flight {
-            return Next::Nothing;
-        }
-        if self.ready.is_empty() {
-            match self.open_batch_due_at() {
-                None => return Next::Nothing,
-                Some(at) if now < at => return Next::At(*self.asks_at.insert(at)),
-                Some(_) => self.close_open_batch(),
-            }
-        }
-        let Some(mut batch) = self.ready.pop_front() else { return Next::Nothing };
-        if let Some(identity) = &mut self.identity {
-            identity.stamp(&mut batch);
-        }
-        self.sent.push_back(Sent { batch, request: 0, state: BatchState::Pending, unconfirmed: 0 });
-        self.cursor = self.sent.len();
-        self.put_on_stream(self.cursor - 1, now)
-    }
-
-    fn put_on_stream(&mut self, position: usize, now: Duration) -> Next {
-        if self.in_flight == 0 {
-            self.progress_at = now;
-        }
-        self.sent_at = now;
-        let sent = &mut self.sent[position];
-        sent.request = self.next_request;
-        sent.state = BatchState::InFlight;
-        sent.unconfirmed += 1;
-        self.next_request += 1;
-        self.in_flight += 1;
-        self.in_flight_bytes += sent.batch.bytes.len();
-        let Batch { bytes, expected_end, cursors, .. } = &sent.batch;
-        let batch = bytes.clone();
-        let cursors = cursors.clone();
-        Next::Request { request: sent.request, log: self.log_id, batch, expected_end: *expected_end, cursors }
-    }
-
-    /// Handles the start of a stream, which has no batches in flight.
-    pub(super) fn stream_begins(&mut self, now: Duration) {
-        self.progress_at = now;
-        self.asks_at = None;
-        self.is_pipelined = !self.config.idempotent;
-    }
-
-    /// Handles a stream that the node has refused as a whole, without processing any batch.
-    pub(super) fn stream_refused(&mut self) {
-        for position in 0..self.sent.len() {
-            if self.sent[position].state == BatchState::InFlight {
-                self.off_stream(position);
-                self.sent[position].unconfirmed -= 1;
-            }
-        }
-    }
-
-    /// Handles the end of a stream. Batches in flight are sent again. Without sequences the log
-    /// could not detect duplicates, and their outcome is unknown.
-    pub(super) fn stream_ended(&mut self, now: Duration) {
-        for position in 0..self.sent.len() {
-            if self.sent[position].state == BatchState::InFlight {
-                self.off_stream(position);
-                if !self.config.idempotent {
-                    self.unknown(position, now);
-                }
-            }
-        }
-        self.cursor = 0;
-        self.paused = false;
-        self.clear_front();
-    }
-
-    /// True if the next batch can only be sent on another stream.
-    pub(super) fn wants_new_stream(&self) -> bool {
-        if self.needs_identity() {
-            return true;
-        }
-        let front_is_due = || self.sent.front().is_some_and(|sent| sent.state == BatchState::Pending);
-        self.paused && (self.in_flight == 0 || (self.config.idempotent && front_is_due()))
-    }
-
-    /// Returns the time from `now` on for which the stream may stay silent. It is 0 once a response
-    /// is overdue: `limit` has passed, and the time to transfer the bytes in flight.
-    pub(super) fn time_until_stalled(&self, limit: Duration, now: Duration) -> Duration {
-        if self.in_flight == 0 {
-            return limit;
-        }
-        let transfer = Duration::from_secs((self.in_flight_bytes / SLOWEST_BYTES_PER_SECOND) as u64);
-        (self.progress_at + limit + transfer).saturating_sub(now)
-    }
-
-    /// Time for which a response has been awaited without any progress.
-    pub(super) fn silent_for(&self, now: Duration) -> Duration {
-        if self.awaits_answer() { now.saturating_sub(self.progress_at) } else { Duration::ZERO }
     }
 
     /// Time since the oldest batch without an outcome was accepted.
     pub(super) fn waited_for(&self, now: Duration) -> Duration {
         (now + self.config.delivery_timeout).saturating_sub(self.expires_at(now))
-    }
-
-    /// True if a response is awaited.
-    pub(super) const fn awaits_answer(&self) -> bool {
-        self.in_flight > 0
     }
 
     /// Stores the last failure, for error messages.
@@ -410,14 +276,6 @@ impl SendQueue {
         std::mem::take(&mut self.freed)
     }
 
-    fn off_stream(&mut self, position: usize) {
-        let sent = &mut self.sent[position];
-        debug_assert_eq!(sent.state, BatchState::InFlight, "only what is on the stream leaves it");
-        sent.state = BatchState::Pending;
-        self.in_flight -= 1;
-        self.in_flight_bytes -= sent.batch.bytes.len();
-    }
-
     /// Returns the index of the first gap; `None` if there is none.
     fn first_gap(&self) -> Option<usize> {
         if !self.config.idempotent {
@@ -427,8 +285,7 @@ impl SendQueue {
     }
 
     fn oldest_ticket(&self) -> Option<u64> {
-        let unanswered =
-            self.sent.iter().filter(|sent| matches!(sent.state, BatchState::InFlight | BatchState::Pending));
+        let unanswered = self.sent.iter().filter(|sent| sent.is_unsettled());
         // Without sequences, later batches overtake the parts of one that is split.
         let batches = unanswered.map(|sent| &sent.batch).chain(self.ready.front());
         batches.map(|batch| batch.ticket).chain(self.open_batch.ticket()).min()
@@ -439,16 +296,8 @@ impl SendQueue {
             return;
         }
         let oldest = self.oldest_ticket().unwrap_or(u64::MAX);
-        for (_, waiter) in self.flushes.extract_if(.., |(before, _)| *before <= oldest) {
-            let _ = waiter.send(());
+        for flush in self.flushes.extract_if(.., |flush| flush.before_ticket <= oldest) {
+            let _ = flush.done.send(());
         }
     }
 }
-
-/// Slowest transfer that does not count as a stall. A stream gets more time to respond, according
-/// to the bytes in flight.
-const SLOWEST_BYTES_PER_SECOND: usize = 1 << 20;
-
-/// Time between the unanswered batches of a log on a crowded stream. They share an entry if the first still waits for
-/// its log's turn on the node. If the second waited for the answer, each record of an overloaded log would take two turns.
-const CROWDED_INTERVAL: Duration = Duration::from_millis(250);

@@ -9,43 +9,62 @@ use super::{Batch, BatchState, SendQueue, Sent};
 use crate::{AppendError, AppendId, SendError};
 
 impl SendQueue {
-    /// Fails all batches that have reached `delivery_timeout`.
+    /// Fails all batches that have reached `delivery_timeout`: first those that were sent, then those that still wait.
     pub(in crate::producer) fn expire(&mut self, now: Duration) {
-        let limit = self.config.delivery_timeout;
-        let expired = |batch: &Batch| now.saturating_sub(batch.accepted_at) >= limit;
         if self.config.idempotent {
-            while self.sent.front().is_some_and(|sent| expired(&sent.batch)) {
-                if self.sent[0].unconfirmed > 0 {
-                    self.unknown_outcome(0, now);
-                } else {
-                    self.settle(0, BatchState::Gap, Err(self.unavailable(&self.sent[0].batch, now)));
-                    self.clear_front();
-                }
-            }
+            self.expire_sent_in_order(now);
         } else {
-            for position in 0..self.sent.len() {
-                let sent = &self.sent[position];
-                if matches!(sent.state, BatchState::InFlight | BatchState::Pending) && expired(&sent.batch) {
-                    self.unknown(position, now);
-                }
-            }
-            self.clear_front();
+            self.expire_sent_one_by_one(now);
         }
-        if self.open_batch.since().is_some_and(|since| now.saturating_sub(since) >= limit) {
-            self.close_open_batch();
-        }
-        while self.ready.front().is_some_and(expired) {
-            let Some(batch) = self.ready.pop_front() else { break };
-            let error = self.unavailable(&batch, now);
-            self.fail_unsent(batch, &error);
-        }
+        self.expire_unsent(now);
         self.fail_successors();
         self.signal_flushes();
     }
 
+    fn is_expired(&self, accepted_at: Duration, now: Duration) -> bool {
+        now.saturating_sub(accepted_at) >= self.config.delivery_timeout
+    }
+
+    /// Expires batches with sequences. They end from the front, since each failure begins a new epoch.
+    fn expire_sent_in_order(&mut self, now: Duration) {
+        while let Some(oldest) = self.sent.front()
+            && self.is_expired(oldest.batch.accepted_at, now)
+        {
+            if oldest.unconfirmed > 0 {
+                self.unknown_outcome(0, now);
+            } else {
+                let error = self.unavailable(&oldest.batch, now);
+                self.settle(0, BatchState::Gap, Err(error));
+                self.clear_front();
+            }
+        }
+    }
+
+    /// Expires batches without sequences, which do not affect each other.
+    fn expire_sent_one_by_one(&mut self, now: Duration) {
+        for position in 0..self.sent.len() {
+            let sent = &self.sent[position];
+            if sent.is_unsettled() && self.is_expired(sent.batch.accepted_at, now) {
+                self.unknown(position, now);
+            }
+        }
+        self.clear_front();
+    }
+
+    fn expire_unsent(&mut self, now: Duration) {
+        if self.open_batch.since().is_some_and(|since| self.is_expired(since, now)) {
+            self.close_open_batch();
+        }
+        while self.ready.front().is_some_and(|batch| self.is_expired(batch.accepted_at, now)) {
+            let Some(batch) = self.ready.pop_front() else { break };
+            let error = self.unavailable(&batch, now);
+            self.fail_unsent(batch, &error);
+        }
+    }
+
     /// Returns the earliest time at which [`expire`](Self::expire) may have something to do.
     pub(in crate::producer) fn expires_at(&self, now: Duration) -> Duration {
-        let unanswered = self.sent.iter().find(|sent| matches!(sent.state, BatchState::InFlight | BatchState::Pending));
+        let unanswered = self.sent.iter().find(|sent| sent.is_unsettled());
         let oldest = unanswered.map(|sent| sent.batch.accepted_at);
         let oldest = oldest.or(self.ready.front().map(|batch| batch.accepted_at)).or(self.open_batch.since());
         oldest.unwrap_or(now) + self.config.delivery_timeout
@@ -83,6 +102,7 @@ impl SendQueue {
         self.fail_all(&AppendError::UnknownLog { log: self.log.clone() }, now);
     }
 
+    /// Reports the `outcome` of the batch at `position` to its callers, and releases its buffer space.
     pub(super) fn settle(&mut self, position: usize, state: BatchState, outcome: Result<OffsetRange, AppendError>) {
         if self.sent[position].state == BatchState::InFlight {
             self.off_stream(position);
@@ -98,6 +118,7 @@ impl SendQueue {
         self.freed += std::mem::take(&mut sent.batch.buffer_bytes);
     }
 
+    /// Ends the batch at `position` without a response. Its outcome is unknown only if a copy is unconfirmed.
     pub(super) fn unknown(&mut self, position: usize, now: Duration) {
         let batch = &self.sent[position].batch;
         let error = if self.sent[position].unconfirmed > 0 {
@@ -122,11 +143,12 @@ impl SendQueue {
     pub(super) fn unknown_outcome(&mut self, of: usize, now: Duration) {
         if !self.config.idempotent {
             self.unknown(of, now);
-            return self.clear_front();
+            self.clear_front();
+            return;
         }
         for position in 0..self.sent.len() {
             let sent = &self.sent[position];
-            if matches!(sent.state, BatchState::InFlight | BatchState::Pending) && sent.unconfirmed > 0 {
+            if sent.is_unsettled() && sent.unconfirmed > 0 {
                 self.unknown(position, now);
             }
         }
@@ -177,7 +199,7 @@ impl SendQueue {
         let error = AppendError::NotSent(SendError::EarlierFailure);
         for position in 0..self.sent.len() {
             let sent = &self.sent[position];
-            if sent.batch.ticket > failed && matches!(sent.state, BatchState::InFlight | BatchState::Pending) {
+            if sent.batch.ticket > failed && sent.is_unsettled() {
                 self.settle(position, BatchState::Gap, Err(error.clone()));
             }
         }

@@ -18,7 +18,7 @@ impl SendQueue {
         range: OffsetRange,
         now: Duration,
     ) -> Result<(), InvalidAcknowledgement> {
-        let Some(position) = self.position(request, now) else { return Ok(()) };
+        let Some(position) = self.take_answered(request, now) else { return Ok(()) };
         let count = self.sent[position].batch.count;
         if range.count() != u64::from(count) {
             self.last_failure = None;
@@ -34,7 +34,7 @@ impl SendQueue {
     /// Handles a response that `request` was not accepted now. Another node may accept it, or this
     /// one later.
     pub(in crate::producer) fn on_declined(&mut self, request: u64, maybe_done: bool, now: Duration) {
-        let Some(position) = self.position(request, now) else { return };
+        let Some(position) = self.take_answered(request, now) else { return };
         if maybe_done && !self.config.idempotent {
             self.unknown(position, now);
         } else if !maybe_done {
@@ -60,7 +60,7 @@ impl SendQueue {
         refusal: &Refusal,
         now: Duration,
     ) -> Result<(), SendError> {
-        let Some(position) = self.position(request, now) else { return Ok(()) };
+        let Some(position) = self.take_answered(request, now) else { return Ok(()) };
         let oldest = position == 0;
         let kind = refusal.error.kind.as_ref();
         let expected_end = self.sent[position].batch.expected_end;
@@ -177,7 +177,7 @@ impl SendQueue {
 
     /// Takes the batch of `request` off the stream, and returns its index. `None` for a late
     /// response: the batch has failed, or was sent again.
-    pub(super) fn position(&mut self, request: u64, now: Duration) -> Option<usize> {
+    pub(super) fn take_answered(&mut self, request: u64, now: Duration) -> Option<usize> {
         self.progress_at = now;
         let position =
             self.sent.iter().position(|sent| sent.request == request && sent.state == BatchState::InFlight)?;

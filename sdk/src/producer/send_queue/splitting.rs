@@ -41,36 +41,44 @@ impl SendQueue {
         }
     }
 
-    /// Splits the rejected batch at `position`, and sends no larger ones from now on. Without
-    /// sequences, other batches are not affected.
+    /// Splits the rejected batch at `position`, and sends no larger ones from now on.
     fn split(&mut self, position: usize, limit: u64) {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        let compression = self.config.compression;
         self.open_batch.limit_bytes(limit);
-        if !self.config.idempotent {
-            let Some(Sent { batch: refused, .. }) = self.sent.remove(position) else { return };
-            self.cursor -= usize::from(position < self.cursor);
-            // Parts of an earlier batch may be there.
-            let place = self.ready.partition_point(|batch| batch.ticket < refused.ticket);
-            for part in refused.split(limit, compression).into_iter().rev() {
-                self.ready.insert(place, part);
-            }
-            return;
+        if self.config.idempotent {
+            self.split_with_successors(position, limit);
+        } else {
+            self.split_alone(position, limit);
         }
+    }
+
+    /// Replaces the batch at `position` by its parts. Without sequences, other batches are not affected.
+    fn split_alone(&mut self, position: usize, limit: usize) {
+        let Some(Sent { batch: refused, .. }) = self.sent.remove(position) else { return };
+        if position < self.cursor {
+            self.cursor -= 1;
+        }
+        // The queue may already hold parts of an earlier batch, which stay in front.
+        let place = self.ready.partition_point(|batch| batch.ticket < refused.ticket);
+        for part in refused.split(limit, self.config.compression).into_iter().rev() {
+            self.ready.insert(place, part);
+        }
+    }
+
+    /// Splits the batch at `position` and all later ones over `limit`, and queues them all for the next epoch.
+    fn split_with_successors(&mut self, position: usize, limit: usize) {
         assert_eq!(position, 0, "batches before the refused one are answered");
-        for position in 0..self.sent.len() {
-            if self.sent[position].state == BatchState::InFlight {
-                self.off_stream(position);
+        self.all_off_stream();
+        let unanswered = self.sent.drain(..).filter(|sent| sent.state == BatchState::Pending).map(|sent| sent.batch);
+        let batches: Vec<Batch> = unanswered.chain(self.ready.drain(..)).collect();
+        for (index, batch) in batches.into_iter().enumerate() {
+            let is_refused = index == 0;
+            if is_refused || batch.bytes.len() > limit {
+                self.ready.extend(batch.split(limit, self.config.compression));
+            } else {
+                self.ready.push_back(batch);
             }
         }
-        let unanswered = self.sent.drain(..).filter(|sent| sent.state == BatchState::Pending).map(|sent| sent.batch);
-        // The refused one is the first.
-        let batches = unanswered.chain(self.ready.drain(..)).enumerate();
-        let parts = |(position, batch): (usize, Batch)| {
-            if position == 0 || batch.bytes.len() > limit { batch.split(limit, compression) } else { vec![batch] }
-        };
-        let ready = batches.flat_map(parts).collect();
-        self.ready = ready;
         self.next_epoch();
     }
 }

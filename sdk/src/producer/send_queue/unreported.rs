@@ -39,19 +39,23 @@ impl UnreportedFailures {
     /// Records the failure of the batch with `ticket`.
     pub(super) fn add(&mut self, ticket: u64, error: &AppendError) {
         self.failures.insert(ticket, error.clone());
-        // A copy, since other threads may drop bounds meanwhile.
+        // The bounds are copied, since other threads may drop them meanwhile.
         let bounds: Vec<u64> = self.bounds.iter().filter_map(Weak::upgrade).map(|bound| *bound).collect();
-        let mut previous = None;
-        self.failures.retain(|failed, _| {
-            let section = bounds.iter().filter(|bound| **bound <= *failed).count();
-            previous.replace(section) != Some(section)
-        });
+        let mut previous_section = None;
+        for (failed, error) in std::mem::take(&mut self.failures) {
+            let section = bounds.iter().filter(|bound| **bound <= failed).count();
+            if previous_section != Some(section) {
+                self.failures.insert(failed, error);
+            }
+            previous_section = Some(section);
+        }
     }
 
     /// Removes all failures before `bound`, and returns the first one.
     pub(super) fn take(&mut self, bound: &FlushBound) -> Option<AppendError> {
         let later = self.failures.split_off(&*bound.0);
-        std::mem::replace(&mut self.failures, later).into_values().next()
+        let earlier = std::mem::replace(&mut self.failures, later);
+        earlier.into_values().next()
     }
 }
 

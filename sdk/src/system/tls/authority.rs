@@ -54,13 +54,9 @@ impl Validity {
     }
 
     fn parameters(self, common_name: String) -> Result<CertificateParams, TlsError> {
-        let time = |at: Timestamp| {
-            let time = OffsetDateTime::from_unix_timestamp(at.get() / 1_000).ok().filter(|time| time.year() >= 1970);
-            time.ok_or_else(|| TlsError::invalid("lifetime", "expected times between the years 1970 and 9999"))
-        };
         let mut parameters = CertificateParams::default();
-        parameters.not_before = time(self.from)?;
-        parameters.not_after = time(self.until)?;
+        parameters.not_before = date(self.from)?;
+        parameters.not_after = date(self.until)?;
         parameters.distinguished_name = DistinguishedName::new();
         parameters.distinguished_name.push(DnType::CommonName, common_name);
         Ok(parameters)
@@ -140,22 +136,36 @@ impl Authority {
         parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         if let Subject::Node(_) = subject {
             parameters.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
-            let hosts = hosts.iter().map(String::as_str).filter(|host| *host != NODE_NAME);
-            parameters.subject_alt_names = hosts.chain([NODE_NAME]).map(host).collect::<Result<_, _>>()?;
+            for host in hosts.iter().filter(|host| *host != NODE_NAME) {
+                parameters.subject_alt_names.push(alternative_name(host)?);
+            }
+            parameters.subject_alt_names.push(alternative_name(NODE_NAME)?);
         }
         let uri = subject.uri().try_into().map_err(|error| TlsError::invalid("subject", error))?;
         parameters.subject_alt_names.push(SanType::URI(uri));
-        Ok(parameters.signed_by(&key, &self.issuer).map_err(|error| TlsError::invalid("certificate", error))?.pem())
+        let signed =
+            parameters.signed_by(&key, &self.issuer).map_err(|error| TlsError::invalid("certificate", error))?;
+        Ok(signed.pem())
     }
 }
 
-fn host(host: &str) -> Result<SanType, TlsError> {
+fn date(at: Timestamp) -> Result<OffsetDateTime, TlsError> {
+    match OffsetDateTime::from_unix_timestamp(at.get() / 1_000) {
+        Ok(date) if date.year() >= 1970 => Ok(date),
+        _ => Err(TlsError::invalid("lifetime", "expected times between the years 1970 and 9999")),
+    }
+}
+
+/// Returns the subject alternative name for a host name or an IP address.
+fn alternative_name(host: &str) -> Result<SanType, TlsError> {
     if let Ok(ip) = host.parse() {
         return Ok(SanType::IpAddress(ip));
     }
-    let name = rustls::pki_types::DnsName::try_from(host).ok().and_then(|_| host.try_into().ok());
-    name.map(SanType::DnsName)
-        .ok_or_else(|| TlsError::invalid("host", format!("{host:?} is neither a host name nor an IP address")))
+    let is_dns_name = rustls::pki_types::DnsName::try_from(host).is_ok();
+    if is_dns_name && let Ok(name) = host.try_into() {
+        return Ok(SanType::DnsName(name));
+    }
+    Err(TlsError::invalid("host", format!("{host:?} is neither a host name nor an IP address")))
 }
 
 pub(super) fn generate_key() -> Result<KeyPair, TlsError> {

@@ -59,14 +59,28 @@ pub enum JoinError {
 impl JoinToken {
     /// Returns the token as one word: the secret and each CA, with commas between them.
     pub fn expose(&self) -> String {
-        let authorities =
-            self.authorities.iter().map(|authority| format!(",{}", URL_SAFE_NO_PAD.encode(&authority.der)));
-        format!("{}{}", self.secret.expose(), authorities.collect::<String>())
+        let mut parts = vec![self.secret.expose().to_owned()];
+        for authority in &self.authorities {
+            parts.push(URL_SAFE_NO_PAD.encode(&authority.der));
+        }
+        parts.join(",")
     }
 
     /// Returns the content of `ca.crt`.
     pub fn authorities_pem(&self) -> String {
         self.authorities.iter().map(CertificateInfo::pem).collect()
+    }
+
+    /// Reverses [`expose`](Self::expose).
+    fn decode(text: &str) -> Option<Self> {
+        let (secret, encoded_authorities) = text.trim().split_once(',')?;
+        let secret = secret.parse().ok()?;
+        let mut authorities = Vec::new();
+        for encoded in encoded_authorities.split(',') {
+            let der = URL_SAFE_NO_PAD.decode(encoded).ok()?;
+            authorities.push(CertificateInfo::of("", &der).ok()?);
+        }
+        Some(Self { secret, authorities })
     }
 }
 
@@ -74,22 +88,16 @@ impl FromStr for JoinToken {
     type Err = TlsError;
 
     fn from_str(text: &str) -> Result<Self, TlsError> {
-        let authority = |part| CertificateInfo::of("", &URL_SAFE_NO_PAD.decode(part).ok()?).ok();
-        let parsed = text.trim().split_once(',').and_then(|(secret, authorities)| {
-            Some(Self {
-                secret: secret.parse().ok()?,
-                authorities: authorities.split(',').map(authority).collect::<Option<_>>()?,
-            })
-        });
-        parsed.ok_or_else(|| TlsError::invalid("join token", "expected the whole output of `quipu certs token`"))
+        Self::decode(text)
+            .ok_or_else(|| TlsError::invalid("join token", "expected the whole output of `quipu certs token`"))
     }
 }
 
 /// Generates a key, and redeems `token` for its certificate. One of the nodes at `addresses` must
 /// have the CA's key.
 pub async fn join(token: &JoinToken, addresses: &[String], environment: Environment) -> Result<Issued, JoinError> {
-    let tls =
-        SystemTls::from_pem(Pem { authorities: token.authorities_pem(), own: None }, Arc::clone(&environment.clock))?;
+    let pem = Pem { authorities: token.authorities_pem(), own: None };
+    let tls = SystemTls::from_pem(pem, Arc::clone(&environment.clock))?;
     let environment = Environment { tls: Some(Arc::new(tls)), ..environment };
     let key = generate_key()?;
     let request = v1::RedeemJoinTokenRequest {
@@ -103,23 +111,41 @@ pub async fn join(token: &JoinToken, addresses: &[String], environment: Environm
             environment.clock.sleep(ROUND_PAUSE).await;
         }
         for address in addresses {
-            let channel = transport::channel(&environment, address, ChannelOptions::default());
-            let mut client = AccessClient::new(channel.map_err(|error| TlsError::invalid("address", error))?);
-            let failure =
-                match environment.clock.timeout(ANSWER_TIMEOUT, client.redeem_join_token(request.clone())).await {
-                    Ok(Ok(answer)) => {
-                        return Ok(Issued { certificate: answer.into_inner().certificate, key: key.serialize_pem() });
-                    }
-                    Ok(Err(status)) => match v1::Error::from_status(&status) {
-                        Some(v1::Error { kind: Some(kind), message }) if kind.refusal().retry == Retry::Never => {
-                            return Err(JoinError::Refused { address: address.clone(), message });
-                        }
-                        _ => transport::cause_of(&status),
-                    },
-                    Err(_) => format!("no answer within {ANSWER_TIMEOUT:?}"),
-                };
-            failures.push(format!("{address}: {failure}"));
+            match redeem(&environment, address, request.clone()).await? {
+                Attempt::Issued { certificate } => return Ok(Issued { certificate, key: key.serialize_pem() }),
+                Attempt::Failed { cause } => failures.push(format!("{address}: {cause}")),
+            }
         }
     }
     Err(JoinError::Unavailable { failures })
+}
+
+/// Outcome of a request to one node.
+enum Attempt {
+    /// The node has issued this certificate, in PEM.
+    Issued { certificate: String },
+    /// Another node or a later round may succeed.
+    Failed { cause: String },
+}
+
+/// Sends `request` to the node at `address`. Returns an error if further attempts are pointless.
+async fn redeem(
+    environment: &Environment,
+    address: &str,
+    request: v1::RedeemJoinTokenRequest,
+) -> Result<Attempt, JoinError> {
+    let channel = transport::channel(environment, address, ChannelOptions::default())
+        .map_err(|error| TlsError::invalid("address", error))?;
+    let mut client = AccessClient::new(channel);
+    let status = match environment.clock.timeout(ANSWER_TIMEOUT, client.redeem_join_token(request)).await {
+        Ok(Ok(answer)) => return Ok(Attempt::Issued { certificate: answer.into_inner().certificate }),
+        Ok(Err(status)) => status,
+        Err(_) => return Ok(Attempt::Failed { cause: format!("no answer within {ANSWER_TIMEOUT:?}") }),
+    };
+    match v1::Error::from_status(&status) {
+        Some(v1::Error { kind: Some(kind), message }) if kind.refusal().retry == Retry::Never => {
+            Err(JoinError::Refused { address: address.to_owned(), message })
+        }
+        _ => Ok(Attempt::Failed { cause: transport::cause_of(&status) }),
+    }
 }

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::iter;
+use std::net::IpAddr;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -11,18 +12,11 @@ use quipu_protocol::access::{Certificate, KeyId, Subject};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::extensions::GeneralName;
-use x509_parser::oid_registry as oid;
-use x509_parser::public_key::PublicKey;
-use x509_parser::x509::SubjectPublicKeyInfo;
 
 use super::{AUTHORITIES_FILE, CERTIFICATE_FILE, KEY_FILE, TlsError};
 
 /// Maximum size of a file with certificates or a key, in bytes.
 const MAX_FILE_BYTES: u64 = 1 << 20;
-
-/// The keys that are supported, and the hashes in signatures.
-pub(super) const KEYS: &str = "P-256, P-384, Ed25519, or RSA with 2048 to 4096 bits";
-pub(super) const HASHES: &str = "SHA-256, SHA-384 or SHA-512";
 
 /// The contents of a directory of certificates, in PEM.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
@@ -98,72 +92,19 @@ pub fn inspect(pem: &str) -> Result<Vec<CertificateInfo>, TlsError> {
 /// Decodes the certificates in `pem`, of which there is at least one.
 pub(super) fn certificates(what: &'static str, pem: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     // An error of the decoder may quote a line, which may be part of a key.
-    let found = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>().ok();
-    found.filter(|found| !found.is_empty()).ok_or_else(|| TlsError::invalid(what, "expected certificates in PEM"))
+    match CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>() {
+        Ok(found) if !found.is_empty() => Ok(found),
+        _ => Err(TlsError::invalid(what, "expected certificates in PEM")),
+    }
 }
 
 /// Decodes the key in `pem`.
 pub(super) fn private_key(pem: &str) -> Result<PrivateKeyDer<'static>, TlsError> {
-    // The label of PKCS #8, or the header of the older formats.
+    // PKCS #8 marks an encrypted key in its label. The older formats mark it in a header.
     if pem.contains("BEGIN ENCRYPTED") || pem.contains(",ENCRYPTED") {
         return Err(TlsError::invalid(KEY_FILE, "it is encrypted: store it without a passphrase (`openssl pkey`)"));
     }
     PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| TlsError::invalid(KEY_FILE, "expected a key in PEM"))
-}
-
-/// Checks the keys and signatures of an own chain. The errors of rustls would blame something else.
-pub(super) fn check_algorithms(chain: &[CertificateDer<'_>]) -> Result<(), TlsError> {
-    let weak = [
-        (oid::OID_PKCS1_SHA1WITHRSA, "SHA-1"),
-        (x509_parser::der_parser::oid!(1.2.840.10045.4.1), "SHA-1"),
-        (oid::OID_PKCS1_MD5WITHRSAENC, "MD5"),
-    ];
-    for (_, certificate) in chain.iter().filter_map(|der| x509_parser::parse_x509_certificate(der).ok()) {
-        check_key(CERTIFICATE_FILE, &certificate.subject().to_string(), certificate.public_key(), certificate.is_ca())?;
-        // Nobody verifies the signature of a root.
-        let hash = weak.iter().find(|(id, _)| {
-            *id == certificate.signature_algorithm.algorithm && certificate.issuer() != certificate.subject()
-        });
-        if let Some((_, hash)) = hash {
-            let reason = format!("{} is signed with {hash}: issue it again with {HASHES}", certificate.subject());
-            return Err(TlsError::invalid(CERTIFICATE_FILE, reason));
-        }
-    }
-    Ok(())
-}
-
-/// Checks that the issuer of the last certificate of `chain` is `trusted`, and has a supported key.
-pub(super) fn check_issuer(chain: &[CertificateDer<'_>], trusted: &[CertificateDer<'_>]) -> Result<(), TlsError> {
-    let Some(Ok((_, last))) = chain.last().map(|der| x509_parser::parse_x509_certificate(der)) else { return Ok(()) };
-    let mut roots = trusted.iter().filter_map(|der| x509_parser::parse_x509_certificate(der).ok());
-    let issuer = last.issuer().to_string();
-    let Some((_, root)) = roots.find(|(_, root)| root.subject() == last.issuer()) else {
-        let reason = format!(
-            "no CA in {AUTHORITIES_FILE} has signed it: its issuer is {issuer}. If that is an intermediate CA, add its \
-             certificate to the end of {CERTIFICATE_FILE}"
-        );
-        return Err(TlsError::invalid(CERTIFICATE_FILE, reason));
-    };
-    check_key(AUTHORITIES_FILE, &issuer, root.public_key(), true)
-}
-
-fn check_key(file: &'static str, name: &str, key: &SubjectPublicKeyInfo<'_>, is_ca: bool) -> Result<(), TlsError> {
-    // ring verifies with larger keys than it signs with.
-    let rsa_bits = 2_048..=if is_ca { 8_192 } else { 4_096 };
-    let curve = key.algorithm.parameters.as_ref().and_then(|parameters| parameters.as_oid().ok());
-    let found = match key.parsed() {
-        Ok(PublicKey::RSA(rsa)) => {
-            let bits = 8 * rsa.modulus.iter().skip_while(|byte| **byte == 0).count();
-            (!rsa_bits.contains(&bits)).then(|| format!("RSA with {bits} bits"))
-        }
-        Ok(PublicKey::EC(_)) if curve == Some(oid::OID_NIST_EC_P521) => Some("P-521".to_owned()),
-        Ok(PublicKey::EC(_)) if curve == Some(oid::OID_EC_P256) || curve == Some(oid::OID_NIST_EC_P384) => None,
-        _ if key.algorithm.algorithm == oid::OID_SIG_ED25519 => None,
-        _ => Some(format!("the kind {}", curve.as_ref().unwrap_or(&key.algorithm.algorithm))),
-    };
-    found.map_or(Ok(()), |found| {
-        Err(TlsError::invalid(file, format!("{name} has a key of {found}, which is not supported: use {KEYS}")))
-    })
 }
 
 /// Returns the contents of a chain that rustls has verified.
@@ -187,15 +128,17 @@ impl CertificateInfo {
                 GeneralName::URI(uri) if uri.starts_with(Subject::SCHEME) => subjects.push(Subject::from_uri(uri).ok()),
                 GeneralName::DNSName(host) => hosts.push((*host).to_owned()),
                 GeneralName::IPAddress(bytes) => {
-                    let v4 = <[u8; 4]>::try_from(*bytes).map(std::net::IpAddr::from);
-                    hosts.extend(v4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(Into::into)).map(|ip| ip.to_string()));
+                    if let Some(address) = ip_address(bytes) {
+                        hosts.push(address.to_string());
+                    }
                 }
                 _ => {}
             }
         }
+        let subject = if subjects.len() == 1 { subjects.remove(0) } else { None };
         let time = |time: x509_parser::time::ASN1Time| Timestamp::new(time.timestamp().saturating_mul(1_000));
         Ok(Self {
-            subject: subjects.pop().flatten().filter(|_| subjects.is_empty()),
+            subject,
             name: parsed.subject().to_string(),
             issuer: parsed.issuer().to_string(),
             is_authority: parsed.is_ca(),
@@ -213,4 +156,13 @@ impl CertificateInfo {
         let lines = self.der.chunks(48).map(|line| base64::engine::general_purpose::STANDARD.encode(line) + "\n");
         format!("-----BEGIN CERTIFICATE-----\n{}-----END CERTIFICATE-----\n", lines.collect::<String>())
     }
+}
+
+/// Decodes an IPv4 or IPv6 address; `None` for any other length.
+fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
+    if let Ok(v4) = <[u8; 4]>::try_from(bytes) {
+        return Some(IpAddr::from(v4));
+    }
+    let v6 = <[u8; 16]>::try_from(bytes).ok()?;
+    Some(IpAddr::from(v6))
 }

@@ -11,8 +11,10 @@
 //! Clients accept any node's certificate at any address, so that addresses can change.
 
 mod authority;
+mod diagnosis;
 mod handshake;
 mod join;
+mod loaded;
 mod material;
 mod peeked;
 #[cfg(test)]

@@ -8,26 +8,28 @@
 //!
 //! Each one reports its hashes, and then reads those of the others. So the later one of two sees both. If states differ,
 //! it reports the minority as diverged. On a quiet log, the others learn that at their next look at the reports.
-//!
-//! During a divergence all replicas repeat their reports. Those that nobody repeats are deleted, so that a process which
-//! has crashed and returned does not vote twice. Until then, such votes may name a minority, but they take no replica out
-//! of service: see [`voters`](super::voters).
+//! The vote itself is in [`divergence`].
 
-use std::collections::{BTreeMap, VecDeque};
+mod divergence;
+mod points;
+
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quipu_protocol::{Offset, OffsetRange, Timestamp};
+use quipu_protocol::Offset;
 use tokio::sync::mpsc;
 
-use super::hashes::{self, Hash, Hashes, Verdict};
-use super::reports::{StateReport, StateReportKind, name_of_voter};
-use super::voters::Standing;
+use super::hashes::{self, Hash};
+use super::reports::{StateReport, StateReportKind};
 use super::{Image, Shared, StateMachine, blocking};
 use crate::options::setters;
-use crate::{CursorError, Denial, Lost, ReadRecord, ReplicaError, RequestError, StateDivergence};
+use crate::{CursorError, ReplicaError};
+use divergence::unless_denied;
+
+pub(super) use divergence::hashes_in;
+pub(super) use points::ComparisonPoints;
 
 /// An interval is doubled until it is this many times as long as the hashing of the state.
 const INTERVAL_PER_HASHING: u32 = 50;
@@ -41,8 +43,6 @@ const URGENT_INTERVALS: u32 = 2;
 pub(super) const NOTICE_INTERVALS: u32 = QUIET_INTERVALS + 2 * URGENT_INTERVALS;
 /// Number of times that a replica on a quiet log reports within the `absence_timeout`, about.
 const REPORTS_PER_ABSENCE: u32 = 4;
-/// Age at which the report of a divergence is renewed, so that its cursor does not expire. In ms.
-const RENEWAL_MS: i64 = 3_600_000;
 
 /// Conditions under which the replicas of a log compare their states. All of them need the same policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,48 +72,6 @@ pub(super) struct Fingerprint {
     /// Value of [`Shared::generation`] when the image was taken.
     pub(super) generation: u64,
     pub(super) image: Image,
-}
-
-/// Finds the offsets at which a series of records has to end for a comparison.
-pub(super) struct ComparisonPoints {
-    records: u64,
-    pub(super) fingerprints: mpsc::Sender<Fingerprint>,
-    /// Timestamp of the last applied record.
-    previous: Option<Timestamp>,
-    /// Timestamp of the last record that has begun an interval. Writers whose clocks differ may begin it several times.
-    compared: Option<Timestamp>,
-}
-
-impl ComparisonPoints {
-    pub(super) const fn new(policy: ComparisonPolicy, fingerprints: mpsc::Sender<Fingerprint>) -> Self {
-        Self { records: policy.records, fingerprints, previous: None, compared: None }
-    }
-
-    /// Returns the first point after the `first` of `records`. Without an `interval`, their times do not count.
-    pub(super) fn next(&self, first: Offset, records: &VecDeque<ReadRecord>, interval: Option<Duration>) -> Offset {
-        let multiple = first.advance(self.records - first.get() % self.records);
-        let Some(interval) = interval else { return multiple };
-        let interval_ms = i64::try_from(interval.as_millis()).unwrap_or(i64::MAX).max(1);
-        let number_of = |time: Timestamp| time.get().div_euclid(interval_ms);
-        let compared = self.compared.map(number_of);
-        let mut previous = self.previous.map(number_of);
-        for record in records.iter().take_while(|record| record.offset < multiple) {
-            let number = number_of(record.timestamp);
-            if previous.is_some_and(|previous| number > previous) && Some(number) != compared {
-                return record.offset.next();
-            }
-            previous = Some(number);
-        }
-        multiple
-    }
-
-    /// Stores the timestamp of the `last` record of a series. `is_at_point` is true if the series ends at a point.
-    pub(super) const fn on_applied(&mut self, last: Timestamp, is_at_point: bool) {
-        self.previous = Some(last);
-        if is_at_point {
-            self.compared = Some(last);
-        }
-    }
 }
 
 /// Hashes each fingerprint, and compares it. Each turn of its loop has three steps:
@@ -243,13 +201,6 @@ impl<M: StateMachine> Shared<M> {
         }
     }
 
-    /// Reports this replica as diverged if its state has changed without a record. That needs no other replica.
-    async fn report_change_without_record(&self) -> Result<(), CursorError> {
-        let Some(offset) = *self.changed_at.lock() else { return Ok(()) };
-        let content = offset.to_string().into_bytes();
-        self.client.write_state_report(self.log(), StateReportKind::Diverged, &self.voter, offset, content).await
-    }
-
     /// Reports this replica's hashes, and compares them with the others. Returns false if either has failed.
     async fn report_and_compare(&self) -> bool {
         let has_hashes = self.hashes.lock().last_offset().is_some();
@@ -288,138 +239,6 @@ impl<M: StateMachine> Shared<M> {
         }
         Ok(())
     }
-
-    /// Deletes the hashes that were not repeated during a divergence. All times are those of the log's leader.
-    async fn delete_dead_votes(&self, reports: &[StateReport]) -> Result<(), CursorError> {
-        let Some(own) = self.own_hashes_in(reports) else { return Ok(()) };
-        let notice = self.hashes.lock().interval * NOTICE_INTERVALS;
-        let notice_ms = i64::try_from(notice.as_millis()).unwrap_or(i64::MAX);
-        let is_old = |report: &StateReport| own.reported_at.get().saturating_sub(report.reported_at.get()) > notice_ms;
-        let is_noticed_by_all = reports.iter().any(|report| report.kind == StateReportKind::Diverged && is_old(report));
-        if !is_noticed_by_all {
-            return Ok(());
-        }
-        let dead: Vec<&StateReport> =
-            reports.iter().filter(|report| report.kind == StateReportKind::Hashes && is_old(report)).collect();
-        for report in dead {
-            self.client.delete_state_report(self.log(), report.kind, &report.author).await?;
-        }
-        Ok(())
-    }
-
-    /// Compares this replica's hashes with the reported ones, and brings [`divergence`](Self::divergence) up to date.
-    /// Returns the reports.
-    ///
-    /// 1. Reads all reports, and lets the hashes vote.
-    /// 2. Updates this replica's standing and its view of the divergence.
-    /// 3. Reports the verdict, deletes the votes of crashed replicas, and renews old reports of a divergence.
-    pub(super) async fn compare(&self) -> Result<Vec<StateReport>, CursorError> {
-        self.report_change_without_record().await?;
-        let reports = self.client.state_reports(self.log()).await?;
-        let mut all = hashes_in(&reports);
-        all.insert(self.voter.clone(), self.hashes.lock().clone());
-        let verdict = hashes::vote(&self.voter, &all);
-        let reported: Vec<&StateReport> =
-            reports.iter().filter(|report| report.kind == StateReportKind::Diverged).collect();
-
-        let standing = self.update_standing(verdict.as_ref(), &reports, !reported.is_empty());
-        // A tie after a decision shows only that replicas have left.
-        let verdict = verdict.filter(|verdict| standing == Standing::Open || !verdict.majority.is_empty());
-        self.set_divergence(divergence_of(verdict.as_ref(), &reported));
-
-        if let Some(verdict) = verdict {
-            unless_denied(self.report_verdict(&verdict, &reported).await)?;
-        }
-        self.delete_dead_votes(&reports).await?;
-        let now = self.environment().clock.wall().get();
-        for old in reported.iter().filter(|report| now.saturating_sub(report.reported_at.get()) > RENEWAL_MS) {
-            // It fails if the divergence was resolved meanwhile.
-            let _ = self.client.renew_state_report(self.log(), old).await;
-        }
-        Ok(reports)
-    }
-
-    /// Brings the [`Standing`] of this replica up to date, and returns it. `is_reported` is true if the log has
-    /// the report of a divergence.
-    fn update_standing(&self, verdict: Option<&Verdict>, reports: &[StateReport], is_reported: bool) -> Standing {
-        let hashes = reports.iter().filter(|report| report.kind == StateReportKind::Hashes);
-        let concurrent =
-            self.voters.lock().concurrent(hashes.map(|report| (report.author.as_str(), report.reported_at)));
-        let standing = {
-            let mut standing = self.standing.lock();
-            let earlier = if is_reported { *standing } else { Standing::Open };
-            let decided = verdict.and_then(|verdict| Standing::decided_by(verdict, &self.voter, &concurrent));
-            *standing = decided.unwrap_or(earlier);
-            *standing
-        };
-        if standing == Standing::Outvoted {
-            self.end_leases(&Lost::Outvoted);
-        }
-        standing
-    }
-
-    /// Reports the minority. Then withdraws the reports about the majority, which stem from a tie before the last votes.
-    async fn report_verdict(&self, verdict: &Verdict, reported: &[&StateReport]) -> Result<(), CursorError> {
-        let is_reported = |voter: &String| reported.iter().any(|report| report.author == *voter);
-        let kind = StateReportKind::Diverged;
-        for voter in verdict.minority.iter().filter(|voter| !is_reported(voter)) {
-            let content = verdict.offsets.start().to_string().into_bytes();
-            self.client.write_state_report(self.log(), kind, voter, verdict.offsets.end(), content).await?;
-        }
-        for voter in verdict.majority.iter().filter(|voter| is_reported(voter)) {
-            self.client.delete_state_report(self.log(), kind, voter).await?;
-        }
-        Ok(())
-    }
-
-    fn set_divergence(&self, divergence: Option<StateDivergence>) {
-        let before = self.divergence.send_replace(divergence.clone());
-        if before.is_some() && divergence.is_none() {
-            // The newest checkpoint may be one that a wrong replica has stored while it was alone.
-            self.checkpoint_due.notify_one();
-        }
-        let Some(divergence) = divergence.filter(|divergence| before.as_ref() != Some(divergence)) else { return };
-        self.has_seen_divergence.store(true, Ordering::Relaxed);
-        self.note_fault(format!("{divergence}: apply, restore or the fingerprint is not deterministic"));
-        tracing::error!(
-            log = %self.log,
-            "{divergence}. No checkpoint is written until `quipu state resolve {}`. Is apply or the fingerprint not \
-             deterministic?",
-            self.log
-        );
-    }
-}
-
-/// A replica whose user may only read the log compares its state all the same, but has no vote.
-fn unless_denied(outcome: Result<(), CursorError>) -> Result<(), CursorError> {
-    match outcome {
-        Err(CursorError::Request(RequestError::Denied { denial: Denial::PermissionDenied { .. }, .. })) => Ok(()),
-        outcome => outcome,
-    }
-}
-
-/// Returns the reported hashes, by their voters.
-pub(super) fn hashes_in(reports: &[StateReport]) -> BTreeMap<String, Hashes> {
-    let of_hashes = reports.iter().filter(|report| report.kind == StateReportKind::Hashes);
-    of_hashes.map(|report| (report.author.clone(), Hashes::decode(&report.content))).collect()
-}
-
-/// Joins a new `verdict` with the `reported` divergences that nobody has resolved.
-fn divergence_of(verdict: Option<&Verdict>, reported: &[&StateReport]) -> Option<StateDivergence> {
-    let mut voters: Vec<&String> = reported.iter().map(|report| &report.author).collect();
-    let mut offsets = reported.iter().min_by_key(|report| report.offset).map(|first| {
-        let start = String::from_utf8_lossy(&first.content).parse().map_or(Offset::ZERO, Offset::new);
-        OffsetRange::new(start.min(first.offset), first.offset)
-    });
-    if let Some(verdict) = verdict {
-        voters.retain(|voter| !verdict.majority.contains(voter));
-        voters.extend(&verdict.minority);
-        offsets.get_or_insert(verdict.offsets);
-    }
-    let mut minority: Vec<String> = voters.into_iter().map(|voter| name_of_voter(voter).to_owned()).collect();
-    minority.sort();
-    minority.dedup();
-    Some(StateDivergence { minority, offsets: offsets? })
 }
 
 /// Doubles `interval` for a state whose `hashing` is slow. The points of a doubled interval are among those of the shorter one.
@@ -434,28 +253,6 @@ fn stretched(interval: Duration, hashing: Duration) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// The points among records with these timestamps, for intervals of 10 ms and for every 100 records.
-    fn points(timestamps: &[i64]) -> Vec<u64> {
-        let policy =
-            ComparisonPolicy { records: 100, interval: Duration::from_millis(10), ..ComparisonPolicy::default() };
-        let mut points = ComparisonPoints::new(policy, mpsc::channel(1).0);
-        let mut found = Vec::new();
-        for (offset, timestamp) in (0..).map(Offset::new).zip(timestamps.iter().copied().map(Timestamp::new)) {
-            let record = ReadRecord { offset, timestamp, key: None, value: None, headers: Vec::new() };
-            let is_at_point = points.next(offset, &[record].into(), Some(policy.interval)) == offset.next();
-            points.on_applied(timestamp, is_at_point);
-            found.extend(is_at_point.then_some(offset.next().get()));
-        }
-        found
-    }
-
-    #[test]
-    fn each_interval_has_one_point_also_if_the_clocks_of_writers_differ() {
-        assert_eq!(points(&[1, 9, 10, 19, 45]), [3, 5]);
-        assert_eq!(points(&[8, 11, 9, 12, 9, 13, 21]), [2, 7]);
-        assert_eq!(points(&[1, 9_000, 2, 12]), [2, 4], "one timestamp is from the future");
-    }
 
     #[test]
     fn slow_hashing_stretches_the_interval_up_to_a_limit() {

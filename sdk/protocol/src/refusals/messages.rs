@@ -1,0 +1,73 @@
+//! The longer messages of refusals, and the limits that keep an error within a gRPC header.
+
+use crate::outcomes::SHARE;
+use crate::v1;
+use crate::v1::cursor_refused::Reason;
+
+pub(super) fn cursor_reason(reason: &Reason) -> String {
+    match reason {
+        Reason::Fenced(fenced) => format!("it was claimed under generation {}, which is higher", fenced.generation),
+        Reason::Mismatch(v1::CursorMismatch { position: Some(position), of: 0 }) => {
+            format!("it is at {position}, and not where it was expected to be")
+        }
+        Reason::Mismatch(v1::CursorMismatch { position: Some(position), of }) => {
+            format!("it is at {position} of log {of}, and not where it was expected to be")
+        }
+        Reason::Mismatch(v1::CursorMismatch { position: None, .. }) => {
+            "it has no position, and was expected to have one".to_owned()
+        }
+        Reason::BeyondEnd(beyond) => format!("the position lies beyond the log's end, which is {}", beyond.end),
+        Reason::TooMany(many) => format!("the log has no room for another one: max_cursors is {}, {SHARE}", many.limit),
+        Reason::HoldBeforeStart(log) => format!("it cannot hold trimmed records: the log starts at {}", log.start),
+        Reason::HoldOfOtherLog(_) => "it can hold only the log that stores it".to_owned(),
+        Reason::TooManyHolds(many) => {
+            format!("the log has no room for another hold: max_holds is {}, {SHARE}", many.limit)
+        }
+        Reason::Holds(_) => "it holds records: release its hold first".to_owned(),
+    }
+}
+
+/// Maximum length of a message. Errors travel in headers, which most gRPC implementations limit to
+/// 16 KiB.
+pub(super) const MAX_MESSAGE_BYTES: usize = 1024;
+
+/// Maximum size of the holds in an error, for the same reason.
+pub(super) const MAX_HOLDS_BYTES: usize = 4096;
+
+pub(super) fn shortened(mut message: String) -> String {
+    if message.len() > MAX_MESSAGE_BYTES {
+        let cut = (0..=MAX_MESSAGE_BYTES).rev().find(|&at| message.is_char_boundary(at)).unwrap_or(0);
+        message.truncate(cut);
+        message.push('…');
+    }
+    message
+}
+
+/// Number of holds that fit into a header.
+fn fitting(holds: &[v1::Hold]) -> usize {
+    let mut bytes = 0;
+    for (index, hold) in holds.iter().enumerate() {
+        bytes += prost::encoding::message::encoded_len(1, hold);
+        if bytes > MAX_HOLDS_BYTES {
+            return index;
+        }
+    }
+    holds.len()
+}
+
+/// The holds that fit into a header, and the number of the others.
+pub(super) fn within_a_header(mut holds: Vec<v1::Hold>) -> v1::RecordsHeld {
+    let all = holds.len();
+    let fitting = fitting(&holds);
+    holds.truncate(fitting);
+    v1::RecordsHeld { holds, more: (all - fitting) as u64 }
+}
+
+pub(super) fn held(holds: &[v1::Hold]) -> String {
+    let name = |hold: &v1::Hold| match hold.owner.as_str() {
+        "" => format!("{:?} (from offset {})", hold.cursor, hold.offset),
+        owner => format!("{:?} of user {owner} (from offset {})", hold.cursor, hold.offset),
+    };
+    let named: Vec<String> = holds[..fitting(holds)].iter().map(name).collect();
+    format!("trim would delete held records: {}", named.join(", "))
+}
