@@ -1,11 +1,13 @@
 //! Descriptions of archives: the old parts of logs, after key compaction or in the object store.
 
+use quipu_protocol::Offset;
+
 /// The archive of a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ArchiveSummary {
     /// The records before this offset are in the archive.
-    pub end: u64,
+    pub end: Offset,
     /// Bytes of its batches on each replica.
     pub local_bytes: u64,
     /// Bytes of its batches in the object store.
@@ -21,11 +23,11 @@ pub struct ArchiveSummary {
 #[non_exhaustive]
 pub struct KeyCompaction {
     /// Offsets before this one may have no record. A state that is made of the log is complete only from here on.
-    pub gaps_end: u64,
+    pub gaps_end: Offset,
     /// Each key has at most one record before this offset.
-    pub compacted_end: u64,
+    pub compacted_end: Offset,
     /// No tombstone was removed for its age from this offset on.
-    pub tombstones_from: u64,
+    pub tombstones_from: Offset,
 }
 
 /// Key compaction and uploads of the logs that a node leads, and the node's access to the object store.
@@ -61,9 +63,9 @@ pub struct LostRecords {
     /// Name of the log.
     pub log: String,
     /// The first offset.
-    pub start: u64,
+    pub start: Offset,
     /// Offset after the last one.
-    pub end: u64,
+    pub end: Offset,
 }
 
 /// An object that is missing or damaged in the store.
@@ -71,11 +73,11 @@ pub struct LostRecords {
 #[non_exhaustive]
 pub struct LostObject {
     /// First offset of its first batch.
-    pub start: u64,
+    pub start: Offset,
     /// Its first offset that is not trimmed.
-    pub kept_from: u64,
+    pub kept_from: Offset,
     /// Offset after its last record.
-    pub end: u64,
+    pub end: Offset,
     /// True if it exists, with other bytes than were written.
     pub is_damaged: bool,
 }

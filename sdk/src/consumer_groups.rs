@@ -2,7 +2,7 @@
 
 use quipu_protocol::v1::consumer_groups_client::ConsumerGroupsClient;
 use quipu_protocol::v1::error::Kind;
-use quipu_protocol::{ConsumerGroupId, v1};
+use quipu_protocol::{ConsumerGroupId, Offset, v1};
 
 use crate::cluster::{CallError, Channel, MAX_MESSAGE_BYTES, NodeResponse, Target};
 use crate::options::setters;
@@ -87,9 +87,9 @@ pub struct ConsumedPartition {
     /// Number of the partition.
     pub partition: u32,
     /// Offset of the next record to consume; `None` before the first commit.
-    pub offset: Option<u64>,
+    pub offset: Option<Offset>,
     /// End of the log; `None` if no replica is available.
-    pub end: Option<u64>,
+    pub end: Option<Offset>,
     /// Number of existing records from `offset` on; `None` if `offset` or `end` is.
     pub lag: Option<u64>,
     /// Member to which it is assigned; empty for none.
@@ -105,7 +105,7 @@ pub struct PartitionOffset {
     /// Number of the partition.
     pub partition: u32,
     /// Offset of the next record to consume.
-    pub offset: u64,
+    pub offset: Offset,
     /// Text that consumers get with the offset, of at most 4,096 bytes. Default: empty.
     pub metadata: String,
 }
@@ -114,13 +114,13 @@ setters!(PartitionOffset { metadata: impl Into<String> });
 
 impl PartitionOffset {
     /// Creates an offset without metadata.
-    pub fn new(topic: impl Into<String>, partition: u32, offset: u64) -> Self {
+    pub fn new(topic: impl Into<String>, partition: u32, offset: Offset) -> Self {
         Self { topic: topic.into(), partition, offset, metadata: String::new() }
     }
 
     fn on_wire(&self) -> v1::PartitionOffset {
         let Self { topic, partition, offset, metadata } = self.clone();
-        v1::PartitionOffset { topic, partition, offset, metadata }
+        v1::PartitionOffset { topic, partition, offset: offset.get(), metadata }
     }
 }
 

@@ -1,7 +1,9 @@
 //! Facts for consoles and checks. `inspection.proto` describes the calls.
 
+use std::time::Duration;
+
 use quipu_protocol::v1::inspection_client::InspectionClient;
-use quipu_protocol::{CheckpointId, LogPattern, NodeId, v1};
+use quipu_protocol::{CheckpointId, LogId, LogPattern, NodeId, Offset, Timestamp, WriterEpoch, v1};
 
 use crate::cluster::{CallError, Channel, MAX_MESSAGE_BYTES, Target};
 use crate::options::setters;
@@ -82,7 +84,7 @@ impl LogSelection {
 #[non_exhaustive]
 pub struct LogContent {
     /// Id of the log.
-    pub id: u64,
+    pub id: LogId,
     /// Node of the replica.
     pub node: NodeId,
     /// Last Raft index that the replica has applied.
@@ -90,13 +92,13 @@ pub struct LogContent {
     /// False if the replica sleeps.
     pub is_awake: bool,
     /// First offset that can be read.
-    pub start: u64,
+    pub start: Offset,
     /// Offset of the next append.
-    pub end: u64,
+    pub end: Offset,
     /// Stored size of the readable batches, as in [`LogDescription`](crate::LogDescription).
     pub bytes: u64,
-    /// Age of the oldest record in log time, ms; 0 if there is none, or if it is archived.
-    pub age_ms: u64,
+    /// Age of the oldest record in log time; zero if there is none, or if it is archived.
+    pub age: Duration,
     /// Its cursors: holds first, then by name. The logs of a page share a limit of 8000. Includes only holds, unless
     /// the caller may read or append.
     pub cursors: Vec<InspectedCursor>,
@@ -105,21 +107,21 @@ pub struct LogContent {
     /// Holder of the writer epoch; empty for none.
     pub writer: String,
     /// The writer epoch.
-    pub writer_epoch: u64,
+    pub writer_epoch: WriterEpoch,
 }
 
-/// A cursor with a position in its own log. Times are in ms since 1970.
+/// A cursor with a position in its own log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct InspectedCursor {
     /// Its name.
     pub name: String,
     /// Offset of the next record to read.
-    pub position: u64,
+    pub position: Offset,
     /// Time of its last commit.
-    pub committed_at: i64,
-    /// End of its hold; 0 without an active one.
-    pub held_until: i64,
+    pub committed_at: Timestamp,
+    /// End of its hold; `None` without an active one.
+    pub held_until: Option<Timestamp>,
     /// Bytes that its hold keeps; 0 without an active one.
     pub held_bytes: u64,
 }
@@ -131,11 +133,11 @@ pub struct InspectedCheckpoint {
     /// Its id within the log.
     pub id: CheckpointId,
     /// The state includes the records before this offset.
-    pub offset: u64,
+    pub offset: Offset,
     /// Size of the state in bytes.
     pub bytes: u64,
-    /// Time of its commit, in ms since 1970.
-    pub created_at: i64,
+    /// Time of its commit.
+    pub created_at: Timestamp,
 }
 
 /// The settings and the recent work of a node, and the cluster's backups.
@@ -154,18 +156,18 @@ pub struct InspectedNode {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ActivitySample {
-    /// End of these seconds, in ms since 1970. It is a multiple of 10,000.
-    pub at: i64,
+    /// End of these seconds. It is a multiple of 10 seconds.
+    pub at: Timestamp,
     /// Records of acknowledged appends.
     pub records: u64,
     /// Bytes of the batches of acknowledged appends.
     pub bytes: u64,
-    /// 99th percentile of their time in the node, in microseconds. It is up to a quarter too high.
-    pub p99_micros: u64,
+    /// 99th percentile of their time in the node. It is up to a quarter too high.
+    pub p99: Duration,
     /// Commits of the journal.
     pub fsyncs: u64,
-    /// Estimate of the time for which a commit was running, in milliseconds.
-    pub fsync_ms: u64,
+    /// Estimate of the time for which a commit was running.
+    pub fsync_time: Duration,
 }
 
 /// A complete backup. Its encoding has at most 2048 bytes.
@@ -178,8 +180,8 @@ pub struct BackupReport {
     pub store: String,
     /// Pattern of its logs; empty for the whole cluster.
     pub pattern: String,
-    /// Time of its creation, in ms since 1970.
-    pub created_at: i64,
+    /// Time of its creation.
+    pub created_at: Timestamp,
     /// Number of its logs.
     pub logs: u64,
     /// Its size in bytes.
@@ -190,7 +192,7 @@ setters!(BackupReport {
     id: impl Into<String>,
     store: impl Into<String>,
     pattern: impl Into<String>,
-    created_at: i64,
+    created_at: Timestamp,
     logs: u64,
     bytes: u64,
 });
@@ -216,7 +218,7 @@ impl Client {
     /// Reports to the cluster that a backup is complete. Needs `administer` on `*`. May be repeated.
     pub async fn report_backup(&self, report: BackupReport) -> Result<(), RequestError> {
         let BackupReport { id, store, pattern, created_at, logs, bytes } = report;
-        let request = v1::BackupReport { id, store, pattern, created_at, logs, bytes };
+        let request = v1::BackupReport { id, store, pattern, created_at: created_at.get(), logs, bytes };
         let call = |channel| async { client(channel).report_backup(request.clone()).await };
         self.cluster().call(Target::Any, call).await.map(drop).map_err(CallError::into_request_error)
     }

@@ -1,5 +1,7 @@
 //! Descriptions of the places of replicas, of their moves, and of the rules that begin moves.
 
+use std::time::Duration;
+
 use quipu_protocol::NodeId;
 
 use crate::options::setters;
@@ -65,8 +67,8 @@ pub struct Move {
     pub bytes: u64,
     /// Bytes that the new replica has now.
     pub copied_bytes: u64,
-    /// Time since the move began, in milliseconds.
-    pub elapsed_ms: u64,
+    /// Time since the move began.
+    pub elapsed: Duration,
     /// Reason why it cannot advance, as a text for operators; empty if it can.
     pub obstacle: String,
 }

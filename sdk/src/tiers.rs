@@ -87,7 +87,8 @@ impl Tiers {
     }
 
     /// Writes the lost object that begins at `start` again. Returns false unless `batches` are exactly its content.
-    pub async fn refill(&self, log: LogRef<'_>, start: u64, batches: Bytes) -> Result<bool, ReadError> {
+    pub async fn refill(&self, log: LogRef<'_>, start: Offset, batches: Bytes) -> Result<bool, ReadError> {
+        let start = start.get();
         let request = v1::RefillTierRequest { log: log.name().to_string(), log_id: log.id_on_wire(), start, batches };
         let call = |channel| async { client(channel).refill_tier(request.clone()).await };
         let answer = self.cluster.call_within(CALL_TIMEOUT, Target::Leader(log.name().clone()), call).await;
@@ -142,7 +143,7 @@ impl CheckedTier {
         for run in self.lost.chunk_by(|earlier, later| earlier.end == later.start) {
             let start = run[0].kept_from;
             let end = run[run.len() - 1].end;
-            ranges.push(OffsetRange::new(Offset::new(start), Offset::new(end.max(start))));
+            ranges.push(OffsetRange::new(start, end.max(start)));
         }
         ranges
     }

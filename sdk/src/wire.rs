@@ -4,7 +4,7 @@
 //! Each public type is declared in this crate, or is a plain type of `quipu-protocol`. `scripts/check-interface`
 //! checks that.
 
-use quipu_protocol::{CheckpointId, NameError, NodeId};
+use quipu_protocol::{CheckpointId, LogId, NameError, NodeId, Offset, Timestamp, WriterEpoch};
 
 /// Conversion from a message that may be malformed. A private trait, since `TryFrom` would make the
 /// messages part of this crate's interface.
@@ -62,20 +62,28 @@ impl<M, T: FromMessage<M>> FromMessage<Option<M>> for Option<T> {
     }
 }
 
-impl FromMessage<u64> for CheckpointId {
-    fn of(id: u64) -> Self {
-        Self::new(id)
-    }
+/// Implements [`FromMessage`] for the types that wrap a number.
+macro_rules! newtypes {
+    ($($type:ident($number:ty)),*) => {$(
+        impl FromMessage<$number> for $type {
+            fn of(number: $number) -> Self {
+                Self::new(number)
+            }
+        }
+    )*};
 }
 
-impl FromMessage<u64> for NodeId {
-    fn of(id: u64) -> Self {
-        Self::new(id)
-    }
-}
+newtypes!(CheckpointId(u64), LogId(u64), NodeId(u64), Offset(u64), Timestamp(i64), WriterEpoch(u64));
 
 impl FromMessage<u64> for Option<NodeId> {
     fn of(id: u64) -> Self {
         node(id)
+    }
+}
+
+/// A message holds 0 for a missing time.
+impl FromMessage<i64> for Option<Timestamp> {
+    fn of(ms: i64) -> Self {
+        if ms == 0 { None } else { Some(Timestamp::new(ms)) }
     }
 }

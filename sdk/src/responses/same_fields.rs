@@ -1,5 +1,7 @@
 //! Conversion of the messages whose public types have the same fields.
 
+use std::time::Duration;
+
 use quipu_protocol::v1;
 
 use crate::wire::FromMessage;
@@ -12,13 +14,19 @@ use crate::{
 };
 
 /// Implements [`FromMessage`] for structs, field by field. A field with `()` is an enum, which a message holds as a
-/// number: its method of that name returns the default for an unknown number.
+/// number: its method of that name returns the default for an unknown number. After `durations`, each field names
+/// the message's field and the function for its unit.
 macro_rules! structs {
-    ($($public:ident from $message:ident { $($field:ident),* } $(and $variant:ident())?;)*) => {$(
+    ($(
+        $public:ident from $message:ident { $($field:ident),* }
+        $(and $variant:ident())?
+        $(durations { $($duration:ident: $from_unit:ident($number:ident)),* })?;
+    )*) => {$(
         impl FromMessage<v1::$message> for $public {
             fn of(message: v1::$message) -> Self {
                 Self {
                     $($variant: FromMessage::of(message.$variant()),)?
+                    $($($duration: Duration::$from_unit(message.$number),)*)?
                     $($field: FromMessage::of(message.$field),)*
                 }
             }
@@ -40,7 +48,8 @@ macro_rules! enums {
 }
 
 structs! {
-    ActivitySample from ActivitySample { at, records, bytes, p99_micros, fsyncs, fsync_ms };
+    ActivitySample from ActivitySample { at, records, bytes, fsyncs }
+        durations { p99: from_micros(p99_micros), fsync_time: from_millis(fsync_ms) };
     ArchiveStatus from ArchiveStatus {
         has_store, upload_lag_bytes, compaction_lag_bytes, failing_logs, failing_log, failure, keys, store_problem,
         lost_offsets, lost
@@ -66,12 +75,13 @@ structs! {
     };
     KeyCompaction from KeyCompaction { gaps_end, compacted_end, tombstones_from };
     LogContent from LogContent {
-        id, node, applied_index, is_awake, start, end, bytes, age_ms, cursors, checkpoints, writer, writer_epoch
-    };
+        id, node, applied_index, is_awake, start, end, bytes, cursors, checkpoints, writer, writer_epoch
+    } durations { age: from_millis(age_ms) };
     LostObject from LostObject { start, kept_from, end, is_damaged };
     LostRecords from LostRecords { log, start, end };
     LowSpace from LowSpace { free_bytes, needed_bytes };
-    Move from Move { name, group, revision, from, to, is_cancelled, bytes, copied_bytes, elapsed_ms, obstacle };
+    Move from Move { name, group, revision, from, to, is_cancelled, bytes, copied_bytes, obstacle }
+        durations { elapsed: from_millis(elapsed_ms) };
     NodeBalance from NodeBalance { id, before, after };
     NodeLoad from NodeLoad { replicas, leaders, bytes };
     NodePlacement from NodePlacement {
@@ -83,9 +93,8 @@ structs! {
     ServiceCounters from ServiceCounters {
         appends, appended_records, appended_bytes, append_errors, reads, read_batches, read_bytes
     };
-    TransactionDescription from TransactionDescription {
-        transactional_id, producer, number, age_ms, timeout_ms, owner, logs
-    } and state();
+    TransactionDescription from TransactionDescription { transactional_id, producer, number, owner, logs }
+        and state() durations { age: from_millis(age_ms), timeout: from_millis(timeout_ms) };
     TransactionHolder from TransactionalProducer { id, epoch };
 }
 

@@ -43,9 +43,8 @@ impl Client {
             }
             listed.extend(page.transactions.into_iter().map(TransactionDescription::of));
             if coordinator >= page.coordinators {
-                listed.sort_by(|one, other| {
-                    (other.age_ms, &one.transactional_id).cmp(&(one.age_ms, &other.transactional_id))
-                });
+                listed
+                    .sort_by(|one, other| (other.age, &one.transactional_id).cmp(&(one.age, &other.transactional_id)));
                 return Ok(listed);
             }
         }

@@ -1,6 +1,7 @@
 //! Descriptions of transactions, for operators.
 
 use std::fmt;
+use std::time::Duration;
 
 /// A transactional id with its last transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -14,10 +15,10 @@ pub struct TransactionDescription {
     pub number: u64,
     /// State of the transaction.
     pub state: TransactionState,
-    /// Time since it began, in milliseconds; 0 once it is complete.
-    pub age_ms: u64,
-    /// Time after which an open transaction is aborted, in milliseconds.
-    pub timeout_ms: u64,
+    /// Time since it began; zero once it is complete.
+    pub age: Duration,
+    /// Time after which an open transaction is aborted.
+    pub timeout: Duration,
     /// User of the producer; empty without a login.
     pub owner: String,
     /// Its logs until it is complete, as far as the caller may see them.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quipu_sdk::{ByteCount, DiskAccount, LowSpace, NodeState, NodeStatus, ResyncPhase, TimeSpan, Timestamp};
+use quipu_sdk::{ByteCount, DiskAccount, LowSpace, NodeState, NodeStatus, Offset, ResyncPhase, TimeSpan, Timestamp};
 
 use crate::escape::escaped;
 
@@ -57,8 +57,9 @@ pub fn disk_shortage(node: &NodeStatus) -> Option<String> {
 /// several nodes report appears once.
 pub fn archive_losses(nodes: &[NodeStatus]) -> Vec<(String, String)> {
     let reported = nodes.iter().flat_map(|node| &node.archive.lost);
-    let ranges: BTreeSet<(&str, u64, u64)> = reported.map(|lost| (lost.log.as_str(), lost.start, lost.end)).collect();
-    let describe = |(log, start, end): (&str, u64, u64)| {
+    let ranges: BTreeSet<(&str, Offset, Offset)> =
+        reported.map(|lost| (lost.log.as_str(), lost.start, lost.end)).collect();
+    let describe = |(log, start, end): (&str, Offset, Offset)| {
         (log.to_owned(), escaped(&format!("the object store has lost the offsets {start}..{end} of {log}")))
     };
     ranges.into_iter().map(describe).collect()

@@ -30,8 +30,9 @@ pub(crate) fn line(moving: &Move) -> String {
 
 /// Describes the state of a move, for example `12 MB of 80 MB, 6 MB/s, 11 seconds left`.
 pub(crate) fn progress(moving: &Move) -> String {
-    let Move { to, bytes, copied_bytes, elapsed_ms, obstacle, .. } = moving;
-    let speed = copied_bytes.saturating_mul(1_000).checked_div(*elapsed_ms).filter(|speed| *speed > 0);
+    let Move { to, bytes, copied_bytes, elapsed, obstacle, .. } = moving;
+    let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
+    let speed = copied_bytes.saturating_mul(1_000).checked_div(elapsed_ms).filter(|speed| *speed > 0);
     match speed {
         _ if !obstacle.is_empty() => format!("waits, because {obstacle}"),
         _ if moving.is_cancelled => "reverses a cancelled move".to_owned(),
@@ -52,7 +53,7 @@ pub(crate) fn to_json(moving: &Move) -> Value {
         "cancelled": moving.is_cancelled,
         "bytes": moving.bytes,
         "copied_bytes": moving.copied_bytes,
-        "elapsed_ms": moving.elapsed_ms,
+        "elapsed_ms": moving.elapsed.as_millis(),
         "obstacle": Some(&moving.obstacle).filter(|obstacle| !obstacle.is_empty()),
     })
 }
@@ -138,7 +139,7 @@ mod tests {
             to = Some(NodeId::new(4)),
             bytes = 80_000_000,
             copied_bytes = 12_000_000,
-            elapsed_ms = 2_000
+            elapsed = Duration::from_secs(2)
         );
         assert_eq!(line(&moving), "orders moves from node 1 to node 4: 12 MB of 80 MB, 6 MB/s, 11 seconds left");
         let stuck = changed!(moving, from = None, obstacle = "node 4 does not answer".to_owned());

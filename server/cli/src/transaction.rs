@@ -1,7 +1,6 @@
 //! `quipu transaction`: lists, describes and aborts transactions.
 
 use std::io::{self, Write as _};
-use std::time::Duration;
 
 use clap::Subcommand;
 use quipu_admin::escape::escaped;
@@ -91,14 +90,15 @@ fn print_list(transactions: &[TransactionDescription], all: bool) -> io::Result<
     }
     let mut table = Table::new(["ID", " NUMBER", "STATE", " AGE", " TIMEOUT", "OWNER"]);
     for transaction in transactions {
-        let age = if transaction.state.is_unfinished() { span(transaction.age_ms).to_string() } else { "-".to_owned() };
+        let age =
+            if transaction.state.is_unfinished() { TimeSpan(transaction.age).to_string() } else { "-".to_owned() };
         let owner = if transaction.owner.is_empty() { "-" } else { &transaction.owner };
         table.row([
             &escaped(&transaction.transactional_id),
             &transaction.number,
             &transaction.state,
             &age,
-            &span(transaction.timeout_ms),
+            &TimeSpan(transaction.timeout),
             &owner,
         ]);
     }
@@ -115,7 +115,7 @@ fn print(held_up: &HeldUp) -> io::Result<()> {
         escaped(&transaction.transactional_id),
         producer.id,
         producer.epoch,
-        span(transaction.timeout_ms)
+        TimeSpan(transaction.timeout)
     )?;
     match transaction.state {
         TransactionState::Empty => return writeln!(output, "no transaction yet"),
@@ -124,7 +124,7 @@ fn print(held_up: &HeldUp) -> io::Result<()> {
             output,
             "transaction {} began {} ago, and is {state}\n",
             transaction.number,
-            span(transaction.age_ms)
+            TimeSpan(transaction.age)
         )?,
     }
     for group in &held_up.groups {
@@ -146,14 +146,10 @@ fn to_json(transaction: &TransactionDescription) -> Value {
         "id": transaction.transactional_id,
         "number": transaction.number,
         "state": transaction.state.to_string(),
-        "age_ms": transaction.age_ms,
-        "timeout_ms": transaction.timeout_ms,
+        "age_ms": transaction.age.as_millis(),
+        "timeout_ms": transaction.timeout.as_millis(),
         "producer": transaction.producer.map(|producer| producer.id),
         "epoch": transaction.producer.map(|producer| producer.epoch),
         "owner": Some(&transaction.owner).filter(|owner| !owner.is_empty()),
     })
-}
-
-const fn span(ms: u64) -> TimeSpan {
-    TimeSpan(Duration::from_millis(ms))
 }

@@ -192,7 +192,7 @@ async fn use_log(
     let record = Record { key: Some(HOST.into()), ..producer.record(HOST) };
     let next = producer.append_at(survived.end, vec![record]).await?.end();
     let described = client.describe_log(&log.name).await?;
-    let first = described.range.start().max(Offset::new(described.archive.map_or(0, |archive| archive.end)));
+    let first = described.range.start().max(described.archive.unwrap_or_default().end);
     if first < next {
         let config = ReaderConfig::default().from(ReadFrom::Offset(first)).on_trimmed(OnTrimmed::End);
         client.reader(&log.name, config)?.next().await?;

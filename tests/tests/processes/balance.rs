@@ -1,6 +1,7 @@
 //! A cluster spreads, restores and balances its replicas by itself. The commands are those of `docs/scaling.md`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use quipu_sdk::{LogName, ProducerConfig};
@@ -146,7 +147,11 @@ async fn copy_keeps_to_its_rate_until_the_limit_is_lifted() {
         .await;
     let moving = eventually("the copy has run for a while", async || {
         let moving = cluster.client().placement().describe(None).await.expect("an answer").moves.pop().expect("a move");
-        if moving.copied_bytes > 0 && moving.elapsed_ms > 3_000 { Ok(moving) } else { Err(format!("{moving:?}")) }
+        if moving.copied_bytes > 0 && moving.elapsed > Duration::from_secs(3) {
+            Ok(moving)
+        } else {
+            Err(format!("{moving:?}"))
+        }
     })
     .await;
     assert!(moving.copied_bytes < moving.bytes / 2, "{moving:?}");

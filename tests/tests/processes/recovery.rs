@@ -344,7 +344,7 @@ async fn trim_past_a_lost_archive_lets_new_nodes_copy_the_log() {
     cluster.quipu(create).succeeds().await;
     cluster.quipu(["append", "users", "--key-separator", "="]).input("a=1\nb=2\n").succeeds().await;
     eventually("the log has an archive", async || match cluster.describe("users").await.archive {
-        Some(archive) if archive.end == 2 => Ok(()),
+        Some(archive) if archive.end.get() == 2 => Ok(()),
         other => Err(format!("{other:?}")),
     })
     .await;

@@ -239,7 +239,7 @@ async fn no_aborted_record_appears_after_compaction_tiering_a_backup_or_a_recove
     let compacted = LogAlteration::default().cleanup_policy(CleanupPolicy::Compact).max_compaction_lag_ms(1);
     for (log, change) in logs.iter().zip([compacted, LogAlteration::default().local_retention_ms(1)]) {
         cluster.client().alter_log(log, change).await.expect("is altered");
-        crate::archive::archive(cluster, log.as_str(), |summary| summary.end == 12).await;
+        crate::archive::archive(cluster, log.as_str(), |summary| summary.end.get() == 12).await;
     }
     cluster.quipu(["backup", "create", "--store", store, "--max-pause-ms", "800"]).succeeds().await;
     cluster.quipu(["restore", "--store", store, "--prefix", "all-"]).succeeds().await;

@@ -20,7 +20,7 @@ const MAX_BACKUP_AGE: Duration = HOUR.saturating_mul(26);
 /// log. Any other hold is reported after an hour without a commit.
 const MAX_COSTLY_HOLD: Duration = Duration::from_secs(10);
 /// Minimum age of a log's oldest record for an estimate of its growth. A shorter time gives no meaningful rate.
-const MIN_AGE_MS: u64 = 600_000;
+const MIN_AGE: Duration = Duration::from_secs(600);
 /// A disk is reported only if it will be full within this time.
 const HORIZON_MS: i64 = 365 * 86_400_000;
 const DAY_MS: u128 = 86_400_000;
@@ -130,8 +130,8 @@ fn growing_logs(survey: &Survey) -> Vec<Growing<'_>> {
         let config = &log.config;
         let has_retention = config.retention_bytes.is_some() || config.retention_ms.is_some();
         let is_limited = has_retention || config.trim_to_checkpoint || config.is_compacted() || config.is_tiered();
-        if !is_limited && content.age_ms >= MIN_AGE_MS {
-            let bytes_per_day = u128::from(content.bytes) * DAY_MS / u128::from(content.age_ms);
+        if !is_limited && content.age >= MIN_AGE {
+            let bytes_per_day = u128::from(content.bytes) * DAY_MS / content.age.as_millis();
             logs.push(Growing { log, bytes: content.bytes, bytes_per_day });
         }
     }
@@ -168,7 +168,7 @@ fn holds(survey: &Survey) -> Vec<Finding> {
             }
             let title =
                 format!("the unused hold {} keeps {} of {}", cursor.name, ByteCount(cursor.held_bytes), log.name);
-            let until = until_text(Timestamp::new(cursor.held_until));
+            let until = until_text(cursor.held_until.unwrap_or_default());
             let reason = format!(
                 "Its last commit was {} ago, and it lasts {until}. If its reader is gone, let the retention delete these \
                  records:",
@@ -270,8 +270,8 @@ fn transaction(survey: &Survey) -> Vec<Finding> {
     let Some(held_up) = &survey.transaction else { return Vec::new() };
     let transaction = &held_up.transaction;
     let id = &held_up.transaction.transactional_id;
-    let age = TimeSpan(Duration::from_millis(transaction.age_ms));
-    let left = TimeSpan(Duration::from_millis(transaction.timeout_ms.saturating_sub(transaction.age_ms)));
+    let age = TimeSpan(transaction.age);
+    let left = TimeSpan(transaction.timeout.saturating_sub(transaction.age));
     let finding = Warning.of(
         "transaction",
         id,

@@ -159,7 +159,7 @@ fn slow_disk(NodeStatus { id, disk_stalled, .. }: &NodeStatus, survey: &Survey, 
         let mut syncing_ms = 0_u64;
         let mut fsyncs = 0_u64;
         for sample in survey.nodes.get(id)?.activity.iter().rev().take(FSYNC_SAMPLES) {
-            syncing_ms = syncing_ms.saturating_add(sample.fsync_ms);
+            syncing_ms = syncing_ms.saturating_add(u64::try_from(sample.fsync_time.as_millis()).unwrap_or(u64::MAX));
             fsyncs = fsyncs.saturating_add(sample.fsyncs);
         }
         let mean_fsync_ms = syncing_ms.checked_div(fsyncs)?;

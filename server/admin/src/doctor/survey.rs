@@ -29,7 +29,7 @@ const LOGS_WITH_CURSORS: u32 = 1_000;
 const LOGS_WITH_FEW_COPIES: u32 = 20;
 /// Age from which an open transaction is reported. Younger ones are normal: Flink keeps a transaction open from one
 /// checkpoint to the next.
-const OLD_TRANSACTION_MS: u64 = 60_000;
+const OLD_TRANSACTION: Duration = Duration::from_secs(60);
 /// Time limit for each step of the direct connection to a node that is down.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -213,15 +213,15 @@ impl Survey {
         }
     }
 
-    /// Returns the time from `timestamp_ms` (since 1970) to the survey. It is zero for a timestamp in the future.
-    pub(super) fn since(&self, timestamp_ms: i64) -> Duration {
-        Duration::from_millis(self.now.get().saturating_sub(timestamp_ms).try_into().unwrap_or(0))
+    /// Returns the time from `timestamp` to the survey. It is zero for a timestamp in the future.
+    pub(super) fn since(&self, timestamp: Timestamp) -> Duration {
+        Duration::from_millis(self.now.get().saturating_sub(timestamp.get()).try_into().unwrap_or(0))
     }
 }
 
-/// Returns the oldest open transaction with the readers that wait for it, if it is older than [`OLD_TRANSACTION_MS`].
+/// Returns the oldest open transaction with the readers that wait for it, if it is older than [`OLD_TRANSACTION`].
 async fn old_transaction(client: &Client) -> Result<Option<HeldUp>, Failure> {
-    let is_old = |transaction: &TransactionDescription| transaction.age_ms > OLD_TRANSACTION_MS;
+    let is_old = |transaction: &TransactionDescription| transaction.age > OLD_TRANSACTION;
     let Some(oldest) = client.transactions(false).await?.into_iter().find(is_old) else { return Ok(None) };
     let held_up = HeldUp::by(client, &oldest.transactional_id.parse()?).await?;
     // Its producer may have begun another transaction meanwhile.

@@ -1,5 +1,7 @@
 //! Each check finds its cause in a healthy survey with one change. The game day tests those of outages.
 
+use std::time::Duration;
+
 use quipu_sdk::{
     ActivitySample, BackupReport, ClusterId, ClusterStatus, ConsumerGroupSummary, DiskAccount, InspectedCursor,
     InspectedNode, LogConfig, LogContent, LogId, LogSummary, NodeId, NodeSecurity, NodeState, NodeStatus, Permission,
@@ -39,7 +41,10 @@ fn healthy() -> Survey {
     };
     let status =
         changed!(ClusterStatus::default(), cluster = ClusterId::new(1), nodes = [1, 2, 3].map(node).into(), logs = 1);
-    let facts = changed!(InspectedNode::default(), backups = vec![BackupReport::default().created_at(NOW).store("/b")]);
+    let facts = changed!(
+        InspectedNode::default(),
+        backups = vec![BackupReport::default().created_at(Timestamp::new(NOW)).store("/b")]
+    );
     let config = LogConfig::default().replicas(3);
     let log = LogSummary::new("t/0".parse().expect("a name"), LogId::new(1), config);
     Survey {
@@ -48,7 +53,7 @@ fn healthy() -> Survey {
         status,
         placement: none(),
         outages: none(),
-        logs: [(log.id, (log, changed!(LogContent::default(), bytes = 10, age_ms = 86_400_000)))].into(),
+        logs: [(log.id, (log, changed!(LogContent::default(), bytes = 10, age = Duration::from_secs(86_400))))].into(),
         topics: ["t".to_owned()].into(),
         reader_groups: none(),
         consumer_groups: none(),
@@ -87,7 +92,9 @@ fn risks_of_nodes_are_found() {
         |survey| survey.status.nodes[0].clock_ahead_ms = Some(-9_000),
         "behind $ ssh n1 sudo timedatectl set-ntp true",
     );
-    let sample = |fsyncs, fsync_ms| changed!(ActivitySample::default(), fsyncs = fsyncs, fsync_ms = fsync_ms);
+    let sample = |fsyncs, fsync_ms| {
+        changed!(ActivitySample::default(), fsyncs = fsyncs, fsync_time = Duration::from_millis(fsync_ms))
+    };
     check(|survey| last_node(survey).activity.push(sample(1, 200)), "");
     check(|survey| last_node(survey).activity.push(sample(100, 9_000)), "90 ms $ quipu node drain 3");
     let [certificate_expires_at, authority_expires_at] = [11, 99].map(|day| Timestamp::new(day * DAY_MS));
@@ -122,7 +129,12 @@ fn risks_of_data_are_found() {
     check(|survey| survey.status.zone_risks.count = 2, "one zone: 2 logs $ quipu rebalance");
     check(|survey| log(survey).1.bytes = 100_000, "full on 1970-01-21 $ quipu topic alter t --retention-bytes 600000");
     let hold = |committed_at| {
-        changed!(InspectedCursor::default(), name = "a b".to_owned(), held_bytes = 9, committed_at = committed_at)
+        changed!(
+            InspectedCursor::default(),
+            name = "a b".to_owned(),
+            held_bytes = 9,
+            committed_at = Timestamp::new(committed_at)
+        )
     };
     check(|survey| log(survey).1.cursors.push(hold(NOW - 60_000)), "");
     check(|survey| log(survey).1.cursors.push(hold(0)), "$ quipu cursor release t/0 'a b'");

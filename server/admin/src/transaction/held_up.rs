@@ -80,7 +80,7 @@ impl HeldUp {
                     format!("{}/{}", partition.topic, partition.partition)
                 };
                 if let Some(log) = self.logs.get_mut(&name) {
-                    log.add_if_waiting(format!("group {}", group.group), partition.offset.unwrap_or(0));
+                    log.add_if_waiting(format!("group {}", group.group), partition.offset.unwrap_or_default().get());
                 }
             }
         }
@@ -119,7 +119,7 @@ impl HeldLog {
                 // reader.
                 let is_report = StateReportKind::of_cursor(&cursor.name).is_some();
                 if !is_report {
-                    held.add_if_waiting(format!("cursor {}", cursor.name), cursor.position);
+                    held.add_if_waiting(format!("cursor {}", cursor.name), cursor.position.get());
                 }
             }
         }

@@ -68,12 +68,13 @@ impl Backups {
     /// the object does.
     async fn batches_of(&self, saved: &SavedLog, object: &LostObject) -> Result<Bytes, BackupError> {
         let mut batches = Vec::new();
-        if saved.tail_end() < object.end {
+        let offsets = object.start.get()..object.end.get();
+        if saved.tail_end() < offsets.end {
             return Ok(Bytes::new());
         }
-        for part in saved.record_parts().filter(|part| part.start < object.end && object.start < part.end) {
+        for part in saved.record_parts().filter(|part| part.start < offsets.end && offsets.start < part.end) {
             for (header, batch) in self.read_records(part).await?.split()? {
-                if (object.start..object.end).contains(&header.base_offset.get()) {
+                if offsets.contains(&header.base_offset.get()) {
                     batches.extend_from_slice(&batch);
                 }
             }

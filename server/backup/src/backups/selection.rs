@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_protocol::v1;
-use quipu_sdk::{ConsumerGroupId, LogPattern, PartitionOffset, TopicName};
+use quipu_sdk::{ConsumerGroupId, LogPattern, Offset, PartitionOffset, TopicName};
 
 use super::Backups;
 use super::deletions::{Earlier, EarlierEnd};
@@ -174,7 +174,10 @@ impl Selection {
                 None => (log.name.parse::<TopicName>().ok()?.to_string(), 0),
             };
             let metadata = offset.metadata.clone();
-            Some(PartitionOffset::new(topic, partition, offset.offset.min(log.state.end)).metadata(metadata))
+            Some(
+                PartitionOffset::new(topic, partition, Offset::new(offset.offset.min(log.state.end)))
+                    .metadata(metadata),
+            )
         };
         let mut groups = Vec::new();
         for group in &self.manifest.groups {

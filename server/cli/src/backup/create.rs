@@ -162,7 +162,7 @@ async fn report(backup: &Backup, store: &str, client: &Client) {
         .id(id)
         .store(store)
         .pattern(pattern.unwrap_or_default())
-        .created_at(created_at.get())
+        .created_at(created_at)
         .logs(logs)
         .bytes(bytes);
     if let Err(error) = client.report_backup(report).await

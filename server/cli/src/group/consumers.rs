@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 
 use quipu_admin::escape::escaped;
 use quipu_output::{self as output, Table, counted};
-use quipu_sdk::{ConsumerGroupDescription, ConsumerGroupState, ConsumerGroupSummary};
+use quipu_sdk::{ConsumerGroupDescription, ConsumerGroupState, ConsumerGroupSummary, Offset};
 use serde_json::{Value, json};
 
 pub(super) fn print(described: &ConsumerGroupDescription) -> io::Result<()> {
@@ -36,7 +36,9 @@ pub(super) fn print(described: &ConsumerGroupDescription) -> io::Result<()> {
         writeln!(output)?;
         let mut table = Table::new(["TOPIC", " PARTITION", " OFFSET", " END", " LAG", "MEMBER"]);
         for partition in partitions {
-            let [offset, end, lag] = [partition.offset, partition.end, partition.lag].map(number);
+            let offset = number(partition.offset.map(Offset::get));
+            let end = number(partition.end.map(Offset::get));
+            let lag = number(partition.lag);
             table.row([&text(&partition.topic), &partition.partition, &offset, &end, &lag, &text(&partition.member)]);
         }
         table.write(&mut output, "")?;

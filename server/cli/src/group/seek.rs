@@ -66,7 +66,7 @@ pub(super) async fn run(arguments: SeekArguments, client: &Client, environment: 
     }
     let chosen = (0..).zip(&described.partitions).filter(|(number, _)| only.is_none_or(|only| only == *number));
     let offsets = stream::iter(chosen).map(|(partition, log)| async move {
-        let offset = offset_in(log, target, client).await?.get();
+        let offset = offset_in(log, target, client).await?;
         Ok::<_, Failure>(PartitionOffset::new(topic.to_string(), partition, offset))
     });
     let offsets: Vec<PartitionOffset> = offsets.buffered(CONCURRENT_LOGS).try_collect().await?;
@@ -75,7 +75,7 @@ pub(super) async fn run(arguments: SeekArguments, client: &Client, environment: 
         crate::report("there is no such group yet: these offsets create it");
     }
     let consumed = existing_group.into_iter().flat_map(|group| group.partitions);
-    let before: BTreeMap<u32, u64> = consumed
+    let before: BTreeMap<u32, Offset> = consumed
         .filter(|partition| partition.topic == topic.as_str())
         .filter_map(|partition| Some((partition.partition, partition.offset?)))
         .collect();
@@ -90,7 +90,7 @@ pub(super) async fn run(arguments: SeekArguments, client: &Client, environment: 
         if arguments.json {
             output::print_json(&json!({ "topic": topic, "partition": partition, "before": before, "after": offset }))?;
         } else {
-            table.row([topic, partition, &number(before), offset]);
+            table.row([topic, partition, &number(before.map(Offset::get)), offset]);
         }
     }
     if !arguments.json {

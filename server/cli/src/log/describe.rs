@@ -9,7 +9,7 @@ use quipu_admin::until_text;
 use quipu_output as output;
 use quipu_output::{Table, counted};
 use quipu_sdk::{
-    ByteCount, Client, Hold, HoldUsage, LogDescription, NodeId, ReplicaDescription, ReplicaRole, ReplicaState,
+    ByteCount, Client, Hold, HoldUsage, LogDescription, NodeId, Offset, ReplicaDescription, ReplicaRole, ReplicaState,
     Timestamp,
 };
 use serde_json::{Value, json};
@@ -59,8 +59,8 @@ pub(super) async fn run(arguments: DescribeArguments, client: &Client) -> Result
     }
     // Key compaction leaves gaps below `gaps_end`. With gaps, the range counts offsets, of which only some have a
     // record.
-    let gaps_end = described.archive.and_then(|archive| archive.compaction).map_or(0, |compaction| compaction.gaps_end);
-    let (one, many) = if gaps_end > range.start().get() { ("offset", "offsets") } else { ("record", "records") };
+    let gaps_end = described.archive.and_then(|archive| archive.compaction).unwrap_or_default().gaps_end;
+    let (one, many) = if gaps_end > range.start() { ("offset", "offsets") } else { ("record", "records") };
     writeln!(output, "  records  {range} ({})", counted(range.count(), one, many))?;
     let bytes = counted(*bytes, "byte", "bytes");
     let entries = counted(*entries, "entry", "entries");
@@ -68,7 +68,7 @@ pub(super) async fn run(arguments: DescribeArguments, client: &Client) -> Result
     if let Some(archive) = described.archive {
         let local = ByteCount(archive.local_bytes);
         let stored = ByteCount(archive.stored_bytes);
-        let gaps = if gaps_end > 0 { format!("; compacted up to {gaps_end}") } else { String::new() };
+        let gaps = if gaps_end > Offset::ZERO { format!("; compacted up to {gaps_end}") } else { String::new() };
         writeln!(
             output,
             "  archive  up to {}: {local} on each replica, {stored} in the object store{gaps}",

@@ -156,7 +156,7 @@ impl Seek {
     /// Returns the new position as Kafka names it. A plain log is partition 0 of a topic with the log's name.
     fn in_partition(&self) -> PartitionOffset {
         let (topic, partition) = self.log.name.as_partition().unwrap_or((self.log.name.as_str(), 0));
-        PartitionOffset::new(topic, partition, self.after)
+        PartitionOffset::new(topic, partition, Offset::new(self.after))
     }
 
     /// Returns the shell command that makes this move.

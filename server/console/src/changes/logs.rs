@@ -52,7 +52,7 @@ pub(super) async fn delete<'a>(visit: &'a Visit<'a>) -> Described<'a> {
     let (LogSummary { name, id, .. }, content) = visit.log().await?;
     let size = match content {
         Some(content) => {
-            let offsets = counted(content.end.saturating_sub(content.start), "offset", "offsets");
+            let offsets = counted(content.end.get().saturating_sub(content.start.get()), "offset", "offsets");
             format!(" ({offsets}, {})", ByteCount(content.bytes))
         }
         None => String::new(),
@@ -72,13 +72,13 @@ pub(super) async fn trim<'a>(visit: &'a Visit<'a>) -> Described<'a> {
     let range = format!("{} to {}", content.start, content.end);
     let inputs = input("Delete the records before this offset", "offset", visit.fields.text("offset"), &range);
     change(format!("Trim {name}"), page_of(&name), inputs, async move {
-        let to: u64 = visit.fields.required("offset")?;
+        let to = Offset::new(visit.fields.required("offset")?);
         if to > content.end {
             return Err(Failure::Usage(format!("offset {to} is beyond the end: expected {range}")));
         }
         let loss = loss_of_trim(&content, to);
         let plan = Plan::new(command_line("log trim", &[name.as_str()], &format!("--to {to}")), loss, async move {
-            visit.client.trim(LogRef::new(&name, id), Offset::new(to)).await?;
+            visit.client.trim(LogRef::new(&name, id), to).await?;
             done("/log", &[("log", name.as_str())])
         });
         Ok(plan.pinning("id", id))
@@ -86,12 +86,15 @@ pub(super) async fn trim<'a>(visit: &'a Visit<'a>) -> Described<'a> {
 }
 
 /// Describes the records that a trim up to the offset `to` deletes, and names the first cursors that have not read them.
-fn loss_of_trim(content: &LogContent, to: u64) -> Option<String> {
+fn loss_of_trim(content: &LogContent, to: Offset) -> Option<String> {
     if to <= content.start {
         return None;
     }
-    let loss =
-        format!("The records at offsets {} to {} will be lost for good.", grouped(content.start), grouped(to - 1));
+    let loss = format!(
+        "The records at offsets {} to {} will be lost for good.",
+        grouped(content.start.get()),
+        grouped(to.get() - 1)
+    );
     let behind = content.cursors.iter().filter(|cursor| cursor.position < to);
     let names: Vec<&str> = behind.take(10).map(|cursor| cursor.name.as_str()).collect();
     if names.is_empty() {

@@ -51,8 +51,8 @@ pub(super) async fn audit(visit: &Visit<'_>) -> Answer {
     };
     let skip = visit.fields.optional("skip")?.unwrap_or(0);
     // The newest events come first, so `skip` counts back from the end.
-    let end = content.end.saturating_sub(skip);
-    let start = end.saturating_sub(ROWS as u64).max(content.start);
+    let end = content.end.get().saturating_sub(skip);
+    let start = end.saturating_sub(ROWS as u64).max(content.start.get());
     let mut rows = Vec::new();
     let mut add_row = |record| {
         rows.push(audit_row(&log, &record));
@@ -60,7 +60,7 @@ pub(super) async fn audit(visit: &Visit<'_>) -> Answer {
     };
     Filter::default().scan(visit, &log, &content, start..end, &mut add_row).await?;
 
-    let total = content.end.saturating_sub(content.start);
+    let total = content.end.get().saturating_sub(content.start.get());
     Page::new("Audit log").tools(button("Search", "/records", &[("log", name.as_str())])).live(5).body(html! {
         (table(&["Time", "User", "From", "Call", "Target", "Result"], "No events.", html! { @for row in rows.iter().rev() { (row) } }))
         (pager(skip, ROWS as u64, total, &|skip| format!("/audit?skip={skip}")))

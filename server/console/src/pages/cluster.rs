@@ -75,7 +75,7 @@ pub(super) async fn resyncs(visit: &Visit<'_>) -> Answer {
 pub(super) async fn backups(visit: &Visit<'_>) -> Answer {
     let backups = visit.client.inspect_node(visit.node).await?.backups;
     let rows = html! { @for backup in backups.iter().rev() { tr {
-        td { (time(backup.created_at)) } td { code { (backup.id) } } td.wrap { (backup.store) }
+        td { (time(backup.created_at.get())) } td { code { (backup.id) } } td.wrap { (backup.store) }
         td { @if backup.pattern.is_empty() { "the whole cluster" } @else { code { (backup.pattern) } } }
         (number(backup.logs)) td.number { (ByteCount(backup.bytes)) }
     } } };
@@ -120,13 +120,14 @@ fn verdict(Survey { status, .. }: &Survey, findings: &[Finding]) -> Markup {
 fn charts(survey: &Survey) -> Markup {
     // One node may have finished a sample that another has not. The charts end at the last sample that all have, or
     // their sums would drop at the end.
-    let last_complete_at = survey.nodes.values().filter_map(|node| Some(node.activity.last()?.at)).min().unwrap_or(0);
+    let last_complete_at =
+        survey.nodes.values().filter_map(|node| Some(node.activity.last()?.at)).min().unwrap_or_default();
     let mut loads = BTreeMap::<i64, Load>::new();
     for sample in survey.nodes.values().flat_map(|node| &node.activity).filter(|sample| sample.at <= last_complete_at) {
-        let load = loads.entry(sample.at).or_default();
+        let load = loads.entry(sample.at.get()).or_default();
         load.records = load.records.saturating_add(sample.records);
         load.bytes = load.bytes.saturating_add(sample.bytes);
-        load.p99_micros = load.p99_micros.max(sample.p99_micros);
+        load.p99_micros = load.p99_micros.max(u64::try_from(sample.p99.as_micros()).unwrap_or(u64::MAX));
     }
     let series = |figure: fn(&Load) -> u64| loads.iter().map(|(at, load)| (*at, figure(load))).collect::<Vec<_>>();
     html! { .cards {

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use maud::{Markup, html};
 use quipu_admin::failure::Failure;
 use quipu_output::grouped;
-use quipu_sdk::{Client, LogContent, LogQuery, LogSummary};
+use quipu_sdk::{Client, LogContent, LogQuery, LogSummary, Offset};
 
 use crate::html::layout::{Answer, Page};
 use crate::html::{button, input, log_link, number, pager, rate, rounded, span, state, table, url};
@@ -93,8 +93,8 @@ impl GroupName {
         let page = group.partitions.into_iter().skip(skip.try_into().unwrap_or(usize::MAX)).take(limit as usize);
         let logs = page.map(|partition| Progress {
             log: format!("{}/{}", partition.topic, partition.partition),
-            position: partition.offset,
-            end: partition.end,
+            position: partition.offset.map(Offset::get),
+            end: partition.end.map(Offset::get),
             lag: partition.lag,
             member: partition.member,
         });
@@ -127,8 +127,8 @@ impl GroupName {
             let mut progress = Progress { log: log.name.to_string(), position: None, end: None, lag: None, member };
             if let Some(content) = content {
                 let stored = content.cursors.iter().find(|stored| stored.name == cursor);
-                progress.position = stored.map(|stored| stored.position);
-                progress.end = Some(content.end);
+                progress.position = stored.map(|stored| stored.position.get());
+                progress.end = Some(content.end.get());
                 progress.lag = match progress.position {
                     Some(position) => Some(lag(position, content)),
                     // Without a position, the lag is known only in an empty log.
@@ -165,7 +165,7 @@ impl Group {
 
 /// Returns the number of offsets that a reader at `position` has yet to read. Trimmed records do not count.
 pub(super) fn lag(position: u64, content: &LogContent) -> u64 {
-    content.end.saturating_sub(position.max(content.start))
+    content.end.get().saturating_sub(position.max(content.start.get()))
 }
 
 /// A group in the list of all groups.
@@ -294,7 +294,7 @@ impl Consumers {
         let mut groups = Vec::new();
         for cursor in &content.cursors {
             if let Some(name) = cursor.name.strip_prefix(CURSOR_PREFIX) {
-                groups.push((GroupName { name: name.to_owned(), is_kafka: false }, cursor.position));
+                groups.push((GroupName { name: name.to_owned(), is_kafka: false }, cursor.position.get()));
             }
         }
         if let Some(consumers) = self.positions.get(&format!("{topic}/{partition}")) {

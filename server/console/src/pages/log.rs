@@ -35,7 +35,7 @@ pub(super) async fn log(visit: &Visit<'_>) -> Answer {
     };
     let facts = [
         ("Size", ByteCount(content.bytes).to_string()),
-        ("Records per second", rate(visit.rate(&format!("{} 1", log.id), content.end))),
+        ("Records per second", rate(visit.rate(&format!("{} 1", log.id), content.end.get()))),
         ("Retention", retention(&log.config)),
         ("Exclusive writer", writer),
     ];
@@ -56,7 +56,7 @@ pub(super) async fn log(visit: &Visit<'_>) -> Answer {
 
 /// Renders one row for each replica, group, hold, cursor and checkpoint, with its position on a bar of the log.
 fn marks(log: &LogSummary, content: &LogContent, described: Option<&LogDescription>, consumers: &Consumers) -> Markup {
-    let range = content.start..content.end;
+    let range = content.start.get()..content.end.get();
     let row = |kind: &str, name: Markup, offset: Option<u64>, filled: Range<u64>, note: Markup| {
         html! { tr {
             td { (kind) } td.wrap { (name) }
@@ -78,17 +78,18 @@ fn marks(log: &LogSummary, content: &LogContent, described: Option<&LogDescripti
             (row("group", group.link(), Some(position), 0..position, lag_note(position)))
         }
         @for cursor in content.cursors.iter().take(MAX_MARKS) {
-            @if cursor.held_until != 0 {
-                (row("hold", html! { (cursor.name) }, Some(cursor.position), cursor.position..range.end, html! {
-                    (ByteCount(cursor.held_bytes)) " until " (time(cursor.held_until)) " "
+            @let position = cursor.position.get();
+            @if let Some(held_until) = cursor.held_until {
+                (row("hold", html! { (cursor.name) }, Some(position), position..range.end, html! {
+                    (ByteCount(cursor.held_bytes)) " until " (time(held_until.get())) " "
                     a href=(url("/change/release", &[("log", log.name.as_str()), ("cursor", &cursor.name)])) { "Release" }
                 }))
             } @else if !cursor.name.starts_with(CURSOR_PREFIX) {
-                (row("cursor", html! { (cursor.name) }, Some(cursor.position), 0..cursor.position, lag_note(cursor.position)))
+                (row("cursor", html! { (cursor.name) }, Some(position), 0..position, lag_note(position)))
             }
         }
         @for checkpoint in content.checkpoints.iter().take(MAX_MARKS) {
-            (row("checkpoint", html! { (checkpoint.id) }, Some(checkpoint.offset), 0..0, html! { (ByteCount(checkpoint.bytes)) ", " (time(checkpoint.created_at)) }))
+            (row("checkpoint", html! { (checkpoint.id) }, Some(checkpoint.offset.get()), 0..0, html! { (ByteCount(checkpoint.bytes)) ", " (time(checkpoint.created_at.get())) }))
         }
     }
 }

@@ -161,9 +161,9 @@ fn figures(visit: &Visit<'_>, logs: &[(LogSummary, Option<LogContent>)], consume
         }
     }
     html! {
-        (number(sum(|content| content.end.saturating_sub(content.start))))
+        (number(sum(|content| content.end.get().saturating_sub(content.start.get()))))
         td.number { (ByteCount(sum(|content| content.bytes))) }
-        td.number { (rate(visit.rate(&format!("{} {}", first.id, known.len()), sum(|content| content.end)))) }
+        td.number { (rate(visit.rate(&format!("{} {}", first.id, known.len()), sum(|content| content.end.get())))) }
         td { (retention(&first.config)) }
         td.wrap {
             @for (group, lag) in lags.iter().take(GROUPS_OF_A_ROW) { span.chip { (group.link()) " " (grouped(*lag)) } " " }

@@ -51,25 +51,25 @@ impl Step {
     ) -> Result<Self, Failure> {
         let fields = &visit.fields;
         let follows = fields.has("follow");
-        let newest = content.end.saturating_sub(ROWS).max(content.start);
+        let newest = content.end.get().saturating_sub(ROWS).max(content.start.get());
         let wanted = match (fields.optional("at")?, visit.position("from")?) {
             (Some(at), _) => at,
-            (None, Some(from)) => offset_of(visit, log, content, from).await?.min(content.end),
+            (None, Some(from)) => offset_of(visit, log, content, from).await?.min(content.end.get()),
             (None, None) if filter.is_empty() || follows => newest,
-            (None, None) => content.start,
+            (None, None) => content.start.get(),
         };
         // A tail without a filter skips ahead to the newest records. It would otherwise fall further and further behind
         // a log that grows quickly.
-        let earliest = if follows && filter.is_empty() { newest } else { content.start };
+        let earliest = if follows && filter.is_empty() { newest } else { content.start.get() };
         let from = wanted.max(earliest);
         let began = fields.optional("began")?.unwrap_or(from);
         let until = match fields.optional("until")? {
             Some(until) if !follows => until,
-            _ => content.end,
+            _ => content.end.get(),
         };
         let has_row_for_each_offset = filter.is_empty() && !log.config.is_compacted();
         let end = if has_row_for_each_offset { until.min(from.saturating_add(ROWS)) } else { until };
-        Ok(Self { wanted, from, end: end.min(content.end), began, until })
+        Ok(Self { wanted, from, end: end.min(content.end.get()), began, until })
     }
 }
 
@@ -94,7 +94,7 @@ pub(super) async fn records(visit: &Visit<'_>) -> Answer {
     } else {
         next_partition(visit, log).await?
     };
-    let pause_ms = if goes_on && next >= content.end { 1_000 } else { 0 };
+    let pause_ms = if goes_on && next >= content.end.get() { 1_000 } else { 0 };
     let title = if fields.has("topic") { fields.text("topic") } else { log.name.as_str() };
     if follows {
         rows.reverse();
@@ -107,8 +107,8 @@ pub(super) async fn records(visit: &Visit<'_>) -> Answer {
                     (log_link(log.name.as_str())) ": read from offset " (grouped(began)) " to " (grouped(next))
                     @if next < until { " of " (grouped(until)) "." } @else { ", its end." }
                 }
-                @if filter.is_empty() && began > content.start {
-                    (button("Older", "/records", &[("log", log.name.as_str()), ("from", &began.saturating_sub(ROWS).max(content.start).to_string())]))
+                @if filter.is_empty() && began > content.start.get() {
+                    (button("Older", "/records", &[("log", log.name.as_str()), ("from", &began.saturating_sub(ROWS).max(content.start.get()).to_string())]))
                 }
             }
             @if let Some(link) = link { a #more .button href=(link) { "Continue" } }
@@ -171,13 +171,13 @@ async fn read_one(
         found = Some(record);
         ControlFlow::Break(())
     };
-    let range = offset..offset.saturating_add(1).min(content.end);
+    let range = offset..offset.saturating_add(1).min(content.end.get());
     Filter::default().scan(visit, log, content, range, &mut keep).await?;
     if let Some(record) = found {
         return Ok(record);
     }
     let LogContent { start, end, .. } = *content;
-    let reason = if (start..end).contains(&offset) {
+    let reason = if (start.get()..end.get()).contains(&offset) {
         "compaction has removed it".to_owned()
     } else {
         format!("it has {start}..{end}")
@@ -195,8 +195,8 @@ fn download(log: &LogSummary, offset: u64, part: &str, bytes: Option<Bytes>) -> 
 /// Returns the offset that the position `from` stands for in `log`.
 async fn offset_of(visit: &Visit<'_>, log: &LogSummary, content: &LogContent, from: ReadFrom) -> Result<u64, Failure> {
     match from {
-        ReadFrom::Start => Ok(content.start),
-        ReadFrom::End => Ok(content.end),
+        ReadFrom::Start => Ok(content.start.get()),
+        ReadFrom::End => Ok(content.end.get()),
         ReadFrom::Offset(offset) => Ok(offset.get()),
         ReadFrom::Time(at) => {
             let found = visit.client.offset_at(LogRef::new(&log.name, log.id), at, Consistency::Local).await?;

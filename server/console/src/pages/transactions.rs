@@ -2,10 +2,10 @@
 
 use maud::html;
 use quipu_admin::transaction::HeldUp;
-use quipu_sdk::TransactionState;
+use quipu_sdk::{TimeSpan, TransactionState};
 
 use crate::html::layout::{Answer, Page};
-use crate::html::{log_link, number, pager, span, table, url};
+use crate::html::{log_link, number, pager, table, url};
 use crate::visit::Visit;
 
 const ROWS: usize = 100;
@@ -21,7 +21,7 @@ pub(super) async fn transactions(visit: &Visit<'_>) -> Answer {
     let rows = html! { @for transaction in all.iter().skip(skip).take(ROWS) { tr {
         @let id = ("id", transaction.transactional_id.as_str());
         td.wrap { a href=(url("/transactions", &[id])) { (transaction.transactional_id) } }
-        td { (transaction.state) } td { (span(transaction.age_ms)) } td { (span(transaction.timeout_ms)) } td { (transaction.owner) }
+        td { (transaction.state) } td { (TimeSpan(transaction.age)) } td { (TimeSpan(transaction.timeout)) } td { (transaction.owner) }
         td { @if transaction.state == TransactionState::Open {
             a href=(url("/change/abort", &[id, ("number", &transaction.number.to_string())])) { "Abort" }
         } }

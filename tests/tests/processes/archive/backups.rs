@@ -26,7 +26,7 @@ async fn new_cluster_has_records_positions_and_checkpoints_and_higher_numbers() 
     let (cursor, group) = ("billing".parse().expect("a name"), "web".parse().expect("a name"));
     client.cursor(&orders, &cursor).commit(Offset::new(900)).await.expect("is committed");
     client.checkpoints(&orders).put(Offset::new(800), b"state").await.expect("is stored");
-    let beyond_the_end = PartitionOffset::new("clicks", 1, 1_200).metadata("stream time");
+    let beyond_the_end = PartitionOffset::new("clicks", 1, Offset::new(1_200)).metadata("stream time");
     client.seek_consumer_group(&group, &[beyond_the_end]).await.expect("is committed");
     quipu(&old, store, ["backup", "create"]).succeeds().await;
     let later = client.acquire_writer(&orders, "after the backup").await.expect("is acquired").epoch;
@@ -57,7 +57,7 @@ async fn new_cluster_has_records_positions_and_checkpoints_and_higher_numbers() 
     }
     assert_eq!(
         client.describe_consumer_group(&group).await.expect("answers").expect("exists").partitions[0].offset,
-        Some(1_000)
+        Some(Offset::new(1_000))
     );
     let cut = BackupCalls::new(client).cut_transactions(Default::default()).await.expect("is made");
     assert_eq!(cut.groups[0].offsets[0].metadata, "stream time");

@@ -81,8 +81,10 @@ async fn state_that_has_missed_an_expired_tombstone_is_refused() {
     assert!(client.resync(&log, session.position(), config()).await.is_ok());
 
     client.alter_log(&log, LogAlteration::default().delete_retention_ms(0)).await.expect("is altered");
-    archive(&cluster, "prices", |summary| summary.compaction.is_some_and(|compaction| compaction.tombstones_from == 4))
-        .await;
+    archive(&cluster, "prices", |summary| {
+        summary.compaction.is_some_and(|compaction| compaction.tombstones_from.get() == 4)
+    })
+    .await;
     assert_eq!(left().await, [0, 4], "the last record stays");
     assert!(matches!(
         client.resync(&log, session.position(), config()).await,

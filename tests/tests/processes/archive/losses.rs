@@ -29,7 +29,7 @@ impl Site {
         let log = cluster.create("events").await;
         fill(&cluster, &log, 0..RECORDS).await;
         cluster.quipu(["log", "alter", "events", "--local-retention-ms", "1"]).succeeds().await;
-        archive(&cluster, "events", |summary| summary.end == RECORDS).await;
+        archive(&cluster, "events", |summary| summary.end.get() == RECORDS).await;
         Self { cluster, log, store }
     }
 
@@ -123,7 +123,7 @@ async fn loss_of_the_newest_object_stops_no_upload_and_its_acceptance_keeps_all_
     let (file, lost) = site.objects().pop().expect("an object");
     fs::remove_file(file).expect("is removed");
     fill(cluster, &site.log, RECORDS..2_000).await;
-    archive(cluster, "events", |summary| summary.end == 2_000).await;
+    archive(cluster, "events", |summary| summary.end.get() == 2_000).await;
 
     site.accept(&(0..lost.end)).is_refused().await.mentions("are not lost");
     site.accept(&(lost.start + 1..lost.end)).is_refused().await.mentions("no objects have exactly");

@@ -91,7 +91,8 @@ pub(crate) async fn archive(cluster: &Cluster, log: &str, is_done: impl Fn(&Arch
 }
 
 async fn compacted_to(cluster: &Cluster, log: &str, end: u64) {
-    archive(cluster, log, |summary| summary.compaction.is_some_and(|compaction| compaction.compacted_end == end)).await;
+    archive(cluster, log, |summary| summary.compaction.is_some_and(|compaction| compaction.compacted_end.get() == end))
+        .await;
 }
 
 fn files(directory: &Path) -> Vec<PathBuf> {

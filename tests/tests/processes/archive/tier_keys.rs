@@ -58,7 +58,7 @@ async fn nodes_that_have_lost_their_key_file_upload_no_plain_text() {
     node.add_flags(&[&setting]).start().serves().await;
     let log = cluster.create_with("events", tiered()).await;
     fill(cluster, &log, 0..1_000).await;
-    archive(cluster, "events", |summary| summary.end > 0).await;
+    archive(cluster, "events", |summary| summary.end.get() > 0).await;
 
     node.terminates().await;
     node.remove_flag(&setting).start().serves().await;
@@ -81,7 +81,7 @@ async fn key_of_a_tier_changes_only_once_all_nodes_have_it_and_never_with_that_o
     }
     cluster.start_all().await;
     fill(cluster, &cluster.create_with("events", tiered()).await, 0..1_000).await;
-    archive(cluster, "events", |summary| summary.end > 400).await;
+    archive(cluster, "events", |summary| summary.end.get() > 400).await;
     with_keys(cluster, "a", quipu(cluster, store, ["backup", "create"])).succeeds().await;
     with_keys(cluster, "ca", quipu(cluster, store, ["backup", "rekey"])).succeeds().await.mentions("quipu tier rekey");
 
@@ -108,7 +108,7 @@ async fn change_of_the_key_fails_while_a_node_has_an_outdated_copy_of_the_store(
     }
     cluster.start_all().await;
     fill(cluster, &cluster.create_with("events", tiered()).await, 0..1_000).await;
-    archive(cluster, "events", |summary| summary.end > 400).await;
+    archive(cluster, "events", |summary| summary.end.get() > 400).await;
     cluster.kill_all();
     Command::program("cp", ["-a".as_ref(), store.as_path(), copy.as_path()]).succeeds().await;
 
@@ -129,7 +129,7 @@ async fn recovered_cluster_changes_no_object_of_its_original() {
     cluster.start_all().await;
     let log = cluster.create_with("events", tiered()).await;
     fill(cluster, &log, 0..1_000).await;
-    archive(cluster, "events", |summary| summary.end > 400).await;
+    archive(cluster, "events", |summary| summary.end.get() > 400).await;
     node.terminates().await;
     let originals = Vec::from_iter(files(&store).into_iter().map(|file| (fs::read(&file).expect("is read"), file)));
 

@@ -52,7 +52,7 @@ async fn minio_that_is_away_stops_no_append_and_serves_logs_and_backups_afterwar
     reports_a_failure(&cluster).await;
     assert_eq!(cluster.describe("events").await.archive, None);
     minio.start().await;
-    assert_eq!(archive(&cluster, "events", |summary| summary.end > 2_400).await.local_bytes, 0);
+    assert_eq!(archive(&cluster, "events", |summary| summary.end.get() > 2_400).await.local_bytes, 0);
 
     minio.lets_in(cluster.quipu(["backup", "create"])).succeeds().await;
     cluster.client().delete_log(&log).await.expect("is deleted");
@@ -68,7 +68,7 @@ async fn retention_and_trims_reach_the_store_and_spare_another_cluster_there() {
         let cluster = with_store(1, store.path().to_str().expect("text")).start().await;
         let log = cluster.create_with("events", tiered()).await;
         fill(&cluster, &log, 0..8_000).await;
-        archive(&cluster, "events", |summary| summary.end > 7_400).await;
+        archive(&cluster, "events", |summary| summary.end.get() > 7_400).await;
         (cluster, log)
     };
     let ((cluster, log), (other, _)) = tokio::join!(start(), start());
@@ -95,7 +95,7 @@ async fn uploaded_records_leave_the_disk_without_further_appends() {
         with_store(1, store.path().to_str().expect("text")).setting("journal.segment_bytes", 1 << 20).start().await;
     fill(&cluster, &cluster.create("events").await, 0..30_000).await;
     cluster.quipu(["log", "alter", "events", "--local-retention-bytes", "200000"]).succeeds().await;
-    archive(&cluster, "events", |summary| summary.end > 29_400).await;
+    archive(&cluster, "events", |summary| summary.end.get() > 29_400).await;
     has_at_most(&cluster.node(1).data_directory().join("journal"), 15).await;
     cluster.node(1).kill().start().serves().await;
     assert!(offsets(&cluster, "events", ReaderConfig::default()).await.into_iter().eq(0..30_000));
@@ -109,7 +109,7 @@ async fn empty_mount_point_gets_no_records_and_a_read_names_the_cause() {
     let log = cluster.create("events").await;
     fill(&cluster, &log, 0..1_000).await;
     cluster.quipu(["log", "alter", "events", "--local-retention-ms", "1"]).succeeds().await;
-    archive(&cluster, "events", |summary| summary.end == 1_000).await;
+    archive(&cluster, "events", |summary| summary.end.get() == 1_000).await;
     fs::rename(&store, &aside).and_then(|()| fs::create_dir(&store)).expect("is replaced");
     fill(&cluster, &log, 1_000..2_000).await;
     reports_a_failure(&cluster).await;
@@ -117,7 +117,7 @@ async fn empty_mount_point_gets_no_records_and_a_read_names_the_cause() {
     let status = status_with(&cluster, "cannot use the object store").await;
     assert!(!status.contains("has lost"), "{status}");
     fs::rename(&aside, &store).expect("has stayed empty");
-    archive(&cluster, "events", |summary| summary.end == 2_000).await;
+    archive(&cluster, "events", |summary| summary.end.get() == 2_000).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -126,7 +126,7 @@ async fn first_upload_of_a_log_notices_an_empty_mount_point() {
     let [store, aside] = ["store", "aside"].map(|name| directory.path().join(name));
     let cluster = with_store(1, store.to_str().expect("text")).start().await;
     fill(&cluster, &cluster.create_with("first", tiered()).await, 0..500).await;
-    archive(&cluster, "first", |summary| summary.end > 0).await;
+    archive(&cluster, "first", |summary| summary.end.get() > 0).await;
     cluster.quipu(["log", "alter", "first", "--local-retention-bytes", "none"]).succeeds().await;
     cluster.node(1).terminates().await;
     fs::rename(&store, &aside).and_then(|()| fs::create_dir(&store)).expect("is replaced");

@@ -91,7 +91,7 @@ impl Workload<'_> {
         let group = format!("{PREFIX}{GROUP}").parse().expect("a good id");
         let described = self.client.context.client.describe_consumer_group(&group).await.ok()?;
         let offset = described.and_then(|group| group.partitions.first()?.offset);
-        Some(offset.map(|offset| offset.try_into().expect("the number of a transaction")))
+        Some(offset.map(|offset| offset.get().try_into().expect("the number of a transaction")))
     }
 
     async fn delete_copy(&self) {
