@@ -5,7 +5,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use quipu_protocol::access::{KeyId, Quota, ScramCredentials, Subject, parse_basic_header, sha256};
 use quipu_protocol::environment::PeerIdentity;
@@ -209,31 +208,6 @@ impl Security {
         };
         let event = Event { principal: principal.as_ref(), key: client.key(), from: client.from, call, target: "" };
         self.audit.record(&event, Outcome::LoginFailed, reason);
-    }
-}
-
-impl Connection {
-    /// Returns true if the client has made a TLS handshake.
-    pub(crate) fn is_encrypted(&self) -> bool {
-        self.peer.get().is_some_and(|peer| *peer != PeerIdentity::Plaintext)
-    }
-
-    /// Lets the connection stay open without a login, for the health service.
-    pub(crate) fn mark_probed(&self) {
-        self.probed.cancel();
-    }
-
-    /// Runs a health check. Any number of them may follow each other without a login.
-    pub(crate) async fn check_health<T>(&self, check: impl Future<Output = T>) -> T {
-        self.running_checks.fetch_add(1, Ordering::Relaxed);
-        let _finished = UnlessDisarmed::new(|| {
-            // The allowance of bytes is renewed only if no other check and no login is running. Otherwise health checks
-            // could be used to let the unread requests of other calls grow beyond the limit.
-            if self.running_checks.fetch_sub(1, Ordering::Relaxed) == 1 && self.calls_without_login.try_lock().is_ok() {
-                count(&self.finished_checks);
-            }
-        });
-        check.await
     }
 }
 

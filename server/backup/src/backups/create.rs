@@ -86,7 +86,7 @@ impl Backups {
         let copier = Copier::new(&writable, client, &run_id, base.logs, options.is_fast);
         let mut run = Run::new(&writable, client, &copier, &run_id, header);
         run.begin(base.protected_by.as_deref()).await?;
-        let Copied { manifest, logs_at_start } = run.copy(options).await?;
+        let Copied { manifest, logs_at_start } = run.copy(options.pattern.as_ref(), options.max_pause_ms).await?;
         // The backup keeps the id of the run, unless it needs a higher one to sort after a concurrent backup.
         let backup_id = run.finish(&manifest, &manifests).await?;
 

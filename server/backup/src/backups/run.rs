@@ -9,12 +9,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quipu_sdk::Client;
 use quipu_sdk::backups::BackupCalls;
+use quipu_sdk::{Client, LogPattern};
 
 use super::copy::Copier;
 use super::rounds::{Copied, Rounds};
-use super::{Backups, CreateOptions, Lookup};
+use super::{Backups, Lookup};
 use crate::error::BackupError;
 use crate::manifest::Manifest;
 use crate::names::{MANIFESTS, highest_number, marker_of, number_of, progress_of, run_of};
@@ -72,9 +72,7 @@ impl<'a> Run<'a> {
     }
 
     /// Copies the logs, and also the cluster's own state if there is no pattern.
-    pub(super) async fn copy(&self, options: &CreateOptions) -> Result<Copied, BackupError> {
-        let pattern = options.pattern.as_ref();
-        let max_pause_ms = options.max_pause_ms;
+    pub(super) async fn copy(&self, pattern: Option<&LogPattern>, max_pause_ms: u64) -> Result<Copied, BackupError> {
         let rounds = Rounds { backups: self.backups, client: self.client, copier: self.copier, pattern, max_pause_ms };
         let outcome = tokio::select! {
             biased;

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::OnceLock;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -12,7 +12,7 @@ use quipu_protocol::{Timestamp, point};
 use quipu_state::AccessRules;
 use tokio_util::sync::CancellationToken;
 
-use crate::security::Principal;
+use crate::security::{Principal, UnlessDisarmed, count};
 
 /// A port of the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,6 +104,29 @@ impl From<LoginEnd> for Rejection {
 }
 
 impl Connection {
+    /// Returns true if the client has made a TLS handshake.
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.peer.get().is_some_and(|peer| *peer != PeerIdentity::Plaintext)
+    }
+
+    /// Lets the connection stay open without a login, for the health service.
+    pub(crate) fn mark_probed(&self) {
+        self.probed.cancel();
+    }
+
+    /// Runs a health check. Any number of them may follow each other without a login.
+    pub(crate) async fn check_health<T>(&self, check: impl Future<Output = T>) -> T {
+        self.running_checks.fetch_add(1, Ordering::Relaxed);
+        let _finished = UnlessDisarmed::new(|| {
+            // The allowance of bytes is renewed only if no other check and no login is running. Otherwise health checks
+            // could be used to let the unread requests of other calls grow beyond the limit.
+            if self.running_checks.fetch_sub(1, Ordering::Relaxed) == 1 && self.calls_without_login.try_lock().is_ok() {
+                count(&self.finished_checks);
+            }
+        });
+        check.await
+    }
+
     pub(in crate::security) fn login(&self) -> Option<Login> {
         self.login.lock().clone()
     }
