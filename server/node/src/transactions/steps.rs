@@ -102,7 +102,7 @@ impl Transactions {
         let mut reply = TransactReply::default();
         match step {
             Step::Add => {
-                reply.number = coordinator.add_participants(&key, request.participants, ANY_CONNECTION).await?
+                reply.number = coordinator.add_participants(&key, request.participants, ANY_CONNECTION).await?;
             }
             Step::Verify => reply.number = coordinator.verify_participants(&key, &request.participants).await?,
             // `Resolve` is the only other step that is sent to a coordinator.

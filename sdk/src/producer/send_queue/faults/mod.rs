@@ -131,7 +131,7 @@ impl Run {
         let (count, batch) = (builder.count(), builder.finish(None).expect("not empty"));
         let (waiter, outcome) = oneshot::channel();
         let expected_end = (self.has_conditions && self.chance(2)).then(|| self.guess(values.start));
-        let append = super::EncodedAppend { bytes: batch, count, expected_end, cursors: Bytes::new() };
+        let append = EncodedAppend { bytes: batch, count, expected_end, cursors: Bytes::new() };
         self.queue.push_batch(append, 1, waiter, self.now);
         self.taken.push(Taken { values, expected_end, outcome: Outcome::Batch(outcome) });
     }
