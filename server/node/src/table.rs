@@ -139,8 +139,9 @@ pub(crate) struct Sleeper {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SleepingRange {
     pub(crate) offsets: LogRange,
-    /// True if the replica votes, has applied all its entries, and agrees with the catalog on the members.
-    pub(crate) is_settled: bool,
+    /// True if peers can confirm the range without a wake-up: the replica votes, has applied all its entries, and agrees
+    /// with the catalog on the members.
+    pub(crate) is_confirmable: bool,
 }
 
 /// The earliest of the scheduled checks of sleeping replicas.

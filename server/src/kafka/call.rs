@@ -16,7 +16,7 @@ use quipu_state::{Isolation, Topic};
 
 use super::failure::{Close, Failure};
 use crate::config::Settings;
-use crate::services::{ConsumerGroupHandle, Directory, Partition, Sender, Services, TransactionHandle};
+use crate::services::{ConsumerGroupHandle, Directory, Partition, Sender, Services, Shared, TransactionHandle};
 
 /// Number of partitions of one request that are handled at a time.
 const CONCURRENT_PARTITIONS: usize = 4_096;
@@ -67,24 +67,29 @@ impl Call {
         Ok(Self { services, sender, directory, header, from, connection })
     }
 
+    /// The parts of the node that all requests share.
+    pub(super) fn shared(&self) -> &Shared {
+        &self.services.0
+    }
+
     pub(super) fn settings(&self) -> &Settings {
-        &self.services.0.settings
+        &self.shared().settings
     }
 
     pub(super) fn clock(&self) -> &dyn Clock {
-        &*self.services.0.environment.clock
+        &*self.shared().environment.clock
     }
 
     /// Updates the node's copy of the catalog, unless its leader is slow or unknown.
     pub(super) async fn refresh_briefly(&self) {
-        if self.services.0.node.follows_catalog() {
+        if self.shared().node.follows_catalog() {
             let _ = self.clock().timeout(REFRESH_WAIT, self.directory.refresh()).await;
         }
     }
 
     /// Returns the id of the cluster. A node accepts Kafka's connections only once it is ready, and so knows the id.
     pub(super) fn cluster(&self) -> ClusterId {
-        self.services.0.node.cluster().unwrap_or_default()
+        self.shared().node.cluster().unwrap_or_default()
     }
 
     /// Returns Kafka's id of the topic whose first partition is `log`. Its upper half is the id of the cluster, and its

@@ -241,8 +241,7 @@ impl Requests<'_> {
         self.last_key = Some(key);
         tracing::trace!(from = %self.from, ?key, header.version, header.client_id, "Kafka request");
         if key != ApiKey::Produce {
-            // Here, `appends` counts all unanswered requests of the connection.
-            self.link.wait_for_window(|window| window.appends == 0).await;
+            self.link.wait_for_window(Window::is_empty).await;
         }
 
         if key == ApiKey::ApiVersions {

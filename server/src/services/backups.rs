@@ -71,7 +71,7 @@ pub(super) async fn export_log(
 ) -> Result<v1::ExportLogResponse, v1::Error> {
     let node = permit.node();
     let earlier = request.earlier_state.map(decode_state).transpose()?;
-    let mut log = open_local(permit, request.log_id).await?;
+    let mut log = open_even_if_restoring(permit, request.log_id).await?;
     let id = log.view().key().group;
     if request.delays_rewrites && log.view().has_transactions() {
         node.archives().delay_rewrites(id);
@@ -79,7 +79,7 @@ pub(super) async fn export_log(
     let name = permit.log(request.log_id).name;
     Box::pin(log.confirm_newest()).await.map_err(|error| error_mapping::of_range(node, name, error))?;
     // The log is opened again, because the replica may have run and slept meanwhile.
-    let log = open_local(permit, request.log_id).await?;
+    let log = open_even_if_restoring(permit, request.log_id).await?;
     let state = log.view().export(earlier.as_ref());
     let state = state.map_err(|error| error_mapping::of_read(node.id(), Offset::ZERO, error))?;
     let owner = node.owner_of(id).map(|owner| owner.to_string()).unwrap_or_default();
@@ -120,7 +120,7 @@ pub(super) async fn export_records(
     permit: &Permit,
     request: v1::ExportRecordsRequest,
 ) -> Result<v1::ExportRecordsResponse, v1::Error> {
-    let log = open_local(permit, request.log_id).await?;
+    let log = open_even_if_restoring(permit, request.log_id).await?;
     let from = Offset::new(request.from);
     let cut = request.cut.unwrap_or_default();
     let records = Box::pin(log.view().export_records(from..Offset::new(request.end), &cut)).await;
@@ -131,15 +131,15 @@ pub(super) async fn export_times(
     permit: &Permit,
     request: v1::ExportTimesRequest,
 ) -> Result<v1::ExportTimesResponse, v1::Error> {
-    let log = open_local(permit, request.log_id).await?;
+    let log = open_even_if_restoring(permit, request.log_id).await?;
     let from = Offset::new(request.from);
     let spans = log.view().export_times(from..Offset::new(request.end));
     let spans = spans.map_err(|error| error_mapping::of_read(permit.node().id(), from, error))?;
     Ok(v1::ExportTimesResponse { spans })
 }
 
-/// Opens this node's replica, without waking it.
-pub(super) async fn open_local(permit: &Permit, id: u64) -> Result<LogReader, v1::Error> {
+/// Opens this node's replica without waking it, even while its log is being restored from a backup.
+pub(super) async fn open_even_if_restoring(permit: &Permit, id: u64) -> Result<LogReader, v1::Error> {
     let LogRef { name, id, .. } = permit.log(id);
     permit.node().local_log(name, id).await.map_err(|error| error_mapping::of_lookup_for_leader(name, error))
 }

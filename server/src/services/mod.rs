@@ -77,7 +77,7 @@ pub(crate) use directory::Directory;
 pub(crate) use log::PendingAppend;
 pub(crate) use logs::check_not_internal_to_kafka;
 pub(crate) use metrics::Metrics;
-pub(crate) use partition::{Partition, Position};
+pub(crate) use partition::{Partition, PartitionRead, Position, ReadLimit};
 pub use permit::Sender;
 pub use read::Reader;
 pub use read_buffers::Buffered;

@@ -201,7 +201,8 @@ impl Permit {
 
     /// Returns the name of the log that this permit is for. Panics like [`log`](Self::log).
     pub(super) fn log_name(&self) -> &LogName {
-        self.log(0).name
+        let Some(Need::Log(_, name)) = &self.need else { panic!("the permit is for no log, but for {:?}", self.need) };
+        name
     }
 
     /// The log that this permit is for. `id` is the request's field `log_id`.
@@ -209,8 +210,7 @@ impl Permit {
     /// # Panics
     /// Panics if the permit was not obtained for a single log.
     pub(super) fn log(&self, id: u64) -> LogRef<'_> {
-        let Some(Need::Log(_, name)) = &self.need else { panic!("the permit is for no log, but for {:?}", self.need) };
-        LogRef { name, id: log_id(id), lane: self.sender.lane.as_ref() }
+        LogRef { name: self.log_name(), id: log_id(id), lane: self.sender.lane.as_ref() }
     }
 
     /// Ends the call: charges the answer's size to the read quota, and completes the audit record. For a call that

@@ -17,7 +17,7 @@ use quipu_state::{ReadError, ReadResult};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Size of a portion in bytes, unless one entry is larger.
-const PORTION_BYTES: u64 = 4 << 20;
+const FULL_PORTION_BYTES: u64 = 4 << 20;
 /// Size of a portion for a background read on a busy node. It is smaller, because appends wait for the disk meanwhile.
 const BUSY_PORTION_BYTES: u64 = 1 << 20;
 
@@ -97,7 +97,7 @@ impl ReadAhead {
 
     /// Returns the portion that begins at `from`, and starts the read of the one after it.
     async fn next_portion(&mut self, log: &mut LogReader, from: Offset) -> Result<ReadResult, ReadError> {
-        let bytes = if self.is_node_busy { BUSY_PORTION_BYTES } else { PORTION_BYTES };
+        let bytes = if self.is_node_busy { BUSY_PORTION_BYTES } else { FULL_PORTION_BYTES };
         let read_ahead = match self.next.take() {
             Some(MaybeDone::Future(read)) => read.await,
             Some(MaybeDone::Done(portion)) => portion,

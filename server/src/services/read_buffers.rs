@@ -31,7 +31,7 @@ pub(crate) const SMALL_ANSWER_BYTES: usize = 64 << 10;
 /// Time without progress after which a reader with unsent answers is stalled.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 /// Interval between two searches for stalled readers, while memory is short.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The memory of all readers.
 pub(crate) struct ReadBuffers {
@@ -135,7 +135,7 @@ impl ReadBuffers {
     /// Closes the connections of stalled readers while memory is short. Never ends.
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
-            self.clock.sleep(CHECK_INTERVAL).await;
+            self.clock.sleep(STALL_CHECK_INTERVAL).await;
             if self.is_short() {
                 self.close_stalled();
             } else {

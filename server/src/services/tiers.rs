@@ -3,7 +3,7 @@
 use quipu_node::{ArchiveError, LogReader};
 use quipu_protocol::v1;
 
-use super::backups::open_local;
+use super::backups::open_even_if_restoring;
 use super::error_mapping;
 use super::log::Log;
 use super::permit::Permit;
@@ -60,7 +60,7 @@ pub(super) async fn write_store_identity(
 
 /// Opens this node's replica without waking it, and checks that no other one has a newer archive.
 async fn open_newest(permit: &Permit, id: u64) -> Result<LogReader, v1::Error> {
-    let mut log = open_local(permit, id).await?;
+    let mut log = open_even_if_restoring(permit, id).await?;
     let confirmed = Box::pin(log.confirm_newest()).await;
     confirmed.map_err(|error| error_mapping::of_range(permit.node(), permit.log(id).name, error))?;
     Ok(log)

@@ -1,6 +1,7 @@
 //! Appends in flight on all Append streams of a node.
 //!
-//! Each stream enforces its own limits. This module adds them up for metrics.
+//! Each stream enforces its own limits. This module adds them up for metrics. A Kafka connection has a window too, in
+//! which each of its unanswered requests counts as an append.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -54,6 +55,11 @@ impl Window {
     /// Returns true while the stream is below both of its limits.
     pub(crate) fn has_room(&self, settings: &Settings) -> bool {
         (self.appends as u64) < settings.append_stream_appends && (self.bytes as u64) < settings.append_stream_bytes
+    }
+
+    /// Returns true if no request is in flight.
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.appends == 0
     }
 
     /// Adds an append of this size.

@@ -50,7 +50,7 @@ use crate::placement::Placement;
 use crate::readiness::Readiness;
 use crate::reconcile_queue::ReconcileQueue;
 use crate::repair::Repair;
-use crate::replicas::{LogReader, QueueTimeout, Replicas, WakeLane};
+use crate::replicas::{LogReader, QueueTimeout, Replicas, WaitEnd, WakeLane};
 use crate::reports::Reports;
 use crate::table::{ReplicaTable, RunState};
 use crate::tiers::Tiers;
@@ -344,10 +344,9 @@ impl RaftNode {
         self.parts.replicas.served_range(log).await
     }
 
-    /// Returns true once the `awaited` condition is met here, and false once this node may no longer
-    /// serve `log`. Does not wake it.
-    pub async fn wait_for(&self, log: LogId, awaited: Awaited) -> bool {
-        self.parts.replicas.wait_for(log, awaited).await
+    /// Waits until the `awaited` condition is met here, or this node may no longer serve `log`. Does not wake it.
+    pub async fn wait_for_change(&self, log: LogId, awaited: Awaited) -> WaitEnd {
+        self.parts.replicas.wait_for_change(log, awaited).await
     }
 
     /// Id of the log `name`, if this node knows it.

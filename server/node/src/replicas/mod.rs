@@ -58,6 +58,7 @@ use crate::table::{ReplicaTable, RunState};
 pub(crate) use admission::QueueTimeout;
 pub use admission::WakeLane;
 pub use log_reader::LogReader;
+pub use ranges::WaitEnd;
 #[cfg(test)]
 pub(crate) use start::FirstRole;
 pub(crate) use start::prepare_start;

@@ -1,5 +1,10 @@
 //! Ranges of logs for readers that poll thousands of them. Nothing here counts as use of a log.
 //!
+//! There are three ways to get a range, from the cheapest to the most reliable:
+//! - The [local](Replicas::local_range) range is that of this node's replica, which may lag behind the leader.
+//! - The [served](Replicas::served_range) range is the local one, but there is none if another node is known to lead.
+//! - The [confirmed](Replicas::confirmed_range) range includes every acknowledged record. Only this one asks the peers.
+//!
 //! | the replica | may serve reads | its range is confirmed by |
 //! |---|---|---|
 //! | leads | yes | a barrier |
@@ -24,19 +29,18 @@ use crate::leadership::LeadershipLoss;
 use crate::table::{AssignedReplica, RunState, SleepId, SleepingRange};
 
 /// Interval at which a waiting reader checks that this replica still has the newest records.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Number of times that a replica may wake up or fall asleep during one confirmation.
 const MAX_CHANGES: usize = 3;
 
-/// The reason why the wait of a reader has ended.
-enum WaitEnd {
-    /// The awaited condition is met.
-    Met,
-    /// This replica may lack the newest records.
+/// The reason why a reader's wait for a change has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WaitEnd {
+    /// The awaited record can be read, or the log has another range.
+    Changed,
+    /// This replica may lack the newest records. The reader has to confirm its range again, or ask another node.
     InDoubt,
-    /// The replica has stopped or woken up. The wait continues in its next state.
-    StateChanged,
 }
 
 impl Replicas {
@@ -88,64 +92,66 @@ impl Replicas {
         }
     }
 
-    /// Returns true once the `awaited` condition is met here. Returns false once this replica may lack the newest
-    /// records, so that the reader has to confirm its range again, or ask another node.
-    pub(crate) async fn wait_for(&self, log: LogId, awaited: Awaited) -> bool {
+    /// Waits until the `awaited` condition is met here, or this replica may lack the newest records. The wait continues
+    /// when the replica falls asleep or wakes up.
+    pub(crate) async fn wait_for_change(&self, log: LogId, awaited: Awaited) -> WaitEnd {
         loop {
-            let Some(here) = self.steady_replica(log).await else { return false };
+            let Some(here) = self.steady_replica(log).await else { return WaitEnd::InDoubt };
             let key = ReplicaKey { group: log, replica: here.replica };
             let end = match here.state {
                 RunState::Running(replica) => Box::pin(self.wait_while_running(&replica, awaited)).await,
                 RunState::Asleep(sleep) => self.wait_while_asleep(key, sleep, awaited).await,
-                _ => WaitEnd::InDoubt,
+                _ => Some(WaitEnd::InDoubt),
             };
-            match end {
-                WaitEnd::Met => return true,
-                WaitEnd::InDoubt => return false,
-                WaitEnd::StateChanged => {}
+            if let Some(end) = end {
+                return end;
             }
         }
     }
 
-    async fn wait_while_running(&self, replica: &LogReplica, awaited: Awaited) -> WaitEnd {
+    /// Waits at a running replica. Returns `None` if it stops first.
+    async fn wait_while_running(&self, replica: &LogReplica, awaited: Awaited) -> Option<WaitEnd> {
         let group = replica.group();
-        // An outcome that matches neither pattern means that the replica has stopped. It only disables its own branch.
+        // The only other outcomes are an `Err` and `LeadershipLoss::Stopped`, and both mean that the replica has stopped.
+        // Each disables only its own branch, so `else` runs once both futures have seen the stop.
         tokio::select! {
             biased;
-            Ok(()) = replica.wait_for(awaited) => return WaitEnd::Met,
-            LeadershipLoss::Replaced = self.leadership.wait_for_loss(group) => return WaitEnd::InDoubt,
+            Ok(()) = replica.wait_for(awaited) => return Some(WaitEnd::Changed),
+            LeadershipLoss::Replaced = self.leadership.wait_for_loss(group) => return Some(WaitEnd::InDoubt),
             else => {}
         }
-        // The replica has stopped. The table shows that a moment later.
+        // The table shows the stop a moment later.
         self.table.wait_for(group.key().group, |here| (!runs(here.as_ref(), replica)).then_some(())).await;
-        WaitEnd::StateChanged
+        None
     }
 
-    /// Waits for the end of `sleep`. Meanwhile the peers have to confirm at intervals that they have no newer entries.
-    async fn wait_while_asleep(&self, key: ReplicaKey, sleep: SleepId, awaited: Awaited) -> WaitEnd {
+    /// Waits at a sleeping replica. Returns `None` if `sleep` ends first. Meanwhile the peers have to confirm at intervals
+    /// that they have no newer entries.
+    async fn wait_while_asleep(&self, key: ReplicaKey, sleep: SleepId, awaited: Awaited) -> Option<WaitEnd> {
         let clock = self.context.clock();
         let mut known = self.sleeping_range(key, sleep).await.map(|range| range.offsets);
         while let Some(range) = known {
             if awaited.is_met_by(range) {
-                return WaitEnd::Met;
+                return Some(WaitEnd::Changed);
             }
             let has_woken =
                 self.table.wait_for(key.group, |_| (!self.table.lock().still_sleeps(key.group, sleep)).then_some(()));
             // The checks are aligned to multiples of the interval. So all readers ask at the same moments, and share
             // their requests.
-            let into_interval = clock.monotonic().as_millis() % CHECK_INTERVAL.as_millis();
-            let until_check = CHECK_INTERVAL - Duration::from_millis(into_interval.try_into().unwrap_or_default());
+            let into_interval = clock.monotonic().as_millis() % CONFIRMATION_INTERVAL.as_millis();
+            let until_check =
+                CONFIRMATION_INTERVAL - Duration::from_millis(into_interval.try_into().unwrap_or_default());
             if clock.timeout(until_check, has_woken).await.is_ok() {
-                return WaitEnd::StateChanged;
+                return None;
             }
             known = self.confirm_asleep(key, sleep).await;
         }
-        WaitEnd::InDoubt
+        Some(WaitEnd::InDoubt)
     }
 
     /// Returns the range of a sleeping replica if a majority has no newer entries.
     async fn confirm_asleep(&self, key: ReplicaKey, sleep: SleepId) -> Option<LogRange> {
-        let range = self.sleeping_range(key, sleep).await.filter(|range| range.is_settled)?;
+        let range = self.sleeping_range(key, sleep).await.filter(|range| range.is_confirmable)?;
         self.comparisons.hurry();
         let is_newest = self.comparisons.is_newest(key.group).await;
         // The peers may have been asked about the entries of a later sleep.
@@ -187,7 +193,7 @@ impl Replicas {
         let key = view.key();
         let membership = view.membership();
         let nodes: BTreeSet<NodeId> = log.wanted.iter().map(|place| place.node).collect();
-        let is_settled = match self.context.last_entry(key) {
+        let is_confirmable = match self.context.last_entry(key) {
             // The log has never been used.
             None => log.founders.iter().any(|place| place.replica == key.replica),
             last => {
@@ -196,7 +202,7 @@ impl Replicas {
                     && nodes == membership.replicas.into_values().collect()
             }
         };
-        SleepingRange { offsets: view.log_range(), is_settled }
+        SleepingRange { offsets: view.log_range(), is_confirmable }
     }
 
     /// Returns the local replica of `log`, once it neither starts nor stops. The replica of a new log may take a moment

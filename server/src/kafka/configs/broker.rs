@@ -91,7 +91,7 @@ impl Defaults {
     /// Returns the present defaults. Values in the node's copy of the catalog override the node's own settings.
     pub(in crate::kafka) fn of(call: &Call) -> Self {
         let settings = call.settings();
-        let changed = call.services.0.node.topic_defaults();
+        let changed = call.shared().node.topic_defaults();
         let max_batch_bytes = (settings.max_batch_bytes + BATCH_OVERHEAD_BYTES).min(settings.largest_max_batch_bytes);
         let mut defaults = Self {
             creates_on_first_use: settings.kafka_auto_create_topics == 1,
@@ -125,7 +125,7 @@ impl Defaults {
 pub(super) async fn describe(call: &Call, name: &str) -> Vec<Described> {
     call.refresh_briefly().await;
     let defaults = Defaults::of(call);
-    let changed = call.services.0.node.topic_defaults();
+    let changed = call.shared().node.topic_defaults();
     let source = |name| if changed.contains_key(name) { SET_ON_ALL_BROKERS } else { SET_AT_START };
     let dynamic =
         DYNAMIC.map(|setting| described(setting.name, (setting.get)(&defaults), STRING, source(setting.name)));
@@ -136,10 +136,10 @@ pub(super) async fn describe(call: &Call, name: &str) -> Vec<Described> {
 /// Describes the settings that cannot be changed while the node runs.
 async fn fixed(call: &Call) -> Vec<Described> {
     let mut locations = call.directory.locate(&Default::default()).await;
-    let address = locations.brokers.remove(&call.services.0.node_id).map(|broker| broker.address);
-    let scheme = if call.services.0.security.is_some() { "SASL_SSL" } else { "PLAINTEXT" };
+    let address = locations.brokers.remove(&call.shared().node_id).map(|broker| broker.address);
+    let scheme = if call.shared().security.is_some() { "SASL_SSL" } else { "PLAINTEXT" };
     let settings = call.settings();
-    let node = &call.services.0.node;
+    let node = &call.shared().node;
     let replicas = node.addresses().len().min(3);
     let values: [(&str, &dyn ToString); 12] = [
         ("advertised.listeners", &format!("{scheme}://{}", address.unwrap_or_default())),

@@ -4,8 +4,8 @@
 //! 2. **Examine.** The session [opens](Session::examine) each new partition, and confirms with
 //!    [`Partition::confirmed_range`] that its start and end offsets are up to date. That takes a read barrier of the
 //!    leader, or, if the log sleeps, the agreement of a majority of its replicas.
-//! 3. **Wait.** A partition without records at its offset waits in [`Partition::wait_for_change`], which does not wake its
-//!    log. [`wait`] ends once enough records are there, or the request's time is up.
+//! 3. **Wait.** A partition without records at its offset waits in [`Partition::wait_for_change`], which does not wake
+//!    its log. [`wait`] ends once enough records are there, or the request's time is up.
 //! 4. **Read.** [`read`] reserves memory, and calls [`Partition::read`] for each partition with records. That uses a
 //!    [`LogReader`](quipu_node::LogReader), which takes the batches from the journal or the archive. For a reader of
 //!    committed records, it stops at the last stable offset, and replaces each aborted batch with a placeholder, a
@@ -20,19 +20,21 @@
 //! [`Partition::read`]: crate::services::Partition::read
 
 mod session;
+mod tracked;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use quipu_kafka::{ErrorCode, Records, Uuid, fetch};
+use quipu_kafka::{Records, Uuid, fetch};
 use quipu_protocol::Offset;
 use quipu_protocol::batch::PlacedBatch;
 
 use super::call::Call;
-use super::failure::Failure;
+use crate::services::ReadLimit;
 use crate::services::read_buffers::Buffer;
-use session::{ResponsePartitions, TrackedPartition};
+use session::ResponsePartitions;
+use tracked::{Read, Report};
 
 pub(super) use session::Session;
 
@@ -95,7 +97,7 @@ pub(super) async fn fetch(
     if selected.ready.is_empty() {
         return (respond(session, selected, Batches::new()), None);
     }
-    let (batches, memory) = read(call, &mut session.partitions, &selected.ready, limits.max_bytes).await;
+    let (batches, memory) = read(call, session, &selected.ready, limits.max_bytes).await;
     (respond(session, selected, batches), Some(memory))
 }
 
@@ -107,7 +109,7 @@ async fn wait(call: &Call, session: &mut Session, selected: &mut ResponsePartiti
     loop {
         session.examine(call, selected).await;
         let has_nothing = selected.ready.is_empty();
-        let max_wait = if has_nothing && session.confirming > 0 {
+        let max_wait = if has_nothing && session.is_confirming() {
             limits.max_wait.max(CONFIRMATION_WAIT)
         } else {
             limits.max_wait
@@ -118,7 +120,7 @@ async fn wait(call: &Call, session: &mut Session, selected: &mut ResponsePartiti
         }
         if has_nothing {
             let _ = clock.timeout(time_left, session.handle_next_event()).await;
-        } else if has_enough(&session.partitions, &selected.ready, limits.min_bytes).await {
+        } else if has_enough(session, &selected.ready, limits.min_bytes).await {
             return;
         } else {
             clock.sleep(time_left.min(COUNT_INTERVAL)).await;
@@ -127,32 +129,31 @@ async fn wait(call: &Call, session: &mut Session, selected: &mut ResponsePartiti
 }
 
 /// Returns true if the `ready` partitions have `min_bytes` of records, or one of them has an error.
-async fn has_enough(partitions: &[TrackedPartition], ready: &[usize], min_bytes: u64) -> bool {
+async fn has_enough(session: &mut Session, ready: &[usize], min_bytes: u64) -> bool {
     if min_bytes <= 1 {
         return true;
     }
     let mut bytes = 0;
     for position in ready {
-        let tracked = &partitions[*position];
-        let Some(partition) = tracked.readable() else { return true };
-        bytes += match partition.bytes_from(tracked.offset).await {
-            Some(available) => available.min(tracked.max_bytes),
-            // Records of an unknown size count as enough.
-            None => min_bytes,
-        };
+        let tracked = session.partition(*position);
+        if tracked.has_error() {
+            return true;
+        }
+        // Records of an unknown size count as enough.
+        bytes += tracked.available_bytes().await.unwrap_or(min_bytes);
     }
     bytes >= min_bytes
 }
 
 /// Reads the `ready` partitions, within the node's memory for answers.
-async fn read(call: &Call, partitions: &mut [TrackedPartition], ready: &[usize], max_bytes: u64) -> (Batches, Memory) {
-    let buffers = &call.services.0.read_buffers;
-    let wanted_bytes = ready.iter().map(|position| partitions[*position].max_bytes).sum();
+async fn read(call: &Call, session: &mut Session, ready: &[usize], max_bytes: u64) -> (Batches, Memory) {
+    let buffers = &call.shared().read_buffers;
+    let wanted_bytes = ready.iter().map(|position| session.partition(*position).max_bytes()).sum();
     let response_limit = max_bytes.min(wanted_bytes).min(call.directory.answer_limit());
     let mut bytes_to_reserve = response_limit;
     loop {
         let buffer = buffers.reserve(bytes_to_reserve).await;
-        let (batches, bytes) = read_up_to(partitions, ready, response_limit).await;
+        let (batches, bytes) = read_up_to(session, ready, response_limit).await;
         if let Some(buffer) = buffers.resize(buffer, bytes) {
             return (batches, Memory { bytes, buffer });
         }
@@ -163,36 +164,34 @@ async fn read(call: &Call, partitions: &mut [TrackedPartition], ready: &[usize],
 }
 
 /// Reads one partition after the other, until `response_limit` bytes are reached. Returns the batches and their size.
-async fn read_up_to(partitions: &mut [TrackedPartition], ready: &[usize], response_limit: u64) -> (Batches, u64) {
+async fn read_up_to(session: &mut Session, ready: &[usize], response_limit: u64) -> (Batches, u64) {
     let mut batches = Batches::new();
-    let mut total = 0;
+    let mut response_bytes = 0;
     for position in ready {
-        let tracked = &mut partitions[*position];
-        let Some(partition) = tracked.readable() else { continue };
-        let is_first = total == 0;
-        let partition_limit = tracked.max_bytes.min(response_limit.saturating_sub(total));
-        if !is_first && partition_limit == 0 {
-            break;
+        let tracked = session.partition(*position);
+        if tracked.has_error() {
+            continue;
         }
-        // Only the first batch may exceed the limits. Otherwise a large one would stop its consumer for good.
-        let hard_limit = if is_first { u64::MAX } else { partition_limit };
-        match partition.read(tracked.offset, partition_limit, hard_limit).await {
-            // This partition's batches do not fit into the response. The next response reads it before the partitions
-            // that were read now.
-            Ok(None) => break,
-            Ok(Some(read)) => {
-                total += read.batches.iter().map(|batch| batch.len() as u64).sum::<u64>();
-                if tracked.range.is_none_or(|known| known.end() < read.range.end()) {
-                    tracked.range = Some(read.range);
-                }
-                batches.insert(*position, read.batches);
+        let partition_limit = tracked.max_bytes().min(response_limit.saturating_sub(response_bytes));
+        let limit = if response_bytes == 0 {
+            // The first batch may exceed the limits. Otherwise a large one would stop its consumer for good.
+            ReadLimit::Soft(partition_limit)
+        } else if partition_limit > 0 {
+            ReadLimit::Hard(partition_limit)
+        } else {
+            break;
+        };
+        match tracked.read(limit).await {
+            Read::Batches(read) => {
+                response_bytes += read.iter().map(|batch| batch.len() as u64).sum::<u64>();
+                batches.insert(*position, read);
             }
-            Err(error) => {
-                tracked.error = Some(Failure::from(error).or_retry_with(ErrorCode::NOT_LEADER_OR_FOLLOWER).code);
-            }
+            // The next response reads this partition before those that were read now.
+            Read::TooLarge => break,
+            Read::Failed => {}
         }
     }
-    (batches, total)
+    (batches, response_bytes)
 }
 
 /// Builds the response. Queues the ready partitions, so that the next request examines them again.
@@ -209,9 +208,9 @@ fn respond(session: &mut Session, selected: ResponsePartitions, mut batches: Bat
     to_report.dedup();
     let mut topics = BTreeMap::<_, Vec<_>>::new();
     for position in to_report {
-        let tracked = &mut session.partitions[position];
-        let partition = answer(tracked, &batches.remove(&position).unwrap_or_default());
-        topics.entry(tracked.topic.clone()).or_default().push(partition);
+        let report = session.partition(position).report();
+        let partition = answer(&report, &batches.remove(&position).unwrap_or_default());
+        topics.entry(report.topic).or_default().push(partition);
     }
     assert!(batches.is_empty(), "{} partitions were read, and are not in the response", batches.len());
 
@@ -220,23 +219,15 @@ fn respond(session: &mut Session, selected: ResponsePartitions, mut batches: Bat
         topic_id: Uuid(key.id),
         partitions,
     });
-    fetch::Response { session_id: session.id, responses: responses.collect(), ..Default::default() }
+    fetch::Response { session_id: session.id(), responses: responses.collect(), ..Default::default() }
 }
 
-/// Returns the part of the response for one partition, and records that the client has it.
-fn answer(tracked: &mut TrackedPartition, batches: &[PlacedBatch]) -> fetch::ResponsePartition {
-    let error = tracked.error.take();
-    if error.is_some() {
-        // The next request opens and confirms the partition again.
-        tracked.opened = None;
-        tracked.range = None;
-    }
-    tracked.sent = tracked.range;
-    tracked.has_news = false;
-    let range = tracked.range;
+/// Returns the part of the response for one partition.
+fn answer(report: &Report, batches: &[PlacedBatch]) -> fetch::ResponsePartition {
+    let range = report.range;
     fetch::ResponsePartition {
-        partition_index: tracked.number,
-        error_code: error.unwrap_or_default(),
+        partition_index: report.number,
+        error_code: report.error.unwrap_or_default(),
         high_watermark: wire_offset(range.map(|range| range.end())),
         last_stable_offset: wire_offset(range.map(|range| range.stable_end)),
         log_start_offset: wire_offset(range.map(|range| range.start())),

@@ -121,7 +121,7 @@ fn topics_of(call: &Call, logs: &[String]) -> Vec<describe::Topic> {
     let mut topics = BTreeMap::<_, Vec<_>>::new();
     for log in logs {
         let Ok(name) = log.parse() else { continue };
-        let Some(id) = call.services.0.node.log_id(&name) else { continue };
+        let Some(id) = call.shared().node.log_id(&name) else { continue };
         let Some((topic, number)) = call.directory.name_of(id) else { continue };
         topics.entry(topic.to_string()).or_default().push(int(number));
     }

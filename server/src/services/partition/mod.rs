@@ -1,7 +1,7 @@
 //! A partition of a topic, as Kafka's requests use it.
 //!
-//! An append wakes the partition's log if it sleeps. Reads normally do not, but a confirmation of the range does if the
-//! sleeping replicas disagree.
+//! An append wakes the partition's log if it sleeps. Reads normally do not, but they do if the sleeping replicas do not
+//! confirm the range, or if the local one cannot be read in its sleep.
 
 mod append;
 
@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
-use quipu_node::LogReader;
+use quipu_node::{LogReader, WaitEnd};
 use quipu_protocol::access::Action;
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::{LogId, LogName, Offset, OffsetRange, ProducerId, Timestamp, v1};
@@ -33,6 +33,22 @@ pub(crate) struct Partition {
     /// The lock that the partitions of one request share.
     turn: Arc<tokio::sync::Mutex<()>>,
     last_read: Mutex<Option<Box<LastRead>>>,
+}
+
+/// The size limit of a read, in bytes.
+#[derive(Clone, Copy)]
+pub(crate) enum ReadLimit {
+    /// The read returns at least one batch if there is one, even if that exceeds the limit.
+    Soft(u64),
+    /// The read returns no batch if its batches exceed the limit.
+    Hard(u64),
+}
+
+/// The result of [`Partition::read`].
+pub(crate) enum PartitionRead {
+    Batches(ReadResult),
+    /// The batches exceed a [hard](ReadLimit::Hard) limit.
+    TooLarge,
 }
 
 /// The state that a read leaves for the next one.
@@ -85,14 +101,13 @@ impl Partition {
         self.permit.node().served_range(self.id).await
     }
 
-    /// Returns true once the record at `offset` can be read or the range is no longer `known`, and false if the range
-    /// has to be confirmed again. Like the future of [`confirmed_range`](Self::confirmed_range), this one may be left
-    /// unpolled.
-    pub(crate) fn wait_for_change(&self, offset: Offset, known: LogRange) -> BoxFuture<'static, bool> {
+    /// Waits until the record at `offset` can be read, the range is no longer `known`, or it has to be confirmed again.
+    /// Like the future of [`confirmed_range`](Self::confirmed_range), this one may be left unpolled.
+    pub(crate) fn wait_for_change(&self, offset: Offset, known: LogRange) -> BoxFuture<'static, WaitEnd> {
         let shared = Arc::clone(self.permit.shared());
         let id = self.id;
         let awaited = Awaited { offset, isolation: self.isolation, known_range: Some(known) };
-        async move { shared.node.wait_for(id, awaited).await }.boxed()
+        async move { shared.node.wait_for_change(id, awaited).await }.boxed()
     }
 
     /// Size of the batches from `offset` on; `None` if it is unknown.
@@ -103,17 +118,12 @@ impl Partition {
         view.bytes_of(OffsetRange::new(offset, end.max(offset))).ok()
     }
 
-    /// Reads about `max_bytes` from `offset` on, and at least one batch if there is one. Returns `None` if the batches
-    /// exceed `hard_limit`.
+    /// Reads the batches from `offset` on.
     ///
     /// A consumer sends its next fetch only after it has received the previous response. To keep the disk busy
     /// meanwhile, the log is read ahead for a consumer that continues where its last read ended.
-    pub(crate) async fn read(
-        &self,
-        offset: Offset,
-        max_bytes: u64,
-        hard_limit: u64,
-    ) -> Result<Option<ReadResult>, v1::Error> {
+    pub(crate) async fn read(&self, offset: Offset, limit: ReadLimit) -> Result<PartitionRead, v1::Error> {
+        let (ReadLimit::Soft(max_bytes) | ReadLimit::Hard(max_bytes)) = limit;
         let shared = self.permit.shared();
         let last_read = self.last_read.lock().take();
         let mut ahead = last_read.filter(|last| last.next == offset).map(|last| last.ahead);
@@ -136,15 +146,15 @@ impl Partition {
         };
         let mut ahead = ahead.unwrap_or_else(|| ReadAhead::new(shared.fetch_ahead.clone()));
         let bytes = read.batches.iter().map(|batch| batch.len() as u64).sum();
-        if bytes > hard_limit {
+        if matches!(limit, ReadLimit::Hard(_)) && bytes > max_bytes {
             ahead.put_back(read);
             *self.last_read.lock() = Some(Box::new(LastRead { next: offset, ahead }));
-            return Ok(None);
+            return Ok(PartitionRead::TooLarge);
         }
         shared.metrics.read_batches.add(read.batches.len() as u64);
         shared.metrics.read_bytes.add(bytes);
         *self.last_read.lock() = Some(Box::new(LastRead { next: read.next, ahead }));
-        Ok(Some(read))
+        Ok(PartitionRead::Batches(read))
     }
 
     /// Returns the first record of the local replica at or after a time.

@@ -1,0 +1,284 @@
+//! One partition of a fetch session, and its [`State`].
+//!
+//! A partition's *range* is its start and end offsets. The range is *confirmed* once this node has checked that it
+//! includes every acknowledged record.
+//!
+//! ```text
+//!                                    ┌─ not wanted ───────────────────────▶ Idle
+//!                                    ├─ has records or an error ──────────▶ Ready ────── answered ──────┐
+//!   Idle ─ wanted ─▶ Due ─ examined ─┼─ at the end of its log ────────────▶ Waiting ──── wait ends ─────┤
+//!                     ▲              └─ range unknown, or without offset ─▶ Confirming ─ check ends ────┤
+//!                     └─────────────────────────────────────────────────────────────────────────────────┘
+//! ```
+//!
+//! A request that names another offset makes the partition due in any state.
+//!
+//! Invariant: An offset is reported as out of range only against a range that was confirmed after the client named that
+//! offset.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use futures_util::future::AbortHandle;
+use quipu_kafka::{ErrorCode, fetch};
+use quipu_node::WaitEnd;
+use quipu_protocol::Offset;
+use quipu_protocol::access::Action;
+use quipu_protocol::batch::PlacedBatch;
+use quipu_protocol::environment::BoxFuture;
+use quipu_state::{Isolation, LogRange};
+
+use crate::kafka::call::{Call, TopicKey};
+use crate::kafka::failure::Failure;
+use crate::services::{Partition, PartitionRead, ReadLimit};
+
+/// A partition that a client has named in a Fetch request.
+pub(super) struct TrackedPartition {
+    topic: Arc<TopicKey>,
+    number: i32,
+    state: State,
+
+    /// The last round in which the client asked for this partition; `None` after the client has removed it.
+    wanted_in: Option<Round>,
+    /// Offset of the first record that the client wants.
+    offset: Offset,
+    /// The client's size limit for the records of this partition in one response.
+    max_bytes: u64,
+
+    /// `None` before the first examination, and after an error was reported.
+    opened: Option<Partition>,
+    /// `None` while the range needs a confirmation. After one, it follows the local replica.
+    range: Option<LogRange>,
+    /// The error to report in the next response.
+    error: Option<ErrorCode>,
+
+    /// Range in the last response.
+    reported_range: Option<LogRange>,
+    /// True if the partition is already listed for the next response because of a new range.
+    is_listed: bool,
+}
+
+/// The number of a full request. Such a request names all wanted partitions, so those of earlier rounds are no longer
+/// wanted.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Round(u64);
+
+impl Round {
+    pub(super) const fn next(self) -> Self {
+        Self(self.0 + 1)
+    }
+}
+
+/// The states of the module's diagram.
+pub(super) enum State {
+    /// Nothing happens until the client asks for the partition.
+    Idle,
+    /// The partition is in the session's queue, to be examined.
+    Due,
+    /// The partition has records or an error for the current response.
+    Ready,
+    /// The partition waits for records, or for another range. The handle cancels the wait.
+    Waiting(AbortHandle),
+    /// The partition's range is being confirmed. The handle cancels the confirmation.
+    Confirming(AbortHandle),
+}
+
+/// The result of an examination.
+pub(super) enum Examined {
+    /// The partition has records or an error.
+    Ready,
+    /// The partition has no readable record at the wanted offset yet.
+    AtEnd(BoxFuture<'static, Event>),
+    /// The range has to be confirmed, because it is unknown or does not contain the wanted offset.
+    Unconfirmed(BoxFuture<'static, Event>),
+}
+
+/// The end of the state `Confirming` or `Waiting`.
+pub(super) enum Event {
+    /// There is no range if this node may not serve the partition.
+    ConfirmationEnded(Option<LogRange>),
+    WaitEnded(WaitEnd),
+}
+
+/// The result of a read.
+pub(super) enum Read {
+    Batches(Vec<PlacedBatch>),
+    /// The next batch exceeds the limit.
+    TooLarge,
+    /// The partition has an error, which the response reports.
+    Failed,
+}
+
+/// The state of a partition, as a response gives it.
+pub(super) struct Report {
+    pub(super) topic: Arc<TopicKey>,
+    pub(super) number: i32,
+    pub(super) error: Option<ErrorCode>,
+    pub(super) range: Option<LogRange>,
+}
+
+impl TrackedPartition {
+    pub(super) const fn new(topic: Arc<TopicKey>, number: i32) -> Self {
+        Self {
+            topic,
+            number,
+            state: State::Idle,
+            wanted_in: None,
+            offset: Offset::ZERO,
+            max_bytes: 0,
+            opened: None,
+            range: None,
+            error: None,
+            reported_range: None,
+            is_listed: false,
+        }
+    }
+
+    pub(super) const fn state(&self) -> &State {
+        &self.state
+    }
+
+    pub(super) const fn max_bytes(&self) -> u64 {
+        self.max_bytes
+    }
+
+    pub(super) fn is_wanted_in(&self, round: Round) -> bool {
+        self.wanted_in == Some(round)
+    }
+
+    /// Changes the state, and cancels the wait or the confirmation of the previous one.
+    pub(super) fn enter(&mut self, state: State) {
+        if let State::Waiting(running) | State::Confirming(running) = &self.state {
+            running.abort();
+        }
+        self.state = state;
+    }
+
+    /// Stores the offset and the size limit of a request. Returns true if the partition has to be examined, which is
+    /// unnecessary while it waits for the same offset.
+    pub(super) fn want(&mut self, round: Round, wanted: &fetch::RequestPartition) -> bool {
+        let offset = Offset::new(wanted.fetch_offset.cast_unsigned());
+        let keeps_waiting = self.offset == offset && matches!(self.state, State::Waiting(_) | State::Confirming(_));
+        self.wanted_in = Some(round);
+        self.max_bytes = wanted.partition_max_bytes.try_into().unwrap_or(0);
+        self.offset = offset;
+        if !keeps_waiting {
+            self.error = None;
+        }
+        !keeps_waiting
+    }
+
+    /// Records that the client no longer wants the partition.
+    pub(super) const fn forget(&mut self) {
+        self.wanted_in = None;
+    }
+
+    /// Opens the partition if necessary, and compares its range with the wanted offset.
+    pub(super) async fn examine(&mut self, call: &Call, isolation: Isolation) -> Examined {
+        if self.opened.is_none() {
+            match Box::pin(self.open(call)).await {
+                Ok(partition) => {
+                    self.opened = Some(partition.with_isolation(isolation));
+                    self.error = None;
+                }
+                Err(failure) => self.error = Some(failure.code),
+            }
+        }
+        let (Some(partition), None) = (&self.opened, self.error) else { return Examined::Ready };
+        // After one confirmation, the local range is good enough as long as it reaches the offset.
+        if self.range.is_some() {
+            self.range = partition.served_range().await.filter(|range| reaches(*range, self.offset));
+        }
+        let Some(range) = self.range else {
+            let confirmation = partition.confirmed_range().map(|range| Event::ConfirmationEnded(range.ok()));
+            return Examined::Unconfirmed(confirmation.boxed());
+        };
+        if self.offset < range.end_for(isolation) {
+            return Examined::Ready;
+        }
+        Examined::AtEnd(partition.wait_for_change(self.offset, range).map(Event::WaitEnded).boxed())
+    }
+
+    async fn open(&self, call: &Call) -> Result<Partition, Failure> {
+        let topic = call.topic(&self.topic).await?;
+        call.partition(&[Action::Read], &topic, self.number).await
+    }
+
+    /// Stores the result of a confirmation or a wait, for the next examination.
+    pub(super) fn on_event(&mut self, event: &Event) {
+        match *event {
+            Event::ConfirmationEnded(range) => {
+                self.range = range;
+                self.error = match range {
+                    Some(range) if reaches(range, self.offset) => None,
+                    Some(_) => Some(ErrorCode::OFFSET_OUT_OF_RANGE),
+                    None => Some(ErrorCode::NOT_LEADER_OR_FOLLOWER),
+                };
+            }
+            Event::WaitEnded(WaitEnd::Changed) => {}
+            Event::WaitEnded(WaitEnd::InDoubt) => self.range = None,
+        }
+    }
+
+    /// Returns true if the client does not know the present range, but only once for each response. While a transaction
+    /// is open, the log's end may move many times during one request without any record becoming readable.
+    pub(super) fn list_if_range_is_new(&mut self) -> bool {
+        if self.is_listed || self.reported_range == self.range {
+            return false;
+        }
+        self.is_listed = true;
+        true
+    }
+
+    /// Size of the records that the next response could have. `None` if it is unknown, or the partition has an error.
+    pub(super) async fn available_bytes(&self) -> Option<u64> {
+        let bytes = self.readable()?.bytes_from(self.offset).await?;
+        Some(bytes.min(self.max_bytes))
+    }
+
+    pub(super) const fn has_error(&self) -> bool {
+        self.error.is_some()
+    }
+
+    /// Reads the batches at the wanted offset.
+    pub(super) async fn read(&mut self, limit: ReadLimit) -> Read {
+        let Some(partition) = self.readable() else { return Read::Failed };
+        match partition.read(self.offset, limit).await {
+            Ok(PartitionRead::Batches(read)) => {
+                // The log may have grown since the examination, and the reported range must include the batches.
+                if self.range.is_none_or(|known| known.end() < read.range.end()) {
+                    self.range = Some(read.range);
+                }
+                Read::Batches(read.batches)
+            }
+            Ok(PartitionRead::TooLarge) => Read::TooLarge,
+            Err(error) => {
+                self.error = Some(Failure::from(error).or_retry_with(ErrorCode::NOT_LEADER_OR_FOLLOWER).code);
+                Read::Failed
+            }
+        }
+    }
+
+    /// Returns the partition if it is open and has no error.
+    fn readable(&self) -> Option<&Partition> {
+        self.opened.as_ref().filter(|_| !self.has_error())
+    }
+
+    /// Returns the state for a response, and records that the client has it.
+    pub(super) fn report(&mut self) -> Report {
+        let error = self.error.take();
+        if error.is_some() {
+            // The next request opens and confirms the partition again.
+            self.opened = None;
+            self.range = None;
+        }
+        self.reported_range = self.range;
+        self.is_listed = false;
+        Report { topic: Arc::clone(&self.topic), number: self.number, error, range: self.range }
+    }
+}
+
+/// Returns true if a fetch may begin at `offset`.
+fn reaches(range: LogRange, offset: Offset) -> bool {
+    (range.start()..=range.end()).contains(&offset)
+}
