@@ -131,16 +131,15 @@ impl Access {
     /// Gives a user a new secret. The present one stays valid for `keep_old`, up to a year. Earlier
     /// ones end at once.
     pub async fn rotate_secret(&self, user: &UserName, secret: &Secret, keep_old: Duration) -> Result<(), AccessError> {
-        // A SCRAM exchange offers one salt, which has to serve both secrets.
+        // A SCRAM exchange offers only one salt. While the old secret stays valid, the new one has to use the same
+        // salt.
         let request = v1::ListUsersRequest { user: user.to_string(), after: String::new() };
         let listed = if keep_old.is_zero() || user.is_admin() {
             None
         } else {
-            self.call(request, |mut client, request| async move { client.list_users(request).await })
-                .await?
-                .value
-                .users
-                .pop()
+            let mut answer =
+                self.call(request, |mut client, request| async move { client.list_users(request).await }).await?;
+            answer.value.users.pop()
         };
         let salt = listed.map(|user| user.salt).filter(|salt| !salt.is_empty());
         let request = v1::RotateSecretRequest {
@@ -193,7 +192,7 @@ impl Access {
         .await
     }
 
-    /// Removes permissions, each exactly as it was granted. Another one may still allow the same.
+    /// Removes permissions, each exactly as it was granted. A remaining permission may still allow the same action.
     pub async fn revoke(&self, user: &UserName, permissions: &[Permission]) -> Result<bool, AccessError> {
         self.change(
             self.permissions(user, permissions),
@@ -289,6 +288,7 @@ impl Access {
         v1::ChangePermissionsRequest { request_id: self.cluster.request_id(), user: user.to_string(), permissions }
     }
 
+    /// Requests one page of users. Also returns true if more pages follow.
     async fn page(&self, request: v1::ListUsersRequest) -> Result<(Vec<UserDescription>, bool), AccessError> {
         let NodeResponse { address, value } =
             self.call(request, |mut client, request| async move { client.list_users(request).await }).await?;

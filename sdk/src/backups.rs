@@ -147,8 +147,9 @@ impl BackupCalls {
         Ok(answer.map_err(|error| read_error(log.name(), error, None))?.value)
     }
 
-    /// Reads at least the `offsets` of `log`, of about so many `bytes`. If the caller `has_earlier` records, a
-    /// tombstone that has expired is a [`ReadError::BelowStart`]. A reader that `yields` is slow on a busy node.
+    /// Returns a reader of the batches of `log` that covers at least `offsets`. `bytes` is their estimated size, for
+    /// progress reports. Set `has_earlier` if the caller already has earlier records of the log: an expired tombstone
+    /// then causes [`ReadError::BelowStart`]. Set `yields` to let a busy node slow the reader down.
     pub fn batches(
         &self,
         log: LogRef<'_>,

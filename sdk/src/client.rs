@@ -86,7 +86,7 @@ impl Client {
         let unknown = || AlterLogError::UnknownLog { log: name.clone(), maybe_done: false };
         let id = match log.id() {
             Some(id) => id,
-            None => self.found(log).await?.ok_or_else(unknown)?.id,
+            None => self.find_log(log).await?.ok_or_else(unknown)?.id,
         };
         let request = || v1::AlterLogRequest { name: name.to_string(), change: Some(change.on_wire()), id: id.get() };
         let call = |channel| async { ClusterClient::new(channel).alter_log(request()).await };
@@ -102,7 +102,7 @@ impl Client {
     pub async fn delete_log(&self, log: impl Into<LogRef<'_>>) -> Result<LogSummary, DeleteLogError> {
         let log: LogRef<'_> = log.into();
         let name = log.name();
-        let found = self.found(log).await?;
+        let found = self.find_log(log).await?;
         let found = found.ok_or_else(|| DeleteLogError::UnknownLog { log: name.clone() })?;
         let request = || v1::DeleteLogRequest { name: name.to_string(), id: found.id.get() };
         let call = |channel| async { ClusterClient::new(channel).delete_log(request()).await };
@@ -111,8 +111,9 @@ impl Client {
         Ok(found)
     }
 
-    /// Finds a log in the catalog. `None` if no log has this name, and this id if one is given.
-    async fn found(&self, log: LogRef<'_>) -> Result<Option<LogSummary>, RequestError> {
+    /// Finds a log in the catalog. Returns `None` if no log has the name, or if `log` names an id and the log has
+    /// another.
+    async fn find_log(&self, log: LogRef<'_>) -> Result<Option<LogSummary>, RequestError> {
         let found = self.logs(Some(log.name().into())).next().await?;
         Ok(found.filter(|found| log.id().is_none_or(|id| id == found.id)))
     }
@@ -306,17 +307,20 @@ impl Client {
     pub fn reader<'a>(&self, log: impl Into<LogRef<'a>>, config: ReaderConfig) -> Result<Reader, ConfigError> {
         let log: LogRef<'_> = log.into();
         config.validate()?;
-        let of_barrier = config.after.map(|barrier| barrier.log).filter(|id| id.get() != 0);
-        if let Some((log, barrier)) = log.id().zip(of_barrier).filter(|(log, barrier)| log != barrier) {
+        // A barrier with the log id 0 names no log.
+        let barrier_log = config.after.map(|barrier| barrier.log).filter(|id| id.get() != 0);
+        if let (Some(log), Some(barrier)) = (log.id(), barrier_log)
+            && log != barrier
+        {
             return Err(ConfigError::BarrierOfOtherLog { log, barrier });
         }
         Ok(Reader::new(Arc::clone(&self.cluster), log, config))
     }
 
-    /// Creates a reader that continues at a saved [position](Reader::position), instead of at
-    /// `config.from`. If the log was deleted, [`Reader::next`] fails with [`ReadError::UnknownLog`],
-    /// even if another log has its name now. It fails with [`ReadError::Diverged`] if the position is of
-    /// another cluster, unless this one was recovered from that one with all records before the position.
+    /// Creates a reader that continues at a saved [position](Reader::position), instead of at `config.from`. If the log
+    /// was deleted, [`Reader::next`] fails with [`ReadError::UnknownLog`], even if another log has its name now. If the
+    /// position belongs to another cluster, it fails with [`ReadError::Diverged`], unless the client's cluster was
+    /// recovered from that cluster and has kept all records before the position.
     pub fn reader_at(&self, log: &LogName, position: Position, config: ReaderConfig) -> Result<Reader, ConfigError> {
         let config = ReaderConfig { from: ReadFrom::Offset(position.next), ..config };
         Ok(self.reader(LogRef::new(log, position.log), config)?.checking(log, position))

@@ -37,7 +37,7 @@ impl Logs {
     /// retryable error, call it again.
     pub async fn next(&mut self) -> Result<Option<LogSummary>, RequestError> {
         while self.page.is_empty() && self.more {
-            self.ask().await?;
+            self.request_page().await?;
         }
         Ok(self.page.pop_front())
     }
@@ -51,7 +51,7 @@ impl Logs {
     }
 
     /// Requests the next page.
-    async fn ask(&mut self) -> Result<(), RequestError> {
+    async fn request_page(&mut self) -> Result<(), RequestError> {
         let pattern = self.pattern.as_ref().map(ToString::to_string).unwrap_or_default();
         let after = &self.after;
         let request = || v1::ListLogsRequest { after: after.clone(), limit: PAGE, pattern: pattern.clone() };
@@ -62,11 +62,11 @@ impl Logs {
         let more = answer.value.more;
         let LogPage(page) = decode(answer)?;
         // A page without new names would be requested forever.
-        let goes_on = page.last().is_some_and(|last| last.name.as_str() > self.after.as_str());
+        let has_new_names = page.last().is_some_and(|last| last.name.as_str() > self.after.as_str());
         if let Some(last) = page.last() {
             self.after = last.name.to_string();
         }
-        self.more = more && goes_on;
+        self.more = more && has_new_names;
         self.page = page.into();
         Ok(())
     }

@@ -120,7 +120,7 @@ impl LogConfig {
     /// Checks that the values agree with each other.
     ///
     /// # Errors
-    /// Names one of two values that do not.
+    /// Fails if two settings contradict each other. The error names one of them.
     pub fn check_relations(&self) -> Result<(), BadSetting> {
         self.on_wire().check_relations()
     }

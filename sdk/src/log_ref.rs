@@ -45,8 +45,8 @@ impl<'a> LogRef<'a> {
         self.id.map_or(0, LogId::get)
     }
 
-    /// Returns the log's id: that of the reference, or else the one that the log's leader returns.
-    /// All changes name it, so that neither a retry nor a late attempt can reach another log.
+    /// Returns the log's id, and asks the log's leader for it if the reference has none. Every request that changes a
+    /// log names this id, so that neither a retry nor a delayed attempt can reach a later log of the same name.
     pub(crate) async fn settled(self, cluster: &Arc<Cluster>) -> Result<LogId, CallError> {
         if let Some(id) = self.id {
             return Ok(id);

@@ -34,7 +34,8 @@ impl LogSummary {
         Self { name, id, config, replicas_will_grow: false }
     }
 
-    /// Returns the configuration with which an equal log is created. It leaves a number of replicas open that will grow.
+    /// Returns the configuration that creates an equal log. It leaves `replicas` unset if their number is still to grow
+    /// with the cluster.
     pub fn definition(&self) -> LogConfig {
         let replicas = if self.replicas_will_grow { None } else { self.config.replicas };
         LogConfig { replicas, ..self.config }
@@ -91,7 +92,8 @@ pub struct LogDescription {
     pub cursor_bytes: u64,
     /// Total size of commits and other commands to cursors in all Raft entries so far, in bytes.
     pub cursor_entry_bytes: u64,
-    /// Its old part, after key compaction, in the object store or from a backup.
+    /// The log's archive, if it has one: the old records that were compacted, moved to the object store, or restored
+    /// from a backup.
     pub archive: Option<crate::ArchiveSummary>,
     /// Active holds, sorted by cursor.
     pub holds: Vec<crate::HoldUsage>,

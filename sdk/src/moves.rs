@@ -83,7 +83,8 @@ pub struct PlacementPolicy {
     pub balance_after_ms: Option<u64>,
     /// Bytes per second that each node copies to new replicas, from 100,000. Default: 0.
     pub copy_rate: Option<u64>,
-    /// Limit of that rate while clients append to logs of the sender or of the receiver. Default: 16,000,000.
+    /// Limit of the copy rate, in bytes per second, while clients append to logs on the sending or the receiving node.
+    /// Default: 16,000,000.
     pub busy_copy_rate: Option<u64>,
 }
 
@@ -104,7 +105,7 @@ pub struct RebalancePlan {
     pub nodes: Vec<NodeBalance>,
     /// True while the cluster carries out such plans.
     pub is_running: bool,
-    /// Reason why it cannot do that now, as a text for operators; empty if it can.
+    /// Reason why the cluster cannot carry out the plan now, as a text for operators; empty if it can.
     pub obstacle: String,
     /// Number of moves in progress, and of awake logs that their preferred leader does not lead yet.
     pub pending: u64,

@@ -14,7 +14,8 @@ use crate::{ArchiveStatus, Move};
 pub struct ClusterStatus {
     /// Its id.
     pub cluster: ClusterId,
-    /// Cluster of which `quipu recover` has made this one, and the time.
+    /// If `quipu recover` has created this cluster: the cluster that it was recovered from, and the time of the
+    /// recovery.
     pub recovered: Option<(ClusterId, Timestamp)>,
     /// Its nodes, sorted by id.
     pub nodes: Vec<NodeStatus>,
@@ -43,8 +44,8 @@ pub struct NodeStatus {
     pub address: String,
     /// Its state.
     pub state: NodeState,
-    /// Its replicas that cannot stand in for those of another node: they do not vote yet, have
-    /// failed, or have not caught up since they started. Lost logs do not count.
+    /// The node's replicas that could not take over if another node failed: they do not vote yet, have failed, or have
+    /// not caught up since they started. Lost logs do not count.
     pub absent_replicas: GroupProblems,
     /// Version of its software. Empty if it is down.
     pub version: String,
@@ -95,7 +96,7 @@ pub struct NodeSecurity {
     pub key: Option<KeyId>,
     /// True if it also accepts connections without TLS.
     pub allows_plaintext: bool,
-    /// Number of such connections to it.
+    /// Number of connections to the node that do not use TLS.
     pub plaintext_connections: u64,
 }
 

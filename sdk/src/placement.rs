@@ -129,7 +129,8 @@ impl Placement {
         let log: LogRef<'_> = log.into();
         let request = || v1::LeadLogRequest { log: log.name().to_string(), log_id: log.id_on_wire(), node: node.get() };
         let call = |channel| async { PlacementClient::new(channel).lead_log(request()).await };
-        // Only the new leader itself answers that there is nothing to change.
+        // Each call goes to the present leader, which starts a transfer. An answer without a change therefore comes
+        // from `node` itself, and proves that it leads.
         for transfers in 0..MAX_TRANSFERS {
             let answer = self.cluster.call(Target::Leader(log.name().clone()), &call).await;
             if !answer.map_err(PlacementError::of)?.value.changed {

@@ -13,24 +13,26 @@ impl Quotas {
     /// The value of a quota without a limit.
     pub const UNLIMITED: u64 = v1::Quotas::UNLIMITED;
 
-    /// Returns these quotas with another value of `quota`; with its default for `None`.
+    /// Returns these quotas with `quota` set to `value`. `None` restores the default.
     #[must_use]
     pub fn with(mut self, quota: Quota, value: impl Into<Option<u64>>) -> Self {
         self.set(quota, value.into());
         self
     }
 
-    /// Returns the value that is set for `quota`, which may be [`UNLIMITED`](Self::UNLIMITED).
+    /// Returns the configured value, or `None` if the default applies. A value of [`UNLIMITED`](Self::UNLIMITED) means
+    /// no limit.
     pub const fn get(&self, quota: Quota) -> Option<u64> {
         self.0.get(quota)
     }
 
-    /// Sets `quota`; to its default with `None`.
+    /// Sets `quota`. `None` restores the default.
     pub const fn set(&mut self, quota: Quota, value: Option<u64>) {
         self.0.set(quota, value);
     }
 
-    /// Returns the limit that applies. A user with `administer` on `*` has no default limits: it could remove them.
+    /// Returns the limit that is in force. Defaults do not apply to a user with `administer` on `*`, who could lift
+    /// them anyway.
     pub const fn limit(&self, quota: Quota, is_administrator: bool) -> Limit {
         self.0.limit(quota, is_administrator)
     }

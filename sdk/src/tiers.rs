@@ -26,11 +26,11 @@ pub struct Tiers {
 /// The work that is done with each object of a tier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TierCheck {
-    /// Looks for it.
+    /// Checks that the object exists.
     Presence,
-    /// Reads it, and checks its hash.
+    /// Reads the object, and checks its hash.
     Content,
-    /// Encrypts it with the first key of the nodes, and then checks its content.
+    /// Encrypts the object with the first key in the nodes' key file, and then checks its content.
     Rekey,
 }
 
@@ -65,7 +65,8 @@ impl Client {
 }
 
 impl Tiers {
-    /// Checks all objects of `log`. Reports the size of those that are done to `on_progress`, step by step.
+    /// Checks all objects of `log`, one page at a time. After each page, calls `on_progress` with the size of that
+    /// page's objects.
     pub async fn check(
         &self,
         log: LogRef<'_>,

@@ -138,6 +138,7 @@ impl Client {
     pub async fn alter_topic(&self, topic: &TopicName, change: TopicAlteration) -> Result<ChangedTopic, TopicError> {
         let request = v1::AlterTopicRequest {
             name: topic.to_string(),
+            // On the wire, 0 keeps the number of partitions.
             partitions: change.partitions.unwrap_or_default(),
             change: Some(change.change.on_wire()),
             properties: change.properties.into_iter().map(|(name, value)| v1::TopicProperty { name, value }).collect(),

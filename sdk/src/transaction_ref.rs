@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Identifies one transaction of a transactional id. Save it before a commit, in order to
-/// [resolve](crate::Client::resolve_transaction) that after a crash.
+/// Identifies one transaction of a transactional id. Save it before a commit, so that the outcome can be
+/// [resolved](crate::Client::resolve_transaction) after a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransactionRef {
     /// Id of its producer.
@@ -19,6 +19,7 @@ pub enum TransactionOutcome {
     Committed,
     /// Readers get none of them.
     Aborted,
-    /// One of these. A later transaction of its id has begun, or the id has expired.
+    /// The transaction was committed or aborted, but the cluster no longer knows which: a later transaction of its id
+    /// has begun, or the id has expired.
     Forgotten,
 }

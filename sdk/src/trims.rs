@@ -50,7 +50,7 @@ impl Client {
         self.trim_log(log.into(), to, v1::TrimRequest { force: true, deletable, ..Default::default() }).await
     }
 
-    /// `on_holds` has the fields that say what happens to holds.
+    /// Sends a trim. Only `force` and `deletable` are taken from `on_holds`; the log and the offset are filled in here.
     async fn trim_log(&self, log: LogRef<'_>, to: Offset, on_holds: v1::TrimRequest) -> Result<Trimmed, TrimError> {
         let name = log.name();
         let log_id = log.settled(self.cluster()).await.map_err(|error| LogError::of(name, error))?.get();

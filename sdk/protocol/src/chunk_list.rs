@@ -9,8 +9,8 @@
 //!   entry    BLAKE3 hash: 32 bytes                bytes of the state below it: u64, little-endian
 //! ```
 //!
-//! The entries of a list end where their hashes say so. A change of the state therefore changes the
-//! root and few lists.
+//! A list ends after an entry whose hash has a certain pattern, so its boundaries depend on the content and not on
+//! positions. A change of the state therefore changes the root and only a few lists.
 
 use bytes::{BufMut as _, Bytes};
 
@@ -40,7 +40,7 @@ const _: () = assert!(HEADER_BYTES + MAX_LISTS * ENTRY_BYTES <= MAX_CHUNK_BYTES)
 pub struct ChunkSize(u8);
 
 impl ChunkSize {
-    /// Returns `None` unless `bytes` is such a size.
+    /// Returns `None` unless `bytes` is a power of two from 256 bytes to 256 KiB.
     pub fn new(bytes: usize) -> Option<Self> {
         if !bytes.is_power_of_two() {
             return None;
@@ -139,10 +139,11 @@ impl ChunkList {
         chunk.into()
     }
 
-    /// Decodes a chunk that has to be of this `level`, and to stand for so many `bytes` of the state.
+    /// Decodes a chunk as a list. The list has to be of this `level`, and its entries have to add up to `bytes` of the
+    /// state.
     ///
     /// # Errors
-    /// If it is anything else.
+    /// Fails if the chunk is malformed, or has another level or size.
     pub fn decode(chunk: &[u8], level: Level, bytes: u64) -> Result<Self, ChunkListError> {
         let refuse = |reason: String| Err(ChunkListError(reason));
         let Some((&[version, found, exponent], body)) = chunk.split_first_chunk::<HEADER_BYTES>() else {
@@ -154,12 +155,12 @@ impl ChunkList {
             let expected = format!("version {VERSION}, level {} and 8 to 18", level as u8);
             return refuse(format!("version {version}, level {found} and exponent {exponent}: expected {expected}"));
         };
-        let (most, largest) = match level {
+        let (max_entries, largest) = match level {
             Level::List => (MAX_LIST_ENTRIES, MAX_CHUNK_BYTES as u64),
             Level::Root => (MAX_LISTS, MAX_CHUNK_BYTES as u64 * MAX_LIST_ENTRIES as u64),
         };
-        if body.len() > most * ENTRY_BYTES {
-            return refuse(format!("it has {} entries: the limit is {most}", body.len().div_ceil(ENTRY_BYTES)));
+        if body.len() > max_entries * ENTRY_BYTES {
+            return refuse(format!("it has {} entries: the limit is {max_entries}", body.len().div_ceil(ENTRY_BYTES)));
         }
         let mut entries = Vec::with_capacity(body.len() / ENTRY_BYTES);
         for encoded in body.chunks(ENTRY_BYTES) {

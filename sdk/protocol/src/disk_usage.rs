@@ -16,7 +16,7 @@ pub struct DiskUsage {
     pub bytes: u64,
     /// Bytes of the chunks of its checkpoints and uploads.
     pub checkpoint_bytes: u64,
-    /// Hold that keeps them, if one keeps more than half of the log.
+    /// The hold that keeps the log's records, if one keeps more than half of the log.
     pub hold: Option<DiskHold>,
     /// Reason why records are kept past their retention time. Set if the node leads the log.
     pub delay: Option<RetentionDelay>,
@@ -35,7 +35,7 @@ pub struct DiskHold {
 /// leader, and jumps of clocks, do not count for their age.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RetentionDelay {
-    /// Time that does not count for the oldest of them.
+    /// Time that does not count towards the age of the oldest record that is kept for this reason.
     pub uncounted: Duration,
     /// Time at which they are trimmed.
     pub until: Timestamp,

@@ -18,7 +18,8 @@ use crate::{BadSetting, v1};
 
 const TYPE_URL: &str = "type.googleapis.com/quipu.v1.Error";
 
-/// The gRPC status code of an error. Two reasons why a cursor is not changed have their own.
+/// Returns the gRPC status code of an error. It follows from the error's kind, except for two cursor refusals that have
+/// codes of their own.
 const fn code(kind: Option<&Kind>) -> Code {
     match kind {
         Some(Kind::CursorRefused(v1::CursorRefused { reason: Some(Reason::BeyondEnd(_)), .. })) => Code::OutOfRange,

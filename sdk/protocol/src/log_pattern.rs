@@ -55,7 +55,8 @@ impl LogPattern {
         other.as_name().map_or_else(|| self.matches_text(&other.0), |name| self.matches(&name))
     }
 
-    /// Matches a name, or a pattern, in which only a `*` of this pattern matches a `*`.
+    /// Matches `text`, which is a name or another pattern. A `*` in `text` is matched only by a `*` of this pattern,
+    /// never by a `?`.
     pub(crate) fn matches_text(&self, text: &str) -> bool {
         let pattern = self.0.as_bytes();
         let name = text.as_bytes();

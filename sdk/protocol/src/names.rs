@@ -125,8 +125,8 @@ impl TopicName {
     /// Maximum number of partitions of a topic.
     pub const MAX_PARTITIONS: u32 = 10_000;
 
-    /// Refuses the names of the topics in which Kafka keeps offsets and transactions, for a new log or topic. An empty
-    /// one would show a lag monitor that no group lags.
+    /// Fails if a new log or topic would take the name of a topic in which Kafka keeps offsets or transactions. A lag
+    /// monitor would read such an empty topic, and conclude that no group lags.
     pub fn check_not_reserved(name: &str) -> Result<(), ReservedName> {
         if matches!(name, "__consumer_offsets" | "__transaction_state") {
             return Err(ReservedName(name.to_owned()));
@@ -149,7 +149,7 @@ impl TopicName {
     }
 }
 
-/// Both have the same order.
+/// Lets a map with such keys be searched by a `str`. A name sorts and hashes like its text.
 impl Borrow<str> for TopicName {
     fn borrow(&self) -> &str {
         &self.0
@@ -198,7 +198,7 @@ impl UserName {
     }
 }
 
-/// Both have the same order.
+/// Lets a map with such keys be searched by a `str`. A name sorts and hashes like its text.
 impl Borrow<str> for UserName {
     fn borrow(&self) -> &str {
         &self.0
@@ -230,7 +230,7 @@ pub(crate) fn check(
     Err(NameError { what, reason })
 }
 
-/// Both have the same order.
+/// Lets a map with such keys be searched by a `str`. A name sorts and hashes like its text.
 impl Borrow<str> for LogName {
     fn borrow(&self) -> &str {
         &self.0

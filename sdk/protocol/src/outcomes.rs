@@ -3,7 +3,7 @@
 use crate::v1::cursor_refused::Reason;
 use crate::{LogId, Offset, OffsetRange, v1};
 
-/// Ends the message about a limit of cursors or holds.
+/// The common ending of the error messages about the limits of cursors and of holds.
 pub(crate) const SHARE: &str = "and a user may have as many as are still free. `quipu cursor list` names the owners";
 
 /// Final outcome of an append.

@@ -7,8 +7,8 @@ pub const MIN_SESSION_MS: u64 = 200;
 /// Longest session timeout in ms.
 pub const MAX_SESSION_MS: u64 = 300_000;
 
-/// Number of acquisitions of its writer epoch that a log remembers. A repeated request among them
-/// gets its first answer.
+/// Number of recent acquisitions of its writer epoch that a log remembers. If one of these requests is repeated, it
+/// gets the same answer as the first time.
 pub const REMEMBERED_ACQUISITIONS: usize = 64;
 
 /// Id of the session of a client that leads logs. Never reused. Shown as `SHARD/NUMBER`.
@@ -19,7 +19,8 @@ pub struct WriterSessionId {
     pub shard: u32,
     /// Number within that coordinator, from 1.
     pub number: u64,
-    /// Random number that the report of a fence requires; 0 where it is not revealed.
+    /// A random key that is needed to report a fence to this session. It is 0 in copies of the id that do not reveal
+    /// it.
     pub fence_key: u64,
 }
 

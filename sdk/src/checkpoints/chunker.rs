@@ -9,7 +9,7 @@ use fastcdc::v2020::FastCDC;
 use quipu_protocol::chunk_list::ChunkSize;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-/// Cuts the same chunks, however the state is split into writes.
+/// Cuts a stream of bytes into chunks. The chunks do not depend on how the bytes are split into writes.
 pub(super) struct Chunker {
     average: usize,
     buffer: BytesMut,
@@ -39,7 +39,8 @@ impl Chunker {
         Ok(self.rest())
     }
 
-    /// Returns the next chunk after the end of the state.
+    /// Cuts the next chunk from the buffer; `None` if the buffer is empty. Requires a full buffer or the end of the
+    /// state, since more input could otherwise move the cut.
     pub(super) fn rest(&mut self) -> Option<Bytes> {
         let chunk = FastCDC::new(&self.buffer, self.average / 4, self.average, self.longest()).next()?;
         Some(self.buffer.split_to(chunk.length).freeze())

@@ -32,7 +32,8 @@ pub struct CheckpointDownload {
     /// The chunks that were not returned yet.
     chunks: VecDeque<ChunkRef>,
     copies: Vec<Box<dyn LocalCopy>>,
-    /// The copy that has a chunk, and its position there.
+    /// For each chunk that is available locally: the index in `copies` of the copy that has it, and its byte position
+    /// there.
     local: BTreeMap<Digest, (usize, u64)>,
     transfer: Arc<Transfer>,
     /// True during a write to the caller's output, and after one that did not finish.
@@ -86,8 +87,9 @@ impl CheckpointDownload {
         Arc::clone(&self.transfer)
     }
 
-    /// Takes the chunks that `copy` has from there, instead of the cluster. Reads all of it now, and the
-    /// shared chunks again later. It may be any file, and is typically an older checkpoint.
+    /// Makes the download take chunks from `copy` instead of the cluster, wherever `copy` has them. Reads all of `copy`
+    /// now to find those chunks, and reads each again when it is needed. `copy` may be any file, and is typically an
+    /// older checkpoint.
     pub async fn reuse(
         &mut self,
         mut copy: impl AsyncRead + AsyncSeek + Unpin + Send + Sync + 'static,
@@ -131,12 +133,14 @@ impl CheckpointDownload {
     pub async fn skip_to_last(&mut self, bytes: u64) -> Result<(), CheckpointError> {
         loop {
             if let Some((_, lists)) = &mut self.lists {
-                let mut left: u64 = self.chunks.iter().chain(&*lists).map(|entry| entry.bytes).sum();
+                // Drop chunks, and then whole lists, from the front while at least `bytes` remain after them.
+                let mut remaining_bytes: u64 = self.chunks.iter().chain(&*lists).map(|entry| entry.bytes).sum();
                 for entries in [&mut self.chunks, &mut *lists] {
-                    while let Some(rest) = entries.front().map(|entry| left - entry.bytes).filter(|&rest| rest >= bytes)
+                    while let Some(rest) =
+                        entries.front().map(|entry| remaining_bytes - entry.bytes).filter(|&rest| rest >= bytes)
                     {
                         entries.pop_front();
-                        left = rest;
+                        remaining_bytes = rest;
                     }
                     if !entries.is_empty() {
                         break;
@@ -245,7 +249,7 @@ impl CheckpointDownload {
     async fn fetch<T>(&self, hash: Digest, accept: impl FnOnce(Bytes) -> Option<T>) -> Result<T, CheckpointError> {
         let Checkpoints { cluster, log, .. } = &self.checkpoints;
         let log_id = self.checkpoints.log_id().await?;
-        // The session was created with the bytes of its records.
+        // The session's report counts only the bytes of its records. The bytes of this download are added to it.
         let session = self.session.clone().map(|report| v1::SessionReport {
             done_bytes: self.received_bytes(),
             total_bytes: report
@@ -275,6 +279,7 @@ impl CheckpointDownload {
         Err(RequestError::Protocol { address: answer.address, violation }.into())
     }
 
+    /// Recomputes the bytes that still have to come from the cluster: those of the chunks that no local copy has.
     fn count_remaining(&self) {
         let remote = self.chunks.iter().filter(|chunk| !self.local.contains_key(&chunk.hash));
         self.transfer.remaining.store(remote.map(|chunk| chunk.bytes).sum(), Ordering::Relaxed);

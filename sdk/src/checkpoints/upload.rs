@@ -12,7 +12,8 @@ use super::Checkpoints;
 use super::chunker::Chunker;
 use crate::{CheckpointError, RequestError};
 
-/// Chunks are sent once they have so many bytes. With one more chunk, a request has at most 3 MiB.
+/// Collected chunks are sent once they total this many bytes. The last chunk may exceed the limit, so a request has at
+/// most 3 MiB.
 const BATCH_BYTES: usize = 2 << 20;
 /// Slowest rate at which replicas are expected to copy a checkpoint before its commit, bytes per ms.
 const SLOWEST_COPY: u64 = 1_000;
@@ -27,7 +28,9 @@ pub struct CheckpointUpload {
     checkpoints: Checkpoints,
     id: CheckpointId,
     chunker: Chunker,
+    /// The list that names the latest data chunks. Once it ends, it becomes a chunk itself.
     list: ChunkList,
+    /// Names the lists that have ended.
     root: ChunkList,
     /// Chunks that were not sent yet.
     batch: Vec<(Digest, Bytes)>,
@@ -113,6 +116,7 @@ impl CheckpointUpload {
         self.checkpoints.abort_upload(self.id).await.map(drop)
     }
 
+    /// Adds a chunk of the state to the upload, and to the present list.
     async fn add_data(&mut self, chunk: Bytes) -> Result<(), CheckpointError> {
         let bytes = chunk.len() as u64;
         let hash = self.add(chunk).await?;
@@ -121,6 +125,7 @@ impl CheckpointUpload {
         if self.list.is_at_boundary() { self.end_list().await } else { Ok(()) }
     }
 
+    /// Adds the present list to the upload as a chunk, names it in the root, and begins the next list.
     async fn end_list(&mut self) -> Result<(), CheckpointError> {
         if self.root.entries.len() == MAX_LISTS {
             return Err(CheckpointError::TooLarge { bytes: self.bytes });
@@ -131,13 +136,14 @@ impl CheckpointUpload {
         Ok(())
     }
 
+    /// Queues a chunk of any kind, and sends the batch if it is full. Returns the chunk's hash.
     async fn add(&mut self, chunk: Bytes) -> Result<Digest, CheckpointError> {
         let hash = Digest::of(&chunk);
         if self.batch.iter().all(|(other, _)| *other != hash) {
             self.batch.push((hash, chunk));
         }
         let bytes: usize = self.batch.iter().map(|(_, chunk)| chunk.len()).sum();
-        // Small chunks fill a request with fewer bytes, since each costs an fsync.
+        // The number of chunks is limited too, since each costs the node an fsync.
         if self.batch.len() >= MAX_CHUNKS_PER_CALL / 8 || bytes >= BATCH_BYTES {
             self.send_batch().await?;
         }
@@ -176,8 +182,8 @@ impl CheckpointUpload {
         Ok(answer.map_err(|error| CheckpointError::of_harmless(log, error))?.value.missing)
     }
 
-    /// Commits the upload. Repeats the call while the leader answers without a checkpoint, for a time that grows with
-    /// the size.
+    /// Commits the upload. The leader answers without a checkpoint while the replicas are still copying the chunks. The
+    /// call is then repeated, up to a time limit that grows with the size of the state.
     async fn commit(&self, root: Digest) -> Result<Checkpoint, CheckpointError> {
         let Checkpoints { cluster, log, .. } = &self.checkpoints;
         let log_id = self.checkpoints.log_id().await?;

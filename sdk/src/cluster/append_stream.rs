@@ -5,8 +5,9 @@
 //!   producer B ─ requests ─┴══ Append stream ════┴─ answers ─▶ producer B
 //! ```
 //!
-//! The connection takes requests from the producers in turn, and writes all that are ready at once. The stream numbers
-//! them anew. It ends with its last member, and if it fails, it fails for all of them.
+//! The connection takes requests from the producers in turn, and writes all that are ready at once. The stream gives
+//! each request a number of its own, and restores the producer's number in the answer. A producer on the stream is
+//! called a member. The stream ends when its last member leaves. If it fails, it fails for all members.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -28,13 +29,13 @@ use tonic::{Request, Status};
 
 use super::binding::Channel;
 
-/// Number of unanswered requests from which on a stream is crowded.
+/// A stream is crowded once it has this many unanswered requests.
 const CROWD: usize = 512;
 
-/// Time for which the latency of an append says something about the others.
+/// A measured latency is used for this long to judge whether other answers are late.
 const LATENCY_COUNTS_FOR: Duration = Duration::from_secs(1);
 
-/// Bounded by the requests that its producer has in flight.
+/// Carries answers back to one producer. The channel needs no bound, since a producer limits its requests in flight.
 type Answers = mpsc::UnboundedSender<AppendResponse>;
 type Requests = BoxStream<'static, (AppendRequest, Answers)>;
 
@@ -49,11 +50,19 @@ pub(crate) struct AppendStream {
 struct State {
     clock: Arc<dyn Clock>,
     opened: SetOnce<Result<(), Status>>,
-    /// Set after all answers were passed on.
+    /// The result with which the stream has ended. It is set only after all answers were passed to their producers.
     ended: SetOnce<Result<(), Status>>,
-    /// Each request without an answer: its producer, the number that it has there, and the time at which it was sent.
-    unanswered: Mutex<BTreeMap<u64, (Answers, u64, Duration)>>,
+    /// The requests that wait for an answer, by their number on the stream.
+    unanswered: Mutex<BTreeMap<u64, SentRequest>>,
     slowest: Mutex<Slowest>,
+}
+
+/// A request that is on the stream and has no answer yet.
+struct SentRequest {
+    producer: Answers,
+    /// The number that the producer has given the request.
+    request: u64,
+    sent_at: Duration,
 }
 
 /// The highest latency among the appends that were acknowledged lately.
@@ -64,6 +73,7 @@ struct Slowest {
 }
 
 impl Slowest {
+    /// Keeps the latency of an append if it is the highest, or if the stored latency is getting old.
     fn record(&mut self, sent: Duration, now: Duration) {
         let latency = now.saturating_sub(sent);
         if latency >= self.latency || now >= self.at + LATENCY_COUNTS_FOR / 2 {
@@ -71,6 +81,7 @@ impl Slowest {
         }
     }
 
+    /// Allows an answer to be late by twice the stored latency, for as long as that measurement counts.
     fn grace(&self, overdue_for: Duration, now: Duration) -> Duration {
         (2 * self.latency).saturating_sub(overdue_for).min((self.at + LATENCY_COUNTS_FOR).saturating_sub(now))
     }
@@ -86,13 +97,15 @@ pub(crate) struct StreamMember {
 pub(crate) struct StreamLoad(Arc<State>);
 
 impl StreamLoad {
-    /// True if further requests would wait in the buffers of the connection, where they cannot grow.
+    /// Returns true if further requests would only wait in the buffers of the connection. Records should then stay with
+    /// their producer, where they can still join a batch.
     pub(crate) fn is_crowded(&self) -> bool {
         self.0.unanswered.lock().len() >= CROWD
     }
 
-    /// Further time to wait for an answer that is `overdue_for` so long. It is 0 unless the node acknowledges other
-    /// appends about as late: then it is overloaded, and a search or a repetition would add to that.
+    /// Returns how much longer to wait for an answer that is already late by `overdue_for`. The result is 0 unless the
+    /// node has recently acknowledged other appends about as late. Such a node is overloaded rather than dead, and a
+    /// search for another leader or a retry would add to its load.
     pub(crate) fn grace(&self, overdue_for: Duration) -> Duration {
         self.0.slowest.lock().grace(overdue_for, self.0.clock.monotonic())
     }
@@ -140,18 +153,19 @@ impl AppendStream {
 }
 
 impl State {
+    /// Opens the stream, and passes each answer to its producer until the stream ends.
     async fn run(self: Arc<Self>, channel: Channel, call: Request<Outbound>) {
         let opened = RecordsClient::new(channel).append(call).await;
         let _ = self.opened.set(opened.as_ref().map(drop).map_err(Status::clone));
         let pass_on = async {
             let mut answers = opened?.into_inner();
             while let Some(answer) = answers.message().await? {
-                let asked = self.unanswered.lock().remove(&answer.request);
-                if let Some((producer, request, sent)) = asked {
+                let answered = self.unanswered.lock().remove(&answer.request);
+                if let Some(SentRequest { producer, request, sent_at }) = answered {
                     if let Some(Outcome::Appended(_)) = answer.outcome {
-                        self.slowest.lock().record(sent, self.clock.monotonic());
+                        self.slowest.lock().record(sent_at, self.clock.monotonic());
                     }
-                    // It may have left.
+                    // The producer may have left the stream, and then needs no answer.
                     let _ = producer.send(AppendResponse { request, ..answer });
                 }
             }
@@ -181,10 +195,8 @@ impl Stream for Outbound {
             return Poll::Pending;
         };
         self.last_number += 1;
-        self.state
-            .unanswered
-            .lock()
-            .insert(self.last_number, (producer, request.request, self.state.clock.monotonic()));
+        let sent = SentRequest { producer, request: request.request, sent_at: self.state.clock.monotonic() };
+        self.state.unanswered.lock().insert(self.last_number, sent);
         Poll::Ready(Some(AppendRequest { request: self.last_number, ..request }))
     }
 }

@@ -1,4 +1,4 @@
-//! The cluster that a client belongs to, named in each of its calls. These also carry its login.
+//! Adds the id of the client's cluster, and the client's login, to each call.
 //!
 //! A node's address may pass to a node of another cluster, which has logs of the same
 //! names. A client is bound to the cluster of its first [`contact`](super::contact) for
@@ -35,7 +35,7 @@ impl Binding {
         self.cluster.get().copied()
     }
 
-    /// Binds the client to `cluster` unless it is bound. Returns its cluster.
+    /// Binds the client to `cluster` unless it is bound already. Returns the cluster that the client is bound to.
     pub(super) fn bind(&self, cluster: ClusterId) -> ClusterId {
         *self.cluster.get_or_init(|| cluster)
     }

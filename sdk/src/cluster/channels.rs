@@ -29,7 +29,7 @@ pub(super) struct Channels {
     environment: Environment,
     options: ChannelOptions,
     binding: Binding,
-    /// Each with the Append stream that further producers join.
+    /// The shared connection to each address, with the Append stream that new producers join.
     shared: Mutex<BTreeMap<String, (Channel, Weak<AppendStream>)>>,
     /// Connections that have readers.
     reading: Mutex<BTreeMap<String, Vec<ReadingChannel>>>,
@@ -83,7 +83,8 @@ impl Channels {
         Ok(channel)
     }
 
-    /// Returns the Append stream on the shared connection to `address`. A trace belongs to a stream, and gets a new one.
+    /// Returns the Append stream on the shared connection to `address`. A trace context applies to a whole stream, so a
+    /// producer with a `trace` gets a stream of its own.
     pub(super) fn append_stream(
         &self,
         address: &str,

@@ -6,8 +6,8 @@
 //!                                                └ several ─────▶ refused
 //! ```
 //!
-//! No other request is sent before. An address that does not answer in time is tried later with the
-//! cluster's id, so that a node of another cluster refuses.
+//! The client sends no other request before the first contact. An address that does not answer in time is tried later
+//! with the cluster's id, so that a node of another cluster refuses the call.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use super::Cluster;
 use super::error_class::Failure;
 use crate::ClusterMismatch;
 
-/// Wait for bootstrap addresses that the first answer does not list.
+/// Time to wait for the bootstrap addresses that the first answer does not list as nodes of its cluster.
 const GRACE: Duration = Duration::from_millis(500);
 
 /// Outcome of the last attempt at a first contact.
@@ -32,22 +32,22 @@ pub(super) enum Contact {
     Unknown,
     /// A node answered. The client is bound to its cluster, if that node has one yet.
     Made,
-    /// No address answered. The failure of the last one.
+    /// No address answered. This is the last failure.
     Failed { address: String, failure: Box<Failure> },
     /// The addresses belong to several clusters.
     Refused(ClusterMismatch),
 }
 
-/// Requests the cluster's id from every bootstrap address.
+/// Requests the cluster's id from every bootstrap address. A node that has no cluster yet answers with the id 0.
 pub(super) async fn make(cluster: &Cluster) -> Contact {
-    let mut open: BTreeSet<String> = cluster.config.bootstrap.iter().cloned().collect();
-    let mut asked: FuturesUnordered<_> =
-        open.iter().cloned().map(|address| async move { (ask(cluster, &address).await, address) }).collect();
+    let mut unanswered: BTreeSet<String> = cluster.config.bootstrap.iter().cloned().collect();
+    let mut requests: FuturesUnordered<_> =
+        unanswered.iter().cloned().map(|address| async move { (ask(cluster, &address).await, address) }).collect();
 
     let mut outcome = Contact::Unknown;
     let first = loop {
-        let Some((answer, address)) = asked.next().await else { return outcome };
-        open.remove(&address);
+        let Some((answer, address)) = requests.next().await else { return outcome };
+        unanswered.remove(&address);
         match answer {
             Ok(status) if status.cluster_id != 0 => break (address, status),
             Ok(_) => outcome = Contact::Made,
@@ -61,12 +61,12 @@ pub(super) async fn make(cluster: &Cluster) -> Contact {
     };
 
     let (address, status) = first;
-    open.retain(|address| status.nodes.iter().all(|node| node.address != *address));
+    unanswered.retain(|address| status.nodes.iter().all(|node| node.address != *address));
     let mut clusters = vec![(address.clone(), ClusterId::new(status.cluster_id))];
-    let others = async {
-        while !open.is_empty() {
-            let Some((answer, address)) = asked.next().await else { break };
-            open.remove(&address);
+    let collect_other_answers = async {
+        while !unanswered.is_empty() {
+            let Some((answer, address)) = requests.next().await else { break };
+            unanswered.remove(&address);
             let found = answer.map_or(0, |status| status.cluster_id);
             if found != 0 {
                 clusters.push((address, ClusterId::new(found)));
@@ -74,7 +74,7 @@ pub(super) async fn make(cluster: &Cluster) -> Contact {
         }
     };
     // Later answers are not needed: every call names the cluster, and nodes of another one refuse.
-    let _ = cluster.environment.clock.timeout(GRACE, others).await;
+    let _ = cluster.environment.clock.timeout(GRACE, collect_other_answers).await;
     if clusters.iter().any(|(_, found)| *found != clusters[0].1) {
         clusters.sort();
         return Contact::Refused(ClusterMismatch::Bootstrap { clusters });

@@ -22,7 +22,7 @@ pub(crate) enum Target {
     Any,
     /// The leader of this log.
     Leader(LogName),
-    /// Any node, and the one that is known to lead this log last.
+    /// Any node, preferably a follower: the cached leader of this log is tried last.
     Follower(LogName),
     /// The coordinator of this reader group.
     Coordinator(ReaderGroupName),
@@ -34,7 +34,7 @@ pub(crate) enum Target {
     Node(NodeId),
 }
 
-/// A log, reader group or shard, whose leader can be cached.
+/// A log, reader group, transactional id or shard, whose leader can be cached.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum LeaderKey {
     Log(LogName),
@@ -55,7 +55,7 @@ impl Target {
         }
     }
 
-    /// True if no other node may answer instead.
+    /// Returns true if the caller has chosen one node, so that no other node may answer instead.
     pub(super) const fn is_chosen(&self) -> bool {
         matches!(self, Self::Node(_))
     }
@@ -74,8 +74,8 @@ impl Directory {
         Self { bootstrap, nodes: BTreeMap::new(), leaders: BTreeMap::new(), silent: BTreeMap::new() }
     }
 
-    /// Returns the addresses to try, the known leader first. `turn` selects the first one of the
-    /// others, to distribute requests.
+    /// Returns the addresses to try. If `target` needs a leader, the cached leader comes first. The other addresses are
+    /// rotated by `turn`, which spreads requests over the nodes.
     pub(super) fn candidates(&self, target: &Target, turn: u64) -> Vec<String> {
         if let Target::Node(node) = target {
             return self.nodes.get(node).cloned().into_iter().collect();
@@ -90,7 +90,8 @@ impl Directory {
             known.sort_by_key(|address| Some(*address) == leader);
         }
         let leader = target.leader_key().and_then(|key| self.leaders.get(&key));
-        leader.into_iter().chain(known.into_iter().filter(|address| Some(*address) != leader)).cloned().collect()
+        let others = known.into_iter().filter(|address| Some(*address) != leader);
+        leader.into_iter().chain(others).cloned().collect()
     }
 
     /// Same as [`candidates`](Self::candidates), with silent nodes last. Otherwise a client would wait for such a node
@@ -102,6 +103,7 @@ impl Directory {
         candidates
     }
 
+    /// Records that `address` has left a request unanswered, so that it is tried last for a while.
     pub(super) fn on_silence(&mut self, address: &str, now: Duration) {
         self.silent.insert(address.to_owned(), now + AVOIDED_FOR);
     }
@@ -111,6 +113,7 @@ impl Directory {
         self.set_leader(target, address);
     }
 
+    /// Replaces the cached nodes by the nodes in `status`, unless it lists none.
     pub(super) fn on_status(&mut self, status: &v1::StatusResponse) {
         if status.nodes.is_empty() {
             return;
@@ -119,8 +122,8 @@ impl Directory {
         self.nodes = nodes.map(|node| (NodeId::new(node.id), node.address.clone())).collect();
     }
 
-    /// Addresses of all nodes but the one at `address`. Empty if no node reports that address: it
-    /// may be another name of any of them.
+    /// Returns the addresses of all nodes except the one at `address`. The result is empty if no known node has that
+    /// address, since `address` may then be an alias of any node.
     pub(super) fn other_nodes(&self, address: &str) -> Vec<String> {
         let others: Vec<String> = self.nodes.values().filter(|other| *other != address).cloned().collect();
         if others.len() < self.nodes.len() { others } else { Vec::new() }

@@ -13,7 +13,8 @@ use tonic::{Code, Status};
 use super::Refusal;
 use crate::{ClusterMismatch, FailedAttempt};
 
-/// Longest wait that a node can request. A quota may be raised meanwhile.
+/// Upper bound for a wait that a throttling node requests. The client retries after this time, since an operator may
+/// have raised the quota.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// A failed attempt.

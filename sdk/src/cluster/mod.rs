@@ -75,7 +75,8 @@ pub(crate) struct Cluster {
     pub(crate) config: ClientConfig,
     binding: Binding,
     channels: Channels,
-    /// Key of the certificate that the client had when it was created.
+    /// The key of the certificate that the client had when it was created. A different key shows that the certificate
+    /// was renewed.
     first_key: Option<KeyId>,
     directory: Mutex<Directory>,
     discovery: watch::Sender<Discovery>,
@@ -300,8 +301,8 @@ impl Cluster {
         }
     }
 
-    /// Returns true if the client's certificate has been renewed, so that a connection may have
-    /// presented a former one. Reads the certificates again.
+    /// Reloads the certificates, and returns true if the client's key has changed since the client was created. An open
+    /// connection may then have presented the old certificate.
     fn has_renewed_key(&self) -> bool {
         let (Some(tls), Some(_)) = (&self.environment.tls, self.first_key) else { return false };
         // If the files are invalid, the former certificates stay in use.
@@ -314,7 +315,8 @@ impl Cluster {
         self.environment.clock.monotonic()
     }
 
-    /// Waits before an operation is repeated that has reached `retry_timeout`, which may be 0.
+    /// Waits before an operation that has reached `retry_timeout` starts over. That timeout may be 0, so that the
+    /// caller would spin without this pause.
     pub(crate) async fn back_off(&self) {
         let wait = self.environment.random.jittered(self.config.retry_backoff_max);
         self.environment.clock.sleep(wait).await;
@@ -353,7 +355,7 @@ impl Cluster {
             if let Some(id) = self.id() {
                 return Ok(id);
             }
-            // Makes the contact. It binds the client unless the node has no cluster yet.
+            // Asking for an address makes the first contact, which binds the client unless the node has no cluster yet.
             retry.next_address().await?;
         }
     }

@@ -20,7 +20,7 @@ use super::{Cluster, Target, contact};
 /// Pause between two requests to the same node.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Time without a response to a call after which its node is pinged, and for which a ping's result counts.
+/// A node is pinged once a call has waited this long for its response. The ping's result is reused for the same time.
 const PING_AFTER: Duration = Duration::from_millis(500);
 /// Time without a response to a ping after which a node is silent. A node answers pings from memory.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
@@ -29,8 +29,8 @@ const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// overloaded, and many producers would add to that.
 pub(super) const MAX_SEARCHES: usize = 16;
 
-/// The time and the result of the last ping of each address; true for silence. Locked during a ping, so
-/// that any number of slow calls share one.
+/// For each address, the time of the last ping, and true if the ping has timed out. The lock is held during a ping, so
+/// that concurrent slow calls share one ping.
 pub(super) type Pings = Mutex<BTreeMap<String, (Duration, bool)>>;
 
 impl Cluster {
@@ -40,7 +40,8 @@ impl Cluster {
         let cluster = Arc::clone(&self);
         let (report, found) = oneshot::channel();
         self.environment.clock.sleep(PING_AFTER).await;
-        // In a task: a reader that is not polled would keep the lock or the permit.
+        // The search runs in its own task. Otherwise a reader that its caller stops polling would keep the lock of the
+        // pings, or a permit to search.
         let search = async move {
             if let Ok(class) = cluster.environment.clock.timeout(limit, cluster.successor(&target, &address)).await {
                 let _ = report.send(Failure { class, ..error_class::timed_out(&address, PING_AFTER + PING_TIMEOUT) });
@@ -77,10 +78,11 @@ impl Cluster {
         pending().await
     }
 
+    /// Returns true if the node at `address` does not answer a ping in time. Reuses the result of a recent ping.
     async fn is_silent(&self, address: &str) -> bool {
-        let asked = self.now();
+        let asked_at = self.now();
         let mut pings = self.pings.lock().await;
-        pings.retain(|_, (at, _)| asked.saturating_sub(*at) < PING_AFTER);
+        pings.retain(|_, (at, _)| asked_at.saturating_sub(*at) < PING_AFTER);
         if let Some((_, is_silent)) = pings.get(address) {
             return *is_silent;
         }
@@ -97,7 +99,8 @@ impl Cluster {
 
     /// Returns the address of a node other than `silent`, if a majority confirms within `limit` that it leads `log`.
     ///
-    /// The limit counts from the search's turn. Otherwise each of a long queue would send requests, and cancel them at once.
+    /// The search first waits for a permit, and returns `None` if `is_needed` is false by then. `limit` counts from the
+    /// permit on. Otherwise each search in a long queue would send its requests, and cancel them at once.
     pub(crate) async fn find_new_leader(
         &self,
         log: &LogName,
@@ -126,6 +129,7 @@ impl Cluster {
         self.probe_all(log, others).await
     }
 
+    /// Probes all of `others` at once, and returns the first that leads `log`. Never completes if none does.
     async fn probe_all(&self, log: &LogName, others: Vec<String>) -> String {
         let mut probes: FuturesUnordered<_> = others.into_iter().map(|address| self.probe(log, address)).collect();
         while let Some(found) = probes.next().await {
@@ -136,7 +140,8 @@ impl Cluster {
         pending().await
     }
 
-    /// Returns `address` once that node leads `log`, or `None` if it has no replica of it.
+    /// Asks the node at `address` until it leads `log`, and returns `address` then. Returns `None` if the node has no
+    /// replica of the log, or refuses for good.
     async fn probe(&self, log: &LogName, address: String) -> Option<String> {
         let consistency = v1::Consistency::Linearizable.into();
         loop {

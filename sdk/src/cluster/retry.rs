@@ -27,21 +27,26 @@ pub(crate) struct RetryLoop {
     limit: Option<Duration>,
     round: RetryRound,
     backoff: Backoff,
+    /// Time at which the operation first asked for an address. `limit` counts from then.
     started: Option<Duration>,
+    /// Time at which the backoff ends and the next round begins.
     resume_at: Option<Duration>,
     /// Least wait before the next round, as a node has requested it.
     retry_after: Duration,
     attempts: u32,
+    /// True if a node may have executed one of the failed attempts.
     maybe_done: bool,
     last: Option<FailedAttempt>,
-    /// Address of the leader that was named last, and of the node that has named it.
-    named: Option<(String, String)>,
+    /// The last referral to a leader: the leader's address, and the address of the node that has named it.
+    referral: Option<(String, String)>,
     /// Addresses whose last attempt has got no connection, and the reasons.
     unreachable: BTreeMap<String, Arc<dyn Error + Send + Sync>>,
     /// Addresses that have refused the login, and have got a new connection for that reason.
     reconnected: BTreeSet<String>,
     is_first_round: bool,
+    /// The last answer in this round that the log does not exist. It becomes the error if no node contradicts it.
     unknown_log: Option<Refusal>,
+    /// An answer from a node of another cluster. It becomes the error if that cluster has replaced the client's.
     other_cluster: Option<ClusterMismatch>,
 }
 
@@ -62,7 +67,7 @@ impl RetryLoop {
             attempts: 0,
             maybe_done: false,
             last: None,
-            named: None,
+            referral: None,
             unreachable: BTreeMap::new(),
             reconnected: BTreeSet::new(),
             is_first_round: true,
@@ -211,8 +216,9 @@ impl RetryLoop {
         Ok(())
     }
 
-    /// Discards the connections to `address` if it has refused a key that the client may have replaced since
-    /// their handshakes began. Returns true then, once for each address.
+    /// Discards the connections to `address` if the node has refused to authenticate the client, and the client's
+    /// certificate was renewed: those connections may have presented the old one. Returns true if they were discarded,
+    /// which happens at most once for each address.
     fn reconnect_with_renewed_key(&mut self, address: &str, failure: &Failure) -> bool {
         let ErrorClass::Permanent(refusal) = &failure.class else { return false };
         if !matches!(refusal.error.kind, Some(Kind::Unauthenticated(_))) || !self.cluster.has_renewed_key() {
@@ -225,7 +231,8 @@ impl RetryLoop {
         is_first_time
     }
 
-    /// Returns the failure to report. An unreachable leader is the cause of all others.
+    /// Chooses the failure to show to the user. If a node has referred to a leader that is unreachable, that is
+    /// reported instead of the referral, since it is the real cause.
     fn explain(&mut self, address: &str, failure: &Failure) -> FailedAttempt {
         self.unreachable.remove(address);
         match (&failure.attempt, &failure.class) {
@@ -236,21 +243,23 @@ impl RetryLoop {
                 // The leader's own refusal says more than a reference to it.
                 if let Some(refusal @ FailedAttempt::Declined { address, .. }) = &self.last
                     && address == leader
-                    && self.named.is_none()
+                    && self.referral.is_none()
                 {
                     return refusal.clone();
                 }
-                self.named = Some((leader.clone(), address.to_owned()));
+                self.referral = Some((leader.clone(), address.to_owned()));
             }
-            // The failures of the nodes with a replica are the cause.
+            // A node without a replica explains nothing. Keep the previous failure, which may come from a node with
+            // one.
             (_, ErrorClass::NoReplica { others, .. }) if !others.is_empty() => {
                 return self.last.clone().unwrap_or_else(|| failure.attempt.clone());
             }
-            // It may be the leader, under another address.
-            (FailedAttempt::Declined { .. }, _) => self.named = None,
+            // This node may be the named leader under another address, so that the leader no longer counts as
+            // unreachable.
+            (FailedAttempt::Declined { .. }, _) => self.referral = None,
             _ => {}
         }
-        let unreachable = self.named.clone().and_then(|(address, named_by)| {
+        let unreachable = self.referral.clone().and_then(|(address, named_by)| {
             let source = Arc::clone(self.unreachable.get(&address)?);
             Some(FailedAttempt::LeaderUnreachable { address, named_by, source })
         });
@@ -309,7 +318,7 @@ impl RetryLoop {
         self.attempts = 0;
         self.maybe_done = false;
         self.last = None;
-        self.named = None;
+        self.referral = None;
         self.unreachable.clear();
         self.reconnected.clear();
         self.is_first_round = true;

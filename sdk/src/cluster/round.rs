@@ -9,13 +9,17 @@ const MAX_ASKED: usize = 64;
 /// One round of retries. Tries each address at most once, suggested ones first.
 #[derive(Default)]
 pub(super) struct RetryRound {
+    /// Addresses to try before the caller's candidates, in this order.
     suggested: VecDeque<String>,
+    /// Addresses that were tried in this round.
     asked: BTreeSet<String>,
+    /// True if a node has answered that the log does not exist.
     log_unknown: bool,
+    /// True if a node has referred to other nodes or ended the round, which counts as evidence that the log exists.
     log_known: bool,
     /// Number of tried nodes that belong to another cluster.
     foreign: usize,
-    /// Time of the first such answer.
+    /// Time of the first answer from a node of another cluster.
     first_foreign_at: Option<Duration>,
     over: bool,
 }

@@ -5,8 +5,9 @@
 //!   every eighth, after a failure ─▶ all nodes at once
 //! ```
 //!
-//! A new leader of the coordinator waits for one timeout only. Attempts therefore overlap: a silent
-//! node must not delay the search. They have connections of their own, since records could delay them too.
+//! A new leader of the coordinator waits for only one session timeout before it expires the session. Heartbeats to
+//! different nodes therefore overlap, so that a silent node cannot delay the search for that leader. Heartbeats use
+//! connections of their own, so that they do not queue behind records.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -36,15 +37,15 @@ pub(crate) struct WriterSession {
     _in_use: oneshot::Sender<()>,
 }
 
-/// State of a session, as far as its client knows. Receivers are not notified if only `valid_until`
-/// moves on in time.
+/// State of a session, as far as its client knows. Receivers are not woken if a heartbeat merely extends `valid_until`
+/// before it has passed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SessionState {
     /// Time of the monotonic clock before which the session cannot have expired.
     pub(crate) valid_until: Duration,
     /// Number of reports that one of its writer epochs was fenced.
     pub(crate) fences: u64,
-    /// Set once it has ended.
+    /// The reason why the session has ended; `None` while it is open.
     pub(crate) end: Option<Lost>,
 }
 
@@ -165,7 +166,7 @@ impl Heartbeats {
         let target = Target::Shard(self.id.shard);
         let mut connections = BTreeMap::new();
         let mut attempts = FuturesUnordered::new();
-        let mut named = Vec::new();
+        let mut suggested_leaders = Vec::new();
         let mut acknowledged_at = cluster.now();
         let mut failed_rounds = 0_u32;
         loop {
@@ -177,7 +178,7 @@ impl Heartbeats {
             let nodes = if is_search { MAX_NODES } else { 1 };
             let pause = if is_search { MAX_SEARCH_PAUSE.min(self.timeout / 8) } else { self.timeout / 4 };
             let candidates = cluster.directory.lock().candidates(&target, cluster.environment.random.next());
-            for address in named.iter().cloned().chain(candidates).take(nodes) {
+            for address in suggested_leaders.iter().cloned().chain(candidates).take(nodes) {
                 if let Some(channel) = self.next_channel(&mut connections, &address) {
                     attempts.push(self.attempt(address, channel));
                 }
@@ -201,16 +202,16 @@ impl Heartbeats {
                         self.on_acknowledged(sent_at, answer.fences);
                         acknowledged_at = cluster.now();
                         failed_rounds = 0;
-                        named = Vec::new();
+                        suggested_leaders = Vec::new();
                         cluster.directory.lock().set_leader(&target, &address);
                         connections.retain(|other, _| *other == address);
                     }
                     Outcome::Failed { .. } if failed_rounds == 0 => {}
                     Outcome::Failed { others } => {
                         // The client may not know these nodes yet.
-                        named.retain(|known| !others.contains(known));
-                        named.splice(..0, others);
-                        named.truncate(MAX_NODES / 2);
+                        suggested_leaders.retain(|known| !others.contains(known));
+                        suggested_leaders.splice(..0, others);
+                        suggested_leaders.truncate(MAX_NODES / 2);
                         if !is_search {
                             break;
                         }
@@ -220,8 +221,8 @@ impl Heartbeats {
         }
     }
 
-    /// Returns the connection for a heartbeat to `address`; `None` while a recent one is unanswered. After
-    /// an older one, the connection may be dead, and is replaced.
+    /// Returns the connection for a heartbeat to `address`, or `None` while a recent heartbeat to it is unanswered. If
+    /// a heartbeat stays unanswered for a fifth of the session timeout, the connection may be dead and is replaced.
     fn next_channel(&self, connections: &mut BTreeMap<String, Connection>, address: &str) -> Option<Channel> {
         let now = self.cluster.now();
         let channel = match connections.get(address) {
@@ -261,10 +262,10 @@ impl Heartbeats {
         // The coordinator's timer began after `sent_at`. Its clock may be up to 10 % faster.
         let valid_until = sent_at + self.timeout - self.timeout / 10;
         self.updates.send_if_modified(|state| {
-            let is_news = fences > state.fences || state.valid_until <= self.cluster.now();
+            let must_wake_receivers = fences > state.fences || state.valid_until <= self.cluster.now();
             state.valid_until = state.valid_until.max(valid_until);
             state.fences = state.fences.max(fences);
-            is_news
+            must_wake_receivers
         });
     }
 }

@@ -11,7 +11,7 @@ use super::Cursor;
 use crate::cluster::Target;
 use crate::{CursorError, CursorHold, HoldState};
 
-/// Shortest time between two commits of a [`RenewingHold`], unless its duration needs more.
+/// Shortest time between two commits of a [`RenewingHold`], unless a short hold has to be renewed more often.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Cursor {
@@ -124,7 +124,8 @@ async fn renew(
     let longest_pause = duration / 4;
     loop {
         let began = clock.monotonic();
-        // The first change ends the long pause, and the short one then collects further changes.
+        // Without a new position, the hold is renewed after `longest_pause`. A new position shortens the pause to
+        // `COMMIT_INTERVAL`, during which further positions are collected.
         let mut pause = longest_pause;
         loop {
             let left = began.saturating_add(pause).saturating_sub(clock.monotonic());

@@ -36,10 +36,13 @@ pub struct Cursor {
 pub struct CursorCommit {
     cursor: CursorName,
     position: Offset,
+    /// The log that the position belongs to, if it is not the cursor's own.
     of: Option<LogId>,
     generation: u64,
     metadata: Bytes,
+    /// The condition of the commit, if it has one. `Some(None)` requires that the cursor has no position.
     expected: Option<Option<Offset>>,
+    /// Duration of the hold that the commit begins; 0 if it begins none.
     hold_ms: u64,
 }
 
@@ -81,7 +84,7 @@ impl Cursor {
         let call = |channel| async { CursorsClient::new(channel).get_cursor(request()).await };
         let answer = self.cluster.call(Target::Leader(self.log.clone()), call).await;
         let answer = answer.map_err(|error| LogError::of(&self.log, error))?;
-        // Keeps the first id.
+        // The first id stays, so that the cursor never switches to a later log of the same name.
         let _ = self.log_id.compare_exchange(0, answer.value.log_id, Ordering::Relaxed, Ordering::Relaxed);
         let Found(found) = decode(answer)?;
         Ok(found)
@@ -222,7 +225,7 @@ pub(crate) async fn list(
     prefix: &str,
 ) -> Result<Vec<CursorDescription>, CursorError> {
     let mut all: Vec<CursorDescription> = Vec::new();
-    // The first page determines the log of the others.
+    // Later pages name the log id of the first response, so that all pages come from the same log.
     let mut log_id = log.id_on_wire();
     let log = log.name();
     loop {
@@ -243,9 +246,9 @@ pub(crate) async fn list(
         log_id = answer.value.log_id;
         let Page(page) = decode(answer)?;
         // A page without new names would be requested forever.
-        let goes_on = page.last().is_some_and(|last| last.name.as_str() > after.as_str());
+        let has_new_names = page.last().is_some_and(|last| last.name.as_str() > after.as_str());
         all.extend(page);
-        if !more || !goes_on {
+        if !more || !has_new_names {
             return Ok(all);
         }
     }

@@ -34,7 +34,8 @@ pub(crate) struct LeaseState {
     /// Keeps the session open, until the lease is lost.
     session: Mutex<Option<Arc<WriterSession>>>,
     session_state: watch::Receiver<SessionState>,
-    /// The session's number of fences as of which the epoch is known to be the log's.
+    /// The session's count of fences at the time when this epoch was last confirmed to be the log's. If the session's
+    /// count differs, this lease may be the fenced one, and must not answer until it is checked again.
     verified_fences: AtomicU64,
     lost: SetOnce<Lost>,
     /// Outcome of the first attempt to release the lease.
@@ -167,8 +168,9 @@ struct Holder {
 }
 
 impl Holder {
-    /// Acquires the lease, reports that, holds it until it is lost, and then releases it. It releases after a failed
-    /// acquisition too, since the log may have granted that, unless it has answered with another epoch.
+    /// Acquires the lease, reports the result, holds the lease until it is lost, and then releases it. It also releases
+    /// after a failed acquisition, since the log may have granted the lease nevertheless. Only an epoch mismatch proves
+    /// that it has not.
     async fn run(self, request: AcquireWriter, report: oneshot::Sender<Result<AcquiredWriter, WriterError>>) {
         let acquired = self.retry(|| request.clone().into_future()).await;
         let _ = report.send(acquired.clone());
@@ -188,7 +190,8 @@ impl Holder {
         let _ = self.retry(release).await;
     }
 
-    /// Repeats a call while it may succeed, and the lease may block other candidates.
+    /// Repeats `call` after retryable errors for as long as the session is open. After that, the lease cannot block
+    /// other candidates.
     async fn retry<T, F: Future<Output = Result<T, WriterError>>>(
         &self,
         call: impl Fn() -> F,

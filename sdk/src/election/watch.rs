@@ -14,10 +14,11 @@ use crate::{LogError, LogRef, WriterError};
 /// Time for which a node holds a poll, in ms. A silent node is noticed only after it.
 const POLL_MS: u32 = 1_000;
 
-/// Beginning of the name of a holder that only reserves the leadership for the candidate whose name follows.
+/// Prefix of a holder's name that marks a handover. The rest of the name is the candidate for which the leadership is
+/// reserved.
 pub(super) const HANDOVER: &str = "handover to ";
 
-/// Time for which the other candidates leave a vacancy to that one.
+/// Time for which the other candidates leave a vacant leadership to the candidate that a handover names.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Writer of a log, as a [`WriterWatch`] reports it.
@@ -132,8 +133,8 @@ impl WriterWatch {
         loop {
             let lease = self.writer.as_ref().and_then(|writer| writer.lease);
             let fenced = self.fenced.filter(|fenced| lease.is_some_and(|lease| lease.epoch == fenced.epoch));
-            let left = fenced.map(|fenced| fenced.until.saturating_sub(self.cluster.now()));
-            let vacancy = match (self.is_held(), left) {
+            let time_left = fenced.map(|fenced| fenced.until.saturating_sub(self.cluster.now()));
+            let vacancy = match (self.is_held(), time_left) {
                 (Some(false), _) | (_, Some(Duration::ZERO)) => Some(Vacancy::Free),
                 (Some(true), None) if lease.is_some_and(|lease| lease.is_revoked) => Some(Vacancy::Revoked),
                 _ => None,
@@ -142,10 +143,10 @@ impl WriterWatch {
             if let (Some(writer), Some(vacancy), None) = (&self.writer, vacancy, reserved) {
                 return Ok((LogRef::new(&self.log, LogId::new(self.log_id)), WriterEpoch::new(writer.epoch), vacancy));
             }
-            match reserved.or(left) {
-                Some(left) => {
+            match reserved.or(time_left) {
+                Some(time_left) => {
                     let clock = Arc::clone(&self.cluster.environment.clock);
-                    if let Ok(advanced) = clock.timeout(left, self.advance()).await {
+                    if let Ok(advanced) = clock.timeout(time_left, self.advance()).await {
                         advanced?;
                     }
                 }
@@ -165,7 +166,7 @@ impl WriterWatch {
         let known = self.handover.filter(|handover| handover.epoch == writer.epoch);
         let handover = known.unwrap_or(EpochWait { epoch: writer.epoch, until: now + HANDOVER_TIMEOUT });
         self.handover = Some(handover);
-        handover.until.checked_sub(now).filter(|left| !left.is_zero())
+        handover.until.checked_sub(now).filter(|time_left| !time_left.is_zero())
     }
 
     /// Records that the holder of a [revoked](Vacancy::Revoked) lease was fenced. Each heartbeat that is
@@ -217,8 +218,9 @@ impl WriterWatch {
         self.poll(KnownWriter::default(), 0).await
     }
 
-    /// Describes the writer, as soon as its epoch or the existence of its lease differs from `known`. It
-    /// may take a poll longer to notice that it is otherwise not the `same`.
+    /// Polls until the writer changes, and returns its description. A node answers at once if the epoch, or the
+    /// existence of a lease, differs from `known`. Other changes, for which `same` returns false, are noticed only when
+    /// a poll ends.
     pub(super) async fn describe_unless(
         &self,
         known: KnownWriter,

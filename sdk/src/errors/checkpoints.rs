@@ -46,7 +46,7 @@ operation_error! {
             /// Id of that upload.
             id: CheckpointId,
         },
-        /// The log has as many checkpoints with higher offsets as it keeps.
+        /// The log already keeps its maximum number of checkpoints, and all of them have higher offsets.
         #[error("the log keeps only checkpoints with higher offsets: see its keep_checkpoints")]
         Superseded,
         /// No replica has an intact copy of one of its chunks. Upload it again. A resync session
@@ -102,7 +102,8 @@ impl CheckpointError {
         }
     }
 
-    /// Converts the error of a call that neither creates nor deletes a checkpoint.
+    /// Converts the error of a call that neither creates nor deletes a checkpoint. It is reported as having no side
+    /// effects, even if an attempt was executed.
     pub(crate) fn of_harmless(log: &LogName, error: CallError) -> Self {
         Self::of(log, error.with_maybe_done(false))
     }

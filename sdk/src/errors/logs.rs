@@ -104,7 +104,7 @@ operation_error! {
     /// Error of trimming a log.
     TrimError on a log {
         /// The trim would delete records that cursors hold.
-        #[error("trim would delete held records: {}", named(.holds, *.more))]
+        #[error("trim would delete held records: {}", list_holds(.holds, *.more))]
         RecordsHeld {
             /// The holds in the way, sorted by cursor. The node may leave some out.
             holds: Vec<Hold>,
@@ -125,7 +125,8 @@ impl TrimError {
     }
 }
 
-fn named(holds: &[Hold], more: u64) -> String {
+/// Lists `holds` for an error message. `more` is the number of holds that the node has left out.
+fn list_holds(holds: &[Hold], more: u64) -> String {
     let name = |hold: &Hold| match &hold.owner {
         None => format!("{} (from offset {})", hold.cursor, hold.offset),
         Some(owner) => format!("{} of user {owner} (from offset {})", hold.cursor, hold.offset),

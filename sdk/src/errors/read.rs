@@ -146,7 +146,7 @@ pub enum Divergence {
         /// The client's cluster.
         present: ClusterId,
     },
-    /// This cluster was recovered from that of the state, without some of the state's records.
+    /// This cluster was recovered from the state's cluster, and some records that the state includes did not survive.
     #[error("it is at offset {next} of cluster {saved}, whose recovery has kept only the records before {end}")]
     LostInRecovery {
         /// Cluster in the state's position.
@@ -164,7 +164,7 @@ pub enum Divergence {
         /// Id of the log that has the name now.
         present: LogId,
     },
-    /// The state has records that the log does not have. It differs from `end` on, or earlier.
+    /// The state includes records that the log does not have. The two differ from `end` on at the latest.
     #[error("it is at offset {next}, and the log ends at {end}")]
     BeyondEnd {
         /// Offset of the next record that the state needs.
@@ -172,7 +172,7 @@ pub enum Divergence {
         /// The log's end.
         end: Offset,
     },
-    /// The last record of the state is not the log's. It differs from there on, or earlier.
+    /// The state's last record differs from the log's record at that offset. Earlier records may differ too.
     #[error("its record at offset {offset} has another hash than the log's")]
     OtherRecord {
         /// Offset of that record.

@@ -16,8 +16,8 @@ use crate::{AppendId, ConfigError};
 pub struct StateDivergence {
     /// Names of the replicas that did not have the most common state. If no state was the most common one, all of them.
     pub minority: Vec<String>,
-    /// Records among which the difference began. The states were equal at the start, or it is 0. They
-    /// differed at the end.
+    /// The range of records in which the difference began. The states were equal at its start, unless that is 0, and
+    /// differed at its end.
     pub offsets: OffsetRange,
 }
 

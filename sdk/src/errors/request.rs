@@ -171,7 +171,7 @@ pub enum ClusterMismatch {
     #[error(
         "the bootstrap addresses belong to different clusters: {}; name the nodes of one cluster. A node that was first \
          started without its peers is a cluster of its own, and so is one after `quipu recover`",
-        named(.clusters)
+        list_clusters(.clusters)
     )]
     Bootstrap {
         /// Each address that answered, and its cluster.
@@ -179,7 +179,7 @@ pub enum ClusterMismatch {
     },
 }
 
-fn named(clusters: &[(String, ClusterId)]) -> String {
+fn list_clusters(clusters: &[(String, ClusterId)]) -> String {
     let named: Vec<String> = clusters.iter().map(|(address, cluster)| format!("{address} to {cluster}")).collect();
     named.join(", ")
 }
@@ -197,7 +197,7 @@ pub enum FailedAttempt {
         #[source]
         source: Arc<dyn Error + Send + Sync>,
     },
-    /// A node has named the leader, and no connection to that could be opened.
+    /// A node has named the leader, but no connection to the leader could be opened.
     #[error(
         "{named_by} names {address} as the leader, which could not be reached ({source}). If that node runs, make its \
          address reachable from here, or give it another one in --peers: clients connect to each node, also behind a load balancer"

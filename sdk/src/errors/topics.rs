@@ -14,7 +14,8 @@ operation_error! {
             /// The name.
             topic: TopicName,
         },
-        /// A different topic has the name, or a log has that of the topic or of a partition.
+        /// A topic of this name exists with other partitions or settings, or a log has the name of the topic or of one
+        /// of its partitions.
         #[error("{name} exists already, as a log or as a topic with other partitions or settings")]
         Exists {
             /// Name of that topic or log.

@@ -6,11 +6,12 @@ use quipu_protocol::batch::BatchError;
 use super::RequestError;
 use crate::TransactionRef;
 
-/// Error of a transaction. Only after [`OutcomeUnknown`](Self::OutcomeUnknown) can it be committed.
+/// Error of a transaction. After any error other than [`OutcomeUnknown`](Self::OutcomeUnknown), the call has certainly
+/// committed nothing.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransactionError {
-    /// The transaction is aborted. The next one shows if the producer is also fenced.
+    /// The transaction is aborted. If the producer is also fenced, its next `begin` reports that.
     #[error("the transaction was aborted, after a failed append, at its timeout or by another client: begin it again")]
     Aborted,
     /// The producer cannot begin another transaction.

@@ -31,6 +31,7 @@ pub(super) struct AssignedLog {
     cluster: Arc<Cluster>,
     target: CommitTarget,
     on_trimmed: OnTrimmed,
+    /// True if the group has asked the member to give the log back.
     is_revoked: bool,
     state: Phase,
     renewal: Renewal,
@@ -97,8 +98,8 @@ impl AssignedLog {
         self.commits.is_fenced()
     }
 
-    /// Stops reading the log, which another member has now. Returns its name if delivered records
-    /// are not committed.
+    /// Stops reading the log, which now belongs to another member. Returns the log's name if some delivered records
+    /// were not committed.
     pub(super) fn lose(&mut self) -> Option<LogName> {
         let has_uncommitted = self.has_uncommitted();
         self.state = Phase::Lost;
@@ -114,8 +115,9 @@ impl AssignedLog {
     /// Requests a commit of all delivered records before `position`. Ignored if `position <=
     /// claimed`: another member may have had the log since those records were delivered.
     pub(super) fn commit(&mut self, position: Offset) {
-        let position = self.delivered.map(|delivered| position.min(delivered));
-        if let Some(position) = position.filter(|_| position > self.claimed) {
+        let Some(delivered) = self.delivered else { return };
+        let position = position.min(delivered);
+        if Some(position) > self.claimed {
             self.commits.request(position);
         }
     }
@@ -140,9 +142,13 @@ impl AssignedLog {
         Ok(())
     }
 
-    /// Returns the next records, at most `most`. `None` if the log may be ready for release, or is
-    /// lost.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>, most: usize) -> Poll<Result<Option<RecordBatch>, GroupError>> {
+    /// Returns up to `max_records` of the next records. Returns `None` after a commit has ended if the log is revoked
+    /// or fenced: the caller then checks whether to release or drop it.
+    pub(super) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        max_records: usize,
+    ) -> Poll<Result<Option<RecordBatch>, GroupError>> {
         while let Poll::Ready(committed) = self.poll_commits(cx) {
             committed?;
             if self.is_revoked || self.is_fenced() {
@@ -180,7 +186,7 @@ impl AssignedLog {
                         }
                         Poll::Ready(Err(error)) => return Poll::Ready(Err(self.pause_after(error))),
                     }
-                    match ready!(reader.poll(cx, most)) {
+                    match ready!(reader.poll(cx, max_records)) {
                         Ok(batch) => {
                             self.delivered = Some(batch.next);
                             return Poll::Ready(Ok(Some(batch)));
@@ -223,8 +229,10 @@ impl AssignedLog {
 
     /// Starts to read at `max(position, delivered)`, or at the log's start if both are `None`.
     fn reading(&self, position: Option<Position>) -> Phase {
+        let committed = position.map(|position| position.next);
+        let resume_at = committed.max(self.delivered);
         let config = ReaderConfig {
-            from: position.map(|position| position.next).max(self.delivered).map_or(ReadFrom::Start, ReadFrom::Offset),
+            from: resume_at.map_or(ReadFrom::Start, ReadFrom::Offset),
             follow: true,
             on_trimmed: self.on_trimmed,
             ..ReaderConfig::default()
@@ -234,7 +242,7 @@ impl AssignedLog {
             Some(position) => reader.checking(self.name(), position),
             None => reader,
         };
-        // Records of other logs would hide that this one is unavailable.
+        // Without a time limit, an unavailable log would go unnoticed while the member's other logs deliver records.
         Phase::Reading(Box::new(LogReader::new(reader.with_time_limit())))
     }
 }

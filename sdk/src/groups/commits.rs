@@ -122,10 +122,10 @@ async fn run(
 ) {
     loop {
         let position = *requests.borrow_and_update();
-        let whole = Position { cluster: target.cluster, log: target.id, next: position };
-        let attempt = target.positions.commit(&target.log, target.generation, whole).await;
+        let full_position = Position { cluster: target.cluster, log: target.id, next: position };
+        let attempt = target.positions.commit(&target.log, target.generation, full_position).await;
         let error = match attempt {
-            // A deleted log has no records that could be delivered again.
+            // The commit of a deleted log counts as done, since none of its records can be delivered again.
             Ok(()) | Err(PositionError::LogDeleted) => None,
             Err(error) => Some(error),
         };

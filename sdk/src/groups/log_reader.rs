@@ -17,7 +17,7 @@ pub(super) struct LogReader {
     reader: Reader,
     /// The first record after a gap, while the records before the gap are delivered.
     held: Option<ReadRecord>,
-    /// Skipped records that were reported.
+    /// Total number of skipped records that earlier batches have reported.
     reported: u64,
 }
 
@@ -36,12 +36,12 @@ impl LogReader {
         Self { reader, held: None, reported: 0 }
     }
 
-    /// Returns records that have arrived: at most `most`, without a gap between them. Dropping a
-    /// read halfway loses nothing, so that each poll may start one.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>, most: usize) -> Poll<Result<RecordBatch, ReadError>> {
+    /// Returns up to `max_records` records that have arrived, without a gap between them. Each poll starts a new read
+    /// and drops it if it is pending, which is safe because a dropped read loses nothing.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, max_records: usize) -> Poll<Result<RecordBatch, ReadError>> {
         let mut records = Vec::from_iter(self.held.take());
         let mut skipped = self.reader.skipped();
-        while records.len() < most {
+        while records.len() < max_records {
             let next = pin!(self.reader.next()).poll(cx);
             match next {
                 Poll::Ready(Ok(Some(record))) => {
@@ -64,14 +64,14 @@ impl LogReader {
             }
         }
         let next = match records.last() {
-            // Beyond the markers of transactions.
+            // The reader's offset also lies past any transaction markers that follow the last record.
             Some(_) if self.reader.skipped() == skipped => self.reader.next_offset(),
             Some(last) => Some(last.offset.next()),
             None if skipped > self.reported => self.reader.next_offset(),
             None => None,
         };
         let Some(next) = next else { return Poll::Pending };
-        let before = std::mem::replace(&mut self.reported, skipped);
-        Poll::Ready(Ok(RecordBatch { records, skipped: skipped - before, next }))
+        let reported_before = std::mem::replace(&mut self.reported, skipped);
+        Poll::Ready(Ok(RecordBatch { records, skipped: skipped - reported_before, next }))
     }
 }

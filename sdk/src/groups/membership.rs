@@ -168,8 +168,8 @@ impl Membership {
     async fn run(mut self) {
         let mut last_response = self.cluster.now();
         loop {
-            let left = (last_response + self.config.session).saturating_sub(self.cluster.now());
-            let outcome = self.cluster.environment.clock.timeout(left, self.heartbeat()).await;
+            let session_left = (last_response + self.config.session).saturating_sub(self.cluster.now());
+            let outcome = self.cluster.environment.clock.timeout(session_left, self.heartbeat()).await;
             match outcome {
                 Ok(HeartbeatOutcome::Answered(answer)) => {
                     last_response = self.cluster.now();
@@ -226,8 +226,8 @@ impl Membership {
     async fn heartbeat(&self) -> HeartbeatOutcome {
         loop {
             let mut response = std::pin::pin!(self.send_heartbeat());
-            let more = std::pin::pin!(self.released.changed.notified());
-            match futures_util::future::select(response.as_mut(), more).await {
+            let log_released = std::pin::pin!(self.released.changed.notified());
+            match futures_util::future::select(response.as_mut(), log_released).await {
                 futures_util::future::Either::Left((outcome, _)) => return outcome,
                 // The next heartbeat reports the release.
                 futures_util::future::Either::Right(_) => {}
@@ -241,9 +241,11 @@ impl Membership {
             .into_iter()
             .map(|(log, generation)| v1::ReturnedLog { log_id: log.get(), generation: generation.get() })
             .collect();
-        // Short enough for the response to arrive in time.
+        // The coordinator may hold the heartbeat for this long. The wait is short enough for the response to arrive
+        // within the session and the request timeout.
         let wait = (self.config.session / 3).min(self.cluster.config.request_timeout / 2);
-        // After a failed attempt, the response shows at once that the cluster answers again.
+        // A repeated heartbeat asks for an immediate response, so that the member learns at once that the cluster is
+        // back.
         let is_repeated = AtomicBool::new(false);
         let request = || {
             let wait = if is_repeated.swap(true, Ordering::Relaxed) { Duration::ZERO } else { wait };
@@ -271,6 +273,7 @@ impl Membership {
         }
     }
 
+    /// Publishes the assignments of a heartbeat's response, and forgets the releases that the group has confirmed.
     fn on_response(&mut self, answer: v1::ReaderHeartbeatResponse) {
         self.generation = Generation::new(answer.generation);
         let assignment = |assigned: v1::LogAssignment| {

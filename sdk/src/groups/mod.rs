@@ -224,7 +224,7 @@ impl GroupReader {
     pub async fn next(&mut self) -> Result<GroupRecords, GroupError> {
         loop {
             if self.session.has_changed() {
-                self.follow()?;
+                self.apply_assignments()?;
             }
             let Self { session, assigned_logs, ready, .. } = self;
             let arrived = {
@@ -235,8 +235,8 @@ impl GroupReader {
             match arrived {
                 Some(Polled::Records(records)) => return Ok(records),
                 Some(Polled::Failed(error)) => return Err(error),
-                Some(Polled::Settled(log)) => self.review(log),
-                None => self.follow()?,
+                Some(Polled::Settled(log)) => self.lose_or_release(log),
+                None => self.apply_assignments()?,
             }
         }
     }
@@ -252,7 +252,7 @@ impl GroupReader {
     /// If a position could not be committed. Others may have been. The commit is retried in the
     /// background. Committing again is safe.
     pub async fn commit(&mut self) -> Result<Committed, GroupError> {
-        self.follow()?;
+        self.apply_assignments()?;
         for assigned in self.assigned_logs.values_mut() {
             assigned.commit_delivered();
         }
@@ -279,9 +279,9 @@ impl GroupReader {
     /// If a position could not be committed. Others may have been. The commit is retried in the
     /// background.
     pub async fn flush(&mut self) -> Result<Committed, GroupError> {
-        self.follow()?;
+        self.apply_assignments()?;
         let settled = self.settle().await;
-        self.follow()?;
+        self.apply_assignments()?;
         settled?;
         Ok(Committed { lost: std::mem::take(&mut self.lost) })
     }
@@ -330,7 +330,8 @@ impl GroupReader {
         let mut commits = Vec::new();
         for (log, assigned) in &mut self.assigned_logs {
             if !assigned.is_settled() {
-                // The commits will wake this future instead of their logs, so that `next` has to poll these again.
+                // From now on the commit wakes this future instead of the log's waker. Mark the log as ready, so that
+                // `next` polls it and registers that waker again.
                 self.ready.push(*log);
                 commits.push(assigned.settle());
             }
@@ -344,7 +345,7 @@ impl GroupReader {
     }
 
     /// Applies the present assignments: drops logs that others have now, and adds new ones.
-    fn follow(&mut self) -> Result<(), GroupError> {
+    fn apply_assignments(&mut self) -> Result<(), GroupError> {
         let assignments = self.session.latest_assignments()?;
         let is_mine = |id: &LogId, assigned: &AssignedLog| {
             assignments.get(id).is_some_and(|assignment| assignment.generation == assigned.generation())
@@ -375,8 +376,9 @@ impl GroupReader {
         Ok(())
     }
 
-    /// Drops or releases `log` after one of its commits, if that is due.
-    fn review(&mut self, log: LogId) {
+    /// Handles the end of a commit of `log`: stops reading the log if it is fenced, and releases it if it is revoked
+    /// and fully committed.
+    fn lose_or_release(&mut self, log: LogId) {
         let Some(assigned) = self.assigned_logs.get_mut(&log) else { return };
         if assigned.is_fenced() {
             lose(assigned, &mut self.lost);

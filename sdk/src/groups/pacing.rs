@@ -1,5 +1,5 @@
-//! Limits the claims and commits that a member has in flight. Each may have to wake its log. Thousands
-//! at once would reach their timeouts, and delay the member's own heartbeats on the same connection.
+//! Limits the claims and commits that a member has in flight. Each call may have to wake a sleeping log. Thousands of
+//! calls at once would time out, and would delay the member's heartbeats on the same connection.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use super::{PositionError, Positions};
 /// Largest number of claims in flight, apart from those of unavailable logs.
 const MAX_CLAIMS: usize = 64;
 
-/// If no claim ends for this long, the logs of those in flight count as unavailable, and others get
-/// their places. While claims end, the cluster is only slow, and more of them would make it slower.
+/// If no claim ends for this long, the claims in flight are taken to wait for unavailable logs, and give their permits
+/// to other claims. As long as some claims end, the cluster is merely slow, and more claims would make it slower.
 const STALL: Duration = Duration::from_secs(1);
 
 /// Largest number of commits in flight. Each may wait for a second to share an entry. A connection
@@ -56,8 +56,14 @@ impl Positions for PacedPositions {
         Box::pin(async move {
             let permit = claims.acquire().await;
             let mut claim = pin!(positions.claim(&log, id, generation));
-            let mut seen = None;
-            while seen.replace(ended.load(Ordering::Relaxed)) != seen {
+            // The claim keeps its permit as long as other claims end in each `STALL`.
+            let mut ended_before = None;
+            loop {
+                let ended_now = Some(ended.load(Ordering::Relaxed));
+                if ended_now == ended_before {
+                    break;
+                }
+                ended_before = ended_now;
                 if let Ok(claimed) = clock.timeout(STALL, &mut claim).await {
                     ended.fetch_add(1, Ordering::Relaxed);
                     return claimed;

@@ -51,7 +51,7 @@ impl Renewal {
         }
         let claimed = ready!(self.claim.get_or_insert_with(claim).as_mut().poll(cx));
         self.claim = None;
-        // The position is known: no other member has committed under this generation.
+        // The returned position is not needed: only this member commits under this generation.
         claimed?;
         self.postpone();
         Poll::Ready(Ok(()))

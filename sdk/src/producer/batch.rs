@@ -11,12 +11,13 @@ use crate::{AppendError, ProducerConfig};
 
 /// A batch that was accepted and is not acknowledged yet.
 pub(super) struct Batch {
-    /// Place in the order of all accepted records and batches.
+    /// The batch's place in the order of acceptance. The producer numbers each `send` and each `append` with a ticket,
+    /// and a batch of several sends has the ticket of the first.
     pub(super) ticket: u64,
     /// Record batch (RecordBatch v2). Has a producer id once it was sent.
     pub(super) bytes: Bytes,
     pub(super) count: u32,
-    /// The log must end there; `None` for any end.
+    /// The batch is appended only if the log ends at this offset. `None` sets no condition.
     pub(super) expected_end: Option<Offset>,
     /// Commits of cursors that are part of the append:
     /// [`CarriedCommits`](quipu_protocol::v1::CarriedCommits).
@@ -62,7 +63,7 @@ impl Batch {
         };
         let mut parts: Vec<Self> = parts.into_iter().map(part).collect();
         if let Some(last) = parts.last_mut() {
-            // Released with the last part, since parts are acknowledged in order.
+            // The buffer space is released with the last part, since parts are acknowledged in order.
             last.buffer_bytes = self.buffer_bytes;
         }
         parts
@@ -73,12 +74,12 @@ impl Batch {
 /// they cannot be decoded, which is impossible: the producer has encoded them.
 fn repack(batch: &Bytes, limit: usize, compression: Compression) -> Option<Vec<(Bytes, u32)>> {
     let records = records(batch, ProducerConfig::MAX_BATCH_BYTES).ok()?;
-    let most = records.header().count.div_ceil(2);
+    let max_records_per_part = records.header().count.div_ceil(2);
     let mut builder = BatchBuilder::new(compression);
     let mut parts = Vec::new();
     for record in records {
         let (_, record) = record.ok()?;
-        if builder.count() >= most || (!builder.is_empty() && builder.bytes_with(&record) > limit) {
+        if builder.count() >= max_records_per_part || (!builder.is_empty() && builder.bytes_with(&record) > limit) {
             let count = builder.count();
             parts.push((builder.finish(None).ok()?, count));
         }

@@ -30,8 +30,8 @@ use crate::{AppendError, FailedAttempt, ProducerConfig, RequestError, SendError}
 /// Time without a response after which the other nodes are asked for a new leader. With the
 /// default timeouts, no election ends earlier.
 const SEARCH_AFTER: Duration = Duration::from_secs(1);
-/// Shortest wait before that search for a stream that is being opened. The time for which its batches have waited counts
-/// towards `SEARCH_AFTER`.
+/// Shortest wait before the search for a new leader while a stream is being opened. The wait is `SEARCH_AFTER` minus
+/// the time that the oldest batch has waited already, but at least this long.
 const MIN_SEARCH_AFTER: Duration = Duration::from_millis(100);
 
 pub(super) struct Driver {
@@ -145,7 +145,7 @@ impl Driver {
                 }
                 queue.fail_all(&AppendError::refused(refusal), now);
             }
-            // The retries of a producer have no time limit. Its batches have one.
+            // This is no timeout: a producer retries without a time limit, and its batches expire on their own.
             CallError::GivenUp(error) => {
                 let error = match error {
                     RequestError::ClusterMismatch { mismatch, .. } => {
@@ -173,7 +173,7 @@ impl Driver {
             RequestStream::new(log, self.writer_epoch, Arc::clone(&self.shared), number, clock, silence, stream.load());
         let member = Arc::clone(&stream).join(requests);
         // The connection may be dead. All producers on it move to the same new one.
-        let leave = |failure| {
+        let leave_suspect_stream = |failure| {
             if stream.suspect() {
                 self.cluster.discard_channel(address);
             }
@@ -183,8 +183,8 @@ impl Driver {
         let opened = tokio::select! {
             biased;
             opened = member.opened() => opened,
-            failure = stalled.as_mut() => return leave(failure),
-            failure = self.unopened(address) => return leave(failure),
+            failure = stalled.as_mut() => return leave_suspect_stream(failure),
+            failure = self.leader_moved_while_opening(address) => return leave_suspect_stream(failure),
         };
         if let Err(status) = opened {
             let failure = error_class::of_status(address, &status);
@@ -197,7 +197,7 @@ impl Driver {
             biased;
             end = self.answers(member, address, retry) => end,
             () = self.shared.over() => StreamEnd::Over,
-            failure = stalled => leave(failure),
+            failure = stalled => leave_suspect_stream(failure),
         }
     }
 
@@ -272,17 +272,17 @@ impl Driver {
             return Err(error_class::violated(address, violation));
         }
         let range = OffsetRange::new(Offset::new(appended.start), Offset::new(appended.end));
-        let (landed, awaits_answer) = self.shared.change(|queue| {
+        let (accepted, awaits_answer) = self.shared.change(|queue| {
             queue.set_log_id(LogId::new(appended.log_id));
             (queue.on_appended(request, range, now), queue.awaits_answer())
         });
         self.cluster.silence.on_response(awaits_answer.then_some(now));
-        landed.map_err(|answer| error_class::violated(address, answer.to_string()))
+        accepted.map_err(|answer| error_class::violated(address, answer.to_string()))
     }
 
     /// Completes if the log's leader answers at another address, while a stream to `address` is being
     /// opened. The time since the oldest batch was accepted counts: the election may be over.
-    async fn unopened(&self, address: &str) -> Failure {
+    async fn leader_moved_while_opening(&self, address: &str) -> Failure {
         let waited = self.shared.change(|queue| queue.waited_for(self.cluster.now()));
         let patience = SEARCH_AFTER.saturating_sub(waited).max(MIN_SEARCH_AFTER);
         self.cluster.environment.clock.sleep(patience).await;
@@ -297,7 +297,7 @@ impl Driver {
     /// leads by then.
     async fn unanswered(&self, address: &str, load: StreamLoad) -> Failure {
         let limit = self.cluster.config.request_timeout;
-        match select(pin!(self.stalled(limit, &load)), pin!(self.replaced(address, &load))).await {
+        match select(pin!(self.stalled(limit, &load)), pin!(self.find_replacement(address, &load))).await {
             Either::Left(((), _)) => error_class::timed_out(address, limit),
             Either::Right((leader, _)) => Failure {
                 class: ErrorClass::NotLeader { leader: Some(leader), others: Vec::new() },
@@ -307,7 +307,7 @@ impl Driver {
     }
 
     /// Completes with the address of another leader while `address` does not respond.
-    async fn replaced(&self, address: &str, load: &StreamLoad) -> String {
+    async fn find_replacement(&self, address: &str, load: &StreamLoad) -> String {
         let clock = &self.cluster.environment.clock;
         let time_left = || {
             let silence = self.shared.change(|queue| queue.silent_for(clock.monotonic()));

@@ -96,8 +96,8 @@ impl Producer {
         self.reserve_buffer(buffer_bytes).await?;
         let (waiter, outcome) = oneshot::channel();
         let now = self.handle.cluster.now();
-        let taken = self.handle.shared.push(|queue| queue.push_record(&record, buffer_bytes, waiter, now));
-        self.release_unless_accepted(buffer_bytes, taken)?;
+        let accepted = self.handle.shared.push(|queue| queue.push_record(&record, buffer_bytes, waiter, now));
+        self.release_unless_accepted(buffer_bytes, accepted)?;
         Ok(Delivery { outcome })
     }
 
@@ -166,7 +166,7 @@ impl Producer {
             records.iter().try_fold(cursors.len(), |bytes, record| self.buffer_bytes_with(bytes, record))?;
         self.reserve_buffer(buffer_bytes).await?;
         let (waiter, outcome) = oneshot::channel();
-        let taken = self.encode(&records).and_then(|batch| {
+        let accepted = self.encode(&records).and_then(|batch| {
             let now = self.handle.cluster.now();
             self.handle.shared.push(|queue| {
                 let append = EncodedAppend { bytes: batch, count, expected_end, cursors };
@@ -174,7 +174,7 @@ impl Producer {
                 Ok(())
             })
         });
-        self.release_unless_accepted(buffer_bytes, taken)?;
+        self.release_unless_accepted(buffer_bytes, accepted)?;
         Ok(Append { outcome })
     }
 
@@ -183,9 +183,9 @@ impl Producer {
     ///
     /// # Errors
     /// The failure of the first of these records, in the order of their acceptance, that has failed
-    /// and that no flush has covered yet. A flush has covered its records once it returns: the next
-    /// one reports none of their failures. Dropping the future covers nothing. All clones share this
-    /// state, so that a flush of one clone also covers the records of the others.
+    /// and that no earlier flush has covered. A flush covers the records accepted before it once it returns, so that
+    /// the next flush reports none of their failures. A flush whose future is dropped covers nothing. All clones share
+    /// this state, so that a flush of one clone also covers the records of the others.
     ///
     /// The error concerns one batch. Later ones may have been appended, have failed, or have an unknown
     /// outcome. A failure counts even if `append` or a [`Delivery`] has returned it, and an unknown
@@ -240,11 +240,11 @@ impl Producer {
         Ok(())
     }
 
-    fn release_unless_accepted(&self, buffer_bytes: usize, taken: Result<(), SendError>) -> Result<(), SendError> {
-        if taken.is_err() {
+    fn release_unless_accepted(&self, buffer_bytes: usize, accepted: Result<(), SendError>) -> Result<(), SendError> {
+        if accepted.is_err() {
             self.handle.shared.buffer.add_permits(buffer_bytes);
         }
-        taken
+        accepted
     }
 
     fn encode(&self, records: &[Record]) -> Result<Bytes, SendError> {

@@ -16,7 +16,9 @@ pub(super) struct OpenBatch {
     linger: Duration,
     batch_bytes: usize,
     batch_records: u32,
+    /// The ticket of the first record: its place in the order of acceptance. Meaningless while the batch is empty.
     ticket: u64,
+    /// Time at which the first record was added. Meaningless while the batch is empty.
     since: Duration,
     buffer_bytes: usize,
     waiters: Vec<oneshot::Sender<Result<Offset, AppendError>>>,

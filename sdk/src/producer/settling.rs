@@ -71,8 +71,8 @@ pub(crate) async fn resolve(
     append: AppendId,
 ) -> Result<Resolution, WriterError> {
     let log = named.name();
-    let meant = append.log.map_or(named, |id| LogRef::new(log, id));
-    let log_id = meant.settled(cluster).await.map_err(|error| LogError::of(log, error))?.get();
+    let appended_to = append.log.map_or(named, |id| LogRef::new(log, id));
+    let log_id = appended_to.settled(cluster).await.map_err(|error| LogError::of(log, error))?.get();
     let request = || v1::ResolveRequest {
         log: log.to_string(),
         producer_id: append.producer.get(),

@@ -31,7 +31,8 @@ struct SharedState {
     stream: u64,
     stream_waker: Option<Waker>,
     driver_waker: Option<Waker>,
-    /// True if the driver waits for the end only.
+    /// True while a stream is open. The stream then takes new batches itself, and the driver is woken only when the
+    /// producer is closed and empty.
     has_stream: bool,
     /// Reason why no more records are accepted; `None` while the producer is open.
     closed: Option<SendError>,
@@ -167,6 +168,8 @@ impl Shared {
         Some(next)
     }
 
+    /// Unlocks the state, and acts on what has changed: closes a gapless producer after a failure, returns freed buffer
+    /// space, and wakes the stream and the driver if they have work.
     fn release(&self, mut state: MutexGuard<'_, SharedState>) {
         if state.closed.is_none() && state.queue.is_stopped() {
             state.closed = Some(SendError::EarlierFailure);
@@ -175,8 +178,8 @@ impl Shared {
         let freed = state.queue.take_freed();
         let over = state.closed.is_some() && state.queue.is_empty();
         let stream = if over || state.queue.may_send() { state.stream_waker.take() } else { None };
-        let driver =
-            if over || !(state.has_stream || state.queue.is_empty()) { state.driver_waker.take() } else { None };
+        let needs_stream = !state.has_stream && !state.queue.is_empty();
+        let driver = if over || needs_stream { state.driver_waker.take() } else { None };
         drop(state);
         if freed > 0 {
             self.buffer.add_permits(freed);

@@ -93,7 +93,7 @@ impl TopicProducer {
         if let Some(key) = &record.key {
             return partition_for_key(key, partitions);
         }
-        // A large value skips no partition.
+        // A value counts as at most `STICKY_BYTES`, so that a large one does not make the rotation skip a partition.
         let bytes = STICKY_BYTES.min(record.value.as_ref().map_or(0, Bytes::len) as u64 + 1);
         let turn = self.0.keyless_bytes.fetch_add(bytes, Ordering::Relaxed) / STICKY_BYTES;
         u32::try_from(turn % u64::from(partitions)).expect("it is below a u32")

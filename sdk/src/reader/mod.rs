@@ -55,14 +55,14 @@ pub struct Reader {
     max_records: Option<u64>,
     /// Decodes the responses; `None` until the first position is known.
     decoder: Option<RecordDecoder>,
-    /// `None` while it opens a stream.
+    /// `None` while a stream is being opened: the future in `opening` then owns the opener.
     opener: Option<StreamOpener>,
     opening: Option<Opening>,
     stream: Option<OpenStream>,
     /// The log's end in the first response. Without `follow`, the reader continues at least to this
     /// offset, even on other streams.
     until: Option<Offset>,
-    /// End of its barrier, which may be beyond the last stable offset.
+    /// The end of the barrier in the reader's configuration; 0 without one. It may lie beyond the last stable offset.
     at_least: Offset,
     /// Highest end of the log in any response.
     end: Option<Offset>,
@@ -72,7 +72,9 @@ pub struct Reader {
     skipped: u64,
     staleness: Option<Staleness>,
     done: bool,
-    /// Set if it must miss no tombstone: none before this offset deletes a record that its caller has.
+    /// Set if the caller builds a state, and so must miss no tombstone that it needs. Tombstones before this offset may
+    /// be missed: they delete no record that the caller has. It starts at `u64::MAX` for an empty state and at 0 for
+    /// any other, and each response lowers it to the end of the compacted records.
     safe_before: Option<Offset>,
 }
 
@@ -153,9 +155,10 @@ impl Reader {
         self
     }
 
-    /// Makes this reader fail with [`ReadError::BelowStart`] if key compaction has removed a tombstone that its
-    /// caller's state may need. Among gaps, it ignores `max_records`. It also fails with [`ReadError::Lost`] at records
-    /// that were given up, unless it reads whole batches.
+    /// Makes this reader suitable for building a state. It fails with [`ReadError::BelowStart`] if key compaction has
+    /// removed a tombstone that the state may need. It ignores `max_records` once it meets offsets from which key
+    /// compaction has removed records. It fails with [`ReadError::Lost`] at lost records that were given up, unless it
+    /// reads whole batches.
     pub(crate) fn for_state(self, state: CallerState) -> Self {
         let safe_before = match state {
             CallerState::Empty => Offset::new(u64::MAX),
@@ -164,8 +167,9 @@ impl Reader {
         Self { safe_before: Some(safe_before), ..self }
     }
 
-    /// Returns the offset before which key compaction may have removed records that this reader has come to; 0 if
-    /// there is none. A state that is made of the records is complete only once the reader has reached it.
+    /// Returns the end of the part of the log, as far as this reader has met it, from which key compaction may have
+    /// removed records; 0 if there is none. A state that is built from the records is complete only once the reader has
+    /// reached this offset.
     pub fn gaps_end(&self) -> Offset {
         self.decoder.as_ref().map_or(Offset::ZERO, RecordDecoder::gaps_end)
     }
@@ -420,6 +424,8 @@ impl Reader {
         }
     }
 
+    /// Takes the log's offsets from a response, checks that no needed tombstone is missing, and queues the batches for
+    /// decoding.
     fn on_response(&mut self, answer: v1::ReadResponse) -> Result<(), ReadError> {
         let Some(open) = &self.stream else { return Ok(()) };
         if let Some(opener) = &mut self.opener {
@@ -437,7 +443,9 @@ impl Reader {
         let v1::KeyCompaction { gaps_end, compacted_end, tombstones_from } = answer.compaction.unwrap_or_default();
         let offset = decoder.position();
         if let Some(safe_before) = &mut self.safe_before {
-            if tombstones_from > offset.max(*safe_before).get() {
+            // Key compaction may have removed the tombstones before `tombstones_from`.
+            let needs_tombstones_from = offset.max(*safe_before);
+            if tombstones_from > needs_tombstones_from.get() {
                 self.stream = None;
                 return Err(ReadError::BelowStart { offset, start: Offset::new(tombstones_from) });
             }

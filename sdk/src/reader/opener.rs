@@ -27,14 +27,14 @@ pub(super) struct StreamOpener {
     /// Position that was found for [`ReadFrom::End`] or [`ReadFrom::Time`]. It must not move if the stream
     /// is lost before its first response.
     place: Option<Offset>,
-    /// Highest start that a replica has reported; 0 before.
-    least: Offset,
+    /// The highest start offset of the log that a replica has reported; 0 until one has.
+    known_start: Offset,
     /// True once records were read, or a replica has reported the position. If a node does not have
     /// the next record then, it lags behind, and the requested offset is valid.
     resumed: bool,
     /// Report of its resync session when the reader was created.
     session: Option<v1::SessionReport>,
-    /// Bytes that the reader has received since.
+    /// Bytes that the reader has received since it was created. They are added to the session's report.
     received: u64,
 }
 
@@ -67,7 +67,7 @@ impl StreamOpener {
             consistency,
             retry,
             place: None,
-            least: Offset::ZERO,
+            known_start: Offset::ZERO,
             resumed: false,
             session: None,
             received: 0,
@@ -202,8 +202,8 @@ impl StreamOpener {
         self.set_log_id(offsets.log_id);
         // Replicas may lag behind. The end is at least the highest reported start, and the
         // barrier's end.
-        let least = self.config.after.map_or(self.least, |barrier| self.least.max(barrier.end));
-        let end = offsets.stable_end.max(least);
+        let barrier_end = self.config.after.map_or(Offset::ZERO, |barrier| barrier.end);
+        let end = offsets.stable_end.max(self.known_start).max(barrier_end);
         self.set_place(end);
         Ok(end)
     }
@@ -228,7 +228,7 @@ impl StreamOpener {
 
     /// Stores the log's start, which some replica has reported.
     pub(super) fn starts_at(&mut self, start: Offset) {
-        self.least = self.least.max(start);
+        self.known_start = self.known_start.max(start);
         self.resumed = true;
     }
 
@@ -250,10 +250,10 @@ impl StreamOpener {
         }
     }
 
-    /// Records that a stream to `address` works. `yields` is true if it has returned records.
-    pub(super) fn succeeded(&mut self, address: &str, yields: bool) {
+    /// Records that a stream to `address` works. `has_records` is true if its response has contained records.
+    pub(super) fn succeeded(&mut self, address: &str, has_records: bool) {
         self.retry.succeeded(address);
-        self.resumed |= yields;
+        self.resumed |= has_records;
     }
 
     /// Records the failure of a stream to `address`, or of an attempt to open one. Returns an error
@@ -265,8 +265,8 @@ impl StreamOpener {
         position: Option<Offset>,
     ) -> Result<(), ReadError> {
         tracing::debug!(log = %self.log, address, error = %failure.attempt, "read stream lost");
-        // The position exists: a replica has reported it, or this one has before a restart. This
-        // replica lags behind, so that the offset is not out of range.
+        // The position is known to exist: another replica has reported it, or this one did before a restart. So "out of
+        // range" only means that this replica lags behind, and another node is tried.
         if let ErrorClass::Permanent(refusal) = &failure.class
             && let Some(Kind::OutOfRange(range)) = &refusal.error.kind
             && self.resumed

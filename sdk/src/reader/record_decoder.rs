@@ -32,7 +32,7 @@ pub(super) struct RecordDecoder {
     begun: bool,
     /// Size of the batches that were started, in bytes.
     bytes: u64,
-    /// Offsets before this one may have no record.
+    /// Offsets before this one may have no record, because key compaction has removed it.
     gaps_end: Offset,
     /// True if records that were lost and given up are an error.
     stops_at_losses: bool,

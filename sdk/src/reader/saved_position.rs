@@ -1,7 +1,8 @@
 //! Checks a saved position against the client's cluster.
 //!
-//! A position of that cluster needs no request. One of a cluster from which it was recovered is valid
-//! only among the records that survived: later offsets belong to other records now.
+//! A position from the client's own cluster is valid without a request. A position from an earlier cluster, from which
+//! this one was recovered, is valid only within the records that survived the recovery: later offsets now belong to
+//! other records.
 
 use std::sync::Arc;
 
@@ -16,9 +17,10 @@ use crate::{Divergence, ReadError};
 pub(crate) enum Validity {
     /// The records before it are those of the client's cluster.
     Valid,
-    /// They survived a recovery without being known as committed. Only their content can tell.
+    /// The records before the position survived a recovery, but were not known to be committed. Only their content can
+    /// tell whether they are the same.
     Unconfirmed(Divergence),
-    /// They are other records.
+    /// The records before the position are not those of this log.
     Invalid(Divergence),
 }
 

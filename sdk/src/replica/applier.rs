@@ -26,8 +26,9 @@ use crate::{CheckpointDownload, CheckpointError, ReadRecord, ReplicaError, Resyn
 /// Time after which a series of `apply` calls ends, so that reads and outputs get their turn.
 const SERIES_TIME: Duration = Duration::from_millis(10);
 
-/// Largest number of records that are applied without a switch of threads. With more, the runtime usually moves to
-/// another thread meanwhile, and waking their proposers from outside costs more than the switch.
+/// Up to this many records are applied on the task's own thread. A longer series runs on a blocking thread: the runtime
+/// would usually move to another thread meanwhile, and waking the proposers from outside the runtime costs more than
+/// the switch.
 const FEW_RECORDS: usize = 16;
 
 /// The only writer of a replica's state.
@@ -38,7 +39,8 @@ pub(super) struct Applier<M: StateMachine> {
     /// Position of the state; `None` while it is empty.
     pub(super) position: Option<ResyncPosition>,
     comparisons: Option<ComparisonPoints>,
-    /// True while it follows the log. Old records would pass the intervals of comparisons much faster than time does.
+    /// True once the replica follows the end of the log. While it catches up, the timestamps of old records advance
+    /// much faster than real time, and would trigger comparisons too often.
     pub(super) is_live: bool,
     /// The records that were applied since a checkpoint was restored or due.
     pub(super) since_checkpoint: Volume,
@@ -57,7 +59,7 @@ impl Volume {
     pub(super) const ZERO: Self = Self { records: 0, bytes: 0 };
 }
 
-/// The reaction of a download once the cluster has not answered for the client's `retry_timeout`.
+/// Says whether a download waits or fails once the cluster has not answered for the client's `retry_timeout`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outage {
     IsAwaited,
@@ -69,9 +71,9 @@ struct Series<O> {
     outputs: Vec<(Offset, Timestamp, O)>,
     /// Size of the keys and values.
     bytes: u64,
-    /// Position after it; `None` if it is empty.
+    /// The position after the last applied record; `None` if no record was applied.
     position: Option<ResyncPosition>,
-    /// Error of the record after it.
+    /// The error of the record that ended the series because it could not be decoded.
     undecodable: Option<ReplicaError>,
 }
 
@@ -98,6 +100,7 @@ impl<M: StateMachine> Applier<M> {
         self.position.map_or(Offset::ZERO, |position| position.next)
     }
 
+    /// Records that key compaction may have removed records before `end`. The state is invalid until it reaches `end`.
     pub(super) fn allow_gaps(&mut self, end: Offset) {
         self.gaps_end = self.gaps_end.max(end);
     }
@@ -123,7 +126,8 @@ impl<M: StateMachine> Applier<M> {
             }
             self.shared.on_applied(next);
             if is_in_gaps {
-                // These outputs stem from a state that the log never had.
+                // Key compaction has removed earlier records, so these outputs were computed from an incomplete state.
+                // Proposers must not get them.
                 self.shared.waiters.lock().skip_to(next);
             } else {
                 self.shared.waiters.lock().on_applied(series.outputs);
@@ -142,7 +146,8 @@ impl<M: StateMachine> Applier<M> {
         Some(points.next(first, records, interval))
     }
 
-    /// Applies the first of `records`, at most up to the `point` of a comparison. Also returns the others.
+    /// Applies one series from the front of `records`, which ends at the latest at `point`, the offset of the next
+    /// comparison. Returns the series and the remaining records.
     async fn apply_series(
         &self,
         mut records: VecDeque<ReadRecord>,
@@ -163,7 +168,7 @@ impl<M: StateMachine> Applier<M> {
         let job = move || {
             let series = view.apply(&mut records, log, until, &*clock)?;
             view.is_valid &= view.next >= gaps_end;
-            // A replica that hashes too slowly leaves offsets out.
+            // If the hashing task is behind, its queue is full, and this comparison is skipped.
             if point == Some(view.next)
                 && let Some(Ok(place)) = fingerprints.as_ref().map(mpsc::Sender::try_reserve)
             {
@@ -346,7 +351,8 @@ fn restore_empty<M: StateMachine>(machine: &mut M) -> Result<(), BoxError> {
 }
 
 impl<M: StateMachine> View<M> {
-    /// Applies and commits the first of `records`, at most `until` that offset.
+    /// Applies records from the front of `records`, and commits them. Stops before the offset `until`, before a record
+    /// that cannot be decoded, or after [`SERIES_TIME`].
     fn apply(
         &mut self,
         records: &mut VecDeque<ReadRecord>,

@@ -10,6 +10,7 @@ use tokio::sync::{Notify, watch};
 
 /// Results of a call that concurrent callers share. Calls are numbered from 1.
 pub(super) struct SharedCalls<T> {
+    /// Number of the last call that has begun; 0 before the first.
     begun: AtomicU64,
     /// Highest number that a caller waits for.
     wanted: AtomicU64,

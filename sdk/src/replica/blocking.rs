@@ -38,7 +38,8 @@ pub(super) async fn in_place<T: Send + 'static>(
     }
 }
 
-/// Creates a channel for bytes between a job and a task. It is bounded only if a job may wait for a task.
+/// Creates a channel for bytes between a blocking job and an async task. In an environment without threads the two
+/// cannot run at the same time, so the channel is unbounded there.
 pub(super) fn pipe(environment: &Environment) -> (mpsc::Sender<Bytes>, mpsc::Receiver<Bytes>) {
     mpsc::channel(if environment.tasks.has_threads() { PIPE_CHUNKS } else { Semaphore::MAX_PERMITS })
 }

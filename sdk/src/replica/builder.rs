@@ -29,7 +29,7 @@ use crate::{
     ResyncPosition, ResyncSession,
 };
 
-/// Number of fingerprints that wait to be hashed.
+/// Largest number of fingerprints that may wait to be hashed. Further ones are skipped.
 const QUEUED_FINGERPRINTS: usize = 2;
 
 /// Time after which a replica starts with its local data, if no majority has answered.
@@ -45,9 +45,9 @@ const EXERCISED_COMPARISONS: ComparisonPolicy =
 enum Beginning {
     /// A majority has answered.
     Resync(Box<ResyncSession>),
-    /// The state is on the local disk.
+    /// No majority has answered, and the state machine has a state on its local disk, at this position.
     At(ResyncPosition),
-    /// The state is empty, and one node of this cluster has the log.
+    /// No majority has answered. The state is empty, and is built from what a single node of this cluster has.
     FromOneNode(ClusterId, Listed),
 }
 
@@ -122,8 +122,8 @@ impl<M: StateMachine> ReplicaBuilder<M> {
     /// Sets when the state is [compared](Replica::diverged) with other replicas. Default: [`ComparisonPolicy::default`].
     /// Each comparison writes the [`fingerprint`](StateMachine::fingerprint) once.
     ///
-    /// With `None` it never is. A checkpoint then only has to pass [`restore`](StateMachine::restore) without an error,
-    /// so that one wrong state can replace all right ones.
+    /// With `None` the state is never compared. A checkpoint then only has to pass [`restore`](StateMachine::restore)
+    /// without an error, so that one replica's wrong state can replace the correct states of all others.
     pub fn comparisons(self, policy: impl Into<Option<ComparisonPolicy>>) -> Self {
         Self { comparisons: policy.into(), ..self }
     }
@@ -158,7 +158,8 @@ impl<M: StateMachine> ReplicaBuilder<M> {
     /// If the cluster does not answer, the log does not exist, or the state cannot be brought up to date.
     pub async fn start(mut self) -> Result<Replica<M>, ReplicaError> {
         self.validate()?;
-        // This report has the longest name.
+        // Checks that the replica's name fits into the cursor names of its reports. The `Diverged` report has the
+        // longest cursor name.
         StateReportKind::Diverged.cursor_of(&reports::voter(&self.name, 0))?;
         let resync = ResyncConfig { name: self.name.parse()?, follow: false };
         let states = Arc::clone(&self.client.cluster().environment.states);
@@ -308,7 +309,7 @@ async fn begin(
     resync: ResyncConfig,
 ) -> Result<Beginning, ReplicaError> {
     let with_majority = async {
-        // A state on disk belongs to a log that has existed. A new one would hide that it is gone.
+        // A state on disk belongs to a log that has existed. Creating a new log would hide that the old one is gone.
         if let Some(config) = create.filter(|_| log.id().is_none() && position.is_none()) {
             match client.create_log(log.name(), config).await {
                 Ok(_) | Err(CreateLogError::Exists { .. }) => {}
@@ -320,25 +321,25 @@ async fn begin(
     let mut with_majority = pin!(with_majority);
     let clock = &client.cluster().environment.clock;
     let gives_up_early = client.cluster().config.retry_timeout <= MAJORITY_TIMEOUT;
-    let locally = async || {
+    let begin_locally = async || {
         if let Some(position) = position {
             return Some(Beginning::At(position));
         }
         let listed = client.checkpoints(log).listed_by_any_node().await.ok()?;
         Some(Beginning::FromOneNode(client.cluster().id()?, listed))
     };
-    let after_a_while = async {
+    let local_after_timeout = async {
         clock.sleep(MAJORITY_TIMEOUT).await;
-        locally().await
+        begin_locally().await
     };
     let beginning = tokio::select! {
         biased;
         beginning = &mut with_majority => match beginning {
             // The client's retry_timeout has ended before MAJORITY_TIMEOUT.
-            Err(error) if error.is_retryable() && gives_up_early => locally().await.ok_or(error)?,
+            Err(error) if error.is_retryable() && gives_up_early => begin_locally().await.ok_or(error)?,
             beginning => return beginning,
         },
-        Some(beginning) = after_a_while => beginning,
+        Some(beginning) = local_after_timeout => beginning,
     };
     tracing::warn!(%log, "no majority answers: a replica starts with its local data, and waits");
     Ok(beginning)

@@ -35,6 +35,7 @@ impl<M: StateMachine> Follower<M> {
         shared.checkpointed.store(plan.records.start().get(), Ordering::Relaxed);
     }
 
+    /// Begins a resync session at the state's position, or from nothing if a rebuild was requested.
     pub(super) async fn next_session(&mut self) -> Result<ResyncSession, ReplicaError> {
         // The position is checked even before a rebuild, since a state of another history must not be replaced.
         let mut session = self.resync(self.applier.position).await?;
@@ -45,6 +46,7 @@ impl<M: StateMachine> Follower<M> {
         Ok(session)
     }
 
+    /// Begins a resync session at `position`. Retries without a time limit.
     async fn resync(&self, position: Option<ResyncPosition>) -> Result<ResyncSession, ResyncError> {
         loop {
             match self.shared.client.resync(self.shared.log(), position, self.shared.resync.clone()).await {
@@ -76,7 +78,8 @@ impl<M: StateMachine> Follower<M> {
         self.begin_again(session).await.map_err(|_| error)
     }
 
-    /// Builds an empty state from what one node has, without a majority. All of that is committed.
+    /// Brings an empty state as far as a single node's checkpoints and records allow, without a majority. This is safe
+    /// because a node serves only committed data.
     pub(super) async fn catch_up_locally(&mut self, listed: &Listed) -> Result<(), ReplicaError> {
         let shared = Arc::clone(&self.shared);
         self.restore_locally(listed).await?;

@@ -24,7 +24,8 @@ use crate::{CheckpointError, CheckpointUpload, ReplicaError};
 
 /// Shortest delay before a checkpoint that was not written is tried again.
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Largest factor by which failed trials stretch that delay. Each costs a whole upload, and the next one will likely fail too.
+/// Largest factor by which that delay grows after failed trials. A trial restores the new checkpoint into an empty
+/// state machine. Each one costs a whole upload, and after one failure the next is likely to fail too.
 const MAX_RETRY_STRETCH: u32 = 32;
 
 /// Conditions under which a replica writes a checkpoint by itself. A due checkpoint is skipped if the log
@@ -56,7 +57,7 @@ struct Candidate<M> {
     image: Image,
     /// `None` if the replica takes part in no comparison.
     fingerprint: Option<Image>,
-    /// The state machine of the trial.
+    /// An empty state machine, into which the checkpoint is restored as a trial.
     empty: M,
 }
 
@@ -96,8 +97,8 @@ const fn needs_attention(error: &ReplicaError) -> bool {
 }
 
 impl<M: StateMachine> Shared<M> {
-    /// Writes a checkpoint. Returns `None` if the log has one at or after `needed_from`, by default the
-    /// state's offset.
+    /// Writes a checkpoint. Returns `None` without writing if the log already has a checkpoint at or after
+    /// `needed_from`, which defaults to the state's offset.
     pub(super) async fn checkpoint(
         self: &Arc<Self>,
         needed_from: Option<Offset>,
@@ -157,6 +158,7 @@ impl<M: StateMachine> Shared<M> {
         self.checkpointed.fetch_max(offset.get(), Ordering::Relaxed);
     }
 
+    /// Takes an image of the present state, with its fingerprint and an empty state machine for the trial.
     async fn candidate(&self) -> Result<Candidate<M>, ReplicaError> {
         let view = self.valid_view().await?;
         let offset = view.next;
@@ -171,6 +173,7 @@ impl<M: StateMachine> Shared<M> {
         taken.map_err(|source: BoxError| ReplicaError::Unrestorable { offset, source: source.into() })
     }
 
+    /// Uploads the image, checks it by a trial and by the agreement of another replica, and then commits it.
     async fn confirm_and_commit(
         &self,
         Candidate { offset, generation, image, fingerprint, empty }: Candidate<M>,
@@ -191,7 +194,8 @@ impl<M: StateMachine> Shared<M> {
                               states write different fingerprints";
                 return Err(unrestorable(reason.into()));
             }
-            // The witness has to agree with these bytes, and not with an earlier hash of the same offset.
+            // The other replica has to agree with the hash of this very image, not with an earlier hash of the same
+            // offset.
             self.add_hash(offset, generation, hash);
             self.report_hashes().await?;
             self.await_agreement(offset, generation).await?;

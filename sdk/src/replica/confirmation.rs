@@ -1,11 +1,12 @@
-//! Confirms that a checkpoint is good, before it is committed. Until then it replaces no other one, and trims nothing.
+//! Confirms that a checkpoint is good before it is committed. Until then it replaces no other checkpoint, and trims
+//! nothing.
 //!
 //! 1. The *trial* restores its bytes into an empty state machine. The result has to have the same fingerprint.
 //! 2. Another replica has to have the same hash as this one, at the checkpoint's offset or after it. This state stems from
 //!    that of the checkpoint, so the checkpoint and the records after it lead to a state on which both agree.
 //!
-//! A replica counts as gone if its report does not change for three intervals, and is older than the `absence_timeout`.
-//! The last one that runs needs no second step.
+//! The other replica is called a *witness*. A witness counts as gone if its report does not change for three intervals,
+//! and is older than the `absence_timeout`. If no witness is left, the second step is skipped.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -31,7 +32,7 @@ const SILENT_INTERVALS: u32 = 3;
 const REPORT_DELAY: Duration = Duration::from_secs(2);
 /// The wait for a replica that runs, but lags behind, is this many times that for a silent one.
 const LAGGING_PER_SILENT: u32 = 4;
-/// Longest interval of another replica that is believed.
+/// Upper bound for the interval that another replica reports, so that a wrong report cannot cause an endless wait.
 const MAX_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// Restores the `chunks` of a checkpoint into `empty`. Returns the hash of the result if it `is_compared`.
@@ -53,7 +54,8 @@ struct Witness {
     silent_for: Duration,
 }
 
-/// Returns the witnesses that have reported `hashes`, one `pause` after they were as `before`.
+/// Updates the witnesses from their newly read `hashes`. A witness whose hashes are the same as `before` has been
+/// silent for one more `pause`.
 fn count_silence(
     before: &BTreeMap<String, Witness>,
     hashes: BTreeMap<String, Hashes>,
@@ -104,7 +106,8 @@ impl<M: StateMachine> Shared<M> {
                 return Ok(());
             }
             if others.is_empty() && !self.may_miss_others(own.interval, waited) {
-                // This replica has just reported, so the log takes reports, and others would have theirs.
+                // This replica has just written its report, so the log accepts reports. Any other running replica would
+                // have one too.
                 return Ok(());
             }
 
@@ -125,8 +128,9 @@ impl<M: StateMachine> Shared<M> {
         }
     }
 
-    /// Returns true if the hashes of a running replica may have been deleted, and not be reported again yet. The end of a
-    /// divergence deletes those of all, and a start those of the same name.
+    /// Returns true if a running replica may be missing from the reports, because its hashes were deleted and it has
+    /// not reported again yet. Resolving a divergence deletes the hashes of all replicas, and a start deletes the
+    /// hashes reported under the same name.
     fn may_miss_others(&self, interval: Duration, waited: Duration) -> bool {
         if self.absence_timeout.is_zero() && !self.has_seen_divergence.load(Ordering::Relaxed) {
             return false;
@@ -143,7 +147,7 @@ impl<M: StateMachine> Shared<M> {
         silent: impl Iterator<Item = &String> + Send,
     ) -> Result<(), ReplicaError> {
         let silent: Vec<&String> = silent.collect();
-        // Its own report shows the time of the log's leader.
+        // A fresh report of this replica yields the present time on the clock of the log's leader.
         self.report_hashes().await?;
         let reports = self.client.state_reports(self.log()).await?;
         let Some(now) = self.own_hashes_in(&reports).map(|own| own.reported_at) else { return Ok(()) };
@@ -176,7 +180,7 @@ impl<M: StateMachine> Shared<M> {
         let mut others = hashes_in(reports);
         others.remove(&self.voter);
         for stop in reports.iter().filter(|report| report.kind == StateReportKind::Stopped) {
-            // One that reports later has the same name, and runs.
+            // Hashes reported after the stop come from a new start under the same name, which is running.
             let is_before_stop =
                 |report: &&StateReport| report.replica == stop.replica && report.reported_at <= stop.reported_at;
             for report in reports.iter().filter(is_before_stop) {

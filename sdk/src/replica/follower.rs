@@ -27,11 +27,11 @@ use crate::{ReadError, ReadFrom, ReadRecord, Reader, ReaderConfig, ReplicaError,
 /// Largest number and size of the records that are passed to the state machine together.
 const MAX_RECORDS: usize = 4_096;
 const MAX_BYTES: usize = 4 << 20;
-/// Pause of its own commands after which the only writer opens its reader again. It is noticed within
+/// The only writer opens its reader again once it has proposed nothing for this long. It notices such a pause within
 /// twice this time.
 const OWN_PAUSE: Duration = Duration::from_millis(50);
-/// Time after which a reader is replaced that does not deliver records which are known to exist: its
-/// node may be silent. It doubles, since the records may be large.
+/// If a reader does not deliver records that are known to exist within this time, it is replaced: its node may be
+/// silent. The time doubles with each replacement, since the records may just be large.
 const FIRST_PATIENCE: Duration = Duration::from_millis(250);
 
 /// The task that keeps a state up to date.
@@ -185,6 +185,7 @@ impl<M: StateMachine> Follower<M> {
                 _ => None,
             };
         }
+        // `raise_known_end` and `allow_gaps` only raise an offset, so that the default of 0 changes nothing.
         self.shared.raise_known_end(reader.as_ref().and_then(Reader::end).unwrap_or_default());
         source.patience = FIRST_PATIENCE;
         self.applier.allow_gaps(reader.as_ref().map(Reader::gaps_end).unwrap_or_default());
@@ -196,6 +197,7 @@ impl<M: StateMachine> Follower<M> {
         }
     }
 
+    /// Opens a new reader at the state's offset, and stops counting this replica as the only writer.
     fn open(&self, source: &mut Source) -> Result<(), ReplicaError> {
         self.shared.waiters.lock().expect_other_writers();
         source.reader = Some(self.reader()?);
@@ -209,6 +211,7 @@ impl<M: StateMachine> Follower<M> {
         Ok(self.shared.client.reader(self.shared.log(), config)?.for_state(CallerState::at(self.applier.next())))
     }
 
+    /// Signals that a checkpoint is due, if enough records or bytes were applied since the last one.
     fn request_checkpoint(&mut self) {
         let Volume { records, bytes } = self.applier.since_checkpoint;
         if self.checkpoints.is_some_and(|policy| records >= policy.records || bytes >= policy.bytes) {

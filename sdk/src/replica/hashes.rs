@@ -80,7 +80,8 @@ pub(super) fn vote(name: &str, all: &BTreeMap<String, Hashes>) -> Option<Verdict
 }
 
 impl Hashes {
-    /// Returns the hash that `offset` has had before.
+    /// Stores the hash of the state at `offset`, and drops the oldest one beyond [`KEPT_HASHES`]. Returns the hash that
+    /// was stored for `offset` before.
     pub(super) fn add(&mut self, offset: Offset, hash: Hash) -> Option<Hash> {
         let earlier = self.by_offset.insert(offset, hash);
         if self.by_offset.len() > KEPT_HASHES {
@@ -97,7 +98,8 @@ impl Hashes {
         self.by_offset.keys().next_back().copied()
     }
 
-    /// Returns true if the last offset that both have is `from` or later, and the states are equal there.
+    /// Returns true if the last offset that both replicas have hashed is `from` or later, and their hashes are equal
+    /// there.
     pub(super) fn agrees_from(&self, other: &Self, from: Offset) -> bool {
         self.last_common(other) >= Some(from) && self.difference(other).is_none()
     }
@@ -106,7 +108,8 @@ impl Hashes {
         self.by_offset.keys().rev().copied().find(|offset| other.by_offset.contains_key(offset))
     }
 
-    /// Records among which a difference began that lasts until the last offset that both have.
+    /// If the states differ at the last offset that both replicas have hashed, returns the range of records in which
+    /// that difference began. Otherwise returns `None`.
     fn difference(&self, other: &Self) -> Option<OffsetRange> {
         let mut first_different = None;
         for (offset, hash) in self.by_offset.iter().rev() {
@@ -129,6 +132,7 @@ impl Hashes {
         bytes
     }
 
+    /// Decodes a report. Never fails: a truncated report yields the hashes that are complete.
     pub(super) fn decode(bytes: &[u8]) -> Self {
         let Some((interval_ms, entries)) = bytes.split_first_chunk::<NUMBER_BYTES>() else { return Self::default() };
         let decode =

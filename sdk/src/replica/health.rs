@@ -24,7 +24,7 @@ const MAX_SENTENCE_BYTES: usize = 1_000;
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Shortest time between two checks that the state is current.
 const CURRENCY_INTERVAL: Duration = Duration::from_secs(1);
-/// Shortest time after which such a check counts as failed. It has to outlast an election.
+/// Shortest timeout of a check that the state is current. It has to outlast an election.
 const MIN_CURRENCY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The problems of a replica that its progress does not show. Each text is a sentence about that replica.
@@ -128,6 +128,7 @@ impl<M: StateMachine> Shared<M> {
         StateStatus { log: self.log.clone(), name: self.name.clone(), next, lag, problem: self.problem() }
     }
 
+    /// Returns the replica's most severe problem, with a sentence that describes it.
     fn problem(&self) -> Option<(StateProblem, String)> {
         if let Some(reason) = self.stopped.get() {
             return Some((StateProblem::Stopped, format!("has stopped: {}", with_causes(reason))));
@@ -170,7 +171,8 @@ impl<M: StateMachine> Shared<M> {
         self.stall_timeout.max(MIN_CURRENCY_TIMEOUT)
     }
 
-    /// A replica that keeps falling behind reaches each barrier too, but late.
+    /// Returns true if the state reaches a new barrier within the timeout. The timeout matters: a replica that falls
+    /// further and further behind still reaches each barrier in the end.
     async fn becomes_current_in_time(&self) -> bool {
         let barrier = self.environment().clock.timeout(self.currency_timeout(), self.barrier());
         matches!(barrier.await, Ok(Ok(())))
@@ -231,7 +233,8 @@ impl<M: StateMachine> Shared<M> {
         self.environment().states.count(|totals| _ = totals.first_fault.get_or_insert(fault));
     }
 
-    /// A divergence has reports of its own, and a resync session is listed by the nodes.
+    /// Returns the problem that this replica has to report in the log. A divergence is left out, since it has reports
+    /// of its own, and so is catching up, since the nodes list resync sessions.
     fn problem_to_report(&self) -> Option<(StateReportKind, String)> {
         match self.problem()? {
             (StateProblem::Stopped, sentence) => Some((StateReportKind::Stopped, sentence)),
@@ -251,7 +254,8 @@ impl<M: StateMachine> Shared<M> {
             if *kind == StateReportKind::Stopped
                 && let Ok(barrier) = self.client.barrier(self.log()).await
             {
-                // It may have stopped because it is ahead of its log, and a cursor cannot be.
+                // The replica may have stopped because its state is ahead of the log. A cursor cannot lie beyond the
+                // log's end.
                 next = next.min(barrier.end);
             }
             let content = sentence.as_bytes()[..sentence.len().min(MAX_SENTENCE_BYTES)].to_vec();
@@ -275,8 +279,8 @@ impl<M: StateMachine> Shared<M> {
             }
         };
         for of_one_kind in reports.chunk_by(|one, other| one.kind == other.kind) {
-            for (newer, report) in of_one_kind.iter().enumerate() {
-                if newer >= KEPT_REPORTS || (report.kind.is_repeated() && is_over(report)) {
+            for (newer_reports, report) in of_one_kind.iter().enumerate() {
+                if newer_reports >= KEPT_REPORTS || (report.kind.is_repeated() && is_over(report)) {
                     self.client.delete_state_report(self.log(), report.kind, &report.author).await?;
                 }
             }
@@ -284,7 +288,8 @@ impl<M: StateMachine> Shared<M> {
         Ok(())
     }
 
-    /// Deletes the reports of a replica that closes, so that nobody waits for it. That of a stop stays for the operator.
+    /// Deletes the reports of a replica that closes, so that no other replica waits for it. Reports of a stop or a
+    /// divergence stay for the operator.
     pub(super) async fn withdraw_reports(&self) -> Result<(), CursorError> {
         for report in self.client.state_reports(self.log()).await? {
             let stays = matches!(report.kind, StateReportKind::Stopped | StateReportKind::Diverged);

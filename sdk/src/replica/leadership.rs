@@ -13,7 +13,7 @@ use super::waiters::Content;
 use super::{Progress, Replica, StateMachine, View};
 use crate::{Lost, ProposeError, ReplicaError, WriterError, WriterLease};
 
-/// Time between two looks at a replica that is unfit to lead, and is to campaign.
+/// Time between two checks whether a replica that wants to campaign has become fit to lead.
 const STALL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The leadership of a replica: it holds the log's writer epoch. See [`Replica::campaign`]. Dropping it

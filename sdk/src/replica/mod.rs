@@ -91,13 +91,13 @@ struct Shared<M: StateMachine> {
     log: LogName,
     log_id: LogId,
     name: String,
-    /// Its name in comparisons; see [`reports`].
+    /// The name under which this start of the replica votes in comparisons; see [`reports`].
     voter: String,
     producer: ProducerConfig,
     resync: ResyncConfig,
     view: StateLock<View<M>>,
-    /// Highest offset that the state has reached. The state itself goes back if the checkpoint that it
-    /// restores is deleted, and an older one is left. No read sees that.
+    /// Highest offset that the state has reached. The state itself can go back, if the checkpoint that it is restoring
+    /// is deleted and only an older one is left. Reads then wait until the state has reached this offset again.
     applied: watch::Sender<Offset>,
     /// Highest end of the log in any response.
     known_end: AtomicU64,
@@ -131,9 +131,10 @@ struct Shared<M: StateMachine> {
     /// The divergence that nobody has resolved, as of the last comparison.
     divergence: watch::Sender<Option<StateDivergence>>,
     standing: Mutex<Standing>,
-    /// Monotonic time at which it has deleted the hashes of another voter with its name, which may still run.
+    /// Monotonic time at which this replica deleted the hashes of another voter with the same name. That voter may
+    /// still be running.
     displaced_at: Mutex<Option<Duration>>,
-    /// True if it has learned of a divergence since its last checkpoint.
+    /// True if this replica has learned of a divergence since its last checkpoint.
     has_seen_divergence: AtomicBool,
     /// Monotonic time at which the follower began the change of the state that it is making or waiting for.
     changing_since: Mutex<Option<Duration>>,
@@ -146,8 +147,10 @@ struct Shared<M: StateMachine> {
     must_resync: AtomicBool,
     /// True from a call of `rebuild` until the follower has noticed it.
     must_rebuild: AtomicBool,
+    /// The leaderships that this replica has won. They are ended if it stops or becomes unfit to lead.
     leases: Mutex<Vec<Weak<LeaseState>>>,
     is_closing: AtomicBool,
+    /// The reason why the replica has stopped for good; unset while it runs.
     stopped: SetOnce<ReplicaError>,
 }
 
@@ -380,8 +383,9 @@ impl<M: StateMachine> Shared<M> {
         self.barriers.serve(request).await;
     }
 
-    /// Checks the `end` of the log in the answer to a request that was sent with the state at `applied`. A log that ends
-    /// before that has gone back, as after a rollback of all its disks. A resync session then decides.
+    /// Starts a resync if the log's `end` in a response lies before `applied`, the state's offset when the request was
+    /// sent. The log has then lost records, for example after a rollback of all its disks, and the resync session
+    /// checks whether the state can continue.
     fn check_end(&self, applied: Offset, end: Offset) {
         if end < applied {
             self.report_waiting();

@@ -1,4 +1,4 @@
-//! Reports how far a replica is. A live one does so only while its progress has a receiver.
+//! Reports how far a replica is. A live replica reports only while somebody watches its progress.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::{ReplicaError, ResyncPhase, ResyncProgress, ResyncSession};
 
 /// Time between two reports of a live replica.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
-/// Time between two barriers for its age.
+/// Time between two of the barriers by which a live replica measures the age of its state.
 const BARRIER_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Progress of a replica. Its text is one line for a person.
@@ -160,6 +160,7 @@ impl<M: StateMachine> Shared<M> {
         Progress::Live { next, lag: self.known_end().max(next).since(next), age: self.now().saturating_sub(current_at) }
     }
 
+    /// Publishes `progress`, if `may_follow` accepts the progress that it would replace.
     fn report(&self, progress: Progress, may_follow: impl FnOnce(&Progress) -> bool) {
         self.progress.send_if_modified(|before| {
             if !may_follow(before) {

@@ -40,7 +40,8 @@ impl<M: StateMachine> Proposer<M> {
         writer_epoch: Option<WriterEpoch>,
         end: impl Future<Output = ProposeError> + Send + 'static,
     ) -> Result<Self, ReplicaError> {
-        // The number of batches is the limit. A wait for buffer space would delay the end.
+        // `MAX_BATCHES` already bounds the memory. The buffer is unlimited, since a wait for space would keep the task
+        // from noticing `end`.
         let buffer_bytes = u32::MAX as usize;
         let config =
             ProducerConfig { writer_epoch, buffer_bytes, idempotent: true, gapless: false, ..shared.producer.clone() };
@@ -70,7 +71,7 @@ impl<M: StateMachine> Proposer<M> {
         if self.proposals.send(Proposal { command, expected_end, reply }).await.is_err() {
             return Err(self.refusal.get().cloned().unwrap_or(ProposeError::Stopped(ReplicaError::Closed)));
         }
-        // The task is dropped with its runtime.
+        // The reply is dropped unanswered if the runtime shuts down. The command may have been sent by then.
         output.await.unwrap_or(Err(ProposeError::OutcomeUnknown { append: None }))
     }
 }
@@ -83,7 +84,7 @@ struct Appender<M: StateMachine> {
     /// Size at which a batch is full. Shrinks if the log rejects a batch as too large.
     batch_bytes: usize,
     proposals: mpsc::Receiver<Proposal<M::Output>>,
-    /// Received, and not in a batch.
+    /// Proposals that were taken from the channel, and are in no batch yet.
     waiting: Vec<Proposal<M::Output>>,
     /// Unsettled batches, in the order of their outcomes.
     sent: VecDeque<Batch<M::Output>>,
@@ -121,7 +122,8 @@ impl<M: StateMachine> Appender<M> {
         }
     }
 
-    /// Waits until there are proposals whose callers still wait, and another batch may be sent. `None` without callers.
+    /// Waits until some proposal still has a waiting caller, and another batch may be sent. Returns the permit for that
+    /// batch, or `None` once no more proposals can arrive.
     async fn turn(&mut self) -> Option<OwnedSemaphorePermit> {
         loop {
             if self.waiting.is_empty() && self.proposals.recv_many(&mut self.waiting, QUEUED_PROPOSALS).await == 0 {

@@ -91,7 +91,8 @@ impl StateReportKind {
         Some((kind, author))
     }
 
-    /// Returns true if only a running replica keeps such a report up to date.
+    /// Returns true if a replica repeats reports of this kind every [`REPEAT_INTERVAL`](Self::REPEAT_INTERVAL) while
+    /// the problem lasts.
     pub const fn is_repeated(self) -> bool {
         matches!(self, Self::Stopped | Self::Stalled | Self::Behind | Self::Unconfirmed)
     }
@@ -157,13 +158,16 @@ impl Client {
         if diverged.is_empty() {
             return Ok(diverged);
         }
-        // The hashes come first. Those of a replica that is gone would be taken for a new divergence.
+        // The hashes are deleted first. Otherwise the hashes of a replica that is gone would be taken for a new
+        // divergence.
         for report in of_kind(StateReportKind::Hashes).chain(of_kind(StateReportKind::Diverged)) {
             self.delete_state_report(log, report.kind, &report.author).await?;
         }
         Ok(diverged)
     }
 
+    /// Writes a report. Does nothing if `author` forms no valid cursor name, which a replica rules out for its own name
+    /// when it starts.
     pub(super) async fn write_state_report(
         &self,
         log: LogRef<'_>,

@@ -1,8 +1,9 @@
 //! The lock of a replica's state.
 //!
-//! A fair async mutex passes to the next waiting future, even if that is not polled any more. Such a
-//! read would stop the replica. So only the replica's own task waits in the queue.
-//! Readers try again after each release, and that task pauses for them, but only briefly.
+//! A fair async mutex passes the lock to the next waiting future, even if nobody polls that future any more. An
+//! abandoned read would then block the replica for ever. Therefore only the replica's own task waits in the mutex's
+//! queue. Readers instead try again after each release, and the task pauses briefly before it locks, to give them a
+//! turn.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,8 +19,9 @@ const READERS_TURN: Duration = Duration::from_millis(2);
 pub(super) struct StateLock<T> {
     state: Arc<Mutex<T>>,
     released: Arc<Notify>,
-    /// Numbers of failed attempts of readers, and of their next attempts.
+    /// Number of times that a reader has found the state locked.
     failed: AtomicU64,
+    /// Number of times that such a reader has tried again. While this is below `failed`, readers are waiting.
     repeated: AtomicU64,
     on_repeated: Notify,
 }

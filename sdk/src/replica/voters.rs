@@ -1,7 +1,8 @@
 //! Distinguishes voters that run at the same time from the successive starts of one process. Does no I/O.
 //!
-//! A process that crashes again and again leaves a vote each time. But none of its earlier starts reports after the newest
-//! voter has appeared. So only the voters that do are known to be different processes.
+//! A voter is one start of a replica, so a process that crashes again and again leaves a vote each time. But an earlier
+//! start cannot report after a later one has appeared. Voters that have reported since the newest voter appeared are
+//! therefore known to be different processes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,7 @@ pub(super) enum Standing {
     /// There is no divergence, or no majority is certain.
     #[default]
     Open,
-    /// Most running replicas have had its state.
+    /// A majority of running replicas has had the same state as this replica.
     Confirmed,
     /// More running replicas have had another state than its own.
     Outvoted,

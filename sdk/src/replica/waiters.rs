@@ -17,8 +17,8 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::{ProposeError, ReadRecord};
 
-/// After so many batches without a record of another writer in between, this replica counts as the
-/// only writer.
+/// This replica counts as the only writer after this many of its batches in a row, with no record of another writer
+/// between them.
 const SOLE_WRITER_BATCHES: u32 = 64;
 
 /// Key and value of a command's record.
@@ -37,7 +37,7 @@ impl<T: Into<Bytes>> From<T> for Content {
 /// A command, and the caller that waits for its output.
 pub(super) struct Proposal<O> {
     pub(super) command: Content,
-    /// The log must end there; `None` for any end.
+    /// The command is appended only if the log ends at this offset. `None` sets no condition.
     pub(super) expected_end: Option<Offset>,
     pub(super) reply: oneshot::Sender<Result<O, ProposeError>>,
 }
@@ -54,7 +54,7 @@ struct Acknowledged<O> {
     offset: Offset,
     timestamp: Timestamp,
     proposal: Proposal<O>,
-    /// Set for the last command of a batch.
+    /// The batch's permit. Its last command holds it, so that it is released once the whole batch is applied.
     _permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -64,9 +64,9 @@ pub(super) struct Waiters<O> {
     next: Offset,
     /// Number of unsettled batches of each timestamp.
     unsettled: BTreeMap<Timestamp, usize>,
-    /// Outputs that may belong to one of them.
+    /// Outputs of applied records that may belong to an unsettled batch, since they have its timestamp.
     kept: BTreeMap<Offset, (Timestamp, O)>,
-    /// Sorted by offset. Invariant: `offset >= next`.
+    /// Commands that are acknowledged and not applied yet, sorted by offset. Invariant: `offset >= next`.
     acknowledged: VecDeque<Acknowledged<O>>,
     /// End of the last acknowledged batch.
     last_end: Offset,
@@ -102,7 +102,7 @@ impl<O> Waiters<O> {
 
         let mut permit = Some(permit);
         let place = self.acknowledged.partition_point(|own| own.offset < range.start());
-        let later: Vec<_> = self.acknowledged.drain(place..).collect();
+        let later_commands: Vec<_> = self.acknowledged.drain(place..).collect();
         for (position, proposal) in (0..).zip(proposals) {
             let offset = range.start().advance(position);
             if offset < self.next || self.is_stopped {
@@ -113,7 +113,7 @@ impl<O> Waiters<O> {
                 self.acknowledged.push_back(Acknowledged { offset, timestamp, proposal, _permit });
             }
         }
-        self.acknowledged.extend(later);
+        self.acknowledged.extend(later_commands);
         self.on_settled(timestamp);
     }
 

@@ -13,9 +13,9 @@ use crate::{
     RebalanceStep, ServiceCounters, TransactionDescription, TransactionHolder, TransactionState,
 };
 
-/// Implements [`FromMessage`] for structs, field by field. A field with `()` is an enum, which a message holds as a
-/// number: its method of that name returns the default for an unknown number. After `durations`, each field names
-/// the message's field and the function for its unit.
+/// Implements [`FromMessage`] for structs, field by field. `and state()` names an enum field: the message holds it as a
+/// number, and its method of the same name returns the default variant for an unknown number. In `durations`, `age:
+/// from_millis(age_ms)` converts the message's number `age_ms` into the duration `age`.
 macro_rules! structs {
     ($(
         $public:ident from $message:ident { $($field:ident),* }

@@ -19,7 +19,7 @@ pub struct SessionDescription {
     pub name: String,
     /// Name of its log.
     pub log: String,
-    /// That node.
+    /// The node that the session last read from.
     pub node: NodeId,
     /// Its phase.
     pub phase: ResyncPhase,
@@ -52,6 +52,7 @@ impl Client {
     }
 }
 
+/// Returns the description of a session, and the key that identifies it across nodes: its log, name and id.
 fn describe(node: NodeId, session: v1::Session) -> ((String, String, u64), SessionDescription) {
     let phase = match session.phase() {
         Phase::Checkpoint => ResyncPhase::Checkpoint,
@@ -60,7 +61,8 @@ fn describe(node: NodeId, session: v1::Session) -> ((String, String, u64), Sessi
     };
     let v1::Session { report, log, next, end, .. } = session;
     let v1::SessionReport { id, name, done_bytes, total_bytes, .. } = report.unwrap_or_default();
-    let (next, lag) =
-        (phase != ResyncPhase::Checkpoint).then_some((Offset::new(next), end.saturating_sub(next))).unzip();
+    let reads_records = phase != ResyncPhase::Checkpoint;
+    let lag = reads_records.then_some(end.saturating_sub(next));
+    let next = reads_records.then_some(Offset::new(next));
     ((log.clone(), name.clone(), id), SessionDescription { name, log, node, phase, done_bytes, total_bytes, next, lag })
 }

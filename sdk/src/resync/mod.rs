@@ -105,9 +105,9 @@ pub struct ResyncSession {
     id: u64,
     plan: ResyncPlan,
     step: Step,
-    /// The state before `last`.
+    /// The caller's state as it was before the present reader returned its first record.
     origin: Origin,
-    /// The last record that was returned since.
+    /// The last record that the present reader has returned.
     last: Option<ReadRecord>,
     /// Checkpoints with a chunk that no replica has, and those that the caller avoids.
     damaged: Vec<CheckpointId>,
@@ -219,7 +219,8 @@ impl ResyncSession {
         match (&self.last, &self.step, self.origin) {
             (Some(record), ..) => Some(ResyncPosition::after(self.plan.cluster, self.plan.log, record)),
             (_, Step::Checkpoint(transfer), _) => transfer.is_complete.load(Ordering::Relaxed).then(|| self.first()),
-            // The plan has checked a position from before a recovery.
+            // The position may stem from a cluster before a recovery. The plan has checked that it is valid in this
+            // one.
             (.., Origin::At(position)) => Some(ResyncPosition { cluster: self.plan.cluster, ..position }),
             (.., Origin::Empty | Origin::Unknown) => None,
         }
@@ -295,7 +296,7 @@ impl ResyncSession {
     pub fn progress(&mut self) -> ResyncProgress {
         let plan = &self.plan;
         let received = self.checkpoint_bytes;
-        let (phase, done_bytes, left) = match &self.step {
+        let (phase, done_bytes, remaining_bytes) = match &self.step {
             Step::Plan | Step::Begin if plan.checkpoint.is_some() => (ResyncPhase::Checkpoint, 0, plan.bytes()),
             Step::Plan | Step::Begin => (ResyncPhase::Records, 0, plan.bytes()),
             Step::Checkpoint(transfer) => {
@@ -315,12 +316,14 @@ impl ResyncSession {
             Some(began) => self.speed.sample(began, now, done_bytes),
             None => None,
         };
-        let remaining_time =
-            plan::time_for(left, bytes_per_second.filter(|speed| *speed > 0).unwrap_or(plan.bytes_per_second));
+        let remaining_time = plan::time_for(
+            remaining_bytes,
+            bytes_per_second.filter(|speed| *speed > 0).unwrap_or(plan.bytes_per_second),
+        );
         ResyncProgress {
             phase,
             done_bytes,
-            total_bytes: done_bytes.saturating_add(left),
+            total_bytes: done_bytes.saturating_add(remaining_bytes),
             bytes_per_second,
             remaining_time,
         }
@@ -389,7 +392,7 @@ impl ResyncSession {
             .for_state(CallerState::at(from))
     }
 
-    /// The report for nodes, after so many bytes of the plan's records.
+    /// Returns the progress to report to nodes, once `record_bytes` of the plan's records have been read.
     fn report(&self, record_bytes: u64) -> v1::SessionReport {
         let done_bytes = record_bytes.saturating_add(self.checkpoint_bytes);
         let total_bytes = self.plan.record_bytes.saturating_add(self.checkpoint_bytes);
@@ -407,6 +410,7 @@ impl ResyncSession {
     }
 }
 
+/// Returns the time at which `transfer` began; `None` if it has not, which it stores as 0.
 fn began(transfer: &Transfer) -> Option<Duration> {
     Some(transfer.began_micros.load(Ordering::Relaxed)).filter(|micros| *micros > 0).map(Duration::from_micros)
 }

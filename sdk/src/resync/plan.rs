@@ -51,7 +51,7 @@ pub(super) fn time_for(bytes: u64, per_second: u64) -> Duration {
 pub(super) enum Origin {
     Empty,
     At(ResyncPosition),
-    /// The caller has begun to replace it by a checkpoint.
+    /// The caller has begun to replace the state by a checkpoint, so that only another checkpoint can repair it.
     Unknown,
 }
 
@@ -68,7 +68,8 @@ pub(super) async fn make(
         let listed = client.checkpoints(log).listed().await;
         let mut listed = listed.map_err(|error| read_error(log.name(), error.with_maybe_done(false), None))?;
         let skipped = listed.checkpoints.extract_if(.., |checkpoint| damaged.contains(&checkpoint.id)).last();
-        // A trim may overtake the plan. Each repetition needs another one.
+        // A trim may remove records while the plan is made. Planning is repeated only if the log's start has moved
+        // since the last attempt, so that it cannot loop without progress.
         let has_moved = start < Some(listed.range.start());
         start = Some(listed.range.start());
         match (Planner { client, name: log.name(), listed, lost }).plan(origin).await {

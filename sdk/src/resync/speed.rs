@@ -12,7 +12,8 @@ const SHORTEST: Duration = Duration::from_millis(50);
 pub(super) struct Speed(Option<[(Duration, u64); 2]>);
 
 impl Speed {
-    /// Bytes per second of a transfer that `began` then, and has moved so many `bytes` by `now`.
+    /// Takes a sample, and returns the recent speed in bytes per second. The transfer started at the time `began`, and
+    /// has moved `bytes` in total by `now`. Returns `None` if it is too young to measure.
     pub(super) fn sample(&mut self, began: Duration, now: Duration, bytes: u64) -> Option<u64> {
         let [older, newer] = self.0.get_or_insert([(began, 0); 2]);
         if now.saturating_sub(newer.0) >= WINDOW {

@@ -78,8 +78,8 @@ where
     }
 }
 
-/// Returns the addresses with the two families in turn, beginning with that of the first one: RFC
-/// 8305, section 4. A family that does not work then delays the other one by one attempt only.
+/// Orders the addresses so that IPv4 and IPv6 alternate, beginning with the family of the first address (RFC 8305,
+/// section 4). A family that does not work then delays the other by only one attempt.
 fn alternated(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let first_is_v6 = addresses.first().is_some_and(SocketAddr::is_ipv6);
     let (first, second): (Vec<_>, Vec<_>) = addresses.into_iter().partition(|address| address.is_ipv6() == first_is_v6);

@@ -26,7 +26,8 @@ impl Client {
         })
     }
 
-    /// Lists the unfinished transactions, or the last ones of `all` ids: the oldest first, and without their logs.
+    /// Lists the unfinished transactions, oldest first, without their logs. If `all` is true, lists the last
+    /// transaction of every transactional id instead, finished or not.
     pub async fn transactions(&self, all: bool) -> Result<Vec<TransactionDescription>, RequestError> {
         let mut listed = Vec::<TransactionDescription>::new();
         let mut coordinator = 0;

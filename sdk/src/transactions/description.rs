@@ -55,7 +55,7 @@ pub enum TransactionState {
 }
 
 impl TransactionState {
-    /// Returns true from the decision to commit on.
+    /// Returns true once the commit is decided, even if some logs do not have it yet.
     pub const fn commits(self) -> bool {
         matches!(self, Self::Committing | Self::Committed)
     }

@@ -112,6 +112,7 @@ impl TransactionalProducer {
     async fn settle(&mut self) -> Result<(), RequestError> {
         if let Some(transaction) = self.current.filter(|_| self.is_unsettled) {
             let ended = unless_refused(calls::end(&self.client, &self.id, transaction, Decision::Abort).await)?;
+            // A refusal means that the producer is fenced. The default response names no next transaction.
             self.on_ended(ended.unwrap_or_default());
         }
         Ok(())
@@ -141,9 +142,11 @@ impl Transaction<'_> {
         log: impl Into<LogRef<'_>>,
         records: &[Record],
     ) -> Result<OffsetRange, TransactionError> {
-        if std::mem::replace(&mut self.is_incomplete, true) {
+        if self.is_incomplete {
             return Err(TransactionError::Aborted);
         }
+        // The flag stays set if this append fails or its future is dropped.
+        self.is_incomplete = true;
         let log: LogRef<'_> = log.into();
         let name = log.name();
         let first_append = NextAppend { log_id: log.id_on_wire(), sequence: Sequence::new(0) };
@@ -220,6 +223,7 @@ fn append_error(log: &LogName, error: CallError) -> TransactionError {
     }
 }
 
+/// Converts the producer in a response; `None` if its epoch is out of range.
 fn reference(producer: v1::TransactionalProducer) -> Option<TransactionRef> {
     Some(TransactionRef { producer: producer.id, epoch: producer.epoch.try_into().ok()? })
 }

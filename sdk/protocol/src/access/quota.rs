@@ -8,9 +8,9 @@ use crate::v1::Quotas;
 pub enum Limit {
     /// Any amount.
     Unlimited,
-    /// This amount.
+    /// At most this many bytes or items.
     Of(u64),
-    /// A share of what each node has, in words.
+    /// A share of what each node has. The text is only for display: the node computes and enforces the share.
     Share(&'static str),
 }
 
@@ -35,12 +35,12 @@ macro_rules! quotas {
             /// All quotas.
             pub const ALL: &[Self] = &[$(Self::$quota),*];
 
-            /// Name by which refusals and files refer to it.
+            /// The name of the quota in error messages and files.
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$quota => stringify!($field),)* }
             }
 
-            /// Name of its flag in commands, without dashes.
+            /// The command-line flag of the quota, without the leading `--`.
             pub const fn flag(self) -> &'static str {
                 match self { $(Self::$quota => $flag,)* }
             }
@@ -50,7 +50,7 @@ macro_rules! quotas {
                 match self { $(Self::$quota => $is_bytes,)* }
             }
 
-            /// Its limit where it is not set, for a user without `administer` on `*`.
+            /// The limit that applies if the quota is not set. Users with `administer` on `*` are exempt from it.
             pub const fn default_limit(self) -> Limit {
                 match self { $(Self::$quota => $default,)* }
             }
@@ -62,12 +62,13 @@ macro_rules! quotas {
         }
 
         impl Quotas {
-            /// The value that is set for `quota`, or [`UNLIMITED`](Self::UNLIMITED).
+            /// The configured value, or `None` if the default applies. A value of [`UNLIMITED`](Self::UNLIMITED) means
+            /// no limit.
             pub const fn get(&self, quota: Quota) -> Option<u64> {
                 match quota { $(Quota::$quota => self.$field,)* }
             }
 
-            /// Sets `quota`; to its default with `None`.
+            /// Sets `quota`. `None` restores the default.
             pub const fn set(&mut self, quota: Quota, value: Option<u64>) {
                 match quota { $(Quota::$quota => self.$field = value,)* }
             }
@@ -104,7 +105,8 @@ impl Quotas {
     /// The value of a quota without a limit.
     pub const UNLIMITED: u64 = u64::MAX;
 
-    /// The limit of `quota`. A user with `administer` on `*` has no default limits: it could remove them.
+    /// The limit that is in force for `quota`. Defaults do not apply to a user with `administer` on `*`, who could lift
+    /// them anyway.
     pub const fn limit(&self, quota: Quota, is_administrator: bool) -> Limit {
         match self.get(quota) {
             Some(Self::UNLIMITED) => Limit::Unlimited,
@@ -114,10 +116,11 @@ impl Quotas {
         }
     }
 
-    /// Checks that every quota is at least 1.
+    /// Checks that no quota is set to 0. To deny access, an operator revokes the permission instead.
     pub fn check(&self) -> Result<(), ApiError> {
-        let Some(zero) = Quota::ALL.iter().find(|quota| self.get(**quota) == Some(0)) else { return Ok(()) };
-        let reason = format!("{} is 0: expected at least 1. Revoke a permission to allow nothing", zero.name());
+        let set_to_zero = Quota::ALL.iter().find(|quota| self.get(**quota) == Some(0));
+        let Some(quota) = set_to_zero else { return Ok(()) };
+        let reason = format!("{} is 0: expected at least 1. Revoke a permission to allow nothing", quota.name());
         Err(ApiError::invalid_argument("quotas", reason))
     }
 }

@@ -17,8 +17,8 @@ use crate::{ApiError, UserName, v1};
 
 const SECRET_BYTES: RangeInclusive<usize> = 16..=256;
 const SALT_BYTES: RangeInclusive<usize> = 16..=64;
-/// The bounds of Apache Kafka. New credentials use the lower one: generated secrets cannot be
-/// guessed, and each login costs a node this many hashes.
+/// Allowed numbers of PBKDF2 iterations, the same as in Apache Kafka. New credentials use the lowest: a generated
+/// secret cannot be guessed anyway, and each login costs a node this many hashes.
 const ITERATIONS: RangeInclusive<u32> = 4_096..=16_384;
 /// Maximum length of an `authorization` header, in bytes.
 const MAX_HEADER_BYTES: usize = 512;
@@ -166,9 +166,14 @@ pub fn basic_header(user: &UserName, secret: &Secret) -> String {
 
 /// Parses the value of an `authorization` header. `None` if it is not a valid name and secret.
 pub fn parse_basic_header(header: &[u8]) -> Option<(UserName, Secret)> {
-    let (scheme, encoded) =
-        str::from_utf8(header).ok().filter(|text| text.len() <= MAX_HEADER_BYTES)?.split_once(' ')?;
-    let decoded = STANDARD.decode(encoded).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+    if header.len() > MAX_HEADER_BYTES {
+        return None;
+    }
+    let (scheme, encoded) = str::from_utf8(header).ok()?.split_once(' ')?;
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
+    let decoded = STANDARD.decode(encoded).ok()?;
     let (user, secret) = str::from_utf8(&decoded).ok()?.split_once(':')?;
     Some((user.parse().ok()?, secret.parse().ok()?))
 }

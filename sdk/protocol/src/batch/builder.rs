@@ -149,7 +149,8 @@ impl BatchBuilder {
             + headers
     }
 
-    /// Wraps on overflow, like the decoder: any two timestamps have a difference.
+    /// Returns the record's timestamp relative to the first record's. It wraps on overflow, like the decoder, so that
+    /// any two timestamps have a difference.
     fn timestamp_delta(&self, record: &Record) -> i64 {
         let base = if self.is_empty() { record.timestamp } else { self.base_timestamp };
         record.timestamp.get().wrapping_sub(base.get())
@@ -161,7 +162,8 @@ const fn framed(length: usize) -> usize {
     length_bytes(length) + length
 }
 
-/// The cast cannot overflow: no length in memory exceeds `i64::MAX`.
+/// Size of the varint that encodes `length`, in bytes. The cast cannot overflow: no length in memory exceeds
+/// `i64::MAX`.
 const fn length_bytes(length: usize) -> usize {
     varint::length(length as i64)
 }
@@ -174,6 +176,7 @@ fn piece_bytes(piece: Option<&[u8]>) -> usize {
     piece.map_or(varint::length(-1), |piece| framed(piece.len()))
 }
 
+/// Writes a key or a value: its length and its bytes, or the length -1 if it is absent.
 fn put_piece(buffer: &mut BytesMut, piece: Option<&[u8]>) {
     match piece {
         None => varint::put(buffer, -1),

@@ -3,7 +3,8 @@
 use super::{BatchHeader, BatchKind, producer_id_of};
 use crate::Offset;
 
-/// The sum of one term for each batch. A reader can continue it from any offset at which it knows it.
+/// A checksum of a log's batches: the sum of one hash for each batch. A reader that knows the checksum at some offset
+/// can continue it from there.
 ///
 /// It tells apart histories that differ by accident. It does not resist an attacker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -18,8 +18,8 @@ impl Codecs {
     /// Bits of all known codecs.
     pub(crate) const KNOWN: u32 = (1 << Compression::ALL.len()) - 1;
 
-    /// Creates a set from its bits: bit n for the codec with number n in a batch's attributes. No
-    /// bit stands for any codec.
+    /// Creates a set from its bits: bit n stands for the codec with number n in a batch's attributes. The value 0 means
+    /// that any codec is allowed.
     pub const fn from_bits(bits: u32) -> Self {
         Self(bits)
     }

@@ -85,7 +85,7 @@ pub enum BatchError {
         /// Number of records in the header.
         count: u32,
     },
-    /// The newest timestamp in the header is not that of the records.
+    /// The header's newest timestamp differs from the newest timestamp among the records.
     #[error("the newest timestamp in the header of the batch is {claimed}, and that of its records {actual}")]
     MaxTimestamp {
         /// Timestamp in the header.

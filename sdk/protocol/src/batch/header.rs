@@ -46,7 +46,7 @@ pub struct BatchHeader {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u16)]
 pub enum BatchKind {
-    /// None.
+    /// The batch belongs to no transaction.
     Plain = 0,
     /// Its records count only if its producer's transaction commits.
     Transactional = TRANSACTIONAL,
@@ -55,7 +55,7 @@ pub enum BatchKind {
 }
 
 impl BatchKind {
-    /// Reads only the attributes of a valid batch.
+    /// Returns the kind of a valid batch. Reads only its attributes.
     pub fn of(batch: &[u8]) -> Self {
         match batch.get(ATTRIBUTES + 1).map_or(0, |low| u16::from(*low)) {
             attributes if attributes & CONTROL != 0 => Self::Control,
@@ -292,7 +292,7 @@ const COUNT: usize = 57;
 /// Size of the part of a header that [`PlacedBatch`](super::PlacedBatch) writes: base offset,
 /// length and leader epoch.
 pub(super) const PLACE_BYTES: usize = FORMAT_VERSION;
-/// Position of the length, between the other two.
+/// Position of the length field, between the base offset and the leader epoch.
 pub(super) const LENGTH_FIELD: std::ops::Range<usize> = LENGTH..LEADER_EPOCH;
 
 /// The length field counts the bytes after it.

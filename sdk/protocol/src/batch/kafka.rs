@@ -1,5 +1,5 @@
-//! A batch of one of Kafka's clients. Their protocol has no fields for the conditions of an append, so
-//! that headers of records carry them.
+//! A batch from a Kafka client. Kafka's protocol has no fields for the conditions of an append, so they are carried in
+//! record headers.
 
 use bytes::Bytes;
 
@@ -56,11 +56,18 @@ impl KafkaBatch {
     }
 }
 
-/// Sets `condition` to `value - less`, unless an earlier record has set it to another number.
-fn require(condition: &mut Option<u64>, key: &'static str, value: Option<&[u8]>, less: u32) -> Result<(), RecordFault> {
+/// Parses the header `value` as a number, subtracts `subtrahend`, and stores the result in `condition`. Fails if an
+/// earlier record has stored a different number. Subtracting a record's position turns its expected offset into the
+/// expected end of the log.
+fn require(
+    condition: &mut Option<u64>,
+    key: &'static str,
+    value: Option<&[u8]>,
+    subtrahend: u32,
+) -> Result<(), RecordFault> {
     let number = value.and_then(|value| str::from_utf8(value).ok()?.parse::<u64>().ok());
     let number = number.ok_or(RecordFault::BadCondition(key))?;
-    let required = number.checked_sub(less.into()).ok_or(RecordFault::Contradiction(key))?;
+    let required = number.checked_sub(subtrahend.into()).ok_or(RecordFault::Contradiction(key))?;
     if condition.is_some_and(|earlier| earlier != required) {
         return Err(RecordFault::Contradiction(key));
     }

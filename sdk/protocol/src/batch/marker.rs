@@ -1,5 +1,6 @@
-//! Control batches. One ends a transaction in a log. Others stand in for its aborted batches, in reads, archives
-//! and backups: offsets stay contiguous, and no reader needs a list of aborted transactions.
+//! Markers, which Kafka calls control batches. A marker ends a transaction in a log. Markers also replace the batches
+//! of aborted transactions in reads, archives and backups, so that offsets stay contiguous and no reader needs a list
+//! of aborted transactions.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
@@ -49,6 +50,7 @@ impl Marker {
         batch.strip_suffix(&AFTER_KEY).and_then(<[u8]>::last) == Some(&1)
     }
 
+    /// Encodes this marker as a batch of one record that takes `span` offsets from `base_offset` on.
     fn spanning(self, base_offset: Offset, span: u32) -> Bytes {
         // Attributes and timestamp delta. The record has the last offset, after which consumers continue.
         let mut record = BytesMut::zeroed(2);

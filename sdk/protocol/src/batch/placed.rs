@@ -18,7 +18,7 @@ use crate::Offset;
 /// A batch as it was appended, and its position in the log.
 #[derive(Clone, Debug)]
 pub struct PlacedBatch {
-    /// `None` if the bytes contain it.
+    /// The position to write in place of the one in `bytes`; `None` if `bytes` already contain the right position.
     place: Option<Place>,
     bytes: Bytes,
 }
@@ -57,7 +57,7 @@ impl PlacedBatch {
     /// Offset of the first record.
     ///
     /// # Errors
-    /// If only the header contains the position, and is invalid.
+    /// Fails if the position has to be read from the header, and the header is invalid.
     pub fn base_offset(&self) -> Result<Offset, BatchError> {
         match self.place {
             Some(place) => Ok(place.base),

@@ -139,6 +139,7 @@ fn nothing_follows(body: &[u8], at: usize, count: u32) -> Result<(), BatchError>
 #[derive(Debug, Default)]
 pub(super) struct Place {
     pub(super) byte: usize,
+    /// The lowest offset delta that the next record may have, since deltas ascend.
     least_delta: u32,
 }
 
@@ -154,7 +155,8 @@ pub(super) struct RawRecord<'a> {
 }
 
 impl<'a> RawRecord<'a> {
-    /// Reads the record at `at`, and moves `at` behind it. Offset deltas ascend, and end with that of the header.
+    /// Reads the record at `at`, and moves `at` behind it. Checks that offset deltas ascend, and that the last record
+    /// has the header's last offset delta.
     pub(super) fn read(
         header: &BatchHeader,
         body: &'a [u8],
@@ -164,14 +166,17 @@ impl<'a> RawRecord<'a> {
         if at.byte == body.len() {
             return Err(BatchError::MissingRecords { count: header.count, found: position });
         }
-        let most = header.span - (header.count - position);
-        let least = if position + 1 == header.count { most } else { at.least_delta };
-        let raw = Self::framed(body, &mut at.byte, least..most + 1)
+        // The delta has to leave one offset for each record that follows.
+        let max_delta = header.span - (header.count - position);
+        let is_last = position + 1 == header.count;
+        let min_delta = if is_last { max_delta } else { at.least_delta };
+        let raw = Self::framed(body, &mut at.byte, min_delta..max_delta + 1)
             .map_err(|fault| BatchError::Record { record: position, fault })?;
         at.least_delta = raw.offset_delta + 1;
         Ok(raw)
     }
 
+    /// Reads a record's length, and then its fields, which have to fill exactly that length.
     fn framed(body: &'a [u8], at: &mut usize, deltas: Range<u32>) -> Result<Self, RecordFault> {
         let mut outer = Cursor::new(body, *at);
         let length = outer.length()?;
@@ -193,6 +198,7 @@ impl<'a> RawRecord<'a> {
         Ok(raw)
     }
 
+    /// Reads the fields of a record. Its offset delta has to lie in `deltas`.
     fn fields(cursor: &mut Cursor<'a>, deltas: Range<u32>) -> Result<Self, RecordFault> {
         if cursor.byte()? != 0 {
             return Err(RecordFault::Attributes);
@@ -213,7 +219,7 @@ impl<'a> RawRecord<'a> {
         Ok(Self { offset_delta, timestamp_delta, key, value, header_count, headers: headers_start..cursor.at() })
     }
 
-    /// Wraps on overflow, like the encoder: any two timestamps have a difference.
+    /// Returns the record's timestamp. The sum wraps on overflow, as the difference does in the encoder.
     pub(super) fn timestamp(&self, header: &BatchHeader) -> Timestamp {
         Timestamp::new(header.base_timestamp.get().wrapping_add(self.timestamp_delta))
     }

@@ -1,4 +1,5 @@
-//! Batches in archives and backups: they contain their offsets, and may lack records.
+//! Sparse batches, as archives and backups store them. They contain their own offsets, and key compaction may have
+//! removed some of their records.
 
 use std::ops::Range;
 
@@ -38,8 +39,9 @@ pub fn visit(batch: &Bytes, mut look: impl FnMut(RecordSummary<'_>)) -> Result<(
 
 /// Returns batches with the records of `batch` that `keep` accepts, in its codec. A control batch stays as it is.
 ///
-/// Usually that is one batch, or none. But the producer may have compressed better than this function can. If the
-/// result would be larger than both `max_bytes` and `batch`, it is split. Only a single record can exceed that size.
+/// Usually the result is one batch, or none. But the producer may have compressed better than this function can, so
+/// that fewer records take more bytes. A result that is larger than both `max_bytes` and `batch` is split. A part
+/// exceeds that size only if it consists of a single record.
 ///
 /// # Errors
 /// If `batch` is not well-formed, or if a single record would exceed the size that any client accepts.

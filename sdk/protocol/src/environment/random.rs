@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Source of random numbers. That of the simulator has a seed.
+/// Source of random numbers. The simulator's source is seeded, so that its runs can be repeated.
 pub trait Random: Send + Sync + 'static {
     /// Returns the next 64 random bits.
     fn next(&self) -> u64;

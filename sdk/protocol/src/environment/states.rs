@@ -48,7 +48,7 @@ pub enum StateProblem {
     Stalled,
     /// It has not caught up with its log, or has not been current for long.
     Behind,
-    /// Its state differs from that of most other replicas.
+    /// Most other replicas have a different state.
     Outvoted,
     /// States of its log have differed, and nobody has resolved that. The log gets no checkpoint meanwhile.
     Diverged,
@@ -91,7 +91,8 @@ impl States {
         running.push(state);
     }
 
-    /// Adds a replica that is behind because it is being started, until the result is dropped.
+    /// Lists a placeholder for a replica that is being started, with the problem [`StateProblem::Behind`]. The
+    /// placeholder disappears when the returned value is dropped.
     #[must_use]
     pub fn starting(&self, log: &LogName, name: &str) -> Arc<dyn HasStateStatus> {
         let problem = Some((StateProblem::Behind, "is starting".to_owned()));

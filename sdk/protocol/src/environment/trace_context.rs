@@ -81,17 +81,17 @@ impl FromStr for TraceContext {
         let mut fields = text.split('-');
         let mut hex = |digits: usize| {
             let field = fields.next().filter(|field| field.len() == digits);
-            let right = |field: &&str| field.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-            let field = field.filter(right).ok_or(TraceContextError)?;
+            let is_lowercase_hex = |field: &&str| field.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+            let field = field.filter(is_lowercase_hex).ok_or(TraceContextError)?;
             u128::from_str_radix(field, 16).map_err(|_| TraceContextError)
         };
         let version = hex(2)?;
         let trace = hex(32)?;
         let span = hex(16)?;
         let flags = hex(2)?;
-        let more = fields.next().is_some();
+        let has_more_fields = fields.next().is_some();
         let span = u64::try_from(span).map_err(|_| TraceContextError)?;
-        if version == 0xff || trace == 0 || span == 0 || (version == 0 && more) {
+        if version == 0xff || trace == 0 || span == 0 || (version == 0 && has_more_fields) {
             return Err(TraceContextError);
         }
         Ok(Self { trace, span, sampled: flags & 1 == 1 })

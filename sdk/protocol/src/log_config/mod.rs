@@ -1,8 +1,8 @@
 //! Every setting of a log in one table: its name, type, unit, range, default and help.
 //!
-//! From a row follow the fields of [`LogConfig`] and [`LogAlteration`], their bytes on the wire and
-//! on disk, the checks, the flags of `quipu log create` and `quipu log alter`, their JSON output,
-//! `log_config.proto`, and the table in `docs/operations.md`.
+//! Each row determines a field of [`LogConfig`] and of [`LogAlteration`], its bytes on the wire and on disk, its
+//! checks, its flag in `quipu log create` and `quipu log alter`, its JSON output, and its entries in `log_config.proto`
+//! and in the table in `docs/operations.md`.
 //!
 //! To add a setting, add a row with a number that is larger than all others, and the code that uses
 //! the field. A number is never used for another setting.
@@ -28,7 +28,7 @@ pub const KEPT_CHECKPOINTS: u32 = 2;
 /// Maximum number of checkpoints of a log.
 pub const MAX_KEPT_CHECKPOINTS: u32 = 100;
 
-/// Derives everything from the rows.
+/// Generates `LogConfig`, `LogAlteration` and `LOG_SETTINGS` from the rows of the table.
 ///
 /// A field of `LogConfig` that is 0 is not set, unless 0 is in the range. In `LogAlteration`, 0 sets
 /// the default if that is 0, and stands for itself otherwise.
@@ -257,9 +257,10 @@ with_log_settings!(log_settings);
 impl LogConfig {
     /// Default of `delete_retention_ms`.
     pub const DELETE_RETENTION_MS: u64 = 24 * 60 * 60 * 1000;
-    /// Default of `compaction_wait_ms`.
-    pub const COMPACTION_WAIT_MS: u64 = 7 * Self::DELETE_RETENTION_MS;
-    /// The ratio 1.
+    /// Default of `compaction_wait_ms`: 7 days. A log with less than 4 MiB of new records may wait this long for key
+    /// compaction, which would gain little space there.
+    pub const COMPACTION_WAIT_MS: u64 = 7 * 24 * 60 * 60 * 1000;
+    /// The number that stands for a ratio of 1. Ratios are stored in millionths.
     pub const WHOLE_RATIO: u64 = 1_000_000;
     /// Default of `min_dirty_ratio`.
     pub const MIN_DIRTY_RATIO: u64 = Self::WHOLE_RATIO / 2;
@@ -277,7 +278,7 @@ impl LogConfig {
     /// Checks that the values agree with each other.
     ///
     /// # Errors
-    /// Names one of two that do not.
+    /// Fails if two settings contradict each other. The error names one of them.
     pub fn check_relations(&self) -> Result<(), BadSetting> {
         if self.is_compacted() && self.is_tiered() {
             let reason = "a compacted log stays on the nodes: remove its local retention, or use the policy delete";
@@ -311,7 +312,7 @@ impl LogConfig {
 }
 
 impl LogAlteration {
-    /// `config` with this change.
+    /// Returns `config` with this alteration applied.
     ///
     /// # Errors
     /// Names the first value that is out of its range.

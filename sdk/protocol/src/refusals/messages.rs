@@ -31,9 +31,10 @@ pub(super) fn cursor_reason(reason: &Reason) -> String {
 /// 16 KiB.
 pub(super) const MAX_MESSAGE_BYTES: usize = 1024;
 
-/// Maximum size of the holds in an error, for the same reason.
+/// Maximum encoded size of the holds in an error, which also travel in a header.
 pub(super) const MAX_HOLDS_BYTES: usize = 4096;
 
+/// Cuts `message` to [`MAX_MESSAGE_BYTES`], and marks the cut with an ellipsis.
 pub(super) fn shortened(mut message: String) -> String {
     if message.len() > MAX_MESSAGE_BYTES {
         let cut = (0..=MAX_MESSAGE_BYTES).rev().find(|&at| message.is_char_boundary(at)).unwrap_or(0);
@@ -63,6 +64,7 @@ pub(super) fn within_a_header(mut holds: Vec<v1::Hold>) -> v1::RecordsHeld {
     v1::RecordsHeld { holds, more: (all - fitting) as u64 }
 }
 
+/// Returns the message of a trim that is refused because of `holds`.
 pub(super) fn held(holds: &[v1::Hold]) -> String {
     let name = |hold: &v1::Hold| match hold.owner.as_str() {
         "" => format!("{:?} (from offset {})", hold.cursor, hold.offset),

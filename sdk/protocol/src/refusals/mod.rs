@@ -1,13 +1,14 @@
 //! Every refusal in one table: its fields, its gRPC status, the retries that help, its possible
 //! effect, and its message.
 //!
-//! From a row follow the constructor of the [`v1::Error`], the status that it travels in, the
+//! Each row generates the constructor of a [`v1::Error`], and determines the status that the error travels in, its
 //! `reason` in the metrics of a node, and the next step of a client.
 //!
 //! To add a refusal, add its message and its number in `Error.kind` to `error.proto`, generate the
 //! code, and add a row.
 //!
-//! The status is for clients that do not know the kinds. They must do no harm:
+//! The status is for generic gRPC clients, which do not know the kinds. It is chosen so that their usual reaction is
+//! safe:
 //!
 //! - `Unavailable` and `ResourceExhausted`: the same request may be sent again to the same node.
 //! - `Aborted`: a sequence or an epoch has changed. See `google.rpc.Code`.

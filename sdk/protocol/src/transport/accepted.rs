@@ -100,8 +100,7 @@ impl Connected for Incoming {
 
 impl AsyncRead for Incoming {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        // Every connection waits for data to read, so that this notices its end. Writes only have
-        // to fail afterwards.
+        // An open connection always has a read pending, so checking for the end here is enough. Writes need no check.
         match Pin::new(&mut self.connection).poll_read(cx, buffer) {
             Poll::Pending => {
                 if let Some(deadline) = &mut self.silence

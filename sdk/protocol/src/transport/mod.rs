@@ -129,7 +129,7 @@ pub async fn secure(
     let Some(tls) = &environment.tls else { return Ok(connection) };
     let Handshake { connection, peer } = tls.connect(connection, address).await?;
     let found = match peer {
-        // Only the TLS of a node with `security.allow_plaintext` falls back to it.
+        // A handshake yields plaintext only if this node has `security.allow_plaintext`, so that it is accepted here.
         PeerIdentity::Plaintext => return Ok(connection),
         PeerIdentity::Certified(Certificate { subject: Subject::Node(found), .. })
             if node.is_none_or(|expected| expected == found) =>
@@ -143,7 +143,7 @@ pub async fn secure(
     Err(io::Error::new(io::ErrorKind::PermissionDenied, format!("{address} has {found}: expected that of {expected}")))
 }
 
-/// Returns the first cause of a failed call, such as `Connection refused (os error 111)`.
+/// Returns the root cause of a failed call, such as `Connection refused (os error 111)`.
 pub fn cause_of(status: &Status) -> String {
     let mut text = status.message().to_owned();
     let mut source = status.source();

@@ -14,7 +14,8 @@ pub(super) struct Identity {
 }
 
 impl SendQueue {
-    /// Sets the log's id, from a response or from the caller. The first one stays; 0 is none.
+    /// Remembers the log's id, from a response or from the caller. Later ids are ignored, and so is 0, which stands for
+    /// a missing id on the wire.
     pub(in crate::producer) fn set_log_id(&mut self, log: LogId) {
         if self.log_id.is_none() && log.get() != 0 {
             self.log_id = Some(log);

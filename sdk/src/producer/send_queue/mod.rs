@@ -77,16 +77,19 @@ pub(super) struct SendQueue {
     log_id: Option<LogId>,
     config: ProducerConfig,
     open_batch: OpenBatch,
+    /// Closed batches that wait for their sequences and their first request, oldest first.
     ready: VecDeque<Batch>,
+    /// Batches that were sent, oldest first. A batch stays until it and all batches before it have an outcome.
     sent: VecDeque<Sent>,
     /// `sent[..cursor]` are on the stream or answered.
     cursor: usize,
+    /// The producer id and epoch for new batches. `None` until an id is allocated, and without idempotence.
     identity: Option<Identity>,
     /// True after a batch on the stream was declined: no more are sent on it.
     paused: bool,
     /// True if the stream was crowded when it last asked for a request.
     is_crowded: bool,
-    /// Time at which the stream asks again by itself.
+    /// Time at which the stream's timer makes it ask for a request again, without being woken.
     asks_at: Option<Duration>,
     /// Time of the last request.
     sent_at: Duration,
@@ -96,9 +99,10 @@ pub(super) struct SendQueue {
     /// Number of batches in flight on the stream, and their bytes.
     in_flight: usize,
     in_flight_bytes: usize,
-    /// Time of the stream's last response, or since which it has batches in flight.
+    /// Time of the stream's last response, or of the request that ended an idle period. Stalls are measured from then.
     progress_at: Duration,
     next_request: u64,
+    /// The ticket for the next `send` or `append`. Tickets number the calls in the order of their acceptance.
     next_ticket: u64,
     /// Bytes of buffer space that were released since [`take_freed`](Self::take_freed).
     freed: usize,
@@ -276,7 +280,8 @@ impl SendQueue {
         std::mem::take(&mut self.freed)
     }
 
-    /// Returns the index of the first gap; `None` if there is none.
+    /// Returns the index in `sent` of the first failed batch that leaves a gap in the sequences. Without idempotence
+    /// there are no sequences, and so no gaps.
     fn first_gap(&self) -> Option<usize> {
         if !self.config.idempotent {
             return None;
@@ -284,6 +289,7 @@ impl SendQueue {
         self.sent.iter().position(|sent| sent.state == BatchState::Gap)
     }
 
+    /// Returns the lowest ticket that has no outcome yet; `None` if all have one.
     fn oldest_ticket(&self) -> Option<u64> {
         let unanswered = self.sent.iter().filter(|sent| sent.is_unsettled());
         // Without sequences, later batches overtake the parts of one that is split.
@@ -291,6 +297,7 @@ impl SendQueue {
         batches.map(|batch| batch.ticket).chain(self.open_batch.ticket()).min()
     }
 
+    /// Completes each flush whose batches all have an outcome.
     fn signal_flushes(&mut self) {
         if self.flushes.is_empty() {
             return;

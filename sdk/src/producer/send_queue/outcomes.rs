@@ -137,12 +137,11 @@ impl SendQueue {
         AppendError::Unavailable { waited: now.saturating_sub(batch.accepted_at), last: self.last_failure.clone() }
     }
 
-    /// Gives an unknown outcome to the oldest batch, and to all later ones with an unconfirmed
-    /// copy. The others continue in the next epoch. (Without idempotence, only the batch at `of` is
-    /// affected.)
-    pub(super) fn unknown_outcome(&mut self, of: usize, now: Duration) {
+    /// Gives an unknown outcome to every unsettled batch with an unconfirmed copy. The other batches continue in the
+    /// next epoch. Without idempotence, batches are independent, and only the one at `cause_position` ends.
+    pub(super) fn unknown_outcome(&mut self, cause_position: usize, now: Duration) {
         if !self.config.idempotent {
-            self.unknown(of, now);
+            self.unknown(cause_position, now);
             self.clear_front();
             return;
         }

@@ -61,28 +61,31 @@ impl SendQueue {
         now: Duration,
     ) -> Result<(), SendError> {
         let Some(position) = self.take_answered(request, now) else { return Ok(()) };
-        let oldest = position == 0;
+        let is_oldest = position == 0;
         let kind = refusal.error.kind.as_ref();
         let expected_end = self.sent[position].batch.expected_end;
         if kind.is_some_and(|kind| kind.refusal().changed == Changed::Nothing) {
             self.sent[position].unconfirmed -= 1;
         }
+        // An earlier copy of the batch got no definite answer, and may have been appended.
         let unconfirmed = self.sent[position].unconfirmed > 0;
         match kind {
             // These errors may be caused by the outcome of earlier batches: send the batch again
             // after them.
-            Some(Kind::OutOfSequence(_) | Kind::UnknownProducer(_)) if !oldest => self.postpone(position),
+            Some(Kind::OutOfSequence(_) | Kind::UnknownProducer(_)) if !is_oldest => self.postpone(position),
             Some(Kind::OffsetMismatch(v1::OffsetMismatch { end }))
-                if !oldest && self.config.idempotent && expected_end.is_some_and(|expected| *end < expected.get()) =>
+                if !is_oldest
+                    && self.config.idempotent
+                    && expected_end.is_some_and(|expected| *end < expected.get()) =>
             {
                 self.postpone(position);
             }
             // The position of a cursor may depend on earlier batches.
-            Some(Kind::CursorRefused(_)) if !oldest && self.config.idempotent => self.postpone(position),
+            Some(Kind::CursorRefused(_)) if !is_oldest && self.config.idempotent => self.postpone(position),
             // An earlier copy may have been appended. Decide once the batch is the oldest: until
             // then, an unknown outcome would also apply to those before it.
             Some(Kind::InvalidArgument(_) | Kind::TooLarge(_) | Kind::NotAccepted(_) | Kind::PermissionDenied(_))
-                if unconfirmed && !oldest && self.config.idempotent =>
+                if unconfirmed && !is_oldest && self.config.idempotent =>
             {
                 self.postpone(position);
             }
@@ -111,8 +114,8 @@ impl SendQueue {
             Some(Kind::NotAccepted(not_accepted)) if self.can_isolate(position, not_accepted) => {
                 self.split_in_turn(position, u64::MAX);
             }
-            // Epochs and ends only grow. If they have passed those of the batch, every copy of it
-            // is refused.
+            // A log's writer epoch and its end only grow. Once they have passed the epoch or the expected end of the
+            // batch, the log refuses every copy of it, including an unconfirmed one.
             Some(Kind::Fenced(v1::Fenced { current_epoch, holder })) => {
                 let current = WriterEpoch::new(*current_epoch);
                 let holder = holder.clone();
@@ -132,8 +135,8 @@ impl SendQueue {
                 let current = WriterEpoch::new(*current_epoch);
                 self.settle(position, BatchState::Gap, Err(AppendError::EpochAhead { current }));
             }
-            // Requires that no copy is unconfirmed. A cursor may be deleted, and a log's end grows,
-            // so that an earlier copy might still be accepted.
+            // This refusal is final only if no copy is unconfirmed. The cursor may be deleted, or the log may grow, and
+            // then a delayed copy could still be accepted.
             Some(Kind::CursorRefused(refused)) if !unconfirmed && refused.refusal().is_some() => {
                 if let Some(refusal) = refused.refusal() {
                     let cursor = refused.cursor.clone();

@@ -11,8 +11,9 @@ use super::{Batch, BatchState, SendQueue, Sent};
 /// to the bytes in flight.
 const SLOWEST_BYTES_PER_SECOND: usize = 1 << 20;
 
-/// Time between the unanswered batches of a log on a crowded stream. They share an entry if the first still waits for
-/// its log's turn on the node. If the second waited for the answer, each record of an overloaded log would take two turns.
+/// Least time between two batches of a log on a crowded stream, while the first is unanswered. The second does not wait
+/// for that answer: if the first is still queued on the node, both are written in one entry. Otherwise each record of
+/// an overloaded log would wait out the node's queue twice.
 const CROWDED_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Next step of the stream.
@@ -26,7 +27,8 @@ pub(in crate::producer) enum Next {
 }
 
 impl SendQueue {
-    /// True if [`next`](Self::next) would return a request, or another time than it did last.
+    /// Returns true if the stream should be woken: [`next`](Self::next) may now return a request, or a different time
+    /// to wait for.
     pub(in crate::producer) fn may_send(&self) -> bool {
         if self.is_blocked() {
             return false;
@@ -49,9 +51,10 @@ impl SendQueue {
 
     /// Time from which on the open batch may be sent; `None` while it is empty or too small.
     ///
-    /// Behind two batches in flight, the open one grows until it has half of their bytes. So a steady load is
-    /// divided into about three batches, whatever its rate and the latency. On a crowded stream it grows behind any batch,
-    /// until that is [`CROWDED_INTERVAL`] old.
+    /// While two or more batches are in flight, the open batch is held back until it has half as many bytes as they
+    /// have together. This divides a steady load into about three batches, whatever its rate and the latency. On a
+    /// crowded stream, one batch in flight is enough to hold it back, until [`CROWDED_INTERVAL`] after the last
+    /// request.
     fn open_batch_due_at(&self) -> Option<Duration> {
         let at = self.open_batch.linger_ends_at()?;
         if self.is_crowded && self.in_flight > 0 {

@@ -27,8 +27,8 @@ pub(super) struct UnreportedFailures {
 pub(in crate::producer) struct FlushBound(Arc<u64>);
 
 impl UnreportedFailures {
-    /// Ends a section before `ticket`, while the result exists. Requires that no later batch has
-    /// failed yet.
+    /// Ends a section before `ticket`. The boundary lasts until the returned value is dropped. Requires that no batch
+    /// from `ticket` on has failed yet.
     pub(super) fn bound_at(&mut self, ticket: u64) -> FlushBound {
         let bound = Arc::new(ticket);
         self.bounds.retain(|bound| bound.strong_count() > 0);

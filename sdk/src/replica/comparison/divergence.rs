@@ -1,8 +1,8 @@
 //! Lets the reported hashes of a log's replicas vote, and reports the minority as diverged.
 //!
-//! During a divergence all replicas repeat their reports. Those that nobody repeats are deleted, so that a process which
-//! has crashed and returned does not vote twice. Until then, such votes may name a minority, but they take no replica out
-//! of service: see [`voters`](crate::replica::voters).
+//! During a divergence all running replicas repeat their reports. Reports that are not repeated are deleted, so that a
+//! process which has crashed and restarted does not vote twice. Until then, a stale vote may cause a replica to be
+//! reported as diverged, but never takes it out of service: see [`voters`](crate::replica::voters).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -29,14 +29,14 @@ impl<M: StateMachine> Shared<M> {
     pub(in crate::replica) async fn compare(&self) -> Result<Vec<StateReport>, CursorError> {
         self.report_change_without_record().await?;
         let reports = self.client.state_reports(self.log()).await?;
-        let mut all = hashes_in(&reports);
-        all.insert(self.voter.clone(), self.hashes.lock().clone());
-        let verdict = hashes::vote(&self.voter, &all);
+        let mut hashes_by_voter = hashes_in(&reports);
+        hashes_by_voter.insert(self.voter.clone(), self.hashes.lock().clone());
+        let verdict = hashes::vote(&self.voter, &hashes_by_voter);
         let reported: Vec<&StateReport> =
             reports.iter().filter(|report| report.kind == StateReportKind::Diverged).collect();
 
         let standing = self.update_standing(verdict.as_ref(), &reports, !reported.is_empty());
-        // A tie after a decision shows only that replicas have left.
+        // Once this replica's standing is decided, a later tie only shows that voters have left, and is ignored.
         let verdict = verdict.filter(|verdict| standing == Standing::Open || !verdict.majority.is_empty());
         self.set_divergence(divergence_of(verdict.as_ref(), &reported));
 
@@ -71,7 +71,8 @@ impl<M: StateMachine> Shared<M> {
         standing
     }
 
-    /// Reports the minority. Then withdraws the reports about the majority, which stem from a tie before the last votes.
+    /// Reports the replicas of the minority as diverged. Then withdraws any such reports about replicas of the
+    /// majority, which were written during a tie, before the last votes arrived.
     async fn report_verdict(&self, verdict: &Verdict, reported: &[&StateReport]) -> Result<(), CursorError> {
         let is_reported = |voter: &String| reported.iter().any(|report| report.author == *voter);
         let kind = StateReportKind::Diverged;
@@ -128,7 +129,8 @@ impl<M: StateMachine> Shared<M> {
     }
 }
 
-/// A replica whose user may only read the log compares its state all the same, but has no vote.
+/// Turns a denied write into a success. A replica whose user may only read the log still compares its state, but has no
+/// vote.
 pub(super) fn unless_denied(outcome: Result<(), CursorError>) -> Result<(), CursorError> {
     match outcome {
         Err(CursorError::Request(RequestError::Denied { denial: Denial::PermissionDenied { .. }, .. })) => Ok(()),

@@ -6,9 +6,9 @@
 //! - after the first record of each interval of time, by the timestamps of the records;
 //! - at the log's end, once no record has arrived for an interval.
 //!
-//! Each one reports its hashes, and then reads those of the others. So the later one of two sees both. If states differ,
-//! it reports the minority as diverged. On a quiet log, the others learn that at their next look at the reports.
-//! The vote itself is in [`divergence`].
+//! Each replica first reports its hashes, and then reads the reports of the others. Of any two replicas, the later one
+//! therefore sees both reports. If the states differ, it reports the minority as diverged. On a quiet log, the others
+//! learn of this when they next read the reports. The vote itself is in [`divergence`].
 
 mod divergence;
 mod points;
@@ -31,7 +31,7 @@ use divergence::unless_denied;
 pub(super) use divergence::hashes_in;
 pub(super) use points::ComparisonPoints;
 
-/// An interval is doubled until it is this many times as long as the hashing of the state.
+/// The interval between comparisons is doubled until it is this many times as long as hashing the state takes.
 const INTERVAL_PER_HASHING: u32 = 50;
 /// Largest factor by which an interval is stretched.
 const MAX_STRETCH: u32 = 16;
@@ -41,7 +41,7 @@ const QUIET_INTERVALS: u32 = 8;
 const URGENT_INTERVALS: u32 = 2;
 /// Number of intervals within which each running replica has noticed a divergence or its end, and has reported again.
 pub(super) const NOTICE_INTERVALS: u32 = QUIET_INTERVALS + 2 * URGENT_INTERVALS;
-/// Number of times that a replica on a quiet log reports within the `absence_timeout`, about.
+/// A replica on a quiet log repeats its report about this many times within the `absence_timeout`.
 const REPORTS_PER_ABSENCE: u32 = 4;
 
 /// Conditions under which the replicas of a log compare their states. All of them need the same policy.
@@ -88,14 +88,15 @@ pub(super) async fn run<M: StateMachine>(
     if shared.caught_up().await.is_err() {
         return;
     }
-    // If this fails, the earlier start counts as a replica that has crashed.
+    // If the deletion fails, an earlier start of this replica merely counts as a replica that has crashed.
     let _ = shared.delete_earlier_starts().await;
     // The first report makes the others wait for this replica before they store a checkpoint.
     let mut is_reported = false;
     let mut last_attempt = shared.now();
     loop {
         let interval = shared.hashes.lock().interval;
-        // A commit takes up to a second, and includes the earlier hashes. But a replica that is silent counts as gone.
+        // Writing a report takes up to a second, and a report includes the earlier hashes, so it is put off while more
+        // fingerprints wait. It is put off for only one interval, since a silent replica counts as gone.
         let is_overdue = shared.now().saturating_sub(last_attempt) >= interval;
         if !is_reported && (fingerprints.is_empty() || is_overdue) {
             is_reported = shared.report_and_compare().await;
@@ -229,7 +230,8 @@ impl<M: StateMachine> Shared<M> {
         reports.iter().find(|report| report.kind == StateReportKind::Hashes && report.author == self.voter)
     }
 
-    /// Deletes the hashes of other voters with this name, so that no checkpoint waits for them. One that still runs reports again.
+    /// Deletes the hashes that earlier starts of this replica have reported, so that no checkpoint waits for them. If
+    /// such a process still runs under the same name, it will report again.
     async fn delete_earlier_starts(&self) -> Result<(), CursorError> {
         for report in self.client.state_reports(self.log()).await? {
             if report.kind == StateReportKind::Hashes && report.replica == self.name && report.author != self.voter {
@@ -241,7 +243,9 @@ impl<M: StateMachine> Shared<M> {
     }
 }
 
-/// Doubles `interval` for a state whose `hashing` is slow. The points of a doubled interval are among those of the shorter one.
+/// Doubles `interval` until `hashing` takes only a small part of it, up to [`MAX_STRETCH`]. Each boundary of a doubled
+/// interval is also a boundary of the shorter one, so that replicas with different intervals still have offsets in
+/// common.
 fn stretched(interval: Duration, hashing: Duration) -> Duration {
     let mut stretch = 1;
     while stretch < MAX_STRETCH && interval * stretch < hashing.saturating_mul(INTERVAL_PER_HASHING) {

@@ -16,7 +16,8 @@ pub(in crate::replica) struct ComparisonPoints {
     pub(in crate::replica) fingerprints: mpsc::Sender<Fingerprint>,
     /// Timestamp of the last applied record.
     previous: Option<Timestamp>,
-    /// Timestamp of the last record that has begun an interval. Writers whose clocks differ may begin it several times.
+    /// Timestamp of the record at the last comparison. If the clocks of writers differ, the log may enter the same
+    /// interval several times, and this keeps that interval from being compared again.
     compared: Option<Timestamp>,
 }
 
@@ -25,7 +26,9 @@ impl ComparisonPoints {
         Self { records: policy.records, fingerprints, previous: None, compared: None }
     }
 
-    /// Returns the first point after the `first` of `records`. Without an `interval`, their times do not count.
+    /// Returns the next offset after `first` at which the state is compared: the next multiple of the policy's number
+    /// of records, or earlier the offset after a record whose timestamp begins a new `interval`. Without an `interval`,
+    /// timestamps are ignored.
     pub(in crate::replica) fn next(
         &self,
         first: Offset,
@@ -35,11 +38,11 @@ impl ComparisonPoints {
         let multiple = first.advance(self.records - first.get() % self.records);
         let Some(interval) = interval else { return multiple };
         let interval_ms = i64::try_from(interval.as_millis()).unwrap_or(i64::MAX).max(1);
-        let number_of = |time: Timestamp| time.get().div_euclid(interval_ms);
-        let compared = self.compared.map(number_of);
-        let mut previous = self.previous.map(number_of);
+        let interval_index_of = |time: Timestamp| time.get().div_euclid(interval_ms);
+        let compared = self.compared.map(interval_index_of);
+        let mut previous = self.previous.map(interval_index_of);
         for record in records.iter().take_while(|record| record.offset < multiple) {
-            let number = number_of(record.timestamp);
+            let number = interval_index_of(record.timestamp);
             if previous.is_some_and(|previous| number > previous) && Some(number) != compared {
                 return record.offset.next();
             }

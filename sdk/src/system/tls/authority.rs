@@ -114,8 +114,8 @@ impl Authority {
         Ok(Issued { certificate, key: key.serialize_pem() })
     }
 
-    /// Issues a certificate in PEM for `public_key`, a SubjectPublicKeyInfo in DER. It ends with the
-    /// CA's at the latest.
+    /// Issues a certificate in PEM for `public_key`, a SubjectPublicKeyInfo in DER. Its validity is cut short so that
+    /// it does not outlast the CA's certificate.
     pub fn sign(
         &self,
         subject: &Subject,

@@ -1,6 +1,7 @@
 //! Finds the reason why a certificate is refused, and words it with the operator's next step.
 //!
-//! rustls decides which certificates are valid. For an unsupported key or hash, its errors would blame something else.
+//! rustls decides which certificates are valid, but its errors mislead if a key or a hash is unsupported. An "own" key
+//! or chain belongs to this process, not to a peer.
 
 use std::ops::RangeInclusive;
 

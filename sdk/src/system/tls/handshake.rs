@@ -39,6 +39,7 @@ struct State {
     loaded: Arc<Loaded>,
     /// True once a failed reload was logged, until the files are valid again.
     is_failing: bool,
+    /// Number of reloads that have changed the trusted CAs.
     trust_version: u64,
 }
 
@@ -109,7 +110,7 @@ impl SystemTls {
 impl Tls for SystemTls {
     fn connect<'a>(&'a self, connection: Box<dyn Connection>, _: &'a str) -> BoxFuture<'a, io::Result<Handshake>> {
         Box::pin(async move {
-            // The former certificate may be revoked already.
+            // The files are read for each connection, since the loaded certificate may have been revoked and replaced.
             self.read_again_or_warn();
             let connector = TlsConnector::from(Arc::clone(&self.loaded().client));
             let mut stream = connector.connect(node_name(), connection).await.map_err(explained)?;

@@ -98,7 +98,7 @@ impl Trust {
         Ok(Self { authorities, of_clients, of_servers })
     }
 
-    /// Verifies the own `chain` as that of a client. The chain of a node must also pass as that of a server.
+    /// Verifies this process's `chain` as a client certificate. A node's chain must also pass as a server certificate.
     fn verify_own(&self, chain: &[CertificateDer<'_>], clock: &dyn Clock) -> Result<OwnCertificate, TlsError> {
         let certificate = material::certificate(chain)?;
         diagnosis::check_algorithms(chain)?;
@@ -112,7 +112,7 @@ impl Trust {
         Ok(OwnCertificate { certificate, authority_expires_at: self.end_of_authorities(chain)? })
     }
 
-    /// Returns the earliest end among the CAs that `chain` depends on.
+    /// Returns the time at which `chain` becomes invalid because a CA that it depends on expires.
     fn end_of_authorities(&self, chain: &[CertificateDer<'_>]) -> Result<Timestamp, TlsError> {
         let chain = contents(CERTIFICATE_FILE, chain)?;
         let trusted = contents(AUTHORITIES_FILE, &self.authorities)?;

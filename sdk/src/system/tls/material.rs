@@ -63,7 +63,7 @@ pub(super) fn read(directory: &Path, file: &str) -> Result<String, TlsError> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CertificateInfo {
-    /// Its holder; `None` unless it names exactly one, such as for a CA.
+    /// The node or user that it belongs to. `None` unless it names exactly one: a CA's certificate names none.
     pub subject: Option<Subject>,
     /// Its distinguished name.
     pub name: String,
@@ -91,7 +91,7 @@ pub fn inspect(pem: &str) -> Result<Vec<CertificateInfo>, TlsError> {
 
 /// Decodes the certificates in `pem`, of which there is at least one.
 pub(super) fn certificates(what: &'static str, pem: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    // An error of the decoder may quote a line, which may be part of a key.
+    // The decoder's error is dropped, since it may quote a line of the file, which may be part of a key.
     match CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>() {
         Ok(found) if !found.is_empty() => Ok(found),
         _ => Err(TlsError::invalid(what, "expected certificates in PEM")),

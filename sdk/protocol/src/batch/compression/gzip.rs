@@ -83,12 +83,12 @@ impl Decompressor {
         if size > (deflated.len() as u64).saturating_mul(MAX_RATIO) {
             return Err(broken("the gzip member declares more content than it can hold"));
         }
-        let room = usize::try_from(size).ok().filter(|size| *size <= max_bytes);
-        let room = room.ok_or_else(|| too_large(max_bytes, size))?;
+        let output_bytes = usize::try_from(size).ok().filter(|size| *size <= max_bytes);
+        let output_bytes = output_bytes.ok_or_else(|| too_large(max_bytes, size))?;
 
         let state = self.state.get_or_insert_with(|| Decompress::new(false));
         state.reset(false);
-        plain.resize(room, 0);
+        plain.resize(output_bytes, 0);
         let status = state.decompress(deflated, plain, FlushDecompress::Finish);
         match status.map_err(|error| broken(format!("gzip: {error}")))? {
             Status::StreamEnd => {}

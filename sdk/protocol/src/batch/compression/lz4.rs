@@ -57,8 +57,8 @@ impl Compressor {
             self.frame.resize(start + 4 + get_maximum_output_size(block.len()), 0);
             let length = compress_into_with_table(block, &mut self.frame[start + 4..], &mut self.table).ok()?;
             if length >= block.len() {
-                // One such block would make the frame larger by at most its length field, but the
-                // frame would not be worth the reader's time.
+                // The block does not shrink. The format could store it uncompressed, but such a frame would not be
+                // worth the reader's time.
                 return None;
             }
             self.frame[start..start + 4].copy_from_slice(&u32::try_from(length).ok()?.to_le_bytes());

@@ -43,15 +43,15 @@ pub(super) struct Decompressor {
 impl Decompressor {
     /// Appends the content of `frame` to `plain`, which is empty.
     pub(super) fn decompress(&mut self, frame: &[u8], max_bytes: usize, plain: &mut Vec<u8>) -> Result<(), BatchError> {
-        let Outline { content_size, most_bytes } = outline(frame)?;
-        let over = |bytes: u64| bytes > max_bytes as u64;
+        let Outline { content_size, max_content_bytes } = outline(frame)?;
+        let exceeds_limit = |bytes: u64| bytes > max_bytes as u64;
         let room = match content_size {
-            Some(size) if size > most_bytes => {
+            Some(size) if size > max_content_bytes => {
                 return Err(broken("the zstd frame declares more content than it can hold"));
             }
-            Some(size) if over(size) => return Err(too_large(max_bytes, size)),
+            Some(size) if exceeds_limit(size) => return Err(too_large(max_bytes, size)),
             Some(size) => size,
-            None => most_bytes.min(max_bytes as u64),
+            None => max_content_bytes.min(max_bytes as u64),
         };
         let context = match &mut self.context {
             Some(context) => context,
@@ -60,7 +60,7 @@ impl Decompressor {
         plain.reserve_exact(usize::try_from(room).expect("max_bytes, which is a usize, is no less"));
         context.decompress_to_buffer(frame, plain).map_err(|error| {
             // zstd reports this error only as text.
-            if content_size.is_none() && over(most_bytes) && error.to_string().contains("too small") {
+            if content_size.is_none() && exceeds_limit(max_content_bytes) && error.to_string().contains("too small") {
                 too_large(max_bytes, max_bytes as u64 + 1)
             } else {
                 broken(format!("zstd: {error}"))
@@ -76,7 +76,7 @@ struct Outline {
     /// Declared size of the content.
     content_size: Option<u64>,
     /// Maximum size of the content, by its blocks.
-    most_bytes: u64,
+    max_content_bytes: u64,
 }
 
 /// Reads the headers of `frame`, which must be exactly one frame.
@@ -106,7 +106,7 @@ fn outline(mut frame: &[u8]) -> Result<Outline, BatchError> {
     };
     let block_bytes = window.or(content_size).map_or(MAX_BLOCK_BYTES, |window| window.min(MAX_BLOCK_BYTES));
 
-    let mut most_bytes = 0_u64;
+    let mut max_content_bytes = 0_u64;
     loop {
         let header = take_number(frame, 3)?;
         let size = header >> 3;
@@ -115,15 +115,15 @@ fn outline(mut frame: &[u8]) -> Result<Outline, BatchError> {
             // 0: uncompressed. 1: one byte, repeated. 2: compressed.
             0 => {
                 take(frame, stored(size))?;
-                most_bytes += size;
+                max_content_bytes += size;
             }
             1 => {
                 take(frame, 1)?;
-                most_bytes += size.min(block_bytes);
+                max_content_bytes += size.min(block_bytes);
             }
             2 => {
                 take(frame, stored(size))?;
-                most_bytes += block_bytes;
+                max_content_bytes += block_bytes;
             }
             _ => return Err(broken("a zstd block is of an unknown kind")),
         }
@@ -137,7 +137,7 @@ fn outline(mut frame: &[u8]) -> Result<Outline, BatchError> {
     if !frame.is_empty() {
         return Err(broken("bytes follow the zstd frame"));
     }
-    Ok(Outline { content_size, most_bytes })
+    Ok(Outline { content_size, max_content_bytes })
 }
 
 /// Window size of a descriptor, bytes: 1 KiB to 3.75 TiB.
