@@ -24,7 +24,7 @@ pub struct ArchiveSummary {
 pub struct KeyCompaction {
     /// Offsets before this one may have no record. A state that is made of the log is complete only from here on.
     pub gaps_end: Offset,
-    /// Each key has at most one record before this offset.
+    /// Each key has at most one record before this offset, apart from those in malformed batches.
     pub compacted_end: Offset,
     /// No tombstone was removed for its age from this offset on.
     pub tombstones_from: Offset,

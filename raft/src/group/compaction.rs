@@ -63,7 +63,7 @@ pub(super) async fn run<M: Machine>(
             environment.clock.sleep(RETRY_DELAY).await;
             continue;
         }
-        let trigger = shared.compaction_trigger();
+        let trigger = shared.purge_trigger();
         if checked_trigger != Some(trigger) || M::COMPACTION_POINT == CompactionPoint::Applied {
             checked_trigger = Some(trigger);
             match shared.compact_if_due(step).await {

@@ -120,9 +120,7 @@ pub trait Machine: Sized + Send + Sync + 'static {
 
     /// Returns a value that changes whenever more entries may have become purgeable. It is only compared with
     /// earlier results, and only matters for [`CompactionPoint::Trimmed`].
-    ///
-    /// This concerns snapshots and purges of the Raft log, and not the compaction of records by their keys.
-    fn compaction_trigger(&self) -> (u64, u64) {
+    fn purge_trigger(&self) -> (u64, u64) {
         (0, 0)
     }
 
@@ -158,7 +156,7 @@ pub trait Machine: Sized + Send + Sync + 'static {
     ///
     /// # Errors
     /// When this version cannot read `snapshot`.
-    fn compacted(&mut self, snapshot: &Bytes) -> Result<Vec<Range<[u8; 8]>>, MachineError> {
+    fn compaction_point_moved(&mut self, snapshot: &Bytes) -> Result<Vec<Range<[u8; 8]>>, MachineError> {
         let _ = snapshot;
         Ok(Vec::new())
     }

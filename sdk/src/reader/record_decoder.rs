@@ -13,7 +13,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quipu_protocol::batch::{self, BatchError, BatchHeader, BatchKind, Marker, Records};
+use quipu_protocol::batch::{self, BatchError, BatchHeader, BatchKind, Records, placeholder};
 use quipu_protocol::{Offset, OffsetRange};
 
 use super::ReadRecord;
@@ -164,7 +164,7 @@ impl RecordDecoder {
             let Some(batch) = self.batches.pop_front() else { return Ok(None) };
             let header = self.begin(&batch)?;
             let end = header.end();
-            if self.stops_at_losses && Marker::is_loss(&batch) {
+            if self.stops_at_losses && placeholder::is_loss(&batch) {
                 return Err(DecodeError::Lost { offsets: OffsetRange::new(header.base_offset, end) });
             }
             if header.kind == BatchKind::Control {

@@ -102,7 +102,7 @@ pub(crate) struct SavedLog {
     pub(crate) parts: Vec<Part>,
     #[prost(message, repeated, tag = "7")]
     pub(crate) checkpoints: Vec<SavedCheckpoint>,
-    /// The parts with the records that follow `parts`. Markers replace the transactions that were not committed at the
+    /// The parts with the records that follow `parts`. Placeholders replace the transactions that were not committed at the
     /// cut. These may have committed since, so a later backup cannot reuse the tail.
     #[prost(message, repeated, tag = "8")]
     pub(crate) tail: Vec<Part>,
@@ -165,7 +165,7 @@ pub(crate) struct Part {
     /// True if it has batches of transactions, or markers.
     #[prost(bool, tag = "7")]
     pub(crate) has_transactions: bool,
-    /// The ranges of offsets that markers in the part declare as lost.
+    /// The ranges of offsets that placeholders in the part declare as lost.
     #[prost(message, repeated, tag = "8")]
     pub(crate) losses: Vec<Loss>,
 }

@@ -72,7 +72,7 @@ impl Failure {
                 TransactionReason::UnknownId => ErrorCode::INVALID_PRODUCER_ID_MAPPING,
                 TransactionReason::Fenced => ErrorCode::INVALID_PRODUCER_EPOCH,
                 TransactionReason::NotOpen => ErrorCode::INVALID_TXN_STATE,
-                // For EndTxn, this code is a signal to close the connection, and is not sent.
+                // Only EndTxn is refused for this reason, and it closes the connection instead of sending a code.
                 TransactionReason::Delayed => ErrorCode::NETWORK_EXCEPTION,
             },
             Some(Kind::PermissionDenied(_) | Kind::Unauthenticated(_)) => {

@@ -3,11 +3,14 @@
 //! There is one function for each operation. Each error shows the caller's next step: another node,
 //! a later retry, or another request.
 
-use quipu_node::{AllocateProducerError, CatalogError, ChangeLogError, CreateLogError, LogLookupError, RaftNode};
+use quipu_node::{
+    AllocateProducerError, CatalogError, ChangeLogError, CoordinatorLookupError, CreateLogError, LogLookupError,
+    RaftNode,
+};
 use quipu_protocol::batch::Producer;
 use quipu_protocol::{CursorName, LogName, NodeAddress, NodeId, Offset, ReplicaId, v1};
 use quipu_raft::{BarrierError, StopReason};
-use quipu_state::{AppendError, CommandError, CursorError, ReadError};
+use quipu_state::{AppendError, CommandError, CoordinatorError, CoordinatorReplica, CursorError, ReadError};
 
 use super::Shared;
 
@@ -162,4 +165,31 @@ fn of_other_leader(node: &RaftNode, log: &LogName, leader: Option<(ReplicaId, No
 /// Refers the caller to another node: `leader`, or one of `replicas`.
 pub(super) fn not_leader(leader: Option<NodeAddress>, replicas: Vec<NodeAddress>) -> v1::Error {
     v1::Error::not_leader(leader.map(Into::into), replicas.into_iter().map(Into::into).collect())
+}
+
+/// Converts the error of the lookup of a coordinator. `None` if the cluster has no coordinators yet.
+pub(super) fn of_coordinator_lookup(error: CoordinatorLookupError) -> Option<v1::Error> {
+    match error {
+        CoordinatorLookupError::None => None,
+        CoordinatorLookupError::NoReplicaHere { replicas } => Some(not_leader(None, replicas)),
+        CoordinatorLookupError::Starting { reason, replicas } if replicas.is_empty() => {
+            Some(v1::Error::unavailable(reason))
+        }
+        CoordinatorLookupError::Starting { replicas, .. } => Some(not_leader(None, replicas)),
+    }
+}
+
+/// Converts the error of a coordinator. If this node does not lead it, the error refers the client to another node.
+pub(super) fn of_coordinator(node: &RaftNode, replica: &CoordinatorReplica, error: CoordinatorError) -> v1::Error {
+    let elsewhere = |leader: Option<(ReplicaId, NodeId)>| {
+        let leader = leader.and_then(|(_, leader)| node.peer(leader));
+        not_leader(leader, node.coordinator_replicas(replica.group().key().group))
+    };
+    match error {
+        CoordinatorError::NotLeader { leader } => elsewhere(leader),
+        CoordinatorError::Stopped(_) => elsewhere(None),
+        CoordinatorError::Refused(refused) => refused.into(),
+        error @ CoordinatorError::OutcomeUnknown => v1::Error::outcome_unknown(error),
+        error @ CoordinatorError::Unavailable { .. } => v1::Error::unavailable(error),
+    }
 }

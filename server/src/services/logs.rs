@@ -109,7 +109,7 @@ pub(super) async fn trim(permit: &Permit, request: v1::TrimRequest) -> Result<v1
     // A trim stops at the first open transaction. That transaction may have ended already, so its marker is fetched
     // first.
     if replica.log_range().stable_end < to {
-        permit.node().transactions().fetch_markers(log.id()).await;
+        permit.node().transactions().resolve_open_in(log.id()).await;
     }
     let mut outcome = replica.trim(to, holds).await;
     if let Err(TrimError::Held(holds)) = &outcome

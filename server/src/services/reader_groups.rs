@@ -2,17 +2,18 @@
 
 use std::time::Duration;
 
-use quipu_node::{CoordinatorLookupError, RaftNode};
+use quipu_node::CoordinatorLookupError;
 use quipu_protocol::access::Action;
 use quipu_protocol::v1::error::Kind;
-use quipu_protocol::{Generation, LogId, LogPattern, MemberId, NodeId, ReaderGroupName, ReplicaId, v1};
+use quipu_protocol::{Generation, LogId, LogPattern, MemberId, ReaderGroupName, v1};
 use quipu_state::{
     CoordinatorError, CoordinatorReplica, DEFAULT_SESSION_MS, MAX_CLIENT_BYTES, MAX_GROUP_LOGS, NewMember,
     REQUEST_ID_BYTES, Refused,
 };
 
+use super::error_mapping::{of_coordinator, of_coordinator_lookup};
 use super::permit::Permit;
-use super::{check_length, check_session_timeout, error_mapping, page_size, parse, parse_optional, shutting_down};
+use super::{check_length, check_session_timeout, page_size, parse, parse_optional, shutting_down};
 use crate::security::Need;
 
 /// Minimum number of reader groups that a listing takes from a coordinator at a time when access control may hide some
@@ -151,7 +152,7 @@ pub(super) async fn list_groups(
     let mut after = parse_optional::<ReaderGroupName>("after", &request.after)?;
     let (replica, coordinators) = match permit.node().coordinator_numbered(request.coordinator as usize).await {
         Ok(numbered) => numbered,
-        Err(error) => match of_lookup(error) {
+        Err(error) => match of_coordinator_lookup(error) {
             Some(error) => return Err(error),
             None => return Ok(v1::ListReaderGroupsResponse::default()),
         },
@@ -198,7 +199,7 @@ impl<'a> ReaderGroupHandle<'a> {
         coordinator: Result<CoordinatorReplica, CoordinatorLookupError>,
     ) -> Result<Self, v1::Error> {
         let unknown = || v1::Error::unknown_reader_group(name.as_str());
-        let replica = coordinator.map_err(|error| of_lookup(error).unwrap_or_else(unknown))?;
+        let replica = coordinator.map_err(|error| of_coordinator_lookup(error).unwrap_or_else(unknown))?;
         if permit.shared().shutdown.is_cancelled() {
             return Err(shutting_down());
         }
@@ -238,31 +239,4 @@ impl<'a> ReaderGroupHandle<'a> {
 /// permission on all logs.
 fn monitoring(group: &ReaderGroupName, pattern: &str) -> Need {
     Need::Group(Action::Monitor, pattern.parse().unwrap_or_else(|_| LogPattern::all()), group.clone())
-}
-
-/// Converts the error of a lookup. `None` if the cluster has no coordinators yet.
-pub(super) fn of_lookup(error: CoordinatorLookupError) -> Option<v1::Error> {
-    match error {
-        CoordinatorLookupError::None => None,
-        CoordinatorLookupError::NoReplicaHere { replicas } => Some(error_mapping::not_leader(None, replicas)),
-        CoordinatorLookupError::Starting { reason, replicas } if replicas.is_empty() => {
-            Some(v1::Error::unavailable(reason))
-        }
-        CoordinatorLookupError::Starting { replicas, .. } => Some(error_mapping::not_leader(None, replicas)),
-    }
-}
-
-/// Converts the error of a coordinator. If this node does not lead it, the error refers the client to another node.
-pub(super) fn of_coordinator(node: &RaftNode, replica: &CoordinatorReplica, error: CoordinatorError) -> v1::Error {
-    let elsewhere = |leader: Option<(ReplicaId, NodeId)>| {
-        let leader = leader.and_then(|(_, leader)| node.peer(leader));
-        error_mapping::not_leader(leader, node.coordinator_replicas(replica.group().key().group))
-    };
-    match error {
-        CoordinatorError::NotLeader { leader } => elsewhere(leader),
-        CoordinatorError::Stopped(_) => elsewhere(None),
-        CoordinatorError::Refused(refused) => refused.into(),
-        error @ CoordinatorError::OutcomeUnknown => v1::Error::outcome_unknown(error),
-        error @ CoordinatorError::Unavailable { .. } => v1::Error::unavailable(error),
-    }
 }

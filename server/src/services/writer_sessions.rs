@@ -4,8 +4,8 @@
 use quipu_protocol::v1;
 use quipu_state::{CoordinatorError, CoordinatorReplica, Refused, WriterSession};
 
+use super::error_mapping::{of_coordinator, of_coordinator_lookup};
 use super::permit::Permit;
-use super::reader_groups::{of_coordinator, of_lookup};
 use super::{SharedNode, check_session_timeout, shutting_down, unless_disk_hangs, wait};
 use crate::security::Need;
 
@@ -18,7 +18,7 @@ pub(super) async fn open_session(
     check_session_timeout("timeout_ms", timeout_ms)?;
     let replica = permit.node().coordinator_for_shard(shard.into()).await;
     let missing = || v1::Error::unavailable("the coordinators do not exist yet");
-    let replica = replica.map_err(|error| of_lookup(error).unwrap_or_else(missing))?;
+    let replica = replica.map_err(|error| of_coordinator_lookup(error).unwrap_or_else(missing))?;
     let owner = permit.caller().owner();
     let opened = at_leader(permit.shared(), &replica, replica.open_session(timeout_ms, &owner)).await?;
     Ok(v1::OpenWriterSessionResponse {
@@ -88,7 +88,7 @@ async fn find(permit: &Permit, id: Option<v1::WriterSessionId>) -> Result<Locate
     let id = id.ok_or_else(|| v1::Error::invalid_argument("session", "it is missing"))?;
     match permit.node().coordinator_of_shard(id.shard.into()).await {
         Ok(replica) => Ok(Some((replica, id))),
-        Err(error) => match of_lookup(error) {
+        Err(error) => match of_coordinator_lookup(error) {
             Some(error) => Err(error),
             None => Ok(None),
         },

@@ -80,8 +80,8 @@ impl<M: Machine> Shared<M> {
     }
 
     /// Returns a value that changes whenever more entries may have become purgeable.
-    pub(crate) fn compaction_trigger(&self) -> impl Copy + Eq + use<M> {
-        let (trigger, reach) = self.view(|machine| (machine.compaction_trigger(), machine.reach()));
+    pub(crate) fn purge_trigger(&self) -> impl Copy + Eq + use<M> {
+        let (trigger, reach) = self.view(|machine| (machine.purge_trigger(), machine.reach()));
         (trigger, self.reported_start().min(reach), self.journal.low_space().is_some())
     }
 
@@ -341,7 +341,7 @@ impl<M: Machine> Shared<M> {
 
     /// Reports the compaction to the machine, and deletes rows that are obsolete.
     fn remove_obsolete_rows(&self, snapshot: &Bytes) -> io::Result<()> {
-        let rows = self.state.write().machine.compacted(snapshot).map_err(io::Error::other)?;
+        let rows = self.state.write().machine.compaction_point_moved(snapshot).map_err(io::Error::other)?;
         if rows.is_empty() {
             return Ok(());
         }

@@ -141,7 +141,7 @@ impl<M: Machine> Shared<M> {
             membership = saved.membership;
         }
         if let Some(snapshot) = &journal_snapshot {
-            machine.compacted(snapshot)?;
+            machine.compaction_point_moved(snapshot)?;
         }
         let state =
             AppliedState { machine, applied: applied.map(types::log_id), membership, unsaved: 0, is_changing: false };
@@ -342,7 +342,7 @@ impl<M: Machine> Shared<M> {
         let mut machine = self.state.read().machine.blank();
         machine.install(snapshot).map_err(io::Error::other)?;
         // After a snapshot, the replica has no entries before it.
-        machine.compacted(snapshot).map_err(io::Error::other)?;
+        machine.compaction_point_moved(snapshot).map_err(io::Error::other)?;
         if let Some(at) = meta.last_log_id.as_ref().map(types::entry_id) {
             let saved =
                 SavedState { applied: at, membership: meta.last_membership.clone(), snapshot: snapshot.clone() };

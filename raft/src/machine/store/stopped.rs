@@ -104,7 +104,7 @@ impl<M: Machine> Shared<M> {
         let committed_view = look(&state);
         let last = Self::advance(&mut state, journal, key, committed, held.last).await?;
         if let Some(in_journal) = compaction::load(journal, key).await? {
-            state.compacted(&in_journal.snapshot).map_err(io::Error::other)?;
+            state.compaction_point_moved(&in_journal.snapshot).map_err(io::Error::other)?;
         }
         Ok((committed_view, state, last.map(|last| last.membership).unwrap_or_default()))
     }

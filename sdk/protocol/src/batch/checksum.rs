@@ -15,7 +15,7 @@ impl LogChecksum {
     pub fn add(&mut self, base: Offset, header: &BatchHeader, batch: &[u8]) {
         let content = match header.kind {
             BatchKind::Plain => u64::from(header.crc),
-            // Readers get a marker in place of an aborted batch. It has the same producer and timestamp.
+            // Readers get a placeholder in place of an aborted batch. It has the same producer and timestamp.
             BatchKind::Transactional | BatchKind::Control => {
                 mix(producer_id_of(batch).cast_unsigned()) ^ header.max_timestamp.get().cast_unsigned()
             }
@@ -37,7 +37,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::batch::{BatchBuilder, Compression, Marker, Producer, Record, in_transaction};
+    use crate::batch::{BatchBuilder, Compression, Producer, Record, in_transaction, placeholder};
     use crate::{ProducerEpoch, ProducerId, Sequence, Timestamp};
 
     fn batch(value: &'static str) -> Bytes {
@@ -62,10 +62,10 @@ mod tests {
     }
 
     #[test]
-    fn aborted_batch_counts_like_the_marker_in_its_place() {
+    fn aborted_batch_counts_like_the_placeholder_in_its_place() {
         let producer = Producer { id: ProducerId::new(9), epoch: ProducerEpoch::new(0), sequence: Sequence::new(0) };
         let aborted = in_transaction(batch("a"), producer);
-        let marker = Marker::in_place_of(&BatchHeader::parse(&aborted).expect("a batch"));
-        assert_eq!(checksum(&[aborted]), checksum(&[marker]));
+        let placeholder = placeholder::in_place_of(&BatchHeader::parse(&aborted).expect("a batch"));
+        assert_eq!(checksum(&[aborted]), checksum(&[placeholder]));
     }
 }

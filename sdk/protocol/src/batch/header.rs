@@ -50,7 +50,7 @@ pub enum BatchKind {
     Plain = 0,
     /// Its records count only if its producer's transaction commits.
     Transactional = TRANSACTIONAL,
-    /// A [`Marker`](super::Marker). Readers skip its offsets.
+    /// A [`Marker`](super::Marker) or a [placeholder](super::placeholder). Readers skip its offsets.
     Control = TRANSACTIONAL | CONTROL,
 }
 

@@ -1,10 +1,8 @@
-//! Markers, which Kafka calls control batches. A marker ends a transaction in a log. Markers also replace the batches
-//! of aborted transactions in reads, archives and backups, so that offsets stay contiguous and no reader needs a list
-//! of aborted transactions.
+//! The *marker*: the control batch that ends a transaction in a log.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
-use super::header::{NO_PRODUCER, producer_id_of, put_checksum, put_producer_fields};
+use super::header::{put_checksum, put_producer_fields};
 use super::{BatchHeader, BatchKind, Compression, HEADER_BYTES, varint};
 use crate::{Offset, Timestamp};
 
@@ -28,30 +26,13 @@ impl Marker {
         self.spanning(Offset::ZERO, 1)
     }
 
-    /// Encodes a batch that takes the offsets of `header`, and has none of its records.
-    pub fn in_place_of(header: &BatchHeader) -> Bytes {
-        let producer =
-            header.producer.map(|producer| (producer.id.get(), producer.epoch.get().into())).unwrap_or_default();
-        Self { producer, commits: false, timestamp: header.max_timestamp }.spanning(header.base_offset, header.span)
-    }
-
-    /// Encodes a batch that takes `count` offsets from `start` on, whose records are lost. No other marker lacks a producer.
-    pub fn for_loss(start: Offset, count: u32, timestamp: Timestamp) -> Bytes {
-        Self { producer: (NO_PRODUCER, -1), commits: false, timestamp }.spanning(start, count)
-    }
-
-    /// Returns true if an encoded batch stands in for lost records.
-    pub fn is_loss(batch: &[u8]) -> bool {
-        BatchKind::of(batch) == BatchKind::Control && producer_id_of(batch) == NO_PRODUCER
-    }
-
     /// Returns true if an encoded marker is that of a commit.
     pub fn is_commit(batch: &[u8]) -> bool {
         batch.strip_suffix(&AFTER_KEY).and_then(<[u8]>::last) == Some(&1)
     }
 
     /// Encodes this marker as a batch of one record that takes `span` offsets from `base_offset` on.
-    fn spanning(self, base_offset: Offset, span: u32) -> Bytes {
+    pub(super) fn spanning(self, base_offset: Offset, span: u32) -> Bytes {
         // Attributes and timestamp delta. The record has the last offset, after which consumers continue.
         let mut record = BytesMut::zeroed(2);
         varint::put(&mut record, i64::from(span) - 1);

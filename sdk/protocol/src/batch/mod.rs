@@ -25,6 +25,7 @@ mod header;
 mod kafka;
 mod marker;
 mod placed;
+pub mod placeholder;
 mod record;
 mod records;
 mod sparse;

@@ -51,7 +51,7 @@ pub fn retain(
     mut keep: impl FnMut(RecordSummary<'_>) -> bool,
 ) -> Result<Vec<Bytes>, BatchError> {
     let header = BatchHeader::parse_sparse(batch)?;
-    let mut kept = Survivors::default();
+    let mut kept = KeptRecords::default();
     for_each_record(&header, batch, |record, encoded| {
         if keep(record) {
             kept.push(record, encoded);
@@ -96,7 +96,7 @@ fn for_each_record(
 
 /// The records of one batch that stay.
 #[derive(Default)]
-struct Survivors {
+struct KeptRecords {
     records: Vec<Survivor>,
     /// The bytes of the records, one after the other.
     encoded: Vec<u8>,
@@ -105,11 +105,11 @@ struct Survivors {
 struct Survivor {
     offset: Offset,
     timestamp: Timestamp,
-    /// Its place in [`Survivors::encoded`].
+    /// Its place in [`KeptRecords::encoded`].
     bytes: Range<usize>,
 }
 
-impl Survivors {
+impl KeptRecords {
     fn push(&mut self, record: RecordSummary<'_>, encoded: &[u8]) {
         let bytes = self.encoded.len()..self.encoded.len() + encoded.len();
         self.records.push(Survivor { offset: record.offset, timestamp: record.timestamp, bytes });

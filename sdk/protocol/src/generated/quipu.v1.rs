@@ -747,7 +747,7 @@ pub struct KeyCompaction {
     /// Offsets before this one may have no record. A state that is made of the log is complete only from here on.
     #[prost(uint64, tag = "1")]
     pub gaps_end: u64,
-    /// Each key has at most one record before this offset.
+    /// Each key has at most one record before this offset, apart from those in malformed batches.
     #[prost(uint64, tag = "2")]
     pub compacted_end: u64,
     /// No tombstone was removed for its age from this offset on.
@@ -781,7 +781,7 @@ pub struct ArchiveStatus {
     /// Bytes that are due for key compaction.
     #[prost(uint64, tag = "3")]
     pub compaction_lag_bytes: u64,
-    /// Number of logs whose last pass has failed.
+    /// Number of logs whose last rewrite has failed.
     #[prost(uint64, tag = "4")]
     pub failing_logs: u64,
     /// One of them and its error, if the caller may see it.
@@ -7077,7 +7077,7 @@ pub struct ExportRecordsRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExportRecordsResponse {
-    /// Whole batches, about 1 MiB. A marker replaces each one whose transaction was not committed at the cut.
+    /// Whole batches, about 1 MiB. A placeholder replaces each one whose transaction was not committed at the cut.
     #[prost(bytes = "bytes", tag = "1")]
     pub batches: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "2")]
@@ -7085,7 +7085,7 @@ pub struct ExportRecordsResponse {
     /// True if the log's archive has transactions from `from` on, which needs a new cut. There are no batches then.
     #[prost(bool, tag = "3")]
     pub is_overtaken: bool,
-    /// True if markers replace batches that readers may get later, or have got after the cut.
+    /// True if placeholders replace batches that readers may get later, or have got after the cut.
     #[prost(bool, tag = "4")]
     pub hides_transactions: bool,
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
-use quipu_protocol::batch::{self, BatchHeader, BatchKind, Marker};
+use quipu_protocol::batch::{self, BatchHeader, BatchKind, placeholder};
 use quipu_protocol::v1;
 use quipu_sdk::backups::BackupCalls;
 use quipu_sdk::{Client, LogRef, Offset};
@@ -112,7 +112,7 @@ impl Import<'_> {
 
 /// Returns the encoded batches of `records` that overlap `offsets`.
 ///
-/// A batch whose base offset is a key of `hidden` is replaced by a marker. A batch that crosses the end of `offsets` is
+/// A batch whose base offset is a key of `hidden` is replaced by a placeholder. A batch that crosses the end of `offsets` is
 /// shortened to that end, and encoded again in at most `max_bytes`.
 fn batches_within(
     records: &Records,
@@ -129,7 +129,7 @@ fn batches_within(
         }
         let crosses_end = end > offsets.end;
         if hidden.contains_key(&base) || (crosses_end && header.kind == BatchKind::Control) {
-            kept.push(marker_in_place_of(header, &batch, offsets.end));
+            kept.push(placeholder_in_place_of(header, &batch, offsets.end));
         } else if crosses_end {
             let shortened = batch::retain(&batch, max_bytes, |record| record.offset.get() < offsets.end);
             kept.extend(shortened.map_err(invalid_batch)?);
@@ -140,15 +140,15 @@ fn batches_within(
     Ok(kept.concat().into())
 }
 
-/// Returns a marker that occupies the offsets of `batch` before `end`. If `batch` is a marker for lost records, so is
+/// Returns a placeholder that occupies the offsets of `batch` before `end`. If `batch` is a placeholder for lost records, so is
 /// the result.
-fn marker_in_place_of(header: BatchHeader, batch: &[u8], end: u64) -> Bytes {
+fn placeholder_in_place_of(header: BatchHeader, batch: &[u8], end: u64) -> Bytes {
     let offsets_before_end = u32::try_from(end - header.base_offset.get()).unwrap_or(u32::MAX);
     let span = header.span.min(offsets_before_end);
-    if Marker::is_loss(batch) {
-        Marker::for_loss(header.base_offset, span, header.max_timestamp)
+    if placeholder::is_loss(batch) {
+        placeholder::for_loss(header.base_offset, span, header.max_timestamp)
     } else {
-        Marker::in_place_of(&BatchHeader { span, ..header })
+        placeholder::in_place_of(&BatchHeader { span, ..header })
     }
 }
 

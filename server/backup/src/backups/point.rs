@@ -39,7 +39,7 @@ pub(super) struct LogAtPoint {
     /// Offset after the last record that the log had.
     pub(super) end: u64,
     /// The batches before `end` whose transactions committed after the point, as a map from base offset to end offset.
-    /// The restore replaces them by markers.
+    /// The restore replaces them by placeholders.
     pub(super) hidden: BTreeMap<u64, u64>,
     /// Time of the point. For an offset, it is the last moment before the record at that offset was appended. `None` if
     /// the point is at the end of the backup.

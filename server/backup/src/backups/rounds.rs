@@ -6,7 +6,7 @@
 //!    offsets have ended, so that they are in any later cut.
 //! 2. Let the cluster make a cut. It says which transactions are committed, and which offsets the groups have.
 //! 3. Copy the *tail* of each log, up to an end after the cut. It has all records of the transactions in the cut, and
-//!    all records that these have read. Markers replace the batches of other transactions.
+//!    all records that these have read. Placeholders replace the batches of other transactions.
 //!
 //! A backup does not keep the cluster from removing records. If a trim, a rewrite of the archive or a deletion removes
 //! some that the third step needs, the round is repeated. It keeps what the first step has copied.

@@ -62,7 +62,7 @@ pub(super) struct Selection {
 /// The things of one log that are not restored, because they are from after the point.
 #[derive(Default)]
 pub(super) struct Omissions {
-    /// The batches that markers replace, like [`LogAtPoint::hidden`].
+    /// The batches that placeholders replace, like [`LogAtPoint::hidden`].
     pub(super) hidden: BTreeMap<u64, u64>,
     /// Number of offsets that the backup has after the log's new end.
     after_end: u64,

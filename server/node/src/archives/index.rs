@@ -76,13 +76,13 @@ impl Extent {
 
 /// The decoded index of one archive.
 #[derive(Default)]
-pub(crate) struct Index {
+pub(crate) struct ArchiveIndex {
     pub(crate) extents: Vec<Extent>,
     /// Hashes of the chunks that store the index itself: the root, the lists and the pages.
     pub(super) chunks: BTreeSet<Digest>,
 }
 
-impl Index {
+impl ArchiveIndex {
     /// Reads the index of `archive`. `chunk` returns the chunk with a hash.
     pub(crate) async fn load<F>(archive: &Archive, chunk: impl Fn(Digest) -> F) -> Result<Self, ArchiveError>
     where
@@ -239,7 +239,7 @@ mod tests {
     fn large_index_is_read_back_and_changes_little_at_its_ends() {
         let extents: Vec<Extent> = (0..50_000).map(|at| stored_extent(at..at + 1, &at.to_string())).collect();
         let (archive, chunks) = encode(&extents[..49_990]);
-        let mut index = Index::default();
+        let mut index = ArchiveIndex::default();
         for (_, page) in &chunks[..archive.pages as usize] {
             index.add_page(page.clone()).expect("a page");
         }
@@ -281,7 +281,7 @@ mod tests {
 
     #[test]
     fn extent_belongs_to_the_offsets_that_contain_its_last_record() {
-        let index = Index { extents: [0..4, 6..8, 8..12].map(local_extent).to_vec(), ..Index::default() };
+        let index = ArchiveIndex { extents: [0..4, 6..8, 8..12].map(local_extent).to_vec(), ..ArchiveIndex::default() };
         let starts = |start, end| -> Vec<u64> {
             let extents = index.extents_ending_in(Offset::new(start)..Offset::new(end));
             extents.iter().map(|extent| extent.span.start).collect()

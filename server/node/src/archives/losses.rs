@@ -1,25 +1,25 @@
 //! Replaces lost objects by a rewrite, on an operator's request.
 //!
-//! If their records are given up, the new object has only markers. Readers of both protocols skip its offsets, like those
-//! of an aborted transaction. A reader that builds a state recognizes these markers, and fails.
+//! If their records are given up, the new object has only placeholders. Readers of both protocols skip its offsets, like those
+//! of an aborted transaction. A reader that builds a state recognizes these placeholders, and fails.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
 use quipu_formats::stored::{self, Span};
-use quipu_protocol::batch::{self, Marker};
+use quipu_protocol::batch::{self, placeholder};
 use quipu_protocol::{Digest, Offset, Timestamp};
 use quipu_state::log::LogReplica;
 
 use super::Archives;
 use super::error::ArchiveError;
-use super::index::{self, Extent, Index};
+use super::index::{self, ArchiveIndex, Extent};
 use super::store::{StoredObject, Witnesses, find_missing, find_unreadable, objects_from};
 use super::writer::ArchiveWriter;
 
-/// Largest number of offsets of one marker.
-const MAX_MARKER_SPAN: u32 = 1 << 30;
+/// Largest number of offsets of one placeholder.
+const MAX_PLACEHOLDER_SPAN: u32 = 1 << 30;
 
 impl Archives {
     /// Makes readers skip `offsets`, which have to be exactly those of consecutive lost objects.
@@ -30,7 +30,7 @@ impl Archives {
         let _rewrite_lock = log.lock_for_rewrite().ok_or(ArchiveError::Overtaken)?;
         let _awake = log.activity().keep_awake();
         let mut writer = ArchiveWriter::begin_in_store(self, log).await?;
-        let outcome = self.replace_with_markers(log, &mut writer, offsets).await;
+        let outcome = self.replace_with_placeholders(log, &mut writer, offsets).await;
         // The abort does nothing after a commit. The next rewrite deletes the damaged objects.
         writer.abort().await;
         outcome
@@ -71,10 +71,10 @@ impl Archives {
     /// Gives up the records at `offsets`.
     ///
     /// 1. Find the objects that have exactly these offsets.
-    /// 2. Succeed at once if an earlier call has replaced them with markers.
+    /// 2. Succeed at once if an earlier call has replaced them with placeholders.
     /// 3. Check that nothing needs their records, and that each of them is lost.
-    /// 4. Commit an archive with markers in their place.
-    async fn replace_with_markers(
+    /// 4. Commit an archive with placeholders in their place.
+    async fn replace_with_placeholders(
         &self,
         log: &LogReplica,
         writer: &mut ArchiveWriter<'_>,
@@ -89,16 +89,18 @@ impl Archives {
             )));
         };
 
-        let markers = markers_for(span);
-        let has_markers = objects.len() == 1 && objects[0].hash == Digest::of(&markers.concat());
-        if has_markers && find_unreadable(self.store()?, self.known_store().await?, objects.clone()).await?.is_empty() {
+        let placeholders = placeholders_for(span);
+        let has_placeholders = objects.len() == 1 && objects[0].hash == Digest::of(&placeholders.concat());
+        if has_placeholders
+            && find_unreadable(self.store()?, self.known_store().await?, objects.clone()).await?.is_empty()
+        {
             return Ok(());
         }
 
         check_is_unneeded(log, offsets.end)?;
         self.check_are_lost(log, objects).await?;
 
-        replace_extents(writer, &old, positions, &markers, span).await?;
+        replace_extents(writer, &old, positions, &placeholders, span).await?;
         let name = self.catalog.log_name(log.key().group);
         tracing::warn!(log = name, start = offsets.start, end = offsets.end, "lost records were given up");
         Ok(())
@@ -147,7 +149,7 @@ fn objects_with(extents: &[Extent], offsets: &Range<u64>, log_start: Offset) -> 
 /// Commits an archive that has `batches`, with the times of `span`, in place of the extents of `old` at `positions`.
 async fn replace_extents(
     writer: &mut ArchiveWriter<'_>,
-    old: &Index,
+    old: &ArchiveIndex,
     positions: Range<usize>,
     batches: &[Bytes],
     span: Span,
@@ -174,13 +176,13 @@ fn check_is_unneeded(log: &LogReplica, end: u64) -> Result<(), ArchiveError> {
     )))
 }
 
-/// Returns loss markers that together cover all offsets of `span`.
-fn markers_for(span: Span) -> Vec<Bytes> {
-    let marker = |start: u64| {
-        let count = u32::try_from(span.end - start).unwrap_or(u32::MAX).min(MAX_MARKER_SPAN);
-        Marker::for_loss(Offset::new(start), count, Timestamp::new(span.newest))
+/// Returns loss placeholders that together cover all offsets of `span`.
+fn placeholders_for(span: Span) -> Vec<Bytes> {
+    let placeholder_at = |start: u64| {
+        let count = u32::try_from(span.end - start).unwrap_or(u32::MAX).min(MAX_PLACEHOLDER_SPAN);
+        placeholder::for_loss(Offset::new(start), count, Timestamp::new(span.newest))
     };
-    (span.start..span.end).step_by(MAX_MARKER_SPAN as usize).map(marker).collect()
+    (span.start..span.end).step_by(MAX_PLACEHOLDER_SPAN as usize).map(placeholder_at).collect()
 }
 
 #[cfg(test)]
@@ -204,12 +206,12 @@ mod tests {
     }
 
     #[test]
-    fn markers_take_every_lost_offset() {
-        let end = 5 + u64::from(MAX_MARKER_SPAN) + 3;
+    fn placeholders_take_every_lost_offset() {
+        let end = 5 + u64::from(MAX_PLACEHOLDER_SPAN) + 3;
         let mut next = 5;
-        for marker in markers_for(Span { start: 5, end, ..Span::default() }) {
-            let header = BatchHeader::parse_sparse(&marker).unwrap();
-            assert!(Marker::is_loss(&marker) && header.base_offset.get() == next);
+        for batch in placeholders_for(Span { start: 5, end, ..Span::default() }) {
+            let header = BatchHeader::parse_sparse(&batch).unwrap();
+            assert!(placeholder::is_loss(&batch) && header.base_offset.get() == next);
             next = header.end().get();
         }
         assert_eq!(next, end);

@@ -55,10 +55,10 @@ use crate::table::ReplicaTable;
 
 pub use error::ArchiveError;
 pub use import::ImportedRecords;
-pub(crate) use index::Index;
+pub(crate) use index::ArchiveIndex;
 pub use pace::GrowthCredit;
 pub(crate) use store::{
-    Findings, LostObject, Obstacle, StoredObject, Witnesses, check_identity, find_missing, find_unreadable,
+    LostObject, Obstacle, StoreFindings, StoredObject, Witnesses, check_identity, find_missing, find_unreadable,
     objects_from, ranges_of,
 };
 
@@ -80,7 +80,7 @@ pub struct Archives {
     chunk_replication: Arc<ChunkReplication>,
     /// The logs whose last rewrite has failed.
     #[new(default)]
-    failures: Mutex<BTreeMap<LogId, schedule::Failure>>,
+    failures: Mutex<BTreeMap<LogId, schedule::RewriteFailure>>,
     /// Time until which the rewrites of each log wait for a backup.
     #[new(default)]
     delayed: Mutex<BTreeMap<LogId, Duration>>,
@@ -89,7 +89,7 @@ pub struct Archives {
     pace: Mutex<quipu_raft::RateLimiter>,
     /// The lost objects and other problems that this node has found in the object store.
     #[new(default)]
-    findings: Findings,
+    findings: StoreFindings,
 }
 
 impl Archives {
@@ -111,7 +111,7 @@ impl Archives {
         &self.context.config().archive
     }
 
-    pub(crate) fn findings(&self) -> &Findings {
+    pub(crate) fn findings(&self) -> &StoreFindings {
         &self.findings
     }
 

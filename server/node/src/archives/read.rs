@@ -14,7 +14,7 @@ use quipu_storage::journal::ReplicaKey;
 use super::Archives;
 use super::cache::Cache;
 use super::error::ArchiveError;
-use super::index::{Extent, Index};
+use super::index::{ArchiveIndex, Extent};
 use super::store::{StoredObject, objects_from};
 
 /// Longest time that a reader waits for an extent, since it may read other logs on the same stream. The load continues,
@@ -29,7 +29,7 @@ const INDEX_BYTES_PER_EXTENT: u64 = 200;
 
 /// Each kind of value has its own cache, so that a store that hangs delays no other read.
 pub(super) struct Caches {
-    indexes: Cache<Arc<Index>>,
+    indexes: Cache<Arc<ArchiveIndex>>,
     chunks: Cache<Bytes>,
     objects: Cache<Bytes>,
 }
@@ -102,7 +102,7 @@ impl Archives {
         Ok(objects_from(&index.extents, log.range().start()))
     }
 
-    async fn cached_index(self: &Arc<Self>, log: LogId, archive: &Archive) -> Result<Arc<Index>, ArchiveError> {
+    async fn cached_index(self: &Arc<Self>, log: LogId, archive: &Archive) -> Result<Arc<ArchiveIndex>, ArchiveError> {
         let Some(root) = archive.root() else { return Ok(Arc::default()) };
         let archives = Arc::clone(self);
         let archive = archive.clone();
@@ -172,8 +172,8 @@ impl Archives {
         Ok(if chunks.len() == 1 { chunks.remove(0) } else { chunks.concat().into() })
     }
 
-    pub(super) async fn load_index(&self, log: LogId, archive: &Archive) -> Result<Index, ArchiveError> {
-        Index::load(archive, |hash| self.chunk_replication.chunk(log, hash)).await
+    pub(super) async fn load_index(&self, log: LogId, archive: &Archive) -> Result<ArchiveIndex, ArchiveError> {
+        ArchiveIndex::load(archive, |hash| self.chunk_replication.chunk(log, hash)).await
     }
 
     /// Returns true if a majority confirms that no rewrite has replaced `archive`.

@@ -13,23 +13,24 @@ use bytes::Bytes;
 use quipu_formats::stored::{self, Span};
 use quipu_protocol::batch::{self, PlacedBatch};
 use quipu_protocol::{LogId, Offset};
+use quipu_state::Isolation;
 use quipu_state::log::{LogReplica, ReadError};
 
 use super::error::ArchiveError;
-use super::index::{Extent, Index};
+use super::index::{ArchiveIndex, Extent};
 use super::pace::GrowthCredit;
 use super::writer::ArchiveWriter;
 use super::{Archives, CHECK_INTERVAL};
 
 /// Size of one read from the journal.
-const PORTION_BYTES: u64 = 1 << 20;
+const JOURNAL_READ_BYTES: u64 = 1 << 20;
 
 /// A running rewrite, with the archive that it replaces.
 pub(super) struct Rewrite<'a, 'w> {
     pub(super) archives: &'a Archives,
     pub(super) log: &'a LogReplica,
     pub(super) writer: &'a mut ArchiveWriter<'w>,
-    old: &'a Index,
+    old: &'a ArchiveIndex,
     credit: GrowthCredit,
 }
 
@@ -46,7 +47,7 @@ impl<'a, 'w> Rewrite<'a, 'w> {
     pub(super) fn new(
         archives: &'a Archives,
         log: &'a LogReplica,
-        old: &'a Index,
+        old: &'a ArchiveIndex,
         writer: &'a mut ArchiveWriter<'w>,
     ) -> Self {
         Self { archives, log, writer, old, credit: GrowthCredit::new(log) }
@@ -129,9 +130,8 @@ async fn read_extent<'a>(archives: &Archives, log: LogId, extent: &'a Extent) ->
 
 /// Reads the first batches that begin before the end of `offsets` from the journal.
 async fn read_entries(log: &LogReplica, offsets: &Range<Offset>) -> Result<Portion<'static>, ReadError> {
-    // `read` returns only committed records. Key compaction relies on that: an aborted record must not supersede any
-    // other.
-    let mut read = log.read(offsets.start, PORTION_BYTES).await?;
+    // Key compaction relies on this isolation: an aborted record must not supersede a committed one.
+    let mut read = log.read_as(Isolation::Committed, offsets.start, JOURNAL_READ_BYTES).await?;
     while let Some(Ok(base)) = read.batches.last().map(PlacedBatch::base_offset)
         && base >= offsets.end
     {

@@ -1,7 +1,7 @@
 //! Starts the rewrites that are due in the logs that this node leads, and repeats those that fail.
 //!
 //! Only logs that are awake are visited. The [checks of sleeping replicas](crate::replicas) wake a log when its next
-//! rewrite is due.
+//! rewrite is due, which they learn from [`quipu_state::log::LogView::until_leader_has_work`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use quipu_protocol::{LogId, Offset};
 use quipu_state::log::{Due, LogReplica, Work};
 
 use super::error::ArchiveError;
-use super::index::Index;
+use super::index::ArchiveIndex;
 use super::rewrite::Rewrite;
 use super::writer::ArchiveWriter;
 use super::{Archives, CHECK_INTERVAL, MAX_RETRY_DELAY, key_compaction, tiering};
@@ -55,7 +55,7 @@ pub(super) struct DueRewrite {
 }
 
 /// The last rewrite of a log has failed.
-pub(super) struct Failure {
+pub(super) struct RewriteFailure {
     pub(super) reason: String,
     /// Length of the current pause. It doubles with each further failure.
     delay: Duration,
@@ -142,7 +142,7 @@ impl Archives {
             }
         };
         let retry_at = self.context.clock().monotonic() + delay;
-        self.failures.lock().insert(id, Failure { reason: error.to_string(), delay, retry_at });
+        self.failures.lock().insert(id, RewriteFailure { reason: error.to_string(), delay, retry_at });
     }
 
     /// Completes once `log` has lost its leadership or its majority. Its proposals could then wait for ever, and would
@@ -177,7 +177,7 @@ impl Archives {
         &self,
         log: &LogReplica,
         writer: &mut ArchiveWriter<'_>,
-    ) -> Result<Option<Index>, ArchiveError> {
+    ) -> Result<Option<ArchiveIndex>, ArchiveError> {
         let old = match self.load_index(log.key().group, &writer.before).await {
             Ok(index) => Some(index),
             // The index is unreadable, but all records of the archive are trimmed, so the rewrite can do without it. A
@@ -185,11 +185,13 @@ impl Archives {
             Err(_) if writer.before.end() <= log.range().start() => None,
             Err(error) => return Err(error),
         };
-        let empty = Index::default();
+        let empty = ArchiveIndex::default();
         let mut rewrite = Rewrite::new(self, log, old.as_ref().unwrap_or(&empty), writer);
         // The work is planned again, because the commit of a former leader may have been applied meanwhile.
         match log.next_rewrite(&rewrite.writer.config)? {
-            Due::Now(Work::CompactKeys { new, expired, .. }) => key_compaction::compact(rewrite, new, expired).await?,
+            Due::Now(Work::CompactKeys { dirty, expired_end, .. }) => {
+                key_compaction::compact(rewrite, dirty, expired_end).await?;
+            }
             Due::Now(Work::MoveToStore { offsets, .. }) => tiering::move_to_store(rewrite, offsets).await?,
             // Even if nothing is due any more, the rewrite has begun and has to end. It commits the untrimmed extents
             // as they are.

@@ -20,7 +20,7 @@ use quipu_state::log::{Archive, LogReplica};
 
 use super::cutting::{ExtentCutter, ExtentData, cut_into_chunks};
 use super::error::ArchiveError;
-use super::index::{self, Extent, Index};
+use super::index::{self, ArchiveIndex, Extent};
 use super::store::Witnesses;
 use super::{Archives, CHECK_INTERVAL};
 use crate::chunks::{ChunkError, Room};
@@ -146,7 +146,7 @@ impl<'a> ArchiveWriter<'a> {
 
     /// Stores the open extent, waits for all uploads, and stores the chunks of the index that the `old` index lacks.
     /// Returns the archive to commit.
-    pub(super) async fn finish(&mut self, old: &Index) -> Result<stored::Archive, ArchiveError> {
+    pub(super) async fn finish(&mut self, old: &ArchiveIndex) -> Result<stored::Archive, ArchiveError> {
         self.close_extent().await?;
         self.confirm_all_but(0).await?;
         if let Some(store) = self.store {

@@ -15,7 +15,7 @@ use quipu_state::log::LogMachine;
 use quipu_storage::journal::{ReplicaKey, ReplicaState};
 
 use super::Recovery;
-use crate::archives::{Index, check_identity, find_missing, objects_from, ranges_of};
+use crate::archives::{ArchiveIndex, check_identity, find_missing, objects_from, ranges_of};
 use crate::chunks::ChunkError;
 use crate::repair::has_corrupt_entries;
 
@@ -144,7 +144,7 @@ impl Recovery {
             let chunk = self.chunks.on_disk(move |chunks| chunks.read(log, hash)).await?;
             chunk.ok_or(ChunkError::Missing(hash))
         };
-        let Ok(index) = Index::load(archive, chunk).await else { return Completeness::LacksChunks };
+        let Ok(index) = ArchiveIndex::load(archive, chunk).await else { return Completeness::LacksChunks };
         let (Some(store), Some(id)) = (&self.context.config().archive.store, store) else {
             return Completeness::StoreUnusable;
         };

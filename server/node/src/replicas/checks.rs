@@ -212,7 +212,7 @@ impl Replicas {
         if !votes || view.applied() != last || view.has_purgeable(self.context.config().group.floor_step_bytes) {
             return Work::Replicate;
         }
-        match view.until_retention(&log.config) {
+        match view.until_leader_has_work(&log.config) {
             Ok(Some(left)) => Work::Trim(left),
             Ok(None) => Work::None,
             Err(_) => Work::Replicate,

@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use quipu_formats::stored::TransactionalId;
+use quipu_formats::stored::TransactionRow;
+use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::v1::{TransactionDescription, TransactionKey, TransactionState};
 use quipu_protocol::{LogId, point};
 use quipu_state::coordinator::CoordinatorReplica;
@@ -23,8 +24,8 @@ use tokio::sync::Semaphore;
 use super::{MAX_IN_FLIGHT, Transactions};
 
 /// Interval at which a coordinator's leader looks for timeouts, while it has unfinished transactions.
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// First pause before markers are repeated. It doubles up to [`CHECK_INTERVAL`].
+const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// First pause before markers are repeated. It doubles up to [`TIMEOUT_CHECK_INTERVAL`].
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// A transaction that its coordinator's leader has to complete.
@@ -37,6 +38,74 @@ struct Job {
 impl Job {
     fn of(transaction: TransactionDescription) -> Self {
         Self { transactional_id: transaction.transactional_id, number: transaction.number }
+    }
+}
+
+/// The jobs of a coordinator's leader during one term. Dropping it cancels them.
+#[derive(derive_new::new)]
+struct Jobs<'a> {
+    transactions: &'a Transactions,
+    coordinator: &'a CoordinatorReplica,
+    turns: &'a Semaphore,
+    /// The coordinator's count of decisions at the last search for decided transactions.
+    #[new(default)]
+    seen_decisions: Option<u64>,
+    /// The timeout of each unfinished transaction. The times are monotonic, so that a clock that is set back delays no
+    /// abort.
+    #[new(default)]
+    deadlines: BTreeMap<Job, Duration>,
+    /// The jobs that have a future in `futures`.
+    #[new(default)]
+    running: BTreeSet<Job>,
+    #[new(default)]
+    futures: FuturesUnordered<BoxFuture<'a, Job>>,
+}
+
+impl Jobs<'_> {
+    /// Starts the jobs of the decided transactions, if the coordinator's count of `decisions` has changed.
+    fn start_decided(&mut self, decisions: u64) {
+        if self.seen_decisions == Some(decisions) {
+            return;
+        }
+        self.seen_decisions = Some(decisions);
+        for transaction in self.coordinator.decided_transactions() {
+            self.start(Job::of(transaction));
+        }
+    }
+
+    /// Starts the jobs of the transactions that are open after their timeout, and of decided ones whose job has failed.
+    fn start_due(&mut self) {
+        let now = self.transactions.context.clock().monotonic();
+        let known_deadlines = std::mem::take(&mut self.deadlines);
+        for transaction in self.coordinator.unfinished_transactions() {
+            let is_decided = transaction.state().is_ending();
+            let left = Duration::from_millis(transaction.timeout_ms.saturating_sub(transaction.age_ms));
+            let job = Job::of(transaction);
+            let deadline = known_deadlines.get(&job).copied().unwrap_or(now.saturating_add(left));
+            if is_decided || deadline <= now {
+                self.start(job.clone());
+            }
+            self.deadlines.insert(job, deadline);
+        }
+    }
+
+    /// Starts `job`, unless it is running.
+    fn start(&mut self, job: Job) {
+        if !self.running.insert(job.clone()) {
+            return;
+        }
+        let Self { transactions, coordinator, turns, .. } = *self;
+        self.futures.push(Box::pin(async move {
+            transactions.complete(coordinator, &job, turns).await;
+            job
+        }));
+    }
+
+    /// Runs the jobs until one of them ends. Never completes if there is none. Cancelling the call loses nothing.
+    async fn finish_next(&mut self) {
+        let Some(job) = self.futures.next().await else { return std::future::pending().await };
+        let was_running = self.running.remove(&job);
+        assert!(was_running, "transaction {} was completed twice at once", job.number);
     }
 }
 
@@ -93,68 +162,27 @@ impl Transactions {
     /// attempts.
     async fn lead(&self, coordinator: &CoordinatorReplica, turns: &Semaphore) {
         let mut applied = coordinator.group().applied();
-        // The coordinator counts its decisions. A new count means that there may be new jobs.
-        let mut seen_decisions = None;
-        let mut deadlines = BTreeMap::new();
+        let mut jobs = Jobs::new(self, coordinator, turns);
         let mut timer = None;
-        let mut to_start = Vec::new();
-        // The jobs that have a future in `running`. No job is started twice at once.
-        let mut running_jobs = BTreeSet::new();
-        let mut running = FuturesUnordered::new();
         loop {
             applied.mark_unchanged();
             let counts = coordinator.transaction_counts();
-            if seen_decisions != Some(counts.decisions) {
-                seen_decisions = Some(counts.decisions);
-                to_start.extend(coordinator.decided_transactions().into_iter().map(Job::of));
-            }
+            jobs.start_decided(counts.decisions);
             if timer.is_none() && counts.unfinished > 0 {
-                timer = Some(self.context.clock().sleep(CHECK_INTERVAL));
-            }
-            for job in to_start.drain(..) {
-                if running_jobs.insert(job.clone()) {
-                    running.push(async move {
-                        self.complete(coordinator, &job, turns).await;
-                        job
-                    });
-                }
+                timer = Some(self.context.clock().sleep(TIMEOUT_CHECK_INTERVAL));
             }
             tokio::select! {
                 biased;
                 Some(()) = OptionFuture::from(timer.as_mut()) => {
                     timer = None;
-                    to_start = self.due_jobs(coordinator, &mut deadlines);
+                    jobs.start_due();
                 }
-                Some(job) = running.next() => {
-                    let was_begun = running_jobs.remove(&job);
-                    assert!(was_begun, "transaction {} was completed twice at once", job.number);
-                }
+                () = jobs.finish_next() => {}
                 changed = applied.changed() => if changed.is_err() {
                     return;
                 },
             }
         }
-    }
-
-    /// Returns the transactions that are decided, or open after their timeout.
-    ///
-    /// `deadlines` keeps the timeout of each unfinished transaction between calls. They are monotonic times, so that a
-    /// clock that is set back delays no abort.
-    fn due_jobs(&self, coordinator: &CoordinatorReplica, deadlines: &mut BTreeMap<Job, Duration>) -> Vec<Job> {
-        let now = self.context.clock().monotonic();
-        let known = std::mem::take(deadlines);
-        let mut due = Vec::new();
-        for transaction in coordinator.unfinished_transactions() {
-            let is_decided = transaction.state().is_ending();
-            let left = Duration::from_millis(transaction.timeout_ms.saturating_sub(transaction.age_ms));
-            let job = Job::of(transaction);
-            let deadline = known.get(&job).copied().unwrap_or(now.saturating_add(left));
-            if is_decided || deadline <= now {
-                due.push(job.clone());
-            }
-            deadlines.insert(job, deadline);
-        }
-        due
     }
 
     /// Takes one transaction to its end. After a failure, the next check finds it again.
@@ -191,9 +219,8 @@ impl Transactions {
         }
     }
 
-    /// Repeats the markers of a decided transaction until each participant has one. `decided` is the coordinator's row
-    /// for the transactional id.
-    async fn mark_all_participants(&self, decided: &TransactionalId, turns: &Semaphore) {
+    /// Repeats the markers of a decided transaction until each participant has one.
+    async fn mark_all_participants(&self, decided: &TransactionRow, turns: &Semaphore) {
         let key =
             TransactionKey { transactional_id: decided.id.clone(), producer: decided.begun_by, number: decided.number };
         let mut unmarked = decided.participants.iter().copied().map(LogId::new).collect();
@@ -207,7 +234,7 @@ impl Transactions {
             }
             point!("markers-repeated");
             self.context.clock().sleep(delay).await;
-            delay = CHECK_INTERVAL.min(delay * 2);
+            delay = TIMEOUT_CHECK_INTERVAL.min(delay * 2);
         }
     }
 }

@@ -19,8 +19,8 @@
 //!    advances, which ends the [wait of its readers](quipu_state::LogReplica::wait_for).
 //! 7. **Complete.** After the last marker, a further entry of the coordinator lets the id begin its next transaction.
 //!
-//! An abort takes the same steps. A participant that misses its marker asks for the outcome: [`overdue`]. Backups need
-//! one view of all coordinators: [`cuts`]. All these steps travel between nodes as the same message: [`steps`].
+//! An abort passes the same stages. A participant that misses its marker asks for the outcome: [`overdue`]. Backups need
+//! one view of all coordinators: [`cuts`]. Each request between nodes for any of this is a *step*: [`steps`].
 //!
 //! Invariant: Each change is an entry of a group, and may be repeated. This component keeps nothing that a crash could lose.
 

@@ -20,9 +20,9 @@ use super::{MAX_IN_FLIGHT, Transactions, view_if_leader};
 /// Interval at which a node lists the open transactions. A transaction that is in two lists in a row is overdue.
 const ASK_INTERVAL: Duration = Duration::from_secs(5);
 /// Longest wait of a request for late markers. It covers an election or a cut link.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(4);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Pause between the attempts of such a request.
-const FETCH_RETRY_DELAY: Duration = Duration::from_millis(200);
+const RESOLVE_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// A transaction, and those of its participants that this node leads.
 struct OpenTransaction {
@@ -65,17 +65,17 @@ impl Transactions {
     ///
     /// Kafka's clients learn of a commit before its markers are written. Their next request must not fail because the
     /// transaction still looks open.
-    pub fn fetch_markers(&self, group: LogId) -> BoxFuture<'_, ()> {
+    pub fn resolve_open_in(&self, group: LogId) -> BoxFuture<'_, ()> {
         let open = self.state(group).and_then(|state| view_if_leader(&state, Participant::keys)).unwrap_or_default();
-        let fetch = move |key: TransactionKey| async move {
+        let resolve = move |key: TransactionKey| async move {
             while !self.resolve(OpenTransaction { key: key.clone(), participants: BTreeSet::from([group]) }).await {
-                self.context.clock().sleep(FETCH_RETRY_DELAY).await;
+                self.context.clock().sleep(RESOLVE_RETRY_DELAY).await;
             }
         };
-        let fetch_all = stream::iter(open).for_each_concurrent(MAX_IN_FLIGHT, fetch).boxed();
+        let resolve_all = stream::iter(open).for_each_concurrent(MAX_IN_FLIGHT, resolve).boxed();
         Box::pin(async move {
             // Without an answer of their coordinator, the transactions count as open.
-            let _ = self.context.clock().timeout(FETCH_TIMEOUT, fetch_all).await;
+            let _ = self.context.clock().timeout(RESOLVE_TIMEOUT, resolve_all).await;
         })
     }
 

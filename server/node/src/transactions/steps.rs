@@ -105,11 +105,13 @@ impl Transactions {
                 reply.number = coordinator.add_participants(&key, request.participants, ANY_CONNECTION).await?;
             }
             Step::Verify => reply.number = coordinator.verify_participants(&key, &request.participants).await?,
-            // `Resolve` is the only other step that is sent to a coordinator.
-            _ => {
+            Step::Resolve => {
                 let (state, decided_at) = coordinator.resolve_transaction(&key).await?;
                 reply.set_state(state);
                 reply.decided_at = decided_at;
+            }
+            Step::Commit | Step::Abort | Step::Pause | Step::Offsets | Step::Resume => {
+                unreachable!("the step {step:?} was answered before")
             }
         }
         Ok(reply)

@@ -133,6 +133,6 @@ async fn leader_fetches_a_late_marker_for_a_request_that_depends_on_it() {
     let cluster = Cluster::on_paused_clock(3).found().await;
     let transaction = OpenTransaction::begin(&cluster).await;
     transaction.commit_across_a_cut(&cluster).await;
-    cluster.node(transaction.log_leader).transactions().fetch_markers(transaction.log.key().group).await;
+    cluster.node(transaction.log_leader).transactions().resolve_open_in(transaction.log.key().group).await;
     assert_eq!(transaction.log.log_range().stable_end, Offset::new(2));
 }

@@ -25,7 +25,10 @@ use quipu_node::Enlistment;
 use quipu_protocol::LogId;
 use quipu_protocol::access::Action;
 use quipu_protocol::batch::{BatchHeader, Producer};
-use quipu_protocol::v1::{TransactionKey, TransactionalProducer};
+use quipu_protocol::v1::error::Kind;
+use quipu_protocol::v1::transaction_refused::Reason;
+use quipu_protocol::v1::{self, TransactionKey, TransactionalProducer};
+use quipu_state::TransactionAnswer;
 
 use super::call::{ByPartition, Call, TopicKey, respond, successes};
 use super::failure::{Close, Failure};
@@ -189,62 +192,82 @@ async fn add_group(call: &Call, request: &add_offsets::Request) -> Result<(), Fa
 
 /// Commits or aborts a transaction. The answer does not wait for the markers.
 pub(super) async fn end_txn(call: &Call, request: end_txn::Request) -> Result<end_txn::Response, Close> {
-    match commit_or_abort(call, &request).await {
-        Ok(next) => {
-            Ok(end_txn::Response { producer_id: next.id, producer_epoch: epoch_of(next), ..Default::default() })
-        }
-        // This code stands for the coordinator's refusal `Delayed`: the request may belong to an earlier transaction.
-        // The connection is closed: a client that still waits for the answer repeats its request on a new one.
-        Err(Failure { code: ErrorCode::NETWORK_EXCEPTION, message }) => Err(Close(message.unwrap_or_default())),
-        Err(failure) => {
-            let error_code = code_for_client(call, failure, FENCED_SINCE);
-            Ok(end_txn::Response { error_code, ..Default::default() })
-        }
-    }
-}
-
-/// Asks the coordinator to commit or abort. If the transaction has ended as requested, returns the producer id and
-/// epoch for the next transaction.
-///
-/// The transaction may have ended before this request, by a timeout or by an earlier attempt of the request:
-///
-/// | request | outcome | answer |
-/// |---|---|---|
-/// | commit | committed | success |
-/// | commit | aborted | INVALID_TXN_STATE if the epoch is unchanged, otherwise fenced |
-/// | abort | committed | INVALID_TXN_STATE |
-/// | abort | aborted | success in protocol 2 or if the epoch is unchanged, otherwise fenced |
-///
-/// Except in the first row, a client that the coordinator gives no next producer is always fenced.
-async fn commit_or_abort(call: &Call, request: &end_txn::Request) -> Result<TransactionalProducer, Failure> {
     let sender = producer(request.producer_id, request.producer_epoch);
     let raises_epoch = call.header.version >= V2_SINCE_END_TXN;
     // Kafka refuses a commit while no transaction is open, so its clients get the same refusal here.
     let end = End { commit: request.committed, raises_epoch, refuses_empty_commit: true };
     // Protocol 1 keeps the epoch. So only the connection distinguishes a delayed EndTxn from the next transaction's.
     let connection = if raises_epoch { ANY_CONNECTION } else { call.connection };
-    let transaction = call.transaction(&request.transactional_id).await?;
-    let ended = transaction.end(sender, end, connection).await.map_err(Failure::of_transaction)?;
 
-    if request.committed && ended.is_committed {
+    let next = match call.transaction(&request.transactional_id).await {
+        Ok(transaction) => match transaction.end(sender, end, connection).await {
+            Ok(ended) => next_producer(sender, end, ended).map_err(Failure::from_code),
+            // The request may belong to an earlier transaction, so the connection is closed. A client that still waits
+            // for the answer repeats its request on a new one.
+            Err(error) if is_delayed(&error) => return Err(Close::from(error)),
+            Err(error) => Err(Failure::of_transaction(error)),
+        },
+        Err(failure) => Err(failure),
+    };
+    Ok(match next {
+        Ok(next) => end_txn::Response { producer_id: next.id, producer_epoch: epoch_of(next), ..Default::default() },
+        Err(failure) => {
+            end_txn::Response { error_code: code_for_client(call, failure, FENCED_SINCE), ..Default::default() }
+        }
+    })
+}
+
+fn is_delayed(error: &v1::Error) -> bool {
+    matches!(&error.kind, Some(Kind::TransactionRefused(refused)) if refused.reason() == Reason::Delayed)
+}
+
+/// The way in which a transaction ends.
+#[derive(Clone, Copy)]
+enum Outcome {
+    Commit,
+    Abort,
+}
+
+/// The fate of the epoch under which an EndTxn was sent.
+#[derive(Clone, Copy)]
+enum Epoch {
+    /// The sender continues with it.
+    Unchanged,
+    /// It has ended, by an EndTxn of protocol 2 or by the coordinator's own abort. This producer follows.
+    Raised(TransactionalProducer),
+    /// The transactional id has passed to another client, or to a later epoch that the sender may not learn.
+    Lost,
+}
+
+/// Returns the producer id and epoch for the next transaction of `sender`, if its transaction has `ended` as requested.
+///
+/// The transaction may have ended before this request: by a timeout, by a new producer, or by an earlier attempt of the
+/// request whose answer was lost in a failover.
+fn next_producer(
+    sender: TransactionalProducer,
+    request: End,
+    ended: TransactionAnswer,
+) -> Result<TransactionalProducer, ErrorCode> {
+    use Outcome::{Abort, Commit};
+
+    let requested = if request.commit { Commit } else { Abort };
+    let actual = if ended.is_committed { Commit } else { Abort };
+    let epoch = match ended.next {
+        Some(next) if next == sender => Epoch::Unchanged,
+        Some(next) => Epoch::Raised(next),
+        None => Epoch::Lost,
+    };
+    match (requested, actual, epoch) {
+        (Commit, Commit, Epoch::Raised(next)) => Ok(next),
         // Flink repeats a commit after a restart, when its id may have a new producer.
-        return Ok(ended.next.unwrap_or(sender));
+        (Commit, Commit, Epoch::Unchanged | Epoch::Lost) => Ok(sender),
+        (Abort, Abort, Epoch::Unchanged) => Ok(sender),
+        (Abort, Abort, Epoch::Raised(next)) if request.raises_epoch => Ok(next),
+        // The client is fenced: another one has its id, or the coordinator has aborted its transaction.
+        (_, _, Epoch::Lost) | (_, Abort, Epoch::Raised(_)) => Err(ErrorCode::INVALID_PRODUCER_EPOCH),
+        // The client itself has asked for the opposite outcome before.
+        (Abort, Commit, _) | (Commit, Abort, Epoch::Unchanged) => Err(ErrorCode::INVALID_TXN_STATE),
     }
-    let fenced = Failure::from_code(ErrorCode::INVALID_PRODUCER_EPOCH);
-    let opposite_outcome = Failure::from_code(ErrorCode::INVALID_TXN_STATE);
-    // Without a next producer, the transactional id belongs to another client now.
-    let Some(next) = ended.next else { return Err(fenced) };
-    if ended.is_committed {
-        // The client asks to abort a transaction that is committed already.
-        return Err(opposite_outcome);
-    }
-
-    // The transaction is aborted. If the client has not caused a change of the epoch, the coordinator has fenced it.
-    let is_epoch_unchanged = next == sender;
-    if request.committed {
-        return Err(if is_epoch_unchanged { opposite_outcome } else { fenced });
-    }
-    if raises_epoch || is_epoch_unchanged { Ok(next) } else { Err(fenced) }
 }
 
 fn producer(id: i64, epoch: i16) -> TransactionalProducer {

@@ -13,8 +13,8 @@ use quipu_state::{ConsumerGroup, CoordinatorError, Refused};
 
 use super::{ConsumerGroupError, ConsumerGroupHandle, MAX_OFFSET_METADATA_BYTES, sees, summary, unknown};
 use crate::services::directory::Directory;
+use crate::services::error_mapping::{of_coordinator, of_coordinator_lookup};
 use crate::services::permit::Permit;
-use crate::services::reader_groups::{of_coordinator, of_lookup};
 use crate::services::{check_length, page_size};
 
 /// The committed offsets of a consumer group, each with its log.
@@ -29,7 +29,7 @@ pub(in crate::services) async fn list_consumer_groups(
     let directory = Directory::of(permit).await?;
     let (replica, coordinators) = match permit.node().coordinator_numbered(request.coordinator as usize).await {
         Ok(numbered) => numbered,
-        Err(error) => match of_lookup(error) {
+        Err(error) => match of_coordinator_lookup(error) {
             Some(error) => return Err(error),
             None => return Ok(v1::ListConsumerGroupsResponse::default()),
         },
@@ -130,7 +130,7 @@ pub(in crate::services) async fn delete_consumer_group(
     // having arrived here. So the outstanding markers are fetched first.
     let has_pending_offsets = handle.look(|group| group.is_some_and(|group| !group.pending.is_empty())).await;
     if has_pending_offsets.unwrap_or(false) {
-        permit.node().transactions().fetch_markers(handle.replica.group().key().group).await;
+        permit.node().transactions().resolve_open_in(handle.replica.group().key().group).await;
     }
     let changed = match handle.change(None, Action::Delete(Blank {})).await {
         Err(ConsumerGroupError::Coordinator(CoordinatorError::Refused(Refused::UnknownGroup | Refused::OtherKind))) => {

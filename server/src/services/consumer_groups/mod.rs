@@ -10,9 +10,9 @@ use quipu_state::{
 };
 
 use super::directory::Directory;
+use super::error_mapping::of_coordinator_lookup;
 use super::parse;
 use super::permit::Permit;
-use super::reader_groups::of_lookup;
 use crate::security::Need;
 
 pub(crate) use administration::group_lags;
@@ -56,7 +56,7 @@ impl ConsumerGroupHandle {
         let id: ConsumerGroupId = parse("group", id)?;
         let permit = directory.permit.for_need(Need::SeeConsumerGroup(id.clone())).await?;
         let replica = Box::pin(permit.node().coordinator_of_shard(id.stable_hash())).await;
-        let replica = replica.map_err(|error| of_lookup(error).unwrap_or_else(|| unknown(&id)))?;
+        let replica = replica.map_err(|error| of_coordinator_lookup(error).unwrap_or_else(|| unknown(&id)))?;
         Ok(Self { permit, id, replica })
     }
 

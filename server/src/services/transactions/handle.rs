@@ -16,8 +16,8 @@ use quipu_state::{CoordinatorError, CoordinatorReplica, Refused, TransactionAnsw
 
 use crate::security::Need;
 use crate::services::directory::Directory;
+use crate::services::error_mapping::{of_coordinator, of_coordinator_lookup};
 use crate::services::permit::Permit;
-use crate::services::reader_groups::{of_coordinator, of_lookup};
 use crate::services::{error_mapping, parse};
 
 /// Number of the connection for requests whose order the coordinator need not check.
@@ -154,7 +154,8 @@ impl TransactionHandle {
     ) -> Result<TransactionAnswer, v1::Error> {
         let node = self.permit.node();
         let _busy = self.permit.shared().active_requests.token();
-        let TransactionKey { transactional_id, .. } = self.authorized_key(producer).await?;
+        self.check_may_change().await?;
+        let transactional_id = self.id.to_string();
         let replica = self.replica().await?;
         let mut command =
             TransactionCommand { transactional_id, producer, connection, action: Some(action), ..Default::default() };
@@ -169,10 +170,15 @@ impl TransactionHandle {
         answer.map_err(|error| of_coordinator(node, &replica, error))
     }
 
+    async fn check_may_change(&self) -> Result<(), v1::Error> {
+        self.permit.for_need(Need::Transaction(self.id.clone())).await?;
+        Ok(())
+    }
+
     /// Checks that the caller may change this id. Returns a key whose transaction number is 0, because only the
     /// coordinator knows the number.
     async fn authorized_key(&self, producer: Option<TransactionalProducer>) -> Result<TransactionKey, v1::Error> {
-        self.permit.for_need(Need::Transaction(self.id.clone())).await?;
+        self.check_may_change().await?;
         Ok(TransactionKey { transactional_id: self.id.to_string(), producer, number: 0 })
     }
 
@@ -180,7 +186,9 @@ impl TransactionHandle {
     /// initialized, so the id is reported as unknown.
     async fn replica(&self) -> Result<CoordinatorReplica, v1::Error> {
         let replica = Box::pin(self.permit.node().coordinator_of_shard(self.id.stable_hash())).await;
-        replica.map_err(|error| of_lookup(error).unwrap_or_else(|| v1::Error::transaction_refused(Reason::UnknownId)))
+        replica.map_err(|error| {
+            of_coordinator_lookup(error).unwrap_or_else(|| v1::Error::transaction_refused(Reason::UnknownId))
+        })
     }
 }
 

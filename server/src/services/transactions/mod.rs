@@ -9,9 +9,9 @@ use quipu_protocol::batch::BatchHeader;
 use quipu_protocol::{ProducerId, v1};
 use quipu_state::{AppendConditions, Newcomers};
 
+use super::error_mapping::{of_coordinator, of_coordinator_lookup};
 use super::log::Log;
 use super::permit::Permit;
-use super::reader_groups::{of_coordinator, of_lookup};
 use super::{append, page_size};
 
 pub(crate) use handle::{ANY_CONNECTION, TransactionHandle};
@@ -66,7 +66,7 @@ pub(super) async fn list_transactions(
 ) -> Result<v1::ListTransactionsResponse, v1::Error> {
     let (replica, coordinators) = match permit.node().coordinator_numbered(request.coordinator as usize).await {
         Ok(numbered) => numbered,
-        Err(error) => match of_lookup(error) {
+        Err(error) => match of_coordinator_lookup(error) {
             Some(refusal) => return Err(refusal),
             // There is no such coordinator, and so it has no transactions.
             None => return Ok(v1::ListTransactionsResponse::default()),

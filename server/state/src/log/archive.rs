@@ -13,6 +13,14 @@
 //! - Before `compacted_end`, superseded records were removed. The next compaction begins there.
 //! - Before `gaps_end`, an offset may have no record.
 //!
+//! Key compaction records three offsets, with `tombstones_from <= compacted_end <= gaps_end`:
+//!
+//! | before | holds |
+//! |---|---|
+//! | `tombstones_from` | expired tombstones may have been removed, so a reader there may miss a deletion |
+//! | `compacted_end` | superseded records are removed. The next compaction continues here |
+//! | `gaps_end` | offsets may lack records |
+//!
 //! The *outline* merges the extents into a few spans with their sizes and times. Retention and the plan of rewrites
 //! need nothing else, so that the state stays small. The full index is in the chunks below the root.
 //!

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use quipu_formats::stored;
-use quipu_protocol::batch::{BatchHeader, BatchKind, Marker, PlacedBatch};
+use quipu_protocol::batch::{BatchHeader, BatchKind, PlacedBatch, placeholder};
 use quipu_protocol::v1::{self, AppendTimes, TransactionCut, TransactionKey};
 use quipu_protocol::{Offset, point};
 
@@ -103,7 +103,7 @@ impl LogView {
             if !is_committed {
                 point!("batch-hidden-by-a-cut");
                 let header = BatchHeader::parse(batch.shared()).map_err(ReadError::storage)?;
-                *batch = Marker::in_place_of(&BatchHeader { base_offset, ..header }).into();
+                *batch = placeholder::in_place_of(&BatchHeader { base_offset, ..header }).into();
                 hides_any = true;
             }
         }

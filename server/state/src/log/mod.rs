@@ -293,7 +293,7 @@ impl LogReplica {
 
     /// Returns true if this leader has something to propose. A trim that is due begins now.
     pub fn has_proposals(&self) -> bool {
-        let must_trim = match self.until_retention(&self.settings()) {
+        let must_trim = match self.until_leader_has_work(&self.settings()) {
             Ok(left) => left == Some(Duration::ZERO),
             // Unreadable rows are being restored, and a trim may be due then.
             Err(_) => true,

@@ -7,15 +7,15 @@
 //! A read returns the bytes as they were appended, shared with the journal's cache. The base offset and the leader
 //! epoch are inserted into the header when the batch is sent.
 //!
-//! A reader of committed records gets a placeholder instead of each aborted batch. The placeholder has the form of a
-//! [`Marker`], and covers the same offsets, so that the reader sees no gap.
+//! A reader of committed records gets a placeholder instead of each aborted batch. It covers the same offsets, so that
+//! the reader sees no gap.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
 use quipu_formats::stored;
-use quipu_protocol::batch::{BatchHeader, BatchKind, Marker, PlacedBatch};
+use quipu_protocol::batch::{BatchHeader, BatchKind, PlacedBatch, placeholder};
 use quipu_protocol::v1::{KeyCompaction, TransactionKey};
 use quipu_protocol::{Offset, Term};
 use quipu_raft::log_store;
@@ -103,7 +103,7 @@ pub(super) fn hide_aborted(
         // one of its producer that began at or before the batch.
         let last_aborted = marker_offsets.range((producer, 0)..=(producer, base)).next_back();
         if last_aborted.is_some_and(|(_, marker)| base < *marker) {
-            *batch = Marker::in_place_of(&header).into();
+            *batch = placeholder::in_place_of(&header).into();
         }
     }
     Ok(())

@@ -98,13 +98,13 @@ impl LogView {
     ///
     /// The work is a trim, a rewrite of the archive for key compaction or tiering, the end of an expired upload, or the
     /// check of an open transaction.
-    pub fn until_retention(&self, config: &LogConfig) -> Result<Option<Duration>, ReadError> {
+    pub fn until_leader_has_work(&self, config: &LogConfig) -> Result<Option<Duration>, ReadError> {
         // An open transaction may have missed its marker. The running leader then finds out by asking the coordinator,
         // so the log must not sleep.
         if self.state.view(|log| !log.transactions().open().is_empty()) {
             return Ok(Some(Duration::ZERO));
         }
-        let trim = self.view_rows(|log| log.until_retention(config, &self.clock, &*self.kv, self.key()))?;
+        let trim = self.view_rows(|log| log.until_trim(config, &self.clock, &*self.kv, self.key()))?;
         let rewrite = match self.next_rewrite(config)? {
             Due::Now(_) => Some(Duration::ZERO),
             Due::After(wait) => Some(wait),

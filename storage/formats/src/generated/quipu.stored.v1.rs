@@ -1189,7 +1189,7 @@ pub mod coordinator_command {
         Transaction(super::TransactionCommand),
         /// Ends a transaction with pending offsets.
         #[prost(message, tag = "14")]
-        Marker(super::Marker),
+        Marker(super::MarkerCommand),
     }
 }
 /// Adds a member to a reader group. Creates the group if it does not exist.
@@ -1371,7 +1371,7 @@ pub struct GroupCoordinator {
     #[prost(message, repeated, tag = "7")]
     pub consumer_groups: ::prost::alloc::vec::Vec<ConsumerGroup>,
     #[prost(message, repeated, tag = "8")]
-    pub transactional_ids: ::prost::alloc::vec::Vec<TransactionalId>,
+    pub transactional_ids: ::prost::alloc::vec::Vec<TransactionRow>,
     #[prost(uint64, tag = "9")]
     pub last_transaction: u64,
     /// Number of transactions that it has committed.
@@ -2136,8 +2136,9 @@ pub struct EndedTransaction {
     #[prost(uint64, tag = "2")]
     pub number: u64,
 }
+/// Ends a transaction in the consumer groups of a coordinator.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Marker {
+pub struct MarkerCommand {
     #[prost(message, optional, tag = "1")]
     pub transaction: ::core::option::Option<::quipu_protocol::v1::TransactionKey>,
     #[prost(bool, tag = "2")]
@@ -2165,7 +2166,7 @@ pub struct AbortedRow {
 }
 /// A transactional id with its last transaction.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TransactionalId {
+pub struct TransactionRow {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]

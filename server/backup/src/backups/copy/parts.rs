@@ -1,7 +1,7 @@
 //! Collects batches, and stores them as a part.
 
 use prost::Message as _;
-use quipu_protocol::batch::{BatchHeader, BatchKind, Marker};
+use quipu_protocol::batch::{BatchHeader, BatchKind, placeholder};
 use quipu_protocol::v1::AppendTimes;
 use quipu_sdk::backups::BackupCalls;
 use quipu_sdk::{LogSummary, ReadError};
@@ -21,7 +21,7 @@ pub(super) struct OpenPart {
     /// The encoded batches, one after the other.
     batches: Vec<u8>,
     has_transactions: bool,
-    /// The ranges of offsets that markers declare as lost.
+    /// The ranges of offsets that placeholders declare as lost.
     losses: Vec<Loss>,
 }
 
@@ -33,7 +33,7 @@ impl OpenPart {
     pub(super) fn push(&mut self, header: &BatchHeader, batch: &[u8]) {
         self.batches.extend_from_slice(batch);
         self.end = header.end().get();
-        if Marker::is_loss(batch) {
+        if placeholder::is_loss(batch) {
             self.losses.push(Loss { start: header.base_offset.get(), end: self.end });
         } else if header.kind != BatchKind::Plain {
             self.has_transactions = true;

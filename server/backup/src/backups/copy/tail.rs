@@ -32,7 +32,7 @@ pub(in crate::backups) struct Tail {
     /// The log's opaque state from the export before the cut, or `None` if the log was not listed then. Later exports
     /// take their cursors from it, so that no cursor is ahead of the cut.
     earlier_state: Option<Bytes>,
-    /// True once the cluster has replaced a transaction in the tail by markers, because it is not in the cut.
+    /// True once the cluster has replaced a transaction in the tail by placeholders, because it is not in the cut.
     hides_transactions: bool,
 }
 
@@ -68,7 +68,7 @@ impl Copier<'_> {
     /// Completes the copy of `log` for `cut`.
     ///
     /// 1. Adopt the state after the cut.
-    /// 2. Copy the records up to its end. The cluster replaces the batches of transactions outside the cut by markers.
+    /// 2. Copy the records up to its end. The cluster replaces the batches of transactions outside the cut by placeholders.
     /// 3. Copy its checkpoints, unless a transaction was replaced.
     ///
     /// If the state is outdated, the steps are repeated with a later one.

@@ -1,10 +1,10 @@
-//! The first step of key compaction: the newest offset of each key among the new records. Does no I/O.
+//! The first step of key compaction: the newest offset of each key among the dirty records. Does no I/O.
 
 use std::collections::HashMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use quipu_protocol::batch::{self, Marker, RecordSummary};
+use quipu_protocol::batch::{self, RecordSummary, placeholder};
 use quipu_protocol::{Digest, Offset, point};
 
 /// A hash stands for its key, so that the size of the map does not depend on the size of the keys.
@@ -12,53 +12,53 @@ type KeyHash = [u8; 16];
 
 /// The newest offset of each key.
 ///
-/// Invariant: The map has the key of every readable record in `new`.
+/// Invariant: The map has the key of every readable record in `dirty`.
 pub(super) struct KeyMap {
     newest: HashMap<KeyHash, Offset>,
     max_keys: usize,
     /// Keeps clients from choosing keys with equal hashes.
     salt: [u8; 8],
-    /// Offsets of the *new* records: those that no compaction has covered yet. The end is lowered when the map is full.
-    new: Range<Offset>,
-    /// The second step must not skip past this offset, because a new record there may survive without being in the map.
-    /// It is the first record without a key, or the start of `new` if a batch is malformed or marks lost records.
+    /// Offsets of the records that no compaction has covered yet. The end is lowered when the map is full.
+    dirty: Range<Offset>,
+    /// The second step must not skip past this offset, because a record there may survive without being in the map.
+    /// It is the first record without a key, or the start of `dirty` if a batch is malformed or stands for lost records.
     skip_limit: Option<Offset>,
 }
 
 impl KeyMap {
-    pub(super) fn new(new: Range<Offset>, max_keys: usize, salt: u64) -> Self {
-        assert!(new.start <= new.end, "the new records begin at {}, after their end {}", new.start, new.end);
-        Self { newest: HashMap::new(), max_keys, salt: salt.to_le_bytes(), new, skip_limit: None }
+    pub(super) fn new(dirty: Range<Offset>, max_keys: usize, salt: u64) -> Self {
+        assert!(dirty.start <= dirty.end, "the dirty records begin at {}, after their end {}", dirty.start, dirty.end);
+        Self { newest: HashMap::new(), max_keys, salt: salt.to_le_bytes(), dirty, skip_limit: None }
     }
 
     /// Offset up to which the log can be compacted with this map.
     pub(super) fn end(&self) -> Offset {
-        self.new.end
+        self.dirty.end
     }
 
     /// Adds the keys of the next batch.
     pub(super) fn add(&mut self, batch: &Bytes) {
         let visited = batch::visit(batch, |record| self.add_record(record));
-        // A log without `log.check_records` can have malformed batches. They stay, like markers for lost records.
-        if visited.is_err() || Marker::is_loss(batch) {
-            self.skip_limit = Some(self.new.start);
+        // A log without `log.check_records` can have malformed batches. They stay, like placeholders for lost records.
+        if visited.is_err() || placeholder::is_loss(batch) {
+            self.skip_limit = Some(self.dirty.start);
         }
         assert!(self.newest.len() <= self.max_keys, "{} keys exceed the limit of {}", self.newest.len(), self.max_keys);
     }
 
-    /// Returns true if a new record after `offset` has this `key`.
+    /// Returns true if a dirty record after `offset` has this `key`.
     pub(super) fn supersedes(&self, key: &[u8], offset: Offset) -> bool {
         self.newest.get(&self.hash(key)).is_some_and(|newest| *newest > offset)
     }
 
-    /// Returns an offset before which every new record is superseded. Takes time linear in the number of keys.
+    /// Returns an offset before which every dirty record is superseded. Takes time linear in the number of keys.
     pub(super) fn first_survivor(&self) -> Offset {
         let survivors = self.newest.values().copied().chain(self.skip_limit);
-        survivors.min().unwrap_or(self.new.start)
+        survivors.min().unwrap_or(self.dirty.start)
     }
 
     fn add_record(&mut self, record: RecordSummary<'_>) {
-        if !self.new.contains(&record.offset) {
+        if !self.dirty.contains(&record.offset) {
             return;
         }
         let Some(key) = record.key else {
@@ -71,10 +71,10 @@ impl KeyMap {
         } else if self.newest.len() < self.max_keys {
             self.newest.insert(key, record.offset);
         } else {
-            // The compaction ends before this record, because the map must have the key of every new record. Otherwise
+            // The compaction ends before this record, because the map must have the key of every dirty record. Otherwise
             // a tombstone whose key is missing could expire while an older value of that key stays.
             point!("key-map-full");
-            self.new.end = record.offset;
+            self.dirty.end = record.offset;
         }
     }
 

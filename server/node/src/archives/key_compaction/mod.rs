@@ -1,15 +1,15 @@
 //! Key compaction: removes the records that a newer record with the same key supersedes. The others keep their offsets.
 //!
 //! ```text
-//!             compacted before     │ new             │ too young, or held
+//!             compacted before     │ dirty           │ too young, or held
 //!   offset    2    5    6          │ 7    8    9     │ 10   11
 //!   key       a    b    c          │ a    d    a     │ b    a
 //!   stays          ●    ●          │      ●    ●     │ ●    ●       the map: a → 9, d → 8
 //! ```
 //!
-//! The state machine's [plan](quipu_state::log::Work::CompactKeys) names the *new* records. Only their keys are kept in
-//! memory: among the records that were compacted before, none supersedes another. The exception is a malformed batch,
-//! which stays whole.
+//! The state machine's [plan](quipu_state::log::Work::CompactKeys) names the *dirty* records, which no compaction has
+//! covered yet. Only their keys are kept in memory: among the records that were compacted before, none supersedes
+//! another. The exception is a malformed batch, which stays whole.
 //!
 //! From the trigger to the reader:
 //!
@@ -17,7 +17,8 @@
 //! 2. [`compact`] writes a new archive without the superseded records, and commits it.
 //! 3. Each replica [fetches the chunks](crate::chunks) of that archive, and then purges the archived entries from its
 //!    journal.
-//! 4. [`LogView::read`](quipu_state::log::LogView::read) serves these offsets from the archive, and skips the gaps.
+//! 4. [`LogView::read`](quipu_state::log::LogView::read) serves these offsets from the archive. Its module
+//!    `log::archived` skips the gaps.
 //!
 //! A *tombstone* is a record with a key and no value. It supersedes the older records of its key like any other. A later
 //! compaction removes the tombstone itself, after readers have had `delete_retention_ms` to see it.
@@ -39,30 +40,31 @@ use super::error::ArchiveError;
 use super::index::Extent;
 use super::rewrite::{Portion, Rewrite};
 
-/// Writes and commits an archive in which the `new` records are compacted, and the tombstones before `expired` are removed.
+/// Writes and commits an archive in which the `dirty` records are compacted, and the tombstones before `expired_end`
+/// are removed.
 ///
-/// 1. Map each key of the new records to its newest offset. If the map fills up, the compaction ends at that record, and
-///    the next one continues there.
-/// 2. Copy the old archive and the new records, without those that the map supersedes and without expired tombstones.
+/// 1. Map each key of the dirty records to its newest offset. If the map fills up, the compaction ends at that record,
+///    and the next one continues there.
+/// 2. Copy the old archive and the dirty records, without those that the map supersedes and without expired tombstones.
 ///    An extent that loses nothing is kept as it is.
 /// 3. Commit the archive, with the offset up to which it is compacted and a mark for the tombstones that remain. The log
 ///    refuses the commit if a hold has begun before that offset meanwhile.
 pub(super) async fn compact(
     mut rewrite: Rewrite<'_, '_>,
-    new: Range<Offset>,
-    expired: Offset,
+    dirty: Range<Offset>,
+    expired_end: Offset,
 ) -> Result<(), ArchiveError> {
-    let keys = map_newest_offsets(&mut rewrite, new).await?;
-    let outcome = copy_survivors(&mut rewrite, keys, expired).await?;
+    let keys = map_newest_offsets(&mut rewrite, dirty).await?;
+    let outcome = copy_survivors(&mut rewrite, keys, expired_end).await?;
     commit(rewrite, &outcome).await
 }
 
 /// Step 1 of [`compact`].
-async fn map_newest_offsets(rewrite: &mut Rewrite<'_, '_>, new: Range<Offset>) -> Result<KeyMap, ArchiveError> {
+async fn map_newest_offsets(rewrite: &mut Rewrite<'_, '_>, dirty: Range<Offset>) -> Result<KeyMap, ArchiveError> {
     let archives = rewrite.archives;
     let salt = archives.context.environment().random.next();
-    let mut keys = KeyMap::new(new.clone(), archives.options().max_keys, salt);
-    let mut unread = new;
+    let mut keys = KeyMap::new(dirty.clone(), archives.options().max_keys, salt);
+    let mut unread = dirty;
     while let Some(Portion { batches, .. }) = rewrite.read_next(&mut unread).await? {
         let add_batches = move || {
             for batch in &batches {
@@ -80,15 +82,15 @@ async fn map_newest_offsets(rewrite: &mut Rewrite<'_, '_>, new: Range<Offset>) -
 async fn copy_survivors(
     rewrite: &mut Rewrite<'_, '_>,
     keys: KeyMap,
-    expired: Offset,
+    expired_end: Offset,
 ) -> Result<CompactionOutcome, ArchiveError> {
     let archives = rewrite.archives;
     let max_batch_bytes = rewrite.writer.config.max_batch_bytes.unwrap_or_default() as usize;
     let mut unread = Offset::ZERO..keys.end();
     let (first_survivor, keys) = archives.compute(move || (keys.first_survivor(), keys)).await?;
-    let mut filter = SurvivorFilter::new(keys, expired, max_batch_bytes);
+    let mut filter = SurvivorFilter::new(keys, expired_end, max_batch_bytes);
     loop {
-        // In a log with few keys, most new records are superseded. Their entries need not be read again.
+        // In a log with few keys, most dirty records are superseded. Their entries need not be read again.
         if rewrite.is_past_old_archive(unread.start) {
             unread.start = unread.start.max(first_survivor);
         }
@@ -102,7 +104,7 @@ async fn copy_survivors(
             _ => rewrite.writer.add(&survivors.batches, span).await?,
         }
     }
-    // The old archive reaches beyond the new records if it was restored from a backup, or if the log was tiered before.
+    // The old archive reaches beyond the dirty records if it was restored from a backup, or if the log was tiered.
     rewrite.keep_extents_from(unread.start).await?;
     Ok(filter.into_outcome())
 }

@@ -2,12 +2,12 @@
 //!
 //! Invariants:
 //! - A record is removed only for a newer one of its key before [`KeyMap::end`], or as an expired tombstone.
-//! - The last record or marker stays. Otherwise a reader would never reach the log's end.
-//! - A marker for lost records stays. Otherwise a state would be built without them, and without an error.
+//! - The last record or control batch stays. Otherwise a reader would never reach the log's end.
+//! - A placeholder for lost records stays. Otherwise a state would be built without them, and without an error.
 
 use bytes::Bytes;
 use quipu_formats::stored;
-use quipu_protocol::batch::{self, BatchHeader, BatchKind, Marker, RecordSummary};
+use quipu_protocol::batch::{self, BatchHeader, BatchKind, RecordSummary, placeholder};
 use quipu_protocol::{Offset, Timestamp};
 
 use super::key_map::KeyMap;
@@ -34,16 +34,16 @@ pub(super) struct CompactionOutcome {
 }
 
 impl SurvivorFilter {
-    /// Removes the records that `keys` supersede, and the tombstones before `expired`.
-    pub(super) fn new(keys: KeyMap, expired: Offset, max_batch_bytes: usize) -> Self {
-        Self { keys, tombstones: Tombstones::new(expired), max_batch_bytes }
+    /// Removes the records that `keys` supersede, and the tombstones before `expired_end`.
+    pub(super) fn new(keys: KeyMap, expired_end: Offset, max_batch_bytes: usize) -> Self {
+        Self { keys, tombstones: Tombstones::new(expired_end), max_batch_bytes }
     }
 
     /// Filters the next `batches`.
     pub(super) fn apply(&mut self, batches: &[Bytes]) -> Survivors {
         let mut survivors = Vec::new();
         for batch in batches {
-            if self.is_obsolete_marker(batch) {
+            if self.is_obsolete_control_batch(batch) {
                 continue;
             }
             match batch::retain(batch, self.max_batch_bytes, |record| self.keeps(record)) {
@@ -63,12 +63,12 @@ impl SurvivorFilter {
         CompactionOutcome { compacted_end: self.keys.end(), tombstones: self.tombstones }
     }
 
-    /// Returns true for the commit or abort marker of a transaction, unless it is the last batch. A rewrite reads only
-    /// committed records, so the archive has no aborted ones, and no reader needs these markers. The placeholders for
-    /// lost records are control batches too, but have to stay.
-    fn is_obsolete_marker(&self, batch: &Bytes) -> bool {
+    /// Returns true for the marker of a transaction and for the placeholder of aborted records, unless it is the last
+    /// batch. A rewrite reads only committed records, so no reader of the archive needs to learn an outcome. A
+    /// placeholder for lost records has to stay.
+    fn is_obsolete_control_batch(&self, batch: &Bytes) -> bool {
         let Ok(header) = BatchHeader::parse_sparse(batch) else { return false };
-        header.kind == BatchKind::Control && header.end() < self.keys.end() && !Marker::is_loss(batch)
+        header.kind == BatchKind::Control && header.end() < self.keys.end() && !placeholder::is_loss(batch)
     }
 
     fn keeps(&mut self, record: RecordSummary<'_>) -> bool {

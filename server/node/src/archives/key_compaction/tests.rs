@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quipu_formats::stored::TombstoneMark;
 use quipu_protocol::Timestamp;
-use quipu_protocol::batch::{self, BatchHeader, BatchKind, Marker};
+use quipu_protocol::batch::{self, BatchHeader, BatchKind, Marker, placeholder};
 
 use super::tombstones::{MAX_MARKS, Tombstones};
 use super::*;
@@ -13,18 +13,18 @@ const NOW: i64 = 5_000;
 
 /// One key compaction of some batches.
 struct Compaction {
-    new: Range<u64>,
-    expired: u64,
+    dirty: Range<u64>,
+    expired_end: u64,
     max_keys: usize,
 }
 
 impl Compaction {
-    fn of(new: Range<u64>) -> Self {
-        Self { new, expired: 0, max_keys: 100 }
+    fn of(dirty: Range<u64>) -> Self {
+        Self { dirty, expired_end: 0, max_keys: 100 }
     }
 
     fn map(&self, batches: &[Bytes]) -> KeyMap {
-        let mut keys = KeyMap::new(Offset::new(self.new.start)..Offset::new(self.new.end), self.max_keys, 7);
+        let mut keys = KeyMap::new(Offset::new(self.dirty.start)..Offset::new(self.dirty.end), self.max_keys, 7);
         for batch in batches {
             keys.add(batch);
         }
@@ -32,7 +32,7 @@ impl Compaction {
     }
 
     fn filter(&self, batches: &[Bytes]) -> SurvivorFilter {
-        SurvivorFilter::new(self.map(batches), Offset::new(self.expired), 1 << 20)
+        SurvivorFilter::new(self.map(batches), Offset::new(self.expired_end), 1 << 20)
     }
 
     /// Returns the offsets of the records and markers that stay, and the archive that records the outcome.
@@ -75,7 +75,7 @@ fn only_the_newest_record_of_each_key_stays() {
 }
 
 #[test]
-fn new_records_supersede_those_that_were_compacted_before() {
+fn dirty_records_supersede_those_that_were_compacted_before() {
     let batches = [batch_at(2, "a"), batch_at(5, "b c"), batch_at(7, "a d a")];
     let (survivors, archive) = Compaction::of(7..10).run(&batches);
     assert_eq!(survivors, [5, 6, 8, 9]);
@@ -84,7 +84,7 @@ fn new_records_supersede_those_that_were_compacted_before() {
 }
 
 #[test]
-fn records_after_the_new_ones_neither_supersede_nor_are_removed() {
+fn records_after_the_dirty_ones_neither_supersede_nor_are_removed() {
     assert_eq!(Compaction::of(0..3).survivors(&[batch_at(0, "a b b a a")]), [0, 2, 3, 4]);
 }
 
@@ -111,7 +111,7 @@ fn tombstone_supersedes_its_key_and_gets_a_mark() {
 
 #[test]
 fn only_expired_tombstones_are_removed() {
-    let compaction = Compaction { expired: 2, ..Compaction::of(4..4) };
+    let compaction = Compaction { expired_end: 2, ..Compaction::of(4..4) };
     let (survivors, archive) = compaction.run(&[batch_at(0, "-a b -c d")]);
     assert_eq!(survivors, [1, 2, 3]);
     assert_eq!(archive.compaction.unwrap().tombstones_from, 1);
@@ -119,19 +119,19 @@ fn only_expired_tombstones_are_removed() {
 
 #[test]
 fn last_record_stays_even_as_an_expired_tombstone() {
-    let compaction = Compaction { expired: 2, ..Compaction::of(2..2) };
+    let compaction = Compaction { expired_end: 2, ..Compaction::of(2..2) };
     assert_eq!(compaction.survivors(&[batch_at(0, "-a -b")]), [1]);
 }
 
 #[test]
 fn malformed_batch_stays_whole_and_so_do_the_tombstones_after_it() {
-    let compaction = Compaction { expired: 4, ..Compaction::of(4..4) };
+    let compaction = Compaction { expired_end: 4, ..Compaction::of(4..4) };
     assert_eq!(compaction.survivors(&[batch_at(0, "-b"), malformed(1), batch_at(2, "-a c")]), [1, 2, 3]);
 }
 
 #[test]
-fn markers_are_removed_apart_from_the_last_one_and_those_of_losses() {
-    let loss = Marker::for_loss(Offset::new(2), 3, Timestamp::new(0));
+fn control_batches_are_removed_apart_from_the_last_one_and_placeholders_for_losses() {
+    let loss = placeholder::for_loss(Offset::new(2), 3, Timestamp::new(0));
     let batches = [batch_at(0, "a"), commit_marker(1), loss, commit_marker(5)];
     assert_eq!(Compaction::of(0..6).survivors(&batches), [0, 2, 5]);
 }
@@ -142,7 +142,10 @@ fn first_survivor_skips_only_records_that_are_superseded() {
     assert_eq!(first_survivor(&[batch_at(10, "a b a b")]), 12);
     assert_eq!(first_survivor(&[batch_at(10, "a _ a a")]), 11);
     assert_eq!(first_survivor(&[malformed(10), batch_at(11, "a a a")]), 10);
-    assert_eq!(first_survivor(&[Marker::for_loss(Offset::new(10), 2, Timestamp::new(0)), batch_at(12, "a a")]), 10);
+    assert_eq!(
+        first_survivor(&[placeholder::for_loss(Offset::new(10), 2, Timestamp::new(0)), batch_at(12, "a a")]),
+        10
+    );
     assert_eq!(first_survivor(&[commit_marker(13)]), 10, "the last marker has to be read");
 }
 

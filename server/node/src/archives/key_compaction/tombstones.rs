@@ -13,7 +13,7 @@ pub(super) const MAX_MARKS: usize = 32;
 /// The tombstones that one key compaction meets, and that no newer record supersedes.
 pub(super) struct Tombstones {
     /// Offset before which tombstones have outlived their retention.
-    expired: Offset,
+    expired_end: Offset,
     /// True after a batch that cannot be filtered. Removing a later tombstone could revive a value in that batch.
     keeps_all: bool,
     /// Offset after the last tombstone that was removed.
@@ -23,13 +23,13 @@ pub(super) struct Tombstones {
 }
 
 impl Tombstones {
-    pub(super) fn new(expired: Offset) -> Self {
-        Self { expired, keeps_all: false, removed_end: Offset::ZERO, kept_end: Offset::ZERO }
+    pub(super) fn new(expired_end: Offset) -> Self {
+        Self { expired_end, keeps_all: false, removed_end: Offset::ZERO, kept_end: Offset::ZERO }
     }
 
     /// Decides if the next tombstone, which is at `offset`, stays.
     pub(super) fn keeps(&mut self, offset: Offset) -> bool {
-        if offset < self.expired && !self.keeps_all {
+        if offset < self.expired_end && !self.keeps_all {
             point!("tombstone-removed");
             self.removed_end = offset.next();
             return false;
@@ -49,7 +49,7 @@ impl Tombstones {
 
     /// Drops the `marks` that have expired. Adds one at `compacted_end` if a tombstone that was kept has none.
     pub(super) fn update_marks(&self, marks: &mut Vec<TombstoneMark>, compacted_end: Offset, now: Timestamp) {
-        marks.retain(|mark| mark.end > self.expired.get());
+        marks.retain(|mark| mark.end > self.expired_end.get());
         let marked_end = marks.last().map_or(0, |last| last.end);
         if self.kept_end.get() > marked_end {
             assert!(

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use super::objects::{LostObject, ranges_of};
 
 #[derive(Default)]
-pub(crate) struct Findings {
+pub(crate) struct StoreFindings {
     state: Mutex<Found>,
     /// Notified when a suspect is added.
     suspicion: Notify,
@@ -38,7 +38,7 @@ pub(crate) struct Obstacle {
     pub(crate) suspects: BTreeSet<String>,
 }
 
-impl Findings {
+impl StoreFindings {
     /// Returns the reason why the store cannot be used, or else the reason of any obstacle.
     pub(crate) fn store_problem(&self) -> Option<String> {
         let state = self.state.lock();

@@ -14,7 +14,7 @@ mod objects;
 mod sweep;
 mod witnesses;
 
-pub(crate) use findings::{Findings, Obstacle};
+pub(crate) use findings::{Obstacle, StoreFindings};
 pub(crate) use identity::check_identity;
 pub(crate) use objects::{LostObject, StoredObject, find_missing, find_unreadable, objects_from, ranges_of};
 pub(crate) use witnesses::Witnesses;

@@ -119,7 +119,7 @@ impl ConsumerGroups {
     }
 
     /// Commits or drops the pending offsets of a transaction. A marker of one that is not open here changes no offset.
-    pub(super) fn end_transaction(&mut self, marker: stored::Marker, now: Timestamp) -> CoordinatorAnswer {
+    pub(super) fn end_transaction(&mut self, marker: stored::MarkerCommand, now: Timestamp) -> CoordinatorAnswer {
         let key = marker.transaction.unwrap_or_default();
         let decision =
             if marker.commits { Decision::Commit { at: Timestamp::new(marker.decided_at) } } else { Decision::Abort };

@@ -247,7 +247,7 @@ fn pending_offsets_outlast_the_retention_and_count_only_after_their_commit() {
         story.run(None, commit.clone()).unwrap();
         story.0.sweep(&[], Timestamp::new(i64::MAX));
         assert!(story.group().offsets.is_empty());
-        story.0.end_transaction(stored::Marker { transaction, commits, decided_at: 0 }, Timestamp::new(0));
+        story.0.end_transaction(stored::MarkerCommand { transaction, commits, decided_at: 0 }, Timestamp::new(0));
         assert_eq!((story.group().offsets.len(), story.group().pending.len()), (commits.into(), 0));
         assert_eq!(story.run(None, commit), Err(Refused::TransactionEnding));
     }
@@ -262,7 +262,8 @@ impl Story {
     }
 
     fn receive_marker(&mut self, producer: i64, commits: bool) {
-        let marker = stored::Marker { transaction: Some(first_transaction_of(producer)), commits, decided_at: 0 };
+        let marker =
+            stored::MarkerCommand { transaction: Some(first_transaction_of(producer)), commits, decided_at: 0 };
         self.0.end_transaction(marker, Timestamp::new(0));
         assert_eq!(ConsumerGroups::from_stored(self.0.to_stored(), self.0.transactions.clone()), self.0);
     }

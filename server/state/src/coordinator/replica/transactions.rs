@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quipu_formats::stored::coordinator_command::Command;
 use quipu_formats::stored::transaction_command::{Action, Add};
-use quipu_formats::stored::{Marker, TransactionCommand, TransactionalId};
+use quipu_formats::stored::{MarkerCommand, TransactionCommand, TransactionRow};
 use quipu_protocol::LogId;
 use quipu_protocol::v1::transaction_refused::Reason;
 use quipu_protocol::v1::{TransactionDescription, TransactionKey, TransactionState};
@@ -62,8 +62,8 @@ impl CoordinatorReplica {
     pub async fn write_marker(&self, key: &TransactionKey, decision: Decision) -> Result<(), CoordinatorError> {
         let transaction = Some(key.clone());
         let marker = match decision {
-            Decision::Commit { at } => Marker { transaction, commits: true, decided_at: at.get() },
-            Decision::Abort => Marker { transaction, ..Marker::default() },
+            Decision::Commit { at } => MarkerCommand { transaction, commits: true, decided_at: at.get() },
+            Decision::Abort => MarkerCommand { transaction, ..MarkerCommand::default() },
         };
         self.inner.shared.done(Command::Marker(marker)).await.map(drop)
     }
@@ -72,7 +72,7 @@ impl CoordinatorReplica {
     pub async fn wait_for_markers(&self, id: &str) -> bool {
         let is_ending = || {
             let state =
-                self.group().view(|coordinator| coordinator.transactions.all().get(id).map(TransactionalId::state));
+                self.group().view(|coordinator| coordinator.transactions.all().get(id).map(TransactionRow::state));
             state.is_some_and(TransactionState::is_ending)
         };
         let mut applied = self.group().applied();
@@ -93,7 +93,7 @@ impl CoordinatorReplica {
         key: &TransactionKey,
         participants: &[u64],
     ) -> Result<u64, CoordinatorError> {
-        let includes = |row: &TransactionalId| {
+        let includes = |row: &TransactionRow| {
             participants.iter().all(|participant| row.participants.binary_search(participant).is_ok())
         };
         let verified = self.confirmed(|coordinator| match coordinator.transactions.all().get(&key.transactional_id) {
@@ -155,7 +155,7 @@ impl CoordinatorReplica {
     }
 
     /// State of the transactional id `id` as this replica has applied it, which may be stale; `None` for an unknown id.
-    pub fn local_transaction(&self, id: &str) -> Option<TransactionalId> {
+    pub fn local_transaction(&self, id: &str) -> Option<TransactionRow> {
         self.group().view(|coordinator| coordinator.transactions.all().get(id).cloned())
     }
 
@@ -177,7 +177,7 @@ impl CoordinatorReplica {
         })
     }
 
-    fn summary(&self, coordinator: &GroupCoordinator, row: &TransactionalId) -> TransactionDescription {
+    fn summary(&self, coordinator: &GroupCoordinator, row: &TransactionRow) -> TransactionDescription {
         let age_ms = || coordinator.time.at(self.inner.shared.stamps.stamp()).get().abs_diff(row.began_at);
         TransactionDescription {
             transactional_id: row.id.clone(),

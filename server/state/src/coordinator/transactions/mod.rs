@@ -38,7 +38,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_formats::stored::transaction_command::Action;
-use quipu_formats::stored::{TransactionCommand, TransactionalId};
+use quipu_formats::stored::{TransactionCommand, TransactionRow};
 use quipu_protocol::access::Quota;
 use quipu_protocol::v1::transaction_refused::Reason;
 use quipu_protocol::v1::{CommittingTransaction, CoordinatorCut, TransactionState};
@@ -57,7 +57,7 @@ const IDLE_MS: i64 = 60_000;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct TransactionalIds {
     /// The *row* of each transactional id: its producer and its last transaction.
-    rows: BTreeMap<String, TransactionalId>,
+    rows: BTreeMap<String, TransactionRow>,
     /// Number of the newest transaction of any id.
     pub(super) last_number: u64,
     /// Number of transactions that were ever committed.
@@ -78,15 +78,15 @@ pub struct TransactionCounts {
 }
 
 impl TransactionalIds {
-    pub(super) fn all(&self) -> &BTreeMap<String, TransactionalId> {
+    pub(super) fn all(&self) -> &BTreeMap<String, TransactionRow> {
         &self.rows
     }
 
-    pub(super) fn unfinished(&self) -> impl Iterator<Item = &TransactionalId> {
+    pub(super) fn unfinished(&self) -> impl Iterator<Item = &TransactionRow> {
         self.unfinished.iter().map(|id| &self.rows[id])
     }
 
-    pub(super) fn decided(&self) -> impl Iterator<Item = &TransactionalId> {
+    pub(super) fn decided(&self) -> impl Iterator<Item = &TransactionRow> {
         self.decided.iter().map(|id| &self.rows[id])
     }
 
@@ -172,7 +172,7 @@ impl TransactionalIds {
     /// Checks the limits for the id `new`, if it is added or passes to another user. At a limit, the least recently
     /// used idle id is removed to make space. The call fails if no id is idle. A successful check also removes all
     /// expired ids.
-    fn make_space_for(&mut self, new: &TransactionalId, now: Timestamp) -> Result<(), Refused> {
+    fn make_space_for(&mut self, new: &TransactionRow, now: Timestamp) -> Result<(), Refused> {
         if self.rows.get(&new.id).is_some_and(|present| user_of(present) == user_of(new)) {
             return Ok(());
         }
@@ -194,7 +194,7 @@ impl TransactionalIds {
     }
 
     /// Checks the number of participants in all unfinished transactions, after one of them has `grown`.
-    fn check_participants(&self, grown: &TransactionalId) -> Result<(), Refused> {
+    fn check_participants(&self, grown: &TransactionRow) -> Result<(), Refused> {
         let mut all = grown.participants.len();
         let mut own = grown.participants.len();
         for row in self.unfinished().filter(|row| row.id != grown.id) {
@@ -212,7 +212,7 @@ impl TransactionalIds {
     }
 
     /// Stores a row, and updates what is derived from it.
-    fn put(&mut self, row: TransactionalId) {
+    fn put(&mut self, row: TransactionRow) {
         assert!(
             row.number <= self.last_number,
             "transaction {} is above the last one, {}",
@@ -241,25 +241,25 @@ impl TransactionalIds {
         }
     }
 
-    pub(super) fn from_stored(rows: Vec<TransactionalId>, last_number: u64, commits: u64) -> Self {
+    pub(super) fn from_stored(rows: Vec<TransactionRow>, last_number: u64, commits: u64) -> Self {
         let mut ids = Self { last_number, commits, ..Self::default() };
         for row in rows {
-            ids.put(TransactionalId { number: row.number.min(last_number), ..row });
+            ids.put(TransactionRow { number: row.number.min(last_number), ..row });
         }
         ids
     }
 }
 
-pub(super) fn user_of(row: &TransactionalId) -> &str {
+pub(super) fn user_of(row: &TransactionRow) -> &str {
     row.owner.as_ref().map_or("", |owner| &owner.user)
 }
 
 /// Returns the least recently used id among `rows`, if it is idle.
-fn longest_idle<'a>(rows: impl Iterator<Item = &'a TransactionalId>, now: Timestamp) -> Option<String> {
+fn longest_idle<'a>(rows: impl Iterator<Item = &'a TransactionRow>, now: Timestamp) -> Option<String> {
     let idle = rows.filter(|row| is_idle_for(row, IDLE_MS, now));
     idle.min_by_key(|row| row.used_at).map(|row| row.id.clone())
 }
 
-fn is_idle_for(row: &TransactionalId, ms: i64, now: Timestamp) -> bool {
+fn is_idle_for(row: &TransactionRow, ms: i64, now: Timestamp) -> bool {
     !row.state().is_unfinished() && now.get().saturating_sub(row.used_at) > ms
 }

@@ -8,7 +8,7 @@
 //! | `previous` | had the epoch before, and may learn the present one: its answer was lost, or its transaction was aborted |
 //! | `begun_by` | has begun the last transaction, and may ask for its outcome |
 
-use quipu_formats::stored::TransactionalId;
+use quipu_formats::stored::TransactionRow;
 use quipu_formats::stored::transaction_command::{End, Init};
 use quipu_protocol::v1::TransactionState::{self, Aborted, Aborting, Committed, Committing, Empty, Open};
 use quipu_protocol::v1::TransactionalProducer;
@@ -28,15 +28,15 @@ type Sender = Option<TransactionalProducer>;
 
 /// A transactional id with its last transaction.
 #[derive(derive_more::Deref, derive_more::DerefMut)]
-pub(super) struct Row(TransactionalId);
+pub(super) struct Row(TransactionRow);
 
-impl From<TransactionalId> for Row {
-    fn from(stored: TransactionalId) -> Self {
+impl From<TransactionRow> for Row {
+    fn from(stored: TransactionRow) -> Self {
         Self(stored)
     }
 }
 
-impl From<Row> for TransactionalId {
+impl From<Row> for TransactionRow {
     fn from(Row(stored): Row) -> Self {
         stored
     }
@@ -44,7 +44,7 @@ impl From<Row> for TransactionalId {
 
 impl Row {
     pub(super) fn new(id: String) -> Self {
-        Self(TransactionalId { id, producer: NO_PRODUCER, ..TransactionalId::default() })
+        Self(TransactionRow { id, producer: NO_PRODUCER, ..TransactionRow::default() })
     }
 
     /// Begins an epoch for a new producer, or for a `sender` that recovers from an error (KIP-360).
@@ -111,24 +111,31 @@ impl Row {
     /// With `refuses_empty_commit`, a commit of the present producer is refused if it has begun no transaction.
     pub(super) fn end(&mut self, sender: Sender, end: End, proposed_at: i64) -> Result<bool, Refused> {
         let has_begun_last = sender.is_some() && sender == self.begun_by;
-        if !has_begun_last && !self.may_continue(sender) && !self.is_unused_epoch(sender) {
-            return Err(Reason::Fenced.into());
-        }
         if self.is_held_by(sender) {
             if end.commit && !has_begun_last && end.refuses_empty_commit {
                 return Err(Reason::NotOpen.into());
             }
-            if self.state() == Open && end.commit {
-                self.enter(Committing);
-                self.decided_at = proposed_at;
-            } else if self.state() == Open {
-                self.enter(Aborting);
-            }
-            if end.raises_epoch {
-                self.raise_epoch();
+            self.decide(end, proposed_at);
+        } else {
+            let is_outcome_known = has_begun_last || self.is_previous(sender) || self.is_unused_epoch(sender);
+            if !is_outcome_known {
+                return Err(Reason::Fenced.into());
             }
         }
         Ok(has_begun_last && self.state().commits())
+    }
+
+    /// Commits or aborts the open transaction, if there is one. Raises the epoch if `end` asks for that.
+    fn decide(&mut self, end: End, proposed_at: i64) {
+        if self.state() == Open && end.commit {
+            self.enter(Committing);
+            self.decided_at = proposed_at;
+        } else if self.state() == Open {
+            self.enter(Aborting);
+        }
+        if end.raises_epoch {
+            self.raise_epoch();
+        }
     }
 
     /// Aborts the transaction `number` if it is still open.
@@ -185,6 +192,10 @@ impl Row {
     /// connection distinguishes a delayed EndTxn from the EndTxn of the next transaction. All other clients use the
     /// connection 0, which is never refused.
     ///
+    /// The numbers of connections are comparable only within one term. So a delayed EndTxn is not recognized if the term
+    /// has changed since participants were last added, even if the same node leads again. Kafka has no such check at
+    /// all, and version 2 of the protocol needs none.
+    ///
     /// Numbers of connections are comparable only within one term. After an election, nothing is refused until
     /// participants are added again, even if the same node still leads.
     pub(super) fn check_connection(&self, term: Term, connection: u64) -> Result<(), Reason> {
@@ -197,9 +208,9 @@ impl Row {
 
     /// Returns the row for a recovered cluster. An open transaction is aborted, because it may have lost records. The
     /// producer id is given up, because logs may know later epochs of it.
-    pub(super) fn recovered(mut self) -> TransactionalId {
+    pub(super) fn recovered(mut self) -> TransactionRow {
         self.abort(self.number);
-        TransactionalId { producer: NO_PRODUCER, previous: None, connection_term: 0, ..self.into() }
+        TransactionRow { producer: NO_PRODUCER, previous: None, connection_term: 0, ..self.into() }
     }
 
     /// Changes the state along an arrow of the diagram in the parent module. No arrow leads from a decision to the other.
@@ -228,10 +239,10 @@ impl Row {
     /// Returns true if `sender` has an epoch after the epoch that began the last transaction, and before the present
     /// epoch. No transaction was begun under it.
     fn is_unused_epoch(&self, sender: Sender) -> bool {
-        let has_same_id = sender.map(|sender| sender.id) == self.producer.map(|producer| producer.id);
-        // Producers are ordered by id and then by epoch, and `None` comes first. A row without any transaction, or one
-        // whose last transaction has an older producer id, therefore passes the first comparison.
-        has_same_id && self.begun_by < sender && sender < self.producer
+        let (Some(sender), Some(present)) = (sender, self.producer) else { return false };
+        // Producers are ordered by their ids, and then by their epochs.
+        let is_after_last_transaction = self.begun_by.is_none_or(|begun_by| begun_by < sender);
+        sender.id == present.id && sender.epoch < present.epoch && is_after_last_transaction
     }
 
     fn raise_epoch(&mut self) {

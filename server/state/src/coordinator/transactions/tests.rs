@@ -144,7 +144,7 @@ fn a_recovery_keeps_a_decision_and_aborts_an_open_transaction() {
         }
         let former = std::mem::take(&mut story.ids);
         story.ids.inherit(former);
-        assert!(story.ids.unfinished().map(TransactionalId::state).eq([expected]));
+        assert!(story.ids.unfinished().map(TransactionRow::state).eq([expected]));
         assert_eq!(story.commit(producer, true), Ok((expected.commits(), None)));
         assert_ne!(story.init(None).unwrap().id, producer.id);
     }

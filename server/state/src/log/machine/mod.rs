@@ -8,8 +8,8 @@
 //! [`apply`](Machine::apply) passes each command to the module of its name: `append`, `trim`, `checkpoints`, `archive`
 //! or `restore`. `retention` and `rewrite_plan` change nothing: a leader uses them to decide which commands to propose.
 //!
-//! In the methods of [`Machine`], *compaction* has Raft's meaning: a snapshot replaces old entries, which are then
-//! purged. *Key compaction*, which removes superseded records, is unrelated. It is planned in `rewrite_plan`.
+//! The *compaction point* is the entry up to which a snapshot replaces the Raft log, so that entries can be purged. It
+//! is unrelated to *key compaction*, which removes superseded records and is planned in `rewrite_plan`.
 
 mod append;
 mod archive;
@@ -440,8 +440,8 @@ impl Machine for LogMachine {
     }
 
     /// Changes whenever Raft may be able to purge more entries: after a trim, and at intervals while the journal has no
-    /// readable record. This has nothing to do with key compaction.
-    fn compaction_trigger(&self) -> (u64, u64) {
+    /// readable record.
+    fn purge_trigger(&self) -> (u64, u64) {
         let is_empty = self.start.max(self.archive().end()) == self.end;
         (self.start.get(), if is_empty { self.bytes_since_purge / EMPTY_STEP_BYTES } else { 0 })
     }
@@ -484,14 +484,14 @@ impl Machine for LogMachine {
     }
 
     /// Records that Raft has purged the entries up to `snapshot`. Returns the keys of the rows that are now obsolete.
-    fn compacted(&mut self, snapshot: &Bytes) -> Result<Vec<Range<[u8; 8]>>, MachineError> {
+    fn compaction_point_moved(&mut self, snapshot: &Bytes) -> Result<Vec<Range<[u8; 8]>>, MachineError> {
         let state = snapshot::decode(snapshot)?;
-        let compacted = LocalStart { offset: Offset::new(state.end), bytes: state.bytes };
+        let local_start = LocalStart { offset: Offset::new(state.end), bytes: state.bytes };
         // A newer snapshot may have been installed meanwhile.
-        if compacted.offset < self.local_start.offset {
+        if local_start.offset < self.local_start.offset {
             return Ok(Vec::new());
         }
-        self.local_start = compacted;
+        self.local_start = local_start;
         self.bytes_since_purge = 0;
         let offset_rows = 0_u64.to_be_bytes()..state.end.to_be_bytes();
         let mut obsolete_rows = vec![offset_rows];

@@ -159,8 +159,8 @@ impl LogMachine {
         Ok(None)
     }
 
-    /// Time until a leader may have to propose a trim, for [`LogView::until_retention`](crate::log::LogView::until_retention).
-    pub(in crate::log) fn until_retention(
+    /// Time until a leader may have to propose a trim.
+    pub(in crate::log) fn until_trim(
         &self,
         config: &LogConfig,
         clock: &NodeClock,

@@ -29,14 +29,14 @@ pub enum Due {
 /// Purpose of a rewrite. Each rewrite also drops the extents before the log's start.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Work {
-    /// Key compaction: removes the records that the `new` ones supersede, and the tombstones before `expired`.
+    /// Key compaction: removes the records that the `dirty` ones supersede, and the tombstones before `expired_end`.
     CompactKeys {
-        /// Offsets of the records that are compacted for the first time.
-        new: Range<Offset>,
-        /// Size of the `new` records in bytes.
+        /// Offsets of the *dirty* records: those that are compacted for the first time.
+        dirty: Range<Offset>,
+        /// Size of the `dirty` records in bytes.
         bytes: u64,
         /// Offset before which tombstones have outlived their retention.
-        expired: Offset,
+        expired_end: Offset,
     },
     /// Tiering: moves records to the object store.
     MoveToStore {
@@ -93,6 +93,7 @@ struct Planner<'a> {
 impl Planner<'_> {
     fn plan(&self) -> Result<Due, MachineError> {
         // Key compaction takes precedence: a compacted log gets no separate moves to the object store.
+        // `LogConfig::check_relations` refuses a configuration with both key compaction and tiering.
         let due = if self.config.is_compacted() { self.key_compaction()? } else { self.tiering()? };
         // Any other rewrite tidies too.
         if self.log.is_untidy() && !matches!(due, Due::Now(_)) {
@@ -103,9 +104,9 @@ impl Planner<'_> {
 
     /// Plans the next key compaction.
     ///
-    /// 1. The *new* records begin where the last compaction has ended. They end at the first hold, open transaction, or
+    /// 1. The *dirty* records begin where the last compaction has ended. They end at the first hold, open transaction, or
     ///    record that is younger than `min_compaction_lag_ms`.
-    /// 2. A compaction is due when the new records have waited long enough, or when tombstones have expired.
+    /// 2. A compaction is due when the dirty records have waited long enough, or when tombstones have expired.
     /// 3. Otherwise the plan is repeated at the first time at which one of these facts changes.
     fn key_compaction(&self) -> Result<Due, MachineError> {
         let Self { log, config, now, .. } = *self;
@@ -117,17 +118,17 @@ impl Planner<'_> {
             return Ok(earliest([until_hold_ends]));
         }
         let min_lag = Duration::from_millis(config.min_compaction_lag_ms.unwrap_or(0));
-        let new = from..self.end_of_prefix(from..limit, |row| now.age(row) >= min_lag)?;
-        assert!(new.end <= limit, "the new records end at {}, after the limit {limit}", new.end);
+        let dirty = from..self.end_of_prefix(from..limit, |row| now.age(row) >= min_lag)?;
+        assert!(dirty.end <= limit, "the dirty records end at {}, after the limit {limit}", dirty.end);
 
-        let bytes = self.bytes(new.clone())?;
-        let until_records_are_due = self.until_age(&new, self.longest_wait_of_new_records(bytes, new.end)?)?;
+        let bytes = self.bytes(dirty.clone())?;
+        let until_records_are_due = self.until_age(&dirty, self.longest_wait_of_dirty_records(bytes, dirty.end)?)?;
         let until_tombstones_are_due = self.until_tombstones_are_due();
         if until_records_are_due == Some(Duration::ZERO) || until_tombstones_are_due == Some(Duration::ZERO) {
-            return Ok(Due::Now(Work::CompactKeys { new, bytes, expired: self.end_of_expired_tombstones() }));
+            return Ok(Due::Now(Work::CompactKeys { dirty, bytes, expired_end: self.end_of_expired_tombstones() }));
         }
 
-        let until_more_are_old = self.until_age(&(new.end..limit), Some(min_lag))?;
+        let until_more_are_old = self.until_age(&(dirty.end..limit), Some(min_lag))?;
         Ok(earliest([until_hold_ends, until_records_are_due, until_tombstones_are_due, until_more_are_old]))
     }
 
@@ -137,16 +138,16 @@ impl Planner<'_> {
         expires.then(|| milliseconds(hold.until.get().saturating_sub(self.now.log.get())))
     }
 
-    /// Returns the age at which the new records, which have `bytes` and reach up to `end`, are compacted. Returns
+    /// Returns the age at which the dirty records, which have `bytes` and reach up to `end`, are compacted. Returns
     /// `None` if no age suffices, so that they wait for further records.
-    fn longest_wait_of_new_records(&self, bytes: u64, end: Offset) -> Result<Option<Duration>, MachineError> {
+    fn longest_wait_of_dirty_records(&self, bytes: u64, end: Offset) -> Result<Option<Duration>, MachineError> {
         let config = self.config;
-        // A compaction copies all records before `end`. That is worth it only if enough of them are new.
+        // A compaction copies all records before `end`. That is worth it only if enough of them are dirty.
         let all_bytes = self.bytes(self.log.start..end)?;
         let ratio = config.min_dirty_ratio.unwrap_or(LogConfig::MIN_DIRTY_RATIO);
-        let is_dirty =
+        let is_dirty_enough =
             u128::from(bytes) * u128::from(LogConfig::WHOLE_RATIO) >= u128::from(all_bytes) * u128::from(ratio);
-        let wait_ms = if !is_dirty {
+        let wait_ms = if !is_dirty_enough {
             None
         } else if bytes >= self.step_bytes {
             Some(0)
@@ -288,10 +289,10 @@ mod tests {
         LogConfig { cleanup_policy: CleanupPolicy::Compact, compaction_wait_ms: Some(60_000), ..LogConfig::default() }
     }
 
-    fn compacts(new: Range<u64>, expired: u64) -> Due {
-        let bytes = (new.end - new.start) / 10 * entry_bytes();
-        let new = Offset::new(new.start)..Offset::new(new.end);
-        Due::Now(Work::CompactKeys { new, bytes, expired: Offset::new(expired) })
+    fn compacts(dirty: Range<u64>, expired_end: u64) -> Due {
+        let bytes = (dirty.end - dirty.start) / 10 * entry_bytes();
+        let dirty = Offset::new(dirty.start)..Offset::new(dirty.end);
+        Due::Now(Work::CompactKeys { dirty, bytes, expired_end: Offset::new(expired_end) })
     }
 
     fn after(seconds: u64) -> Due {
@@ -299,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn new_records_are_compacted_at_once_if_they_are_many_and_otherwise_after_a_wait() {
+    fn dirty_records_are_compacted_at_once_if_they_are_many_and_otherwise_after_a_wait() {
         let story = story();
         assert_eq!(plan(&story, compacted(), 3 * entry_bytes(), 0), compacts(0..30, 0));
         assert_eq!(plan(&story, compacted(), 3 * entry_bytes() + 1, 0), after(40));
@@ -318,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn log_with_few_new_records_is_compacted_only_for_its_maximum_lag() {
+    fn log_with_few_dirty_records_is_compacted_only_for_its_maximum_lag() {
         let mut story = story();
         story.rewrite(compacted_until(20, 2 * entry_bytes())).unwrap();
         assert_eq!(plan(&story, compacted(), 1, 1_000), Due::Never);

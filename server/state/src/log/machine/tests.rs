@@ -310,7 +310,7 @@ fn entries_with_cursor_commits_only_are_purgeable() {
     let key = ReplicaKey { group: quipu_protocol::LogId::new(1), replica: quipu_protocol::ReplicaId::new(1) };
     let mut machine = LogMachine::new();
     assert_eq!(machine.purgeable(&kv, key, 0).unwrap(), None);
-    let before = machine.compaction_trigger();
+    let before = machine.purge_trigger();
     for index in 1..=1_000 {
         let action = stored::cursor_command::Action::Commit(stored::CommitCursor {
             of: 9,
@@ -323,11 +323,11 @@ fn entries_with_cursor_commits_only_are_purgeable() {
         let append = stored::AppendBatches { commands, ..stored::AppendBatches::default() };
         run(&mut machine, index, stored::log_command::Command::Append(append));
     }
-    assert_ne!(machine.compaction_trigger(), before, "the entries may be purgeable");
+    assert_ne!(machine.purge_trigger(), before, "the entries may be purgeable");
     let all = machine.purgeable(&kv, key, 0).unwrap().expect("nothing is needed");
     assert_eq!(all.first_needed, None);
     assert!(all.bytes > 100 * 1_000, "{all:?}");
-    machine.compacted(&machine.snapshot()).unwrap();
+    machine.compaction_point_moved(&machine.snapshot()).unwrap();
     assert_eq!(machine.purgeable(&kv, key, 0).unwrap(), None);
     // The next record's entry stays, even if many cursor commands follow.
     apply(&mut machine, 1_001, NOW, vec![batch(1, None)]);
@@ -335,13 +335,13 @@ fn entries_with_cursor_commits_only_are_purgeable() {
 }
 
 #[test]
-fn compacted_records_are_not_readable_even_after_the_start() {
+fn purged_records_are_not_readable_even_after_the_start() {
     let mut machine = LogMachine::new();
     apply(&mut machine, 1, NOW, vec![batch(4, None)]);
     let snapshot = machine.snapshot();
     let mut installed = LogMachine::new();
     installed.install(&snapshot).unwrap();
-    installed.compacted(&snapshot).unwrap();
+    installed.compaction_point_moved(&snapshot).unwrap();
     assert_eq!(installed.local_range(), range(4, 4));
     assert_eq!(installed.snapshot(), snapshot, "the compaction point is no part of the state");
 }
