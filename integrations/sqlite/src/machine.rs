@@ -148,6 +148,8 @@ impl StateMachine for Machine {
         if magic != MAGIC {
             return Err(format!("a checkpoint begins with \"{}\": expected \"QSC2\"", magic.escape_ascii()).into());
         }
+        // The checkpoint replaces all records that have not been written yet.
+        self.finished.clear();
         self.unfinished.clear();
         let record_count = read_count(input, "records", MAX_GROUP_RECORDS)?;
         for _ in 0..record_count {

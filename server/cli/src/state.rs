@@ -49,7 +49,7 @@ pub(crate) struct ResolveArguments {
 /// The reports of one replica.
 struct Row<'a> {
     newest: &'a StateReport,
-    /// Kinds of the reports that were examined so far.
+    /// Kinds of the reports in `problems`.
     kinds: Vec<StateReportKind>,
     /// One sentence for each present problem.
     problems: Vec<String>,
@@ -78,10 +78,10 @@ async fn list(arguments: &ListArguments, client: &Client, now: Timestamp) -> Res
             row.newest = report;
         }
         // A replica can have several reports of one kind, such as a divergence from each of its starts. Only the first
-        // counts.
+        // one that is still a problem is shown.
         let is_repetition = row.kinds.contains(&report.kind);
-        row.kinds.push(report.kind);
         if report.kind.is_present_problem(age_of(report)) && !is_repetition {
+            row.kinds.push(report.kind);
             row.problems.push(sentence_of(report));
         }
     }

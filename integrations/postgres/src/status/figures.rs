@@ -151,8 +151,7 @@ impl BackupStatus {
             id: backup.id.get(),
             end_lsn: backup.end.lsn,
             age_seconds: seconds_since(backup.started_at, environment),
-            restores: start <= segment_size.start_of(backup.start.lsn)
-                && history.position(Lsn::new(backup.end.lsn.get().saturating_sub(1))).timeline == backup.end.timeline,
+            restores: start <= segment_size.start_of(backup.start.lsn) && backup.is_on(&history),
             label: backup.label,
         };
         Ok(backups.into_iter().map(status).collect())
