@@ -142,9 +142,9 @@ pub(crate) struct Shared {
     /// Appends in flight on all Append streams.
     pub(crate) windows: Arc<windows::Windows>,
     pub(crate) background: background::BackgroundReads,
-    pub(crate) read_ahead: read_ahead::ReadAheadSlots,
+    pub(crate) read_ahead: Arc<read_ahead::ReadAheadSlots>,
     /// Separate slots for Kafka's consumers, which may keep a slot while they pause.
-    pub(crate) fetch_ahead: read_ahead::ReadAheadSlots,
+    pub(crate) fetch_ahead: Arc<read_ahead::ReadAheadSlots>,
     pub(crate) read_buffers: Arc<read_buffers::ReadBuffers>,
     /// Held while a large compressed batch is decompressed on a separate thread, so that a node does only one at a
     /// time.

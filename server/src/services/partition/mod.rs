@@ -126,12 +126,12 @@ impl Partition {
         let (ReadLimit::Soft(max_bytes) | ReadLimit::Hard(max_bytes)) = limit;
         let shared = self.permit.shared();
         let last_read = self.last_read.lock().take();
-        let mut ahead = last_read.filter(|last| last.next == offset).map(|last| last.ahead);
+        let ahead = last_read.filter(|last| last.next == offset).map(|last| last.ahead);
         let read = unless_disk_hangs(shared, async {
             self.permit.for_need(Need::Log(&[Action::Read], self.name().clone())).await?;
             let mut replica = self.open().await?;
             replica.isolation = self.isolation;
-            let read = match &mut ahead {
+            let read = match &ahead {
                 Some(ahead) => ahead.read(&mut replica, offset, max_bytes).await,
                 None => replica.read(offset, max_bytes).await,
             };
@@ -144,7 +144,7 @@ impl Partition {
                 return Err(error);
             }
         };
-        let mut ahead = ahead.unwrap_or_else(|| ReadAhead::new(shared.fetch_ahead.clone()));
+        let ahead = ahead.unwrap_or_else(|| ReadAhead::new(Arc::clone(&shared.fetch_ahead)));
         let bytes = read.batches.iter().map(|batch| batch.len() as u64).sum();
         if matches!(limit, ReadLimit::Hard(_)) && bytes > max_bytes {
             ahead.put_back(read);

@@ -194,7 +194,7 @@ impl Reader {
         let yields = session.as_ref().is_some_and(|session| session.yields);
         Ok(Self {
             background_bytes: background.then_some(background::BUSY_ANSWER_BYTES),
-            ahead: ReadAhead::new(shared.read_ahead.clone()),
+            ahead: ReadAhead::new(Arc::clone(&shared.read_ahead)),
             credit: yields.then(|| GrowthCredit::new(replica.view())),
             session: session.and_then(|report| SessionRead::open(permit, report, phase)),
             shared: Arc::clone(shared),
@@ -299,7 +299,7 @@ impl Reader {
             let Some(buffer) = self.shared.read_buffers.resize(buffer, self.last_bytes) else {
                 // The batches exceed the reservation, and no more memory is free. Readers that wait for memory while
                 // they hold some could deadlock. So the batches are dropped, and read again with a larger reservation.
-                self.ahead = ReadAhead::new(self.shared.read_ahead.clone());
+                self.ahead = ReadAhead::new(Arc::clone(&self.shared.read_ahead));
                 continue;
             };
             if !read.batches.is_empty() || is_due || self.stop.reached(self.next) {

@@ -2,6 +2,7 @@
 
 pub(crate) mod client;
 mod forgotten;
+mod idle_consumers;
 
 use quipu_kafka::*;
 use quipu_protocol::batch::{BatchBuilder, Compression, EXPECTED_OFFSET_HEADER, Record, WRITER_EPOCH_HEADER};
