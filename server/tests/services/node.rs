@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_fakes::{MemoryNetwork, TestClock};
+use quipu_objects::Store;
 use quipu_protocol::environment::Environment;
 use quipu_protocol::transport::{ChannelOptions, channel};
 use quipu_protocol::v1;
@@ -84,8 +85,12 @@ impl Node {
     }
 
     pub(crate) async fn start_in(environment: Environment, config: ServerConfig) -> Self {
+        Self::start_with_store(environment, config, None).await
+    }
+
+    pub(crate) async fn start_with_store(environment: Environment, config: ServerConfig, store: Option<Store>) -> Self {
         let disk = Arc::new(MemoryDisk::new(1));
-        let outside = outside(&environment, Arc::clone(&disk));
+        let outside = NodeEnvironment { store, ..outside(&environment, Arc::clone(&disk)) };
         let server = Server::start(config, outside).await.expect("the node starts");
         within(server.ready()).await.expect("the node takes part");
         Self { server: Arc::new(server), disk, environment }

@@ -48,10 +48,14 @@ const CONFIRMATION_WAIT: Duration = Duration::from_secs(1);
 /// Interval at which records are counted again, while they are fewer than the request's `min_bytes`.
 const COUNT_INTERVAL: Duration = Duration::from_millis(20);
 
+/// Time after which a request begins to read no further partition. Each read from an object store that hangs takes
+/// seconds to fail, and the client gives up on a response that takes too long.
+const MAX_READ_TIME: Duration = Duration::from_secs(1);
+
 /// Size of the header fields of a batch that a response copies: its offset, its length and the leader epoch.
 const FRONT_BYTES: usize = 16;
 
-/// The batches of a response, by the position of their partition in the session.
+/// The batches of a response, by the position of their partition in the session. A failed read has an empty entry.
 type Batches = BTreeMap<usize, Vec<PlacedBatch>>;
 
 /// The node's memory that the records of a response take until they are sent.
@@ -153,7 +157,7 @@ async fn read(call: &Call, session: &mut Session, ready: &[usize], max_bytes: u6
     let mut bytes_to_reserve = response_limit;
     loop {
         let buffer = buffers.reserve(bytes_to_reserve).await;
-        let (batches, bytes) = read_up_to(session, ready, response_limit).await;
+        let (batches, bytes) = read_up_to(call, session, ready, response_limit).await;
         if let Some(buffer) = buffers.resize(buffer, bytes) {
             return (batches, Memory { bytes, buffer });
         }
@@ -163,10 +167,12 @@ async fn read(call: &Call, session: &mut Session, ready: &[usize], max_bytes: u6
     }
 }
 
-/// Reads one partition after the other, until `response_limit` bytes are reached. Returns the batches and their size.
-async fn read_up_to(session: &mut Session, ready: &[usize], response_limit: u64) -> (Batches, u64) {
+/// Reads one partition after the other, until `response_limit` bytes or [`MAX_READ_TIME`] are reached. Returns the
+/// batches and their size.
+async fn read_up_to(call: &Call, session: &mut Session, ready: &[usize], response_limit: u64) -> (Batches, u64) {
     let mut batches = Batches::new();
     let mut response_bytes = 0;
+    let deadline = call.clock().monotonic() + MAX_READ_TIME;
     for position in ready {
         let tracked = session.partition(*position);
         if tracked.has_error() {
@@ -188,7 +194,13 @@ async fn read_up_to(session: &mut Session, ready: &[usize], response_limit: u64)
             }
             // The next response reads this partition before those that were read now.
             Read::TooLarge => break,
-            Read::Failed => {}
+            // This partition has had its turn too, so the next response begins with the others.
+            Read::Failed => {
+                batches.insert(*position, Vec::new());
+            }
+        }
+        if call.clock().monotonic() >= deadline {
+            break;
         }
     }
     (batches, response_bytes)

@@ -2,6 +2,7 @@
 
 pub(crate) mod client;
 mod forgotten;
+mod hanging_store;
 mod idle_consumers;
 
 use quipu_kafka::*;
