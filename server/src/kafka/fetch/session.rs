@@ -7,7 +7,7 @@
 //! Confirmations and waits outlive their request. They are not polled until the next request, which continues them.
 //! This also helps clients that do not use Kafka's fetch sessions and repeat all partitions in each request.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use futures_util::future::{AbortHandle, Abortable, abortable};
@@ -45,9 +45,8 @@ pub(in crate::kafka) struct Session {
     due: VecDeque<usize>,
     /// The confirmations and the waits for records.
     waits: FuturesUnordered<Abortable<Wait>>,
-    /// Number of confirmations that the current request still waits for. It is reset for each request. A confirmation
-    /// of an earlier request also lowers it when it ends, so the number may be too low.
-    confirming: usize,
+    /// The partitions whose confirmation the current request has begun, and still waits for.
+    confirming: BTreeSet<usize>,
 }
 
 /// The partitions that belong in a response, by position.
@@ -71,8 +70,8 @@ impl Session {
     }
 
     /// Returns true while a confirmation that the current request has begun is running.
-    pub(super) const fn is_confirming(&self) -> bool {
-        self.confirming > 0
+    pub(super) fn is_confirming(&self) -> bool {
+        !self.confirming.is_empty()
     }
 
     /// Applies a request. Returns the added partitions, which the response has to name even if they have no news.
@@ -82,7 +81,7 @@ impl Session {
             *self = Self { isolation, ..Self::default() };
         }
         self.advance_epoch(request.session_id, request.session_epoch)?;
-        self.confirming = 0;
+        self.confirming.clear();
         for topic in request.forgotten_topics_data {
             self.forget(&TopicKey { name: topic.topic, id: topic.topic_id.0 }, &topic.partitions);
         }
@@ -165,9 +164,7 @@ impl Session {
                 None => std::future::pending().await,
             }
         };
-        if matches!(event, Event::ConfirmationEnded(_)) {
-            self.confirming = self.confirming.saturating_sub(1);
-        }
+        self.confirming.remove(&position);
         self.partitions[position].on_event(&event);
         self.make_due(position);
     }
@@ -206,7 +203,7 @@ impl Session {
                 State::Waiting(self.add_wait(position, wait))
             }
             Examined::Unconfirmed(confirmation) => {
-                self.confirming += 1;
+                self.confirming.insert(position);
                 State::Confirming(self.add_wait(position, confirmation))
             }
         };
@@ -218,5 +215,32 @@ impl Session {
         let (wait, handle) = abortable(wait.map(move |event| (position, event)).boxed());
         self.waits.push(wait);
         handle
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::*;
+
+    /// Applies a request that names one partition, and lets that partition begin `confirmation`.
+    fn request(session: &mut Session, partition: i32, confirmation: BoxFuture<'static, Event>) {
+        let partitions = vec![fetch::RequestPartition { partition, ..Default::default() }];
+        let topics = vec![fetch::RequestTopic { partitions, ..Default::default() }];
+        let added = session.update(fetch::Request { topics, ..Default::default() }).expect("a full request");
+        let position = session.due.pop_front().expect("a new partition is due");
+        let mut selected = ResponsePartitions { ready: Vec::new(), to_report: added };
+        session.on_examined(position, Examined::Unconfirmed(confirmation), &mut selected);
+    }
+
+    #[test]
+    fn confirmation_of_an_earlier_request_does_not_count_for_the_current_one() {
+        let mut session = Session::default();
+        request(&mut session, 0, ready(Event::ConfirmationEnded(None)).boxed());
+        request(&mut session, 1, pending().boxed());
+        session.handle_pending_events();
+        assert_eq!(session.due, [0], "the first confirmation has ended");
+        assert!(session.is_confirming());
     }
 }
