@@ -16,7 +16,7 @@ use futures_util::future::OptionFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use quipu_formats::stored::TransactionRow;
 use quipu_protocol::environment::BoxFuture;
-use quipu_protocol::v1::{TransactionDescription, TransactionKey, TransactionState};
+use quipu_protocol::v1::{TransactionKey, TransactionState};
 use quipu_protocol::{LogId, point};
 use quipu_state::coordinator::CoordinatorReplica;
 use tokio::sync::Semaphore;
@@ -29,16 +29,9 @@ const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// A transaction that its coordinator's leader has to complete.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Job {
     transactional_id: String,
     number: u64,
-}
-
-impl Job {
-    fn of(transaction: TransactionDescription) -> Self {
-        Self { transactional_id: transaction.transactional_id, number: transaction.number }
-    }
 }
 
 /// The jobs of a coordinator's leader during one term. Dropping it cancels them.
@@ -50,15 +43,16 @@ struct Jobs<'a> {
     /// The coordinator's count of decisions at the last search for decided transactions.
     #[new(default)]
     seen_decisions: Option<u64>,
-    /// The timeout of each unfinished transaction. The times are monotonic, so that a clock that is set back delays no
-    /// abort.
+    /// The timeout of each unfinished transaction, by its number. The times are monotonic, so that a clock that is set
+    /// back delays no abort.
     #[new(default)]
-    deadlines: BTreeMap<Job, Duration>,
-    /// The jobs that have a future in `futures`.
+    deadlines: BTreeMap<u64, Duration>,
+    /// Numbers of the transactions that have a future in `futures`. They may be many while a participant lacks a
+    /// majority, so the searches for further jobs copy nothing of them.
     #[new(default)]
-    running: BTreeSet<Job>,
+    running: BTreeSet<u64>,
     #[new(default)]
-    futures: FuturesUnordered<BoxFuture<'a, Job>>,
+    futures: FuturesUnordered<BoxFuture<'a, u64>>,
 }
 
 impl Jobs<'_> {
@@ -68,44 +62,45 @@ impl Jobs<'_> {
             return;
         }
         self.seen_decisions = Some(decisions);
-        for transaction in self.coordinator.decided_transactions() {
-            self.start(Job::of(transaction));
+        for (transactional_id, number) in self.coordinator.decided_transactions_except(&self.running) {
+            self.start(Job { transactional_id, number });
         }
     }
 
     /// Starts the jobs of the transactions that are open after their timeout, and of decided ones whose job has failed.
     fn start_due(&mut self) {
         let now = self.transactions.context.clock().monotonic();
-        let known_deadlines = std::mem::take(&mut self.deadlines);
-        for transaction in self.coordinator.unfinished_transactions() {
-            let is_decided = transaction.state().is_ending();
+        let mut without_job = BTreeSet::new();
+        for transaction in self.coordinator.unfinished_transactions_except(&self.running) {
+            let number = transaction.number;
+            without_job.insert(number);
             let left = Duration::from_millis(transaction.timeout_ms.saturating_sub(transaction.age_ms));
-            let job = Job::of(transaction);
-            let deadline = known_deadlines.get(&job).copied().unwrap_or(now.saturating_add(left));
-            if is_decided || deadline <= now {
-                self.start(job.clone());
+            let deadline = *self.deadlines.entry(number).or_insert(now.saturating_add(left));
+            if transaction.state().is_ending() || deadline <= now {
+                self.start(Job { transactional_id: transaction.transactional_id, number });
             }
-            self.deadlines.insert(job, deadline);
         }
+        // A running job keeps its deadline, since its abort may fail.
+        self.deadlines.retain(|number, _| without_job.contains(number) || self.running.contains(number));
     }
 
     /// Starts `job`, unless it is running.
     fn start(&mut self, job: Job) {
-        if !self.running.insert(job.clone()) {
+        if !self.running.insert(job.number) {
             return;
         }
         let Self { transactions, coordinator, turns, .. } = *self;
         self.futures.push(Box::pin(async move {
             transactions.complete(coordinator, &job, turns).await;
-            job
+            job.number
         }));
     }
 
     /// Runs the jobs until one of them ends. Never completes if there is none. Cancelling the call loses nothing.
     async fn finish_next(&mut self) {
-        let Some(job) = self.futures.next().await else { return std::future::pending().await };
-        let was_running = self.running.remove(&job);
-        assert!(was_running, "transaction {} was completed twice at once", job.number);
+        let Some(number) = self.futures.next().await else { return std::future::pending().await };
+        let was_running = self.running.remove(&number);
+        assert!(was_running, "transaction {number} was completed twice at once");
     }
 }
 

@@ -1,5 +1,6 @@
 //! Requests about transactions to a coordinator's leader. Each may be repeated.
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::time::Duration;
 
@@ -159,10 +160,10 @@ impl CoordinatorReplica {
         self.group().view(|coordinator| coordinator.transactions.all().get(id).cloned())
     }
 
-    /// The transactions that wait for their markers, as this replica has applied them. The list may be stale.
-    pub fn decided_transactions(&self) -> Vec<TransactionDescription> {
-        self.group()
-            .view(|coordinator| coordinator.transactions.decided().map(|row| self.summary(coordinator, row)).collect())
+    /// Returns the id and the number of each transaction that waits for its markers, unless its number is `skipped`.
+    /// The list is what this replica has applied, and may be stale.
+    pub fn decided_transactions_except(&self, skipped: &BTreeSet<u64>) -> Vec<(String, u64)> {
+        self.group().view(|coordinator| coordinator.transactions.decided_except(skipped))
     }
 
     /// Counts the transactions that this replica has applied.
@@ -172,8 +173,14 @@ impl CoordinatorReplica {
 
     /// The unfinished transactions as this replica has applied them, without their logs. The list may be stale.
     pub fn unfinished_transactions(&self) -> Vec<TransactionDescription> {
+        self.unfinished_transactions_except(&BTreeSet::new())
+    }
+
+    /// Like [`unfinished_transactions`](Self::unfinished_transactions), without those whose numbers are `skipped`.
+    pub fn unfinished_transactions_except(&self, skipped: &BTreeSet<u64>) -> Vec<TransactionDescription> {
         self.group().view(|coordinator| {
-            coordinator.transactions.unfinished().map(|row| self.summary(coordinator, row)).collect()
+            let rows = coordinator.transactions.unfinished().filter(|row| !skipped.contains(&row.number));
+            rows.map(|row| self.summary(coordinator, row)).collect()
         })
     }
 

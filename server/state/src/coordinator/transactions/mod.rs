@@ -64,8 +64,8 @@ pub(super) struct TransactionalIds {
     pub(super) commits: u64,
     /// The ids whose transactions are open, or wait for their markers. Derived from `rows`.
     unfinished: BTreeSet<String>,
-    /// The unfinished ids that wait for their markers. Derived from `rows`.
-    decided: BTreeSet<String>,
+    /// The unfinished ids that wait for their markers, with the numbers of their transactions. Derived from `rows`.
+    decided: BTreeMap<String, u64>,
 }
 
 /// Numbers that show in constant time if a coordinator's transactions need its leader.
@@ -86,8 +86,10 @@ impl TransactionalIds {
         self.unfinished.iter().map(|id| &self.rows[id])
     }
 
-    pub(super) fn decided(&self) -> impl Iterator<Item = &TransactionRow> {
-        self.decided.iter().map(|id| &self.rows[id])
+    /// Returns the id and the number of each transaction that waits for its markers, unless its number is `skipped`.
+    pub(super) fn decided_except(&self, skipped: &BTreeSet<u64>) -> Vec<(String, u64)> {
+        let wanted = self.decided.iter().filter(|(_, number)| !skipped.contains(number));
+        wanted.map(|(id, number)| (id.clone(), *number)).collect()
     }
 
     pub(super) fn counts(&self) -> TransactionCounts {
@@ -225,7 +227,7 @@ impl TransactionalIds {
             self.unfinished.remove(&row.id);
         }
         if row.state().is_ending() {
-            self.decided.insert(row.id.clone());
+            self.decided.insert(row.id.clone(), row.number);
         } else {
             self.decided.remove(&row.id);
         }

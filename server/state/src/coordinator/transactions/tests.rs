@@ -149,3 +149,15 @@ fn a_recovery_keeps_a_decision_and_aborts_an_open_transaction() {
         assert_ne!(story.init(None).unwrap().id, producer.id);
     }
 }
+
+#[test]
+fn decided_transaction_is_listed_until_its_completion_unless_it_is_skipped() {
+    let (mut story, producer) = Story::open();
+    let number = story.ids.last_number;
+    assert_eq!(story.ids.decided_except(&BTreeSet::new()), []);
+    story.commit(producer, false).unwrap();
+    assert_eq!(story.ids.decided_except(&BTreeSet::from([number + 1])), [(story.id.to_owned(), number)]);
+    assert_eq!(story.ids.decided_except(&BTreeSet::from([number])), []);
+    story.complete();
+    assert_eq!(story.ids.decided_except(&BTreeSet::new()), []);
+}
