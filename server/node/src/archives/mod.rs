@@ -78,7 +78,7 @@ pub struct Archives {
     catalog: Arc<CatalogClient>,
     table: Arc<ReplicaTable>,
     chunk_replication: Arc<ChunkReplication>,
-    /// The logs whose last rewrite has failed.
+    /// The logs whose last rewrite has failed, or could not be planned.
     #[new(default)]
     failures: Mutex<BTreeMap<LogId, schedule::RewriteFailure>>,
     /// Time until which the rewrites of each log wait for a backup.

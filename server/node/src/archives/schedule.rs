@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::join3;
 use futures_util::{StreamExt as _, stream};
 use quipu_protocol::{LogId, Offset};
-use quipu_state::log::{Due, LogReplica, Work};
+use quipu_state::log::{Due, LogReplica, ReadError, Work};
 
 use super::error::ArchiveError;
 use super::index::ArchiveIndex;
@@ -48,13 +48,14 @@ impl RewriteLane {
     }
 }
 
-/// A log whose leader has to rewrite its archive now.
+/// A log whose leader has to rewrite its archive now, or cannot find out if it has to.
 pub(super) struct DueRewrite {
     log: LogReplica,
-    pub(super) work: Work,
+    /// The work, or the error that has prevented the plan.
+    pub(super) work: Result<Work, ReadError>,
 }
 
-/// The last rewrite of a log has failed.
+/// The last rewrite of a log has failed, or could not be planned.
 pub(super) struct RewriteFailure {
     pub(super) reason: String,
     /// Length of the current pause. It doubles with each further failure.
@@ -76,17 +77,21 @@ impl Archives {
         self.delayed.lock().entry(log).or_insert(self.context.clock().monotonic() + BACKUP_DELAY);
     }
 
-    /// The rewrites that are due in the logs that this node leads.
+    /// The rewrites that are due in the logs that this node leads, and those that cannot be planned.
     pub(super) fn due(&self) -> BTreeMap<LogId, DueRewrite> {
         let running: Vec<LogReplica> =
             self.table.lock().active().values().filter_map(|here| here.state.log().cloned()).collect();
         let mut due = BTreeMap::new();
         for log in running {
-            if log.group().leads()
-                && let Ok(Due::Now(work)) = log.next_rewrite(&log.settings())
-            {
-                due.insert(log.key().group, DueRewrite { log, work });
+            if !log.group().leads() {
+                continue;
             }
+            let work = match log.next_rewrite(&log.settings()) {
+                Ok(Due::Now(work)) => Ok(work),
+                Ok(Due::After(_) | Due::Never) => continue,
+                Err(error) => Err(error),
+            };
+            due.insert(log.key().group, DueRewrite { log, work });
         }
         due
     }
@@ -99,27 +104,31 @@ impl Archives {
         }
     }
 
-    /// The logs with work for `lane` that wait neither for a backup nor after a failure. Forgets outdated waits.
+    /// Returns the logs with work for `lane` that wait neither for a backup nor after a failure. Forgets outdated waits,
+    /// and records a failure for each log whose rewrite cannot be planned.
     fn ready_logs(&self, lane: RewriteLane) -> Vec<LogReplica> {
         let due = self.due();
         let now = self.context.clock().monotonic();
-        let mut failures = self.failures.lock();
-        let mut delayed = self.delayed.lock();
-        failures.retain(|id, _| due.contains_key(id));
-        delayed.retain(|_, until| now < *until + UNDELAYED);
+        self.failures.lock().retain(|id, _| due.contains_key(id));
+        self.delayed.lock().retain(|_, until| now < *until + UNDELAYED);
 
         let mut ready = Vec::new();
         for (id, DueRewrite { log, work }) in due {
-            let waits_for_backup = delayed.get(&id).is_some_and(|until| now < *until);
-            let waits_for_retry = failures.get(&id).is_some_and(|failure| now < failure.retry_at);
-            if RewriteLane::for_work(&work) == lane && !waits_for_backup && !waits_for_retry {
-                ready.push(log);
+            let waits_for_backup = self.delayed.lock().get(&id).is_some_and(|until| now < *until);
+            let waits_for_retry = self.failures.lock().get(&id).is_some_and(|failure| now < failure.retry_at);
+            if waits_for_backup || waits_for_retry {
+                continue;
+            }
+            match work {
+                Ok(work) if RewriteLane::for_work(&work) == lane => ready.push(log),
+                Ok(_) => {}
+                Err(error) => self.record_failure(id, &error.into()),
             }
         }
         ready
     }
 
-    /// Rewrites the archive of `log`. After a failure, the next attempt waits twice as long as the last one.
+    /// Rewrites the archive of `log`. A failure is recorded, unless the log or its leader has merely changed.
     async fn attempt(&self, log: LogReplica) {
         let id = log.key().group;
         // The other lane may be rewriting this log already, since the kind of its due work can change during a rewrite.
@@ -129,11 +138,20 @@ impl Archives {
             outcome = Box::pin(self.rewrite(&log)) => outcome,
             () = self.loses_majority(&log) => Err(ArchiveError::Overtaken),
         };
-        let last_failure = self.failures.lock().remove(&id);
-        let Err(error) = outcome else { return };
-        if matches!(error, ArchiveError::Overtaken) || !log.group().leads() {
-            return;
+        match outcome {
+            Err(error) if !matches!(error, ArchiveError::Overtaken) && log.group().leads() => {
+                self.record_failure(id, &error);
+            }
+            _ => {
+                self.failures.lock().remove(&id);
+            }
         }
+    }
+
+    /// Records `error` for the node's status, and pauses the rewrites of the log twice as long as after its last failure.
+    /// Only the first failure in a row is logged.
+    fn record_failure(&self, id: LogId, error: &ArchiveError) {
+        let last_failure = self.failures.lock().remove(&id);
         let delay = match last_failure {
             Some(failure) => MAX_RETRY_DELAY.min(failure.delay * 2),
             None => {

@@ -40,9 +40,9 @@ impl Archives {
     fn add_rewrites(&self, status: &mut v1::ArchiveStatus) {
         for (id, due) in self.due() {
             match due.work {
-                Work::CompactKeys { bytes, .. } => status.compaction_lag_bytes += bytes,
-                Work::MoveToStore { bytes, .. } => status.upload_lag_bytes += bytes,
-                Work::Tidy => {}
+                Ok(Work::CompactKeys { bytes, .. }) => status.compaction_lag_bytes += bytes,
+                Ok(Work::MoveToStore { bytes, .. }) => status.upload_lag_bytes += bytes,
+                Ok(Work::Tidy) | Err(_) => {}
             }
             let reason = self.failures.lock().get(&id).map(|failure| failure.reason.clone());
             if let Some(reason) = reason {
