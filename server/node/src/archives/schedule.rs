@@ -39,6 +39,17 @@ impl RewriteLane {
         }
     }
 
+    /// Returns the work of a rewrite that has begun in this lane, and has then made this `plan`.
+    ///
+    /// The rewrite has to end even if nothing is due any more, so it tidies. It also leaves the work of the other lane
+    /// alone, whose limit it would bypass.
+    fn work_for(self, plan: Due) -> Work {
+        match plan {
+            Due::Now(work) if Self::for_work(&work) == self => work,
+            Due::Now(_) | Due::After(_) | Due::Never => Work::Tidy,
+        }
+    }
+
     fn logs_at_once(self) -> usize {
         match self {
             // The key map needs much memory.
@@ -100,7 +111,7 @@ impl Archives {
         loop {
             self.context.clock().sleep(CHECK_INTERVAL).await;
             let logs = self.ready_logs(lane);
-            stream::iter(logs).for_each_concurrent(lane.logs_at_once(), |log| self.attempt(log)).await;
+            stream::iter(logs).for_each_concurrent(lane.logs_at_once(), |log| self.attempt(log, lane)).await;
         }
     }
 
@@ -129,13 +140,13 @@ impl Archives {
     }
 
     /// Rewrites the archive of `log`. A failure is recorded, unless the log or its leader has merely changed.
-    async fn attempt(&self, log: LogReplica) {
+    async fn attempt(&self, log: LogReplica, lane: RewriteLane) {
         let id = log.key().group;
         // The other lane may be rewriting this log already, since the kind of its due work can change during a rewrite.
         let Some(_rewrite_lock) = log.lock_for_rewrite() else { return };
         let outcome = tokio::select! {
             biased;
-            outcome = Box::pin(self.rewrite(&log)) => outcome,
+            outcome = Box::pin(self.rewrite(&log, lane)) => outcome,
             () = self.loses_majority(&log) => Err(ArchiveError::Overtaken),
         };
         match outcome {
@@ -176,9 +187,9 @@ impl Archives {
     }
 
     /// Rewrites the archive of `log` once, and then deletes the objects that have become unused.
-    async fn rewrite(&self, log: &LogReplica) -> Result<(), ArchiveError> {
+    async fn rewrite(&self, log: &LogReplica, lane: RewriteLane) -> Result<(), ArchiveError> {
         let mut writer = ArchiveWriter::begin(self, log).await?;
-        match self.write_next_archive(log, &mut writer).await {
+        match self.write_next_archive(log, lane, &mut writer).await {
             Ok(old) => {
                 let old_extents = old.as_ref().map(|old| &old.extents[..]);
                 self.sweep(log, writer.id, old_extents, &writer.extents).await
@@ -194,6 +205,7 @@ impl Archives {
     async fn write_next_archive(
         &self,
         log: &LogReplica,
+        lane: RewriteLane,
         writer: &mut ArchiveWriter<'_>,
     ) -> Result<Option<ArchiveIndex>, ArchiveError> {
         let old = match self.load_index(log.key().group, &writer.before).await {
@@ -206,18 +218,29 @@ impl Archives {
         let empty = ArchiveIndex::default();
         let mut rewrite = Rewrite::new(self, log, old.as_ref().unwrap_or(&empty), writer);
         // The work is planned again, because the commit of a former leader may have been applied meanwhile.
-        match log.next_rewrite(&rewrite.writer.config)? {
-            Due::Now(Work::CompactKeys { dirty, expired_end, .. }) => {
+        let plan = log.next_rewrite(&rewrite.writer.config)?;
+        match lane.work_for(plan) {
+            Work::CompactKeys { dirty, expired_end, .. } => {
                 key_compaction::compact(rewrite, dirty, expired_end).await?;
             }
-            Due::Now(Work::MoveToStore { offsets, .. }) => tiering::move_to_store(rewrite, offsets).await?,
-            // Even if nothing is due any more, the rewrite has begun and has to end. It commits the untrimmed extents
-            // as they are.
-            Due::Now(Work::Tidy) | Due::After(_) | Due::Never => {
+            Work::MoveToStore { offsets, .. } => tiering::move_to_store(rewrite, offsets).await?,
+            Work::Tidy => {
                 rewrite.keep_extents_from(Offset::ZERO).await?;
                 rewrite.commit().await?;
             }
         }
         Ok(old)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_compacted_only_in_the_lane_that_limits_the_key_maps() {
+        let work = Work::CompactKeys { dirty: Offset::ZERO..Offset::new(5), bytes: 100, expired_end: Offset::ZERO };
+        assert_eq!(RewriteLane::KeyCompaction.work_for(Due::Now(work.clone())), work);
+        assert_eq!(RewriteLane::Others.work_for(Due::Now(work)), Work::Tidy);
     }
 }
