@@ -18,6 +18,9 @@ pub enum ArchiveError {
     /// The log, its leader or its configuration has changed meanwhile.
     #[error("the log has changed meanwhile")]
     Overtaken,
+    /// The log has refused the new archive, for a reason that may persist.
+    #[error(transparent)]
+    CommitRefused(RewriteRefusal),
     /// The node has no object store.
     #[error("node {0} has no object store: set archive.store on all nodes")]
     NoStore(NodeId),
@@ -81,13 +84,29 @@ impl From<ChunkError> for ArchiveError {
 }
 
 impl From<RewriteRefusal> for ArchiveError {
-    fn from(_: RewriteRefusal) -> Self {
-        Self::Overtaken
+    fn from(refusal: RewriteRefusal) -> Self {
+        match refusal {
+            // The next plan takes the other rewrite or the hold into account.
+            RewriteRefusal::Ended | RewriteRefusal::Held => Self::Overtaken,
+            RewriteRefusal::OutOfRange => Self::CommitRefused(refusal),
+        }
     }
 }
 
 impl From<BatchError> for ArchiveError {
     fn from(error: BatchError) -> Self {
         Self::invalid(error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn archive_that_does_not_fit_its_log_is_a_failure_with_a_reason() {
+        let error = ArchiveError::from(RewriteRefusal::OutOfRange);
+        assert_eq!(error.to_string(), RewriteRefusal::OutOfRange.to_string());
+        assert!(matches!(RewriteRefusal::Held.into(), ArchiveError::Overtaken));
     }
 }
