@@ -12,7 +12,7 @@ type KeyHash = [u8; 16];
 
 /// The newest offset of each key.
 ///
-/// Invariant: The map has the key of every readable record in `dirty`.
+/// Invariant: The map has the key of every record in `dirty`, apart from those in malformed batches.
 pub(super) struct KeyMap {
     newest: HashMap<KeyHash, Offset>,
     max_keys: usize,
@@ -36,11 +36,16 @@ impl KeyMap {
         self.dirty.end
     }
 
-    /// Adds the keys of the next batch.
+    /// Adds the keys of the next batch, unless it is malformed, which is possible without `log.check_records`.
     pub(super) fn add(&mut self, batch: &Bytes) {
-        let visited = batch::visit(batch, |record| self.add_record(record));
-        // A log without `log.check_records` can have malformed batches. They stay, like placeholders for lost records.
-        if visited.is_err() || placeholder::is_loss(batch) {
+        // Clients may be unable to decode any record of a malformed batch, so none of them may supersede another. The
+        // batch is parsed twice, because a list of its keys could take several times its uncompressed size.
+        let is_well_formed = batch::visit(batch, |_| {}).is_ok();
+        if is_well_formed {
+            batch::visit(batch, |record| self.add_record(record)).expect("the batch was parsed before");
+        }
+        // A malformed batch stays, like a placeholder for lost records.
+        if !is_well_formed || placeholder::is_loss(batch) {
             self.skip_limit = Some(self.dirty.start);
         }
         assert!(self.newest.len() <= self.max_keys, "{} keys exceed the limit of {}", self.newest.len(), self.max_keys);

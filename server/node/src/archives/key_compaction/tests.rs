@@ -130,6 +130,20 @@ fn malformed_batch_stays_whole_and_so_do_the_tombstones_after_it() {
 }
 
 #[test]
+fn record_before_the_fault_of_a_malformed_batch_supersedes_nothing() {
+    let first_record_end = batch_at(1, "a").len();
+    let mut damaged = batch_at(1, "a b").to_vec();
+    damaged[first_record_end..].fill(0xff);
+    let damaged = Bytes::from(damaged);
+    let mut readable = 0;
+    assert!(batch::visit(&damaged, |_| readable += 1).is_err());
+    assert_eq!(readable, 1);
+
+    let batches = [batch_at(0, "a"), damaged, batch_at(3, "c")];
+    assert_eq!(Compaction::of(0..4).filter(&batches).apply(&batches).batches, batches);
+}
+
+#[test]
 fn control_batches_are_removed_apart_from_the_last_one_and_placeholders_for_losses() {
     let loss = placeholder::for_loss(Offset::new(2), 3, Timestamp::new(0));
     let batches = [batch_at(0, "a"), commit_marker(1), loss, commit_marker(5)];
