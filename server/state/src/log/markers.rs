@@ -1,10 +1,12 @@
 //! The end of a transaction, as a log's leader proposes it.
 
+use bytes::Bytes;
 use quipu_formats::stored::{self, log_command::Command};
 use quipu_protocol::batch::Marker;
 use quipu_protocol::v1::TransactionKey;
+use quipu_raft::types::{BatchOutcome, CommandOutcome};
 
-use super::{AppendConditions, AppendError, CommandError, Inner, LogReplica};
+use super::{AppendConditions, AppendError, Appended, CommandError, Inner, LogReplica, queue};
 use crate::participant::Decision;
 
 impl LogReplica {
@@ -13,26 +15,32 @@ impl LogReplica {
     /// All markers of a commit carry the time of its decision. So a restore to a point in time has the transaction in
     /// all logs, or in none.
     pub async fn write_marker(&self, key: &TransactionKey, decision: Decision) -> Result<(), AppendError> {
-        let Inner { group, commands, environment, .. } = &*self.inner;
         let producer = (key.producer_id(), key.producer.unwrap_or_default().epoch);
         let marker = match decision {
             Decision::Commit { at } => Marker { producer, commits: true, timestamp: at },
-            Decision::Abort => Marker { producer, commits: false, timestamp: environment.clock.wall() },
+            Decision::Abort => Marker { producer, commits: false, timestamp: self.inner.environment.clock.wall() },
         };
         let marker = marker.encode();
         let conditions = AppendConditions { transaction: Some(Box::new(key.clone())), ..AppendConditions::default() };
-        match self.append_for(marker.clone(), conditions, None).await {
+        let appended = match self.append_for(marker.clone(), conditions, None).await {
+            Err(AppendError::Command(CommandError::NoSpace { .. })) => self.append_past_queue(marker, key).await,
+            appended => appended,
+        };
+        match appended {
+            // A transaction that is not open has its marker already, or has no records here.
             Ok(_) | Err(AppendError::TransactionNotOpen) => Ok(()),
-            Err(AppendError::Command(CommandError::NoSpace { .. })) => {
-                // The queue refuses appends on a full disk. But only a trim frees space, no trim passes an open
-                // transaction, and only the marker ends that transaction. So the marker bypasses the queue.
-                let conditions =
-                    vec![stored::AppendConditions { transaction: Some(key.clone()), ..Default::default() }];
-                let marker_entry = stored::AppendBatches { batches: vec![marker], conditions, ..Default::default() };
-                group.propose(commands.now(Command::Append(marker_entry))).await.map_err(CommandError::from)?;
-                Ok(())
-            }
             Err(error) => Err(error),
         }
+    }
+
+    /// Proposes `marker` directly, because the queue refuses appends on a full disk. Only a trim can free space, and no
+    /// trim passes an open transaction, so the marker must not wait for space.
+    async fn append_past_queue(&self, marker: Bytes, key: &TransactionKey) -> Result<Appended, AppendError> {
+        let Inner { group, commands, .. } = &*self.inner;
+        let conditions = vec![stored::AppendConditions { transaction: Some(key.clone()), ..Default::default() }];
+        let entry = stored::AppendBatches { batches: vec![marker], conditions, ..Default::default() };
+        let (mut batches, _): (Vec<BatchOutcome>, Vec<CommandOutcome>) =
+            group.outcome_of(commands.now(Command::Append(entry))).await.map_err(CommandError::from)?;
+        queue::result_of(batches.pop().expect("each batch of an entry has an outcome"))
     }
 }

@@ -41,7 +41,7 @@ use super::producers::Newcomers;
 use super::{AppendError, Appended, CommandError, LogMachine};
 use crate::rounds::{Purpose, Round, RoundBudget};
 
-pub(super) use proposer::{Proposer, space_shortage};
+pub(super) use proposer::{Proposer, result_of, space_shortage};
 
 /// Initial capacity for an entry's batches. It grows for entries with more.
 const USUAL_BATCHES: usize = 64;

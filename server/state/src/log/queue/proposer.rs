@@ -239,7 +239,7 @@ pub(super) fn answer(
                 drop(answer.send(Ok(command_outcome)));
             }
             for (answer, batch_outcome) in appends.into_iter().zip(batch_outcomes) {
-                drop(answer.send(outcome(batch_outcome)));
+                drop(answer.send(result_of(batch_outcome)));
             }
         }
         Err(error) => {
@@ -249,7 +249,8 @@ pub(super) fn answer(
     }
 }
 
-fn outcome(outcome: BatchOutcome) -> Result<Appended, AppendError> {
+/// Converts the outcome of a batch to the result of its append.
+pub(in crate::log) fn result_of(outcome: BatchOutcome) -> Result<Appended, AppendError> {
     match outcome {
         BatchOutcome::Appended(range) => Ok(Appended { range, duplicate: false }),
         BatchOutcome::Duplicate(range) => Ok(Appended { range, duplicate: true }),
