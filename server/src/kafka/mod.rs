@@ -13,8 +13,8 @@
 //! - A batch is acknowledged only once a majority has stored it, whatever `acks` asks for. A batch that may be stored
 //!   is never reported as refused.
 //! - Responses give −1 (unknown) as the leader epoch. Clients use it to detect truncation, which they never see here,
-//!   because they read only committed records. Raft's term would not suit either: it rises whenever an idle log wakes
-//!   up.
+//!   because they read only records that Raft has committed on a majority. Raft's term would not suit either: it rises
+//!   whenever an idle log wakes up.
 //! - An idle log sleeps: its Raft group does not run. Only writes wake it: Produce, DeleteRecords and the markers that
 //!   end a transaction. A read does so only if the replicas do not agree on the log's range.
 

@@ -15,7 +15,8 @@ use crate::errors::CatalogError;
 /// Error of an operation on an archive. The operation may be repeated after any of these errors.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ArchiveError {
-    /// The log, its leader or its configuration has changed meanwhile.
+    /// The work was given up because its circumstances have changed: for example the log, its leader or its
+    /// configuration. The leader may also have lost its majority, or the node may be shutting down.
     #[error("the log has changed meanwhile")]
     Overtaken,
     /// The log has refused the new archive, for a reason that may persist.

@@ -103,7 +103,7 @@ impl<'a, 'w> Rewrite<'a, 'w> {
     }
 
     /// Finishes and commits a rewrite that has removed no record.
-    pub(super) async fn commit(mut self) -> Result<(), ArchiveError> {
+    pub(super) async fn commit_without_removals(mut self) -> Result<(), ArchiveError> {
         let archive = self.finish().await?;
         self.writer.commit(stored::CommitRewrite { archive: Some(archive), ..Default::default() }).await
     }

@@ -226,7 +226,7 @@ impl Archives {
             Work::MoveToStore { offsets, .. } => tiering::move_to_store(rewrite, offsets).await?,
             Work::Tidy => {
                 rewrite.keep_extents_from(Offset::ZERO).await?;
-                rewrite.commit().await?;
+                rewrite.commit_without_removals().await?;
             }
         }
         Ok(old)

@@ -22,7 +22,7 @@ pub(super) async fn move_to_store(mut rewrite: Rewrite<'_, '_>, offsets: Range<O
     rewrite.keep_extents(Offset::ZERO..offsets.start).await?;
     let copied_end = copy_batches(&mut rewrite, offsets).await?;
     rewrite.keep_extents_from(copied_end).await?;
-    rewrite.commit().await
+    rewrite.commit_without_removals().await
 }
 
 /// Copies the first of the `unread` offsets, for about [`OBJECTS_PER_REWRITE`] objects. Returns the offset after them.

@@ -169,10 +169,12 @@ impl<'a> ArchiveWriter<'a> {
 
     /// Replaces the archive of the log. No voter is added meanwhile, since it could lack the new chunks.
     pub(super) async fn commit(&mut self, commit: stored::CommitRewrite) -> Result<(), ArchiveError> {
+        // Adding a voter takes this lock for writing, so a read guard prevents it.
         let _same_voters = self.log.voters_lock().read_owned().await;
         self.check_is_wanted()?;
         assert!(self.unconfirmed.is_empty(), "the store has confirmed all objects of an archive before its commit");
         point!("archive-written");
+        // The outer error is a failed proposal. The inner one is a refusal by `LogMachine::commit_rewrite`.
         self.log.commit_rewrite(commit).await??;
         point!("archive-committed");
         Ok(())

@@ -73,7 +73,8 @@ impl ChunkReplication {
 
         let is_missing = |hash: &Digest| stored.binary_search(hash).is_err() || damaged.contains(hash);
         let missing: Vec<Digest> = check.named.iter().copied().filter(is_missing).collect();
-        // With the new index of a tiered log, this replica can purge the entries that are in the store.
+        // With the new index of a tiered log, this replica can purge the entries that are in the store. So the index may
+        // use the disk's reserve, while other chunks get only the spare space above it.
         let frees_space = state.archive().stored_bytes > 0 && missing.len() <= INDEX_CHUNKS;
         let room = if frees_space { Room::Reserve } else { Room::Spare };
         let is_done = check.restore_for_a_while(&missing, room).await?;

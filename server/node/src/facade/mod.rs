@@ -345,6 +345,7 @@ impl RaftNode {
     }
 
     /// Waits until the `awaited` condition is met here, or this node may no longer serve `log`. Does not wake it.
+    /// The module `replicas::ranges` does the waiting.
     pub async fn wait_for_change(&self, log: LogId, awaited: Awaited) -> WaitEnd {
         self.parts.replicas.wait_for_change(log, awaited).await
     }

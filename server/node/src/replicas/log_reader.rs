@@ -159,7 +159,7 @@ impl LogReader {
         true
     }
 
-    /// Reads like [`LogView::read`], and tries again if the replica has fallen asleep or woken up.
+    /// Reads like [`LogView::read_as`], and tries again if the replica has fallen asleep or woken up.
     ///
     /// # Errors
     /// If the offset is out of range, or the records cannot be read.

@@ -56,6 +56,8 @@ impl Replicas {
                     if Box::pin(replica.group().barrier()).await.is_ok() {
                         return Some(replica.log_range());
                     }
+                    // A further attempt is useful only if the barrier has failed because the replica has stopped, for
+                    // example to fall asleep. A replica that still runs cannot confirm the range.
                     if runs(self.table.lock().get(log).as_ref(), &replica) {
                         return None;
                     }
@@ -112,8 +114,9 @@ impl Replicas {
     /// Waits at a running replica. Returns `None` if it stops first.
     async fn wait_while_running(&self, replica: &LogReplica, awaited: Awaited) -> Option<WaitEnd> {
         let group = replica.group();
-        // The only other outcomes are an `Err` and `LeadershipLoss::Stopped`, and both mean that the replica has stopped.
-        // Each disables only its own branch, so `else` runs once both futures have seen the stop.
+        // The wait ends if the awaited condition is met, or if another node takes the lead. If the replica stops instead,
+        // the futures return an `Err` and `LeadershipLoss::Stopped`. These match no pattern, which disables their
+        // branches, so `else` runs once both futures have seen the stop.
         tokio::select! {
             biased;
             Ok(()) = replica.wait_for(awaited) => return Some(WaitEnd::Changed),
@@ -134,6 +137,7 @@ impl Replicas {
             if awaited.is_met_by(range) {
                 return Some(WaitEnd::Changed);
             }
+            // `wait_for` releases the lock of the table before it calls the closure, which may therefore take it.
             let has_woken =
                 self.table.wait_for(key.group, |_| (!self.table.lock().still_sleeps(key.group, sleep)).then_some(()));
             // The checks are aligned to multiples of the interval. So all readers ask at the same moments, and share

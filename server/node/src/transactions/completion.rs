@@ -1,8 +1,8 @@
 //! Takes decided transactions to their end, on the node that leads their coordinator. No client has to ask for that.
 //!
-//! 1. The node [follows](Transactions::follow) each of its replicas of a coordinator, and waits until it leads.
+//! 1. The node [supervises](Transactions::supervise) each of its replicas of a coordinator, and waits until it leads.
 //! 2. The [leader](Transactions::lead) looks for new decisions after each applied entry.
-//! 3. It [completes](Transactions::complete) each of them: it repeats the [markers](super::markers) until all
+//! 3. It [finishes](Transactions::finish) each of them: it repeats the [markers](super::markers) until all
 //!    participants have one, and then records that in a further entry.
 //!
 //! The leader also aborts a transaction that is still open after its timeout. The end of its term cancels all this
@@ -40,7 +40,7 @@ struct Jobs<'a> {
     transactions: &'a Transactions,
     coordinator: &'a CoordinatorReplica,
     turns: &'a Semaphore,
-    /// The coordinator's count of decisions at the last search for decided transactions.
+    /// The coordinator's `TransactionCounts::decisions` at the last search for decided transactions.
     #[new(default)]
     seen_decisions: Option<u64>,
     /// The timeout of each unfinished transaction, by its number. The times are monotonic, so that a clock that is set
@@ -56,7 +56,7 @@ struct Jobs<'a> {
 }
 
 impl Jobs<'_> {
-    /// Starts the jobs of the decided transactions, if the coordinator's count of `decisions` has changed.
+    /// Starts the jobs of the decided transactions, if `decisions` has changed since the last search.
     fn start_decided(&mut self, decisions: u64) {
         if self.seen_decisions == Some(decisions) {
             return;
@@ -91,7 +91,7 @@ impl Jobs<'_> {
         }
         let Self { transactions, coordinator, turns, .. } = *self;
         self.futures.push(Box::pin(async move {
-            transactions.complete(coordinator, &job, turns).await;
+            transactions.finish(coordinator, &job, turns).await;
             job.number
         }));
     }
@@ -105,26 +105,26 @@ impl Jobs<'_> {
 }
 
 impl Transactions {
-    /// Follows each replica of a coordinator from its start to its stop.
-    pub(super) async fn follow_coordinators(&self) {
+    /// Supervises each replica of a coordinator from its start to its stop.
+    pub(super) async fn supervise_coordinators(&self) {
         // Limits the transactions that have markers in flight, across all coordinators of this node.
         let turns = Semaphore::new(MAX_IN_FLIGHT);
-        let mut followed = FuturesUnordered::new();
+        let mut supervised = FuturesUnordered::new();
         loop {
             tokio::select! {
                 biased;
                 started = self.table.started_coordinators() => {
                     for coordinator in started {
-                        followed.push(self.follow(coordinator, &turns));
+                        supervised.push(self.supervise(coordinator, &turns));
                     }
                 }
-                Some(()) = followed.next() => {}
+                Some(()) = supervised.next() => {}
             }
         }
     }
 
     /// Completes the transactions of `coordinator` during each term in which it leads, until it stops.
-    async fn follow(&self, coordinator: CoordinatorReplica, turns: &Semaphore) {
+    async fn supervise(&self, coordinator: CoordinatorReplica, turns: &Semaphore) {
         let group = coordinator.group();
         let mut roles = group.watch_roles();
         loop {
@@ -182,10 +182,11 @@ impl Transactions {
 
     /// Takes one transaction to its end. After a failure, the next check finds it again.
     ///
-    /// 1. A transaction that is still open has exceeded its timeout, and is aborted.
+    /// 1. A transaction that is still open is aborted. [`Jobs::start_due`] starts the job of an open transaction only
+    ///    after its timeout.
     /// 2. The markers are repeated until each participant has confirmed its own.
     /// 3. The coordinator records the completion, and the id may begin its next transaction.
-    async fn complete(&self, coordinator: &CoordinatorReplica, job: &Job, turns: &Semaphore) {
+    async fn finish(&self, coordinator: &CoordinatorReplica, job: &Job, turns: &Semaphore) {
         let Job { transactional_id: id, number } = job;
         let current_row = || coordinator.local_transaction(id).filter(|row| row.number == *number);
         let is_open = || current_row().is_some_and(|row| row.state() == TransactionState::Open);

@@ -94,7 +94,7 @@ pub struct TransactionLoad {
 impl Transactions {
     /// Completes transactions until the node ends.
     pub(crate) async fn run(self: Arc<Self>) {
-        join(self.follow_coordinators(), self.resolve_overdue()).await;
+        join(self.supervise_coordinators(), self.resolve_overdue()).await;
     }
 
     /// Returns `key` with the number under which it may write to `participants`.

@@ -63,8 +63,8 @@ impl Transactions {
     /// Asks the coordinators about the transactions that are open in `group`, which this node leads, and writes the
     /// markers of the decided ones.
     ///
-    /// Kafka's clients learn of a commit before its markers are written. Their next request must not fail because the
-    /// transaction still looks open.
+    /// Kafka's clients learn of a commit before its markers are written. A trim or the deletion of a consumer group
+    /// that comes next must not fail because the transaction still looks open, so these two requests call this method.
     pub fn resolve_open_in(&self, group: LogId) -> BoxFuture<'_, ()> {
         let open = self.state(group).and_then(|state| view_if_leader(&state, Participant::keys)).unwrap_or_default();
         let resolve = move |key: TransactionKey| async move {

@@ -55,6 +55,9 @@ impl Transactions {
     }
 
     /// Sends a step to `node`, which may be this one.
+    ///
+    /// The error for an unreachable node speaks of the coordinator, even if the step is a marker for a participant. No
+    /// client sees it in that case: the sender of markers discards errors, and counts the participants as unmarked.
     pub(super) async fn call(&self, node: NodeId, request: TransactRequest) -> Result<TransactReply, v1::Error> {
         let mut reply = if self.context.is_me(node) {
             Box::pin(self.answer(request)).await

@@ -52,7 +52,8 @@ const COUNT_INTERVAL: Duration = Duration::from_millis(20);
 /// seconds to fail, and the client gives up on a response that takes too long.
 const MAX_READ_TIME: Duration = Duration::from_secs(1);
 
-/// Size of the header fields of a batch that a response copies: its offset, its length and the leader epoch.
+/// Size of the header fields of a batch that a response copies: its offset, its length and the leader epoch,
+/// which is always −1 (unknown).
 const FRONT_BYTES: usize = 16;
 
 /// The batches of a response, by the position of their partition in the session. A failed read has an empty entry.
@@ -77,6 +78,7 @@ impl Limits {
         let unsigned = |limit: i32| u64::try_from(limit).unwrap_or(0);
         let min_bytes = unsigned(request.min_bytes);
         let max_bytes = unsigned(request.max_bytes).min(MAX_RESPONSE_BYTES);
+        // An empty response already has a minimum of 0 bytes, so such a request does not wait for records.
         let max_wait_ms = if min_bytes == 0 { 0 } else { unsigned(request.max_wait_ms) };
         Self {
             max_wait: Duration::from_millis(max_wait_ms).min(MAX_WAIT),

@@ -49,9 +49,9 @@ pub(in crate::kafka) struct Session {
     confirming: BTreeSet<usize>,
 }
 
-/// The partitions that belong in a response, by position.
+/// The partitions that belong in a response, by position. The response reports those of both lists.
 pub(super) struct ResponsePartitions {
-    /// Partitions with records or an error.
+    /// Partitions with records or an error. Only these are read.
     pub(super) ready: Vec<usize>,
     /// Partitions that are new to the session, or have another range.
     pub(super) to_report: Vec<usize>,
@@ -181,6 +181,7 @@ impl Session {
         while let Some(position) = self.due.pop_front() {
             let tracked = &mut self.partitions[position];
             assert!(matches!(tracked.state(), State::Due), "a queued partition is not due");
+            // The partition stays idle only if it is not wanted. Otherwise `on_examined` sets its next state.
             tracked.enter(State::Idle);
             if tracked.is_wanted_in(self.round) {
                 let examined = tracked.examine(call, self.isolation).await;
@@ -197,7 +198,7 @@ impl Session {
                 State::Ready
             }
             Examined::AtEnd(wait) => {
-                if self.partitions[position].list_if_range_is_new() {
+                if self.partitions[position].take_range_news() {
                     selected.to_report.push(position);
                 }
                 State::Waiting(self.add_wait(position, wait))

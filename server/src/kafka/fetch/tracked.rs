@@ -7,11 +7,23 @@
 //!                                    ┌─ not wanted ───────────────────────▶ Idle
 //!                                    ├─ has records or an error ──────────▶ Ready ────── answered ──────┐
 //!   Idle ─ wanted ─▶ Due ─ examined ─┼─ at the end of its log ────────────▶ Waiting ──── wait ends ─────┤
-//!                     ▲              └─ range unknown, or without offset ─▶ Confirming ─ check ends ────┤
+//!                     ▲              └─ range unknown, or offset outside ─▶ Confirming ─ check ends ────┤
 //!                     └─────────────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
 //! A request that names another offset makes the partition due in any state.
+//!
+//! The fields `opened`, `range` and `error` decide the result of an examination:
+//!
+//! | partition | fields | the examination |
+//! |---|---|---|
+//! | unopened | no `opened` | opens it, or stores an error, and continues with a row below |
+//! | failed | an `error` | makes it ready. The report of the error makes it unopened again |
+//! | unconfirmed | no `range` | begins a confirmation, which ends with an error or with a range that admits the offset |
+//! | confirmed | a `range` | takes the local range, and makes the partition ready or waiting |
+//!
+//! A confirmed partition becomes unconfirmed if another node leads, if the offset is outside of the local range, or if
+//! a wait ends in doubt.
 //!
 //! Invariant: An offset is reported as out of range only against a range that was confirmed after the client named that
 //! offset.
@@ -54,12 +66,12 @@ pub(super) struct TrackedPartition {
 
     /// Range in the last response.
     reported_range: Option<LogRange>,
-    /// True if the partition is already listed for the next response because of a new range.
-    is_listed: bool,
+    /// True if [`Self::take_range_news`] has returned true since the last report.
+    is_range_news_taken: bool,
 }
 
-/// The number of a full request. Such a request names all wanted partitions, so those of earlier rounds are no longer
-/// wanted.
+/// A *round* lasts from one full request to the next. A *full* request names all wanted partitions, so those of earlier
+/// rounds are no longer wanted. An incremental request names only changes, and continues the round.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Round(u64);
 
@@ -130,7 +142,7 @@ impl TrackedPartition {
             range: None,
             error: None,
             reported_range: None,
-            is_listed: false,
+            is_range_news_taken: false,
         }
     }
 
@@ -184,10 +196,11 @@ impl TrackedPartition {
                 Err(failure) => self.error = Some(failure.code),
             }
         }
+        // An error is ready for the response, like records.
         let (Some(partition), None) = (&self.opened, self.error) else { return Examined::Ready };
-        // After one confirmation, the local range is good enough as long as it reaches the offset.
+        // After one confirmation, the local range is good enough as long as it admits the offset.
         if self.range.is_some() {
-            self.range = partition.served_range().await.filter(|range| reaches(*range, self.offset));
+            self.range = partition.served_range().await.filter(|range| admits(*range, self.offset));
         }
         let Some(range) = self.range else {
             let confirmation = partition.confirmed_range().map(|range| Event::ConfirmationEnded(range.ok()));
@@ -210,7 +223,7 @@ impl TrackedPartition {
             Event::ConfirmationEnded(range) => {
                 self.range = range;
                 self.error = match range {
-                    Some(range) if reaches(range, self.offset) => None,
+                    Some(range) if admits(range, self.offset) => None,
                     Some(_) => Some(ErrorCode::OFFSET_OUT_OF_RANGE),
                     None => Some(ErrorCode::NOT_LEADER_OR_FOLLOWER),
                 };
@@ -220,13 +233,14 @@ impl TrackedPartition {
         }
     }
 
-    /// Returns true if the client does not know the present range, but only once for each response. While a transaction
-    /// is open, the log's end may move many times during one request without any record becoming readable.
-    pub(super) fn list_if_range_is_new(&mut self) -> bool {
-        if self.is_listed || self.reported_range == self.range {
+    /// Returns true if the client does not know the present range, but only once for each response. The caller then
+    /// adds the partition to the response. While a transaction is open, the log's end may move many times during one
+    /// request without any record becoming readable.
+    pub(super) fn take_range_news(&mut self) -> bool {
+        if self.is_range_news_taken || self.reported_range == self.range {
             return false;
         }
-        self.is_listed = true;
+        self.is_range_news_taken = true;
         true
     }
 
@@ -273,12 +287,12 @@ impl TrackedPartition {
             self.range = None;
         }
         self.reported_range = self.range;
-        self.is_listed = false;
+        self.is_range_news_taken = false;
         Report { topic: Arc::clone(&self.topic), number: self.number, error, range: self.range }
     }
 }
 
-/// Returns true if a fetch may begin at `offset`.
-fn reaches(range: LogRange, offset: Offset) -> bool {
+/// Returns true if a fetch may begin at `offset`: from the start of `range` up to and including its end.
+fn admits(range: LogRange, offset: Offset) -> bool {
     (range.start()..=range.end()).contains(&offset)
 }

@@ -5,7 +5,8 @@
 //!    the [`TransactionKey`], which tells a log the transaction that a batch belongs to.
 //! 3. [`end_txn()`] asks the coordinator to commit or abort, through
 //!    [`TransactionHandle::end`](crate::services::TransactionHandle::end). The client is answered once the coordinator
-//!    has decided. Each partition later gets a marker, a control batch that records the decision.
+//!    has decided. Each partition later gets a marker with the decision. It is stored as a control batch only if the
+//!    transaction has records in that partition.
 //!
 //! | transaction protocol | a partition or a group joins a transaction | the producer epoch |
 //! |---|---|---|

@@ -102,7 +102,8 @@ impl Partition {
     }
 
     /// Waits until the record at `offset` can be read, the range is no longer `known`, or it has to be confirmed again.
-    /// Like the future of [`confirmed_range`](Self::confirmed_range), this one may be left unpolled.
+    /// Like the future of [`confirmed_range`](Self::confirmed_range), this one may be left unpolled. The module
+    /// `replicas::ranges` in `quipu-node` does the waiting.
     pub(crate) fn wait_for_change(&self, offset: Offset, known: LogRange) -> BoxFuture<'static, WaitEnd> {
         let shared = Arc::clone(self.permit.shared());
         let id = self.id;
@@ -129,13 +130,13 @@ impl Partition {
         let ahead = last_read.filter(|last| last.next == offset).map(|last| last.ahead);
         let read = unless_disk_hangs(shared, async {
             self.permit.for_need(Need::Log(&[Action::Read], self.name().clone())).await?;
-            let mut replica = self.open().await?;
-            replica.isolation = self.isolation;
+            let mut reader = self.open().await?;
+            reader.isolation = self.isolation;
             let read = match &ahead {
-                Some(ahead) => ahead.read(&mut replica, offset, max_bytes).await,
-                None => replica.read(offset, max_bytes).await,
+                Some(ahead) => ahead.read(&mut reader, offset, max_bytes).await,
+                None => reader.read(offset, max_bytes).await,
             };
-            read.map_err(|error| read::refusal(shared, self.name(), &replica, offset, error))
+            read.map_err(|error| read::refusal(shared, self.name(), &reader, offset, error))
         });
         let read = match Box::pin(read).await {
             Ok(read) => read,

@@ -13,19 +13,15 @@
 //! - Before `compacted_end`, superseded records were removed. The next compaction begins there.
 //! - Before `gaps_end`, an offset may have no record.
 //!
-//! Key compaction records three offsets, with `tombstones_from <= compacted_end <= gaps_end`:
-//!
-//! | before | holds |
-//! |---|---|
-//! | `tombstones_from` | expired tombstones may have been removed, so a reader there may miss a deletion |
-//! | `compacted_end` | superseded records are removed. The next compaction continues here |
-//! | `gaps_end` | offsets may lack records |
+//! A compaction leaves `compacted_end` and `gaps_end` equal, unless `gaps_end` was larger already. That happens after a
+//! restore: it imports the gaps of a compacted log, and raises only `gaps_end`.
 //!
 //! The *outline* merges the extents into a few spans with their sizes and times. Retention and the plan of rewrites
 //! need nothing else, so that the state stays small. The full index is in the chunks below the root.
 //!
 //! An archive never changes. The leader writes the next one in a *rewrite*, for key compaction or for tiering. One command
-//! commits it, so that all replicas stay equal.
+//! commits it, so that all replicas stay equal. The module `machine::archive` applies these commands, and the module
+//! `archived` reads the records.
 //!
 //! ```text
 //!   begin ─▶ running ─┬▶ committed: its archive replaces the present one ─▶ swept

@@ -10,7 +10,8 @@ use super::{AppendConditions, AppendError, Appended, CommandError, Inner, LogRep
 use crate::participant::Decision;
 
 impl LogReplica {
-    /// Ends a transaction here, even if the disk is nearly full. May be repeated.
+    /// Ends a transaction here, even if the disk is nearly full. May be repeated. Each replica applies the marker in
+    /// `LogMachine::append_marker`.
     ///
     /// All markers of a commit carry the time of its decision. So a restore to a point in time has the transaction in
     /// all logs, or in none.
@@ -27,7 +28,9 @@ impl LogReplica {
             appended => appended,
         };
         match appended {
-            // A transaction that is not open has its marker already, or has no records here.
+            // A transaction that is not open has its marker already, or has no records here. Both count as success, so
+            // that a new leader of the coordinator can repeat all markers. The log still remembers such a marker, and
+            // refuses writes of the transaction that arrive after it.
             Ok(_) | Err(AppendError::TransactionNotOpen) => Ok(()),
             Err(error) => Err(error),
         }

@@ -1,11 +1,14 @@
 //! Reading a log by offset.
 //!
 //! ```text
-//!   offset ─▶ row (entry, base, skipped) ─▶ entry's batches ─▶ place patched in
+//!   offset ─▶ offset row ─▶ journal entry ─▶ the entry's appended batches, each with its base offset
 //! ```
 //!
+//! An *offset row* names the entry that contains an offset, the entry's first offset, and those of its batches that were
+//! not appended. The module `offsets` keeps these rows.
+//!
 //! A read returns the bytes as they were appended, shared with the journal's cache. The base offset and the leader
-//! epoch are inserted into the header when the batch is sent.
+//! epoch are inserted into the header when the batch is sent. Kafka's Fetch sends −1 (unknown) as the epoch.
 //!
 //! A reader of committed records gets a placeholder instead of each aborted batch. It covers the same offsets, so that
 //! the reader sees no gap.

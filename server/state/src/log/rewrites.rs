@@ -21,7 +21,8 @@ impl LogReplica {
         self.group().outcome_of(self.archive_command(Action::Begin(begin))).await
     }
 
-    /// Replaces the archive with the result of the running rewrite, on all replicas.
+    /// Replaces the archive with the result of the running rewrite, on all replicas. Each of them applies the command in
+    /// `LogMachine::commit_rewrite`, which may refuse it. The outer error means that the proposal has failed.
     pub async fn commit_rewrite(
         &self,
         commit: stored::CommitRewrite,

@@ -20,8 +20,8 @@ pub(super) struct KeyMap {
     salt: [u8; 8],
     /// Offsets of the records that no compaction has covered yet. The end is lowered when the map is full.
     dirty: Range<Offset>,
-    /// The second step must not skip past this offset, because a record there may survive without being in the map.
-    /// It is the first record without a key, or the start of `dirty` if a batch is malformed or stands for lost records.
+    /// Upper limit of [`Self::superseded_end`], because a record here may survive without being in the map. It is the
+    /// first record without a key, or the start of `dirty` if a batch is malformed or stands for lost records.
     skip_limit: Option<Offset>,
 }
 
@@ -57,7 +57,7 @@ impl KeyMap {
     }
 
     /// Returns an offset before which every dirty record is superseded. Takes time linear in the number of keys.
-    pub(super) fn first_survivor(&self) -> Offset {
+    pub(super) fn superseded_end(&self) -> Offset {
         let survivors = self.newest.values().copied().chain(self.skip_limit);
         survivors.min().unwrap_or(self.dirty.start)
     }

@@ -9,15 +9,17 @@
 //!
 //! The state machine's [plan](quipu_state::log::Work::CompactKeys) names the *dirty* records, which no compaction has
 //! covered yet. Only their keys are kept in memory: among the records that were compacted before, none supersedes
-//! another. The exception is a malformed batch, which stays whole.
+//! another. The exception is a malformed batch, which stays whole. Records are *held* while a cursor or a checkpoint
+//! needs them unchanged (`log::cursors::holds` in `quipu-state`). The dirty records end before the first held one.
 //!
 //! From the trigger to the reader:
 //!
 //! 1. [`schedule`](super::schedule) finds that the plan has work, and begins a rewrite.
-//! 2. [`compact`] writes a new archive without the superseded records, and commits it.
-//! 3. Each replica [fetches the chunks](crate::chunks) of that archive, and then purges the archived entries from its
-//!    journal.
-//! 4. [`LogView::read`](quipu_state::log::LogView::read) serves these offsets from the archive. Its module
+//! 2. [`compact`] writes a new archive without the superseded records. It commits the archive only after a majority of
+//!    the replicas has stored the new chunks.
+//! 3. Each replica [fetches the chunks](crate::chunks) that it lacks. Once its check (`chunks::check`) finds the archive
+//!    complete, it purges the archived entries from its journal.
+//! 4. [`LogView::read_as`](quipu_state::log::LogView::read_as) serves these offsets from the archive. The module
 //!    `log::archived` skips the gaps.
 //!
 //! A *tombstone* is a record with a key and no value. It supersedes the older records of its key like any other. A later
@@ -66,6 +68,7 @@ async fn map_newest_offsets(rewrite: &mut Rewrite<'_, '_>, dirty: Range<Offset>)
     let mut keys = KeyMap::new(dirty.clone(), archives.options().max_keys, salt);
     let mut unread = dirty;
     while let Some(Portion { batches, .. }) = rewrite.read_next(&mut unread).await? {
+        // The job runs outside of this task, so it has to own the map, and hands it back.
         let add_batches = move || {
             for batch in &batches {
                 keys.add(batch);
@@ -73,6 +76,7 @@ async fn map_newest_offsets(rewrite: &mut Rewrite<'_, '_>, dirty: Range<Offset>)
             keys
         };
         keys = archives.compute(add_batches).await?;
+        // A full map has lowered its end, which stops the reading early.
         unread.end = keys.end();
     }
     Ok(keys)
@@ -87,12 +91,12 @@ async fn copy_survivors(
     let archives = rewrite.archives;
     let max_batch_bytes = rewrite.writer.config.max_batch_bytes.unwrap_or_default() as usize;
     let mut unread = Offset::ZERO..keys.end();
-    let (first_survivor, keys) = archives.compute(move || (keys.first_survivor(), keys)).await?;
+    let (superseded_end, keys) = archives.compute(move || (keys.superseded_end(), keys)).await?;
     let mut filter = SurvivorFilter::new(keys, expired_end, max_batch_bytes);
     loop {
         // In a log with few keys, most dirty records are superseded. Their entries need not be read again.
         if rewrite.is_past_old_archive(unread.start) {
-            unread.start = unread.start.max(first_survivor);
+            unread.start = unread.start.max(superseded_end);
         }
         let Some(Portion { batches, span, extent }) = rewrite.read_next(&mut unread).await? else { break };
         let survivors;
@@ -118,6 +122,7 @@ fn can_reuse(extent: &Extent, extent_bytes: u64) -> bool {
 /// Step 3 of [`compact`].
 async fn commit(mut rewrite: Rewrite<'_, '_>, outcome: &CompactionOutcome) -> Result<(), ArchiveError> {
     let mut archive = rewrite.finish().await?;
+    // Without an offset, `times_of` returns the present time.
     let now = rewrite.log.times_of(None)?.log;
     outcome.record_in(&mut archive, now);
     rewrite.writer.commit(stored::CommitRewrite { archive: Some(archive), compacts: true, imported_start: None }).await

@@ -2,8 +2,10 @@
 //!
 //! Invariants:
 //! - A record is removed only for a newer one of its key before [`KeyMap::end`], or as an expired tombstone.
-//! - The last record or control batch stays. Otherwise a reader would never reach the log's end.
-//! - A placeholder for lost records stays. Otherwise a state would be built without them, and without an error.
+//! - The last record or control batch of the compacted range stays. It may be the last one of the log, and without it a
+//!   reader would never reach the log's end.
+//! - A placeholder for lost records stays. Otherwise a reader that builds its state from the log would miss these
+//!   records, and get no error.
 
 use bytes::Bytes;
 use quipu_formats::stored;
@@ -73,8 +75,9 @@ impl SurvivorFilter {
 
     fn keeps(&mut self, record: RecordSummary<'_>) -> bool {
         let Some(key) = record.key else { return true };
-        let is_last_or_later = record.offset.next() >= self.keys.end();
-        if is_last_or_later {
+        // Batches and extents are read whole, so records after the compacted range arrive here too.
+        let is_last_or_beyond_range = record.offset.next() >= self.keys.end();
+        if is_last_or_beyond_range {
             return true;
         }
         if self.keys.supersedes(key, record.offset) {
@@ -100,6 +103,8 @@ impl CompactionOutcome {
         compaction.gaps_end = compaction.gaps_end.max(end);
         // A reader that is before this offset may have missed a removed tombstone.
         compaction.tombstones_from = compaction.tombstones_from.max(removed_end);
+        // `archive.tombstones` has no records. It has *marks*, which say when the tombstones before an offset were
+        // compacted. Their retention counts from that time.
         self.tombstones.update_marks(&mut archive.tombstones, self.compacted_end, now);
     }
 }

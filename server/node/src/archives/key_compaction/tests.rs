@@ -151,16 +151,16 @@ fn control_batches_are_removed_apart_from_the_last_one_and_placeholders_for_loss
 }
 
 #[test]
-fn first_survivor_skips_only_records_that_are_superseded() {
-    let first_survivor = |batches: &[Bytes]| Compaction::of(10..14).map(batches).first_survivor().get();
-    assert_eq!(first_survivor(&[batch_at(10, "a b a b")]), 12);
-    assert_eq!(first_survivor(&[batch_at(10, "a _ a a")]), 11);
-    assert_eq!(first_survivor(&[malformed(10), batch_at(11, "a a a")]), 10);
+fn superseded_end_skips_only_records_that_are_superseded() {
+    let superseded_end = |batches: &[Bytes]| Compaction::of(10..14).map(batches).superseded_end().get();
+    assert_eq!(superseded_end(&[batch_at(10, "a b a b")]), 12);
+    assert_eq!(superseded_end(&[batch_at(10, "a _ a a")]), 11);
+    assert_eq!(superseded_end(&[malformed(10), batch_at(11, "a a a")]), 10);
     assert_eq!(
-        first_survivor(&[placeholder::for_loss(Offset::new(10), 2, Timestamp::new(0)), batch_at(12, "a a")]),
+        superseded_end(&[placeholder::for_loss(Offset::new(10), 2, Timestamp::new(0)), batch_at(12, "a a")]),
         10
     );
-    assert_eq!(first_survivor(&[commit_marker(13)]), 10, "the last marker has to be read");
+    assert_eq!(superseded_end(&[commit_marker(13)]), 10, "the last marker has to be read");
 }
 
 #[test]

@@ -21,7 +21,8 @@ const MARKER_WAIT: Duration = Duration::from_secs(1);
 
 impl CoordinatorReplica {
     /// Proposes a command to a transactional id, and waits until it is applied. For an `End` that commits, this is the
-    /// commit point of the transaction.
+    /// commit point of the transaction. Each replica applies the command in `TransactionalIds::apply`, in the module
+    /// `coordinator::transactions`.
     ///
     /// A commit first waits while a backup pauses commits in order to fix a consistent set of transactions (a *cut*,
     /// see the module `cut`).

@@ -18,6 +18,8 @@
 //! | `Abort` | the leader after the timeout, or an operator | aborts the transaction, and fences its epoch |
 //! | `Complete` | the leader, once all participants have their markers | frees the id for its next transaction |
 //!
+//! A transaction that is committing or aborting is also called *decided*, or *ending*.
+//!
 //! # The path of a commit
 //! 1. `Add` gives the transaction a number that no other one of this coordinator has.
 //! 2. The producer writes under this number. Each [participant](crate::participant) records that the transaction is open
@@ -73,7 +75,7 @@ pub(super) struct TransactionalIds {
 pub struct TransactionCounts {
     /// Number of transactions that are open, or wait for their markers.
     pub unfinished: usize,
-    /// Grows with each transaction that is committed or aborted.
+    /// Changes with each transaction that is committed or aborted. Only a change has a meaning, the value has none.
     pub decisions: u64,
 }
 
@@ -93,8 +95,8 @@ impl TransactionalIds {
     }
 
     pub(super) fn counts(&self) -> TransactionCounts {
-        // Each number was given to one transaction, which is either still open or was decided. So the decisions need no
-        // counter of their own in the state. Callers only look for a change, so skipped numbers do not matter.
+        // A new transaction raises both `last_number` and `open` by one, and a decision lowers only `open`. So their
+        // difference grows with each decision, and the state needs no counter for the decisions.
         let open = self.unfinished.len() - self.decided.len();
         TransactionCounts { unfinished: self.unfinished.len(), decisions: self.last_number.wrapping_sub(open as u64) }
     }

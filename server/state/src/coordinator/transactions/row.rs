@@ -20,6 +20,8 @@ use crate::coordinator::Refused;
 /// The highest epoch, which is never issued to a client. So a timeout can always fence a producer by raising its epoch,
 /// without needing a new producer id.
 const LAST_EPOCH: i32 = i16::MAX as i32;
+/// The connection number of a request whose order is not checked.
+const ANY_CONNECTION: u64 = 0;
 /// Stands for a producer whose epochs are used up, so that the next client gets a new producer id.
 const NO_PRODUCER: Sender = Some(TransactionalProducer { id: 0, epoch: LAST_EPOCH });
 
@@ -97,16 +99,23 @@ impl Row {
         Ok(())
     }
 
-    /// Decides the transaction of `sender`, unless it is decided. Returns true if it is committed.
+    /// Decides the transaction of `sender`, unless it is decided. Returns true if it is committed, and false if it is
+    /// aborted or `sender` has begun none.
     ///
-    /// The result depends on the epoch of `sender`:
+    /// A client repeats its request if the answer was lost, for example in a failover. The first request may have raised
+    /// the epoch, so a `sender` with an older epoch is not always fenced. The first row that fits applies:
     ///
-    /// | `sender` | effect | result |
-    /// |---|---|---|
-    /// | is the present producer | decides an open transaction | true if it began the last one, and that commits |
-    /// | began the last transaction, under an older epoch | none: this is a retry | true if that one commits |
-    /// | has an older epoch that began none since the last one | none | false |
-    /// | any other | none | fenced, because the row does not show its outcome |
+    /// | `sender` | predicate | effect | result |
+    /// |---|---|---|---|
+    /// | is the present producer | `is_held_by` | decides an open transaction | true if it began the last one, and that commits |
+    /// | began the last transaction | `has_begun_last` | none: this is a retry | true if that transaction commits |
+    /// | had the previous epoch | `is_previous` | none | false: it has begun no transaction |
+    /// | has an epoch between the last transaction's and the present one | `is_unused_epoch` | none | false, likewise |
+    /// | is any other producer | | none | fenced, because the row does not show its outcome |
+    ///
+    /// For example, epoch 5 commits a transaction, which raises the epoch to 6. Epochs 6 and 7 each abort without having
+    /// begun a transaction, so the present epoch is 8. A repeated request now returns true for epoch 5, and false for
+    /// epochs 6 and 7. Epoch 4 is fenced.
     ///
     /// With `refuses_empty_commit`, a commit of the present producer is refused if it has begun no transaction.
     pub(super) fn end(&mut self, sender: Sender, end: End, proposed_at: i64) -> Result<bool, Refused> {
@@ -163,7 +172,8 @@ impl Row {
         self.is_held_by(sender) || self.is_previous(sender)
     }
 
-    /// Returns the producer for a client. It gets the `spare` producer id if the epochs of the present one are used up.
+    /// Returns the producer for a client, which is usually the present one. Only if its epochs are used up, the row
+    /// changes to the `spare` producer id.
     pub(super) fn issue(&mut self, spare: i64) -> Result<TransactionalProducer, Refused> {
         if let Some(producer) = self.producer
             && producer.epoch < LAST_EPOCH
@@ -195,11 +205,8 @@ impl Row {
     /// The numbers of connections are comparable only within one term. So a delayed EndTxn is not recognized if the term
     /// has changed since participants were last added, even if the same node leads again. Kafka has no such check at
     /// all, and version 2 of the protocol needs none.
-    ///
-    /// Numbers of connections are comparable only within one term. After an election, nothing is refused until
-    /// participants are added again, even if the same node still leads.
     pub(super) fn check_connection(&self, term: Term, connection: u64) -> Result<(), Reason> {
-        let is_older = connection != 0 && connection < self.connection;
+        let is_older = connection != ANY_CONNECTION && connection < self.connection;
         if term.get() == self.connection_term && is_older {
             return Err(Reason::Delayed);
         }

@@ -92,8 +92,7 @@ struct Planner<'a> {
 
 impl Planner<'_> {
     fn plan(&self) -> Result<Due, MachineError> {
-        // Key compaction takes precedence: a compacted log gets no separate moves to the object store.
-        // `LogConfig::check_relations` refuses a configuration with both key compaction and tiering.
+        // No log needs both plans: `LogConfig::check_relations` refuses key compaction together with tiering.
         let due = if self.config.is_compacted() { self.key_compaction()? } else { self.tiering()? };
         // Any other rewrite tidies too.
         if self.log.is_untidy() && !matches!(due, Due::Now(_)) {
@@ -105,9 +104,16 @@ impl Planner<'_> {
     /// Plans the next key compaction.
     ///
     /// 1. The *dirty* records begin where the last compaction has ended. They end at the first hold, open transaction, or
-    ///    record that is younger than `min_compaction_lag_ms`.
-    /// 2. A compaction is due when the dirty records have waited long enough, or when tombstones have expired.
+    ///    record that is younger than `min_compaction_lag_ms`. A *hold* keeps the records from an offset on for a
+    ///    cursor or a checkpoint (see the module `log::cursors::holds`).
+    /// 2. A compaction is due in each of these cases:
+    ///    - The dirty records reach `min_dirty_ratio`, and either have `step_bytes` or have waited `compaction_wait_ms`.
+    ///    - The oldest dirty record has waited `max_compaction_lag_ms`.
+    ///    - The oldest tombstones have stayed an eighth longer than `delete_retention_ms`.
     /// 3. Otherwise the plan is repeated at the first time at which one of these facts changes.
+    ///
+    /// Each `until_*` value is the time until such a change. Zero means now, and `None` means that time alone does not
+    /// bring the change.
     fn key_compaction(&self) -> Result<Due, MachineError> {
         let Self { log, config, now, .. } = *self;
         let from = log.start.max(Offset::new(log.archive().compaction().compacted_end));
@@ -144,6 +150,7 @@ impl Planner<'_> {
         let config = self.config;
         // A compaction copies all records before `end`. That is worth it only if enough of them are dirty.
         let all_bytes = self.bytes(self.log.start..end)?;
+        // The ratio is in millionths: `WHOLE_RATIO` stands for 1.
         let ratio = config.min_dirty_ratio.unwrap_or(LogConfig::MIN_DIRTY_RATIO);
         let is_dirty_enough =
             u128::from(bytes) * u128::from(LogConfig::WHOLE_RATIO) >= u128::from(all_bytes) * u128::from(ratio);
