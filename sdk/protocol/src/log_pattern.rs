@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use crate::TopicName;
-use crate::names::{check, is_plain};
+use crate::names::{check, is_log_character};
 use crate::{LogName, NameError};
 
 /// A valid pattern: the characters of a log's name, and `*` and `?`. A `*` stands for any number of
@@ -98,7 +98,7 @@ impl FromStr for LogPattern {
     type Err = NameError;
 
     fn from_str(text: &str) -> Result<Self, NameError> {
-        let is_allowed = |character| is_plain(character) || matches!(character, '*' | '?');
+        let is_allowed = |character| is_log_character(character) || matches!(character, '*' | '?');
         check(text, "a pattern", LogName::MAX_BYTES, "is made of A-Z a-z 0-9 . _ / - * ?", is_allowed)?;
         Ok(Self(text.to_owned()))
     }

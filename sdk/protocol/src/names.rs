@@ -3,11 +3,11 @@
 //! | type | length in bytes | characters |
 //! |---|---|---|
 //! | [`LogName`] | 1 to 255 | `A-Z a-z 0-9 . _ / -` |
-//! | [`ReaderGroupName`] | 1 to 200 | the same |
+//! | [`ReaderGroupName`] | 1 to 200 | `A-Z a-z 0-9 . _ / -` |
 //! | [`TopicName`] | 1 to 249 | `A-Z a-z 0-9 . _ -` |
 //! | [`ConsumerGroupId`], [`TransactionalId`] | 1 to 1,024 | any |
 //! | [`CursorName`] | 1 to 255 | any but control characters |
-//! | [`SessionName`] | 1 to 255 | the same |
+//! | [`SessionName`] | 1 to 255 | any but control characters |
 //! | [`UserName`] | 1 to 64 | `A-Z a-z 0-9 . _ @ -` |
 
 use std::borrow::Borrow;
@@ -28,8 +28,12 @@ pub struct NameError {
 #[error("{0}")]
 pub struct ParseError(pub(crate) String);
 
-/// Declares a type of names: its designation in messages, its maximum length, its characters as
-/// text, and a function that returns true for allowed characters.
+/// Declares a type of names. The arguments after the type are:
+///
+/// 1. The subject of its error messages, such as "a log name".
+/// 2. Its maximum length in bytes.
+/// 3. The rule for its characters, as words that follow the subject. It is empty if all characters are allowed.
+/// 4. A function that returns true for an allowed character.
 macro_rules! name {
     ($(#[$about:meta])* $name:ident: $what:literal, $max_bytes:literal, $characters:literal, $is_allowed:expr) => {
         $(#[$about])*
@@ -65,12 +69,13 @@ macro_rules! name {
 
 name! {
     /// Name of a log.
-    LogName: "a log name", 255, "is made of A-Z a-z 0-9 . _ / -", is_plain
+    LogName: "a log name", 255, "is made of A-Z a-z 0-9 . _ / -", is_log_character
 }
 
 name! {
-    /// Name of a reader group. Shorter than others: names of cursors contain it.
-    ReaderGroupName: "a reader group's name", 200, "is made of A-Z a-z 0-9 . _ / -", is_plain
+    /// Name of a reader group. It is shorter than a [`CursorName`], because the names of the group's cursors contain
+    /// it.
+    ReaderGroupName: "a reader group's name", 200, "is made of A-Z a-z 0-9 . _ / -", is_log_character
 }
 
 name! {
@@ -79,24 +84,23 @@ name! {
 }
 
 impl CursorName {
-    /// Beginning of the names through which the replicas of a state machine report to each other.
+    /// Prefix of the cursors that the replicas of a state machine use to report to each other.
     pub const STATE_REPORTS: &str = "state/";
 }
 
 name! {
-    /// Name of the client of a resync session, for operators.
+    /// Label of a resync session. It shows operators which client runs the session.
     SessionName: "a session name", 255, "has no control characters", |character| !character.is_control()
 }
 
 name! {
     /// Name of a user.
-    UserName: "a user name", 64, "is made of A-Z a-z 0-9 . _ @ -",
-    |character| character == '@' || (character != '/' && is_plain(character))
+    UserName: "a user name", 64, "is made of A-Z a-z 0-9 . _ @ -", is_user_character
 }
 
 name! {
     /// Name of a topic, as Kafka allows it.
-    TopicName: "a topic name", 249, "is made of A-Z a-z 0-9 . _ -", |character| character != '/' && is_plain(character)
+    TopicName: "a topic name", 249, "is made of A-Z a-z 0-9 . _ -", is_topic_character
 }
 
 name! {
@@ -110,7 +114,7 @@ name! {
 }
 
 impl TransactionalId {
-    /// Returns a hash that never changes: FNV-1a with 64 bits.
+    /// Returns the FNV-1a hash with 64 bits. It selects the coordinator, so it must never change.
     pub fn stable_hash(&self) -> u64 {
         stable_hash(&self.0)
     }
@@ -140,10 +144,11 @@ impl TopicName {
     /// Unless `number` is below [`MAX_PARTITIONS`](Self::MAX_PARTITIONS).
     pub fn partition(&self, number: u32) -> LogName {
         assert!(number < Self::MAX_PARTITIONS, "no topic has a partition {number}");
+        // The result is a valid name: 249 bytes, a slash and four digits are at most 254 bytes.
         LogName(format!("{self}/{number}"))
     }
 
-    /// Name of the plain log that counts as this topic, if it exists.
+    /// Returns the log name with the same text. A plain log of that name counts as this topic. It need not exist.
     pub fn as_log(&self) -> LogName {
         LogName(self.0.clone())
     }
@@ -156,15 +161,27 @@ impl Borrow<str> for TopicName {
     }
 }
 
+impl ReaderGroupName {
+    /// Returns the FNV-1a hash with 64 bits. It selects the coordinator, so it must never change.
+    pub fn stable_hash(&self) -> u64 {
+        stable_hash(&self.0)
+    }
+}
+
 impl ConsumerGroupId {
-    /// Returns a hash that never changes. It equals the [hash](ReaderGroupName::stable_hash) of a reader group of that name.
+    /// Returns the hash that selects the coordinator, so it must never change. It equals the
+    /// [hash](ReaderGroupName::stable_hash) of a reader group of that name.
     pub fn stable_hash(&self) -> u64 {
         stable_hash(&self.0)
     }
 }
 
 impl LogName {
-    /// Topic and number, if the name has the form of a partition's. The topic need not exist.
+    /// Splits the name at its first slash into a topic and a partition number; `None` unless a number follows the
+    /// slash.
+    ///
+    /// The topic need not exist. This also accepts names that [`TopicName::partition`] never returns, such as `a/007`,
+    /// `/3` and `a/99999`.
     pub fn as_partition(&self) -> Option<(&str, u32)> {
         let (topic, number) = self.0.split_once('/')?;
         Some((topic, number.parse().ok()?))
@@ -180,6 +197,13 @@ impl LogName {
     /// Returns true if this is the [audit log](Self::audit).
     pub fn is_audit(&self) -> bool {
         self.0 == Self::AUDIT
+    }
+}
+
+/// Lets a map with such keys be searched by a `str`. A name sorts and hashes like its text.
+impl Borrow<str> for LogName {
+    fn borrow(&self) -> &str {
+        &self.0
     }
 }
 
@@ -206,8 +230,16 @@ impl Borrow<str> for UserName {
 }
 
 /// Returns true if a log's name may contain `character`.
-pub(crate) const fn is_plain(character: char) -> bool {
+pub(crate) const fn is_log_character(character: char) -> bool {
     character.is_ascii_alphanumeric() || matches!(character, '.' | '_' | '/' | '-')
+}
+
+const fn is_topic_character(character: char) -> bool {
+    character.is_ascii_alphanumeric() || matches!(character, '.' | '_' | '-')
+}
+
+const fn is_user_character(character: char) -> bool {
+    character.is_ascii_alphanumeric() || matches!(character, '.' | '_' | '@' | '-')
 }
 
 /// Checks the length and the characters of `text`. `what` and `characters` are for the message.
@@ -230,22 +262,10 @@ pub(crate) fn check(
     Err(NameError { what, reason })
 }
 
-/// Lets a map with such keys be searched by a `str`. A name sorts and hashes like its text.
-impl Borrow<str> for LogName {
-    fn borrow(&self) -> &str {
-        &self.0
-    }
-}
-
-impl ReaderGroupName {
-    /// Hash of the name that never changes: FNV-1a with 64 bits.
-    pub fn stable_hash(&self) -> u64 {
-        stable_hash(&self.0)
-    }
-}
-
 fn stable_hash(text: &str) -> u64 {
-    text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
+    const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+    const FNV_PRIME: u64 = 0x100_0000_01b3;
+    text.bytes().fold(FNV_OFFSET_BASIS, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! List of the segments: a small file, replaced atomically, that defines which segments
 //! must be on the disk. If a listed segment is missing or short, the journal is corrupt.
-//! A segment file that is not listed was never put to use, or was reclaimed: then its
-//! number is below every listed one.
+//! A segment file that is not listed was either never put to use, or reclaimed. The number
+//! of a reclaimed segment is below every listed one.
 //!
 //! | manifest | bytes | |
 //! |---|---|---|
@@ -9,9 +9,13 @@
 //! | version | 8..12 | of the journal's format |
 //! | length | 12..16 | of the manifest |
 //! | checksum | 16..24 | XXH3-64 of the manifest, with 0 here |
-//! | cluster, node, incarnation | 24..48 | |
+//! | cluster | 24..32 | id of the cluster that owns the journal |
+//! | node | 32..40 | id of the node that owns the journal |
+//! | incarnation | 40..48 | of that node |
 //! | next segment | 48..56 | numbers are never used twice |
 //! | segments | 56.. | 40 bytes each, ascending: number, epoch, nonce, file length, end (0: not sealed) |
+//!
+//! Integers are little-endian. Bytes after `length` are padding, and are ignored.
 //!
 //! The manifest does not record which sealed segments are indexed. The index does, in the
 //! same atomic write as its rows (see [`super::index`]), so the two cannot disagree.
@@ -31,14 +35,22 @@ pub(super) const DIRECTORY: &str = "journal";
 pub(super) const PATH: &str = "journal/MANIFEST";
 
 const MAGIC: &[u8; 8] = b"QUIPUMAN";
-const HEADER: usize = 56;
-const ITEM: usize = 40;
-const CHECKSUM: usize = 16;
+const HEADER_BYTES: usize = 56;
+/// Size of one segment's item in the list.
+const ITEM_BYTES: usize = 40;
+
+const VERSION_OFFSET: usize = 8;
+const LENGTH_OFFSET: usize = 12;
+const CHECKSUM_OFFSET: usize = 16;
+const CLUSTER_OFFSET: usize = 24;
+const NODE_OFFSET: usize = 32;
+const INCARNATION_OFFSET: usize = 40;
+const NEXT_SEGMENT_OFFSET: usize = 48;
 
 /// One segment, as the manifest lists it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Segment {
-    /// Its number; segments are used in ascending order.
+    /// Number of the segment. Segments are used in ascending order.
     pub(super) id: u64,
     /// Number of times that its file was put to use.
     pub(super) epoch: u64,
@@ -46,7 +58,7 @@ pub(super) struct Segment {
     pub(super) nonce: u64,
     /// Length of its file, in bytes.
     pub(super) bytes: u64,
-    /// End of its last commit, once it is full.
+    /// Byte at which its last commit ends; `None` until the segment is sealed.
     pub(super) sealed: Option<u64>,
 }
 
@@ -77,7 +89,8 @@ impl Manifest {
         Ok(())
     }
 
-    /// Records the end of segment `id`. Returns whether the manifest changed.
+    /// Records the end of segment `id`. Returns true if the manifest changed. Returns false if it already has
+    /// this end, and also if it does not list the segment.
     pub(super) fn seal(&mut self, id: u64, end: u64) -> bool {
         let Some(segment) = self.segments.iter_mut().find(|segment| segment.id == id) else { return false };
         let is_changed = segment.sealed != Some(end);
@@ -86,59 +99,57 @@ impl Manifest {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let length = HEADER + self.segments.len() * ITEM;
+        let length = HEADER_BYTES + self.segments.len() * ITEM_BYTES;
         let mut bytes = vec![0; length];
         bytes[..8].copy_from_slice(MAGIC);
-        field::set_u32(&mut bytes, 8, VERSION);
-        field::set_u32(&mut bytes, 12, u32::try_from(length).expect("a manifest is bounded by a whole file's size"));
-        field::set_u64(&mut bytes, 24, self.owner.cluster.get());
-        field::set_u64(&mut bytes, 32, self.owner.node.get());
-        field::set_u64(&mut bytes, 40, self.owner.incarnation.get());
-        field::set_u64(&mut bytes, 48, self.next_segment);
-        for (segment, item) in self.segments.iter().zip(bytes[HEADER..].chunks_exact_mut(ITEM)) {
-            field::set_u64(item, 0, segment.id);
-            field::set_u64(item, 8, segment.epoch);
-            field::set_u64(item, 16, segment.nonce);
-            field::set_u64(item, 24, segment.bytes);
-            field::set_u64(item, 32, segment.sealed.unwrap_or(0));
+        field::set_u32(&mut bytes, VERSION_OFFSET, VERSION);
+        let length_field = u32::try_from(length).expect("a manifest is bounded by a whole file's size");
+        field::set_u32(&mut bytes, LENGTH_OFFSET, length_field);
+        field::set_u64(&mut bytes, CLUSTER_OFFSET, self.owner.cluster.get());
+        field::set_u64(&mut bytes, NODE_OFFSET, self.owner.node.get());
+        field::set_u64(&mut bytes, INCARNATION_OFFSET, self.owner.incarnation.get());
+        field::set_u64(&mut bytes, NEXT_SEGMENT_OFFSET, self.next_segment);
+        for (segment, item) in self.segments.iter().zip(bytes[HEADER_BYTES..].chunks_exact_mut(ITEM_BYTES)) {
+            segment.encode(item);
         }
         let checksum = XxHash3_64::oneshot(&bytes);
-        field::set_u64(&mut bytes, CHECKSUM, checksum);
+        field::set_u64(&mut bytes, CHECKSUM_OFFSET, checksum);
         bytes
     }
 
     pub(super) fn decode(content: &[u8]) -> Result<Self, OpenError> {
         let damaged = |reason| OpenError::ManifestDamaged { path: PATH.into(), reason };
-        if content.len() < HEADER || &content[..8] != MAGIC {
+        if content.len() < HEADER_BYTES || &content[..8] != MAGIC {
             return Err(damaged("its magic number is wrong"));
         }
-        let length = field::u32(content, 12) as usize;
-        let Some(listed) = content.get(..length).filter(|listed| listed.len() >= HEADER) else {
+        let length = field::u32(content, LENGTH_OFFSET) as usize;
+        let Some(unpadded) = content.get(..length).filter(|unpadded| unpadded.len() >= HEADER_BYTES) else {
             return Err(damaged("it is shorter than its length field says"));
         };
-        let mut bytes = listed.to_vec();
-        field::set_u64(&mut bytes, CHECKSUM, 0);
-        if XxHash3_64::oneshot(&bytes) != field::u64(listed, CHECKSUM) {
+        let mut bytes = unpadded.to_vec();
+        field::set_u64(&mut bytes, CHECKSUM_OFFSET, 0);
+        if XxHash3_64::oneshot(&bytes) != field::u64(unpadded, CHECKSUM_OFFSET) {
             return Err(damaged("its checksum does not match"));
         }
-        let version = field::u32(&bytes, 8);
+        let version = field::u32(&bytes, VERSION_OFFSET);
         if version > VERSION {
             return Err(OpenError::NewerVersion { path: PATH.into(), found: version, known: VERSION });
         }
-        let segments = bytes[HEADER..].chunks_exact(ITEM).map(Segment::decode).collect();
+        // The checksum matches, so `encode` has written these bytes, and it writes only whole items.
+        let segments = bytes[HEADER_BYTES..].chunks_exact(ITEM_BYTES).map(Segment::decode).collect();
         let manifest = Self {
             owner: Owner {
-                cluster: ClusterId::new(field::u64(&bytes, 24)),
-                node: NodeId::new(field::u64(&bytes, 32)),
-                incarnation: Incarnation::new(field::u64(&bytes, 40)),
+                cluster: ClusterId::new(field::u64(&bytes, CLUSTER_OFFSET)),
+                node: NodeId::new(field::u64(&bytes, NODE_OFFSET)),
+                incarnation: Incarnation::new(field::u64(&bytes, INCARNATION_OFFSET)),
             },
-            next_segment: field::u64(&bytes, 48),
+            next_segment: field::u64(&bytes, NEXT_SEGMENT_OFFSET),
             segments,
         };
         if manifest.is_consistent() { Ok(manifest) } else { Err(damaged("its segments contradict each other")) }
     }
 
-    /// Checks that the decoded values are consistent.
+    /// Returns true if the segment numbers ascend and stay below `next_segment`, and each segment is valid by itself.
     fn is_consistent(&self) -> bool {
         let ascending = self.segments.is_sorted_by(|one, next| one.id < next.id);
         let numbered = self.segments.last().is_none_or(|last| last.id < self.next_segment);
@@ -147,6 +158,14 @@ impl Manifest {
 }
 
 impl Segment {
+    fn encode(&self, item: &mut [u8]) {
+        field::set_u64(item, 0, self.id);
+        field::set_u64(item, 8, self.epoch);
+        field::set_u64(item, 16, self.nonce);
+        field::set_u64(item, 24, self.bytes);
+        field::set_u64(item, 32, self.sealed.unwrap_or(0));
+    }
+
     fn decode(item: &[u8]) -> Self {
         let sealed = field::u64(item, 32);
         Self {
@@ -159,10 +178,11 @@ impl Segment {
     }
 
     fn is_consistent(&self) -> bool {
-        let has_whole_sectors = self.bytes > FIRST_COMMIT && self.bytes.is_multiple_of(SECTOR);
+        let has_space_for_a_commit = self.bytes > FIRST_COMMIT;
+        let has_whole_sectors = self.bytes.is_multiple_of(SECTOR);
         let has_valid_end =
-            self.sealed.is_none_or(|end| (FIRST_COMMIT..=self.bytes).contains(&end) && end % SECTOR == 0);
-        has_whole_sectors && has_valid_end
+            self.sealed.is_none_or(|end| (FIRST_COMMIT..=self.bytes).contains(&end) && end.is_multiple_of(SECTOR));
+        has_space_for_a_commit && has_whole_sectors && has_valid_end
     }
 }
 
@@ -206,10 +226,10 @@ mod tests {
     #[test]
     fn manifest_of_a_newer_version_is_refused() {
         let mut bytes = manifest().encode();
-        field::set_u32(&mut bytes, 8, VERSION + 1);
-        field::set_u64(&mut bytes, CHECKSUM, 0);
+        field::set_u32(&mut bytes, VERSION_OFFSET, VERSION + 1);
+        field::set_u64(&mut bytes, CHECKSUM_OFFSET, 0);
         let checksum = XxHash3_64::oneshot(&bytes);
-        field::set_u64(&mut bytes, CHECKSUM, checksum);
+        field::set_u64(&mut bytes, CHECKSUM_OFFSET, checksum);
         assert!(matches!(Manifest::decode(&bytes), Err(OpenError::NewerVersion { found: 2, known: 1, .. })));
     }
 }

@@ -3,7 +3,7 @@
 //! A message is refused with a reason in three cases:
 //!
 //! - It cannot be decoded.
-//! - A term or an index is above `MAX_COUNTER`. openraft counts on from these numbers, and a replica that saved the
+//! - A term or an index is above `MAX_COUNTER`. openraft increments these numbers, and a replica that saved the
 //!   largest possible term could never campaign again.
 //! - No Raft log can produce it. openraft relies on terms that never decrease along a log, and on leaders without
 //!   entries of a later term than their own.
@@ -21,14 +21,14 @@ use quipu_storage::journal::{EntryId, LowSpace, ReplicaKey};
 use crate::group::{ElectionState, MAX_TERM_STEP};
 use crate::types::{self, AppendAnswer, RaftLogId, TypeConfig, Vote, entry};
 
-/// Terms and indexes increase one by one and never reach this.
+/// Largest accepted term or index. Real ones increase one by one, and stay far below it.
 const MAX_COUNTER: u64 = 1 << 62;
 
 /// Largest last index of a snapshot. The receiver continues from there, and needs indexes
-/// behind it.
+/// after it.
 const MAX_SNAPSHOT_INDEX: u64 = MAX_COUNTER / 2;
 
-/// A message that cannot be read.
+/// A message that cannot be decoded, has a number out of range, or cannot come from a correct Raft replica.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what} cannot be read: {reason}")]
 pub struct Unreadable {
@@ -40,13 +40,13 @@ fn unreadable(what: &'static str, reason: impl ToString) -> Unreadable {
     Unreadable { what, reason: reason.to_string() }
 }
 
-pub(crate) fn ballot(vote: &Vote) -> peer::Ballot {
+pub(crate) fn vote_to_wire(vote: &Vote) -> peer::Ballot {
     peer::Ballot { term: vote.leader_id.term, voted_for: vote.leader_id.voted_for, committed: vote.committed }
 }
 
-pub(crate) fn vote(ballot: Option<peer::Ballot>) -> Result<Vote, Unreadable> {
+pub(crate) fn vote_from_wire(ballot: Option<peer::Ballot>) -> Result<Vote, Unreadable> {
     let ballot = ballot.ok_or_else(|| unreadable("a message", "it has no ballot"))?;
-    bounded("term", ballot.term)?;
+    check_counter("term", ballot.term)?;
     Ok(if ballot.committed {
         Vote::new_committed(ballot.term, ballot.voted_for)
     } else {
@@ -56,7 +56,7 @@ pub(crate) fn vote(ballot: Option<peer::Ballot>) -> Result<Vote, Unreadable> {
 
 /// Converts the vote in a leader's message, which a majority must have granted.
 fn leader_vote(ballot: Option<peer::Ballot>) -> Result<Vote, Unreadable> {
-    let vote = vote(ballot)?;
+    let vote = vote_from_wire(ballot)?;
     if !vote.committed {
         return Err(unreadable("a leader's message", "its vote was not granted by a majority"));
     }
@@ -65,55 +65,55 @@ fn leader_vote(ballot: Option<peer::Ballot>) -> Result<Vote, Unreadable> {
 
 /// Converts the vote in a candidate's message, which no majority can have granted yet.
 fn candidate_vote(ballot: Option<peer::Ballot>) -> Result<Vote, Unreadable> {
-    let vote = vote(ballot)?;
+    let vote = vote_from_wire(ballot)?;
     if vote.committed {
         return Err(unreadable("a candidate's message", "its vote is that of a leader"));
     }
     Ok(vote)
 }
 
-/// Checks the vote in an answer to a request of `term`.
+/// Refuses an answer whose vote is more than [`MAX_TERM_STEP`] above `term`, the term of the request. No correct
+/// replica is that far ahead, and adopting its term would use up the range of terms.
 pub(crate) fn check_answer(vote: &Vote, term: u64) -> Result<(), Unreadable> {
-    match vote.leader_id.term.saturating_sub(term) {
-        0..=MAX_TERM_STEP => Ok(()),
-        _ => {
-            let answered = vote.leader_id.term;
-            Err(unreadable("an answer", format!("term {answered} is more than {MAX_TERM_STEP} above term {term}")))
-        }
+    let answered = vote.leader_id.term;
+    if answered.saturating_sub(term) > MAX_TERM_STEP {
+        return Err(unreadable("an answer", format!("term {answered} is more than {MAX_TERM_STEP} above term {term}")));
     }
+    Ok(())
 }
 
-/// Converts an id that is only compared with others.
+/// Converts the id of a journal entry to its wire form.
 pub fn send_entry_id(id: EntryId) -> peer::EntryId {
     peer::EntryId { term: id.term.get(), index: id.index.get() }
 }
 
-fn sent_id(id: &RaftLogId) -> peer::EntryId {
+fn log_id_to_wire(id: &RaftLogId) -> peer::EntryId {
     peer::EntryId { term: id.leader_id.term, index: id.index }
 }
 
-fn log_id(id: peer::EntryId) -> Result<RaftLogId, Unreadable> {
-    bounded("term", id.term)?;
-    bounded("index", id.index)?;
+fn log_id_from_wire(id: peer::EntryId) -> Result<RaftLogId, Unreadable> {
+    check_counter("term", id.term)?;
+    check_counter("index", id.index)?;
     Ok(types::log_id(EntryId { term: Term::new(id.term), index: Index::new(id.index) }))
 }
 
-fn bounded(what: &str, number: u64) -> Result<(), Unreadable> {
+fn check_counter(what: &str, number: u64) -> Result<(), Unreadable> {
     match number {
         0..=MAX_COUNTER => Ok(()),
         _ => Err(unreadable("a message", format!("{what} {number} is above the bound of {MAX_COUNTER}"))),
     }
 }
 
+/// Converts an append to its wire form. The group's network sets `heartbeat` and `retained` afterwards, in heartbeats.
 pub(crate) fn send_append(request: &AppendEntriesRequest<TypeConfig>, pipeline: u64) -> peer::Append {
     let entries = request.entries.iter().map(|entry| {
         let stored = entry::to_stored(entry.clone());
         peer::Entry { term: stored.id.term.get(), index: stored.id.index.get(), payload: stored.payload }
     });
     peer::Append {
-        ballot: Some(ballot(&request.vote)),
-        previous: request.prev_log_id.as_ref().map(sent_id),
-        commit: request.leader_commit.as_ref().map(sent_id),
+        ballot: Some(vote_to_wire(&request.vote)),
+        previous: request.prev_log_id.as_ref().map(log_id_to_wire),
+        commit: request.leader_commit.as_ref().map(log_id_to_wire),
         entries: entries.collect(),
         pipeline,
         heartbeat: None,
@@ -126,65 +126,79 @@ pub(crate) fn send_append(request: &AppendEntriesRequest<TypeConfig>, pipeline: 
 pub(crate) fn receive_append(append: peer::Append) -> Result<AppendEntriesRequest<TypeConfig>, Unreadable> {
     let vote = leader_vote(append.ballot)?;
     let mut next = append.previous.map_or(0, |id| id.index.saturating_add(1));
-    let mut term = append.previous.map_or(0, |id| id.term);
+    let mut previous_term = append.previous.map_or(0, |id| id.term);
     let mut entries = Vec::new();
     for sent in append.entries {
         if sent.index != next {
             return Err(unreadable("an append", format!("entry {} comes in place of entry {next}", sent.index)));
         }
         next = next.saturating_add(1);
-        if sent.term < term {
-            let reason = format!("entry {} of term {} follows one of term {term}", sent.index, sent.term);
+        if sent.term < previous_term {
+            let reason = format!("entry {} of term {} follows one of term {previous_term}", sent.index, sent.term);
             return Err(unreadable("an append", reason));
         }
-        term = sent.term;
-        bounded("term", sent.term)?;
-        bounded("index", sent.index)?;
+        previous_term = sent.term;
+        check_counter("term", sent.term)?;
+        check_counter("index", sent.index)?;
         let id = EntryId { term: Term::new(sent.term), index: Index::new(sent.index) };
         let entry = quipu_storage::journal::Entry { id, payload: sent.payload };
         entries.push(entry::from_stored(entry).map_err(|error| unreadable("an entry", error))?);
     }
-    let term = append.commit.map_or(term, |commit| commit.term.max(term));
-    if term > vote.leader_id.term {
-        let reason = format!("the leader of term {} has an entry of term {term}", vote.leader_id.term);
+    let highest_term = append.commit.map_or(previous_term, |commit| commit.term.max(previous_term));
+    if highest_term > vote.leader_id.term {
+        let reason = format!("the leader of term {} has an entry of term {highest_term}", vote.leader_id.term);
         return Err(unreadable("an append", reason));
     }
-    let prev_log_id = append.previous.map(log_id).transpose()?;
-    let leader_commit = match append.commit.map(log_id).transpose()? {
-        Some(commit) => committed(commit, prev_log_id, &entries)?,
+    let prev_log_id = append.previous.map(log_id_from_wire).transpose()?;
+    let leader_commit = match append.commit.map(log_id_from_wire).transpose()? {
+        Some(commit) => clamp_commit(commit, prev_log_id, &entries)?,
         None => None,
     };
     Ok(AppendEntriesRequest { vote, prev_log_id, leader_commit, entries })
 }
 
-/// Last committed entry according to an append with `entries` after `previous`, whose leader
-/// reports `commit`.
+/// Limits the leader's `commit` to what an append with `entries` after `previous` proves. Fails if `commit`
+/// contradicts these entries.
 ///
 /// openraft applies everything up to the result, even entries that do not exist here. As in
 /// Raft, the result is therefore no later than the append's last entry. The next append reports
 /// the later ones.
-fn committed(
+fn clamp_commit(
     commit: RaftLogId,
     previous: Option<RaftLogId>,
     entries: &[types::Entry],
 ) -> Result<Option<RaftLogId>, Unreadable> {
-    let term = commit.leader_id.term;
-    let sent = previous.into_iter().chain(entries.iter().map(|entry| entry.log_id));
-    let (is_possible, committed) = match sent.take_while(|sent| sent.index <= commit.index).last() {
-        Some(entry) if entry.index == commit.index => (entry == commit, Some(entry)),
-        Some(last) => (last.leader_id.term <= term, Some(last)),
-        None => {
-            // The committed entry lies before this append. openraft compares terms first, so it would assume that
-            // it has any entry of an earlier term, whatever its index. Such a commit is therefore not passed on.
-            // Little is lost: the leader soon commits an entry of its own term.
-            let known = previous.filter(|previous| previous.leader_id.term == term);
-            (previous.is_none_or(|previous| term <= previous.leader_id.term), known.map(|_| commit))
+    let commit_term = commit.leader_id.term;
+    let impossible = || unreadable("an append", format!("its leader's log cannot have the committed entry {commit}"));
+    let sent_ids = previous.into_iter().chain(entries.iter().map(|entry| entry.log_id));
+    let last_up_to_commit = sent_ids.take_while(|id| id.index <= commit.index).last();
+    match last_up_to_commit {
+        // The append names the committed index, so both must name the same entry.
+        Some(id) if id.index == commit.index => {
+            if id != commit {
+                return Err(impossible());
+            }
+            Ok(Some(id))
         }
-    };
-    if !is_possible {
-        return Err(unreadable("an append", format!("its leader's log cannot have the committed entry {commit}")));
+        // The committed entry comes after the append, so the whole append is committed.
+        Some(last) => {
+            if last.leader_id.term > commit_term {
+                return Err(impossible());
+            }
+            Ok(Some(last))
+        }
+        // The committed entry comes before the append, or the append names no entry.
+        None => {
+            let Some(previous) = previous else { return Ok(None) };
+            if commit_term > previous.leader_id.term {
+                return Err(impossible());
+            }
+            // Pass the commit on only if it has the term of `previous`. openraft compares terms first, so it would
+            // assume that it has any entry of an earlier term, whatever its index. Little is lost: the leader soon
+            // commits an entry of its own term.
+            Ok((commit_term == previous.leader_id.term).then_some(commit))
+        }
     }
-    Ok(committed)
 }
 
 /// Converts a shortage of disk space to its message.
@@ -197,12 +211,14 @@ pub fn receive_low_space(low: v1::LowSpace) -> LowSpace {
     LowSpace { free: low.free_bytes, bound: low.needed_bytes }
 }
 
+/// Converts the answer to an append. Only the outcome is set: the fields about the state of the node are added later.
 pub(crate) fn send_appended(response: AppendAnswer) -> peer::Appended {
     use peer::appended::Outcome;
+    // A case of a `oneof` needs a value. The receiver ignores these booleans.
     let outcome = match response {
         AppendAnswer::Success => Outcome::Done(true),
         AppendAnswer::Conflict => Outcome::Conflict(true),
-        AppendAnswer::HigherVote(vote) => Outcome::Higher(ballot(&vote)),
+        AppendAnswer::HigherVote(vote) => Outcome::Higher(vote_to_wire(&vote)),
     };
     peer::Appended { outcome: Some(outcome), ..peer::Appended::default() }
 }
@@ -212,49 +228,54 @@ pub(crate) fn receive_appended(reply: peer::Appended) -> Result<AppendAnswer, Un
     Ok(match reply.outcome.ok_or_else(|| unreadable("an answer to an append", "it has no outcome"))? {
         Outcome::Done(_) => AppendAnswer::Success,
         Outcome::Conflict(_) => AppendAnswer::Conflict,
-        Outcome::Higher(ballot) => AppendAnswer::HigherVote(vote(Some(ballot))?),
+        Outcome::Higher(ballot) => AppendAnswer::HigherVote(vote_from_wire(Some(ballot))?),
     })
 }
 
 pub(crate) fn send_vote(request: &VoteRequest<TypeConfig>) -> peer::Vote {
     peer::Vote {
-        ballot: Some(ballot(&request.vote)),
-        last: request.last_log_id.as_ref().map(sent_id),
-        transfer_from: request.leadership_transfer_from.as_ref().map(ballot),
+        ballot: Some(vote_to_wire(&request.vote)),
+        last: request.last_log_id.as_ref().map(log_id_to_wire),
+        transfer_from: request.leadership_transfer_from.as_ref().map(vote_to_wire),
     }
 }
 
 pub(crate) fn receive_vote(request: peer::Vote) -> Result<VoteRequest<TypeConfig>, Unreadable> {
     Ok(VoteRequest {
         vote: candidate_vote(request.ballot)?,
-        last_log_id: request.last.map(log_id).transpose()?,
-        leadership_transfer_from: request.transfer_from.map(|from| vote(Some(from))).transpose()?,
+        last_log_id: request.last.map(log_id_from_wire).transpose()?,
+        leadership_transfer_from: request.transfer_from.map(|from| vote_from_wire(Some(from))).transpose()?,
     })
 }
 
 pub(crate) fn send_vote_reply(response: &VoteResponse<TypeConfig>) -> peer::VoteReply {
     peer::VoteReply {
-        ballot: Some(ballot(&response.vote)),
+        ballot: Some(vote_to_wire(&response.vote)),
         granted: response.vote_granted,
-        last: response.last_log_id.as_ref().map(sent_id),
+        last: response.last_log_id.as_ref().map(log_id_to_wire),
     }
 }
 
 pub(crate) fn receive_vote_reply(reply: peer::VoteReply) -> Result<VoteResponse<TypeConfig>, Unreadable> {
-    let last_log_id = reply.last.map(log_id).transpose()?;
-    Ok(VoteResponse { vote: vote(reply.ballot)?, vote_granted: reply.granted, last_log_id })
+    let last_log_id = reply.last.map(log_id_from_wire).transpose()?;
+    Ok(VoteResponse { vote: vote_from_wire(reply.ballot)?, vote_granted: reply.granted, last_log_id })
 }
 
 /// Converts the election state of the replica `key` to its message.
 pub fn send_election_state(key: ReplicaKey, state: &ElectionState) -> peer::ElectionState {
     let group = key.group.get();
     let replica = key.replica.get();
-    peer::ElectionState { group, replica, ballot: Some(ballot(&state.vote)), last: state.last.as_ref().map(sent_id) }
+    peer::ElectionState {
+        group,
+        replica,
+        ballot: Some(vote_to_wire(&state.vote)),
+        last: state.last.as_ref().map(log_id_to_wire),
+    }
 }
 
 /// Reads a replica's election state from its message. Fails if the vote or the last entry is invalid.
 pub fn receive_election_state(state: peer::ElectionState) -> Result<ElectionState, Unreadable> {
-    Ok(ElectionState { vote: vote(state.ballot)?, last: state.last.map(log_id).transpose()? })
+    Ok(ElectionState { vote: vote_from_wire(state.ballot)?, last: state.last.map(log_id_from_wire).transpose()? })
 }
 
 /// Snapshot of openraft. Its data is the encoded state of the machine.
@@ -263,9 +284,9 @@ pub(crate) type RaftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConf
 pub(crate) fn send_snapshot(vote: &Vote, snapshot: &RaftSnapshot) -> peer::Snapshot {
     let membership = &snapshot.meta.last_membership;
     peer::Snapshot {
-        ballot: Some(ballot(vote)),
-        last: snapshot.meta.last_log_id.as_ref().map(sent_id),
-        membership_entry: membership.log_id().as_ref().map(sent_id),
+        ballot: Some(vote_to_wire(vote)),
+        last: snapshot.meta.last_log_id.as_ref().map(log_id_to_wire),
+        membership_entry: membership.log_id().as_ref().map(log_id_to_wire),
         membership: entry::stored_membership(membership.membership()).encode_to_vec().into(),
         data: snapshot.snapshot.clone(),
     }
@@ -275,8 +296,11 @@ pub(crate) fn receive_snapshot(sent: peer::Snapshot) -> Result<(Vote, RaftSnapsh
     let membership = stored::Membership::decode(sent.membership).map_err(|error| unreadable("a snapshot", error))?;
     let membership = entry::membership_of(&membership).map_err(|error| unreadable("a snapshot", error))?;
     let meta = SnapshotMeta {
-        last_log_id: sent.last.map(log_id).transpose()?,
-        last_membership: types::StoredMembership::new(sent.membership_entry.map(log_id).transpose()?, membership),
+        last_log_id: sent.last.map(log_id_from_wire).transpose()?,
+        last_membership: types::StoredMembership::new(
+            sent.membership_entry.map(log_id_from_wire).transpose()?,
+            membership,
+        ),
     };
     let vote = leader_vote(sent.ballot)?;
     if *meta.last_membership.log_id() > meta.last_log_id {
@@ -292,19 +316,21 @@ pub(crate) fn receive_snapshot(sent: peer::Snapshot) -> Result<(Vote, RaftSnapsh
 }
 
 pub(crate) fn receive_snapshot_reply(reply: peer::SnapshotReply) -> Result<SnapshotResponse<TypeConfig>, Unreadable> {
-    Ok(SnapshotResponse::new(vote(reply.ballot)?))
+    Ok(SnapshotResponse::new(vote_from_wire(reply.ballot)?))
 }
 
 pub(crate) fn send_transfer(request: &TransferLeaderRequest<TypeConfig>) -> peer::TransferLeader {
     peer::TransferLeader {
-        from: Some(ballot(request.from_leader())),
+        from: Some(vote_to_wire(request.from_leader())),
         to: *request.to_node_id(),
-        last: request.last_log_id().map(sent_id),
+        last: request.last_log_id().map(log_id_to_wire),
     }
 }
 
 pub(crate) fn receive_transfer(request: peer::TransferLeader) -> Result<TransferLeaderRequest<TypeConfig>, Unreadable> {
-    Ok(TransferLeaderRequest::new(vote(request.from)?, request.to, request.last.map(log_id).transpose()?))
+    let from_leader = vote_from_wire(request.from)?;
+    let last_log_id = request.last.map(log_id_from_wire).transpose()?;
+    Ok(TransferLeaderRequest::new(from_leader, request.to, last_log_id))
 }
 
 #[cfg(test)]
@@ -350,13 +376,13 @@ mod tests {
             let ballot = Some(peer::Ballot { term: 5, voted_for: 1, committed: true });
             let (previous, entries) = (id(3, 7), entries(&[3, 4]));
             let append = peer::Append { ballot, previous, commit, entries, ..peer::Append::default() };
-            receive_append(append).map(|request| request.leader_commit.as_ref().map(sent_id))
+            receive_append(append).map(|request| request.leader_commit.as_ref().map(log_id_to_wire))
         };
         for known in [None, id(3, 2), id(3, 7), id(3, 8), id(4, 9)] {
             assert_eq!(committed(known), Ok(known));
         }
-        for behind in [id(4, 10), id(5, 1000), id(5, MAX_COUNTER)] {
-            assert_eq!(committed(behind), Ok(id(4, 9)), "{behind:?}");
+        for beyond in [id(4, 10), id(5, 1000), id(5, MAX_COUNTER)] {
+            assert_eq!(committed(beyond), Ok(id(4, 9)), "{beyond:?}");
         }
         assert_eq!(committed(id(2, 6)), Ok(None), "the last entry of term 2 is unknown");
         for impossible in [id(4, 2), id(2, 7), id(4, 8), id(3, 9), id(3, 10), id(6, 10)] {

@@ -145,7 +145,7 @@ async fn try_answer(endpoint: &dyn Endpoint, kind: request::Kind) -> Result<repl
         request::Kind::Snapshot(snapshot) => {
             let (vote, snapshot) = convert::receive_snapshot(snapshot).map_err(malformed)?;
             let answer = endpoint.install(vote, snapshot).await.map_err(stopped)?;
-            reply::Kind::Snapshot(peer::SnapshotReply { ballot: Some(convert::ballot(&answer.vote)) })
+            reply::Kind::Snapshot(peer::SnapshotReply { ballot: Some(convert::vote_to_wire(&answer.vote)) })
         }
         request::Kind::TransferLeader(transfer) => {
             let transfer = convert::receive_transfer(transfer).map_err(malformed)?;

@@ -4,58 +4,6 @@ mod archives;
 mod disks;
 mod groups;
 mod security;
-
-/// Returns `status` as JSON. Cluster ids are strings, because many JSON parsers cannot hold a number of 64 bits.
-fn to_json(status: &ClusterStatus) -> Value {
-    let json = json!({
-        "nodes": Value::from_iter(status.nodes.iter().map(node_to_json)),
-        "logs": status.logs,
-        "catalog_leader": status.catalog_leader.map(NodeId::get),
-        "cluster": status.cluster.to_string(),
-        "without_majority": groups::to_json(&status.without_majority),
-        "lost": groups::to_json(&status.lost),
-        "zone_risks": groups::to_json(&status.zone_risks),
-        "moves": Value::from_iter(status.moves.iter().map(crate::moves::to_json)),
-        "recovered_from": status.recovered.map(|(from, _)| from.to_string()),
-    });
-    output::without_nulls(json, &["recovered_from"])
-}
-
-/// Returns `node` as JSON. A node that is down has no `disk` and no `security`.
-fn node_to_json(node: &NodeStatus) -> Value {
-    let detours = node.detours.iter().map(|detour| json!({ "peer": detour.peer.get(), "relay": detour.relay.get() }));
-    let json = json!({
-        "id": node.id.get(),
-        "address": node.address,
-        "state": state_name(node.state),
-        "absent_replicas": groups::to_json(&node.absent_replicas),
-        "version": node.version,
-        "damaged": node.damaged_replicas,
-        "refetched": node.refetched_entries,
-        "clock_ahead_ms": node.clock_ahead_ms,
-        "age_retention_held": node.age_retention_held,
-        "disk_stalled_ms": node.disk_stalled.map(|stalled| stalled.as_millis()),
-        "low_space": node.low_space.map(|low| json!({ "free_bytes": low.free_bytes, "needed_bytes": low.needed_bytes })),
-        "largest_logs": Value::from_iter(node.largest_logs.iter().map(usage_to_json)),
-        "archive": archives::to_json(&node.archive),
-        "disk": node.disk.map(disks::to_json),
-        "security": node.security.map(security::to_json),
-        "detours": (!node.detours.is_empty()).then(|| Value::from_iter(detours)),
-    });
-    output::without_nulls(json, &["archive", "disk", "security", "detours"])
-}
-
-fn usage_to_json(usage: &DiskUsage) -> Value {
-    json!({
-        "log": usage.log,
-        "bytes": usage.bytes,
-        "checkpoint_bytes": usage.checkpoint_bytes,
-        "hold_cursor": usage.hold.as_ref().map(|hold| &hold.cursor),
-        "hold_until_ms": usage.hold.as_ref().map(|hold| hold.until.get()),
-        "retention_delayed_until_ms": usage.delay.map(|delay| delay.until.get()),
-    })
-}
-
 #[cfg(test)]
 mod tests;
 
@@ -75,8 +23,13 @@ use serde_json::{Value, json};
 
 pub(crate) use groups::to_json as problems_to_json;
 
-/// Holds that keep at least this many bytes are reported before the disk is full.
+/// Size from which a log with a hold is reported before the disk is full. A *hold* is a cursor that keeps records from
+/// being trimmed.
 const LARGE_HOLD_BYTES: u64 = 100_000_000;
+
+/// Number of columns in the table of nodes. The columns about TLS must come last, so that they can be cut off.
+const ALL_COLUMNS: usize = 9;
+const COLUMNS_WITHOUT_TLS: usize = 7;
 
 /// Show the nodes and the number of logs.
 ///
@@ -123,62 +76,63 @@ pub(crate) async fn run(
         print(arguments, &status, environment)?;
     }
     if arguments.check
-        && let Some(obstacle) = groups::obstacle(&status)
+        && let Some(reason_not_to_stop) = groups::obstacle(&status)
     {
-        return Err(Failure::Refused(format!("{obstacle}: stop no other node")));
+        return Err(Failure::Refused(format!("{reason_not_to_stop}: stop no other node")));
     }
     Ok(())
 }
 
 fn print(arguments: &StatusArguments, status: &ClusterStatus, environment: &Environment) -> Result<(), Failure> {
-    let mut output = output::for_people();
-    write_nodes(&status.nodes, &mut output)?;
+    let mut out = output::for_people();
+    write_nodes(&status.nodes, &mut out)?;
     let now = environment.clock.wall();
     for warning in status.nodes.iter().flat_map(|node| security::warnings(node, now)) {
-        writeln!(output, "{warning}")?;
+        writeln!(out, "{warning}")?;
     }
     let mut lines = groups::problems(status);
-    lines.extend(problems(status));
+    lines.extend(node_problems(status));
     lines.extend(status.moves.iter().map(crate::moves::line));
     for line in lines {
-        writeln!(output, "{line}")?;
+        writeln!(out, "{line}")?;
     }
     if arguments.disks {
         for line in status.nodes.iter().flat_map(disks::account) {
-            writeln!(output, "{line}")?;
+            writeln!(out, "{line}")?;
         }
     }
-    if let Some((from, at)) = status.recovered {
-        let at = utc(at).map(|at| format!(" at {at}")).unwrap_or_default();
-        writeln!(output, "cluster {} was recovered from cluster {from}{at}", status.cluster)?;
+    if let Some((from, recovered_at)) = status.recovered {
+        let time_suffix = utc(recovered_at).map(|time| format!(" at {time}")).unwrap_or_default();
+        writeln!(out, "cluster {} was recovered from cluster {from}{time_suffix}", status.cluster)?;
     }
     let leader = match status.catalog_leader {
         Some(node) => format!("node {node} leads the catalog"),
         None => "the catalog has no leader".to_owned(),
     };
-    writeln!(output, "{}, {leader}", counted(status.logs, "log", "logs"))?;
+    writeln!(out, "{}, {leader}", counted(status.logs, "log", "logs"))?;
     Ok(())
 }
 
 /// Writes the table. It has the columns about TLS only if a node uses it.
-fn write_nodes(nodes: &[NodeStatus], output: &mut impl Write) -> io::Result<()> {
+fn write_nodes(nodes: &[NodeStatus], out: &mut impl Write) -> io::Result<()> {
     if nodes.iter().any(|node| node.security.is_some()) {
-        table::<9>(nodes).write(output, "")
+        table::<ALL_COLUMNS>(nodes).write(out, "")
     } else {
-        table::<7>(nodes).write(output, "")
+        table::<COLUMNS_WITHOUT_TLS>(nodes).write(out, "")
     }
 }
 
 /// Returns the first `COLUMNS` columns of the table.
 fn table<const COLUMNS: usize>(nodes: &[NodeStatus]) -> Table<COLUMNS> {
-    let heading =
+    // A leading space makes `Table` align the column to the right.
+    let heading: [&str; ALL_COLUMNS] =
         ["node", "address", "state", "version", " damaged", " refetched", "clock", "cert expires", "CA expires"];
     let mut table = Table::new(std::array::from_fn(|column| heading[column]));
     for node in nodes {
         let state = state_name(node.state);
         let clock = clock(node);
         let [certificate, authority] = security::expiry_dates(node);
-        let cells: [&dyn Display; 9] = [
+        let cells: [&dyn Display; ALL_COLUMNS] = [
             &node.id,
             &node.address,
             &state,
@@ -194,6 +148,8 @@ fn table<const COLUMNS: usize>(nodes: &[NodeStatus]) -> Table<COLUMNS> {
     table
 }
 
+/// Returns the cell for the clock of `node`. Without a measurement, it is "unknown" if the node has therefore paused
+/// trimming by age, and "-" otherwise.
 fn clock(node: &NodeStatus) -> String {
     match node.clock_ahead_ms {
         Some(ms) => format!("{ms:+} ms"),
@@ -204,21 +160,11 @@ fn clock(node: &NodeStatus) -> String {
 
 /// Returns the lines about problems of nodes: clocks, archives, cut links, and hanging or full disks. They are followed
 /// by the lines about lost records, large holds and delayed retention.
-fn problems(status: &ClusterStatus) -> Vec<String> {
+fn node_problems(status: &ClusterStatus) -> Vec<String> {
     let mut problems = Vec::new();
     let mut named_logs = BTreeSet::new();
     for node in &status.nodes {
-        if node.age_retention_held {
-            let reason = match node.clock_ahead_ms {
-                Some(ms) => {
-                    let difference = TimeSpan(Duration::from_millis(ms.unsigned_abs()));
-                    let side = if ms < 0 { "behind" } else { "ahead of" };
-                    format!("its clock is {difference} {side} those of its peers (retention.max_clock_skew_ms)")
-                }
-                None => "it cannot compare its clock, because no peer responds".to_owned(),
-            };
-            problems.push(format!("node {} trims no log by age: {reason}", node.id));
-        }
+        problems.extend(clock_problem(node));
         problems.extend(archives::problems(node));
         problems.extend(cut_links(node));
         if let Some(stalled) = node.disk_stalled {
@@ -233,7 +179,7 @@ fn problems(status: &ClusterStatus) -> Vec<String> {
     }
     problems.extend(archive_mismatch(&status.nodes));
     problems.extend(archive_losses(&status.nodes).into_iter().map(|(_, loss)| loss));
-    // Each log is named once, even if several nodes report it.
+    // A large hold is reported once, and not at all if the lines about a full disk have named its log.
     let is_large = |usage: &&DiskUsage| usage.hold.is_some() && usage.bytes >= LARGE_HOLD_BYTES;
     let large = status.nodes.iter().flat_map(|node| &node.largest_logs).filter(is_large);
     for usage in large {
@@ -241,7 +187,79 @@ fn problems(status: &ClusterStatus) -> Vec<String> {
             problems.push(usage.to_string());
         }
     }
-    let logs = status.nodes.iter().flat_map(|node| &node.largest_logs);
-    problems.extend(logs.filter_map(|usage| Some(format!("{}: {}", usage.log, usage.delay?))));
+    // Delayed retention is reported once for each node that lists the log.
+    for usage in status.nodes.iter().flat_map(|node| &node.largest_logs) {
+        if let Some(delay) = usage.delay {
+            problems.push(format!("{}: {delay}", usage.log));
+        }
+    }
     problems
+}
+
+/// Returns the line that says why `node` has paused trimming by age; `None` if it has not.
+fn clock_problem(node: &NodeStatus) -> Option<String> {
+    if !node.age_retention_held {
+        return None;
+    }
+    let reason = match node.clock_ahead_ms {
+        Some(ms) => {
+            let difference = TimeSpan(Duration::from_millis(ms.unsigned_abs()));
+            let side = if ms < 0 { "behind" } else { "ahead of" };
+            format!("its clock is {difference} {side} those of its peers (retention.max_clock_skew_ms)")
+        }
+        None => "it cannot compare its clock, because no peer responds".to_owned(),
+    };
+    Some(format!("node {} trims no log by age: {reason}", node.id))
+}
+
+/// Returns `status` as JSON. Cluster ids are strings, because many JSON parsers cannot hold a number of 64 bits.
+fn to_json(status: &ClusterStatus) -> Value {
+    let json = json!({
+        "nodes": Value::from_iter(status.nodes.iter().map(node_to_json)),
+        "logs": status.logs,
+        "catalog_leader": status.catalog_leader.map(NodeId::get),
+        "cluster": status.cluster.to_string(),
+        "without_majority": groups::to_json(&status.without_majority),
+        "lost": groups::to_json(&status.lost),
+        "zone_risks": groups::to_json(&status.zone_risks),
+        "moves": Value::from_iter(status.moves.iter().map(crate::moves::to_json)),
+        "recovered_from": status.recovered.map(|(from, _)| from.to_string()),
+    });
+    output::without_nulls(json, &["recovered_from"])
+}
+
+/// Returns `node` as JSON. The keys `archive`, `disk`, `security` and `detours` are omitted if they have no value. Any
+/// other key without a value is null. A *detour* is a peer that the node reaches only through a relaying node.
+fn node_to_json(node: &NodeStatus) -> Value {
+    let detours = node.detours.iter().map(|detour| json!({ "peer": detour.peer.get(), "relay": detour.relay.get() }));
+    let json = json!({
+        "id": node.id.get(),
+        "address": node.address,
+        "state": state_name(node.state),
+        "absent_replicas": groups::to_json(&node.absent_replicas),
+        "version": node.version,
+        "damaged": node.damaged_replicas,
+        "refetched": node.refetched_entries,
+        "clock_ahead_ms": node.clock_ahead_ms,
+        "age_retention_held": node.age_retention_held,
+        "disk_stalled_ms": node.disk_stalled.map(|stalled| stalled.as_millis()),
+        "low_space": node.low_space.map(|low| json!({ "free_bytes": low.free_bytes, "needed_bytes": low.needed_bytes })),
+        "largest_logs": Value::from_iter(node.largest_logs.iter().map(usage_to_json)),
+        "archive": archives::to_json(&node.archive),
+        "disk": node.disk.map(disks::to_json),
+        "security": node.security.map(security::to_json),
+        "detours": (!node.detours.is_empty()).then(|| Value::from_iter(detours)),
+    });
+    output::without_nulls(json, &["archive", "disk", "security", "detours"])
+}
+
+fn usage_to_json(usage: &DiskUsage) -> Value {
+    json!({
+        "log": usage.log,
+        "bytes": usage.bytes,
+        "checkpoint_bytes": usage.checkpoint_bytes,
+        "hold_cursor": usage.hold.as_ref().map(|hold| &hold.cursor),
+        "hold_until_ms": usage.hold.as_ref().map(|hold| hold.until.get()),
+        "retention_delayed_until_ms": usage.delay.map(|delay| delay.until.get()),
+    })
 }

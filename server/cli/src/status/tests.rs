@@ -38,7 +38,7 @@ fn status_of(nodes: impl IntoIterator<Item = NodeStatus>) -> ClusterStatus {
 }
 
 fn problems_of(nodes: impl IntoIterator<Item = NodeStatus>) -> Vec<String> {
-    problems(&status_of(nodes))
+    node_problems(&status_of(nodes))
 }
 
 #[test]

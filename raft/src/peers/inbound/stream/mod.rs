@@ -218,7 +218,7 @@ impl InboundStream {
                 permit.send(bundles::collect(|| self.next_piece()));
             }
             Some(answered) = self.handlers.next() => self.answer(answered),
-            Some(event) = self.lane_events.next() => self.lane_event(event),
+            Some(event) = self.lane_events.next() => self.handle_lane_event(event),
             Some(key) = self.replicas_gone.recv() => self.forget_replica(key),
             frame = self.inbound.message(), if self.has_room() => {
                 let frame = frame?.ok_or(StreamEnd::EndedByPeer)?;
@@ -234,7 +234,7 @@ impl InboundStream {
             self.answer(answered);
         }
         while let Some(Some(event)) = self.lane_events.next().now_or_never() {
-            self.lane_event(event);
+            self.handle_lane_event(event);
         }
     }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quipu_protocol::v1;
 use quipu_sdk::{CheckpointError, Digest, LogSummary};
 
-use super::{Attempt, Copier, reference};
+use super::{Attempt, Copier, log_ref};
 use crate::backups::Progress;
 use crate::error::BackupError;
 use crate::manifest::{Part, SavedCheckpoint};
@@ -46,7 +46,7 @@ impl Copier<'_> {
         chunks: &mut Chunks,
     ) -> Result<Option<Vec<Part>>, BackupError> {
         let checkpoint = checkpoint.parse().map_err(|error| BackupError::Invalid(error.to_string()))?;
-        let mut download = self.client.checkpoints(reference(log)).download(checkpoint);
+        let mut download = self.client.checkpoints(log_ref(log)).download(checkpoint);
         // This placeholder has no root. It lists the new chunks, so that a later run can use them if this one is killed.
         self.with_copy(log, |saved| saved.checkpoints.push(SavedCheckpoint::default()));
         let mut parts = Vec::new();

@@ -98,7 +98,12 @@ pub(super) fn present_history(log: &SavedLog) -> History {
 ///
 /// Returns `None` if `history` lies before `gaps_end`. Key compaction may have removed records up to that offset, so
 /// the log's checksum cannot be computed from the remaining ones.
-pub(super) fn advanced(history: History, header: &BatchHeader, batch: &[u8], gaps_end: u64) -> Option<History> {
+pub(super) fn history_after_batch(
+    history: History,
+    header: &BatchHeader,
+    batch: &[u8],
+    gaps_end: u64,
+) -> Option<History> {
     if header.end().get() <= history.offset {
         return Some(history);
     }
@@ -114,7 +119,7 @@ pub(super) fn advanced(history: History, header: &BatchHeader, batch: &[u8], gap
 ///
 /// A follower may not have applied the last key compaction yet, so its batches may contain erased values. The next run
 /// then finds that the copy's compaction differs from the log's, and copies the log again.
-pub(super) fn note_lagging_replica(log: &mut SavedLog, gaps_end: u64) {
+pub(super) fn note_if_replica_lags(log: &mut SavedLog, gaps_end: u64) {
     if log.state.start < log.compaction.gaps_end {
         log.compaction.gaps_end = log.compaction.gaps_end.min(gaps_end);
     }
@@ -208,12 +213,12 @@ mod tests {
     fn history_takes_each_batch_once_and_ends_at_a_gap() {
         let start = History { offset: 10, checksum: 0 };
         let (header, batch) = plain(10..12, 1);
-        let later = advanced(start, &header, &batch, 10).unwrap();
+        let later = history_after_batch(start, &header, &batch, 10).unwrap();
         assert_eq!(later.offset, 12);
-        assert_eq!(advanced(later, &header, &batch, 10), Some(later));
-        assert_eq!(advanced(start, &header, &batch, 11), None);
+        assert_eq!(history_after_batch(later, &header, &batch, 10), Some(later));
+        assert_eq!(history_after_batch(start, &header, &batch, 11), None);
 
         let (header, other_batch) = plain(10..12, 2);
-        assert_ne!(advanced(start, &header, &other_batch, 10), Some(later));
+        assert_ne!(history_after_batch(start, &header, &other_batch, 10), Some(later));
     }
 }

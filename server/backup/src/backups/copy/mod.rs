@@ -103,7 +103,7 @@ impl<'a> Copier<'a> {
         log: &LogSummary,
         request: v1::ExportLogRequest,
     ) -> Result<Option<v1::ExportLogResponse>, BackupError> {
-        match BackupCalls::new(self.client).export_log(reference(log), request).await {
+        match BackupCalls::new(self.client).export_log(log_ref(log), request).await {
             Ok(state) => Ok(Some(state)),
             // A node that lags behind may not know a new log, so the catalog has to confirm the deletion.
             Err(ReadError::UnknownLog { .. }) if self.is_deleted(log).await? => {
@@ -139,11 +139,11 @@ impl<'a> Copier<'a> {
     }
 }
 
-fn reference(log: &LogSummary) -> LogRef<'_> {
+fn log_ref(log: &LogSummary) -> LogRef<'_> {
     LogRef::new(&log.name, log.id)
 }
 
 /// Returns the error for a log whose state was outdated after each of [`MAX_EXPORTS`] exports.
-fn outrun(log: &LogSummary) -> BackupError {
+fn log_changed_too_fast(log: &LogSummary) -> BackupError {
     BackupError::Overtaken(format!("{} loses records or checkpoints faster than they are copied", log.name))
 }

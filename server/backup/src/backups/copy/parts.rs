@@ -6,7 +6,7 @@ use quipu_protocol::v1::AppendTimes;
 use quipu_sdk::backups::BackupCalls;
 use quipu_sdk::{LogSummary, ReadError};
 
-use super::{Copier, reference};
+use super::{Copier, log_ref};
 use crate::backups::Progress;
 use crate::error::BackupError;
 use crate::manifest::{Loss, Part};
@@ -68,7 +68,7 @@ impl Copier<'_> {
         let mut spans = Vec::new();
         let mut next = start;
         while next < end {
-            let page = match BackupCalls::new(self.client).export_times(reference(log), next..end).await {
+            let page = match BackupCalls::new(self.client).export_times(log_ref(log), next..end).await {
                 Err(ReadError::UnknownLog { .. }) => {
                     return Err(BackupError::Overtaken(format!("{} was deleted", log.name)));
                 }

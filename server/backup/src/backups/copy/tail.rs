@@ -14,7 +14,7 @@ use quipu_sdk::backups::{BackupCalls, config_to_message};
 use quipu_sdk::{LogSummary, ReadError};
 
 use super::parts::OpenPart;
-use super::{Attempt, Copier, MAX_EXPORTS, outrun, reference};
+use super::{Attempt, Copier, MAX_EXPORTS, log_changed_too_fast, log_ref};
 use crate::error::BackupError;
 use crate::manifest::SavedLog;
 use crate::records::invalid_batch;
@@ -92,7 +92,7 @@ impl Copier<'_> {
             let Some(state) = self.state_after_cut(log, tail.earlier_state.clone()).await? else { return Ok(()) };
             tail.state = state;
         }
-        Err(outrun(log))
+        Err(log_changed_too_fast(log))
     }
 
     /// Exports `log` again. Returns `None` if it is a plain log and was deleted.
@@ -165,7 +165,7 @@ impl Copier<'_> {
             let from = open.end;
             let request =
                 v1::ExportRecordsRequest { from, end, cut: Some(cut.transactions.clone()), ..Default::default() };
-            let page = match BackupCalls::new(self.client).export_records(reference(log), request).await {
+            let page = match BackupCalls::new(self.client).export_records(log_ref(log), request).await {
                 Err(ReadError::BelowStart { .. } | ReadError::UnknownLog { .. }) => break,
                 Err(error) => return Err(error.into()),
                 Ok(page) => page,

@@ -1,12 +1,18 @@
 //! Names new objects, and deletes unused ones.
 //!
 //! ```text
-//!   logs/CLUSTER/LOG/REWRITE-OFFSET
+//!   logs/{cluster}/{log}/{rewrite}-{start}
 //! ```
 //!
-//! A *sweep* deletes the objects that a committed archive does not name. A cluster writes and deletes only below its
-//! own id. Later archives name only objects of that archive, and objects of later rewrites, which the sweep spares. So
-//! a sweep is safe however late it runs, even on a node that has lost its leadership.
+//! The *archive* of a log is a list of *extents*: ranges of offsets, each of which may be stored as one object. A
+//! *rewrite* replaces the archive with a new one. Rewrites have increasing ids. An object's name has the id of the
+//! rewrite that wrote it, and the first offset of its extent.
+//!
+//! After rewrite R has committed, a *sweep* deletes the objects that rewrites up to R wrote and R's archive does not
+//! use. No later archive can use them: it uses only objects of R's archive, and objects of rewrites after R. So a sweep
+//! is safe however late it runs, even on a node that has lost its leadership.
+//!
+//! A cluster writes and deletes only below its own id.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,7 +35,8 @@ const REWRITES_PER_LISTING: u64 = 256;
 /// Longest pause between two searches for deleted logs. After a deletion, the pauses double up to it.
 const MAX_SEARCH_INTERVAL: Duration = Duration::from_secs(3_600);
 
-const DELETIONS_AT_ONCE: usize = 8;
+/// Maximum number of requests to delete an object that one sweep has in flight.
+const MAX_CONCURRENT_DELETIONS: usize = 8;
 
 impl Archives {
     /// Name of the object that `rewrite` writes for the extent at the offset `start`.
@@ -41,19 +48,23 @@ impl Archives {
         format!("{}/{log}", self.directory())
     }
 
-    /// Returns false for an object of the cluster from which this one was recovered.
+    /// Returns true if `object` is under this cluster's prefix. A recovered cluster also uses objects of its original,
+    /// which are not.
     pub(crate) fn is_own(&self, object: &str) -> bool {
         object.strip_prefix(&self.directory()).is_some_and(|rest| rest.starts_with('/'))
     }
 
+    /// Returns this cluster's prefix. The id is unknown only until the node has created or joined a cluster, and until
+    /// then it has no logs.
     fn directory(&self) -> String {
         format!("logs/{}", self.context.peers().cluster().unwrap_or_default())
     }
 
-    /// Deletes the objects that are unused since `rewrite` has committed the extents `new` instead of `old`, which may be
-    /// unknown.
+    /// Deletes unused objects after `rewrite` has replaced the extents `old` with `new`. `old` is `None` if the
+    /// previous extents are unknown.
     ///
-    /// 1. The candidates are the objects of the old archive. If a rewrite may have left others, the store is listed.
+    /// 1. The candidates are the objects of the old archive. If these are unknown, or if there may be others,
+    ///    the store is listed instead.
     /// 2. Those that the new archive lacks are deleted, unless a later rewrite has written them.
     /// 3. The log records that it needs no further sweep.
     pub(in crate::archives) async fn sweep(
@@ -64,9 +75,13 @@ impl Archives {
         new: &[Extent],
     ) -> Result<(), ArchiveError> {
         let Some(unswept_since) = log.unswept_since() else { return Ok(()) };
+        // A log's Raft group has the id of the log.
         let directory = self.directory_of(log.key().group);
-        let needs_listing =
-            unswept_since < rewrite || new.is_empty() || rewrite.get().is_multiple_of(REWRITES_PER_LISTING);
+        let missed_a_sweep = unswept_since < rewrite;
+        // An empty archive may never be rewritten again, so this may be the last chance to find leftovers.
+        let is_archive_empty = new.is_empty();
+        let is_periodic_listing_due = rewrite.get().is_multiple_of(REWRITES_PER_LISTING);
+        let needs_listing = missed_a_sweep || is_archive_empty || is_periodic_listing_due;
         let candidates = match old {
             Some(old) if !needs_listing => names_in(&directory, old),
             _ => self.store()?.list(&directory).await?,
@@ -74,9 +89,11 @@ impl Archives {
 
         let unused = unused_after(rewrite, candidates, &names_in(&directory, new));
         let has_used_store = needs_listing || !unused.is_empty();
-        self.delete(&directory, unused).await?;
+        self.delete_objects(&directory, unused).await?;
         if has_used_store {
-            // A listing or a deletion also succeeds in a wrong store. The objects would then stay in the right one for ever.
+            // A listing or a deletion also succeeds if the node is configured with another store, such as an empty
+            // mount point. Check the store's identity before the sweep counts as done, or the real objects would stay
+            // for ever.
             self.check_store().await?;
         }
 
@@ -84,7 +101,11 @@ impl Archives {
         Ok(())
     }
 
-    /// Deletes the objects of deleted logs, while this node leads the catalog.
+    /// Runs as long as the node has a store. While the node leads the catalog, it searches the store for objects of
+    /// deleted logs, and deletes them.
+    ///
+    /// A search starts when a log is deleted or this node becomes the leader. It is repeated with growing pauses even
+    /// after a success, because an upload for a deleted log may arrive late.
     pub(in crate::archives) async fn sweep_deleted_logs(&self) {
         let clock = self.context.clock();
         let mut seen_deletions = None;
@@ -92,8 +113,7 @@ impl Archives {
         let mut next_search = Duration::ZERO;
         while self.has_store() {
             clock.sleep(CHECK_INTERVAL).await;
-            // The number of logs that were ever deleted; `None` unless this node leads the catalog.
-            let deletions = self.catalog.replica().filter(Group::leads).map(|replica| replica.view(Catalog::deletions));
+            let deletions = self.deletion_count_if_leader();
             if deletions != seen_deletions {
                 seen_deletions = deletions;
                 pause = CHECK_INTERVAL;
@@ -102,7 +122,7 @@ impl Archives {
             if deletions.is_none_or(|count| count == 0) || clock.monotonic() < next_search {
                 continue;
             }
-            let longest_pause = match self.delete_deleted_logs().await {
+            let longest_pause = match self.delete_objects_of_deleted_logs().await {
                 Ok(()) => MAX_SEARCH_INTERVAL,
                 Err(error) => {
                     tracing::warn!(%error, "cannot delete the objects of deleted logs; retrying");
@@ -114,7 +134,15 @@ impl Archives {
         }
     }
 
-    async fn delete_deleted_logs(&self) -> Result<(), ArchiveError> {
+    /// Returns the number of logs that were ever deleted; `None` unless this node leads the catalog.
+    fn deletion_count_if_leader(&self) -> Option<u64> {
+        let leader = self.catalog.replica().filter(Group::leads)?;
+        Some(leader.view(Catalog::deletions))
+    }
+
+    /// Deletes the directory of each log that the catalog knows as deleted. If the local replica of the catalog does
+    /// not run, the objects are kept.
+    async fn delete_objects_of_deleted_logs(&self) -> Result<(), ArchiveError> {
         let store = self.store()?;
         self.check_store().await?;
         for name in store.list(&self.directory()).await? {
@@ -122,19 +150,21 @@ impl Archives {
                 && self.catalog.view(|catalog| catalog.is_deleted(log)) == Some(true)
             {
                 let directory = self.directory_of(log);
-                self.delete(&directory, store.list(&directory).await?).await?;
+                self.delete_objects(&directory, store.list(&directory).await?).await?;
                 store.delete(&directory).await?;
             }
         }
         Ok(())
     }
 
-    async fn delete(&self, directory: &str, names: BTreeSet<String>) -> Result<(), ArchiveError> {
+    async fn delete_objects(&self, directory: &str, names: BTreeSet<String>) -> Result<(), ArchiveError> {
         let delete = |name: String| async move {
             point!("object-deleted");
-            Ok(self.store()?.delete(&format!("{directory}/{name}")).await?)
+            let store = self.store()?;
+            let path = format!("{directory}/{name}");
+            Ok(store.delete(&path).await?)
         };
-        stream::iter(names).map(delete).buffer_unordered(DELETIONS_AT_ONCE).try_collect().await
+        stream::iter(names).map(delete).buffer_unordered(MAX_CONCURRENT_DELETIONS).try_collect().await
     }
 }
 
@@ -147,13 +177,14 @@ fn names_in(directory: &str, extents: &[Extent]) -> BTreeSet<String> {
 }
 
 /// Returns the `candidates` that no archive will name again, given that `rewrite` has committed an archive with the
-/// `used` objects. Objects of later rewrites, and names that are not those of extents, are spared.
+/// `used` objects. Objects of later rewrites are spared, and so are names that do not begin with `{rewrite}-`.
 fn unused_after(rewrite: RewriteId, mut candidates: BTreeSet<String>, used: &BTreeSet<String>) -> BTreeSet<String> {
     candidates.retain(|name| writer_of(name).is_some_and(|writer| writer <= rewrite) && !used.contains(name));
     candidates
 }
 
-/// The rewrite that has written the object `name`; `None` if that is not the name of an extent.
+/// Returns the rewrite that has written the object `name`. Any name that begins with `{rewrite}-` counts, including the
+/// leftover of an interrupted upload. Returns `None` for other names.
 fn writer_of(name: &str) -> Option<RewriteId> {
     let (id, _) = name.split_once('-')?;
     id.parse().ok().map(RewriteId::new)

@@ -1,14 +1,21 @@
 //! The classic protocol of consumer groups (`group.protocol=classic`).
 //!
 //! ```text
-//!            a join               all have joined,             the leading member
-//!   empty ──────────▶ preparing ── or time is up ─▶ completing ── has assigned ──▶ stable
-//!     ▲                 │  ▲       (new generation)     │                            │
-//!     └── nobody left ──┘  └────── a member comes, changes, leaves or expires ───────┘
+//!          a join                         all have joined,                   the leading member
+//!   Empty ───────▶ PreparingRebalance ─── or time is up ──▶ CompletingRebalance ── assigns ──▶ Stable
+//!     ▲                    │  ▲           (new generation)           │                           │
+//!     └─ no members remain ┘  └─────────── a member comes, changes, leaves or expires ───────────┘
 //! ```
 //!
 //! Each member names the *protocols* that it supports, such as `range`, with a subscription for each. One member leads:
 //! it receives all subscriptions, and computes the assignments. Both are opaque to the coordinator.
+//!
+//! A *static* member has an instance id that survives its restarts. Its member id does not survive them.
+//!
+//! A *step* is one stay in a state. Each [`ConsumerGroup::enter`] begins a new step, which has its own timeout.
+//!
+//! A *server-assigned* consumer group uses Kafka's other protocol (`group.protocol=consumer`), in which the coordinator
+//! computes the assignments. The members of one consumer group never mix the two.
 
 use std::collections::BTreeMap;
 
@@ -25,24 +32,24 @@ impl ConsumerGroup {
     /// Adds a member, or lets it join again. Returns the generation that the member has to wait for: the present one if
     /// it stays valid, and otherwise the next one.
     ///
-    /// 1. The join is checked, and its predecessor is found: the member itself, or a static one with its instance id.
-    /// 2. The member takes the place of its predecessor, with its assignment and its leadership.
-    /// 3. A rebalance begins, unless the present generation stays valid. It completes at once if all have joined.
-    pub(super) fn join(&mut self, join: Join, fits: Fits<'_>) -> Result<i32, Refused> {
+    /// 1. Check the protocols, and find the member's predecessor.
+    /// 2. Check the quota. Nothing changes before this check, so a refused join has no effect.
+    /// 3. Remove the predecessor. The member inherits its assignment and its leadership.
+    /// 4. Begin a rebalance, unless the present generation stays valid.
+    /// 5. Insert the member. The rebalance may complete at once if all members have joined.
+    pub(super) fn join(&mut self, join: Join, check_quota: Fits<'_>) -> Result<i32, Refused> {
         let mut member = join.member.unwrap_or_default();
         self.check_protocols(&join.protocol_type, &member.protocols)?;
-        let predecessor = if join.is_new && !self.members.contains_key(&member.id) {
-            member.instance.as_deref().and_then(|instance| self.static_member(instance)).cloned()
-        } else {
-            Some(self.member(&member.id, member.instance.as_deref())?.clone())
-        };
+        let predecessor = self.find_predecessor(&member, join.is_new)?.cloned();
+
         for protocol in &mut member.protocols {
-            protocol.bytes = owned(&protocol.bytes);
+            protocol.bytes = copy_out_of_command(&protocol.bytes);
         }
         member.assignment = predecessor.as_ref().map(|former| former.assignment.clone()).unwrap_or_default();
-        let members = self.members_without(predecessor.as_ref()).count() + 1;
+        let member_count = self.members_without(predecessor.as_ref()).count() + 1;
+        // `self.bytes` includes `bytes_of` each present member, so the subtraction cannot underflow.
         let bytes = self.bytes + bytes_of(&member) - predecessor.as_ref().map_or(0, bytes_of);
-        fits(Usage { members, bytes, ..self.usage() })?;
+        check_quota(Usage { members: member_count, bytes, ..self.usage() })?;
 
         let keeps_generation = predecessor.as_ref().is_some_and(|former| self.keeps_generation(former, &member));
         if self.members.is_empty() {
@@ -57,22 +64,33 @@ impl ConsumerGroup {
             }
         }
 
-        let mut answering_generation = self.generation;
+        let awaited_generation = if keeps_generation { self.generation } else { self.generation.saturating_add(1) };
         if !keeps_generation {
             self.prepare_rebalance();
-            answering_generation = self.generation.saturating_add(1);
         }
+
         self.bytes = bytes;
         self.members.insert(member.id.clone(), Consumer { has_joined: true, ..member });
         self.complete_if_all_joined();
-        Ok(answering_generation)
+        Ok(awaited_generation)
+    }
+
+    /// Returns the present member that `joining` replaces: the member itself if it joins again, or else the static
+    /// member with the same instance id. Fails if a member joins again that was removed or fenced.
+    fn find_predecessor(&self, joining: &Consumer, is_new: bool) -> Result<Option<&Consumer>, Refused> {
+        let instance = joining.instance.as_deref();
+        if is_new && !self.members.contains_key(&joining.id) {
+            return Ok(instance.and_then(|instance| self.static_member(instance)));
+        }
+        self.member(&joining.id, instance).map(Some)
     }
 
     /// Checks that a member with these protocols could join.
     ///
     /// # Errors
-    /// If the protocol type is empty or differs from the present one, or if none of `protocols` is supported by all
-    /// present members. A member that joins again counts as present, with its old protocols.
+    /// If the protocol type is empty or differs from the present one, if the present members are server-assigned, or if
+    /// none of `protocols` is supported by all present members. A member that joins again counts as present, with its
+    /// old protocols.
     pub fn check_protocols(&self, protocol_type: &str, protocols: &[NamedBytes]) -> Result<(), Refused> {
         let has_other_type =
             !self.members.is_empty() && (self.is_server_assigned || protocol_type != self.protocol_type);
@@ -83,7 +101,8 @@ impl ConsumerGroup {
         Ok(())
     }
 
-    /// Returns the metadata of `member` for the protocol of this generation.
+    /// Returns the subscription of `member`, which Kafka calls its metadata, for the protocol of this generation. It is
+    /// empty if the member does not support that protocol.
     pub fn metadata_of(&self, member: &Consumer) -> Bytes {
         let elected = member.protocols.iter().find(|protocol| protocol.name == self.protocol);
         elected.map(|protocol| protocol.bytes.clone()).unwrap_or_default()
@@ -95,7 +114,8 @@ impl ConsumerGroup {
         match self.state {
             Empty | PreparingRebalance => false,
             CompletingRebalance => is_unchanged,
-            // A static member has restarted.
+            // A static member has restarted. The bytes of its subscriptions are not compared: they also contain state
+            // of the client, such as its present partitions, which a restart loses.
             Stable if former.id != joining.id => {
                 protocol_names(former).eq(protocol_names(joining)) && former.topics == joining.topics
             }
@@ -111,9 +131,11 @@ impl ConsumerGroup {
         &mut self,
         sender: &ConsumerId,
         assignments: Vec<NamedBytes>,
-        fits: Fits<'_>,
+        check_quota: Fits<'_>,
     ) -> Result<usize, Refused> {
-        let is_leader = self.current(sender)?.id == self.leader;
+        // This refuses a sender that is no member of the present generation.
+        let sending_member = self.current(sender)?;
+        let is_leader = sending_member.id == self.leader;
         if !is_leader || self.state != CompletingRebalance {
             return Ok(0);
         }
@@ -124,10 +146,10 @@ impl ConsumerGroup {
         for member in self.members.values() {
             bytes = bytes + assignment_of(member).len() - member.assignment.len();
         }
-        fits(Usage { bytes, ..self.usage() })?;
+        check_quota(Usage { bytes, ..self.usage() })?;
 
         for member in self.members.values_mut() {
-            member.assignment = owned(assignment_of(member));
+            member.assignment = copy_out_of_command(assignment_of(member));
         }
         self.bytes = bytes;
         self.enter(Stable);
@@ -146,6 +168,7 @@ impl ConsumerGroup {
                 let late = self.members.values().filter(|member| !member.has_joined && member.instance.is_none());
                 let late: Vec<String> = late.map(|member| member.id.clone()).collect();
                 let removed = self.remove(&late);
+                // `remove` may already have begun the next generation.
                 if self.state == PreparingRebalance {
                     self.complete_joins();
                 }
@@ -172,6 +195,7 @@ impl ConsumerGroup {
     /// Begins the next generation if all members have joined, unless the first rebalance still waits for further
     /// members.
     pub(super) fn complete_if_all_joined(&mut self) {
+        // `delay_ms` is above 0 only during the first rebalance.
         let awaits_newcomers = self.delay_ms > 0 && !self.members.is_empty();
         let have_all_joined = self.members.values().all(|member| member.has_joined);
         if self.state == PreparingRebalance && have_all_joined && !awaits_newcomers {
@@ -179,7 +203,11 @@ impl ConsumerGroup {
         }
     }
 
-    /// Begins the next generation, with a leading member and a protocol.
+    /// Ends the wait for joins. There are three outcomes:
+    ///
+    /// - No members remain. The next generation is `Empty`, and has the empty string as its leader and protocol.
+    /// - No remaining member has joined. The wait begins again, in the same generation.
+    /// - Otherwise the next generation begins, with an elected leading member and protocol.
     fn complete_joins(&mut self) {
         assert_eq!(self.state, PreparingRebalance, "a generation begins without a rebalance");
         self.delay_ms = 0;
@@ -191,7 +219,7 @@ impl ConsumerGroup {
             return;
         }
         let Some(leader) = self.elect_leader() else {
-            // Only static members are left, and none has joined. They get the time of another step.
+            // Only static members are left, and none has joined. Entering the state again restarts its timeout.
             self.enter(PreparingRebalance);
             return;
         };
@@ -219,6 +247,7 @@ impl ConsumerGroup {
         }
         // Of equal elements, `max_by_key` returns the last one.
         let winner = candidates.into_iter().rev().max_by_key(|name| votes.get(name).copied().unwrap_or(0));
+        // There is always a candidate: `check_protocols` admits only a member that shares a protocol with all others.
         winner.unwrap_or_default().to_owned()
     }
 
@@ -231,7 +260,7 @@ fn protocol_names(member: &Consumer) -> impl Iterator<Item = &str> {
     member.protocols.iter().map(|protocol| protocol.name.as_str())
 }
 
-/// Copies bytes out of a command. A slice would keep the buffer of the whole entry in memory.
-fn owned(bytes: &[u8]) -> Bytes {
+/// Copies bytes out of a command. A slice would keep the buffer of the whole Raft entry in memory.
+fn copy_out_of_command(bytes: &[u8]) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }
