@@ -28,9 +28,9 @@ use crate::archives::error::ArchiveError;
 use crate::archives::index::Extent;
 use crate::archives::{Archives, CHECK_INTERVAL, MAX_RETRY_DELAY};
 
-/// Interval, in rewrites, at which a sweep lists the log's directory even if no leftovers are expected. An upload of a
-/// former leader may have arrived late.
-const REWRITES_PER_LISTING: u64 = 256;
+/// Interval, in ids of rewrites, at which a sweep lists the log's directory even if no leftovers are expected. An upload
+/// of a former leader may have arrived late.
+const IDS_PER_LISTING: u64 = 256;
 
 /// Longest pause between two searches for deleted logs. After a deletion, the pauses double up to it.
 const MAX_SEARCH_INTERVAL: Duration = Duration::from_secs(3_600);
@@ -80,11 +80,13 @@ impl Archives {
         let missed_a_sweep = unswept_since < rewrite;
         // An empty archive may never be rewritten again, so this may be the last chance to find leftovers.
         let is_archive_empty = new.is_empty();
-        let is_periodic_listing_due = rewrite.get().is_multiple_of(REWRITES_PER_LISTING);
-        let needs_listing = missed_a_sweep || is_archive_empty || is_periodic_listing_due;
-        let candidates = match old {
-            Some(old) if !needs_listing => names_in(&directory, old),
-            _ => self.store()?.list(&directory).await?,
+        let old_names = old.map(|old| names_in(&directory, old));
+        let known_candidates =
+            old_names.filter(|names| !missed_a_sweep && !is_archive_empty && !is_listing_due(rewrite, names));
+        let needs_listing = known_candidates.is_none();
+        let candidates = match known_candidates {
+            Some(names) => names,
+            None => self.store()?.list(&directory).await?,
         };
 
         let unused = unused_after(rewrite, candidates, &names_in(&directory, new));
@@ -176,6 +178,14 @@ fn names_in(directory: &str, extents: &[Extent]) -> BTreeSet<String> {
     names.map(str::to_owned).collect()
 }
 
+/// Returns true if the ids have reached a multiple of [`IDS_PER_LISTING`] since the newest of the `old_objects` was
+/// written. No rewrite needs to have that very id: uploads of checkpoints take theirs from the same sequence.
+fn is_listing_due(rewrite: RewriteId, old_objects: &BTreeSet<String>) -> bool {
+    let newest_writer = old_objects.iter().filter_map(|name| writer_of(name)).max();
+    let previous = newest_writer.map_or(rewrite.get().saturating_sub(1), RewriteId::get);
+    previous / IDS_PER_LISTING < rewrite.get() / IDS_PER_LISTING
+}
+
 /// Returns the `candidates` that no archive will name again, given that `rewrite` has committed an archive with the
 /// `used` objects. Objects of later rewrites are spared, and so are names that do not begin with `{rewrite}-`.
 fn unused_after(rewrite: RewriteId, mut candidates: BTreeSet<String>, used: &BTreeSet<String>) -> BTreeSet<String> {
@@ -204,6 +214,14 @@ mod tests {
         let listed = names(&["3-0", "4-0", "9-10", "9-20~interrupted", "10-20", "README"]);
         let unused = unused_after(RewriteId::new(9), listed, &names(&["4-0", "9-10"]));
         assert_eq!(unused, names(&["3-0", "9-20~interrupted"]));
+    }
+
+    #[test]
+    fn listing_is_due_although_an_upload_has_taken_the_round_id() {
+        assert!(!is_listing_due(RewriteId::new(255), &names(&["3-0", "254-10"])));
+        assert!(is_listing_due(RewriteId::new(256), &names(&["3-0", "255-10"])));
+        assert!(is_listing_due(RewriteId::new(257), &names(&["3-0", "255-10"])));
+        assert!(!is_listing_due(RewriteId::new(258), &names(&["3-0", "257-10"])));
     }
 
     #[test]
