@@ -167,6 +167,7 @@ impl Node {
             retention_logs,
             changing,
             calls: 0,
+            route_searches: self.host.running_tasks.count("route-search"),
             is_secured: self.host.identity.is_some(),
         }
     }

@@ -23,6 +23,11 @@ pub(crate) struct HostTasks {
 pub(crate) struct RunningTasks(Mutex<BTreeMap<&'static str, u64>>);
 
 impl RunningTasks {
+    /// Returns the number of running tasks with this `name`.
+    pub(crate) fn count(&self, name: &str) -> u64 {
+        self.0.lock().get(name).copied().unwrap_or(0)
+    }
+
     fn change(&self, change: impl FnOnce(&mut BTreeMap<&'static str, u64>)) {
         change(&mut self.0.lock());
     }

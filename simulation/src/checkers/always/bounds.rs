@@ -7,8 +7,8 @@
 //!           + peers × A_PEER + logs with retention
 //!           + with TLS: OF_SECURITY + nodes × AN_AUDIT_LINK
 //!           + connections × A_CONNECTION + requests × A_REQUEST + calls + ENDING
-//!           + calls for chunks × A_CHUNK_CALL
-//!   once calm: no questions, requests or ending tasks, and only the peers' connections
+//!           + calls for chunks × A_CHUNK_CALL + searches for routes × A_ROUTE_SEARCH
+//!   once calm: no questions, requests, searches or ending tasks, and only the peers' connections
 //! ```
 
 use quipu_protocol::{LogId, ReplicaId};
@@ -21,7 +21,7 @@ use crate::violation::Violation;
 // The highest numbers of seeds 40000 to 40149, and a little more. A leak shows by its growth.
 
 /// Tasks of an idle node.
-const OWN: u64 = 31;
+const OWN: u64 = 32;
 /// Tasks that are just ending: all connections break at once when they are reset.
 const ENDING: u64 = 24;
 /// 7 workers of openraft, compaction, 3 watchers, and the append queue or a coordinator.
@@ -39,6 +39,8 @@ const A_CONNECTION: u64 = 3;
 const A_REQUEST: u64 = 2;
 /// A call that secures chunks, on either side: the call, and the fetch that it causes in the other direction.
 const A_CHUNK_CALL: u64 = 3;
+/// A search for the route to a peer, and its probes: each of up to three relays gets a channel of its own, with four tasks.
+const A_ROUTE_SEARCH: u64 = 1 + 3 * 4;
 /// Connections that a peer opens: one for each kind of stream, and one for unary calls.
 const CONNECTIONS_OF_A_PEER: u64 = 3;
 /// Three tasks of access control, the audit log's retention, and its client and producer.
@@ -60,6 +62,8 @@ pub(crate) struct Tasks {
     /// Number of clients' calls without an answer. A peer may have forwarded each of them to this
     /// node, which does not count it as a request.
     pub(crate) calls: u64,
+    /// Number of peers to which the node is searching a route.
+    pub(crate) route_searches: u64,
     /// True if the node uses TLS.
     pub(crate) is_secured: bool,
 }
@@ -86,6 +90,7 @@ pub(super) fn tasks_are_bounded(observed: &Observation<'_>, violations: &mut Vec
         + observed.tasks.calls
         + (of("chunk-calls") + of("served-chunk-calls")) * A_CHUNK_CALL
         + of("transaction-steps") * A_REQUEST
+        + observed.tasks.route_searches * A_ROUTE_SEARCH
         + ENDING;
     let Tasks { alive, peers, .. } = observed.tasks;
     if alive > bound {
