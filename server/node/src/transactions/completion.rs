@@ -152,7 +152,7 @@ impl Transactions {
 
     /// Does the work of one term. Returns only if the replica stops.
     ///
-    /// Each applied entry may be a decision, whoever has proposed it. The first round finds the decisions of earlier
+    /// Each applied entry may be a decision, from any proposer. The first round finds the decisions of earlier
     /// leaders. A timer runs only while there are unfinished transactions. It finds timeouts, and repeats failed
     /// attempts.
     async fn lead(&self, coordinator: &CoordinatorReplica, turns: &Semaphore) {

@@ -208,7 +208,7 @@ impl Shared {
             let kept = self.kept_by_round(ordinal == 0, live_bytes);
             kept_by_oldest = if ordinal == 0 { kept } else { kept_by_oldest };
             fits &= match ordinal {
-                // As a last resort, the oldest segment may also use the room that is kept for other writes.
+                // As a last resort, the oldest segment may also use the space that is reserved for other writes.
                 0 => packing.segments() <= for_oldest,
                 _ => packing.segments() + u64::from(packing.left() < kept) <= segments,
             };

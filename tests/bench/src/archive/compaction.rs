@@ -62,7 +62,7 @@ async fn measure_memory(cluster: &Cluster, keys: u32, figures: &mut Figures) {
 }
 
 async fn measure_live_data(cluster: &Cluster, arguments: &CompactionArguments, figures: &mut Figures) {
-    // By default, a log with few new records waits for days. A small run would never end.
+    // The default wait would delay the compaction of a small log for days.
     quipu(cluster, "log create prices --cleanup-policy compact --compaction-wait-ms 1").succeeds().await;
     for _ in 0..arguments.updates {
         update_keys(cluster, "prices", arguments.keys, VALUE_BYTES).await;

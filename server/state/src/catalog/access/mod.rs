@@ -43,7 +43,7 @@ pub struct User {
     pub secret: Option<(ScramCredentials, Timestamp)>,
     /// The secret from before the last rotation, and the time at which it stops being valid.
     pub old_secret: Option<(ScramCredentials, Timestamp)>,
-    /// All permissions of the user, whoever has granted them.
+    /// All permissions of the user, from all grantors.
     pub permissions: BTreeSet<Permission>,
     /// The quotas that were set for the user. The others have their defaults.
     pub quotas: Quotas,

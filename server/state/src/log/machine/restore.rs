@@ -51,7 +51,7 @@ impl LogMachine {
     /// Exports the log's metadata for a backup. `bytes` is the size of the log's records. `earlier` is the state from a
     /// previous export: see [`v1::ExportLogRequest::earlier_state`].
     pub(in crate::log) fn export(&self, bytes: u64, earlier: Option<&stored::LogState>) -> v1::ExportLogResponse {
-        // The lease and the recent request ids are left out: whoever reads the backup could release the lease with
+        // The lease and the recent request ids are left out: a reader of the backup could release the lease with
         // them.
         let writer = self.writer.snapshot().map(|writer| stored::Writer { recent: Vec::new(), lease: None, ..writer });
         let mut state = stored::LogState { writer, ..Default::default() };
