@@ -5,10 +5,14 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 use crate::digest::sha256;
 use crate::names::ParseError;
 use crate::{NodeId, Timestamp, UserName};
+
+/// The characters of a user's name that are percent-encoded in its URI.
+const ENCODED_IN_URI: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'_').remove(b'@').remove(b'-');
 
 /// A certificate of a node or of a user.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +29,8 @@ pub struct Certificate {
 }
 
 /// Holder of a certificate. A certificate names it in a URI among its subject alternative names:
-/// `quipu://node/2` or `quipu://user/billing`.
+/// `quipu://node/2` or `quipu://user/billing`. In a user's name, all characters but `A-Z a-z 0-9 . _ @ -` are
+/// percent-encoded, with capital letters: `quipu://user/CN%3Dbilling`.
 #[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Subject {
     /// A node of the cluster.
@@ -44,7 +49,7 @@ impl Subject {
     pub fn uri(&self) -> String {
         match self {
             Self::Node(node) => format!("{}node/{node}", Self::SCHEME),
-            Self::User(user) => format!("{}user/{user}", Self::SCHEME),
+            Self::User(user) => format!("{}user/{}", Self::SCHEME, utf8_percent_encode(user.as_str(), ENCODED_IN_URI)),
         }
     }
 
@@ -52,7 +57,7 @@ impl Subject {
     pub fn from_uri(uri: &str) -> Result<Self, ParseError> {
         let subject = match uri.strip_prefix(Self::SCHEME).and_then(|path| path.split_once('/')) {
             Some(("node", node)) => node.parse().ok().filter(|node| *node != 0).map(NodeId::new).map(Self::Node),
-            Some(("user", user)) => user.parse().ok().map(Self::User),
+            Some(("user", user)) => percent_decode_str(user).decode_utf8_lossy().parse().ok().map(Self::User),
             _ => None,
         };
         let invalid =
@@ -115,12 +120,15 @@ mod tests {
 
     #[test]
     fn subject_has_exactly_one_uri() {
-        for uri in ["quipu://node/2", "quipu://user/ann@example.org"] {
+        for uri in ["quipu://node/2", "quipu://user/ann@example.org", "quipu://user/CN%3Da%2Fb%20%C3%BC"] {
             assert_eq!(Subject::from_uri(uri).expect("a subject").uri(), uri);
         }
         for uri in
             ["quipu://node/0", "quipu://node/02", "quipu://node/+2", "quipu://user/", "quipu://user/a/b", "node/2"]
         {
+            Subject::from_uri(uri).expect_err(uri);
+        }
+        for uri in ["quipu://user/%61dmin", "quipu://user/a%3db", "quipu://user/a=b", "quipu://user/a%FF"] {
             Subject::from_uri(uri).expect_err(uri);
         }
     }

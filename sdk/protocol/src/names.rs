@@ -8,7 +8,7 @@
 //! | [`ConsumerGroupId`], [`TransactionalId`] | 1 to 1,024 | any |
 //! | [`CursorName`] | 1 to 255 | any but control characters |
 //! | [`SessionName`] | 1 to 255 | any but control characters |
-//! | [`UserName`] | 1 to 64 | `A-Z a-z 0-9 . _ @ -` |
+//! | [`UserName`] | 1 to 255 | printable ASCII, and the letters and digits of all scripts |
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -34,8 +34,12 @@ pub struct ParseError(pub(crate) String);
 /// 2. Its maximum length in bytes.
 /// 3. The rule for its characters, as words that follow the subject. It is empty if all characters are allowed.
 /// 4. A function that returns true for an allowed character.
+/// 5. Optionally, a function that checks the name as a whole.
 macro_rules! name {
-    ($(#[$about:meta])* $name:ident: $what:literal, $max_bytes:literal, $characters:literal, $is_allowed:expr) => {
+    (
+        $(#[$about:meta])* $name:ident: $what:literal, $max_bytes:literal, $characters:literal, $is_allowed:expr
+        $(, $check_whole:expr)?
+    ) => {
         $(#[$about])*
         #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub struct $name(String);
@@ -55,6 +59,7 @@ macro_rules! name {
 
             fn from_str(text: &str) -> Result<Self, NameError> {
                 check(text, $what, Self::MAX_BYTES, $characters, $is_allowed)?;
+                $($check_whole(text)?;)?
                 Ok(Self(text.to_owned()))
             }
         }
@@ -94,8 +99,10 @@ name! {
 }
 
 name! {
-    /// Name of a user.
-    UserName: "a user name", 64, "is made of A-Z a-z 0-9 . _ @ -", is_user_character
+    /// Name of a user, such as `billing`, `ann@example.org` or `CN=billing,O=Shop`. Names are compared byte by byte.
+    ///
+    /// A name may contain spaces, quotes and slashes. Encode it before it becomes part of a path, a URI or a command.
+    UserName: "a user name", 255, "is made of printable ASCII, letters and digits", is_user_character, check_user_name
 }
 
 name! {
@@ -220,6 +227,12 @@ impl UserName {
     pub fn is_admin(&self) -> bool {
         self.0 == Self::ADMIN
     }
+
+    /// Returns the name as one word of a shell's command line: in quotes, if it needs them.
+    pub fn quoted(&self) -> String {
+        let is_plain = |character: char| character.is_ascii_alphanumeric() || "._@-:,=/".contains(character);
+        if self.0.chars().all(is_plain) { self.0.clone() } else { format!("'{}'", self.0.replace('\'', r"'\''")) }
+    }
 }
 
 /// Lets a map with such keys be searched by a `str`. A name sorts and hashes like its text.
@@ -238,8 +251,23 @@ const fn is_topic_character(character: char) -> bool {
     character.is_ascii_alphanumeric() || matches!(character, '.' | '_' | '-')
 }
 
-const fn is_user_character(character: char) -> bool {
-    character.is_ascii_alphanumeric() || matches!(character, '.' | '_' | '@' | '-')
+/// Leaves out the characters that a terminal would obey, and those that change the direction of a text.
+fn is_user_character(character: char) -> bool {
+    character == ' ' || character.is_ascii_graphic() || character.is_alphanumeric()
+}
+
+/// Refuses the names that a reader would take for something else.
+fn check_user_name(text: &str) -> Result<(), NameError> {
+    let reason = if text.starts_with(' ') || text.ends_with(' ') {
+        "neither begins nor ends with a space"
+    } else if text == "*" {
+        "is not *, which stands for all users in Kafka"
+    } else if text.starts_with("node/") {
+        "does not begin with node/, which names a node in the audit log"
+    } else {
+        return Ok(());
+    };
+    Err(NameError { what: "a user name", reason: reason.to_owned() })
 }
 
 /// Checks the length and the characters of `text`. `what` and `characters` are for the message.
@@ -300,6 +328,31 @@ mod tests {
             assert_eq!(text.parse::<CursorName>().expect("a name").as_str(), text);
         }
         "x".repeat(200).parse::<ReaderGroupName>().expect("a name");
+    }
+
+    #[test]
+    fn users_keep_the_names_that_other_systems_gave_them() {
+        let names = [
+            "svc_Billing",
+            "o'brien+ops@example.com",
+            "CN=billing,OU=Sales and Tax,O=Müller",
+            "f81d4fae-7dec-11d0-a765-00a0c91e6bf6",
+            "system:serviceaccount:shop:billing",
+            "auth0|5f7c8ec7",
+        ];
+        for text in names {
+            assert_eq!(text.parse::<UserName>().expect("a name").as_str(), text);
+        }
+        for text in ["*", "node/2", " admin", "admin ", "ad\u{200b}min", "a\u{202e}b", "a\nb", "a\u{1b}[2J"] {
+            refusal::<UserName>(text);
+        }
+    }
+
+    #[test]
+    fn user_name_stays_one_word_of_a_command() {
+        let quoted = |text: &str| text.parse::<UserName>().expect("a name").quoted();
+        assert_eq!(quoted("CN=ann@example.org,O=Shop"), "CN=ann@example.org,O=Shop");
+        assert_eq!(quoted("a'; $(ls)"), r"'a'\''; $(ls)'");
     }
 
     #[test]

@@ -204,7 +204,7 @@ mod tests {
     #[test]
     fn empty_or_invalid_profile_is_not_saved() {
         to_save(Profile::default()).expect_err("no value");
-        to_save(Profile { user: Some("a b".to_owned()), ..Profile::default() }).expect_err("a space");
+        to_save(Profile { user: Some("a\tb".to_owned()), ..Profile::default() }).expect_err("a tab");
         assert_eq!(parse_name("eu-1.production").as_deref(), Ok("eu-1.production"));
         for name in ["", "none", "a b", "x".repeat(65).as_str()] {
             parse_name(name).expect_err(name);

@@ -9,14 +9,12 @@
 
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use quipu_kafka::{
     ApiKey, ErrorCode, RequestHeader, decode_request, encode_response, sasl_authenticate, sasl_handshake,
 };
 use quipu_node::WakeLane;
-use quipu_protocol::access::ScramHash;
+use quipu_protocol::access::{ScramHash, basic_header};
 use quipu_protocol::v1::{self, error::Kind};
 
 use super::failure::{Close, Failure};
@@ -148,7 +146,7 @@ impl Login {
     async fn advance(&mut self, shared: &Shared, token: &[u8]) -> Result<String, v1::Error> {
         match (std::mem::take(&mut self.step), self.secured.clone()) {
             (Step::First(None), Some((security, client))) => {
-                let authorization = basic_header(token);
+                let authorization = plain_as_header(token).unwrap_or_default();
                 Caller::log_in(security, client, Some(authorization.as_bytes()), CALL).await?;
                 Ok(String::new())
             }
@@ -167,13 +165,12 @@ impl Login {
 }
 
 /// Converts a PLAIN token (RFC 4616) to an HTTP `Basic` authorization header, so that both protocols share one login.
-/// An invalid token becomes an empty header, whose login fails.
-fn basic_header(token: &[u8]) -> String {
-    let fields: Vec<&[u8]> = token.splitn(3, |byte| *byte == 0).collect();
-    match fields[..] {
-        [identity, user, secret] if (identity.is_empty() || identity == user) && !user.contains(&b':') => {
-            format!("Basic {}", STANDARD.encode([user, b":", secret].concat()))
-        }
-        _ => String::new(),
+/// Returns `None` for an invalid token.
+fn plain_as_header(token: &[u8]) -> Option<String> {
+    let (identity, login) = str::from_utf8(token).ok()?.split_once('\0')?;
+    let (user, secret) = login.split_once('\0')?;
+    if !identity.is_empty() && identity != user {
+        return None;
     }
+    Some(basic_header(&user.parse().ok()?, &secret.parse().ok()?))
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quipu_protocol::access::{Action, Permission};
-use quipu_protocol::{ConsumerGroupId, LogName, LogPattern, ReaderGroupName, TopicName, TransactionalId, v1};
+use quipu_protocol::{ConsumerGroupId, LogName, LogPattern, ReaderGroupName, TopicName, TransactionalId, UserName, v1};
 
 /// The permission that a call needs.
 ///
@@ -109,7 +109,8 @@ impl Need {
             v1::Error::permission_denied(denied, why)
         };
         let lacks = |action: Action, pattern: &str| {
-            let grant = format!("quipu access grant {user} {action} '{pattern}'");
+            let word = user.parse().as_ref().map(UserName::quoted).unwrap_or_default();
+            let grant = format!("quipu access grant {word} {action} '{pattern}'");
             denied(
                 action.name(),
                 pattern,

@@ -56,7 +56,8 @@ impl Security {
         }
 
         let rules = self.rules();
-        let user = name.parse().ok();
+        // A comma and an equals sign in a name are escaped: RFC 5802, section 5.1.
+        let user = name.replace("=2C", ",").replace("=3D", "=").parse().ok();
         let secret = user.as_ref().and_then(|user| rules.user(user)?.secret.as_ref());
         let (salt, iterations) = match secret {
             Some((credentials, _)) => (STANDARD.encode(&credentials.salt), credentials.iterations),

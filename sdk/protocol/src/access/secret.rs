@@ -21,7 +21,7 @@ const SALT_BYTES: RangeInclusive<usize> = 16..=64;
 /// secret cannot be guessed anyway, and each login costs a node this many hashes.
 const ITERATIONS: RangeInclusive<u32> = 4_096..=16_384;
 /// Maximum length of an `authorization` header, in bytes.
-const MAX_HEADER_BYTES: usize = 512;
+const MAX_HEADER_BYTES: usize = 4_096;
 
 /// Secret of a user or of a join token: 16 to 256 printable ASCII characters, without spaces.
 /// `Debug` does not show it.
@@ -160,8 +160,14 @@ fn random_bytes(random: &dyn Random) -> Vec<u8> {
 }
 
 /// Returns the value of the `authorization` header for a login: RFC 7617.
+///
+/// A colon ends the name in that header. So a colon inside the name is written as `%3A`, and a percent sign as `%25`.
 pub fn basic_header(user: &UserName, secret: &Secret) -> String {
-    format!("Basic {}", STANDARD.encode(format!("{user}:{}", secret.0)))
+    format!("Basic {}", STANDARD.encode(format!("{}:{}", name_in_header(user), secret.0)))
+}
+
+fn name_in_header(user: &UserName) -> String {
+    user.as_str().replace('%', "%25").replace(':', "%3A")
 }
 
 /// Parses the value of an `authorization` header. `None` if it is not a valid name and secret.
@@ -174,8 +180,12 @@ pub fn parse_basic_header(header: &[u8]) -> Option<(UserName, Secret)> {
         return None;
     }
     let decoded = STANDARD.decode(encoded).ok()?;
-    let (user, secret) = str::from_utf8(&decoded).ok()?.split_once(':')?;
-    Some((user.parse().ok()?, secret.parse().ok()?))
+    let (name, secret) = str::from_utf8(&decoded).ok()?.split_once(':')?;
+    let user: UserName = name.replace("%3A", ":").replace("%25", "%").parse().ok()?;
+    if name_in_header(&user) != name {
+        return None;
+    }
+    Some((user, secret.parse().ok()?))
 }
 
 #[cfg(test)]
@@ -220,7 +230,7 @@ mod tests {
 
     #[test]
     fn longest_header_round_trips_and_nothing_prints_the_secret() {
-        let user: UserName = "u".repeat(UserName::MAX_BYTES).parse().expect("a name");
+        let user: UserName = ":%25%3A".repeat(UserName::MAX_BYTES / 7).parse().expect("a name");
         let secret: Secret = ":".repeat(256).parse().expect("a secret");
         let (name, parsed) = parse_basic_header(basic_header(&user, &secret).as_bytes()).expect("a login");
         assert_eq!((name, parsed.expose()), (user, secret.expose()));

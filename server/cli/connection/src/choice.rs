@@ -187,7 +187,7 @@ mod tests {
         check(&[certs, secret], "a secret is given without a user");
         check(&[user, secret], "a login needs TLS");
         check(&[certs, user, secret, ("QUIPU_SECRET_FILE", "/secret")], "both QUIPU_SECRET and");
-        check(&[certs, ("QUIPU_USER", "a b"), secret], "a user name");
+        check(&[certs, ("QUIPU_USER", "a\tb"), secret], "a user name");
         assert_eq!(choose(Profile::default(), &[certs], Profile::default()).login().expect("a certificate"), None);
     }
 }

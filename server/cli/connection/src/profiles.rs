@@ -182,7 +182,7 @@ mod tests {
         assert!(secret.starts_with("line 3: unknown field `secret`") && !secret.contains("marked"), "{secret}");
         assert!(why("default = \"a\"\n[profiles.a\n").starts_with("line 2: "));
         assert_eq!(why("[profiles.a]\ncerts = \"certs\"\n"), "profile a: invalid path certs: expected an absolute one");
-        assert!(why("[profiles.a]\nuser = \"a b\"\n").starts_with("profile a: a user name "));
+        assert!(why("[profiles.a]\nuser = \"*\"\n").starts_with("profile a: a user name "));
     }
 
     #[test]

@@ -121,7 +121,7 @@ impl UserArguments {
         let create_advice = if name.is_admin() {
             String::new()
         } else {
-            format!("`quipu user create {name} --certificate-only` unless the user exists, and ")
+            format!("`quipu user create {} --certificate-only` unless the user exists, and ", name.quoted())
         };
         report(&format!("next: {create_advice}pass --certs {} to commands", self.issue.out.display()));
         Ok(())

@@ -49,7 +49,7 @@ Examples:
   quipu user create reports --read-rate 10MB --connections 20
   quipu user create ann@example.org --certificate-only")]
 pub(crate) struct CreateArguments {
-    /// The user's name: 1 to 64 characters of A-Z a-z 0-9 . _ @ -
+    /// The user's name: 1 to 255 bytes of printable ASCII, letters and digits
     name: UserName,
     /// Generate no secret. The user logs in with a certificate from quipu certs user.
     #[arg(long, conflicts_with = "secret_out")]
@@ -144,7 +144,7 @@ async fn create(arguments: &CreateArguments, access: &Access) -> Result<(), Fail
     let quotas = arguments.quotas.applied_to(Quotas::default());
     if arguments.certificate_only {
         access.create_user(name, None, quotas).await?;
-        report(&format!("created user {name}. Issue its certificate with quipu certs user {name}"));
+        report(&format!("created user {name}. Issue its certificate with quipu certs user {}", name.quoted()));
     } else {
         let secret = access.generate_secret();
         let new_secret = NewSecret::prepare(name, &secret, arguments.secret_out.as_deref())?;

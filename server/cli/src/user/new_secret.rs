@@ -54,9 +54,10 @@ impl<'a> NewSecret<'a> {
     /// outcome, with the next step if there is one.
     pub(super) fn finish(self, outcome: Result<(), Failure>, output: &mut impl Write) -> Result<(), Failure> {
         let Self { user, secret, files } = self;
+        let word = user.quoted();
         let mut print = || writeln!(output, "{}", secret.expose()).and_then(|()| output.flush());
         let lost = |error: io::Error| {
-            format!("cannot print the new secret of {user}: {error}. Get another one with quipu user rotate {user}")
+            format!("cannot print the new secret of {user}: {error}. Get another one with quipu user rotate {word}")
         };
         match (outcome, files) {
             // A closed pipe is a failure here, because the secret is then lost.
@@ -76,7 +77,7 @@ impl<'a> NewSecret<'a> {
             (Err(Failure::OutcomeUnknown(why)), None) => {
                 let advice = print().map_or_else(lost, |()| {
                     format!(
-                        "The printed secret may be valid. Keep it if `quipu access list {user} --user {user}` succeeds \
+                        "The printed secret may be valid. Keep it if `quipu access list {word} --user {word}` succeeds \
                          with it in QUIPU_SECRET. If the login is refused, repeat this command"
                     )
                 });
@@ -127,8 +128,9 @@ impl Files {
     fn advice(&self, user: &UserName) -> String {
         let pending = self.pending.display();
         let target = self.target.display();
+        let word = user.quoted();
         format!(
-            "Rename it to {target} if `quipu access list {user} --user {user} --secret-file {pending}` succeeds. If \
+            "Rename it to {target} if `quipu access list {word} --user {word} --secret-file {pending}` succeeds. If \
              the login is refused, remove it and repeat this command"
         )
     }
