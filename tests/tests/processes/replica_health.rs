@@ -124,6 +124,25 @@ async fn checkpoint_that_may_be_wrong_is_superseded_once_the_divergence_is_resol
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn divergence_can_be_resolved_as_soon_as_a_replica_tells_of_it() {
+    // In this log, storing a report takes up to a second.
+    let (cluster, log) = node_with_log(LogConfig::default()).await;
+    let sound = named(&cluster, &log, "sound", History::default()).await;
+    let faulty = named(&cluster, &log, "faulty", History::diverging(0)).await;
+    propose(&sound, "a").await;
+
+    let first = async {
+        tokio::select! {
+            divergence = sound.diverged() => divergence,
+            divergence = faulty.diverged() => divergence,
+        }
+    };
+    let divergence = within(first).await;
+    let resolved = cluster.client().resolve_divergence(&log).await.expect("is resolved");
+    assert_eq!(resolved, divergence.minority);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn replica_that_has_just_fallen_silent_is_still_awaited_as_a_witness() {
     let (cluster, log) = node_with_log(trimmed_log()).await;
     let crashed = named(&cluster, &log, "crashed", History::default()).await;

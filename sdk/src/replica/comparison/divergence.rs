@@ -24,8 +24,8 @@ impl<M: StateMachine> Shared<M> {
     /// Returns the reports.
     ///
     /// 1. Reads all reports, and lets the hashes vote.
-    /// 2. Updates this replica's standing and its view of the divergence.
-    /// 3. Reports the verdict, deletes the votes of crashed replicas, and renews old reports of a divergence.
+    /// 2. Updates this replica's standing, reports the verdict, and updates its view of the divergence.
+    /// 3. Deletes the votes of crashed replicas, and renews old reports of a divergence.
     pub(in crate::replica) async fn compare(&self) -> Result<Vec<StateReport>, CursorError> {
         self.report_change_without_record().await?;
         let reports = self.client.state_reports(self.log()).await?;
@@ -38,11 +38,15 @@ impl<M: StateMachine> Shared<M> {
         let standing = self.update_standing(verdict.as_ref(), &reports, !reported.is_empty());
         // Once this replica's standing is decided, a later tie only shows that voters have left, and is ignored.
         let verdict = verdict.filter(|verdict| standing == Standing::Open || !verdict.majority.is_empty());
+        // The program learns of a divergence only after it is reported. Otherwise it could resolve the divergence before
+        // its report is stored, and that late report would block all checkpoints.
+        let reporting = match &verdict {
+            Some(verdict) => unless_denied(self.report_verdict(verdict, &reported).await),
+            None => Ok(()),
+        };
         self.set_divergence(divergence_of(verdict.as_ref(), &reported));
+        reporting?;
 
-        if let Some(verdict) = verdict {
-            unless_denied(self.report_verdict(&verdict, &reported).await)?;
-        }
         self.delete_dead_votes(&reports).await?;
         let now = self.environment().clock.wall().get();
         for old in reported.iter().filter(|report| now.saturating_sub(report.reported_at.get()) > RENEWAL_MS) {
