@@ -141,7 +141,7 @@ pub enum ConsumerRefusal {
     #[error("another member has this instance id: stop it, or wait for the end of its session")]
     UnreleasedInstance,
     /// The members use the classic protocol.
-    #[error("the group's members use group.protocol=classic: stop all of them first")]
+    #[error("the group's members use group.protocol=classic: join again with the epoch 0")]
     ClassicGroup,
 }
 

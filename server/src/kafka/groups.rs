@@ -10,10 +10,11 @@ use quipu_kafka::{
 };
 use quipu_protocol::ConsumerGroupId;
 use quipu_protocol::v1::{self, ConsumerGroupState as State};
-use quipu_state::{ConsumerGroup, ExpectedProtocol, MemberMetadata, Refused, SyncedAssignment};
+use quipu_state::{ClassicAssignment, ConsumerGroup, ExpectedProtocol, MemberMetadata, Refused, SyncedAssignment};
 
 use super::call::{Call, check_count};
 use super::failure::{Close, Failure};
+use super::mixed_groups;
 use crate::services::ConsumerGroupHandle;
 
 /// Longest session timeout that a member may ask for, in ms. It equals Kafka's default maximum.
@@ -53,12 +54,17 @@ async fn join(
             return Err(Failure::new(ErrorCode::MEMBER_ID_REQUIRED, "join again with this id"));
         }
     }
-    let join = Join {
+    let mut join = Join {
         member: Some(Consumer { id: member_id.clone(), ..member }),
         is_new,
         protocol_type: request.protocol_type.clone(),
         delay_ms: call.settings().kafka_initial_rebalance_delay_ms.try_into().unwrap_or(u32::MAX),
+        owned: Vec::new(),
     };
+    let is_mixed = |group: &ConsumerGroup| group.is_server_assigned && !group.members.is_empty();
+    if request.protocol_type == "consumer" && group.look(|group| group.is_some_and(is_mixed)).await? {
+        mixed_groups::complete_join(call, &mut join).await?;
+    }
     let mut joined = group.join(join).await?;
     // A static member that leads its group and restarts must not compute new assignments. From version 9 on,
     // `skip_assignment` says so. An older client is instead told that another member leads.
@@ -134,18 +140,29 @@ pub(super) async fn sync_group(call: &Call, request: sync_group::Request) -> Res
         .map(|assigned| NamedBytes { name: assigned.member_id, bytes: assigned.assignment })
         .collect();
     let expected = ExpectedProtocol { protocol_type: request.protocol_type, name: request.protocol_name };
-    let synced = async {
-        let group = call.group(&request.group_id).await?;
-        group.sync(&sender, &expected, assignments).await.map_err(Failure::from)
+    let synced = sync(call, &request.group_id, &sender, &expected, assignments).await;
+    let error_code = Failure::of(&synced).code;
+    Ok(sync_group::Response { error_code, ..synced.unwrap_or_default() })
+}
+
+async fn sync(
+    call: &Call,
+    group_id: &str,
+    sender: &ConsumerId,
+    expected: &ExpectedProtocol,
+    assignments: Vec<NamedBytes>,
+) -> Result<sync_group::Response, Failure> {
+    let group = call.group(group_id).await?;
+    let SyncedAssignment { assignment, protocol_type, protocol } = group.sync(sender, expected, assignments).await?;
+    let assignment = match assignment {
+        ClassicAssignment::ByLeader(bytes) => bytes,
+        ClassicAssignment::ByCoordinator(partitions) => mixed_groups::encode_assignment(call, &partitions).await?,
     };
-    Ok(match synced.await {
-        Ok(SyncedAssignment { assignment, protocol_type: kind, protocol: name }) => sync_group::Response {
-            assignment,
-            protocol_type: Some(kind),
-            protocol_name: Some(name),
-            ..Default::default()
-        },
-        Err(failure) => sync_group::Response { error_code: failure.code, ..Default::default() },
+    Ok(sync_group::Response {
+        assignment,
+        protocol_type: Some(protocol_type),
+        protocol_name: Some(protocol),
+        ..Default::default()
     })
 }
 
@@ -156,11 +173,19 @@ pub(super) async fn heartbeat(call: &Call, request: heartbeat::Request) -> Resul
         instance: request.group_instance_id,
         generation: request.generation_id,
     };
-    let renewed = match call.group(&request.group_id).await {
-        Ok(group) => group.heartbeat(&sender).await.map_err(Failure::from),
-        Err(failure) => Err(failure),
-    };
+    let renewed = renew(call, &request.group_id, &sender).await;
     Ok(heartbeat::Response { error_code: Failure::of(&renewed).code, throttle_time_ms: 0 })
+}
+
+async fn renew(call: &Call, group_id: &str, sender: &ConsumerId) -> Result<(), Failure> {
+    let group = call.group(group_id).await?;
+    // In a classic group, the leading member watches the topics. A server-assigned one has no such member.
+    if let Some(member) = group.heartbeat(sender).await?
+        && mixed_groups::have_topics_changed(call, &member)
+    {
+        return Err(Failure::from_code(ErrorCode::REBALANCE_IN_PROGRESS));
+    }
+    Ok(())
 }
 
 /// Answers LeaveGroup.

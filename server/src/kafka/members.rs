@@ -9,20 +9,24 @@ use std::collections::BTreeSet;
 use quipu_formats::stored::consumer_group_command::{Action as GroupAction, Reconcile};
 use quipu_formats::stored::{Consumer, ConsumerId, TopicPartition};
 use quipu_kafka::{ErrorCode, consumer_group_describe as describe, consumer_group_heartbeat as heartbeat};
-use quipu_protocol::LogId;
 use quipu_protocol::access::Action;
 use quipu_protocol::v1::ConsumerGroupState as State;
-use quipu_state::{ASSIGNORS, ConsumerGroup};
+use quipu_state::{ASSIGNORS, ConsumerGroup, is_classic};
 
 use super::call::{Call, check_count, int};
 use super::failure::{Close, Failure};
 use super::groups::{GroupProtocol, MAX_NAME_BYTES};
+use super::mixed_groups::{self, by_topic};
 use super::regex;
 
 /// Number of heartbeats that a member of a stable group sends within one session timeout.
 const HEARTBEATS_PER_SESSION: u64 = 15;
 /// Longest interval of heartbeats while partitions move, in ms.
 const RECONCILING_INTERVAL_MS: u64 = 250;
+/// Type of a described member with `group.protocol=classic`.
+const CLASSIC_MEMBER: i8 = 0;
+/// Type of a described member with `group.protocol=consumer`.
+const CONSUMER_MEMBER: i8 = 1;
 
 /// Answers ConsumerGroupHeartbeat, with which a member joins its group, stays in it and leaves it.
 pub(super) async fn consumer_group_heartbeat(
@@ -32,6 +36,8 @@ pub(super) async fn consumer_group_heartbeat(
     match answer(call, request).await {
         Ok(response) => Ok(response),
         Err(failure) => {
+            // An upgrade can collide with a classic rebalance. Clients of this protocol do not retry that code.
+            let failure = failure.replacing(ErrorCode::REBALANCE_IN_PROGRESS, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
             let failure = failure.or_retry_with(ErrorCode::COORDINATOR_NOT_AVAILABLE);
             Ok(heartbeat::Response { error_code: failure.code, error_message: failure.message, ..Default::default() })
         }
@@ -43,7 +49,8 @@ pub(super) async fn consumer_group_heartbeat(
 /// A request has only the fields that have changed. So it is handled in three steps:
 /// 1. The member is read from the coordinator, or created for a join.
 /// 2. The fields of the request are applied to it, and its topics are looked up.
-/// 3. The coordinator receives the whole member, and moves its assignment one step towards the target assignment.
+/// 3. The coordinator receives the whole member, and moves its assignment one step towards the target assignment. A join
+///    also brings what the coordinator needs to upgrade a classic group.
 async fn answer(call: &Call, request: heartbeat::Request) -> Result<heartbeat::Response, Failure> {
     check(&request)?;
     let group = call.group(&request.group_id).await?;
@@ -75,7 +82,9 @@ async fn answer(call: &Call, request: heartbeat::Request) -> Result<heartbeat::R
     let is_full = request.rebalance_timeout_ms >= 0;
     let member = subscribe(call, member, request).await?;
 
-    let (progress, state) = group.reconcile(&sender, Reconcile { member: Some(member), reports_owned, owned }).await?;
+    let upgrade = if joins { mixed_groups::upgrade_of(call, &group).await? } else { None };
+    let heartbeat = Reconcile { member: Some(member), reports_owned, owned, upgrade };
+    let (progress, state) = group.reconcile(&sender, heartbeat).await?;
     let needs_assignment = is_full || progress.epoch != sender.generation || progress.assigned != assigned_before;
     Ok(heartbeat::Response {
         member_epoch: progress.epoch,
@@ -220,6 +229,7 @@ fn description(call: &Call, group: ConsumerGroup) -> describe::Group {
     let assignment =
         |partitions: &[_]| describe::Assignment { topic_partitions: by_topic(partitions).filter_map(topic).collect() };
     let member = |member: Consumer| {
+        let member_type = if is_classic(&member) { CLASSIC_MEMBER } else { CONSUMER_MEMBER };
         let progress = member.progress.unwrap_or_default();
         // A member reads a revoked partition until it has released it.
         let mut held = [progress.assigned, progress.revoked].concat();
@@ -235,7 +245,7 @@ fn description(call: &Call, group: ConsumerGroup) -> describe::Group {
             subscribed_topic_regex: member.subscription.map(|subscription| subscription.regex),
             assignment: assignment(&held),
             target_assignment: assignment(&progress.target),
-            member_type: 1,
+            member_type,
         }
     };
     describe::Group {
@@ -246,10 +256,4 @@ fn description(call: &Call, group: ConsumerGroup) -> describe::Group {
         members: group.members.into_values().map(member).collect(),
         ..Default::default()
     }
-}
-
-/// Groups sorted partitions by topic. A topic is identified by the id of its first partition's log.
-fn by_topic(sorted: &[TopicPartition]) -> impl Iterator<Item = (LogId, Vec<i32>)> {
-    let topics = sorted.chunk_by(|one, other| one.topic == other.topic);
-    topics.map(|topic| (LogId::new(topic[0].topic), topic.iter().map(|partition| int(partition.number)).collect()))
 }

@@ -30,6 +30,7 @@ mod frames;
 mod groups;
 mod members;
 mod metadata;
+mod mixed_groups;
 mod offsets;
 mod produce;
 mod regex;

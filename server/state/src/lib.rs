@@ -24,9 +24,9 @@ mod share;
 
 pub use catalog::{AccessRules, JoinToken, MAX_PERMISSIONS, Topic, User};
 pub use coordinator::{
-    ASSIGNORS, ConsumerGroup, ConsumerRefusal, CoordinatorError, CoordinatorReplica, DEFAULT_SESSION_MS,
-    ExpectedProtocol, JoinedGeneration, LogAssignment, MAX_CLIENT_BYTES, MAX_GROUP_LOGS, MemberMetadata, NewMember,
-    Owner, Refused, SyncedAssignment, TransactionAnswer, WriterSession,
+    ASSIGNORS, ClassicAssignment, ConsumerGroup, ConsumerRefusal, CoordinatorError, CoordinatorReplica,
+    DEFAULT_SESSION_MS, ExpectedProtocol, JoinedGeneration, LogAssignment, MAX_CLIENT_BYTES, MAX_GROUP_LOGS,
+    MemberMetadata, NewMember, Owner, Refused, SyncedAssignment, TransactionAnswer, WriterSession, is_classic,
 };
 pub use log::{
     AppendConditions, AppendError, Appended, Awaited, BatchRefusal, CommandError, Cursor, CursorAction, CursorError,

@@ -371,7 +371,13 @@ fn consumer_commands(now: i64) -> Vec<Bytes> {
     let named = |name: &str| vec![stored::NamedBytes { name: name.to_owned(), bytes: Bytes::from_static(b"opaque") }];
     let join = |id: &str, instance| {
         let member = stored::Consumer { id: id.to_owned(), instance, protocols: named("range"), ..Default::default() };
-        Action::Join(Join { member: Some(member), is_new: true, protocol_type: "consumer".to_owned(), delay_ms: 5 })
+        Action::Join(Join {
+            member: Some(member),
+            is_new: true,
+            protocol_type: "consumer".to_owned(),
+            delay_ms: 5,
+            owned: Vec::new(),
+        })
     };
     let offsets = [1, 2]
         .map(|log| stored::CommittedOffset { log, offset: 7, metadata: "note".to_owned(), ..Default::default() })

@@ -83,3 +83,18 @@ fn consumer_data_of_a_future_version_decodes() {
     let assignment = hex("0009 00000001 000161 00000002 00000003 00000005 ffffffff abcd");
     assert_eq!(consumer::assigned_partitions(&assignment), Some(vec![("a".into(), vec![3, 5])]));
 }
+
+#[test]
+fn subscription_lists_owned_partitions_from_version_1_on() {
+    assert_eq!(consumer::owned_partitions(&hex("0000 00000001 000161 ffffffff")), Some(Vec::new()));
+    let cooperative = hex("0001 00000001 000161 00000002 abcd 00000001 000161 00000001 00000007");
+    assert_eq!(consumer::owned_partitions(&cooperative), Some(vec![("a".into(), vec![7])]));
+}
+
+#[test]
+fn encoded_assignment_has_no_user_data() {
+    let encoded = consumer::encode_assignment(&vec![("a".into(), vec![3, 5])]);
+    assert_eq!(encoded, hex("0000 00000001 000161 00000002 00000003 00000005 00000000"));
+    assert_eq!(consumer::has_user_data(&encoded), Some(false));
+    assert_eq!(consumer::has_user_data(&hex("0000 00000000 00000001 ff")), Some(true));
+}

@@ -109,8 +109,8 @@ impl ConsumerGroupHandle {
         Ok(self.replica.sync_consumer(self.id.as_str(), &self.owner(), sender, expected, assignments).await?)
     }
 
-    /// Renews a member's session in the classic protocol.
-    pub(crate) async fn heartbeat(&self, sender: &ConsumerId) -> Result<(), ConsumerGroupError> {
+    /// Renews a member's session in the classic protocol. Returns the member if the coordinator assigns its partitions.
+    pub(crate) async fn heartbeat(&self, sender: &ConsumerId) -> Result<Option<Consumer>, ConsumerGroupError> {
         self.authorize_change().await?;
         Ok(self.replica.renew_consumer(self.id.as_str(), sender).await?)
     }

@@ -36,13 +36,14 @@ mod transactions;
 mod writer_sessions;
 
 pub use commands::{Matched, NewMember, encode};
-pub use consumers::{ASSIGNORS, ConsumerGroup};
+pub use consumers::{ASSIGNORS, ConsumerGroup, is_classic};
 pub use owner::Owner;
 pub use readers::{LogAssignment, Member, ReaderGroup, SharedLog};
-pub use replica::{CoordinatorError, CoordinatorReplica, ExpectedProtocol, JoinedGeneration, MemberAssignment};
 pub use replica::{
-    CoordinatorFootprint, JoinedMember, MemberMetadata, OpenedSession, REST_PER_PAUSE, SyncedAssignment,
+    ClassicAssignment, CoordinatorFootprint, JoinedMember, MemberMetadata, OpenedSession, REST_PER_PAUSE,
+    SyncedAssignment,
 };
+pub use replica::{CoordinatorError, CoordinatorReplica, ExpectedProtocol, JoinedGeneration, MemberAssignment};
 pub use state::GroupCoordinator;
 pub use transactions::TransactionCounts;
 pub use writer_sessions::WriterSession;

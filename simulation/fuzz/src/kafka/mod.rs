@@ -94,6 +94,7 @@ impl Client {
     /// Returns `None` if the connection is of no further use.
     async fn exchange(&mut self, frame: &Bytes) -> Option<()> {
         let _ = (consumer::subscribed_topics(frame), consumer::assigned_partitions(frame));
+        let _ = (consumer::owned_partitions(frame), consumer::has_user_data(frame));
         self.connection.write_all(&with_length(frame)).await.ok()?;
         let Some((key, header, read_response)) = check_request(frame) else {
             // The node has to end the connection too.

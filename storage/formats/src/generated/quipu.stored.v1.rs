@@ -1709,6 +1709,9 @@ pub mod consumer_group_command {
         /// Time for which an empty group waits for further members.
         #[prost(uint32, tag = "4")]
         pub delay_ms: u32,
+        /// Partitions that the member keeps reading. Set, like the member's `subscription`, if the group is server-assigned.
+        #[prost(message, repeated, tag = "5")]
+        pub owned: ::prost::alloc::vec::Vec<super::TopicPartition>,
     }
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Assign {
@@ -1747,6 +1750,32 @@ pub mod consumer_group_command {
         #[prost(bool, tag = "2")]
         pub reports_owned: bool,
         #[prost(message, repeated, tag = "3")]
+        pub owned: ::prost::alloc::vec::Vec<super::TopicPartition>,
+        /// Set if the sender is the first such member to join a group with classic members.
+        #[prost(message, optional, tag = "4")]
+        pub upgrade: ::core::option::Option<Upgrade>,
+    }
+    /// The members of a classic group, with the ids of the topics that their opaque bytes name.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Upgrade {
+        /// The group's `step` when the members were read.
+        #[prost(uint64, tag = "1")]
+        pub step: u64,
+        /// Sorted by id.
+        #[prost(message, repeated, tag = "2")]
+        pub members: ::prost::alloc::vec::Vec<UpgradedMember>,
+    }
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct UpgradedMember {
+        #[prost(string, tag = "1")]
+        pub id: ::prost::alloc::string::String,
+        #[prost(message, optional, tag = "2")]
+        pub subscription: ::core::option::Option<super::Subscription>,
+        /// Partitions of its last assignment.
+        #[prost(message, repeated, tag = "3")]
+        pub assigned: ::prost::alloc::vec::Vec<super::TopicPartition>,
+        /// Partitions that it kept reading when it last joined.
+        #[prost(message, repeated, tag = "4")]
         pub owned: ::prost::alloc::vec::Vec<super::TopicPartition>,
     }
     #[derive(Clone, PartialEq, ::prost::Oneof)]
@@ -1801,7 +1830,7 @@ pub struct Consumer {
     pub session_ms: u32,
     #[prost(uint32, tag = "6")]
     pub rebalance_ms: u32,
-    /// Its protocols with their metadata, the preferred one first.
+    /// The protocols of a classic member with their metadata, the preferred one first. Empty for any other member.
     #[prost(message, repeated, tag = "7")]
     pub protocols: ::prost::alloc::vec::Vec<NamedBytes>,
     /// Topics in that metadata, sorted, if it is that of a consumer.
@@ -1812,7 +1841,7 @@ pub struct Consumer {
     /// True if it has joined since the last rebalance began.
     #[prost(bool, tag = "10")]
     pub has_joined: bool,
-    /// Both are set under `group.protocol=consumer`.
+    /// Both are set in a server-assigned group. A classic member keeps its progress after a downgrade, until it joins.
     #[prost(message, optional, tag = "11")]
     pub subscription: ::core::option::Option<Subscription>,
     #[prost(message, optional, tag = "12")]

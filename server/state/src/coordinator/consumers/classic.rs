@@ -15,7 +15,7 @@
 //! A *step* is one stay in a state. Each [`ConsumerGroup::enter`] begins a new step, which has its own timeout.
 //!
 //! A *server-assigned* consumer group uses Kafka's other protocol (`group.protocol=consumer`), in which the coordinator
-//! computes the assignments. The members of one consumer group never mix the two.
+//! computes the assignments. Classic members of such a consumer group follow [`mixed`](super::mixed).
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ use quipu_formats::stored::consumer_group_command::Join;
 use quipu_formats::stored::{Consumer, ConsumerId, NamedBytes};
 use quipu_protocol::v1::ConsumerGroupState::{CompletingRebalance, Empty, PreparingRebalance, Stable};
 
-use super::group::{ConsumerGroup, Fits, bytes_of};
+use super::group::{ConsumerGroup, Fits, bytes_of, is_classic};
 use super::usage::Usage;
 use crate::coordinator::{ConsumerRefusal, Refused};
 
@@ -37,14 +37,18 @@ impl ConsumerGroup {
     /// 3. Remove the predecessor. The member inherits its assignment and its leadership.
     /// 4. Begin a rebalance, unless the present generation stays valid.
     /// 5. Insert the member. The rebalance may complete at once if all members have joined.
-    pub(super) fn join(&mut self, join: Join, check_quota: Fits<'_>) -> Result<i32, Refused> {
-        let mut member = join.member.unwrap_or_default();
+    pub(super) fn join(&mut self, mut join: Join, check_quota: Fits<'_>) -> Result<i32, Refused> {
+        for protocol in join.member.iter_mut().flat_map(|member| &mut member.protocols) {
+            protocol.bytes = copy_out_of_command(&protocol.bytes);
+        }
+        if self.is_server_assigned && !self.members.is_empty() {
+            return self.join_server_assigned(join, check_quota);
+        }
+        // The join has a subscription if it was put together before a downgrade.
+        let mut member = Consumer { subscription: None, ..join.member.unwrap_or_default() };
         self.check_protocols(&join.protocol_type, &member.protocols)?;
         let predecessor = self.find_predecessor(&member, join.is_new)?.cloned();
 
-        for protocol in &mut member.protocols {
-            protocol.bytes = copy_out_of_command(&protocol.bytes);
-        }
         member.assignment = predecessor.as_ref().map(|former| former.assignment.clone()).unwrap_or_default();
         let member_count = self.members_without(predecessor.as_ref()).count() + 1;
         // `self.bytes` includes `bytes_of` each present member, so the subtraction cannot underflow.
@@ -77,7 +81,7 @@ impl ConsumerGroup {
 
     /// Returns the present member that `joining` replaces: the member itself if it joins again, or else the static
     /// member with the same instance id. Fails if a member joins again that was removed or fenced.
-    fn find_predecessor(&self, joining: &Consumer, is_new: bool) -> Result<Option<&Consumer>, Refused> {
+    pub(super) fn find_predecessor(&self, joining: &Consumer, is_new: bool) -> Result<Option<&Consumer>, Refused> {
         let instance = joining.instance.as_deref();
         if is_new && !self.members.contains_key(&joining.id) {
             return Ok(instance.and_then(|instance| self.static_member(instance)));
@@ -88,12 +92,10 @@ impl ConsumerGroup {
     /// Checks that a member with these protocols could join.
     ///
     /// # Errors
-    /// If the protocol type is empty or differs from the present one, if the present members are server-assigned, or if
-    /// none of `protocols` is supported by all present members. A member that joins again counts as present, with its
-    /// old protocols.
+    /// If the protocol type is empty or differs from the present one, or if none of `protocols` is supported by
+    /// all present classic members. A member that joins again counts as present, with its old protocols.
     pub fn check_protocols(&self, protocol_type: &str, protocols: &[NamedBytes]) -> Result<(), Refused> {
-        let has_other_type =
-            !self.members.is_empty() && (self.is_server_assigned || protocol_type != self.protocol_type);
+        let has_other_type = !self.members.is_empty() && protocol_type != self.protocol_type;
         let has_common_protocol = protocols.iter().any(|protocol| self.is_supported_by_all(&protocol.name));
         if protocol_type.is_empty() || has_other_type || !has_common_protocol {
             return Err(ConsumerRefusal::InconsistentProtocol.into());
@@ -226,6 +228,10 @@ impl ConsumerGroup {
         let protocol = self.elect_protocol(leader);
         self.leader = leader.id.clone();
         self.protocol = protocol;
+        // A static member that was absent since a downgrade must no longer commit under its epoch.
+        for member in self.members.values_mut() {
+            member.progress = None;
+        }
         self.generation = self.generation.saturating_add(1);
         self.enter(CompletingRebalance);
     }
@@ -252,7 +258,8 @@ impl ConsumerGroup {
     }
 
     fn is_supported_by_all(&self, protocol: &str) -> bool {
-        self.members.values().all(|member| protocol_names(member).any(|name| name == protocol))
+        let mut classic_members = self.members.values().filter(|member| is_classic(member));
+        classic_members.all(|member| protocol_names(member).any(|name| name == protocol))
     }
 }
 

@@ -42,13 +42,13 @@ pub struct ConsumerGroup {
     pub offsets: BTreeMap<LogId, CommittedOffset>,
     /// Offsets of open transactions, by producer id and log.
     pub pending: BTreeMap<(i64, LogId), CommittedOffset>,
-    /// True if the members use `group.protocol=consumer`, in which the coordinator computes the assignments. An empty
+    /// True if any member uses `group.protocol=consumer`, so that the coordinator computes the assignments. An empty
     /// consumer group keeps the last value.
     pub is_server_assigned: bool,
     /// The user that has created the consumer group, and whose quotas it counts against.
     pub owner: Owner,
     /// Counts the changes of `state`. A timeout names its step, so that a late one has no effect.
-    pub(in crate::coordinator) step: u64,
+    pub step: u64,
     /// Time for which the first rebalance waits for further members, in ms; 0 afterwards.
     pub(in crate::coordinator) delay_ms: u32,
     /// Time of the last change, by the coordinator's clock.
@@ -116,10 +116,15 @@ impl ConsumerGroup {
         Err(Refused::UnknownMember)
     }
 
-    /// Returns the [member](Self::member) that has sent a request, if the request has the present generation.
+    /// Returns the classic [member](Self::member) that has sent a request, if the request has the present generation. For
+    /// a member with a progress, that is its epoch.
     pub(in crate::coordinator) fn current(&self, sender: &ConsumerId) -> Result<&Consumer, Refused> {
         let member = self.member(&sender.member, sender.instance.as_deref())?;
-        if sender.generation != self.generation {
+        if !is_classic(member) {
+            return Err(Refused::UnknownMember);
+        }
+        let generation = member.progress.as_ref().map_or(self.generation, |progress| progress.epoch);
+        if sender.generation != generation {
             return Err(ConsumerRefusal::IllegalGeneration.into());
         }
         Ok(member)
@@ -144,6 +149,7 @@ impl ConsumerGroup {
         }
         if self.is_server_assigned {
             self.assign_targets();
+            self.downgrade_if_all_classic();
         } else {
             self.prepare_rebalance();
             self.complete_if_all_joined();
@@ -171,10 +177,8 @@ impl ConsumerGroup {
     }
 
     pub(super) fn usage(&self) -> Usage {
-        // Only members of a server-assigned consumer group have a `progress`, and then all of them do. So for a classic
-        // one, this stops at the first member.
-        let progresses = self.members.values().map_while(|member| member.progress.as_ref());
-        let partitions: usize = progresses.map(|progress| progress.target.len()).sum();
+        let partitions: usize =
+            if self.is_server_assigned { self.progresses().map(|progress| progress.target.len()).sum() } else { 0 };
         Usage {
             groups: 1,
             members: self.members.len(),
@@ -182,6 +186,11 @@ impl ConsumerGroup {
             bytes: self.bytes + partitions * PARTITION_BYTES,
         }
     }
+}
+
+/// Returns true if `member` uses `group.protocol=classic`. Only such a member names protocols, and always at least one.
+pub fn is_classic(member: &Consumer) -> bool {
+    !member.protocols.is_empty()
 }
 
 /// Returns the bytes that `member` is charged against the limits, apart from its partitions.

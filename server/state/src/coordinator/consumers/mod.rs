@@ -2,7 +2,7 @@
 //!
 //! A consumer group uses one of two protocols. In the `classic` protocol, a member computes the assignments. In the
 //! protocol of Kafka 4, the coordinator computes them, and `reconciliation` moves the partitions. Both store `offsets`
-//! in the same way.
+//! in the same way. While a consumer group changes its protocol, its members are `mixed`.
 //!
 //! Every step is an entry, so that a rebalance continues under the coordinator's next leader. Only the timers are in the
 //! leader's memory.
@@ -14,6 +14,7 @@
 
 mod classic;
 mod group;
+mod mixed;
 mod offsets;
 mod reconciliation;
 mod snapshot;
@@ -32,7 +33,7 @@ use crate::cut::{self, AtCut};
 use crate::participant::{Decision, Participant};
 use usage::Accounts;
 
-pub use group::ConsumerGroup;
+pub use group::{ConsumerGroup, is_classic};
 pub use targets::ASSIGNORS;
 pub(crate) use usage::Usage;
 

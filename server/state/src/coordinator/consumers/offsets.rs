@@ -10,7 +10,7 @@ use quipu_formats::stored::{CommittedOffset, ConsumerId};
 use quipu_protocol::v1::ConsumerGroupState::CompletingRebalance;
 use quipu_protocol::{LogId, point};
 
-use super::group::{ConsumerGroup, Fits};
+use super::group::{ConsumerGroup, Fits, is_classic};
 use super::usage::Usage;
 use crate::coordinator::{ConsumerRefusal, Refused};
 use crate::participant::Decision;
@@ -62,9 +62,11 @@ impl ConsumerGroup {
     fn check_committer(&self, sender: &ConsumerId, producer: Option<i64>) -> Result<(), Refused> {
         let member = self.member(&sender.member, sender.instance.as_deref())?;
         if let Some(progress) = &member.progress {
-            // Under `group.protocol=consumer`, an older epoch is valid as long as the member has lost no partition since.
+            // An older epoch is valid as long as the member has lost no partition since.
             if !(progress.commits_from..=progress.epoch).contains(&sender.generation) {
-                return Err(ConsumerRefusal::StaleEpoch.into());
+                let refusal =
+                    if is_classic(member) { ConsumerRefusal::IllegalGeneration } else { ConsumerRefusal::StaleEpoch };
+                return Err(refusal.into());
             }
             return Ok(());
         }

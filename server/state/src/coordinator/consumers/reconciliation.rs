@@ -17,7 +17,7 @@ use quipu_formats::stored::consumer_group_command::Reconcile;
 use quipu_formats::stored::{Consumer, ConsumerId, MemberProgress, TopicPartition};
 use quipu_protocol::v1::ConsumerGroupState::{CompletingRebalance, Empty, Stable};
 
-use super::group::{ConsumerGroup, Fits, PARTITION_BYTES, bytes_of};
+use super::group::{ConsumerGroup, Fits, PARTITION_BYTES, bytes_of, is_classic};
 use super::targets;
 use super::usage::Usage;
 use crate::coordinator::{ConsumerRefusal, Refused};
@@ -29,6 +29,15 @@ const LEAVES: i32 = -1;
 /// Epoch of a static member that has stopped, and whose successor will take its partitions.
 const WILL_RETURN: i32 = -2;
 
+/// The state of a member's client, as one of its requests reports it.
+#[derive(Clone, Copy)]
+pub(super) struct Report<'a> {
+    /// Partitions that it is reading; `None` if the request does not list them.
+    pub(super) owned: Option<&'a [TopicPartition]>,
+    /// True if it begins anew, so that commits under earlier epochs are those of a predecessor.
+    pub(super) is_new_process: bool,
+}
+
 impl ConsumerGroup {
     /// Returns true if a heartbeat only renews its member's session, so that it needs no entry.
     pub(in crate::coordinator) fn is_unchanged_by(&self, sender: &ConsumerId, heartbeat: &Reconcile) -> bool {
@@ -37,16 +46,12 @@ impl ConsumerGroup {
         if sender.generation <= JOINS || sender.generation != progress.epoch {
             return false;
         }
-        let advanced = self.advance(progress.clone(), heartbeat);
+        let advanced = self.advance(progress.clone(), owned_in(heartbeat));
         let member_after = Consumer { progress: Some(advanced), ..heartbeat.member.clone().unwrap_or_default() };
         member_after == *known
     }
 
-    /// Applies a heartbeat.
-    ///
-    /// 1. The member that the heartbeat describes replaces its predecessor, and keeps its progress.
-    /// 2. A new member or a changed subscription begins a generation, with new targets for all members.
-    /// 3. The member takes its next step towards its target.
+    /// Applies a heartbeat. The first join of a classic consumer group with members upgrades it.
     pub(super) fn reconcile(
         &mut self,
         sender: &ConsumerId,
@@ -54,7 +59,7 @@ impl ConsumerGroup {
         fits: Fits<'_>,
     ) -> Result<(), Refused> {
         if !self.is_server_assigned && !self.members.is_empty() {
-            return Err(ConsumerRefusal::ClassicGroup.into());
+            return self.upgrade_and_join(sender, heartbeat, fits);
         }
         if sender.generation < JOINS {
             return self.leave(sender);
@@ -64,28 +69,62 @@ impl ConsumerGroup {
         } else {
             Some(self.continued_by(sender, heartbeat)?.clone())
         };
-        let progress = predecessor.as_ref().and_then(|former| former.progress.clone()).unwrap_or_default();
-        let described = heartbeat.member.clone().unwrap_or_default();
-        let member = Consumer { id: sender.member.clone(), progress: Some(progress), ..described };
-        let keeps_targets = predecessor.as_ref().is_some_and(|former| former.subscription == member.subscription);
-        self.replace_member(predecessor.as_ref(), member, fits)?;
+        let member = Consumer { id: sender.member.clone(), ..heartbeat.member.clone().unwrap_or_default() };
+        let report = Report { owned: owned_in(heartbeat), is_new_process: sender.generation == JOINS };
+        self.take_step(predecessor.as_ref(), member, report, fits)
+    }
+
+    /// Upgrades a classic consumer group, and applies a join. It works on a copy, so that a refused join upgrades nothing.
+    fn upgrade_and_join(&mut self, sender: &ConsumerId, heartbeat: &Reconcile, fits: Fits<'_>) -> Result<(), Refused> {
+        if sender.generation != JOINS {
+            return Err(ConsumerRefusal::ClassicGroup.into());
+        }
+        // The upgrade is missing if the classic members have arrived after the join was put together.
+        let upgrade = heartbeat.upgrade.as_ref().ok_or(ConsumerRefusal::Rebalancing)?;
+        let mut upgraded = self.upgraded(upgrade)?;
+        upgraded.reconcile(sender, heartbeat, fits)?;
+        // A static member that replaces a classic one with the same subscription has not caused new targets.
+        if upgraded.generation == self.generation {
+            upgraded.assign_targets();
+        }
+        *self = upgraded;
+        Ok(())
+    }
+
+    /// Moves a member of either protocol on.
+    ///
+    /// 1. The member replaces its predecessor, and keeps its progress.
+    /// 2. A new member or a changed subscription begins a generation, with new targets for all members.
+    /// 3. The member takes its next step towards its target.
+    pub(super) fn take_step(
+        &mut self,
+        predecessor: Option<&Consumer>,
+        member: Consumer,
+        report: Report<'_>,
+        fits: Fits<'_>,
+    ) -> Result<(), Refused> {
+        let id = member.id.clone();
+        let progress = predecessor.and_then(|former| former.progress.clone()).unwrap_or_default();
+        let keeps_targets = predecessor.is_some_and(|former| former.subscription == member.subscription);
+        self.replace_member(predecessor, Consumer { progress: Some(progress), ..member }, fits)?;
 
         if !keeps_targets {
             self.assign_targets();
         }
 
-        let progress = self.members[&sender.member].progress.clone().unwrap_or_default();
-        let mut progress = self.advance(progress, heartbeat);
-        if sender.generation == JOINS {
+        let progress = self.members[&id].progress.clone().unwrap_or_default();
+        let mut progress = self.advance(progress, report.owned);
+        if report.is_new_process {
             progress.commits_from = progress.epoch;
         }
-        let member = self.members.get_mut(&sender.member).expect("the sender has just become a member");
+        let member = self.members.get_mut(&id).expect("the sender has just become a member");
         member.progress = Some(progress);
         self.update_state();
         Ok(())
     }
 
     /// Returns the member that a join replaces: one with the same id, or a static one that has announced its return.
+    /// A classic member cannot announce that, so that it is replaced at once, as by a classic successor.
     fn replaced_by_join(&self, sender: &ConsumerId) -> Result<Option<&Consumer>, Refused> {
         let with_same_id = self.members.get(&sender.member);
         let with_same_instance = sender.instance.as_deref().and_then(|instance| self.static_member(instance));
@@ -93,7 +132,7 @@ impl ConsumerGroup {
             return Ok(with_same_id);
         };
         let has_stopped = other.progress.as_ref().is_some_and(|progress| progress.epoch == WILL_RETURN);
-        if with_same_id.is_some() || !has_stopped {
+        if with_same_id.is_some() || !(has_stopped || is_classic(other)) {
             return Err(ConsumerRefusal::UnreleasedInstance.into());
         }
         Ok(Some(other))
@@ -102,6 +141,9 @@ impl ConsumerGroup {
     /// Returns the member that has sent a heartbeat, unless the heartbeat's epoch is fenced.
     fn continued_by(&self, sender: &ConsumerId, heartbeat: &Reconcile) -> Result<&Consumer, Refused> {
         let member = self.member(&sender.member, sender.instance.as_deref())?;
+        if is_classic(member) {
+            return Err(Refused::UnknownMember);
+        }
         let progress = member.progress.as_ref().ok_or(ConsumerRefusal::FencedEpoch)?;
         // The answer with the present epoch may have been lost. That is harmless if the member reads only its own partitions.
         let has_missed_an_answer = sender.generation == progress.previous_epoch
@@ -155,15 +197,15 @@ impl ConsumerGroup {
     /// 1. While it may still read a revoked partition, nothing changes.
     /// 2. If it may read assigned partitions that are no longer its target, these are revoked, and it keeps its epoch.
     /// 3. Otherwise its epoch becomes the generation, and it gets the partitions of its target that no other member has.
-    fn advance(&self, mut progress: MemberProgress, heartbeat: &Reconcile) -> MemberProgress {
-        if may_read_any(heartbeat, &progress.revoked) || self.has_arrived(&progress) {
+    pub(super) fn advance(&self, mut progress: MemberProgress, owned: Option<&[TopicPartition]>) -> MemberProgress {
+        if may_read_any(owned, &progress.revoked) || self.has_arrived(&progress) {
             return progress;
         }
 
         let released = std::mem::take(&mut progress.revoked);
         let (kept, lost): (Vec<_>, Vec<_>) =
             progress.assigned.iter().partition(|partition| has(&progress.target, partition));
-        if may_read_any(heartbeat, &lost) {
+        if may_read_any(owned, &lost) {
             // The released partitions stay revoked: until its epoch ends, the member could still commit their offsets.
             let mut revoked = [lost, released].concat();
             revoked.sort_unstable();
@@ -192,7 +234,7 @@ impl ConsumerGroup {
         self.progresses().flat_map(|progress| progress.assigned.iter().chain(&progress.revoked))
     }
 
-    fn progresses(&self) -> impl Iterator<Item = &MemberProgress> {
+    pub(super) fn progresses(&self) -> impl Iterator<Item = &MemberProgress> {
         self.members.values().filter_map(|member| member.progress.as_ref())
     }
 
@@ -230,12 +272,17 @@ impl ConsumerGroup {
     }
 }
 
-/// Returns true if the sender of `heartbeat` may read one of these sorted partitions. Without a report, it may read all.
-fn may_read_any(heartbeat: &Reconcile, partitions: &[TopicPartition]) -> bool {
+/// Returns the partitions that the sender of `heartbeat` is reading, if it lists them.
+fn owned_in(heartbeat: &Reconcile) -> Option<&[TopicPartition]> {
+    heartbeat.reports_owned.then_some(&heartbeat.owned)
+}
+
+/// Returns true if a member may read one of these sorted partitions. Without a list of the `owned` ones, it may read all.
+fn may_read_any(owned: Option<&[TopicPartition]>, partitions: &[TopicPartition]) -> bool {
     if partitions.is_empty() {
         return false;
     }
-    !heartbeat.reports_owned || heartbeat.owned.iter().any(|owned| has(partitions, owned))
+    owned.is_none_or(|owned| owned.iter().any(|partition| has(partitions, partition)))
 }
 
 fn has(sorted: &[TopicPartition], partition: &TopicPartition) -> bool {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_formats::stored::consumer_group_command::{Action, Assign, Join, Reconcile};
-use quipu_formats::stored::{self, Consumer, ConsumerId, NamedBytes};
+use quipu_formats::stored::{self, Consumer, ConsumerId, NamedBytes, TopicPartition};
 use quipu_protocol::v1::ConsumerGroupState as State;
 
 use super::{CoordinatorError, CoordinatorReplica, NO_MAJORITY, PROPOSAL_TIMEOUT, Shared};
@@ -41,12 +41,21 @@ pub struct MemberMetadata {
 /// The assignment of a member in the classic protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SyncedAssignment {
-    /// The bytes that the leading member has computed.
-    pub assignment: Bytes,
+    /// The partitions of the member.
+    pub assignment: ClassicAssignment,
     /// Kind of the members, such as `consumer` or `connect`.
     pub protocol_type: String,
     /// Protocol of the generation, such as `range`.
     pub protocol: String,
+}
+
+/// The partitions of a classic member, in the form of whoever has assigned them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ClassicAssignment {
+    /// The bytes that the leading member has computed.
+    ByLeader(Bytes),
+    /// The sorted partitions that the coordinator has assigned.
+    ByCoordinator(Vec<TopicPartition>),
 }
 
 /// The protocol for which a member expects its assignment. A field that is `None` matches anything.
@@ -59,9 +68,9 @@ pub struct ExpectedProtocol {
 }
 
 impl ExpectedProtocol {
-    fn matches(&self, group: &ConsumerGroup) -> bool {
+    fn matches(&self, group: &ConsumerGroup, member: &Consumer) -> bool {
         let has_type = self.protocol_type.as_ref().is_none_or(|expected| *expected == group.protocol_type);
-        has_type && self.name.as_ref().is_none_or(|expected| *expected == group.protocol)
+        has_type && self.name.as_ref().is_none_or(|expected| expected == protocol_of(group, member))
     }
 }
 
@@ -99,6 +108,11 @@ impl CoordinatorReplica {
             let command = commands::change_consumer_group(id, owner, None, Action::Join(join.clone()));
             let awaited_generation: i32 = shared.in_time(shared.propose(command)).await?;
             let outcome = |group: &ConsumerGroup, member: &Consumer| {
+                if group.is_server_assigned {
+                    // An upgrade ends the wait for the other members, and the client has to join again.
+                    let joined = epoch_of(group, member).ok_or(ConsumerRefusal::Rebalancing)?;
+                    return Ok(Some(JoinOutcome::Joined(joined)));
+                }
                 if group.generation < awaited_generation {
                     return Ok(None);
                 }
@@ -127,7 +141,9 @@ impl CoordinatorReplica {
     ) -> Result<SyncedAssignment, CoordinatorError> {
         let shared = &self.inner.shared;
         let is_leading_member = |group: &ConsumerGroup, member: &Consumer| {
-            if sender.generation == group.generation && !expected.matches(group) {
+            // An upgrade or a downgrade changes the protocol within the member's generation.
+            let is_converted = member.progress.is_some() && !member.has_joined;
+            if group.current(sender).is_ok() && !is_converted && !expected.matches(group, member) {
                 return Err(ConsumerRefusal::InconsistentProtocol.into());
             }
             Ok(Some(member.id == group.leader))
@@ -137,33 +153,36 @@ impl CoordinatorReplica {
         }
         let assigned = |group: &ConsumerGroup, _: &Consumer| {
             let member = group.current(sender)?;
-            match group.state {
-                State::Stable => Ok(Some(SyncedAssignment {
-                    assignment: member.assignment.clone(),
-                    protocol_type: group.protocol_type.clone(),
-                    protocol: group.protocol.clone(),
-                })),
-                State::CompletingRebalance => Ok(None),
-                State::PreparingRebalance | State::Empty => Err(ConsumerRefusal::Rebalancing.into()),
-            }
+            let assignment = match (&member.progress, group.state) {
+                (Some(progress), _) if member.has_joined => ClassicAssignment::ByCoordinator(progress.assigned.clone()),
+                (None, State::Stable) => ClassicAssignment::ByLeader(member.assignment.clone()),
+                (None, State::CompletingRebalance) => return Ok(None),
+                _ => return Err(ConsumerRefusal::Rebalancing.into()),
+            };
+            let protocol = protocol_of(group, member).to_owned();
+            Ok(Some(SyncedAssignment { assignment, protocol_type: group.protocol_type.clone(), protocol }))
         };
         shared.wait_for_consumer_group(id, sender, assigned).await
     }
 
-    /// Renews the session of a member in the classic protocol.
+    /// Renews the session of a member in the classic protocol. Returns the member if the coordinator assigns its
+    /// partitions, so that the caller can check whether its topics have changed.
     ///
     /// # Errors
     /// If the member has to join again.
-    pub async fn renew_consumer(&self, id: &str, sender: &ConsumerId) -> Result<(), CoordinatorError> {
-        let current_state = |group: &ConsumerGroup, _: &Consumer| {
-            group.current(sender)?;
-            Ok(Some(group.state))
+    pub async fn renew_consumer(&self, id: &str, sender: &ConsumerId) -> Result<Option<Consumer>, CoordinatorError> {
+        let look = |group: &ConsumerGroup, _: &Consumer| {
+            let member = group.current(sender)?;
+            if !group.is_server_assigned {
+                return Ok(Some((group.state == State::PreparingRebalance, None)));
+            }
+            Ok(Some((group.has_step_to_take(member), Some(member.clone()))))
         };
-        let state = self.inner.shared.wait_for_consumer_group(id, sender, current_state).await?;
-        if state == State::PreparingRebalance {
+        let (must_join, member) = self.inner.shared.wait_for_consumer_group(id, sender, look).await?;
+        if must_join {
             return Err(Refused::from(ConsumerRefusal::Rebalancing).into());
         }
-        Ok(())
+        Ok(member)
     }
 
     /// Renews the session of a member under `group.protocol=consumer`, and returns it.
@@ -284,6 +303,28 @@ enum JoinOutcome {
     Joined(JoinedGeneration),
     /// The next rebalance has begun already, so that the member has to join again.
     Superseded,
+}
+
+/// Returns the protocol under which a classic member reads. In a server-assigned consumer group, the members need not
+/// agree, and each one gets its preferred protocol.
+fn protocol_of<'a>(group: &'a ConsumerGroup, member: &'a Consumer) -> &'a str {
+    match member.protocols.first() {
+        Some(preferred) if group.is_server_assigned => &preferred.name,
+        _ => &group.protocol,
+    }
+}
+
+/// Returns the epoch of a classic member of a server-assigned consumer group, as a generation that no member leads.
+/// Returns `None` if the member has not joined since the upgrade.
+fn epoch_of(group: &ConsumerGroup, member: &Consumer) -> Option<JoinedGeneration> {
+    let progress = member.progress.as_ref().filter(|_| member.has_joined)?;
+    Some(JoinedGeneration {
+        generation: progress.epoch,
+        protocol: protocol_of(group, member).to_owned(),
+        leader: String::new(),
+        members: Vec::new(),
+        is_assigned: true,
+    })
 }
 
 fn generation_of(group: &ConsumerGroup, member: &Consumer) -> JoinedGeneration {

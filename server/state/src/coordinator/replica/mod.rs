@@ -33,7 +33,7 @@ use super::{CoordinatorAnswer, GroupCoordinator, Refused, commands};
 use crate::catalog::Catalog;
 
 pub use commit_pause::REST_PER_PAUSE;
-pub use consumers::{ExpectedProtocol, JoinedGeneration, MemberMetadata, SyncedAssignment};
+pub use consumers::{ClassicAssignment, ExpectedProtocol, JoinedGeneration, MemberMetadata, SyncedAssignment};
 pub use readers::{JoinedMember, MemberAssignment};
 pub use sessions::OpenedSession;
 

@@ -7,7 +7,7 @@ use quipu_formats::stored::consumer_group_command::{Action, Leave};
 use quipu_protocol::v1::ConsumerGroupState;
 
 use super::deadlines::Deadlines;
-use crate::coordinator::ConsumerGroup;
+use crate::coordinator::{ConsumerGroup, is_classic};
 
 /// Interval at which a leader checks these timers, while there are members.
 pub(in crate::coordinator) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -34,6 +34,11 @@ enum Awaited {
     },
     /// The release of the partitions that a member loses, under `group.protocol=consumer`.
     Release {
+        member: String,
+        epoch: i32,
+    },
+    /// The join of a classic member that is behind the generation of its server-assigned consumer group.
+    Join {
         member: String,
         epoch: i32,
     },
@@ -97,11 +102,12 @@ fn timeouts_of(consumers: &ConsumerGroup) -> BTreeMap<Awaited, Duration> {
     let mut timeouts = BTreeMap::new();
     for (id, member) in &consumers.members {
         timeouts.insert(Awaited::Heartbeat { member: id.clone() }, millis(member.session_ms));
-        if let Some(progress) = &member.progress
-            && !progress.revoked.is_empty()
-        {
-            let release = Awaited::Release { member: id.clone(), epoch: progress.epoch };
-            timeouts.insert(release, millis(member.rebalance_ms));
+        let Some(progress) = member.progress.as_ref().filter(|_| consumers.is_server_assigned) else { continue };
+        let epoch = progress.epoch;
+        if !progress.revoked.is_empty() {
+            timeouts.insert(Awaited::Release { member: id.clone(), epoch }, millis(member.rebalance_ms));
+        } else if is_classic(member) && epoch != consumers.generation {
+            timeouts.insert(Awaited::Join { member: id.clone(), epoch }, millis(member.rebalance_ms));
         }
     }
     if !consumers.is_server_assigned && consumers.state != ConsumerGroupState::Stable {
@@ -120,7 +126,8 @@ fn action_for(due: Vec<Awaited>, consumers: &ConsumerGroup) -> Option<Action> {
     }
     let mut late_members = BTreeSet::new();
     for awaited in due {
-        if let Awaited::Heartbeat { member } | Awaited::Release { member, .. } = awaited {
+        if let Awaited::Heartbeat { member } | Awaited::Release { member, .. } | Awaited::Join { member, .. } = awaited
+        {
             late_members.insert(member);
         }
     }
@@ -142,7 +149,7 @@ fn millis(ms: u32) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use quipu_formats::stored::{Consumer, MemberProgress, TopicPartition};
+    use quipu_formats::stored::{Consumer, MemberProgress, NamedBytes, TopicPartition};
 
     use super::*;
 
@@ -211,6 +218,18 @@ mod tests {
         assert_eq!(leader.run_until(300), None);
         leader.add("b", 9_000, 9_000);
         assert_eq!(leader.run_until(9_000), Some((millis(700), Action::TimeOut(0))));
+    }
+
+    #[test]
+    fn classic_member_that_does_not_join_for_a_new_generation_is_removed() {
+        let mut leader = Leader::of(ConsumerGroupState::CompletingRebalance);
+        leader.consumers.is_server_assigned = true;
+        leader.consumers.generation = 1;
+        leader.add("a", 9_000, 100).progress = Some(MemberProgress::default());
+        let classic = leader.add("b", 9_000, 500);
+        classic.progress = Some(MemberProgress::default());
+        classic.protocols = vec![NamedBytes::default()];
+        assert_eq!(leader.run_until(9_000), Some((millis(500), removal_of("b"))));
     }
 
     #[test]

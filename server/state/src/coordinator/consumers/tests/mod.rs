@@ -1,5 +1,7 @@
 //! The steps of a consumer group.
 
+mod mixed;
+
 use bytes::Bytes;
 use quipu_formats::stored::consumer_group_command::{Assign, Commit, DeleteOffsets, Join, Leave, Reconcile};
 use quipu_formats::stored::{CommittedOffset, Consumer, ConsumerId, NamedBytes, TopicPartition};
@@ -27,10 +29,14 @@ impl Story {
         story
     }
 
-    /// Also checks that a refusal changes nothing, and that a snapshot restores the state with its sums.
     fn run(&mut self, sender: Option<(&str, i32)>, action: Action) -> Answer {
         let sender =
             sender.map(|(member, generation)| ConsumerId { member: member.into(), instance: None, generation });
+        self.run_as(sender, action)
+    }
+
+    /// Also checks that a refusal changes nothing, and that a snapshot restores the state with its sums.
+    fn run_as(&mut self, sender: Option<ConsumerId>, action: Action) -> Answer {
         let command = stored::ConsumerGroupCommand { group: "g".into(), sender, owner: None, action: Some(action) };
         let before = self.0.clone();
         let answer = self.0.apply(command, Timestamp::new(0));
@@ -44,7 +50,12 @@ impl Story {
         let member = Consumer { id: id.into(), instance: instance.map(Into::into), protocols, ..Consumer::default() };
         self.run(
             None,
-            Action::Join(Join { member: Some(member), is_new: true, protocol_type: "consumer".into(), delay_ms: 0 }),
+            Action::Join(Join {
+                member: Some(member),
+                is_new: true,
+                protocol_type: "consumer".into(),
+                ..Join::default()
+            }),
         )
     }
 
@@ -159,8 +170,11 @@ impl Story {
         let subscription =
             Some(stored::Subscription { last_partitions, assignor: assignor.into(), regex: String::new() });
         let member = Some(Consumer { id: sender.0.into(), subscription, ..Consumer::default() });
-        self.run(Some(sender), Action::Reconcile(Reconcile { member, reports_owned: true, owned: owned.into() }))
-            .ok()?;
+        self.run(
+            Some(sender),
+            Action::Reconcile(Reconcile { member, reports_owned: true, owned: owned.into(), upgrade: None }),
+        )
+        .ok()?;
         self.group().members.get(sender.0)?.progress.clone()
     }
 
@@ -206,7 +220,7 @@ fn no_two_members_read_a_partition_while_they_come_go_and_miss_answers() {
 fn group_is_not_stable_while_a_static_member_is_away() {
     let mut story = Story::default();
     let member = Consumer { id: "a".into(), instance: Some("static".into()), ..Consumer::default() };
-    let heartbeat = Reconcile { member: Some(member), reports_owned: true, owned: Vec::new() };
+    let heartbeat = Reconcile { member: Some(member), reports_owned: true, ..Reconcile::default() };
     for (epoch, state) in [(0, Stable), (-2, CompletingRebalance), (0, Stable)] {
         story.run(Some(("a", epoch)), Action::Reconcile(heartbeat.clone())).unwrap();
         assert_eq!(story.group().state, state, "after the epoch {epoch}");
@@ -235,7 +249,6 @@ fn a_member_commits_under_an_old_epoch_only_until_it_has_released_a_partition() 
     story.commit(Some(("a", 1)), 1).unwrap();
     assert_eq!(story.heartbeat(("a", 1), "range", &[2, 2], &kept).unwrap().epoch, 2);
     assert_eq!(story.commit(Some(("a", 1)), 1), Err(ConsumerRefusal::StaleEpoch.into()));
-    assert_eq!(story.join("classic", None, &["range"]), Err(ConsumerRefusal::InconsistentProtocol.into()));
 }
 
 #[test]
