@@ -128,6 +128,9 @@ pub struct ProducerConfig {
     /// another writer has acquired a newer one, all appends fail with
     /// [`AppendError::WriterFenced`](crate::AppendError::WriterFenced). Default: none.
     pub writer_epoch: Option<WriterEpoch>,
+    /// Makes appends fail with [`AppendError::NotAccepted`](crate::AppendError::NotAccepted) if the log would replace
+    /// their timestamps by the [time of the append](field@crate::LogConfig::append_time). Default: false.
+    pub keeps_timestamps: bool,
     /// Trace context (W3C) that is sent with all appends, so that the cluster's spans belong to
     /// that trace. Default: none.
     pub trace: Option<TraceContext>,
@@ -144,6 +147,7 @@ setters!(ProducerConfig {
     idempotent: bool,
     gapless: bool,
     writer_epoch: impl Into<Option<WriterEpoch>>,
+    keeps_timestamps: bool,
     trace: impl Into<Option<TraceContext>>,
 });
 
@@ -182,6 +186,7 @@ impl Default for ProducerConfig {
             idempotent: true,
             gapless: false,
             writer_epoch: None,
+            keeps_timestamps: false,
             trace: None,
         }
     }

@@ -226,6 +226,18 @@ fn each_wrong_field_of_a_header_is_refused() {
 }
 
 #[test]
+fn append_time_replaces_the_timestamp_of_every_record_and_changes_only_the_header() {
+    let time = Timestamp::new(5);
+    let stamped = quipu_protocol::batch::with_append_time(golden().into(), time);
+    let header = BatchHeader::parse_intact(&stamped).expect("has a valid checksum");
+    assert_eq!((header.has_append_time, header.max_timestamp, stamped[22]), (true, time, 1 << 3));
+    assert_eq!(stamped[HEADER_BYTES..], golden()[HEADER_BYTES..]);
+    let read = records(&stamped, 1 << 20).expect("a batch");
+    let times: Vec<_> = read.map(|record| record.expect("a record").1.timestamp).collect();
+    assert_eq!(times, [time; 2]);
+}
+
+#[test]
 fn each_wrong_field_of_a_record_is_refused() {
     let record = |record, fault| BatchError::Record { record, fault };
     let count = |count: u8| {

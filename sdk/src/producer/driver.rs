@@ -39,6 +39,7 @@ pub(super) struct Driver {
     shared: Arc<Shared>,
     log: LogName,
     writer_epoch: Option<WriterEpoch>,
+    keeps_timestamps: bool,
     trace: Option<TraceContext>,
 }
 
@@ -56,8 +57,8 @@ enum StreamEnd {
 
 impl Driver {
     pub(super) fn new(cluster: Arc<Cluster>, shared: Arc<Shared>, log: LogName, config: &ProducerConfig) -> Self {
-        let &ProducerConfig { writer_epoch, trace, .. } = config;
-        Self { cluster, shared, log, writer_epoch, trace }
+        let &ProducerConfig { writer_epoch, keeps_timestamps, trace, .. } = config;
+        Self { cluster, shared, log, writer_epoch, keeps_timestamps, trace }
     }
 
     pub(super) async fn run(self) {
@@ -167,10 +168,14 @@ impl Driver {
         };
         let number = self.shared.begin_stream(self.cluster.now());
         let clock = Arc::clone(&self.cluster.environment.clock);
-        let log = self.log.to_string();
+        let template = v1::AppendRequest {
+            log: self.log.to_string(),
+            writer_epoch: self.writer_epoch.map(WriterEpoch::get),
+            keeps_timestamps: self.keeps_timestamps,
+            ..v1::AppendRequest::default()
+        };
         let silence = Arc::clone(&self.cluster.silence);
-        let requests =
-            RequestStream::new(log, self.writer_epoch, Arc::clone(&self.shared), number, clock, silence, stream.load());
+        let requests = RequestStream::new(template, Arc::clone(&self.shared), number, clock, silence, stream.load());
         let member = Arc::clone(&stream).join(requests);
         // The connection may be dead. All producers on it move to the same new one.
         let leave_suspect_stream = |failure| {

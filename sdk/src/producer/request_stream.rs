@@ -11,15 +11,15 @@ use std::time::Duration;
 
 use futures_util::Stream;
 use quipu_protocol::environment::{BoxFuture, Clock};
-use quipu_protocol::{LogId, Offset, WriterEpoch, v1};
+use quipu_protocol::{LogId, Offset, v1};
 
 use super::send_queue::Next;
 use super::shared::Shared;
 use crate::cluster::{SilenceTimer, StreamLoad};
 
 pub(super) struct RequestStream {
-    log: String,
-    writer_epoch: Option<WriterEpoch>,
+    /// The fields that are equal in all requests.
+    template: v1::AppendRequest,
     shared: Arc<Shared>,
     stream: u64,
     clock: Arc<dyn Clock>,
@@ -35,17 +35,16 @@ struct LingerTimer {
 }
 
 impl RequestStream {
-    /// Creates the requests for the log with this name.
+    /// Creates the requests for the log that `template` names.
     pub(super) fn new(
-        log: String,
-        writer_epoch: Option<WriterEpoch>,
+        template: v1::AppendRequest,
         shared: Arc<Shared>,
         stream: u64,
         clock: Arc<dyn Clock>,
         silence: Arc<SilenceTimer>,
         load: StreamLoad,
     ) -> Self {
-        Self { log, writer_epoch, shared, stream, clock, silence, load, linger_timer: None }
+        Self { template, shared, stream, clock, silence, load, linger_timer: None }
     }
 }
 
@@ -62,12 +61,11 @@ impl Stream for RequestStream {
                     self.silence.on_request(now);
                     return Poll::Ready(Some(v1::AppendRequest {
                         request,
-                        log: self.log.clone(),
                         batch,
                         log_id: log.map_or(0, LogId::get),
-                        writer_epoch: self.writer_epoch.map(WriterEpoch::get),
                         expected_end: expected_end.map(Offset::get),
                         cursors,
+                        ..self.template.clone()
                     }));
                 }
                 Some(Next::At(at)) => at,

@@ -43,8 +43,15 @@ impl<M: StateMachine> Proposer<M> {
         // `MAX_BATCHES` already bounds the memory. The buffer is unlimited, since a wait for space would keep the task
         // from noticing `end`.
         let buffer_bytes = u32::MAX as usize;
-        let config =
-            ProducerConfig { writer_epoch, buffer_bytes, idempotent: true, gapless: false, ..shared.producer.clone() };
+        let config = ProducerConfig {
+            writer_epoch,
+            buffer_bytes,
+            idempotent: true,
+            gapless: false,
+            // A replica applies its own commands without reading them back, so the log must store them as they are.
+            keeps_timestamps: true,
+            ..shared.producer.clone()
+        };
         let (sender, proposals) = mpsc::channel(QUEUED_PROPOSALS);
         let refusal = Arc::new(SetOnce::new());
         let task = Appender {

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use quipu_kafka::{ErrorCode, Records, Uuid, encode_response, init_producer_id, produce};
 use quipu_protocol::access::Action;
 use quipu_protocol::environment::BoxFuture;
-use quipu_protocol::{Offset, v1};
+use quipu_protocol::{Offset, Timestamp, v1};
 
 use super::call::{ByPartition, Call, TopicKey};
 use super::failure::{Close, Failure};
@@ -152,8 +152,16 @@ async fn respond(
         outcome = unconfirmed.on_outcome(received, outcome);
     }
     let Failure { code: error_code, message: error_message } = Failure::of(&outcome);
-    let base_offset = outcome.map_or(-1, |appended| appended.range.start().get().cast_signed());
-    produce::ResponsePartition { index, error_code, error_message, base_offset, log_start_offset, ..Default::default() }
+    let appended = outcome.ok();
+    produce::ResponsePartition {
+        index,
+        error_code,
+        error_message,
+        base_offset: appended.map_or(-1, |appended| appended.range.start().get().cast_signed()),
+        log_append_time_ms: appended.and_then(|appended| appended.append_time).map_or(-1, Timestamp::get),
+        log_start_offset,
+        ..Default::default()
+    }
 }
 
 /// Answers InitProducerId. Each request without a transactional id gets a new id, as in Kafka.

@@ -28,7 +28,7 @@ use prost::Message as _;
 use quipu_protocol::access::Action;
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::{LogId, Offset, WriterEpoch, v1};
-use quipu_state::{AppendConditions, Appended, CommandError};
+use quipu_state::{AppendConditions, Appended, CommandError, Timestamps};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
@@ -84,6 +84,7 @@ fn conditions(request: &v1::AppendRequest) -> Result<AppendConditions, v1::Error
         writer_epoch: request.writer_epoch.map(WriterEpoch::new),
         expected_end: request.expected_end.map(Offset::new),
         cursors: cursors::carried(&request.cursors)?,
+        timestamps: if request.keeps_timestamps { Timestamps::OnlyOfProducer } else { Timestamps::OfProducer },
         ..AppendConditions::default()
     })
 }

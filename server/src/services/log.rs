@@ -21,11 +21,11 @@ use quipu_node::LogReader;
 use quipu_protocol::batch::{self, BatchHeader, BatchKind, BatchLimits, Inspected, KafkaBatch};
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::trace::TraceContext;
-use quipu_protocol::{CursorName, LogId, LogName, OffsetRange, Resolution, UserName, Writers, v1};
+use quipu_protocol::{CursorName, LogConfig, LogId, LogName, OffsetRange, Resolution, UserName, Writers, v1};
 use quipu_raft::{BarrierError, CursorAnswer};
 use quipu_state::{
     AppendConditions, AppendError, Appended, BatchRefusal, CommandError, CursorAction, LogReplica, Newcomers,
-    WeakReplica, check_batch, limits_timestamps,
+    Timestamps, WeakReplica, check_batch, limits_timestamps,
 };
 
 use super::permit::{LogRef, Permit};
@@ -135,7 +135,9 @@ impl Log {
         if self.shared.shutdown.is_cancelled() {
             return Err(shutting_down());
         }
-        self.check_accepts_batch(inspected)?;
+        let settings = self.replica.settings();
+        self.check_accepts_batch(&settings, inspected)?;
+        conditions.timestamps = timestamps_under(&settings, conditions.timestamps)?;
         self.check_transaction(&inspected.header, &conditions)?;
         for carried in &mut conditions.cursors {
             if let Some(commit) = carried.commit.take() {
@@ -172,10 +174,9 @@ impl Log {
     }
 
     /// Checks the codec, the timestamps and the keys of a batch against the log's settings.
-    fn check_accepts_batch(&self, inspected: &Inspected) -> Result<(), v1::Error> {
-        let settings = self.replica.settings();
+    fn check_accepts_batch(&self, settings: &LogConfig, inspected: &Inspected) -> Result<(), v1::Error> {
         let now = self.shared.environment.clock.wall();
-        if let Err(refusal) = check_batch(&settings, &inspected.header, inspected.oldest, now) {
+        if let Err(refusal) = check_batch(settings, &inspected.header, inspected.oldest, now) {
             return Err(v1::Error::not_accepted(refusal.setting(), refusal));
         }
         if inspected.lacks_key && settings.is_compacted() {
@@ -281,6 +282,18 @@ impl Log {
         let range = self.replica.linearizable_range().await.map_err(|error| self.unanswered(error))?;
         Ok((self.shared.node.reader_of(self.replica), range))
     }
+}
+
+/// Decides which timestamps the records of an append get, given the log's `settings` and the `requested` ones.
+fn timestamps_under(settings: &LogConfig, requested: Timestamps) -> Result<Timestamps, v1::Error> {
+    if !settings.append_time {
+        return Ok(Timestamps::OfProducer);
+    }
+    if requested == Timestamps::OnlyOfProducer {
+        let refusal = BatchRefusal::ReplacesTimestamps;
+        return Err(v1::Error::not_accepted(refusal.setting(), refusal));
+    }
+    Ok(Timestamps::OfAppend)
 }
 
 /// Converts a limit in bytes to `usize`. A limit beyond the address space becomes `usize::MAX`.

@@ -126,8 +126,8 @@ mod tests {
     fn appends_are_counted_by_outcome() {
         let metrics = Metrics::default();
         let range = OffsetRange::new(Offset::new(7), Offset::new(10));
-        metrics.append(100, &Ok(Appended { range, duplicate: false }));
-        metrics.append(50, &Ok(Appended { range, duplicate: true }));
+        metrics.append(100, &Ok(Appended { range, duplicate: false, append_time: None }));
+        metrics.append(50, &Ok(Appended { range, duplicate: true, append_time: None }));
         metrics.append(999, &Err(v1::Error::overloaded("append_queue_bytes", 1)));
         metrics.append(999, &Err(v1::Error::unavailable("nobody leads")));
         metrics.append(0, &Err(v1::Error::unavailable("nobody leads")));

@@ -53,6 +53,17 @@ async fn reports(progress: &mut watch::Receiver<Progress>, is_expected: impl FnM
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn log_that_would_replace_the_timestamps_refuses_proposals() {
+    let (cluster, log) = node_with_log(LogConfig::default().append_time(true)).await;
+    let replica = live(&cluster, &log, History::default()).await;
+    let refused = within(replica.propose("a".to_owned())).await;
+    let Err(ProposeError::NotAppended(AppendError::NotAccepted { setting, .. })) = refused else {
+        panic!("the proposer would have another timestamp than the other replicas: {refused:?}");
+    };
+    assert_eq!(setting, "append_time");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn concurrent_proposers_on_two_replicas_each_get_their_own_output() {
     let (cluster, log) = node_with_log(LogConfig::default()).await;
     let replicas = [live(&cluster, &log, History::default()).await, live(&cluster, &log, History::default()).await];

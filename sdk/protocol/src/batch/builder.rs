@@ -113,6 +113,7 @@ impl BatchBuilder {
             compression: Compression::None,
             base_timestamp: self.base_timestamp,
             max_timestamp: self.max_timestamp,
+            has_append_time: false,
             producer,
             count: self.count,
             span: self.count,

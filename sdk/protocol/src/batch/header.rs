@@ -32,6 +32,8 @@ pub struct BatchHeader {
     pub base_timestamp: Timestamp,
     /// Newest timestamp of all records.
     pub max_timestamp: Timestamp,
+    /// True if `max_timestamp` is the time of the append. It then replaces the timestamp of each record.
+    pub has_append_time: bool,
     /// Producer of the batch, for appends that may be retried.
     pub producer: Option<Producer>,
     /// Number of records, at least 1.
@@ -102,6 +104,11 @@ impl BatchHeader {
         self.base_offset.advance(self.span as u64)
     }
 
+    pub(super) fn attributes(&self) -> u16 {
+        let append_time = if self.has_append_time { APPEND_TIME } else { 0 };
+        self.compression.code() | append_time | self.kind as u16
+    }
+
     pub(super) fn without_gaps(self) -> Result<Self, BatchError> {
         if self.count == self.span {
             Ok(self)
@@ -134,7 +141,8 @@ impl BatchHeader {
         let attributes = u16::from_be_bytes(field(header, ATTRIBUTES));
         let kind = BatchKind::of(header);
         let producer = i64::from_be_bytes(field(header, PRODUCER_ID));
-        if attributes & !CODEC != kind as u16 || (kind == BatchKind::Transactional && producer == NO_PRODUCER) {
+        let lacks_producer = kind == BatchKind::Transactional && producer == NO_PRODUCER;
+        if attributes & !(CODEC | APPEND_TIME) != kind as u16 || lacks_producer {
             return Err(BatchError::Attributes { attributes });
         }
         let codec = (attributes & CODEC) as u8;
@@ -157,6 +165,7 @@ impl BatchHeader {
             compression,
             base_timestamp: Timestamp::new(i64::from_be_bytes(field(header, BASE_TIMESTAMP))),
             max_timestamp: Timestamp::new(i64::from_be_bytes(field(header, MAX_TIMESTAMP))),
+            has_append_time: attributes & APPEND_TIME != 0,
             producer: Producer::from_fields(
                 // A marker has no sequence.
                 if kind == BatchKind::Control { NO_PRODUCER } else { producer },
@@ -180,7 +189,7 @@ impl BatchHeader {
         put(LENGTH, &following.to_be_bytes());
         put(LEADER_EPOCH, &self.leader_epoch.to_be_bytes());
         put(FORMAT_VERSION, &[FORMAT]);
-        put(ATTRIBUTES, &(self.compression.code() | self.kind as u16).to_be_bytes());
+        put(ATTRIBUTES, &self.attributes().to_be_bytes());
         put(LAST_OFFSET_DELTA, &last_offset_delta.to_be_bytes());
         put(BASE_TIMESTAMP, &self.base_timestamp.get().to_be_bytes());
         put(MAX_TIMESTAMP, &self.max_timestamp.get().to_be_bytes());
@@ -253,6 +262,20 @@ pub fn in_transaction(batch: Bytes, producer: Producer) -> Bytes {
     with_producer(marked.freeze(), Some(producer))
 }
 
+/// Gives all records of `batch` the timestamp `time`, which is that of their append. Only the header changes, so that
+/// the records need no decompression. Copies the bytes only if they are shared.
+///
+/// # Panics
+/// If `batch` is shorter than a header.
+pub fn with_append_time(batch: Bytes, time: Timestamp) -> Bytes {
+    assert!(batch.len() >= HEADER_BYTES, "only a batch has an append time, {} bytes are none", batch.len());
+    let mut stamped = BytesMut::from(batch);
+    stamped[ATTRIBUTES + 1] |= APPEND_TIME.to_be_bytes()[1];
+    stamped[MAX_TIMESTAMP..PRODUCER_ID].copy_from_slice(&time.get().to_be_bytes());
+    put_checksum(&mut stamped);
+    stamped.freeze()
+}
+
 fn put_producer(batch: &mut [u8], producer: Option<Producer>) {
     put_producer_fields(batch, producer.map_or((NO_PRODUCER, -1, -1), Producer::fields));
 }
@@ -300,9 +323,9 @@ const LENGTH_COUNTS_FROM: usize = LENGTH + 4;
 const FORMAT: u8 = 2;
 pub(super) const NO_PRODUCER: i64 = -1;
 
-// Attributes. Bits 3 (append time), 6 (delete horizon) and
-// those that are not assigned are refused.
+// Attributes. Bit 6 (delete horizon) and those that are not assigned are refused.
 const CODEC: u16 = 0b111;
+const APPEND_TIME: u16 = 1 << 3;
 const TRANSACTIONAL: u16 = 1 << 4;
 const CONTROL: u16 = 1 << 5;
 

@@ -49,6 +49,7 @@ impl Marker {
             compression: Compression::None,
             base_timestamp: self.timestamp,
             max_timestamp: self.timestamp,
+            has_append_time: false,
             producer: None,
             count: 1,
             span,

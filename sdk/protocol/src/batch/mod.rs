@@ -8,7 +8,8 @@
 //! The bytes are Kafka's (<https://kafka.apache.org/documentation/#recordbatch>): a header of
 //! [`HEADER_BYTES`], then the records, compressed as one frame or not at all. A server checks a
 //! batch once, and then stores and sends its bytes unchanged. It overwrites only the base offset
-//! and the leader epoch, which the CRC does not cover.
+//! and the leader epoch, which the CRC does not cover. A log with the setting `append_time` also
+//! [writes that time](with_append_time) into the header, before it stores the batch.
 //!
 //! Lengths and counts are compared with the available bytes before memory is allocated.
 //! Decompression stops at [`BatchLimits::max_decompressed_bytes`].
@@ -38,7 +39,8 @@ pub use codecs::Codecs;
 pub use compression::{Compression, UnknownCompression};
 pub use error::{BatchError, RecordFault};
 pub use header::{
-    BatchHeader, BatchKind, Producer, in_transaction, patch_position, producer_id_of, with_position, with_producer,
+    BatchHeader, BatchKind, Producer, in_transaction, patch_position, producer_id_of, with_append_time, with_position,
+    with_producer,
 };
 pub use kafka::{EXPECTED_OFFSET_HEADER, KafkaBatch, WRITER_EPOCH_HEADER};
 pub use marker::Marker;

@@ -221,6 +221,9 @@ impl<'a> RawRecord<'a> {
 
     /// Returns the record's timestamp. The sum wraps on overflow, as the difference does in the encoder.
     pub(super) fn timestamp(&self, header: &BatchHeader) -> Timestamp {
+        if header.has_append_time {
+            return header.max_timestamp;
+        }
         Timestamp::new(header.base_timestamp.get().wrapping_add(self.timestamp_delta))
     }
 

@@ -205,7 +205,7 @@ pub fn split(mut batches: Bytes) -> impl Iterator<Item = Result<(BatchHeader, By
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::batch::{BatchBuilder, Record, records, with_position};
+    use crate::batch::{BatchBuilder, Record, records, with_append_time, with_position};
 
     fn batch(codec: Compression) -> Bytes {
         let mut builder = BatchBuilder::new(codec);
@@ -233,6 +233,19 @@ mod tests {
             assert_eq!((header.compression, header.end()), (codec, expected[expected.len() - 1].0.next()));
             assert_eq!(Some(header.max_timestamp), expected.iter().map(|(_, record)| record.timestamp).max());
             assert_eq!(BatchHeader::parse(&rest).is_ok(), (subset + 1).is_power_of_two(), "an append has no gaps");
+        }
+    }
+
+    #[test]
+    fn survivors_keep_their_append_time() {
+        let time = Timestamp::new(4);
+        for codec in Compression::ALL {
+            let stamped = with_append_time(batch(codec), time);
+            let rest = retain(&stamped, 1 << 20, |record| record.offset.get() % 2 == 1).expect("is valid").remove(0);
+            let header = BatchHeader::parse_intact(&rest).expect("is intact");
+            assert_eq!((header.has_append_time, header.max_timestamp), (true, time));
+            let times: Vec<_> = read(&rest).iter().map(|(_, record)| record.timestamp).collect();
+            assert_eq!(times, [time; 2]);
         }
     }
 

@@ -39,6 +39,10 @@ pub fn inspect(batch: &[u8], limits: &BatchLimits) -> Result<Inspected, BatchErr
     if header.kind == BatchKind::Control {
         return Err(BatchError::Control);
     }
+    // Only a log's leader sets the time of an append.
+    if header.has_append_time {
+        return Err(BatchError::Attributes { attributes: header.attributes() });
+    }
     let mut inspected = Inspected { header, oldest: header.base_timestamp, lacks_key: false };
     if limits.check_records {
         let body = &batch[HEADER_BYTES..];

@@ -3349,6 +3349,9 @@ pub struct AppendRequest {
     /// before decoding.
     #[prost(bytes = "bytes", tag = "40")]
     pub cursors: ::prost::bytes::Bytes,
+    /// True to have the append rejected by a log that would replace its timestamps (append_time).
+    #[prost(bool, tag = "44")]
+    pub keeps_timestamps: bool,
 }
 /// Content of AppendRequest.cursors.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6180,7 +6183,8 @@ pub struct TopicProperty {
     #[prost(string, optional, tag = "2")]
     pub value: ::core::option::Option<::prost::alloc::string::String>,
 }
-/// Nodes of one partition. The first one is its preferred leader.
+/// Nodes of one partition. The first one is its preferred leader. For a topic with three
+/// replicas two nodes are enough, and the cluster chooses the third.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartitionNodes {
     #[prost(uint64, repeated, tag = "1")]

@@ -248,6 +248,12 @@ macro_rules! with_log_settings {
                 default: 0, "off";
                 help: "Accept transactions, which leave offsets without records. Partitions of topics always do, exclusive logs never.";
             }
+            append_time: bool {
+                number: 68, in alterations 68;
+                range: 1 => 1, Switch;
+                default: 0, "off";
+                help: "Replace the timestamps of new records by the time of their append, on the leader's clock. The limits of timestamps then have no effect.";
+            }
         }
     };
 }

@@ -99,11 +99,17 @@ impl Partition {
         let busy = shared.active_requests.token();
         let outcome = async move {
             let is_hopeless = wait_until_hopeless(&shared, &replica, is_idempotent, began..deadline);
-            let outcome = tokio::select! {
+            let mut outcome = tokio::select! {
                 biased;
                 outcome = outcome => outcome,
                 () = is_hopeless => Err(v1::Error::outcome_unknown("no majority has confirmed the batch in time: it may be stored")),
             };
+            // A retry gets the append time of its first attempt.
+            if let Ok(appended) = &mut outcome
+                && appended.duplicate
+            {
+                appended.append_time = Box::pin(replica.append_time_of(appended.range.start())).await;
+            }
             shared.count_append(began, bytes, &outcome);
             drop(busy);
             outcome
@@ -149,7 +155,7 @@ impl Partition {
         if doubts.may_be_forgotten {
             match self.search(&log, &sought, deadline).await? {
                 ForgottenBatch::Stored(range) => {
-                    let outcome = ready(Ok(Appended { range, duplicate: true })).boxed();
+                    let outcome = ready(Ok(Appended { range, duplicate: true, append_time: None })).boxed();
                     return Ok(Proposed { start, replica, outcome });
                 }
                 ForgottenBatch::AbsentAt(time) => conditions.absent_at = Some(time),

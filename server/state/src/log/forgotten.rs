@@ -13,7 +13,8 @@
 //! ```
 //!
 //! The search skips all entries whose timestamps are older than the batch's timestamp. For a new batch, few entries
-//! remain.
+//! remain. In a log with append times, a stored batch is older than its retry if the producer's clock is ahead. So
+//! unless the batch's time rules a retry out, a second search covers all entries since the producer got its id.
 
 use quipu_protocol::batch::{BatchHeader, PlacedBatch, Producer};
 use quipu_protocol::{Offset, OffsetRange, ProducerId, Timestamp};
@@ -35,6 +36,17 @@ pub enum ForgottenBatch {
     AbsentAt(Timestamp),
     /// The search was inconclusive: the batch may be a retry.
     Unknown,
+}
+
+/// The end of one pass over the journal.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Search {
+    /// The batch has these offsets.
+    Found(OffsetRange),
+    /// All candidates were read, and none is the batch.
+    Complete,
+    /// The candidates take more than [`MAX_READS`].
+    GivenUp,
 }
 
 impl LogView {
@@ -59,34 +71,45 @@ impl LogView {
             self.state.view(|log| (log.log_time(), log.is_unlike_forgotten(header, user)));
         let absent = ForgottenBatch::AbsentAt(time.now());
         let Some(producer) = header.producer.filter(|_| may_repeat_forgotten(header)) else { return Ok(absent) };
-        let end = self.range().end();
 
-        let mut from = self.state.view(LogMachine::journal_start);
-        for _ in 0..MAX_READS {
-            let candidate = self.next_candidate(from, header).await?;
-            let Some(candidate) = candidate.filter(|offset| *offset < end) else {
-                from = end;
-                break;
-            };
-            let read = self.read_as(Isolation::Uncommitted, candidate, READ_BYTES).await?;
-            if let Some(stored) = read.batches.iter().find(|stored| is_repeated_by(stored, header)) {
-                let base = stored.base_offset().map_err(ReadError::storage)?;
-                return Ok(ForgottenBatch::Stored(types::range(base, header.count.into())));
-            }
-            from = read.next;
+        let mut search = self.search_since(header.max_timestamp, header).await?;
+        let earliest_append = Timestamp::new(allocated_at(producer.id).get().saturating_sub(MAX_SKEW_MS));
+        let may_be_older = self.state.view(LogMachine::has_append_times) && earliest_append < header.max_timestamp;
+        if search == Search::Complete && may_be_older && !is_ruled_out_by_time {
+            search = self.search_since(earliest_append, header).await?;
         }
 
-        let is_complete = from >= end && self.has_all_batches_of(producer.id)?;
+        let is_complete = match search {
+            Search::Found(range) => return Ok(ForgottenBatch::Stored(range)),
+            Search::Complete => self.has_all_batches_of(producer.id)?,
+            Search::GivenUp => false,
+        };
         Ok(if is_complete || is_ruled_out_by_time { absent } else { ForgottenBatch::Unknown })
     }
 
-    /// Returns an offset in the first batch from `from` on whose timestamps are not all older than the newest one in
-    /// `header`.
-    async fn next_candidate(&self, from: Offset, header: &BatchHeader) -> Result<Option<Offset>, ReadError> {
+    /// Searches the batches that are not older than `since` for the one that `header` repeats.
+    async fn search_since(&self, since: Timestamp, header: &BatchHeader) -> Result<Search, ReadError> {
+        let end = self.range().end();
+        let mut from = self.state.view(LogMachine::journal_start);
+        for _ in 0..MAX_READS {
+            let candidate = self.next_candidate(from, since).await?;
+            let Some(candidate) = candidate.filter(|offset| *offset < end) else { return Ok(Search::Complete) };
+            let read = self.read_as(Isolation::Uncommitted, candidate, READ_BYTES).await?;
+            if let Some(stored) = read.batches.iter().find(|stored| is_repeated_by(stored, header)) {
+                let base = stored.base_offset().map_err(ReadError::storage)?;
+                return Ok(Search::Found(types::range(base, header.count.into())));
+            }
+            from = read.next;
+        }
+        Ok(if from >= end { Search::Complete } else { Search::GivenUp })
+    }
+
+    /// Returns an offset in the first batch from `from` on whose timestamps are not all older than `since`.
+    async fn next_candidate(&self, from: Offset, since: Timestamp) -> Result<Option<Offset>, ReadError> {
         // Any offset of that batch will do, so it is not decompressed.
         let max_decompressed_bytes = 0;
         let Self { state, journal, kv, .. } = self;
-        let found = seek::seek(state, journal, &**kv, from, header.max_timestamp, max_decompressed_bytes).await?;
+        let found = seek::seek(state, journal, &**kv, from, since, max_decompressed_bytes).await?;
         Ok(found.record.map(|(offset, _)| offset))
     }
 

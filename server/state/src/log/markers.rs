@@ -44,6 +44,6 @@ impl LogReplica {
         let entry = stored::AppendBatches { batches: vec![marker], conditions, ..Default::default() };
         let (mut batches, _): (Vec<BatchOutcome>, Vec<CommandOutcome>) =
             group.outcome_of(commands.now(Command::Append(entry))).await.map_err(CommandError::from)?;
-        queue::result_of(batches.pop().expect("each batch of an entry has an outcome"))
+        queue::result_of(batches.pop().expect("each batch of an entry has an outcome"), None)
     }
 }

@@ -87,7 +87,7 @@ pub use producers::{
     next_producer_id,
 };
 pub use queue::QueueFootprint;
-pub use queue::{AppendConditions, LogOptions};
+pub use queue::{AppendConditions, LogOptions, Timestamps};
 pub use read::ReadResult;
 pub use seek::SeekResult;
 pub use settings::{BatchRefusal, check_batch, limits_timestamps};
@@ -101,6 +101,8 @@ pub struct Appended {
     pub range: OffsetRange,
     /// True if this append repeats an earlier one that had been applied.
     pub duplicate: bool,
+    /// The time that has replaced the timestamps of the records. For a duplicate, see [`LogView::append_time_of`].
+    pub append_time: Option<Timestamp>,
 }
 
 /// A command to a cursor: commit, claim or delete.

@@ -10,7 +10,8 @@ use quipu_protocol::{LogConfig, Timestamp};
 
 /// Returns true if [`check_batch`] needs the timestamps of the records.
 pub fn limits_timestamps(config: &LogConfig) -> bool {
-    config.max_timestamp_before_ms.is_some() || config.max_timestamp_after_ms.is_some()
+    let has_limit = config.max_timestamp_before_ms.is_some() || config.max_timestamp_after_ms.is_some();
+    has_limit && !config.append_time
 }
 
 /// Checks a batch by its header and its oldest record. `now` is the leader's clock.
@@ -25,6 +26,9 @@ pub fn check_batch(
 ) -> Result<(), BatchRefusal> {
     if !config.codecs.contains(header.compression) {
         return Err(BatchRefusal::Codec { codec: header.compression, codecs: config.codecs });
+    }
+    if !limits_timestamps(config) {
+        return Ok(());
     }
     let newest = header.max_timestamp;
     if let Some(bound) = config.max_timestamp_before_ms.map(Duration::from_millis)
@@ -60,6 +64,12 @@ pub enum BatchRefusal {
     /// The log is compacted, and a record has no key.
     #[error("a record has no key, and the log keeps the newest record of each key (cleanup_policy): give it one")]
     NoKey,
+    /// The log would replace timestamps that the producer has to keep.
+    #[error(
+        "the log replaces timestamps by the time of the append, and this producer needs its own, as every replica of \
+         a state machine does: turn append_time off"
+    )]
+    ReplacesTimestamps,
     /// A record is too old.
     #[error(
         "a record's timestamp is {} and the leader's clock shows {}: \
@@ -96,6 +106,7 @@ impl BatchRefusal {
         match self {
             Self::Codec { .. } => "codecs",
             Self::NoKey => "cleanup_policy",
+            Self::ReplacesTimestamps => "append_time",
             Self::TooOld { .. } => "max_timestamp_before_ms",
             Self::TooNew { .. } => "max_timestamp_after_ms",
         }
@@ -141,6 +152,14 @@ mod tests {
         {
             assert_eq!(setting_against(config, codec, &[NOW]), against, "{codec}");
         }
+    }
+
+    #[test]
+    fn timestamps_that_are_replaced_have_no_limits() {
+        let limits =
+            LogConfig { max_timestamp_before_ms: Some(1), max_timestamp_after_ms: Some(1), ..LogConfig::default() };
+        let config = LogConfig { append_time: true, ..limits };
+        assert_eq!(setting_against(config, Compression::None, &[i64::MIN, i64::MAX]), None);
     }
 
     #[test]

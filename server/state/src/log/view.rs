@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use prost::Message as _;
 use quipu_formats::stored;
+use quipu_protocol::batch::BatchHeader;
 use quipu_protocol::{
     CheckpointId, DiskHold, LogConfig, Offset, OffsetRange, ReplicaId, RetentionDelay, Timestamp, Writers, v1,
 };
@@ -163,6 +164,19 @@ impl LogView {
                 _ => Ok(AppendTime { log: log.log_time().at(stamp), clock: stamp.at }),
             }
         })
+    }
+
+    /// Returns the append time in the stored batch that begins at `base`. Returns `None` if the batch has none, or if
+    /// it is no longer on this node. Reads nothing in a log that has never had append times.
+    pub async fn append_time_of(&self, base: Offset) -> Option<Timestamp> {
+        if !self.state.view(LogMachine::has_append_times) || base < self.tiered_end() {
+            return None;
+        }
+        let read = self.read_as(Isolation::Uncommitted, base, 1).await.ok()?;
+        // After key compaction, the read may begin with a later batch.
+        let batch = read.batches.first().filter(|batch| batch.base_offset() == Ok(base))?;
+        let header = BatchHeader::parse_sparse(batch.shared()).ok()?;
+        header.has_append_time.then_some(header.max_timestamp)
     }
 
     /// The running uploads, and the time until each expires. Only an entry ends one that has expired.

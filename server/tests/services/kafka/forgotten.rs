@@ -15,7 +15,7 @@ const CROWD: i64 = 16_500;
 const BATCHES_PER_REQUEST: i64 = 500;
 
 /// Appends one record for each of the ids after that of `last`.
-async fn crowd(kafka: &mut Kafka, last: Producer) {
+pub(super) async fn crowd(kafka: &mut Kafka, last: Producer) {
     let small = batch(&["a"]);
     let batch_of_producer = |number: i64| {
         let producer = Producer { id: ProducerId::new(last.id.get() + 1 + number), ..last };

@@ -1,5 +1,6 @@
 //! Kafka's protocol, request by request. tests/kafka has the tests with real clients.
 
+mod append_times;
 pub(crate) mod client;
 mod forgotten;
 mod hanging_store;

@@ -348,6 +348,9 @@ pub struct AppendConditions {
     /// Log time until which a search has shown that the batch of a forgotten producer was not stored.
     #[prost(int64, optional, tag = "7")]
     pub absent_at: ::core::option::Option<i64>,
+    /// Newest timestamp that the batch's producer has set, if an earlier append time has replaced it.
+    #[prost(int64, optional, tag = "11")]
+    pub replaced_timestamp: ::core::option::Option<i64>,
 }
 /// A commit that an append carries.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -867,6 +870,9 @@ pub struct LogState {
     /// Offset of the last marker of an abort; 0 for none.
     #[prost(uint64, tag = "71")]
     pub last_abort: u64,
+    /// True once a batch with an append time was appended.
+    #[prost(bool, tag = "75")]
+    pub has_append_times: bool,
 }
 /// A named position in a log's state.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -1,5 +1,6 @@
 //! Key compaction, the object store, and backups.
 
+mod append_times;
 mod backups;
 mod compaction;
 mod consistency;

@@ -60,6 +60,7 @@ impl LogMachine {
                 assert_eq!(range.start(), self.end, "a batch starts at the end");
                 assert_eq!(range.count(), u64::from(header.count), "each record gets one offset");
                 self.history.checksum.add(self.end, &header, batch);
+                self.has_append_times |= header.has_append_time;
                 self.end = range.end();
                 self.bytes += batch.len() as u64;
                 newest = newest.max(header.max_timestamp);
@@ -112,7 +113,7 @@ impl LogMachine {
             None => BatchOutcome::Appended(types::range(self.end, header.count.into())),
         };
         if matches!(outcome, BatchOutcome::Appended(_)) {
-            self.note_timestamps(header);
+            self.note_timestamps(header, conditions.replaced_timestamp);
             self.cursors.commit_carried(conditions.cursors, &conditions.user, self.time.now());
             if let Some(key) = conditions.transaction {
                 let open = self.transactions.on_write(key, self.end.get(), conditions.user);
@@ -164,11 +165,12 @@ impl LogMachine {
     }
 
     /// If a stored batch has timestamps too far in the future, keeps its producer for longer: see
-    /// `Producers::on_batch_ahead`.
-    fn note_timestamps(&mut self, header: &BatchHeader) {
+    /// `Producers::on_batch_ahead`. A timestamp that an append time has `replaced` counts, because a retry has it too.
+    fn note_timestamps(&mut self, header: &BatchHeader, replaced: Option<i64>) {
         let Some(producer) = header.producer else { return };
         let now = self.time.now();
-        let ahead_ms = header.max_timestamp.get().saturating_sub(self.time.by_clock(now).get());
+        let newest = replaced.unwrap_or(header.max_timestamp.get());
+        let ahead_ms = newest.saturating_sub(self.time.by_clock(now).get());
         let delay_ms = ahead_ms.saturating_sub(MAX_SKEW_MS).min(PRODUCER_EXPIRY_MS);
         if delay_ms > 0 {
             self.producers.on_batch_ahead(producer.id, now, Timestamp::new(now.get().saturating_add(delay_ms)));

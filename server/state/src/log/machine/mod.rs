@@ -83,6 +83,8 @@ pub struct LogMachine {
     history: History,
     /// Index for the search by timestamp.
     times: TimeIndex,
+    /// True once a batch with an append time was appended. It stays so when the log's setting is turned off.
+    has_append_times: bool,
     /// The most recent offset rows. Not part of the state.
     rows: RecentRows,
     /// Start of this replica's copy of the log. Not part of the state.
@@ -113,6 +115,7 @@ impl PartialEq for LogMachine {
             bytes,
             history,
             times,
+            has_append_times,
             rows: _,
             local_start: _,
             bytes_since_purge: _,
@@ -120,6 +123,7 @@ impl PartialEq for LogMachine {
         (start, end, time, bytes, times) == (&other.start, &other.end, &other.time, &other.bytes, &other.times)
             && *restored_by == other.restored_by
             && *history == other.history
+            && *has_append_times == other.has_append_times
             && (transactions, aborted.last) == (&other.transactions, other.aborted.last)
             && (producers, writer, cursors) == (&other.producers, &other.writer, &other.cursors)
             && (archive, pins) == (&other.archive, &other.pins)
@@ -231,6 +235,11 @@ impl LogMachine {
     /// from `from` on.
     pub(super) fn block_with(&self, from: Offset, at: Timestamp) -> Option<Range<Offset>> {
         self.times.find(from, at, self.end)
+    }
+
+    /// Returns true if some batches may have an append time in place of their producers' timestamps.
+    pub(super) fn has_append_times(&self) -> bool {
+        self.has_append_times
     }
 
     /// Holds that are active at the current log time, by cursor.

@@ -542,6 +542,17 @@ fn apply_for_kafka(machine: &mut LogMachine, stamp: i64, absent_at: Option<i64>,
 }
 
 #[test]
+fn snapshot_shows_that_the_log_has_append_times() {
+    let mut machine = LogMachine::new();
+    let stamped = quipu_protocol::batch::with_append_time(batch(1, None), Timestamp::new(NOW));
+    apply_by(&mut machine, 1, NOW, stored::AppendBatches { batches: vec![stamped], ..Default::default() });
+    apply_by(&mut machine, 2, NOW, stored::AppendBatches { batches: vec![batch(1, None)], ..Default::default() });
+    let mut restored = LogMachine::new();
+    restored.install(&machine.snapshot()).unwrap();
+    assert!(restored.has_append_times());
+}
+
+#[test]
 fn producer_that_was_crowded_out_resumes_only_after_a_search_that_covers_its_last_append() {
     let first_of = |number: i64| Producer {
         id: ProducerId::new((NOW << 20) + number),

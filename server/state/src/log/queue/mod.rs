@@ -16,6 +16,7 @@
 //! An append is reported as not applied only if openraft never received it, or refused it before
 //! appending.
 
+mod append_times;
 mod proposer;
 mod waiting;
 
@@ -121,6 +122,18 @@ impl Default for LogOptions {
     }
 }
 
+/// The timestamps that the records of an append get.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Timestamps {
+    /// The records keep those of their producer.
+    #[default]
+    OfProducer,
+    /// The producer relies on its own timestamps. A log with append times must not queue the batch.
+    OnlyOfProducer,
+    /// The records get the time at which their entry is proposed.
+    OfAppend,
+}
+
 /// Conditions of an append, besides its producer's sequence.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct AppendConditions {
@@ -139,6 +152,8 @@ pub struct AppendConditions {
     pub transaction: Option<Box<TransactionKey>>,
     /// User whose shares of the log's limits a new producer, transaction or cursor uses.
     pub user: Option<UserName>,
+    /// Source of the records' timestamps.
+    pub timestamps: Timestamps,
 }
 
 /// Sends the answer to one append.

@@ -15,6 +15,7 @@ use quipu_raft::traces::{Proposal, Traces};
 use quipu_raft::types::{BatchOutcome, CommandOutcome, LogReply, Outcome as _};
 use quipu_storage::journal::Journal;
 
+use super::append_times::AppendTimes;
 use super::waiting::{self, CommandResponder, refuse};
 use super::{AppendConditions, AppendQueue, AppendResponder, LogOptions, QueuedAppend};
 use crate::log::commands::Commands;
@@ -105,6 +106,8 @@ impl Proposer {
         let requesting_spans = || taken.iter().filter_map(|waiting| Some((waiting.trace?, waiting.since)));
         let traced = traces.as_ref().and_then(|traces| traces.proposed(requesting_spans()));
         let conditions = conditions_of(&taken);
+        let (stamp, expiry) = queue.cursor_expiry(group, encoder.clock());
+        let append_times = AppendTimes::of(&taken, stamp.at);
         let now = clock.monotonic();
         let waited = taken.first().map(|first| now.saturating_sub(first.since));
         let (batches, answers): (Vec<_>, Vec<_>) =
@@ -122,13 +125,13 @@ impl Proposer {
             let interval = queue.settings.borrow().cursor_commit_interval_ms;
             *turn = now + interval.map_or(queue.options.cursor_commit_interval, Duration::from_millis);
         }
-        let (stamp, expiry) = queue.cursor_expiry(group, encoder.clock());
-        let append = stored::AppendBatches { batches, conditions, commands, cursor_expiry_ms: expiry };
+        let mut append = stored::AppendBatches { batches, conditions, commands, cursor_expiry_ms: expiry };
+        append_times.write_into(&mut append);
         let trace = traced.as_ref().map(Proposal::carried).unwrap_or_default();
         let reply = match group.submit(encoder.at(stamp, Command::Append(append), trace), waited).await {
             Ok(reply) => reply,
             Err(error) => {
-                answer(answers, command_answers, Err(error));
+                answer(answers, &append_times, command_answers, Err(error));
                 return None;
             }
         };
@@ -145,7 +148,7 @@ impl Proposer {
             if let Some(traced) = traced {
                 traced.answered(reply.as_ref().err().map(ToString::to_string));
             }
-            answer(answers, command_answers, reply);
+            answer(answers, &append_times, command_answers, reply);
         })
     }
 }
@@ -161,6 +164,7 @@ pub(super) fn conditions_of(taken: &[QueuedAppend]) -> Vec<stored::AppendConditi
         transaction: waiting.conditions.transaction.as_deref().cloned(),
         user: waiting.conditions.user.as_ref().map(ToString::to_string).unwrap_or_default(),
         absent_at: waiting.conditions.absent_at.map(Timestamp::get),
+        replaced_timestamp: None,
         resumes_below: match waiting.conditions.newcomers {
             Newcomers::Strict => None,
             Newcomers::Resuming { below } => Some(below.get()),
@@ -224,6 +228,7 @@ fn refused_for(group: &Group<LogMachine>, journal: &Journal, options: &LogOption
 /// Answers each append and each command of an entry with its outcome.
 pub(super) fn answer(
     appends: Vec<AppendResponder>,
+    append_times: &AppendTimes,
     commands: Vec<CommandResponder>,
     reply: Result<LogReply, ProposeError>,
 ) {
@@ -238,8 +243,8 @@ pub(super) fn answer(
             for (answer, command_outcome) in commands.into_iter().zip(command_outcomes) {
                 drop(answer.send(Ok(command_outcome)));
             }
-            for (answer, batch_outcome) in appends.into_iter().zip(batch_outcomes) {
-                drop(answer.send(result_of(batch_outcome)));
+            for (ordinal, (answer, batch_outcome)) in appends.into_iter().zip(batch_outcomes).enumerate() {
+                drop(answer.send(result_of(batch_outcome, append_times.time_of(ordinal))));
             }
         }
         Err(error) => {
@@ -249,11 +254,14 @@ pub(super) fn answer(
     }
 }
 
-/// Converts the outcome of a batch to the result of its append.
-pub(in crate::log) fn result_of(outcome: BatchOutcome) -> Result<Appended, AppendError> {
+/// Converts the outcome of a batch to the result of its append. `append_time` is the time that was written into it.
+pub(in crate::log) fn result_of(
+    outcome: BatchOutcome,
+    append_time: Option<Timestamp>,
+) -> Result<Appended, AppendError> {
     match outcome {
-        BatchOutcome::Appended(range) => Ok(Appended { range, duplicate: false }),
-        BatchOutcome::Duplicate(range) => Ok(Appended { range, duplicate: true }),
+        BatchOutcome::Appended(range) => Ok(Appended { range, duplicate: false, append_time }),
+        BatchOutcome::Duplicate(range) => Ok(Appended { range, duplicate: true, append_time: None }),
         BatchOutcome::Fenced { current, holder } => Err(AppendError::Fenced { current, holder }),
         BatchOutcome::EpochAhead { current } => Err(AppendError::EpochAhead { current }),
         BatchOutcome::WriterRequired => Err(AppendError::WriterRequired),

@@ -1,7 +1,9 @@
+use quipu_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record};
 use quipu_protocol::{NodeId, Offset, OffsetRange, ReplicaId};
 use quipu_raft::group::ProposeError;
 use quipu_raft::types::{BatchOutcome, LogReply};
 
+use super::append_times::AppendTimes;
 use super::proposer::{answer, conditions_of};
 use super::*;
 
@@ -78,6 +80,29 @@ fn conditions_stay_with_their_batch_and_take_no_space_if_absent() {
 }
 
 #[test]
+fn only_the_batches_that_ask_for_it_get_the_append_time() {
+    let queue = AppendQueue::new(LogOptions::default());
+    let mut outcomes = Vec::new();
+    for (time, timestamps) in [(3, Timestamps::OfAppend), (4, Timestamps::OfProducer), (9, Timestamps::OfAppend)] {
+        let mut builder = BatchBuilder::new(Compression::None);
+        builder.push(&Record::new(Timestamp::new(time), Bytes::new())).unwrap();
+        let conditions = AppendConditions { timestamps, ..Default::default() };
+        outcomes.push(queue.try_push(builder.finish(None).unwrap(), conditions, None, NOW).unwrap());
+    }
+    let taken = queue.take(u64::MAX);
+    let batches = taken.iter().map(|waiting| waiting.batch.clone()).collect();
+    let mut entry = stored::AppendBatches { batches, conditions: conditions_of(&taken), ..Default::default() };
+
+    AppendTimes::of(&taken, Timestamp::new(7)).write_into(&mut entry);
+
+    let headers = entry.batches.iter().map(|batch| BatchHeader::parse_intact(batch).unwrap());
+    let times: Vec<_> = headers.map(|header| (header.has_append_time, header.max_timestamp.get())).collect();
+    assert_eq!(times, [(true, 7), (false, 4), (true, 7)]);
+    let replaced: Vec<_> = entry.conditions.iter().map(|conditions| conditions.replaced_timestamp).collect();
+    assert_eq!(replaced, [None, Some(9)], "only a timestamp in the future is noted");
+}
+
+#[test]
 fn single_batch_is_always_accepted() {
     let queue = small();
     let _outcome = push(&queue, 150);
@@ -125,7 +150,7 @@ fn closed_queue_returns_the_reason() {
 fn outcomes_after(reply: Result<LogReply, ProposeError>) -> [Result<Appended, AppendError>; 2] {
     let (first, mut first_answer) = oneshot::channel();
     let (second, mut second_answer) = oneshot::channel();
-    answer(vec![first, second], Vec::new(), reply);
+    answer(vec![first, second], &AppendTimes::default(), Vec::new(), reply);
     [first_answer.try_recv().unwrap(), second_answer.try_recv().unwrap()]
 }
 
@@ -134,7 +159,10 @@ fn each_append_of_an_entry_gets_its_own_outcome() {
     let range = OffsetRange::new(Offset::new(4), Offset::new(6));
     let outcomes = vec![BatchOutcome::Duplicate(range), BatchOutcome::UnknownProducer];
     let answers = outcomes_after(Ok(LogReply::Append(outcomes, Vec::new())));
-    assert_eq!(answers, [Ok(Appended { range, duplicate: true }), Err(AppendError::UnknownProducer)]);
+    assert_eq!(
+        answers,
+        [Ok(Appended { range, duplicate: true, append_time: None }), Err(AppendError::UnknownProducer)]
+    );
 }
 
 #[test]
@@ -154,7 +182,7 @@ fn each_command_of_an_entry_gets_its_own_outcome_unless_the_entry_is_lost() {
         [Ok(quipu_raft::CursorAnswer::Committed), Err(quipu_protocol::CursorRefusal::Fenced { generation: 3 })];
     let received = |reply| {
         let (commands, receivers): (Vec<_>, Vec<_>) = (0..2).map(|_| oneshot::channel()).unzip();
-        answer(Vec::new(), commands, reply);
+        answer(Vec::new(), &AppendTimes::default(), commands, reply);
         receivers.into_iter().map(|mut receiver| receiver.try_recv().unwrap()).collect::<Vec<_>>()
     };
     assert_eq!(received(Ok(LogReply::Append(Vec::new(), outcomes.to_vec()))), outcomes.map(Ok));
