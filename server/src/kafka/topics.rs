@@ -12,6 +12,9 @@ use crate::services::check_not_internal_to_kafka;
 /// The number of partitions or replicas with which a client asks for the cluster's default.
 const DEFAULT: i32 = -1;
 
+/// The reason that the node logs when a topic gets more replicas than its client has asked for.
+const WHY_NOT_TWO: &str = "two need each other for a majority, and would not survive the failure of a node";
+
 /// Returns the request that creates the topic `name` with the defaults of the cluster.
 pub(super) fn with_defaults(call: &Call, name: &str) -> v1::CreateTopicRequest {
     let configs::Defaults { partitions, config, .. } = configs::Defaults::of(call);
@@ -82,7 +85,8 @@ async fn create(
     let default_config = defaults.config.unwrap_or_default();
     let settings = topic.configs.into_iter().map(|config| (config.name, config.value)).collect();
     let (change, properties) = configs::parse(&default_config, settings)?;
-    let replicas = parse_count(counts.replicas, "replicas")?;
+    let requested_replicas = parse_count(counts.replicas, "replicas")?;
+    let replicas = granted_replicas(call, requested_replicas);
     let partitions = parse_count(counts.partitions, "partitions")?.unwrap_or(defaults.partitions);
     let config = change.applied_to(default_config).map_err(v1::Error::from)?;
 
@@ -96,9 +100,27 @@ async fn create(
     };
     let created = call.services.create_topic(call.sender.clone(), request).await.map_err(Failure::of_change)?;
     match created.topic {
-        Some(summary) if created.changed => Ok(summary),
+        Some(summary) if created.changed => {
+            let has_three = summary.config.is_some_and(|config| config.replicas == Some(3));
+            if requested_replicas == Some(2) && has_three && !dry_run {
+                tracing::info!(topic = %summary.name, "a client asked for two replicas, and gets three: {WHY_NOT_TWO}");
+            }
+            Ok(summary)
+        }
         _ => Err(Failure::new(ErrorCode::TOPIC_ALREADY_EXISTS, format!("Topic '{}' already exists.", topic.name))),
     }
+}
+
+/// Returns the number of replicas to ask the catalog for, if a client has `requested` that many.
+///
+/// In Kafka, two replicas survive the failure of one. In Raft, that takes three. So two become the cluster's default,
+/// which is three as soon as there are three nodes. A single node still refuses the request.
+fn granted_replicas(call: &Call, requested: Option<u32>) -> Option<u32> {
+    if requested != Some(2) {
+        return requested;
+    }
+    let nodes = call.shared().node.view_catalog(|catalog| catalog.active_nodes().count());
+    if nodes.is_some_and(|nodes| nodes >= 2) { None } else { requested }
 }
 
 /// The size of a new topic, as its client asks for it. Each number may be [`DEFAULT`].

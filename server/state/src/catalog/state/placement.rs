@@ -51,15 +51,41 @@ impl Catalog {
         topic: &Loads,
     ) -> Vec<NodeId> {
         let load = |node: &NodeId| self.loads.of(*node);
-        let lacks_disk = |node: &NodeId| self.nodes[node].lacks_disk();
         let is_unreachable = |node: &NodeId| !reachable.contains(node);
 
-        let mut nodes = self.spread(replicas, |node, chosen_in_zone| {
-            (lacks_disk(&node), is_unreachable(&node), chosen_in_zone, topic.of(node).replicas, load(&node).replicas)
-        });
+        let mut nodes = self.spread(replicas, |node, chosen_in_zone| self.rank(node, chosen_in_zone, reachable, topic));
         assert!(replicas == nodes.len(), "{replicas} replicas on {} nodes", nodes.len());
         nodes.sort_by_key(|node| (is_unreachable(node), topic.of(*node).leads, load(node).leads, *node));
         nodes
+    }
+
+    /// Adds nodes to the active ones that a client has `named`, until there are `replicas`. The preferences are those of
+    /// [`place`](Self::place). The named nodes stay first, in their order.
+    pub(in crate::catalog) fn place_beside(
+        &self,
+        mut named: Vec<NodeId>,
+        replicas: usize,
+        reachable: &BTreeSet<NodeId>,
+        topic: &Loads,
+    ) -> Vec<NodeId> {
+        // The named nodes are selected first, so that their zones count for the others.
+        let selected = self.spread(replicas, |node, chosen_in_zone| {
+            (!named.contains(&node), self.rank(node, chosen_in_zone, reachable, topic))
+        });
+        named.extend(selected.into_iter().skip(named.len()));
+        named
+    }
+
+    /// Ranks `node` for a replica of a new log. The lowest rank is the best.
+    fn rank(
+        &self,
+        node: NodeId,
+        chosen_in_zone: usize,
+        reachable: &BTreeSet<NodeId>,
+        topic: &Loads,
+    ) -> impl Ord + use<> {
+        let is_unreachable = !reachable.contains(&node);
+        (self.lacks_disk(node), is_unreachable, chosen_in_zone, topic.of(node).replicas, self.loads.of(node).replicas)
     }
 
     /// Selects the nodes for a new internal group. These are the catalog's voters, so that the group has a majority

@@ -351,12 +351,16 @@ impl Catalog {
 
     /// Checks the nodes that a client has chosen for `added` new partitions. Each partition needs `replicas` distinct
     /// nodes that are active and have a disk. An empty `placement` leaves the choice to the catalog.
+    ///
+    /// Two nodes are enough for three replicas, because Kafka's clients get three where they ask for two.
     fn check_placement(&self, placement: &[v1::PartitionNodes], replicas: usize, added: u64) -> Result<(), ApiError> {
         let usable: BTreeSet<u64> =
             self.active_nodes().filter(|node| !self.lacks_disk(*node)).map(NodeId::get).collect();
         let is_valid = |partition: &v1::PartitionNodes| {
             let distinct_usable_nodes = usable.iter().filter(|node| partition.nodes.contains(node)).count();
-            partition.nodes.len() == replicas && distinct_usable_nodes == replicas
+            let named = partition.nodes.len();
+            let has_enough = named == replicas || (named == 2 && replicas == 3);
+            has_enough && distinct_usable_nodes == named
         };
         if placement.is_empty() || (placement.len() as u64 == added && placement.iter().all(is_valid)) {
             return Ok(());
@@ -388,9 +392,13 @@ impl Catalog {
         let mut placement = placement.into_iter();
         for number in topic.count()..count {
             let chosen = placement.next();
+            let replicas = config.replicas.unwrap_or_default() as usize;
             let nodes = match &chosen {
-                Some(chosen) => chosen.nodes.iter().copied().map(NodeId::new).collect(),
-                None => self.place(config.replicas.unwrap_or_default() as usize, &proposer.reachable, &loads),
+                Some(chosen) => {
+                    let named = chosen.nodes.iter().copied().map(NodeId::new).collect();
+                    self.place_beside(named, replicas, &proposer.reachable, &loads)
+                }
+                None => self.place(replicas, &proposer.reachable, &loads),
             };
             let name = topic.name.partition(number);
             let id = self.add_group_on(nodes, GroupKind::Records, name.clone(), config);

@@ -54,6 +54,27 @@ fn topic_is_spread_although_one_node_is_empty() {
 }
 
 #[test]
+fn two_named_nodes_get_a_third_one_but_a_single_one_is_refused() {
+    let mut story = Story::founded(4);
+    let on_nodes = |name: &str, partitions: &[&[u64]]| {
+        let placement = partitions.iter().map(|nodes| v1::PartitionNodes { nodes: nodes.to_vec() }).collect();
+        Change::Create(CreateTopic {
+            name: name.into(),
+            partitions: partitions.len().try_into().unwrap(),
+            config: Some(v1::LogConfig { max_batch_bytes: Some(1 << 20), ..Default::default() }),
+            placement,
+            ..Default::default()
+        })
+    };
+    story.change_topic(1, on_nodes("t", &[&[4, 2], &[4, 2], &[3, 2, 1]])).unwrap();
+    let placed = ["t/0", "t/1", "t/2"].map(|log| nodes_of(&story.log(log).wanted));
+    assert_eq!(placed, [[4, 2, 1], [4, 2, 3], [3, 2, 1]]);
+    for nodes in [&[1][..], &[1, 1], &[1, 9]] {
+        assert!(story.change_topic(2, on_nodes("u", &[nodes])).unwrap_err().contains("different nodes"), "{nodes:?}");
+    }
+}
+
+#[test]
 fn topics_and_logs_never_share_a_name() {
     let mut story = Story::founded(1);
     story.created("a", 1);
