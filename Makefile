@@ -50,6 +50,10 @@ demo-postgres: build ## destroy a PostgreSQL primary under load, rebuild it from
 demo-logs: build ## ship log files through Quipu into Elasticsearch, kill a node, and count the lines
 	scripts/demo-logs "$(QUICK)/quipu"
 
+.PHONY: demo-migrate
+demo-migrate: build ## move topics, users, ACLs and a running group from Apache Kafka, and verify every record
+	scripts/demo-migrate "$(QUICK)/quipu"
+
 .PHONY: test
 test: set-up-tests ## test every feature and guarantee, or with NAMES="a b" run the tests whose names contain a or b
 	scripts/test $(NAMES)

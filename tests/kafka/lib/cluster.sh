@@ -2,6 +2,8 @@
 # Three nodes of Quipu, or one broker of Apache Kafka as the reference, and the clients' settings for them.
 
 tls=false
+# With TLS, gives each node a second listener, for logins without TLS.
+has_plaintext_logins=false
 uses_object_store=false
 auto_create=true
 default_partitions=1
@@ -53,6 +55,7 @@ start_node() {
   local node=$1 flags
   read -ra flags <<<"${SERVE:-}"
   if $tls; then flags+=(--certs "$run/certs/node-$node"); fi
+  if $has_plaintext_logins; then flags+=(--kafka "SASL_PLAINTEXT://127.0.0.1:$((PORT + 13 + node))"); fi
   if $uses_object_store; then
     mkdir -p "$run/store"
     flags+=(--set archive.store="$run/store")
@@ -83,7 +86,7 @@ start_quipu() {
 quipu_is_up_or_ended() { ! (check_running node-{1,2,3}) || "$quipu" status --check --timeout 2; }
 
 start_apache() {
-  local protocol=PLAINTEXT format=() settings=$run/apache.properties
+  local protocol=${apache_protocol:-PLAINTEXT} format=() settings=$run/apache.properties
   local listeners=CLIENT://$apache_broker,INTERNAL://127.0.0.1:$((PORT + 21))
   if $tls; then
     protocol=SASL_SSL listeners+=,SSL://$certificate_brokers
