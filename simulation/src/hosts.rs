@@ -21,6 +21,11 @@ pub(crate) fn kafka_address(node: u64) -> String {
     format!("{}:9092", host_name(node))
 }
 
+/// The name of a zone. Nodes name their zones in turn.
+pub(crate) fn zone_name(zone: u64) -> String {
+    format!("zone-{zone}")
+}
+
 /// Name of the host of the client with this number, from 1.
 pub(crate) fn client_host_name(client: u64) -> String {
     format!("{CLIENT}{}", client - 1)

@@ -34,6 +34,14 @@ impl<M: Machine> Group<M> {
         self.wait_until_age(|as_of| as_of.is_some()).await;
     }
 
+    /// Waits until this replica has applied everything that was acknowledged before the call. A follower learns that
+    /// from the next heartbeats of its leader. Without a leader, the wait does not end.
+    pub async fn catch_up(&self) {
+        let called_at = self.inner.environment.clock.monotonic();
+        let _reader = self.inner.readers.wait();
+        self.wait_until_age(|as_of| as_of >= Some(called_at)).await;
+    }
+
     /// Waits until a follower that was not read lately has caught up. Such a follower may lag, because its leader
     /// sends it fewer messages.
     ///

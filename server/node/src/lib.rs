@@ -71,7 +71,7 @@ pub use leadership::{Leadership, LeadershipLoss, TransferError};
 pub use placement::Placement;
 pub use readiness::{Absences, Readiness};
 pub use recovery::{Completeness, LogCopy, Recovered, RecoveryError, RecoveryMode, recover};
-pub use replicas::{LogReader, WaitEnd, WakeLane};
+pub use replicas::{LogReader, ReadFrom, WaitEnd, WakeLane};
 pub use reports::{CursorLag, MAX_INSPECTED, ObservedLog, Reports};
 pub use tiers::Tiers;
 pub use transactions::{Enlistment, TransactionLoad, Transactions};

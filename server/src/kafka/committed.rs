@@ -19,6 +19,7 @@ use quipu_state::ConsumerGroup;
 
 use super::call::{ByPartition, Call, TopicKey, check_count, int, respond, successes};
 use super::failure::{Close, Failure};
+use super::leader_epochs::{NO_EPOCH, epoch_to_commit};
 use crate::services::{ConsumerGroupHandle, MAX_OFFSET_METADATA_BYTES};
 
 /// The offset in a response for a partition that has no committed offset.
@@ -30,10 +31,22 @@ const NO_OFFSET: i64 = -1;
 /// during the request, librdkafka ignores the error code, and would conclude that nothing was committed.
 const UNSTABLE_OFFSET: i64 = -1_000;
 
+/// An offset that a client wants to commit.
+struct SentOffset {
+    offset: i64,
+    leader_epoch: i32,
+    metadata: String,
+}
+
 /// Answers OffsetCommit, which stores offsets outside of a transaction.
 pub(super) async fn offset_commit(call: &Call, request: commit::Request) -> Result<commit::Response, Close> {
     let offset = |partition: commit::RequestPartition| {
-        (partition.partition_index, (partition.committed_offset, partition.committed_metadata))
+        let sent = SentOffset {
+            offset: partition.committed_offset,
+            leader_epoch: partition.committed_leader_epoch,
+            metadata: partition.committed_metadata.unwrap_or_default(),
+        };
+        (partition.partition_index, sent)
     };
     let requested = request
         .topics
@@ -59,7 +72,12 @@ pub(super) async fn offset_commit(call: &Call, request: commit::Request) -> Resu
 /// the offsets pending until the transaction's marker arrives.
 pub(super) async fn txn_offset_commit(call: &Call, request: txn::Request) -> Result<txn::Response, Close> {
     let offset = |partition: txn::RequestPartition| {
-        (partition.partition_index, (partition.committed_offset, partition.committed_metadata))
+        let sent = SentOffset {
+            offset: partition.committed_offset,
+            leader_epoch: partition.committed_leader_epoch,
+            metadata: partition.committed_metadata.unwrap_or_default(),
+        };
+        (partition.partition_index, sent)
     };
     let requested = request
         .topics
@@ -100,13 +118,15 @@ pub(super) async fn txn_offset_commit(call: &Call, request: txn::Request) -> Res
 /// only sign to a member that it must join its group again.
 async fn commit_with<F: Future<Output = Result<usize, Failure>>>(
     call: &Call,
-    requested: ByPartition<(i64, Option<String>)>,
+    requested: ByPartition<SentOffset>,
     store: impl FnOnce(Vec<CommittedOffset>) -> F,
 ) -> Vec<commit::ResponseTopic> {
-    let outcomes = call.for_partitions(&[Action::Read], requested, |partition, (offset, metadata)| {
-        let metadata = metadata.unwrap_or_default();
+    let outcomes = call.for_partitions(&[Action::Read], requested, |partition, sent| {
+        let SentOffset { offset, leader_epoch, metadata } = sent;
+        let leader_epoch = epoch_to_commit(&partition, leader_epoch);
         let fits = metadata.len() <= MAX_OFFSET_METADATA_BYTES;
-        let offset = CommittedOffset { log: partition.id().get(), offset, metadata, ..Default::default() };
+        let offset =
+            CommittedOffset { log: partition.id().get(), offset, leader_epoch, metadata, ..Default::default() };
         // `None` marks an offset whose metadata is too large. It is not stored.
         Box::pin(ready(Ok(fits.then_some(offset))))
     });
@@ -232,7 +252,10 @@ fn fetched_partition(
         return answer(UNSTABLE_OFFSET, "", ErrorCode::UNSTABLE_OFFSET_COMMIT);
     }
     match offsets.committed.get(log) {
-        Some(committed) => answer(committed.offset, &committed.metadata, error_code),
+        Some(committed) => fetch::ResponsePartition {
+            committed_leader_epoch: committed.leader_epoch.unwrap_or(NO_EPOCH),
+            ..answer(committed.offset, &committed.metadata, error_code)
+        },
         None => answer(NO_OFFSET, "", error_code),
     }
 }

@@ -9,7 +9,8 @@ use quipu_protocol::environment::BoxFuture;
 use super::call::Call;
 use super::failure::Close;
 use super::{
-    committed, configs, coordinators, fetch, groups, members, metadata, offsets, produce, topics, transactions,
+    committed, configs, coordinators, fetch, groups, leader_epochs, members, metadata, offsets, produce, topics,
+    transactions,
 };
 use crate::services::read_buffers::{SendQueue, Unsent};
 
@@ -47,7 +48,7 @@ pub(super) fn dispatch<'a>(
         }),
         ApiKey::InitProducerId => run(call, body, produce::init_producer_id),
         ApiKey::ListOffsets => run(call, body, offsets::list_offsets),
-        ApiKey::OffsetForLeaderEpoch => run(call, body, offsets::offset_for_leader_epoch),
+        ApiKey::OffsetForLeaderEpoch => run(call, body, leader_epochs::offset_for_leader_epoch),
         ApiKey::DeleteRecords => run(call, body, offsets::delete_records),
         ApiKey::Metadata => run(call, body, metadata::metadata),
         ApiKey::DescribeCluster => run(call, body, metadata::describe_cluster),

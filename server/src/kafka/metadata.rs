@@ -12,11 +12,12 @@ use quipu_kafka::{
 use quipu_node::{Broker, Locations};
 use quipu_protocol::access::Action;
 use quipu_protocol::{LogId, NodeId};
-use quipu_state::Topic;
+use quipu_state::{LeaderEpoch, Topic};
 
 use super::call::{Call, TopicKey, int};
 use super::configs::Defaults;
 use super::failure::{Close, Failure};
+use super::leader_epochs::NO_EPOCH;
 use super::topics;
 use crate::services::check_not_internal_to_kafka;
 
@@ -202,10 +203,10 @@ fn describe_partition(partition_index: i32, log: LogId, locations: &Locations) -
         error_code: if leader.is_some() { ErrorCode::NONE } else { ErrorCode::LEADER_NOT_AVAILABLE },
         partition_index,
         leader_id: leader.as_ref().map_or(-1, number),
+        leader_epoch: location.leader_epoch.map_or(NO_EPOCH, LeaderEpoch::get),
         replica_nodes: location.replicas.iter().map(number).collect(),
         isr_nodes: location.in_sync.iter().map(number).collect(),
         offline_replicas: offline.map(number).collect(),
-        ..Default::default()
     }
 }
 

@@ -12,9 +12,8 @@
 //! - Responses have the order of their requests. No batch is proposed before one of an earlier request.
 //! - A batch is acknowledged only once a majority has stored it, whatever `acks` asks for. A batch that may be stored
 //!   is never reported as refused.
-//! - Responses give −1 (unknown) as the leader epoch. Clients use it to detect truncation, which they never see here,
-//!   because they read only records that Raft has committed on a majority. Raft's term would not suit either: it rises
-//!   whenever an idle log wakes up.
+//! - A partition's [leader epoch](leader_epochs) changes only if its offsets may have got another meaning, as after a
+//!   recovery. It is not Raft's term, which rises whenever an idle log wakes up.
 //! - An idle log sleeps: its Raft group does not run. Only writes wake it: Produce, DeleteRecords and the markers that
 //!   end a transaction. A read does so only if the replicas do not agree on the log's range.
 
@@ -28,6 +27,7 @@ mod failure;
 mod fetch;
 mod frames;
 mod groups;
+mod leader_epochs;
 mod members;
 mod metadata;
 mod mixed_groups;

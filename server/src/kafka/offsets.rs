@@ -4,13 +4,14 @@
 //! Connect and Kafka Streams read up to the end, and then assume that their state is complete.
 
 use futures_util::FutureExt as _;
-use quipu_kafka::{ErrorCode, delete_records, list_offsets, offset_for_leader_epoch as epoch};
+use quipu_kafka::{ErrorCode, delete_records, list_offsets};
 use quipu_protocol::access::Action;
 use quipu_protocol::{Offset, Timestamp, v1};
-use quipu_state::Isolation;
+use quipu_state::{Isolation, LeaderEpoch};
 
 use super::call::{Call, isolation, respond};
 use super::failure::{Close, Failure};
+use super::leader_epochs::{NO_EPOCH, check_epoch};
 use crate::services::Partition;
 
 /// Values of a request's timestamp that ask for a particular offset instead of a time.
@@ -28,20 +29,27 @@ pub(super) async fn list_offsets(call: &Call, request: list_offsets::Request) ->
     let isolation = isolation(request.isolation_level);
     let mut requested = Vec::new();
     for topic in request.topics {
-        let times = topic.partitions.iter().map(|partition| (partition.partition_index, partition.timestamp));
-        requested.push((topic.name.into(), times.collect()));
+        let questions = topic.partitions.into_iter().map(|question| (question.partition_index, question));
+        requested.push((topic.name.into(), questions.collect()));
     }
 
-    let find = |partition, at| offset_at(partition, at, isolation).boxed();
+    let find = |partition: Partition, question: list_offsets::RequestPartition| {
+        async move {
+            let epoch = check_epoch(call, &partition, question.current_leader_epoch).await?;
+            let found = offset_at(partition, question.timestamp, isolation).await?;
+            Ok(found.map(|(offset, at)| (offset, at, epoch)))
+        }
+        .boxed()
+    };
     let outcomes = call.for_partitions(&[Action::Monitor], requested, find).await;
 
-    let partition = |partition_index, outcome: Result<Option<(Offset, Timestamp)>, _>| {
+    let partition = |partition_index, outcome: Result<Option<(Offset, Timestamp, LeaderEpoch)>, _>| {
         let error_code = Failure::of(&outcome).or_retry_with(ErrorCode::NOT_LEADER_OR_FOLLOWER).code;
-        let (offset, timestamp) = match outcome {
-            Ok(Some((offset, at))) => (offset.get().cast_signed(), at.get()),
-            Ok(None) | Err(_) => (-1, -1),
+        let (offset, timestamp, leader_epoch) = match outcome {
+            Ok(Some((offset, at, epoch))) => (offset.get().cast_signed(), at.get(), epoch.get()),
+            Ok(None) | Err(_) => (-1, -1, NO_EPOCH),
         };
-        list_offsets::ResponsePartition { partition_index, error_code, offset, timestamp, ..Default::default() }
+        list_offsets::ResponsePartition { partition_index, error_code, offset, timestamp, leader_epoch }
     };
     let topics =
         respond(outcomes, partition, |key, partitions| list_offsets::ResponseTopic { name: key.name, partitions });
@@ -98,33 +106,6 @@ async fn newest_record(partition: &Partition) -> Result<Option<(Offset, Timestam
         }
     }
     Ok(newest)
-}
-
-/// Answers OffsetForLeaderEpoch with the log's end for every epoch. Clients read only committed records, so that none
-/// of them has to go back after a change of the leader.
-pub(super) async fn offset_for_leader_epoch(call: &Call, request: epoch::Request) -> Result<epoch::Response, Close> {
-    let mut requested = Vec::new();
-    for topic in request.topics {
-        let epochs = topic.partitions.iter().map(|partition| (partition.partition, partition.leader_epoch));
-        requested.push((topic.topic.into(), epochs.collect()));
-    }
-
-    let end_of_epoch = |partition: Partition, epoch: i32| {
-        let range = partition.confirmed_range();
-        async move {
-            let end = range.await?.end();
-            Ok((epoch, end.get().cast_signed()))
-        }
-        .boxed()
-    };
-    let outcomes = call.for_partitions(&[Action::Monitor], requested, end_of_epoch).await;
-    let partition = |partition, outcome: Result<(i32, i64), _>| {
-        let error_code = Failure::of(&outcome).code;
-        let (leader_epoch, end_offset) = outcome.unwrap_or((-1, -1));
-        epoch::ResponsePartition { error_code, partition, leader_epoch, end_offset }
-    };
-    let topics = respond(outcomes, partition, |key, partitions| epoch::ResponseTopic { topic: key.name, partitions });
-    Ok(epoch::Response { topics, ..Default::default() })
 }
 
 /// Answers DeleteRecords, which trims the logs of partitions.

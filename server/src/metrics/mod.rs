@@ -43,6 +43,8 @@ pub struct MetricsSnapshot {
     bounded: Vec<Gauge>,
     /// Name, help text and value of the services' counters. The output appends `_total` to each name.
     counts: Vec<(&'static str, &'static str, u64)>,
+    /// Bytes for Kafka's consumers, by the relation of their zone to this node's.
+    fetched_bytes: [(&'static str, u64); 3],
     /// Number of errors by the name of their kind.
     append_errors: Vec<(&'static str, u64)>,
     read_errors: Vec<(&'static str, u64)>,
@@ -133,7 +135,17 @@ impl MetricsSnapshot {
                     "Leader changes of groups with a replica here",
                     node.leadership().leader_changes(),
                 ),
+                (
+                    "quipu_kafka_referrals",
+                    "Partitions for which a consumer was referred to a replica in its rack",
+                    metrics.fetches.referrals.get(),
+                ),
                 ("quipu_wake_ups", "Starts of sleeping replicas", node.wake_ups()),
+            ],
+            fetched_bytes: [
+                ("same", metrics.fetches.same_zone_bytes.get()),
+                ("other", metrics.fetches.other_zone_bytes.get()),
+                ("unknown", metrics.fetches.unknown_zone_bytes.get()),
             ],
             append_errors: metrics.append_errors.by_reason().collect(),
             read_errors: metrics.read_errors.by_reason().collect(),
@@ -251,6 +263,12 @@ impl MetricsSnapshot {
         for (name, help, count) in &self.counts {
             page.counter(name, help, *count)?;
         }
+        let by_zone = self.fetched_bytes.map(|(zone, bytes)| ([("zone", zone)], bytes));
+        page.counters(
+            "quipu_kafka_fetched_bytes",
+            "Bytes of batches sent to Kafka's consumers, by their zone",
+            by_zone,
+        )?;
         let by_reason = |counts: &[(&'static str, u64)]| {
             counts.iter().map(|(reason, count)| ([("reason", *reason)], *count)).collect::<Vec<_>>()
         };

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quipu_node::Locations;
 use quipu_protocol::access::Action;
-use quipu_protocol::{LogId, LogPattern, TopicName, v1};
+use quipu_protocol::{LogId, LogPattern, NodeId, TopicName, v1};
 use quipu_state::Topic;
 
 use super::partition::Partition;
@@ -166,6 +166,11 @@ impl Directory {
     /// Returns the available nodes, and the leaders of logs or coordinators.
     pub(crate) async fn locate(&self, groups: &BTreeSet<LogId>) -> Locations {
         Box::pin(self.permit.node().leaders().locate(groups)).await
+    }
+
+    /// Returns a node in `zone` for each of `logs` that can be read there.
+    pub(crate) async fn current_replicas_in(&self, zone: &str, logs: &BTreeSet<LogId>) -> BTreeMap<LogId, NodeId> {
+        Box::pin(self.permit.node().leaders().current_replicas_in(zone, logs)).await
     }
 
     /// Returns each topic that the caller may see, with `(partition number, bytes)` for its partitions on this node. A

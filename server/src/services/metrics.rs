@@ -29,7 +29,21 @@ pub(crate) struct Metrics {
     pub(crate) background_bytes: Count,
     /// Read streams that were rejected, or ended by an error.
     pub(crate) read_errors: Errors,
+    pub(crate) fetches: FetchCounts,
     pub(crate) activity: Activity,
+}
+
+/// Counters of Kafka's fetches.
+#[derive(Default)]
+pub(crate) struct FetchCounts {
+    /// Bytes of batches for consumers whose rack is this node's zone.
+    pub(crate) same_zone_bytes: Count,
+    /// Bytes of batches for consumers with another rack.
+    pub(crate) other_zone_bytes: Count,
+    /// Bytes of batches for consumers without a rack.
+    pub(crate) unknown_zone_bytes: Count,
+    /// Partitions for which a consumer was referred to a replica in its rack.
+    pub(crate) referrals: Count,
 }
 
 /// A counter, which only grows.
@@ -93,7 +107,7 @@ impl Metrics {
 }
 
 impl Count {
-    pub(super) fn add(&self, amount: u64) {
+    pub(crate) fn add(&self, amount: u64) {
         self.0.fetch_add(amount, Ordering::Relaxed);
     }
 

@@ -333,7 +333,7 @@ fn address(node: u64) -> String {
 /// The configuration of a node of `scenario`.
 pub(crate) fn node_config(scenario: &Scenario, node: u64) -> Result<ServerConfig, ConfigError> {
     let peers = (1..=scenario.nodes).map(|number| (NodeId::new(number), address(number))).collect();
-    let zone = node.checked_rem(scenario.zones).map(|zone| format!("zone-{zone}"));
+    let zone = node.checked_rem(scenario.zones).map(crate::hosts::zone_name);
     let draft = zone.into_iter().fold(Draft::new().node(node).peers(peers), Draft::zone);
     with_settings(if scenario.uses_kafka() { draft.kafka(kafka_address(node)) } else { draft }, scenario)
 }

@@ -73,6 +73,10 @@ impl Scenario {
     fn with_kafka_clients(mut self, chance: &mut StdRng) -> Self {
         use KafkaRole::{EvictedMember, Fetcher, IdempotentProducer, Member, OffsetLister, Producer};
         self.settings.insert("kafka.initial_rebalance_delay_ms".to_owned(), chance.random_range(0..=1) * 100);
+        if !self.has_operator() {
+            // Consumers name zones as their racks. A zone for each node places replicas as no zones do.
+            self.zones = self.nodes;
+        }
         for roles in [
             [IdempotentProducer, Producer, Fetcher, Member, OffsetLister],
             [Producer, Fetcher, Member, Member, EvictedMember],

@@ -5,6 +5,7 @@ tls=false
 # With TLS, gives each node a second listener, for logins without TLS.
 has_plaintext_logins=false
 uses_object_store=false
+has_zones=false
 auto_create=true
 default_partitions=1
 rebalance_delay_ms=0
@@ -56,6 +57,7 @@ start_node() {
   read -ra flags <<<"${SERVE:-}"
   if $tls; then flags+=(--certs "$run/certs/node-$node"); fi
   if $has_plaintext_logins; then flags+=(--kafka "SASL_PLAINTEXT://127.0.0.1:$((PORT + 13 + node))"); fi
+  if $has_zones; then flags+=(--zone "zone-$node"); fi
   if $uses_object_store; then
     mkdir -p "$run/store"
     flags+=(--set archive.store="$run/store")

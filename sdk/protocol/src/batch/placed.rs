@@ -74,13 +74,14 @@ impl PlacedBatch {
         }
     }
 
-    /// Returns the batch with the leader epoch −1, as a new front and the shared rest.
+    /// Returns the batch with another leader epoch, as a new front and the shared rest.
     ///
     /// # Panics
     /// If it is shorter than a header.
-    pub fn without_epoch(&self) -> ([u8; PLACE_BYTES], Bytes) {
-        let mut front = [0xff; PLACE_BYTES];
+    pub fn with_epoch(&self, leader_epoch: i32) -> ([u8; PLACE_BYTES], Bytes) {
+        let mut front = [0; PLACE_BYTES];
         front[..LENGTH_FIELD.end].copy_from_slice(&self.bytes[..LENGTH_FIELD.end]);
+        front[LENGTH_FIELD.end..].copy_from_slice(&leader_epoch.to_be_bytes());
         if let Some(place) = self.place {
             front[..LENGTH_FIELD.start].copy_from_slice(&place.base.get().to_be_bytes());
         }

@@ -25,8 +25,8 @@ use quipu_formats::peer::catalog_reply::Outcome;
 use quipu_formats::peer::peers_server::PeersServer;
 use quipu_protocol::environment::Environment;
 use quipu_protocol::{
-    ClusterId, LogAlteration, LogConfig, LogId, LogName, LogPattern, NodeAddress, NodeId, ProducerId, ReplicaId,
-    Timestamp, UserName, v1,
+    ClusterId, LogAlteration, LogConfig, LogId, LogName, LogPattern, NodeAddress, NodeId, Offset, ProducerId,
+    ReplicaId, Timestamp, UserName, v1,
 };
 use quipu_state::catalog::{self, Catalog};
 use quipu_state::log::{Awaited, LogRange, LogReplica};
@@ -50,7 +50,7 @@ use crate::placement::Placement;
 use crate::readiness::Readiness;
 use crate::reconcile_queue::ReconcileQueue;
 use crate::repair::Repair;
-use crate::replicas::{LogReader, QueueTimeout, Replicas, WaitEnd, WakeLane};
+use crate::replicas::{LogReader, QueueTimeout, ReadFrom, Replicas, WaitEnd, WakeLane};
 use crate::reports::Reports;
 use crate::table::{ReplicaTable, RunState};
 use crate::tiers::Tiers;
@@ -339,15 +339,26 @@ impl RaftNode {
         self.parts.replicas.confirmed_range(log).await
     }
 
-    /// Range of this node's replica of `log`, unless another node is known to lead.
-    pub async fn served_range(&self, log: LogId) -> Option<LogRange> {
-        self.parts.replicas.served_range(log).await
+    /// Confirms the range of `log` if this node follows its leader. `None` if the replica is not current, or if a read
+    /// cannot begin at `offset`: only the leader may refuse an offset.
+    pub async fn follower_range(&self, log: LogId, offset: Offset) -> Option<LogRange> {
+        self.parts.replicas.follower_range(log, offset).await
+    }
+
+    /// Range of this node's replica of `log`, unless the reader has to ask another node.
+    pub async fn served_range(&self, log: LogId, from: ReadFrom) -> Option<LogRange> {
+        self.parts.replicas.served_range(log, from).await
     }
 
     /// Waits until the `awaited` condition is met here, or this node may no longer serve `log`. Does not wake it.
     /// The module `replicas::ranges` does the waiting.
-    pub async fn wait_for_change(&self, log: LogId, awaited: Awaited) -> WaitEnd {
-        self.parts.replicas.wait_for_change(log, awaited).await
+    pub async fn wait_for_change(&self, log: LogId, awaited: Awaited, from: ReadFrom) -> WaitEnd {
+        self.parts.replicas.wait_for_change(log, awaited, from).await
+    }
+
+    /// The zone of this node; empty for none.
+    pub fn zone(&self) -> &str {
+        &self.parts.context.config().bootstrap.zone
     }
 
     /// Id of the log `name`, if this node knows it.

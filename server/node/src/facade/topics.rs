@@ -7,7 +7,7 @@ use quipu_formats::peer::catalog_reply::Outcome;
 use quipu_formats::stored::catalog_command::Command;
 use quipu_formats::stored::{self, change_topic::Change};
 use quipu_protocol::{LogId, LogName, NodeId, UserName, v1};
-use quipu_state::catalog::{Catalog, Topic};
+use quipu_state::catalog::{Ancestry, Catalog, LeaderEpoch, Topic};
 
 use super::RaftNode;
 use crate::catalog_client;
@@ -22,6 +22,16 @@ impl RaftNode {
     /// The topic to which `log` belongs, and the number of that partition.
     pub fn topic_of(&self, log: LogId) -> Option<(Arc<Topic>, u32)> {
         self.parts.catalog.view(|catalog| catalog.topic_of(log)).flatten()
+    }
+
+    /// The present leader epoch of `log`, if this node knows the log.
+    pub fn leader_epoch(&self, log: LogId) -> Option<LeaderEpoch> {
+        self.parts.catalog.view(|catalog| catalog.leader_epoch(log)).flatten()
+    }
+
+    /// Compares the history of `epoch` with the present one of `log`, if this node knows the log.
+    pub fn ancestry(&self, log: LogId, epoch: LeaderEpoch) -> Option<Ancestry> {
+        self.parts.catalog.view(|catalog| catalog.ancestry(log, epoch)).flatten()
     }
 
     /// All topics that this node knows, by name.

@@ -230,14 +230,15 @@ impl Contact {
 }
 
 impl Answer {
-    /// Returns the part of this answer that still holds at `now`. An old answer does not count as following or in sync,
-    /// since the peer may have been restarted. Ranges are never reused.
+    /// Returns the part of this answer that still holds at `now`. An old answer does not count as following, in sync or
+    /// current, since the peer may have been restarted. Ranges are never reused.
     fn as_of(&self, now: Duration) -> Option<LocatedReplica> {
         let replica = self.replica?;
         let is_recent = now < self.asked_at + LATE_AFTER;
         Some(LocatedReplica {
             is_following: replica.is_following && is_recent,
             is_in_sync: replica.is_in_sync && is_recent,
+            is_current: replica.is_current && is_recent,
             start: None,
             end: None,
             ..replica

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_formats::peer::LocatedReplica;
 use quipu_protocol::{LogId, NodeId, Offset, OffsetRange};
-use quipu_state::catalog::{Catalog, CatalogLog};
+use quipu_state::catalog::{Catalog, CatalogLog, LeaderEpoch};
 
 use super::contacts::NodeReplicas;
 
@@ -39,6 +39,8 @@ pub struct Broker {
 pub struct Location {
     /// Node that leads, or is to lead after a wake-up; `None` if no majority of the replicas is available.
     pub leader: Option<NodeId>,
+    /// The epoch for Kafka's clients, which elections do not change; `None` if the log does not exist.
+    pub leader_epoch: Option<LeaderEpoch>,
     /// Nodes with a replica, the preferred leader first.
     pub replicas: Vec<NodeId>,
     /// The nodes of `replicas` whose replica can stand in for another one, as `quipu node may-stop` counts them.
@@ -76,6 +78,7 @@ pub(super) fn combine(catalog: &Catalog, groups: &BTreeSet<LogId>, replies: &Rep
         let replicas = log.wanted.iter().map(|place| place.node).collect();
         let reply_of = |node| replies.get(&node).filter(|reply| reply.is_present)?.replicas.get(&id.get()).copied();
         let mut location = location(replicas, &electorates(catalog, log), reply_of);
+        location.leader_epoch = catalog.leader_epoch(*id);
         if location.leader.is_none() && may_be_cut_off {
             location.leader = late_leader(*id, replies);
         }
@@ -134,6 +137,7 @@ fn location(
     let leader = first_available.filter(|_| can_lead);
     Location {
         leader,
+        leader_epoch: None,
         in_sync: in_sync(&replicas, leader, &reply_of),
         range: furthest.map(|(start, end)| OffsetRange::new(Offset::new(start), Offset::new(end))),
         replicas,

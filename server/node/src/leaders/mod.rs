@@ -11,6 +11,7 @@
 
 mod contacts;
 mod locations;
+mod nearby;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -176,6 +177,7 @@ impl Leaders {
             }
             let Some(mut replica) = self.local_leader(group) else { continue };
             replica.is_in_sync = are_internal_groups_in_sync && !self.readiness.is_absent(group);
+            replica.is_current = self.replicas.is_current(group);
             if request.with_ranges {
                 let Some(range) = self.replicas.local_range(group).await else { continue };
                 replica.start = Some(range.start().get());

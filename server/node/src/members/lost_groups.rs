@@ -183,6 +183,7 @@ mod tests {
             moving: None,
             was_tiered: false,
             has_default_replicas: false,
+            first_leader_epoch: quipu_state::LeaderEpoch::FIRST,
         };
         is_lost(&log, &replicas.map(|(_, standing)| standing))
     }

@@ -122,6 +122,7 @@ mod tests {
             moving: None,
             was_tiered: false,
             has_default_replicas: false,
+            first_leader_epoch: quipu_state::LeaderEpoch::FIRST,
         }
     }
 

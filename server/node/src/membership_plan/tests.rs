@@ -86,6 +86,7 @@ impl Group {
             moving: Some(Box::new(moving)),
             was_tiered: false,
             has_default_replicas: false,
+            first_leader_epoch: quipu_state::LeaderEpoch::FIRST,
         };
         next_step(&self.wanted, Some(&log), &self.status, &set(following))
     }

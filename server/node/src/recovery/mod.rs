@@ -33,7 +33,8 @@
 //! - A recovered log can be read from its start. No other replica will send the entry that explains missing records, so
 //!   the recovery trims them.
 //! - No number is issued twice. Ids of logs, replicas, uploads and members, writer epochs, sessions,
-//!   holds and generations continue above [`Catalog::unissued_number`].
+//!   holds and generations continue above [`Catalog::unissued_number`]. All logs get a new leader epoch, by which
+//!   Kafka's consumers notice the lost records.
 
 mod survey;
 
@@ -232,6 +233,7 @@ impl Recovery {
                     cluster: from,
                     recovered_at: now,
                     numbered_after: catalog.unissued_number(now, &*self.context.environment().random),
+                    leader_epoch: catalog.unissued_leader_epoch(now),
                     logs: logs.iter().filter_map(|log| Some((log.id, log.survived?))).collect(),
                 };
                 self.recover_catalog(&mut catalog, key, cluster, origin.clone()).await?;

@@ -24,6 +24,7 @@ mod admission;
 mod beat;
 mod checks;
 mod elections;
+mod followers;
 mod idle;
 mod log_reader;
 mod ranges;
@@ -57,6 +58,7 @@ use crate::table::{ReplicaTable, RunState};
 
 pub(crate) use admission::QueueTimeout;
 pub use admission::WakeLane;
+pub use followers::ReadFrom;
 pub use log_reader::LogReader;
 pub use ranges::WaitEnd;
 #[cfg(test)]

@@ -9,7 +9,7 @@
 //! |---|---|---|
 //! | leads | yes | a barrier |
 //! | sleeps | yes | a majority without newer entries; in doubt, a wake-up |
-//! | follows | no | |
+//! | follows | for readers in its zone, while it is [current](super::followers) | the next heartbeats of its leader |
 //!
 //! Invariant: The futures of this module hold no place in the queue of wake-ups. So a caller may stop polling them for
 //! any time without blocking other logs, as a Kafka fetch session does between two requests.
@@ -24,7 +24,7 @@ use quipu_state::log::{Awaited, LogRange, LogReplica, LogView};
 use quipu_storage::journal::ReplicaKey;
 use tokio::sync::oneshot;
 
-use super::{Replicas, START_TIMEOUT};
+use super::{ReadFrom, Replicas, START_TIMEOUT};
 use crate::leadership::LeadershipLoss;
 use crate::table::{AssignedReplica, RunState, SleepId, SleepingRange};
 
@@ -72,11 +72,12 @@ impl Replicas {
         None
     }
 
-    /// Range of the local replica, unless it follows another one. Asks no other node.
-    pub(crate) async fn served_range(&self, log: LogId) -> Option<LogRange> {
+    /// Range of the local replica, unless it follows another one and may not serve the reader. Asks no other node.
+    pub(crate) async fn served_range(&self, log: LogId, from: ReadFrom) -> Option<LogRange> {
         let here = self.table.lock().get(log)?;
         let leader = here.state.log().and_then(|replica| replica.group().watch_roles().leader());
-        if leader.is_some_and(|(_, node)| !self.context.is_me(node)) {
+        let follows = leader.is_some_and(|(_, node)| !self.context.is_me(node));
+        if follows && (from == ReadFrom::Leader || !self.is_current(log)) {
             return None;
         }
         self.local_range(log).await
@@ -96,12 +97,12 @@ impl Replicas {
 
     /// Waits until the `awaited` condition is met here, or this replica may lack the newest records. The wait continues
     /// when the replica falls asleep or wakes up.
-    pub(crate) async fn wait_for_change(&self, log: LogId, awaited: Awaited) -> WaitEnd {
+    pub(crate) async fn wait_for_change(&self, log: LogId, awaited: Awaited, from: ReadFrom) -> WaitEnd {
         loop {
             let Some(here) = self.steady_replica(log).await else { return WaitEnd::InDoubt };
             let key = ReplicaKey { group: log, replica: here.replica };
             let end = match here.state {
-                RunState::Running(replica) => Box::pin(self.wait_while_running(&replica, awaited)).await,
+                RunState::Running(replica) => Box::pin(self.wait_while_running(&replica, awaited, from)).await,
                 RunState::Asleep(sleep) => self.wait_while_asleep(key, sleep, awaited).await,
                 _ => Some(WaitEnd::InDoubt),
             };
@@ -112,15 +113,26 @@ impl Replicas {
     }
 
     /// Waits at a running replica. Returns `None` if it stops first.
-    async fn wait_while_running(&self, replica: &LogReplica, awaited: Awaited) -> Option<WaitEnd> {
+    async fn wait_while_running(&self, replica: &LogReplica, awaited: Awaited, from: ReadFrom) -> Option<WaitEnd> {
         let group = replica.group();
-        // The wait ends if the awaited condition is met, or if another node takes the lead. If the replica stops instead,
+        let loss = async {
+            let loss = self.leadership.wait_for_loss(group).await;
+            if loss == LeadershipLoss::Stopped || from == ReadFrom::Leader {
+                return loss;
+            }
+            tokio::select! {
+                biased;
+                _ = group.stopped() => LeadershipLoss::Stopped,
+                () = self.wait_until_outdated(replica) => loss,
+            }
+        };
+        // The wait ends if the awaited condition is met, or if this replica may no longer serve. If it stops instead,
         // the futures return an `Err` and `LeadershipLoss::Stopped`. These match no pattern, which disables their
         // branches, so `else` runs once both futures have seen the stop.
         tokio::select! {
             biased;
             Ok(()) = replica.wait_for(awaited) => return Some(WaitEnd::Changed),
-            LeadershipLoss::Replaced = self.leadership.wait_for_loss(group) => return Some(WaitEnd::InDoubt),
+            LeadershipLoss::Replaced = loss => return Some(WaitEnd::InDoubt),
             else => {}
         }
         // The table shows the stop a moment later.

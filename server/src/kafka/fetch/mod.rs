@@ -3,14 +3,15 @@
 //! 1. **Update.** The request changes the connection's [`Session`]: the partitions that it wants, and their offsets.
 //! 2. **Examine.** The session [opens](Session::examine) each new partition, and confirms with
 //!    [`Partition::confirmed_range`] that its start and end offsets are up to date. That takes a read barrier of the
-//!    leader, or, if the log sleeps, the agreement of a majority of its replicas.
+//!    leader, or, if the log sleeps, the agreement of a majority of its replicas. A consumer of another zone is then
+//!    referred to a replica in its own, if there is one: see [`racks`].
 //! 3. **Wait.** A partition without records at its offset waits in [`Partition::wait_for_change`], which does not wake
 //!    its log. [`wait`] ends once enough records are there, or the request's time is up.
 //! 4. **Read.** [`read`] reserves memory, and calls [`Partition::read`] for each partition with records. That uses a
 //!    [`LogReader`](quipu_node::LogReader), which takes the batches from the journal or the archive. For a reader of
 //!    committed records, it stops at the last stable offset, and replaces each aborted batch with a placeholder, a
 //!    control batch that clients skip.
-//! 5. **Respond.** [`respond`] names the partitions with records, an error or a new range.
+//! 5. **Respond.** [`respond`] names the partitions with records, an error, a referral or a new range.
 //!
 //! A request reserves memory for records only after its wait. The response does not copy the records: it shares their
 //! bytes with the journal's cache. Only records from the archive are copied when they are read.
@@ -19,6 +20,7 @@
 //! [`Partition::wait_for_change`]: crate::services::Partition::wait_for_change
 //! [`Partition::read`]: crate::services::Partition::read
 
+mod racks;
 mod session;
 mod tracked;
 
@@ -29,10 +31,13 @@ use bytes::{Bytes, BytesMut};
 use quipu_kafka::{Records, Uuid, fetch};
 use quipu_protocol::Offset;
 use quipu_protocol::batch::PlacedBatch;
+use quipu_state::LeaderEpoch;
 
-use super::call::Call;
+use super::call::{Call, int};
+use super::leader_epochs::NO_EPOCH;
 use crate::services::ReadLimit;
 use crate::services::read_buffers::Buffer;
+use racks::Locality;
 use session::ResponsePartitions;
 use tracked::{Read, Report};
 
@@ -52,8 +57,7 @@ const COUNT_INTERVAL: Duration = Duration::from_millis(20);
 /// seconds to fail, and the client gives up on a response that takes too long.
 const MAX_READ_TIME: Duration = Duration::from_secs(1);
 
-/// Size of the header fields of a batch that a response copies: its offset, its length and the leader epoch,
-/// which is always −1 (unknown).
+/// Size of the header fields of a batch that a response copies: its offset, its length and the leader epoch.
 const FRONT_BYTES: usize = 16;
 
 /// The batches of a response, by the position of their partition in the session. A failed read has an empty entry.
@@ -92,28 +96,31 @@ impl Limits {
 pub(super) async fn fetch(
     call: &Call,
     session: &mut Session,
-    request: fetch::Request,
+    mut request: fetch::Request,
 ) -> (fetch::Response, Option<Memory>) {
     let limits = Limits::of(&request);
-    let mut selected = match session.update(request) {
+    let locality = Locality::of(&request.rack_id, call.shared().node.zone());
+    let rack = std::mem::take(&mut request.rack_id);
+    let mut selected = match session.update(request, locality) {
         Ok(added) => ResponsePartitions { ready: Vec::new(), to_report: added },
         Err(error_code) => return (fetch::Response { error_code, ..Default::default() }, None),
     };
-    wait(call, session, &mut selected, &limits).await;
+    wait(call, session, &rack, &mut selected, &limits).await;
     if selected.ready.is_empty() {
         return (respond(session, selected, Batches::new()), None);
     }
     let (batches, memory) = read(call, session, &selected.ready, limits.max_bytes).await;
+    locality.count(&call.shared().metrics, memory.bytes);
     (respond(session, selected, batches), Some(memory))
 }
 
 /// Examines the session's partitions until they have `min_bytes` of records, one has an error, or the request's time is
 /// up. Adds the partitions that belong in the response to `selected`.
-async fn wait(call: &Call, session: &mut Session, selected: &mut ResponsePartitions, limits: &Limits) {
+async fn wait(call: &Call, session: &mut Session, rack: &str, selected: &mut ResponsePartitions, limits: &Limits) {
     let clock = call.clock();
     let began = clock.monotonic();
     loop {
-        session.examine(call, selected).await;
+        session.examine(call, rack, selected).await;
         let has_nothing = selected.ready.is_empty();
         let max_wait = if has_nothing && session.is_confirming() {
             limits.max_wait.max(CONFIRMATION_WAIT)
@@ -134,7 +141,7 @@ async fn wait(call: &Call, session: &mut Session, selected: &mut ResponsePartiti
     }
 }
 
-/// Returns true if the `ready` partitions have `min_bytes` of records, or one of them has an error.
+/// Returns true if the `ready` partitions have `min_bytes` of records, or one of them has an error or a referral.
 async fn has_enough(session: &mut Session, ready: &[usize], min_bytes: u64) -> bool {
     if min_bytes <= 1 {
         return true;
@@ -142,7 +149,7 @@ async fn has_enough(session: &mut Session, ready: &[usize], min_bytes: u64) -> b
     let mut bytes = 0;
     for position in ready {
         let tracked = session.partition(*position);
-        if tracked.has_error() {
+        if tracked.is_turned_away() {
             return true;
         }
         // Records of an unknown size count as enough.
@@ -177,7 +184,7 @@ async fn read_up_to(call: &Call, session: &mut Session, ready: &[usize], respons
     let deadline = call.clock().monotonic() + MAX_READ_TIME;
     for position in ready {
         let tracked = session.partition(*position);
-        if tracked.has_error() {
+        if tracked.is_turned_away() {
             continue;
         }
         let partition_limit = tracked.max_bytes().min(response_limit.saturating_sub(response_bytes));
@@ -247,8 +254,8 @@ fn answer(report: &Report, batches: &[PlacedBatch]) -> fetch::ResponsePartition 
         log_start_offset: wire_offset(range.map(|range| range.start())),
         // Placeholders have replaced the aborted batches, so the client has nothing to filter.
         aborted_transactions: Some(Vec::new()),
-        records: Records(pieces(batches)),
-        ..Default::default()
+        preferred_read_replica: report.referred_to.map_or(-1, |node| int(node.get())),
+        records: Records(pieces(batches, report.leader_epoch.map_or(NO_EPOCH, LeaderEpoch::get))),
     }
 }
 
@@ -259,11 +266,13 @@ fn wire_offset(offset: Option<Offset>) -> i64 {
 
 /// Encodes batches without copying their records. Each batch becomes two pieces: a copy of its first header fields,
 /// which contain its offset, and a reference to the remaining bytes.
-fn pieces(batches: &[PlacedBatch]) -> Vec<Bytes> {
+///
+/// Old batches get the present `leader_epoch` too: it names the history in which the consumer has read them.
+fn pieces(batches: &[PlacedBatch], leader_epoch: i32) -> Vec<Bytes> {
     let mut fronts = BytesMut::with_capacity(FRONT_BYTES * batches.len());
     let mut pieces = Vec::with_capacity(2 * batches.len());
     for batch in batches {
-        let (front, rest) = batch.without_epoch();
+        let (front, rest) = batch.with_epoch(leader_epoch);
         fronts.extend_from_slice(&front);
         pieces.push(fronts.split().freeze());
         pieces.push(rest);

@@ -14,9 +14,11 @@ use futures_util::future::{AbortHandle, Abortable, abortable};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use quipu_kafka::{ErrorCode, fetch};
+use quipu_protocol::LogId;
 use quipu_protocol::environment::BoxFuture;
 use quipu_state::Isolation;
 
+use super::racks::Locality;
 use super::tracked::{Event, Examined, Round, State, TrackedPartition};
 use crate::kafka::call::{Call, TopicKey, isolation};
 
@@ -35,6 +37,7 @@ pub(in crate::kafka) struct Session {
     /// Epoch that the next incremental request must carry.
     next_epoch: i32,
     isolation: Isolation,
+    locality: Locality,
     round: Round,
     /// Positions by topic and partition number.
     positions: BTreeMap<Arc<TopicKey>, BTreeMap<i32, usize>>,
@@ -51,10 +54,17 @@ pub(in crate::kafka) struct Session {
 
 /// The partitions that belong in a response, by position. The response reports those of both lists.
 pub(super) struct ResponsePartitions {
-    /// Partitions with records or an error. Only these are read.
+    /// Partitions with records, an error or a referral. Only these are read.
     pub(super) ready: Vec<usize>,
     /// Partitions that are new to the session, or have another range.
     pub(super) to_report: Vec<usize>,
+}
+
+/// An examined partition whose consumer may be referred to another replica.
+struct Referable {
+    position: usize,
+    log: LogId,
+    examined: Examined,
 }
 
 /// Ends with the position of a partition, and the event that makes it due.
@@ -75,10 +85,11 @@ impl Session {
     }
 
     /// Applies a request. Returns the added partitions, which the response has to name even if they have no news.
-    pub(super) fn update(&mut self, request: fetch::Request) -> Result<Vec<usize>, ErrorCode> {
+    pub(super) fn update(&mut self, request: fetch::Request, locality: Locality) -> Result<Vec<usize>, ErrorCode> {
         let isolation = isolation(request.isolation_level);
-        if isolation != self.isolation || self.partitions.len() > MAX_PARTITIONS || self.name_bytes > MAX_NAME_BYTES {
-            *self = Self { isolation, ..Self::default() };
+        let is_other_consumer = isolation != self.isolation || locality != self.locality;
+        if is_other_consumer || self.partitions.len() > MAX_PARTITIONS || self.name_bytes > MAX_NAME_BYTES {
+            *self = Self { isolation, locality, ..Self::default() };
         }
         self.advance_epoch(request.session_id, request.session_epoch)?;
         self.confirming.clear();
@@ -176,15 +187,45 @@ impl Session {
 
     /// Examines the partitions that are due. Each one begins a wait, or becomes ready. The caller makes the ready ones
     /// due again once it has read them.
-    pub(super) async fn examine(&mut self, call: &Call, selected: &mut ResponsePartitions) {
+    pub(super) async fn examine(&mut self, call: &Call, rack: &str, selected: &mut ResponsePartitions) {
         self.handle_pending_events();
+        let mut referable = Vec::new();
         while let Some(position) = self.due.pop_front() {
             let tracked = &mut self.partitions[position];
             assert!(matches!(tracked.state(), State::Due), "a queued partition is not due");
             // The partition stays idle only if it is not wanted. Otherwise `on_examined` sets its next state.
             tracked.enter(State::Idle);
-            if tracked.is_wanted_in(self.round) {
-                let examined = tracked.examine(call, self.isolation).await;
+            if !tracked.is_wanted_in(self.round) {
+                continue;
+            }
+            let examined = tracked.examine(call, self.isolation, self.locality).await;
+            if self.locality == Locality::OtherZone
+                && let Some(log) = tracked.log_to_refer(call.clock().monotonic(), &examined)
+            {
+                referable.push(Referable { position, log, examined });
+            } else {
+                self.on_examined(position, examined, selected);
+            }
+        }
+        if !referable.is_empty() {
+            self.refer(call, rack, referable, selected).await;
+        }
+    }
+
+    /// Refers the consumer to the replicas in its `rack`. Partitions without a current one continue as they were
+    /// examined. All partitions share one question to each node of the rack.
+    async fn refer(&mut self, call: &Call, rack: &str, referable: Vec<Referable>, selected: &mut ResponsePartitions) {
+        let logs = referable.iter().map(|partition| partition.log).collect();
+        let replicas = call.directory.current_replicas_in(rack, &logs).await;
+        let now = call.clock().monotonic();
+        for Referable { position, log, examined } in referable {
+            // The catalog may still list this node in a former zone.
+            let replica = replicas.get(&log).copied().filter(|node| *node != call.shared().node_id);
+            self.partitions[position].refer(now, replica);
+            if replica.is_some() {
+                call.shared().metrics.fetches.referrals.add(1);
+                self.on_examined(position, Examined::Ready, selected);
+            } else {
                 self.on_examined(position, examined, selected);
             }
         }
@@ -229,7 +270,8 @@ mod tests {
     fn request(session: &mut Session, partition: i32, confirmation: BoxFuture<'static, Event>) {
         let partitions = vec![fetch::RequestPartition { partition, ..Default::default() }];
         let topics = vec![fetch::RequestTopic { partitions, ..Default::default() }];
-        let added = session.update(fetch::Request { topics, ..Default::default() }).expect("a full request");
+        let request = fetch::Request { topics, ..Default::default() };
+        let added = session.update(request, Locality::Unknown).expect("a full request");
         let position = session.due.pop_front().expect("a new partition is due");
         let mut selected = ResponsePartitions { ready: Vec::new(), to_report: added };
         session.on_examined(position, Examined::Unconfirmed(confirmation), &mut selected);

@@ -11,7 +11,8 @@
 //!                     └─────────────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! A request that names another offset makes the partition due in any state.
+//! A request that names another offset or leader epoch makes the partition due in any state. A confirmed partition is
+//! also ready if its consumer is [referred](super::racks) to another replica.
 //!
 //! The fields `opened`, `range` and `error` decide the result of an examination:
 //!
@@ -22,26 +23,29 @@
 //! | unconfirmed | no `range` | begins a confirmation, which ends with an error or with a range that admits the offset |
 //! | confirmed | a `range` | takes the local range, and makes the partition ready or waiting |
 //!
-//! A confirmed partition becomes unconfirmed if another node leads, if the offset is outside of the local range, or if
-//! a wait ends in doubt.
+//! A confirmed partition becomes unconfirmed if this replica may no longer serve the consumer, if the offset is outside
+//! of the local range, or if a wait ends in doubt.
 //!
 //! Invariant: An offset is reported as out of range only against a range that was confirmed after the client named that
 //! offset.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::AbortHandle;
 use quipu_kafka::{ErrorCode, fetch};
 use quipu_node::WaitEnd;
-use quipu_protocol::Offset;
 use quipu_protocol::access::Action;
 use quipu_protocol::batch::PlacedBatch;
 use quipu_protocol::environment::BoxFuture;
-use quipu_state::{Isolation, LogRange};
+use quipu_protocol::{LogId, NodeId, Offset};
+use quipu_state::{Isolation, LeaderEpoch, LogRange};
 
+use super::racks::{Locality, Referrals};
 use crate::kafka::call::{Call, TopicKey};
 use crate::kafka::failure::Failure;
+use crate::kafka::leader_epochs::{NO_EPOCH, check_epoch};
 use crate::services::{Partition, PartitionRead, ReadLimit};
 
 /// A partition that a client has named in a Fetch request.
@@ -56,13 +60,20 @@ pub(super) struct TrackedPartition {
     offset: Offset,
     /// The client's size limit for the records of this partition in one response.
     max_bytes: u64,
+    /// The leader epoch that the client knows from its metadata.
+    client_epoch: i32,
 
     /// `None` before the first examination, and after an error was reported.
     opened: Option<Partition>,
+    /// Leader epoch of the log that was opened last.
+    leader_epoch: Option<LeaderEpoch>,
     /// `None` while the range needs a confirmation. After one, it follows the local replica.
     range: Option<LogRange>,
     /// The error to report in the next response.
     error: Option<ErrorCode>,
+    /// The replica to which the next response refers the consumer.
+    referred_to: Option<NodeId>,
+    referrals: Referrals,
 
     /// Range in the last response.
     reported_range: Option<LogRange>,
@@ -127,10 +138,12 @@ pub(super) struct Report {
     pub(super) number: i32,
     pub(super) error: Option<ErrorCode>,
     pub(super) range: Option<LogRange>,
+    pub(super) leader_epoch: Option<LeaderEpoch>,
+    pub(super) referred_to: Option<NodeId>,
 }
 
 impl TrackedPartition {
-    pub(super) const fn new(topic: Arc<TopicKey>, number: i32) -> Self {
+    pub(super) fn new(topic: Arc<TopicKey>, number: i32) -> Self {
         Self {
             topic,
             number,
@@ -138,9 +151,13 @@ impl TrackedPartition {
             wanted_in: None,
             offset: Offset::ZERO,
             max_bytes: 0,
+            client_epoch: NO_EPOCH,
             opened: None,
+            leader_epoch: None,
             range: None,
             error: None,
+            referred_to: None,
+            referrals: Referrals::default(),
             reported_range: None,
             is_range_news_taken: false,
         }
@@ -170,7 +187,14 @@ impl TrackedPartition {
     /// unnecessary while it waits for the same offset.
     pub(super) fn want(&mut self, round: Round, wanted: &fetch::RequestPartition) -> bool {
         let offset = Offset::new(wanted.fetch_offset.cast_unsigned());
-        let keeps_waiting = self.offset == offset && matches!(self.state, State::Waiting(_) | State::Confirming(_));
+        let has_same_epoch = self.client_epoch == wanted.current_leader_epoch;
+        if !has_same_epoch {
+            // The epoch is checked when the partition is opened.
+            self.client_epoch = wanted.current_leader_epoch;
+            self.close();
+        }
+        let is_unchanged = self.offset == offset && has_same_epoch;
+        let keeps_waiting = is_unchanged && matches!(self.state, State::Waiting(_) | State::Confirming(_));
         self.wanted_in = Some(round);
         self.max_bytes = wanted.partition_max_bytes.try_into().unwrap_or(0);
         self.offset = offset;
@@ -186,24 +210,25 @@ impl TrackedPartition {
     }
 
     /// Opens the partition if necessary, and compares its range with the wanted offset.
-    pub(super) async fn examine(&mut self, call: &Call, isolation: Isolation) -> Examined {
+    pub(super) async fn examine(&mut self, call: &Call, isolation: Isolation, locality: Locality) -> Examined {
         if self.opened.is_none() {
             match Box::pin(self.open(call)).await {
-                Ok(partition) => {
-                    self.opened = Some(partition.with_isolation(isolation));
+                Ok((partition, leader_epoch)) => {
+                    self.opened = Some(partition.with_isolation(isolation).with_read_from(locality.read_from()));
+                    self.leader_epoch = Some(leader_epoch);
                     self.error = None;
                 }
-                Err(failure) => self.error = Some(failure.code),
+                Err(failure) => self.error = Some(failure.or_retry_with(ErrorCode::NOT_LEADER_OR_FOLLOWER).code),
             }
         }
         // An error is ready for the response, like records.
         let (Some(partition), None) = (&self.opened, self.error) else { return Examined::Ready };
         // After one confirmation, the local range is good enough as long as it admits the offset.
         if self.range.is_some() {
-            self.range = partition.served_range().await.filter(|range| admits(*range, self.offset));
+            self.range = partition.served_range().await.filter(|range| range.admits(self.offset));
         }
         let Some(range) = self.range else {
-            let confirmation = partition.confirmed_range().map(|range| Event::ConfirmationEnded(range.ok()));
+            let confirmation = partition.range_for_fetch(self.offset).map(Event::ConfirmationEnded);
             return Examined::Unconfirmed(confirmation.boxed());
         };
         if self.offset < range.end_for(isolation) {
@@ -212,9 +237,40 @@ impl TrackedPartition {
         Examined::AtEnd(partition.wait_for_change(self.offset, range).map(Event::WaitEnded).boxed())
     }
 
-    async fn open(&self, call: &Call) -> Result<Partition, Failure> {
+    async fn open(&self, call: &Call) -> Result<(Partition, LeaderEpoch), Failure> {
         let topic = call.topic(&self.topic).await?;
-        call.partition(&[Action::Read], &topic, self.number).await
+        let partition = call.partition(&[Action::Read], &topic, self.number).await?;
+        let leader_epoch = check_epoch(call, &partition, self.client_epoch).await?;
+        Ok((partition, leader_epoch))
+    }
+
+    /// Makes the next examination open and confirm the partition again.
+    fn close(&mut self) {
+        self.opened = None;
+        self.range = None;
+    }
+
+    /// Records a fetch from another zone. Returns the partition's log if its consumer is to be referred now.
+    ///
+    /// The range has to be confirmed first, so that this node reports an offset outside of it, which a follower may not.
+    pub(super) fn log_to_refer(&mut self, now: Duration, examined: &Examined) -> Option<LogId> {
+        let log = self.readable()?.id();
+        let has_records = match examined {
+            Examined::Ready => true,
+            Examined::AtEnd(_) => false,
+            Examined::Unconfirmed(_) => return None,
+        };
+        self.referrals.on_fetch(now, self.offset, has_records);
+        self.referrals.is_due(now).then_some(log)
+    }
+
+    /// Stores the result of the search for a `replica` in the consumer's rack.
+    pub(super) fn refer(&mut self, now: Duration, replica: Option<NodeId>) {
+        self.referred_to = replica;
+        match replica {
+            Some(_) => self.referrals.on_referred(now, self.offset),
+            None => self.referrals.on_none_found(now),
+        }
     }
 
     /// Stores the result of a confirmation or a wait, for the next examination.
@@ -223,7 +279,7 @@ impl TrackedPartition {
             Event::ConfirmationEnded(range) => {
                 self.range = range;
                 self.error = match range {
-                    Some(range) if admits(range, self.offset) => None,
+                    Some(range) if range.admits(self.offset) => None,
                     Some(_) => Some(ErrorCode::OFFSET_OUT_OF_RANGE),
                     None => Some(ErrorCode::NOT_LEADER_OR_FOLLOWER),
                 };
@@ -250,8 +306,9 @@ impl TrackedPartition {
         Some(bytes.min(self.max_bytes))
     }
 
-    pub(super) const fn has_error(&self) -> bool {
-        self.error.is_some()
+    /// Returns true if the next response has an error or a referral, instead of records.
+    pub(super) const fn is_turned_away(&self) -> bool {
+        self.error.is_some() || self.referred_to.is_some()
     }
 
     /// Reads the batches at the wanted offset.
@@ -273,26 +330,26 @@ impl TrackedPartition {
         }
     }
 
-    /// Returns the partition if it is open and has no error.
+    /// Returns the partition if it is open, and its consumer is not turned away.
     fn readable(&self) -> Option<&Partition> {
-        self.opened.as_ref().filter(|_| !self.has_error())
+        self.opened.as_ref().filter(|_| !self.is_turned_away())
     }
 
     /// Returns the state for a response, and records that the client has it.
     pub(super) fn report(&mut self) -> Report {
         let error = self.error.take();
         if error.is_some() {
-            // The next request opens and confirms the partition again.
-            self.opened = None;
-            self.range = None;
+            self.close();
         }
         self.reported_range = self.range;
         self.is_range_news_taken = false;
-        Report { topic: Arc::clone(&self.topic), number: self.number, error, range: self.range }
+        Report {
+            topic: Arc::clone(&self.topic),
+            number: self.number,
+            error,
+            range: self.range,
+            leader_epoch: self.leader_epoch,
+            referred_to: self.referred_to.take(),
+        }
     }
-}
-
-/// Returns true if a fetch may begin at `offset`: from the start of `range` up to and including its end.
-fn admits(range: LogRange, offset: Offset) -> bool {
-    (range.start()..=range.end()).contains(&offset)
 }

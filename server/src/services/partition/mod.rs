@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
-use quipu_node::{LogReader, WaitEnd};
+use quipu_node::{LogReader, ReadFrom, WaitEnd};
 use quipu_protocol::access::Action;
 use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::{LogId, LogName, Offset, OffsetRange, ProducerId, Timestamp, v1};
-use quipu_state::{Awaited, Isolation, LogRange, ProducerState, ReadResult};
+use quipu_state::{Ancestry, Awaited, Isolation, LeaderEpoch, LogRange, ProducerState, ReadResult};
 
 use super::log::{in_memory, open_local};
 use super::permit::Permit;
@@ -30,6 +30,7 @@ pub(crate) struct Partition {
     /// A producer that the log does not know may continue at any sequence number, but only if its id is below this one.
     resumes_below: ProducerId,
     isolation: Isolation,
+    read_from: ReadFrom,
     /// The lock that the partitions of one request share.
     turn: Arc<tokio::sync::Mutex<()>>,
     last_read: Mutex<Option<Box<LastRead>>>,
@@ -61,12 +62,25 @@ struct LastRead {
 
 impl Partition {
     pub(super) fn new(permit: Permit, id: LogId, resumes_below: ProducerId, turn: Arc<tokio::sync::Mutex<()>>) -> Self {
-        Self { permit, id, resumes_below, turn, isolation: Isolation::Committed, last_read: Mutex::default() }
+        Self {
+            permit,
+            id,
+            resumes_below,
+            turn,
+            isolation: Isolation::Committed,
+            read_from: ReadFrom::Leader,
+            last_read: Mutex::default(),
+        }
     }
 
     /// Sets the records that reads return. Default: committed ones.
     pub(crate) fn with_isolation(self, isolation: Isolation) -> Self {
         Self { isolation, ..self }
+    }
+
+    /// Sets the replicas that may serve a fetch. Default: the leader.
+    pub(crate) fn with_read_from(self, read_from: ReadFrom) -> Self {
+        Self { read_from, ..self }
     }
 
     pub(crate) fn id(&self) -> LogId {
@@ -96,9 +110,24 @@ impl Partition {
             .boxed()
     }
 
-    /// Range of the local replica, unless another node is known to lead.
+    /// Confirms the range for a fetch at `offset`, which a follower may also do. Returns `None` if the consumer has to
+    /// ask another node. Like the future of [`confirmed_range`](Self::confirmed_range), this one may be left unpolled.
+    pub(crate) fn range_for_fetch(&self, offset: Offset) -> BoxFuture<'static, Option<LogRange>> {
+        let shared = Arc::clone(self.permit.shared());
+        let id = self.id;
+        let read_from = self.read_from;
+        async move {
+            match shared.node.confirmed_range(id).await {
+                None if read_from == ReadFrom::CurrentReplica => Box::pin(shared.node.follower_range(id, offset)).await,
+                confirmed => confirmed,
+            }
+        }
+        .boxed()
+    }
+
+    /// Range of the local replica, unless the consumer has to ask another node.
     pub(crate) async fn served_range(&self) -> Option<LogRange> {
-        self.permit.node().served_range(self.id).await
+        self.permit.node().served_range(self.id, self.read_from).await
     }
 
     /// Waits until the record at `offset` can be read, the range is no longer `known`, or it has to be confirmed again.
@@ -108,7 +137,8 @@ impl Partition {
         let shared = Arc::clone(self.permit.shared());
         let id = self.id;
         let awaited = Awaited { offset, isolation: self.isolation, known_range: Some(known) };
-        async move { shared.node.wait_for_change(id, awaited).await }.boxed()
+        let read_from = self.read_from;
+        async move { shared.node.wait_for_change(id, awaited, read_from).await }.boxed()
     }
 
     /// Size of the batches from `offset` on; `None` if it is unknown.
@@ -173,6 +203,27 @@ impl Partition {
     /// Returns the offset before which the records are only in the object store.
     pub(crate) async fn tiered_end(&self) -> Result<Offset, v1::Error> {
         Ok(self.open().await?.view().tiered_end())
+    }
+
+    /// Returns the present leader epoch. Fails if the log was deleted after the partition was opened.
+    pub(crate) fn leader_epoch(&self) -> Result<LeaderEpoch, v1::Error> {
+        self.permit.node().leader_epoch(self.id).ok_or_else(|| v1::Error::unknown_log(self.name().as_str()))
+    }
+
+    /// Returns the end of the records that the log shares with the history of `epoch`; `None` for the present one.
+    pub(crate) async fn shared_end(&self, epoch: LeaderEpoch) -> Result<Option<Offset>, v1::Error> {
+        let ancestry = self.permit.node().ancestry(self.id, epoch);
+        match ancestry.ok_or_else(|| v1::Error::unknown_log(self.name().as_str()))? {
+            Ancestry::Present => Ok(None),
+            Ancestry::Recovered { shared_end } => Ok(Some(shared_end)),
+            Ancestry::EarlierLog { survived_end } => {
+                // The first call fails while a restore runs. The confirmation then ensures that its end is applied here.
+                self.open().await?;
+                self.confirmed_range().await?;
+                let restored_end = self.open().await?.view().restored_end();
+                Ok(Some(survived_end.map_or(restored_end, |survived_end| restored_end.min(survived_end))))
+            }
+        }
     }
 
     pub(crate) async fn producers(&self) -> Result<Vec<ProducerState>, v1::Error> {

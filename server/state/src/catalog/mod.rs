@@ -32,6 +32,7 @@ pub use commands::{
     create_coordinators, create_log, create_log_of, delete_log, encode, finish_drain, finish_move, move_by_operator,
     register, replace_replica,
 };
+pub use state::{Ancestry, LeaderEpoch};
 pub use state::{Catalog, CatalogLog, CatalogNode, GroupKind, Move, Origin, Place, Policy, Survived, Topic, Zone};
 pub use state::{StoreId, bootstrap_nodes, logs_matching};
 

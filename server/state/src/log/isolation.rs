@@ -24,6 +24,11 @@ pub struct LogRange {
 }
 
 impl LogRange {
+    /// Returns true if a read may begin at `offset`: from the start up to and including the end.
+    pub fn admits(&self, offset: Offset) -> bool {
+        (self.offsets.start()..=self.offsets.end()).contains(&offset)
+    }
+
     /// Returns the offset at which a reader with this `isolation` has to wait.
     pub fn end_for(&self, isolation: Isolation) -> Offset {
         match isolation {

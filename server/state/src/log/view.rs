@@ -140,6 +140,11 @@ impl LogView {
         self.state.view(|log| Offset::new(log.archive().stored_end))
     }
 
+    /// End of the records that came from a backup; 0 if the log was not restored.
+    pub fn restored_end(&self) -> Offset {
+        self.state.view(LogMachine::restored_end)
+    }
+
     /// The part of the log that key compaction has changed.
     pub fn compaction(&self) -> v1::KeyCompaction {
         self.archive().compaction()

@@ -5,6 +5,7 @@ pub(crate) mod client;
 mod forgotten;
 mod hanging_store;
 mod idle_consumers;
+mod leader_epochs;
 
 use quipu_kafka::*;
 use quipu_protocol::batch::{BatchBuilder, Compression, EXPECTED_OFFSET_HEADER, Record, WRITER_EPOCH_HEADER};
@@ -39,7 +40,6 @@ async fn both_protocols_share_the_offsets_of_a_partition() {
     assert_eq!(node.append("events/0", batch(&["b", "c"])).await.expect("is appended").start, 1);
 
     let fetched = kafka.fetch(2).await.records.0.remove(0);
-    assert_eq!(fetched[12..16], [0xff; 4], "the leader epoch is -1");
     assert_eq!(values(&[fetched.into()]), [(1, "b".to_owned()), (2, "c".to_owned())]);
     let beyond = kafka.fetch(4).await;
     assert_eq!((beyond.error_code, beyond.high_watermark), (ErrorCode::OFFSET_OUT_OF_RANGE, -1));

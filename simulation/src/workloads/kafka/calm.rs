@@ -6,7 +6,7 @@ use futures_util::future::{join, join_all};
 use quipu_kafka::{ErrorCode, create_topics};
 
 use super::connection::Connection;
-use super::fetch::Fetcher;
+use super::fetch::{Fetcher, any_rack, read_in_rack};
 use super::member::{GROUP, Member};
 use super::produce::{Acks, Idempotent, new_batch};
 use super::{Client, RETRY_MS};
@@ -82,6 +82,8 @@ async fn prepare(client: &Client<'_>) -> Option<()> {
 
 async fn use_partitions(client: &Client<'_>) {
     join_all((0..PARTITIONS.len()).map(|partition| client.retry(move || wake_fetcher(client, partition)))).await;
+    let rack = &any_rack(client);
+    join_all((0..PARTITIONS.len()).map(|partition| client.retry(move || read_in_rack(client, partition, rack)))).await;
     for _ in 0..CLOSED_CONNECTIONS {
         if client.retry(|| is_stored_after_close(client, 0)).await {
             return;

@@ -1,4 +1,5 @@
-//! Fetch and ListOffsets, at leaders and at any other node. Every requested offset is known to exist.
+//! Fetch and ListOffsets, at leaders and at any other node, with and without a rack. Every requested offset is
+//! known to exist.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +10,7 @@ use quipu_protocol::batch;
 use super::Client;
 use super::connection::Connection;
 use crate::history::UNSEEN;
+use crate::hosts::{kafka_address, zone_name};
 use crate::scenario::names::PARTITIONS;
 use crate::violation::Violation;
 use crate::workloads::value_of;
@@ -28,11 +30,32 @@ pub(super) struct Fetcher<'a> {
     in_session: BTreeMap<usize, u64>,
     session_id: i32,
     session_epoch: i32,
+    /// Empty for none.
+    rack: String,
+    /// True if another node has referred the consumer to this one.
+    is_referred: bool,
+    /// The last referral that was not followed yet.
+    referral: Option<Referral>,
 }
 
-/// Fetches the partitions that a random node serves, and seeks now and then.
+/// The answer that a partition is to be read at another node.
+struct Referral {
+    node: u64,
+    partition: usize,
+    offset: u64,
+}
+
+/// Fetches the partitions that a random node serves, and seeks now and then. Follows some of the referrals.
 pub(super) async fn follow(client: &Client<'_>) -> Option<()> {
-    let mut fetcher = Fetcher::new(Connection::to_any_node(client).await?);
+    let nodes = client.context.addresses.len() as u64;
+    let node = 1 + client.context.below(nodes);
+    let mut fetcher = Fetcher::new(Connection::open(client, kafka_address(node)).await?);
+    fetcher.rack = match client.position(3) {
+        0 => String::new(),
+        // In most scenarios, this is the node's own zone.
+        1 => zone_name(node % nodes),
+        _ => any_rack(client),
+    };
     for round in 0..=client.context.below(20) {
         for partition in (0..PARTITIONS.len()).filter(|_| round == 0 || client.once_in(6)) {
             let end = client.partition(partition, |history| history.end());
@@ -40,9 +63,34 @@ pub(super) async fn follow(client: &Client<'_>) -> Option<()> {
         }
         fetcher.request([0, 100, 500][client.position(3)], if client.once_in(8) { 300 } else { 1 }).await?;
         fetcher.receive().await?;
+        if fetcher.referral.is_some() && client.once_in(2) {
+            fetcher = fetcher.follow_referral().await?;
+        }
         client.sleep_up_to(client.pause_ms).await;
     }
     Some(())
+}
+
+/// Returns a random rack. It may have no node.
+pub(super) fn any_rack(client: &Client<'_>) -> String {
+    zone_name(client.context.below(client.context.addresses.len() as u64))
+}
+
+/// Reads the last record of a partition like a consumer in `rack`: it asks the leader, and follows a referral.
+pub(super) async fn read_in_rack(client: &Client<'_>, partition: usize, rack: &str) -> Option<()> {
+    let mut fetcher = Fetcher::new(Connection::to_leader(client, partition).await?.with_newest_versions());
+    rack.clone_into(&mut fetcher.rack);
+    let last = client.partition(partition, |history| history.end()).saturating_sub(1);
+    fetcher.positions.insert(partition, last);
+    loop {
+        fetcher.request(500, 1).await?;
+        fetcher.receive().await?;
+        if fetcher.referral.is_some() {
+            fetcher = fetcher.follow_referral().await?;
+        } else if *fetcher.positions.get(&partition)? > last {
+            return Some(());
+        }
+    }
 }
 
 /// Asks a random node for the ends of all partitions.
@@ -82,7 +130,25 @@ impl Connection<'_> {
 impl<'a> Fetcher<'a> {
     pub(super) fn new(connection: Connection<'a>) -> Self {
         let session_epoch = if connection.client.once_in(2) { NO_SESSION } else { 0 };
-        Self { connection, positions: BTreeMap::new(), in_session: BTreeMap::new(), session_id: 0, session_epoch }
+        Self {
+            connection,
+            positions: BTreeMap::new(),
+            in_session: BTreeMap::new(),
+            session_id: 0,
+            session_epoch,
+            rack: String::new(),
+            is_referred: false,
+            referral: None,
+        }
+    }
+
+    /// Continues with the partition of the last referral, at the node that this names.
+    async fn follow_referral(self) -> Option<Self> {
+        let Referral { node, partition, offset } = self.referral?;
+        let connection = Connection::open(self.connection.client, kafka_address(node)).await?;
+        let mut fetcher = Self { rack: self.rack, is_referred: true, ..Self::new(connection.with_newest_versions()) };
+        fetcher.positions.insert(partition, offset);
+        Some(fetcher)
     }
 
     /// Sends the positions that the session lacks. Returns `None` if no partition is left.
@@ -92,6 +158,7 @@ impl<'a> Fetcher<'a> {
         let session_id = self.session_id;
         let session_epoch = self.session_epoch;
         let mut request = fetch::Request { max_wait_ms, min_bytes, session_id, session_epoch, ..Default::default() };
+        request.rack_id.clone_from(&self.rack);
         for at in (0..PARTITIONS.len()).filter(|at| self.positions.get(at) != self.in_session.get(at)) {
             let (topic, topic_id, partition) = client.address_of(at);
             let Some(offset) = self.positions.get(&at) else {
@@ -149,6 +216,18 @@ impl<'a> Fetcher<'a> {
             return Ok(());
         }
         let records = decode(&answer.records);
+        if let Ok(node) = u64::try_from(answer.preferred_read_replica) {
+            if self.is_referred || self.rack.is_empty() || !records.is_empty() {
+                let details =
+                    format!("a consumer in the rack {:?} is sent to node {node}, with {records:?}", self.rack);
+                return Err(Violation::new("kafka-referrals-end-in-the-rack", details));
+            }
+            self.referral = Some(Referral { node, partition, offset: from });
+            return Ok(());
+        }
+        if self.is_referred && !records.is_empty() {
+            client.mark("kafka-fetched-after-a-referral");
+        }
         let end = answer.high_watermark.try_into().unwrap_or(0);
         if self.session_epoch > 1 && !records.is_empty() {
             client.mark("kafka-fetched-in-a-session");

@@ -1151,6 +1151,9 @@ pub struct LocatedReplica {
     /// replica of the catalog or of a coordinator is behind, or because it needs a relay.
     #[prost(bool, tag = "9")]
     pub is_unreliable_voter: bool,
+    /// True if it is current enough to serve Kafka's consumers in its zone.
+    #[prost(bool, tag = "27")]
+    pub is_current: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TransactRequest {

@@ -739,6 +739,9 @@ pub struct Catalog {
     /// Id of the object store; 0 before the first upload.
     #[prost(fixed64, tag = "19")]
     pub store: u64,
+    /// Lowest leader epoch of a new log.
+    #[prost(int32, tag = "48")]
+    pub min_leader_epoch: i32,
 }
 /// A cluster from which another one was recovered.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -754,6 +757,9 @@ pub struct Origin {
     /// Sorted by log.
     #[prost(message, repeated, tag = "4")]
     pub logs: ::prost::alloc::vec::Vec<SurvivedLog>,
+    /// Leader epoch that the recovery has given to all logs.
+    #[prost(int32, tag = "22")]
+    pub leader_epoch: i32,
 }
 /// See quipu.v1.LogOrigin.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -794,6 +800,9 @@ pub struct Log {
     /// See CreateLog.
     #[prost(string, tag = "80")]
     pub owner: ::prost::alloc::string::String,
+    /// Leader epoch with which it was created.
+    #[prost(int32, tag = "98")]
+    pub first_leader_epoch: i32,
 }
 /// State of a log without its offset map: the first part of a snapshot.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -873,6 +882,9 @@ pub struct LogState {
     /// True once a batch with an append time was appended.
     #[prost(bool, tag = "75")]
     pub has_append_times: bool,
+    /// End of the records that came from a backup; 0 if the log was not restored.
+    #[prost(uint64, tag = "119")]
+    pub restored_end: u64,
 }
 /// A named position in a log's state.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1874,6 +1886,9 @@ pub struct CommittedOffset {
     /// Time since which the group has had this offset, in ms since 1970 by the clock of a leader.
     #[prost(int64, tag = "5")]
     pub committed_at: i64,
+    /// Leader epoch of the record before the offset, if the client has sent one.
+    #[prost(int32, optional, tag = "23")]
+    pub leader_epoch: ::core::option::Option<i32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ConsumerGroup {

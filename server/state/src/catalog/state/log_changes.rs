@@ -145,6 +145,7 @@ impl Catalog {
 
     /// Removes a log from the catalog and from all its indexes. Does nothing if there is no such log.
     pub(super) fn remove_log(&mut self, id: LogId) {
+        self.retire_leader_epoch(id);
         let Some(log) = self.logs.remove(&id) else { return };
         self.names.remove(&log.name);
         self.loads.remove(&log);
@@ -212,6 +213,7 @@ impl Catalog {
             moving: None,
             was_tiered: false,
             has_default_replicas: false,
+            first_leader_epoch: self.new_leader_epoch(),
         };
         self.loads.add(&log);
         self.logs.insert(id, Box::new(log));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quipu_protocol::v1::LogSummary;
 use quipu_protocol::{LogConfig, LogId, LogName, NodeId, ReplicaId, Timestamp, UserName};
 
-use super::Catalog;
+use super::{Catalog, LeaderEpoch};
 
 /// Desired state of a log or a coordinator.
 #[derive(Clone, Debug, PartialEq)]
@@ -29,6 +29,8 @@ pub struct CatalogLog {
     /// True if no number of replicas was requested. The number then grows to the default once the cluster has enough
     /// nodes.
     pub has_default_replicas: bool,
+    /// Leader epoch with which the log was created. [`Catalog::leader_epoch`] returns the present one.
+    pub first_leader_epoch: LeaderEpoch,
 }
 
 /// Kind of a Raft group that the catalog creates.

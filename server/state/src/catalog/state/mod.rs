@@ -3,6 +3,7 @@
 mod apply;
 mod default_replicas;
 mod internal_groups;
+mod leader_epochs;
 mod log_changes;
 mod logs;
 mod moves;
@@ -33,6 +34,7 @@ use quipu_protocol::{ClusterId, Incarnation, LogId, LogName, NodeId, ReplicaId, 
 use super::changes::{Affected, Changes};
 use super::{AccessRules, FIRST_ALLOTTED_REPLICA};
 
+pub use leader_epochs::{Ancestry, LeaderEpoch};
 pub use logs::{CatalogLog, GroupKind, Move, Place};
 pub use names::logs_matching;
 pub use nodes::CatalogNode;
@@ -88,6 +90,8 @@ pub struct Catalog {
     /// Highest id, epoch or generation that the original cluster of a restored backup may have issued; 0 without a
     /// restore. New ones are issued above it.
     pub(super) numbered_after: u64,
+    /// Lowest leader epoch of a new log.
+    min_leader_epoch: LeaderEpoch,
     /// The last reports of backups, oldest first.
     backups: Vec<quipu_protocol::v1::BackupReport>,
     /// Id of the object store; `None` before the first upload.
@@ -122,6 +126,7 @@ impl Default for Catalog {
             next_replica: FIRST_ALLOTTED_REPLICA,
             next_producer: 1,
             numbered_after: 0,
+            min_leader_epoch: LeaderEpoch::FIRST,
             backups: Vec::new(),
             store: None,
             time: Timestamp::default(),

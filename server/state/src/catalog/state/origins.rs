@@ -16,6 +16,8 @@ use std::collections::BTreeMap;
 use quipu_formats::stored;
 use quipu_protocol::{ClusterId, LogId, Offset, Timestamp};
 
+use super::LeaderEpoch;
+
 /// Number of origins that a cluster keeps. Positions from older ones are refused.
 pub(in crate::catalog) const MAX_ORIGINS: usize = 16;
 
@@ -28,6 +30,8 @@ pub struct Origin {
     pub recovered_at: Timestamp,
     /// All ids, epochs and generations that were issued after the recovery are above this number.
     pub numbered_after: u64,
+    /// Leader epoch that the recovery has given to all logs.
+    pub leader_epoch: LeaderEpoch,
     /// For each log, the part of the former cluster's records that was recovered.
     pub logs: BTreeMap<LogId, Survived>,
 }
@@ -65,6 +69,7 @@ impl Origin {
             cluster_id: self.cluster.get(),
             recovered_at: self.recovered_at.get(),
             numbered_after: self.numbered_after,
+            leader_epoch: self.leader_epoch.get(),
             logs: self.logs.iter().map(log).collect(),
         }
     }
@@ -78,6 +83,7 @@ impl Origin {
             cluster: ClusterId::new(origin.cluster_id),
             recovered_at: Timestamp::new(origin.recovered_at),
             numbered_after: origin.numbered_after,
+            leader_epoch: LeaderEpoch::from_stored(origin.leader_epoch),
             logs: origin.logs.into_iter().map(log).collect(),
         }
     }

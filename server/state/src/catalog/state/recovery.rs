@@ -59,6 +59,7 @@ impl Catalog {
     fn continue_after(&mut self, origin: Origin, random: &dyn Random) {
         self.next_log = self.next_log.max(origin.numbered_after + 1);
         self.next_replica = self.next_replica.max(origin.numbered_after + 1);
+        self.min_leader_epoch = self.min_leader_epoch.max(origin.leader_epoch);
         // Producer ids follow the catalog's time, which a wrong clock may have moved far ahead.
         let unissued = self.unissued_producer(origin.recovered_at, 0).get();
         self.next_producer = unissued.saturating_add_unsigned(SKIPPED_PRODUCERS + random.next() % SKIPPED_PRODUCERS);

@@ -10,7 +10,9 @@ use quipu_protocol::{
     ApiError, BootCount, ClusterId, Incarnation, LogId, NameError, NodeId, ReplicaId, Timestamp, UserName,
 };
 
-use super::{Catalog, CatalogLog, CatalogNode, GroupKind, Move, Origin, Place, Policy, StoreId, moves, topics};
+use super::{
+    Catalog, CatalogLog, CatalogNode, GroupKind, LeaderEpoch, Move, Origin, Place, Policy, StoreId, moves, topics,
+};
 use crate::catalog::AccessRules;
 use crate::catalog::access::InvalidRules;
 
@@ -57,6 +59,7 @@ impl Catalog {
             next_replica: self.next_replica,
             next_producer: self.next_producer,
             numbered_after: self.numbered_after,
+            min_leader_epoch: self.min_leader_epoch.get(),
             backups: self.backups.clone(),
             store: self.store.map_or(0, StoreId::get),
             time: self.time.get(),
@@ -87,6 +90,7 @@ impl Catalog {
             next_replica: snapshot.next_replica,
             next_producer: snapshot.next_producer,
             numbered_after: snapshot.numbered_after,
+            min_leader_epoch: LeaderEpoch::from_stored(snapshot.min_leader_epoch),
             backups: snapshot.backups,
             store: StoreId::new(snapshot.store),
             time: Timestamp::new(snapshot.time),
@@ -177,6 +181,7 @@ impl CatalogLog {
             moving: self.moving.as_deref().map(Move::to_stored),
             was_tiered: self.was_tiered,
             has_default_replicas: self.has_default_replicas,
+            first_leader_epoch: self.first_leader_epoch.get(),
             kind: self.kind.to_stored().into(),
             owner: owner.map(UserName::to_string).unwrap_or_default(),
         }
@@ -194,6 +199,7 @@ impl CatalogLog {
             moving: log.moving.map(Move::from_stored).map(Box::new),
             was_tiered: log.was_tiered,
             has_default_replicas: log.has_default_replicas,
+            first_leader_epoch: LeaderEpoch::from_stored(log.first_leader_epoch),
         })
     }
 }

@@ -13,6 +13,7 @@ use quipu_storage::journal::EntryId;
 
 use super::*;
 
+mod leader_epochs;
 mod logs;
 mod moves;
 mod topics;

@@ -142,6 +142,8 @@ struct History {
     trimmed_at: Timestamp,
     /// Time at which a restore has ended; 0 if the log was not restored.
     restored_at: Timestamp,
+    /// End of the records that came from a backup; 0 if the log was not restored.
+    restored_end: Offset,
 }
 
 /// The first offset that a replica still has in its journal. Each replica purges its entries at its own pace.

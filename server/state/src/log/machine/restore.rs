@@ -48,6 +48,11 @@ impl LogMachine {
         self.history.trimmed_at
     }
 
+    /// End of the records that came from a backup; 0 if the log was not restored.
+    pub(in crate::log) fn restored_end(&self) -> Offset {
+        self.history.restored_end
+    }
+
     /// Exports the log's metadata for a backup. `bytes` is the size of the log's records. `earlier` is the state from a
     /// previous export: see [`v1::ExportLogRequest::earlier_state`].
     pub(in crate::log) fn export(&self, bytes: u64, earlier: Option<&stored::LogState>) -> v1::ExportLogResponse {
@@ -120,6 +125,7 @@ impl LogMachine {
         self.writer = writer;
         self.restored_by = import.restored_by;
         self.history.restored_at = self.time.by_clock(self.time.now());
+        self.history.restored_end = self.end;
         self.recover(&stored::RecoverLog { numbered_after, ..Default::default() })?;
         Ok(())
     }

@@ -45,6 +45,7 @@ impl LogMachine {
             appended_at: self.history.appended_at.get(),
             trimmed_at: self.history.trimmed_at.get(),
             restored_at: self.history.restored_at.get(),
+            restored_end: self.history.restored_end.get(),
             transactions: self.transactions.snapshot(),
             last_abort: self.aborted.last,
             ..stored::LogState::default()
@@ -95,6 +96,7 @@ impl LogMachine {
                 appended_at: Timestamp::new(state.appended_at),
                 trimmed_at: Timestamp::new(state.trimmed_at),
                 restored_at: Timestamp::new(state.restored_at),
+                restored_end: Offset::new(state.restored_end),
             },
             times: TimeIndex::from_snapshot(state.times, Offset::new(state.end))?,
             has_append_times: state.has_append_times,
