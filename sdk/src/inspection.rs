@@ -150,6 +150,18 @@ pub struct InspectedNode {
     pub activity: Vec<ActivitySample>,
     /// The last 20 reports that the cluster has received, oldest first: the newest one of each store and pattern.
     pub backups: Vec<BackupReport>,
+    /// The last 20 topics whose settings the node has refused to Kafka's clients within an hour.
+    pub refused_topics: Vec<RefusedTopic>,
+}
+
+/// A topic that one of Kafka's clients could not create or change, because of its settings.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RefusedTopic {
+    /// Name of the topic.
+    pub topic: String,
+    /// The message that the client has received.
+    pub reason: String,
 }
 
 /// Work of a node in 10 seconds.

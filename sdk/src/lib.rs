@@ -85,6 +85,7 @@ mod resync;
 mod staleness;
 pub mod system;
 mod tiers;
+mod topic_defaults;
 mod topics;
 mod transaction_ref;
 mod transactions;
@@ -118,7 +119,7 @@ pub use groups::{
 pub use holds::{CursorHold, Hold, HoldState, HoldUsage};
 pub use inspection::{
     ActivitySample, BackupReport, InspectedCheckpoint, InspectedCursor, InspectedLogs, InspectedNode, LogContent,
-    LogQuery, LogSelection,
+    LogQuery, LogSelection, RefusedTopic,
 };
 pub use listing::Logs;
 pub use log_config::{LOG_SETTINGS, LogAlteration, LogConfig, LogSetting};
@@ -149,6 +150,7 @@ pub use resync::{
 };
 pub use staleness::{Barrier, LocalOffsets, Staleness};
 pub use tiers::{CheckedTier, TierCheck, Tiers};
+pub use topic_defaults::{ChangedTopicDefaults, TopicDefault};
 pub use topics::{ChangedTopic, PartitionDescription, TopicAlteration, TopicConfig, TopicDescription, TopicSummary};
 pub use transaction_ref::{TransactionOutcome, TransactionRef};
 pub use transactions::{

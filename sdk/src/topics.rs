@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quipu_protocol::kafka_settings::TopicSettings;
 use quipu_protocol::v1::topics_client::TopicsClient;
-use quipu_protocol::{LogId, LogName, NodeId, Offset, OffsetRange, TopicName, v1};
+use quipu_protocol::{BadSetting, LogId, LogName, NodeId, Offset, OffsetRange, TopicName, v1};
 
 use crate::cluster::{CallError, Channel, MAX_MESSAGE_BYTES, NodeResponse, Target};
 use crate::options::setters;
 use crate::requests::decode;
 use crate::wire::{self, MalformedResponse, TryFromMessage};
 use crate::{
-    Client, ConfigError, LogAlteration, LogConfig, LogRef, ProducerConfig, RequestError, TopicError, TopicProducer,
+    Client, ConfigError, LogAlteration, LogConfig, LogRef, ProducerConfig, RequestError, TopicDefault, TopicError,
+    TopicProducer,
 };
 
 /// Configuration of a new topic.
@@ -22,7 +24,7 @@ pub struct TopicConfig {
     pub partitions: u32,
     /// Configuration of each partition.
     pub config: LogConfig,
-    /// Settings of Kafka's topics that [`LogConfig`] does not have, such as `segment.bytes`.
+    /// Settings by Kafka's names. See [`TopicSummary::properties`].
     pub properties: BTreeMap<String, String>,
 }
 
@@ -39,7 +41,7 @@ pub struct TopicAlteration {
     pub partitions: Option<u32>,
     /// Change of each partition.
     pub change: LogAlteration,
-    /// Properties to set. `None` removes one.
+    /// Properties to set. The value `default` resets one. `None` removes one, and leaves the configuration as it is.
     pub properties: BTreeMap<String, Option<String>>,
 }
 
@@ -61,7 +63,9 @@ pub struct TopicSummary {
     pub partitions: u32,
     /// Configuration of each partition.
     pub config: LogConfig,
-    /// Settings of Kafka's topics that [`LogConfig`] does not have, such as `segment.bytes`.
+    /// Settings by Kafka's names, as they were set. One with a counterpart in `config`, such as `retention.ms`, determines
+    /// that counterpart. With the value `default`, it follows the [cluster's default](Client::topic_defaults). Others,
+    /// such as `segment.bytes`, are only stored.
     pub properties: BTreeMap<String, String>,
     /// True if the only partition is the log `name`. It cannot grow, and has no properties.
     pub is_plain_log: bool,
@@ -109,6 +113,26 @@ impl TopicConfig {
     /// Creates a configuration with the default settings.
     pub fn new(partitions: u32) -> Self {
         Self { partitions, config: LogConfig::default(), properties: BTreeMap::new() }
+    }
+
+    /// Returns the settings that a cluster with these `defaults` would store: the configuration has the effects of the
+    /// properties.
+    ///
+    /// # Errors
+    /// Fails if a property is invalid, or contradicts the configuration.
+    pub fn resolved(&self, defaults: &[TopicDefault]) -> Result<Self, BadSetting> {
+        let defaults = defaults.iter().map(|default| (default.name.clone(), default.value.clone())).collect();
+        let property = |(name, value)| v1::TopicProperty { name, value: Some(value) };
+        let properties: Vec<_> = self.properties.clone().into_iter().map(property).collect();
+        let TopicSettings { config, properties } =
+            TopicSettings::created(self.config.on_wire(), &properties, &defaults)?;
+        Ok(Self { partitions: self.partitions, config: wire::FromMessage::of(config), properties })
+    }
+
+    /// Returns the configuration without the values that follow from the properties.
+    pub fn config_beside_properties(&self) -> LogConfig {
+        let settings = TopicSettings { config: self.config.on_wire(), properties: self.properties.clone() };
+        wire::FromMessage::of(settings.config_beside_properties())
     }
 }
 

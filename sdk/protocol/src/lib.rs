@@ -18,6 +18,7 @@ pub mod environment;
 pub mod errors;
 pub mod grpc;
 mod identifiers;
+pub mod kafka_settings;
 mod log_config;
 mod log_pattern;
 mod names;

@@ -6,11 +6,12 @@ use quipu_protocol::v1;
 
 use crate::wire::FromMessage;
 use crate::{
-    ActivitySample, ArchiveStatus, ArchiveSummary, BackupReport, ConsumedPartition, ConsumerDescription,
-    ConsumerGroupState, ConsumerGroupSummary, Detour, DiskAccount, GroupProblem, GroupProblems, InspectedCheckpoint,
-    InspectedCursor, InspectedNode, JournalCounters, KeyCompaction, LogContent, LostObject, LostRecords, LowSpace,
-    Move, NodeBalance, NodeLoad, NodePhase, NodePlacement, PlacementPolicy, RebalanceGoal, RebalancePlan,
-    RebalanceStep, ServiceCounters, TransactionDescription, TransactionHolder, TransactionState,
+    ActivitySample, ArchiveStatus, ArchiveSummary, BackupReport, ChangedTopicDefaults, ConsumedPartition,
+    ConsumerDescription, ConsumerGroupState, ConsumerGroupSummary, Detour, DiskAccount, GroupProblem, GroupProblems,
+    InspectedCheckpoint, InspectedCursor, InspectedNode, JournalCounters, KeyCompaction, LogContent, LostObject,
+    LostRecords, LowSpace, Move, NodeBalance, NodeLoad, NodePhase, NodePlacement, PlacementPolicy, RebalanceGoal,
+    RebalancePlan, RebalanceStep, RefusedTopic, ServiceCounters, TopicDefault, TransactionDescription,
+    TransactionHolder, TransactionState,
 };
 
 /// Implements [`FromMessage`] for structs, field by field. `and state()` names an enum field: the message holds it as a
@@ -56,6 +57,7 @@ structs! {
     };
     ArchiveSummary from ArchiveSummary { end, local_bytes, stored_bytes, compaction };
     BackupReport from BackupReport { id, store, pattern, created_at, logs, bytes };
+    ChangedTopicDefaults from TopicDefaultsChanged { changed, shortened, shortened_count };
     ConsumedPartition from ConsumedPartition { topic, partition, offset, end, lag, member };
     ConsumerDescription from ConsumerDescription { member, instance, client, host };
     ConsumerGroupSummary from ConsumerGroupSummary {
@@ -69,7 +71,7 @@ structs! {
     GroupProblems from GroupProblems { count, first };
     InspectedCheckpoint from Checkpoint { id, offset, bytes, created_at };
     InspectedCursor from InspectedCursor { name, position, committed_at, held_until, held_bytes };
-    InspectedNode from InspectNodeResponse { settings, activity, backups };
+    InspectedNode from InspectNodeResponse { settings, activity, backups, refused_topics };
     JournalCounters from JournalCounters {
         commits, fsyncs, payload_bytes, written_bytes, prepared_bytes, metadata_bytes
     };
@@ -90,6 +92,8 @@ structs! {
     PlacementPolicy from PlacementPolicy { restore_after_ms, balance_after_ms, copy_rate, busy_copy_rate };
     RebalancePlan from RebalancePlan { steps, nodes, is_running, obstacle, pending };
     RebalanceStep from RebalanceStep { log, from, to, bytes } and goal();
+    RefusedTopic from RefusedTopic { topic, reason };
+    TopicDefault from TopicDefault { name, value, is_set };
     ServiceCounters from ServiceCounters {
         appends, appended_records, appended_bytes, append_errors, reads, read_batches, read_bytes
     };

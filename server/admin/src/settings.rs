@@ -15,7 +15,11 @@ pub fn keeps_less(setting: &LogSetting, before: &LogConfig, after: &LogConfig) -
         "replicas" | "keep_checkpoints" | "delete_retention_ms" | "min_compaction_lag_ms" => new < old,
         // The value is 0 or 1, so this is true if trimming is switched on.
         "trim_to_checkpoint" => new > old,
-        "cleanup_policy" => new != old && before.cleanup_policy != CleanupPolicy::CompactAndDelete,
+        "cleanup_policy" => {
+            new != old
+                && before.cleanup_policy != CleanupPolicy::CompactAndDelete
+                && after.cleanup_policy != CleanupPolicy::Keep
+        }
         _ => false,
     }
 }

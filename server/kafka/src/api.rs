@@ -100,4 +100,5 @@ apis! {
     ListTransactions = 66, list_transactions, in 0..=2, flexible 0..;
     ConsumerGroupHeartbeat = 68, consumer_group_heartbeat, in 0..=1, flexible 0..;
     ConsumerGroupDescribe = 69, consumer_group_describe, in 0..=1, flexible 0..;
+    ListConfigResources = 74, list_config_resources, in 0..=1, flexible 0..;
 }

@@ -200,8 +200,6 @@ settings! {
             "Create an unknown topic when one of Kafka's clients asks for it, and allows its creation.";
         kafka_default_partitions = "kafka.default_partitions", Count, 1, 1 => 10_000,
             "Number of partitions of a topic that Kafka's clients create without naming one.";
-        kafka_retention_ms = "kafka.retention_ms", Milliseconds, 7 * DAY_MS, 0 => 3_650 * DAY_MS,
-            "Retention time of a topic that Kafka's clients create without retention.ms; 0 is unlimited.";
         kafka_offsets_retention_ms = "kafka.offsets_retention_ms", Milliseconds, 7 * DAY_MS, 60_000 => 3_650 * DAY_MS,
             "A consumer group that has had neither members nor commits for this long is deleted, with its offsets.";
         kafka_initial_rebalance_delay_ms = "kafka.initial_rebalance_delay_ms", Milliseconds, 3_000, 0 => 300_000,

@@ -77,6 +77,8 @@ calls! { v1::topics_server::Topics {
     delete_topic(v1::DeleteTopicRequest) -> v1::TopicChanged;
     list_topics(v1::ListTopicsRequest) -> v1::ListTopicsResponse;
     describe_topic(v1::DescribeTopicRequest) -> v1::DescribeTopicResponse;
+    describe_topic_defaults(v1::DescribeTopicDefaultsRequest) -> v1::TopicDefaults;
+    change_topic_defaults(v1::ChangeTopicDefaultsRequest) -> v1::TopicDefaultsChanged;
 } }
 
 calls! { v1::transactions_server::Transactions {

@@ -76,6 +76,7 @@ pub(super) fn dispatch<'a>(
         ApiKey::CreateTopics => run(call, body, topics::create_topics),
         ApiKey::DeleteTopics => run(call, body, topics::delete_topics),
         ApiKey::CreatePartitions => run(call, body, topics::create_partitions),
+        ApiKey::ListConfigResources => run(call, body, configs::list_config_resources),
         ApiKey::DescribeConfigs => run(call, body, configs::describe_configs),
         ApiKey::AlterConfigs => run(call, body, configs::alter_configs),
         ApiKey::IncrementalAlterConfigs => run(call, body, configs::incremental_alter_configs),

@@ -1,13 +1,15 @@
 //! The requests that create topics, add partitions to them and delete them. Each calls the same service as the
 //! `quipu.v1` API, and so has the same permission check and audit record.
 
+use std::collections::BTreeMap;
+
 use quipu_kafka::{ErrorCode, create_partitions, create_topics, delete_topics};
 use quipu_protocol::{LogId, v1};
 
 use super::call::{Call, TopicKey, check_count, int};
 use super::configs;
 use super::failure::{Close, Failure};
-use crate::services::check_not_internal_to_kafka;
+use crate::services::{TopicRequest, check_not_internal_to_kafka};
 
 /// The number of partitions or replicas with which a client asks for the cluster's default.
 const DEFAULT: i32 = -1;
@@ -17,8 +19,10 @@ const WHY_NOT_TWO: &str = "two need each other for a majority, and would not sur
 
 /// Returns the request that creates the topic `name` with the defaults of the cluster.
 pub(super) fn with_defaults(call: &Call, name: &str) -> v1::CreateTopicRequest {
-    let configs::Defaults { partitions, config, .. } = configs::Defaults::of(call);
-    v1::CreateTopicRequest { name: name.to_owned(), partitions, config: Some(config), ..Default::default() }
+    let partitions = configs::Defaults::of(call).partitions;
+    // Without requested settings, nothing can be refused.
+    let properties = configs::new_properties(BTreeMap::new()).unwrap_or_default();
+    v1::CreateTopicRequest { name: name.to_owned(), partitions, properties, ..Default::default() }
 }
 
 /// Answers CreateTopics.
@@ -30,7 +34,11 @@ pub(super) async fn create_topics(
     let mut topics = Vec::new();
     for topic in request.topics {
         let name = topic.name.clone();
-        let response = match create(call, topic, request.validate_only).await {
+        let created = create(call, topic, request.validate_only).await;
+        if !request.validate_only {
+            configs::note_outcome(call, &name, TopicRequest::Creation, created.as_ref().err());
+        }
+        let response = match created {
             Ok(created) => {
                 let mut response = describe_created(call, name, &created);
                 // A topic that is only validated has no id.
@@ -82,23 +90,22 @@ async fn create(
     // Another node may just have changed the defaults.
     call.directory.refresh().await.map_err(Failure::of_change)?;
     let defaults = with_defaults(call, &topic.name);
-    let default_config = defaults.config.unwrap_or_default();
     let settings = topic.configs.into_iter().map(|config| (config.name, config.value)).collect();
-    let (change, properties) = configs::parse(&default_config, settings)?;
+    let properties = configs::new_properties(settings)?;
     let requested_replicas = parse_count(counts.replicas, "replicas")?;
     let replicas = granted_replicas(call, requested_replicas);
     let partitions = parse_count(counts.partitions, "partitions")?.unwrap_or(defaults.partitions);
-    let config = change.applied_to(default_config).map_err(v1::Error::from)?;
 
     let request = v1::CreateTopicRequest {
         partitions,
-        config: Some(v1::LogConfig { replicas, ..config }),
+        config: Some(v1::LogConfig { replicas, ..Default::default() }),
         properties,
         placement: topic.assignments.iter().map(|assignment| nodes(&assignment.broker_ids)).collect(),
         dry_run,
         ..defaults
     };
-    let created = call.services.create_topic(call.sender.clone(), request).await.map_err(Failure::of_change)?;
+    let created = call.services.create_topic(call.sender.clone(), request).await;
+    let created = created.map_err(configs::failure_of_settings)?;
     match created.topic {
         Some(summary) if created.changed => {
             let has_three = summary.config.is_some_and(|config| config.replicas == Some(3));

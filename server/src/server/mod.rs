@@ -67,7 +67,7 @@ use crate::services::footprint::MAX_STREAMS_PER_CONNECTION;
 use crate::services::read_ahead::ReadAheadSlots;
 use crate::services::read_buffers::ReadBuffers;
 use crate::services::resync::ResyncSessions;
-use crate::services::{Metrics, Services, Shared};
+use crate::services::{Metrics, RefusedTopics, Services, Shared};
 use crate::telemetry::LogFilter;
 
 /// HTTP/2 flow-control windows, bytes: of one stream, and of a connection's streams together.
@@ -237,6 +237,7 @@ impl Server {
             warnings: Warnings::new(Arc::clone(&environment.clock)).into(),
             fetch_ahead: ReadAheadSlots::new(Arc::clone(&environment.clock)),
             read_buffers: ReadBuffers::new(Arc::clone(&environment.clock), settings.read_buffer_bytes),
+            refused_topics: RefusedTopics::new(Arc::clone(&environment.clock)),
             resync_sessions: ResyncSessions::default(),
             catalog_refreshes: Default::default(),
             resumptions: Default::default(),

@@ -61,6 +61,7 @@ pub(super) async fn inspect_node(
         settings,
         activity: shared.metrics.activity.samples(),
         backups: permit.node().backups(),
+        refused_topics: shared.refused_topics.unsettled(|topic| shared.node.topic(topic.as_str()).is_some()),
     })
 }
 

@@ -38,12 +38,13 @@ mod read;
 pub(crate) mod read_ahead;
 pub(crate) mod read_buffers;
 mod reader_groups;
+mod refused_topics;
 mod resumptions;
 pub(crate) mod resync;
 mod reused_sequences;
 mod staleness;
 mod tiers;
-pub(crate) mod topic_properties;
+mod topic_defaults;
 mod topics;
 mod traced_append;
 mod transactions;
@@ -81,6 +82,8 @@ pub(crate) use partition::{Partition, PartitionRead, Position, ReadLimit};
 pub use permit::Sender;
 pub use read::Reader;
 pub use read_buffers::Buffered;
+pub(crate) use refused_topics::{RefusedTopics, TopicRequest};
+pub(crate) use topic_defaults::present_defaults;
 pub(crate) use transactions::{ANY_CONNECTION, TransactionHandle};
 
 /// Maximum of `max_batch_bytes` for every log.
@@ -151,6 +154,7 @@ pub(crate) struct Shared {
     pub(crate) expanding: tokio::sync::Mutex<()>,
     /// Limits the warnings about refused appends.
     pub(crate) warnings: parking_lot::Mutex<Warnings>,
+    pub(crate) refused_topics: RefusedTopics,
     pub(crate) resync_sessions: resync::ResyncSessions,
     pub(crate) catalog_refreshes: directory::CatalogRefreshes,
     pub(crate) resumptions: resumptions::Resumptions,

@@ -9,6 +9,7 @@
 use prost::Message as _;
 use quipu_protocol::access::Action::{self, Alter, Append, Checkpoint, Create, Delete, Monitor, Read};
 use quipu_protocol::access::{KeyId, Quota, Quotas, join_token_id};
+use quipu_protocol::kafka_settings::TOPIC_SETTINGS;
 use quipu_protocol::{LogAlteration, LogPattern, v1};
 use quipu_state::MAX_PERMISSIONS;
 
@@ -17,7 +18,6 @@ use super::append::Pipeline;
 use super::permit::{Cost, Permit, Rule, Sender};
 use super::read::Reader;
 use super::read_buffers::Buffered;
-use super::topic_properties::PROPERTIES;
 use super::{Directory, Services, parse};
 use crate::security::Need;
 
@@ -62,20 +62,6 @@ impl Services {
     /// Opens the directory for one request. Each topic, partition and group in it needs its own permission.
     pub(crate) async fn directory(&self, sender: Sender) -> Result<Directory, v1::Error> {
         Ok(Directory::new(Permit::obtain(&self.0, sender, Rule::from(Need::Login).in_lane(), 0).await?))
-    }
-
-    /// Changes the defaults of new topics. The caller has checked names and values.
-    pub(crate) async fn change_topic_defaults(
-        &self,
-        sender: Sender,
-        settings: Vec<v1::TopicProperty>,
-    ) -> Result<(), v1::Error> {
-        let changes: String = settings.iter().map(|setting| format!(" {}={}", setting.name, setting.value())).collect();
-        let permit =
-            Permit::obtain(&self.0, sender, Rule::from(Need::Manage).audited(format!("brokers{changes}")), 0).await?;
-        let answer = super::topics::change_defaults(&permit, settings).await;
-        permit.finish(answer.as_ref().map(|()| 0)).await?;
-        answer
     }
 }
 
@@ -140,13 +126,20 @@ permissions! {
                 &request.properties,
                 request.dry_run,
             ))
-            .urgent_if(request.partitions == 0 && request.properties.is_empty() && frees_space(request.change));
+            .urgent_if(
+                request.partitions == 0 && request.properties.iter().all(limits_retention) && frees_space(request.change)
+            );
     topics::delete_topic(v1::DeleteTopicRequest) -> v1::TopicChanged =
         |request| topic(Delete, &request.name)?.urgent(request.name.clone());
     topics::describe_topic(v1::DescribeTopicRequest) -> v1::DescribeTopicResponse = |request|
         topic(Monitor, &request.name)?.costs(Cost::Answer);
     // Lists only the topics that the caller may monitor.
     topics::list_topics(v1::ListTopicsRequest) -> v1::ListTopicsResponse = |_| any_log(&[Monitor]).costs(Cost::Answer);
+    topic_defaults::describe_topic_defaults(v1::DescribeTopicDefaultsRequest) -> v1::TopicDefaults =
+        |_| any_log(&[Monitor]);
+    // Further audit records name the topics whose retention becomes shorter.
+    topic_defaults::change_topic_defaults(v1::ChangeTopicDefaultsRequest) -> v1::TopicDefaultsChanged =
+        |request| Rule::from(Need::Manage).audited(topic_change("defaults", 0, "", &request.settings, request.dry_run));
 
     // These two show only the groups and the topics that the caller may see.
     consumer_groups::list_consumer_groups(v1::ListConsumerGroupsRequest) -> v1::ListConsumerGroupsResponse = |_|
@@ -353,8 +346,8 @@ fn transaction(id: &str) -> Result<Rule, v1::Error> {
     Ok(Need::Transaction(parse("transactional_id", id)?).into())
 }
 
-/// Describes a change of a topic for its audit record. The properties are truncated in number and length, but only
-/// where they are invalid and will be refused anyway.
+/// Describes a change of a topic for its audit record. The properties are truncated in number and length, which
+/// affects only lists of replicas, and requests that will be refused.
 fn topic_change(
     name: &str,
     partitions: u32,
@@ -369,7 +362,7 @@ fn topic_change(
     parts.extend(
         properties
             .iter()
-            .take(PROPERTIES.len())
+            .take(TOPIC_SETTINGS.len())
             .map(|property| format!("{:.64}={:.64}", property.name, property.value())),
     );
     if is_dry_run {
@@ -424,6 +417,12 @@ fn frees_space(change: Option<LogAlteration>) -> bool {
     let removes_a_limit = [retention_bytes, retention_ms, max_hold_bytes].contains(&Some(None));
     let only_limits = LogAlteration { retention_bytes, retention_ms, max_hold_bytes, ..LogAlteration::default() };
     change == only_limits && !removes_a_limit
+}
+
+/// Returns true if `property` gives a topic a limited retention, like a change that [frees space](frees_space).
+fn limits_retention(property: &v1::TopicProperty) -> bool {
+    let is_limit = property.value().trim().parse().is_ok_and(|number: i64| (0..i64::MAX).contains(&number));
+    is_limit && matches!(property.name.as_str(), "retention.bytes" | "retention.ms")
 }
 
 /// Describes a user and its configured quotas for an audit record.

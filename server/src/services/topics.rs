@@ -1,23 +1,31 @@
 //! Administration of topics.
 
 use quipu_formats::stored::change_topic::Change;
-use quipu_formats::stored::{AlterTopic, ChangeTopicDefaults, CreateTopic};
+use quipu_formats::stored::{AlterTopic, CreateTopic};
 use quipu_protocol::access::Action;
-use quipu_protocol::{LogConfig, LogId, NodeId, v1};
+use quipu_protocol::kafka_settings::TopicSettings;
+use quipu_protocol::{LOG_SETTINGS, LogAlteration, LogConfig, LogId, NodeId, v1};
 
 use super::directory::Directory;
 use super::logs::{check_not_internal_to_kafka, check_store};
 use super::permit::Permit;
-use super::{error_mapping, log_id, page_size, topic_properties};
+use super::{error_mapping, log_id, page_size};
 use crate::security::check_audit_alteration;
+
+/// A property's value may have this many bytes for each partition of its topic, and for three further ones. Only a list
+/// of replicas can reach that limit.
+const VALUE_BYTES_PER_PARTITION: usize = 64;
 
 pub(super) async fn create_topic(
     permit: &Permit,
     request: v1::CreateTopicRequest,
 ) -> Result<v1::TopicChanged, v1::Error> {
     check_not_internal_to_kafka(&request.name)?;
-    topic_properties::check(&request.properties)?;
-    check_store(permit, request.config.unwrap_or_default())?;
+    // The catalog resolves the properties too, but cannot check that the node has an object store.
+    let requested = request.config.unwrap_or_default();
+    let settings = TopicSettings::created(requested, &request.properties, &permit.node().topic_defaults())?;
+    check_value_lengths(&request.properties, request.partitions)?;
+    check_store(permit, settings.config)?;
     let v1::CreateTopicRequest { name, partitions, config, properties, placement, dry_run } = request;
     change(permit, None, Change::Create(CreateTopic { name, partitions, config, properties, placement, dry_run })).await
 }
@@ -26,16 +34,19 @@ pub(super) async fn alter_topic(
     permit: &Permit,
     request: v1::AlterTopicRequest,
 ) -> Result<v1::TopicChanged, v1::Error> {
-    topic_properties::check(&request.properties)?;
     let directory = refreshed_directory(permit).await?;
     let topic = directory.topic(Action::Alter, &request.name).await?;
     if request.partitions > topic.count() {
         directory.topic(Action::Create, &request.name).await?;
     }
+    let requested = request.change.unwrap_or_default();
+    let settings = topic.changed_settings(requested, &request.properties, &permit.node().topic_defaults())?;
+    check_value_lengths(&request.properties, request.partitions.max(topic.count()))?;
+    let effective = with_differences(requested, &topic.config, &settings.config);
     if topic.name.as_log().is_audit() {
-        check_audit_alteration(request.change.unwrap_or_default())?;
+        check_audit_alteration(effective)?;
     }
-    check_store(permit, request.change.unwrap_or_default().applied_to(LogConfig::default())?)?;
+    check_store(permit, effective.applied_to(LogConfig::default())?)?;
     let v1::AlterTopicRequest { name, partitions, properties, placement, dry_run, .. } = request;
     let alteration = AlterTopic { name, partitions, change: request.change, properties, placement, dry_run };
     change(permit, Some(topic.id()), Change::Alter(alteration)).await
@@ -60,11 +71,6 @@ pub(super) async fn delete_topic(
         return Ok(v1::TopicChanged::default());
     }
     change(permit, Some(topic.id()), Change::Delete(request.name)).await
-}
-
-pub(super) async fn change_defaults(permit: &Permit, settings: Vec<v1::TopicProperty>) -> Result<(), v1::Error> {
-    change(permit, None, Change::Defaults(ChangeTopicDefaults { settings })).await?;
-    Ok(())
 }
 
 pub(super) async fn list_topics(
@@ -108,13 +114,32 @@ pub(super) async fn describe_topic(
 }
 
 /// Returns a directory that has every change of the catalog from before the request.
-async fn refreshed_directory(permit: &Permit) -> Result<Directory, v1::Error> {
+pub(super) async fn refreshed_directory(permit: &Permit) -> Result<Directory, v1::Error> {
     let directory = Directory::of(permit).await?;
     directory.refresh().await?;
     Ok(directory)
 }
 
 /// Proposes `change` to the catalog in the caller's name. `id` is the id that an existing topic must have.
-async fn change(permit: &Permit, id: Option<LogId>, change: Change) -> Result<v1::TopicChanged, v1::Error> {
+pub(super) async fn change(permit: &Permit, id: Option<LogId>, change: Change) -> Result<v1::TopicChanged, v1::Error> {
     Box::pin(permit.node().change_topic(permit.caller().user(), id, change)).await.map_err(error_mapping::of_create_log)
+}
+
+/// Returns `change` together with each value in which the configuration `after` differs from the one `before`.
+fn with_differences(mut change: LogAlteration, before: &LogConfig, after: &LogConfig) -> LogAlteration {
+    for setting in LOG_SETTINGS {
+        if setting.get(before) != setting.get(after) {
+            setting.alter(&mut change, setting.get(after).unwrap_or(setting.default));
+        }
+    }
+    change
+}
+
+/// Keeps the memory of a topic's `properties` in proportion to the number of its `partitions`.
+fn check_value_lengths(properties: &[v1::TopicProperty], partitions: u32) -> Result<(), v1::Error> {
+    let max_bytes = VALUE_BYTES_PER_PARTITION.saturating_mul(partitions as usize + 3);
+    for property in properties {
+        super::check_length(&property.name, property.value().len(), 0..=max_bytes)?;
+    }
+    Ok(())
 }

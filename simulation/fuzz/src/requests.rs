@@ -36,7 +36,7 @@ const APPEND_ONE: usize = 0;
 const APPEND: &str = "/quipu.v1.Records/Append";
 const READ: &str = "/quipu.v1.Records/Read";
 /// Later calls, so that the ones above keep their numbers.
-const MORE: [&str; 77] = [
+const MORE: [&str; 79] = [
     "/quipu.v1.Records/OffsetAt",
     "/quipu.v1.Cluster/AlterLog",
     "/quipu.v1.Cluster/DeleteLog",
@@ -114,6 +114,8 @@ const MORE: [&str; 77] = [
     "/quipu.v1.Tiers/AcceptLoss",
     "/quipu.v1.Tiers/WriteStoreIdentity",
     "/quipu.v1.Backups/CheckReadable",
+    "/quipu.v1.Topics/DescribeTopicDefaults",
+    "/quipu.v1.Topics/ChangeTopicDefaults",
 ];
 const IMPORT_RECORDS: &str = "/quipu.v1.Backups/ImportRecords";
 const CREATE_TOPIC: &str = "/quipu.v1.Topics/CreateTopic";

@@ -71,19 +71,8 @@ def alter(client, chance):
     configs = [{**setting, "ConfigOperation": chance.choices(operations, [12, 4, 1, 1])[0]} for setting in some_settings(client, chance)]
     if any(config["Name"] == "colour" and config["ConfigOperation"] == DELETE for config in configs):
         client.situation = "that deletes an unknown setting"
-    elif not client.situation and any(removes_all_policies(client, config) for config in configs):
-        client.situation = "that leaves no cleanup policy"
     resource = {"ResourceType": TOPIC, "ResourceName": client.name, "Configs": configs}
     change(client, "IncrementalAlterConfigs", chance.randint(0, 1), Resources=[resource], ValidateOnly=chance.random() < 0.1)
-
-
-def removes_all_policies(client, config):
-    if config["Name"] != "cleanup.policy" or config["ConfigOperation"] != SUBTRACT:
-        return False
-    resource = {"ResourceType": TOPIC, "ResourceName": client.name, "ConfigurationKeys": ["cleanup.policy"]}
-    described = client.call_quietly((ANY_NODE,), "DescribeConfigs", 4, Resources=[resource])["Results"][0]
-    removed = set(config["Value"].split(","))
-    return any(set(present["Value"].split(",")) <= removed for present in described["Configs"])
 
 
 def delete(client, chance):

@@ -187,6 +187,37 @@ async fn permissions_on_a_topic_and_a_group_are_sufficient() {
         .prints("deleted 1 consumer group\n");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn lower_default_needs_a_confirmation_and_deletes_records_only_in_the_topics_that_follow_it() {
+    let cluster = Secured::start(1).await;
+    cluster.quipu(["topic", "create", "follows", "--property", "retention.ms=default"]).succeeds().await;
+    cluster.quipu(["topic", "create", "forever"]).succeeds().await;
+    for topic in ["follows", "forever"] {
+        for record in ["old\n", "new\n"] {
+            cluster.quipu(["append", topic]).input(record).succeeds().await;
+        }
+    }
+    let retention = async |topic| {
+        let described = cluster.quipu(["topic", "describe", topic, "--json"]).succeeds().await.json();
+        described["config"]["retention_ms"].as_u64()
+    };
+
+    cluster.quipu(["topic", "defaults", "--set", "log.retention.ms=2592000000"]).succeeds().await.shows("2592000000");
+    let unconfirmed = cluster.quipu(["topic", "defaults", "--set", "log.retention.ms=1"]).run().await;
+    unconfirmed.exits_with(2).complains_of("1 topic (follows)");
+    assert_eq!([retention("follows").await, retention("forever").await], [Some(2_592_000_000), None]);
+
+    cluster.quipu(["topic", "defaults", "--set", "log.retention.ms=1", "--yes"]).succeeds().await;
+    cluster.quipu(["read", "_audit"]).succeeds().await.shows(r#""shortens the retention of follows""#);
+    eventually("the old record is deleted", async || {
+        let described = cluster.quipu(["topic", "describe", "follows", "--json"]).succeeds().await.json();
+        let start = &described["logs"][0]["start"];
+        if start.as_u64() > Some(0) { Ok(()) } else { Err(format!("the log starts at {start}")) }
+    })
+    .await;
+    cluster.quipu(["read", "forever"]).succeeds().await.prints("old\nnew\n");
+}
+
 /// Starts a cluster with the topic `orders`, which has three partitions.
 async fn with_orders(nodes: u16) -> Cluster {
     let cluster = Cluster::start(nodes).await;

@@ -6164,8 +6164,7 @@ pub struct TopicSummary {
     pub id: u64,
     #[prost(uint32, tag = "3")]
     pub partitions: u32,
-    /// Configuration of each partition. Its retention has no effect while the property
-    /// `cleanup.policy` is `compact`.
+    /// Configuration of each partition. It includes the effects of the properties.
     #[prost(message, optional, tag = "4")]
     pub config: ::core::option::Option<crate::LogConfig>,
     #[prost(message, repeated, tag = "5")]
@@ -6174,12 +6173,14 @@ pub struct TopicSummary {
     #[prost(bool, tag = "6")]
     pub is_plain_log: bool,
 }
-/// A setting of Kafka's topics that LogConfig does not have.
+/// A setting of Kafka's topics, with the text that it was set to. It determines its counterpart in
+/// LogConfig, if it has one, until a LogAlteration changes that. The value `default` resets the
+/// setting. With it, retention.ms, retention.bytes and max.message.bytes follow the cluster's defaults.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TopicProperty {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// In a change, unset removes the property.
+    /// In a change, unset removes the property, and leaves the configuration as it is.
     #[prost(string, optional, tag = "2")]
     pub value: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -6292,6 +6293,45 @@ pub struct PartitionDescription {
     #[prost(uint64, optional, tag = "6")]
     pub end: ::core::option::Option<u64>,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeTopicDefaultsRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TopicDefaults {
+    /// By name.
+    #[prost(message, repeated, tag = "1")]
+    pub defaults: ::prost::alloc::vec::Vec<TopicDefault>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopicDefault {
+    /// Name of Kafka's broker setting, such as `log.retention.ms`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
+    /// False if the value is built in, or is a setting of the answering node.
+    #[prost(bool, tag = "3")]
+    pub is_set: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeTopicDefaultsRequest {
+    /// By the names of Kafka's broker settings. One without a value is reset.
+    #[prost(message, repeated, tag = "1")]
+    pub settings: ::prost::alloc::vec::Vec<TopicProperty>,
+    /// True to report the effect, and to change nothing.
+    #[prost(bool, tag = "2")]
+    pub dry_run: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopicDefaultsChanged {
+    /// False if everything was as requested before.
+    #[prost(bool, tag = "1")]
+    pub changed: bool,
+    /// The first 1000 topics that keep fewer records afterwards, and the number of all of them.
+    #[prost(string, repeated, tag = "2")]
+    pub shortened: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "3")]
+    pub shortened_count: u64,
+}
 /// The client of `Topics`.
 pub mod topics_client {
     use crate::grpc;
@@ -6376,6 +6416,32 @@ pub mod topics_client {
             }
             call(&mut self.0, request.into_request())
         }
+        /// Returns the cluster's defaults for topics.
+        pub fn describe_topic_defaults(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeTopicDefaultsRequest>,
+        ) -> grpc::Answer<'_, super::TopicDefaults> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::DescribeTopicDefaultsRequest>,
+            ) -> grpc::Answer<'_, super::TopicDefaults> {
+                client.unary("/quipu.v1.Topics/DescribeTopicDefaults", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
+        /// Changes defaults, and with them the topics that follow them. A lower retention deletes records.
+        pub fn change_topic_defaults(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangeTopicDefaultsRequest>,
+        ) -> grpc::Answer<'_, super::TopicDefaultsChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ChangeTopicDefaultsRequest>,
+            ) -> grpc::Answer<'_, super::TopicDefaultsChanged> {
+                client.unary("/quipu.v1.Topics/ChangeTopicDefaults", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
     }
 }
 /// The server of `Topics`.
@@ -6420,6 +6486,20 @@ pub mod topics_server {
             request: tonic::Request<super::DescribeTopicRequest>,
         ) -> impl Future<
             Output = Result<tonic::Response<super::DescribeTopicResponse>, tonic::Status>,
+        > + Send;
+        /// Returns the cluster's defaults for topics.
+        fn describe_topic_defaults(
+            &self,
+            request: tonic::Request<super::DescribeTopicDefaultsRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::TopicDefaults>, tonic::Status>,
+        > + Send;
+        /// Changes defaults, and with them the topics that follow them. A lower retention deletes records.
+        fn change_topic_defaults(
+            &self,
+            request: tonic::Request<super::ChangeTopicDefaultsRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::TopicDefaultsChanged>, tonic::Status>,
         > + Send;
     }
     /// Passes calls to an implementation of [`Topics`].
@@ -6510,6 +6590,24 @@ pub mod topics_server {
                         .unary(
                             service,
                             |service, request| Box::pin(service.describe_topic(request)),
+                        )
+                }
+                "/quipu.v1.Topics/DescribeTopicDefaults" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.describe_topic_defaults(request),
+                            ),
+                        )
+                }
+                "/quipu.v1.Topics/ChangeTopicDefaults" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.change_topic_defaults(request),
+                            ),
                         )
                 }
                 _ => exchange.unimplemented(),
@@ -7934,6 +8032,17 @@ pub struct InspectNodeResponse {
     /// only the newest one.
     #[prost(message, repeated, tag = "3")]
     pub backups: ::prost::alloc::vec::Vec<BackupReport>,
+    /// The last 20 topics whose settings the node has refused to Kafka's clients within an hour.
+    #[prost(message, repeated, tag = "4")]
+    pub refused_topics: ::prost::alloc::vec::Vec<RefusedTopic>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RefusedTopic {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// The message that the client has received.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
 }
 /// Work of a node in 10 seconds.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

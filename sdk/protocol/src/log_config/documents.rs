@@ -21,6 +21,7 @@ enum CleanupPolicy {
   CLEANUP_POLICY_DELETE = 0;
   CLEANUP_POLICY_COMPACT = 1;
   CLEANUP_POLICY_COMPACT_AND_DELETE = 2;
+  CLEANUP_POLICY_KEEP = 3;
 }
 
 // Clients that may append to a log.

@@ -190,9 +190,9 @@ macro_rules! with_log_settings {
             }
             cleanup_policy: CleanupPolicy {
                 number: 55, in alterations 55;
-                range: 1 => 2, CleanupPolicy;
+                range: 1 => 3, CleanupPolicy;
                 default: 0, "delete";
-                help: "Records to remove: those beyond the retention (delete), those whose key has a newer record (compact), or both (compact,delete).";
+                help: "Records to remove: those beyond the retention (delete), those whose key has a newer record (compact), both (compact,delete), or none (keep).";
             }
             delete_retention_ms: Option<u64> {
                 number: 56, in alterations 56;

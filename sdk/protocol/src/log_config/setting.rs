@@ -131,7 +131,7 @@ impl LogSetting {
         self.alteration.as_ref().map_or(0, |field| field.number)
     }
 
-    pub(super) fn altered(&self, change: &LogAlteration) -> Option<u64> {
+    pub(crate) fn altered(&self, change: &LogAlteration) -> Option<u64> {
         self.alteration.as_ref().and_then(|field| (field.get)(change))
     }
 
@@ -170,7 +170,8 @@ impl LogSetting {
                 "delete" => Ok(0),
                 "compact" => Ok(1),
                 "compact,delete" | "delete,compact" => Ok(2),
-                _ => Err(ParseSettingError::Expected("delete, compact or compact,delete")),
+                "keep" => Ok(3),
+                _ => Err(ParseSettingError::Expected("delete, compact, compact,delete or keep")),
             },
             #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is from 0 to a million")]
             LogUnit::Ratio => match text.parse::<f64>() {

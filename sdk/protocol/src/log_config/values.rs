@@ -30,6 +30,9 @@ pub enum CleanupPolicy {
     /// It removes the records of both kinds.
     #[display("compact,delete")]
     CompactAndDelete,
+    /// It removes no records. Its retention has no effect.
+    #[display("keep")]
+    Keep,
     /// A value of a later version.
     #[display("unknown ({_0})")]
     Unknown(u32),
@@ -105,6 +108,7 @@ impl Value for CleanupPolicy {
             Self::Delete => 0,
             Self::Compact => 1,
             Self::CompactAndDelete => 2,
+            Self::Keep => 3,
             Self::Unknown(number) => number.into(),
         })
     }
@@ -114,6 +118,7 @@ impl Value for CleanupPolicy {
             None | Some(0) => Self::Delete,
             Some(1) => Self::Compact,
             Some(2) => Self::CompactAndDelete,
+            Some(3) => Self::Keep,
             Some(number) => Self::Unknown(saturated(number)),
         }
     }

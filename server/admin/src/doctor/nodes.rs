@@ -10,7 +10,7 @@ use super::finding::Finding;
 use super::finding::Severity::{Problem, Warning};
 use super::site::{Site, filled};
 use super::survey::{Outage, Survey};
-use crate::escape::command_line;
+use crate::escape::{command_line, escaped};
 use crate::status::{archive_losses, archive_mismatch, cut_links, disk_shortage, near_end};
 
 /// Largest difference between a node's clock and the clocks of its peers that is not reported.
@@ -50,6 +50,7 @@ pub(super) fn check(survey: &Survey, site: &Site) -> Vec<Finding> {
         }
     }
     findings.extend(tiers(survey));
+    findings.extend(refused_topics(survey));
     findings.extend(differences(survey, site));
     findings
 }
@@ -220,6 +221,25 @@ fn tiers(survey: &Survey) -> Vec<Finding> {
             "Records stay on the nodes unless a majority can read them. Give all nodes the same store and keys.",
             "quipu status --json",
         ));
+    }
+    findings
+}
+
+/// Names the topics whose settings a node has refused to Kafka's clients.
+fn refused_topics(survey: &Survey) -> Vec<Finding> {
+    let all = survey.nodes.values().flat_map(|node| &node.refused_topics);
+    let by_topic: BTreeMap<&str, &str> = all.map(|refused| (refused.topic.as_str(), refused.reason.as_str())).collect();
+    let mut findings = Vec::new();
+    for (topic, reason) in by_topic {
+        let name = escaped(topic);
+        let title = format!("a Kafka client's settings for the topic {name} were refused");
+        let reason = format!(
+            "{}. One refused topic stops MirrorMaker for all. Change the setting at its source, or create the topic \
+             without it:",
+            escaped(reason)
+        );
+        let command = command_line("topic create", &[topic], "--partitions N");
+        findings.push(Warning.of("refused-topic", name, title).advice(reason, command));
     }
     findings
 }

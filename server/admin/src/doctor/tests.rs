@@ -107,6 +107,16 @@ fn risks_of_nodes_are_found() {
 }
 
 #[test]
+fn topic_that_several_nodes_have_refused_is_found_once() {
+    let refuse = |survey: &mut Survey| {
+        for node in survey.nodes.values_mut() {
+            node.refused_topics.push(changed!(quipu_sdk::RefusedTopic::default(), topic = "orders".to_owned()));
+        }
+    };
+    check(refuse, "the topic orders were refused $ quipu topic create orders --partitions N");
+}
+
+#[test]
 fn nodes_that_cannot_read_each_others_uploads_are_found() {
     let with_keys = |keys: [&'static [u64]; 3]| {
         move |survey: &mut Survey| {

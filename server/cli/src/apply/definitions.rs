@@ -6,7 +6,7 @@ use std::str::FromStr;
 use quipu_admin::failure::Failure;
 use quipu_sdk::{
     AccessError, Client, LOG_SETTINGS, LogConfig, LogId, LogName, LogSummary, NameError, Permission, Quota, Quotas,
-    TopicConfig, TopicName, UserName,
+    TopicConfig, TopicDefault, TopicName, UserName,
 };
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
@@ -22,6 +22,8 @@ pub(super) struct Definitions {
     pub(super) users: BTreeMap<UserName, (Quotas, Vec<Permission>)>,
     /// True if the users could not be listed, because the cluster has no TLS or the caller is not an administrator.
     pub(super) hides_users: bool,
+    /// The defaults that the topics of a cluster may follow. A file has none.
+    pub(super) topic_defaults: Vec<TopicDefault>,
 }
 
 /// The TOML file, with one unchecked table for each log, topic and user.
@@ -54,6 +56,7 @@ impl Definitions {
             let definition = TopicConfig::new(topic.partitions).config(config).properties(topic.properties);
             found.topics.insert(topic.name, (topic.id, definition));
         }
+        found.topic_defaults = client.topic_defaults().await?;
         let status = client.status().await?;
         let has_tls = status.nodes.iter().any(|node| node.security.is_some());
         if !has_tls {
@@ -80,6 +83,7 @@ impl Definitions {
             topics: section("topics", topics, |table| Ok((LogId::default(), topic(table)?)))?,
             users: section("users", users, user)?,
             hides_users: false,
+            topic_defaults: Vec::new(),
         })
     }
 
@@ -90,7 +94,7 @@ impl Definitions {
             ..File::default()
         };
         for (name, (_, topic)) in &self.topics {
-            let table = file.topics.entry(name.to_string()).or_insert(settings(&topic.config));
+            let table = file.topics.entry(name.to_string()).or_insert(settings(&topic.config_beside_properties()));
             table.insert("partitions".to_owned(), topic.partitions.into());
             if !topic.properties.is_empty() {
                 table.insert("properties".to_owned(), topic.properties.clone().into());

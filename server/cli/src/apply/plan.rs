@@ -1,5 +1,7 @@
 //! The steps from the present definitions to the wanted ones. Does no I/O.
 
+use std::collections::BTreeMap;
+
 use quipu_admin::keeps_less;
 use quipu_sdk::{
     LOG_SETTINGS, LogAlteration, LogConfig, LogId, LogName, LogSetting, Permission, Quota, Quotas, TopicAlteration,
@@ -79,7 +81,13 @@ fn log_changes(present: &Definitions, wanted: &Definitions) -> Result<Vec<Step>,
 
 fn topic_changes(present: &Definitions, wanted: &Definitions) -> Result<Vec<Step>, FileError> {
     let mut steps = Vec::new();
-    for (name, (_, topic)) in &wanted.topics {
+    for (name, (_, declared)) in &wanted.topics {
+        // The effects of the properties are compared too, so that a property cannot shorten a retention unnoticed.
+        let topic = &declared.resolved(&present.topic_defaults).map_err(|error| FileError::Table {
+            section: "topics",
+            name: name.to_string(),
+            reason: error.into(),
+        })?;
         match present.topics.get(name) {
             None if present.logs.contains_key(name.as_str()) => {
                 return Err(FileError::NameOfLog(name.clone()));
@@ -87,7 +95,7 @@ fn topic_changes(present: &Definitions, wanted: &Definitions) -> Result<Vec<Step
             None => {
                 TopicName::check_not_reserved(name.as_str())?;
                 let line = format!("+ topic {name}: partitions {}, {}", topic.partitions, topic.config);
-                steps.push(Operation::CreateTopic(name.clone(), topic.clone()).step(&line));
+                steps.push(Operation::CreateTopic(name.clone(), declared.clone()).step(&line));
             }
             Some((_, before)) => {
                 if let Some(step) = topic_change(name, before, topic)? {
@@ -130,17 +138,22 @@ fn topic_change(name: &TopicName, before: &TopicConfig, after: &TopicConfig) -> 
     let mut difference = Difference::of(format!("topic {name}"), &before.config, &after.config)?;
     let all_keys = before.properties.keys().chain(after.properties.keys());
     let changed_keys = all_keys.filter(|key| before.properties.get(*key) != after.properties.get(*key));
-    let properties = changed_keys.map(|key| (key.clone(), after.properties.get(key).cloned())).collect();
+    let mut properties: BTreeMap<_, _> =
+        changed_keys.map(|key| (key.clone(), after.properties.get(key).cloned())).collect();
+    if new > old {
+        difference.parts.push(format!("partitions {old} -> {new} (keys move)"));
+    }
+    for (key, value) in &properties {
+        difference.parts.push(format!("{key} -> {}", value.as_deref().unwrap_or("removed")));
+    }
+    // A changed setting of the logs removes the properties that determine it, unless the request repeats them.
+    for (key, value) in &after.properties {
+        properties.insert(key.clone(), Some(value.clone()));
+    }
     let change = TopicAlteration::default()
         .partitions((new > old).then_some(new))
         .change(difference.change)
         .properties(properties);
-    if new > old {
-        difference.parts.push(format!("partitions {old} -> {new} (keys move)"));
-    }
-    for (key, value) in &change.properties {
-        difference.parts.push(format!("{key} -> {}", value.as_deref().unwrap_or("default")));
-    }
     Ok(difference.step(Operation::AlterTopic(name.clone(), change)))
 }
 
@@ -239,6 +252,19 @@ mod tests {
         for text in ["[logs.__consumer_offsets]", "[topics.__transaction_state]\npartitions = 1"] {
             let refusal = changes(&present, &Definitions::parse(text).expect("valid")).err();
             assert!(refusal.is_some_and(|reason| reason.to_string().contains("is reserved")), "{text}");
+        }
+    }
+
+    #[test]
+    fn property_that_shortens_a_retention_needs_the_flag() {
+        let topic = |properties: &str| {
+            Definitions::parse(&format!("[topics.a]\npartitions = 1\nproperties = {{ {properties} }}")).expect("valid")
+        };
+        for (properties, expected) in
+            [("'retention.ms' = 5", true), ("'retention.ms' = 'default'", true), ("'retention.ms' = -1", false)]
+        {
+            let steps = changes(&topic(""), &topic(properties)).expect("possible");
+            assert_eq!(steps[0].keeps_less, expected, "{properties}");
         }
     }
 

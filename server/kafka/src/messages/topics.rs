@@ -134,6 +134,22 @@ messages! {
         }
     }
 
+    /// Lists the resources that have settings.
+    mod list_config_resources {
+        Request {
+            resource_types: Vec<i8>, in 1..;
+        }
+        Response {
+            throttle_time_ms: i32;
+            error_code: ErrorCode;
+            config_resources: Vec<Resource>;
+        }
+        Resource {
+            resource_name: String;
+            resource_type: i8 = 16, in 1..;
+        }
+    }
+
     /// Replaces all settings of a resource.
     mod alter_configs {
         Request {

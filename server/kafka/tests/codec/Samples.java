@@ -20,7 +20,7 @@ import org.apache.kafka.common.utils.Utils;
 public class Samples {
     static final int[] KEYS = {
         0, 1, 2, 3, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 28,
-        32, 33, 35, 36, 37, 42, 44, 47, 60, 61, 65, 66, 68, 69
+        32, 33, 35, 36, 37, 42, 44, 47, 60, 61, 65, 66, 68, 69, 74
     };
 
     enum Nulls { NONE, STRINGS, ARRAYS }

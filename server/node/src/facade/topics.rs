@@ -6,6 +6,7 @@ use std::sync::Arc;
 use quipu_formats::peer::catalog_reply::Outcome;
 use quipu_formats::stored::catalog_command::Command;
 use quipu_formats::stored::{self, change_topic::Change};
+use quipu_protocol::kafka_settings::MAX_MESSAGE_BYTES;
 use quipu_protocol::{LogId, LogName, NodeId, UserName, v1};
 use quipu_state::catalog::{Ancestry, Catalog, LeaderEpoch, Topic};
 
@@ -86,7 +87,9 @@ impl RaftNode {
         mut change: Change,
     ) -> Result<v1::TopicChanged, CreateLogError> {
         let context = &self.parts.context;
-        if let Change::Create(request) = &mut change {
+        if let Change::Create(request) = &mut change
+            && !request.properties.iter().any(|property| property.name == MAX_MESSAGE_BYTES && property.value.is_some())
+        {
             request.config.get_or_insert_default().max_batch_bytes.get_or_insert(context.config().default_batch_bytes);
         }
         let command = stored::ChangeTopic {

@@ -154,7 +154,7 @@ impl Reconciler {
         }
         self.update_nodes(catalog);
         let policy = catalog.view(Catalog::policy);
-        self.context.peers().copy_pace().set_rates(policy.copy_rate, policy.busy_copy_rate);
+        self.context.peers().copy_pace().set_rates(catalog.view(Catalog::copy_rate), policy.busy_copy_rate);
         // The staleness is read before the catalog. The catalog is then at least as new as the staleness claims.
         let has_caught_up = catalog.staleness().as_of.is_some();
         let (version, scope) = self.scope(catalog);

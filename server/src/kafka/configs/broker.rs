@@ -1,122 +1,35 @@
 //! The settings that a node shows as a Kafka broker.
 //!
-//! Only the defaults of new topics can be changed. A change always applies to the whole cluster, because any node may
-//! create the next topic. All other settings are fixed when a node starts.
+//! Only the defaults of topics and the throttles of replication can be changed. A change always applies to the whole
+//! cluster, because any node may create the next topic. All other settings are fixed when a node starts.
 
 use quipu_kafka::ErrorCode;
-use quipu_protocol::{BadSetting, LogConfig, TopicName, v1};
+use quipu_kafka::describe_configs::ResponseConfig as Described;
+use quipu_protocol::kafka_settings::{AUTO_CREATE_TOPICS, CLUSTER_SETTINGS, KafkaSetting, NUM_PARTITIONS, is_true};
+use quipu_protocol::v1;
 
-use super::{Changes, Described, SET_AT_START, SET_ON_ALL_BROKERS, STRING, described};
-use crate::config::Settings;
+use super::changes::Changes;
+use super::described::{BUILT_IN, SET_AT_START, SET_ON_ALL_BROKERS, STRING, described, synonym, type_of};
 use crate::kafka::call::Call;
 use crate::kafka::failure::Failure;
+use crate::services::present_defaults;
 
-/// Size of a batch's offset and length fields. Kafka's default `message.max.bytes` is 1 MiB plus these bytes.
-const BATCH_OVERHEAD_BYTES: u64 = 12;
-
-/// The defaults of the topics that Kafka's clients create.
+/// The defaults that matter only for the creation of a topic.
 #[derive(Clone, Copy)]
 pub(in crate::kafka) struct Defaults {
     pub(in crate::kafka) creates_on_first_use: bool,
     pub(in crate::kafka) partitions: u32,
-    pub(in crate::kafka) config: LogConfig,
-}
-
-/// A broker setting that can be changed while the nodes run, with the functions that read and write it as text.
-struct Dynamic {
-    name: &'static str,
-    get: fn(&Defaults) -> String,
-    set: fn(&mut Defaults, &str, &Settings) -> Result<(), InvalidValue>,
-}
-
-/// The reason why a text is not a valid value of a [`Dynamic`] setting.
-#[derive(Debug, thiserror::Error)]
-enum InvalidValue {
-    #[error("expected true or false")]
-    NoSwitch,
-    #[error("expected a number from 1 to {max}")]
-    NoCount { max: u64 },
-    #[error("expected a number from 0, or -1 for unlimited")]
-    NoLimit,
-    #[error(transparent)]
-    OfLog(#[from] BadSetting),
-}
-
-const DYNAMIC: [Dynamic; 5] = [
-    Dynamic {
-        name: "auto.create.topics.enable",
-        get: |defaults| defaults.creates_on_first_use.to_string(),
-        set: |defaults, text, _| {
-            defaults.creates_on_first_use = text.parse::<bool>().map_err(|_| InvalidValue::NoSwitch)?;
-            Ok(())
-        },
-    },
-    Dynamic {
-        name: "log.retention.bytes",
-        get: |defaults| defaults.config.retention_bytes.map_or(-1, u64::cast_signed).to_string(),
-        set: |defaults, text, _| defaults.set_as_on_topic("retention.bytes", text),
-    },
-    Dynamic {
-        name: "log.retention.ms",
-        get: |defaults| defaults.config.retention_ms.map_or(-1, u64::cast_signed).to_string(),
-        set: |defaults, text, _| defaults.set_as_on_topic("retention.ms", text),
-    },
-    Dynamic {
-        name: "message.max.bytes",
-        get: |defaults| defaults.config.max_batch_bytes.unwrap_or_default().to_string(),
-        set: |defaults, text, settings| {
-            parse_count(text, settings.largest_max_batch_bytes)?;
-            defaults.set_as_on_topic("max.message.bytes", text)
-        },
-    },
-    Dynamic {
-        name: "num.partitions",
-        get: |defaults| defaults.partitions.to_string(),
-        set: |defaults, text, _| {
-            defaults.partitions = parse_count(text, TopicName::MAX_PARTITIONS.into())?;
-            Ok(())
-        },
-    },
-];
-
-/// Parses a number from 1 to `max`.
-fn parse_count(text: &str, max: u64) -> Result<u32, InvalidValue> {
-    match text.parse::<u32>() {
-        Ok(number) if (1..=max).contains(&u64::from(number)) => Ok(number),
-        _ => Err(InvalidValue::NoCount { max }),
-    }
 }
 
 impl Defaults {
     /// Returns the present defaults. Values in the node's copy of the catalog override the node's own settings.
     pub(in crate::kafka) fn of(call: &Call) -> Self {
-        let settings = call.settings();
-        let changed = call.shared().node.topic_defaults();
-        let max_batch_bytes = (settings.max_batch_bytes + BATCH_OVERHEAD_BYTES).min(settings.largest_max_batch_bytes);
-        let mut defaults = Self {
-            creates_on_first_use: settings.kafka_auto_create_topics == 1,
-            partitions: settings.kafka_default_partitions.try_into().unwrap_or(u32::MAX),
-            config: LogConfig {
-                max_batch_bytes: max_batch_bytes.try_into().ok(),
-                retention_ms: Some(settings.kafka_retention_ms).filter(|ms| *ms > 0),
-                ..LogConfig::default()
-            },
-        };
-        for setting in &DYNAMIC {
-            let Some(text) = changed.get(setting.name) else { continue };
-            // The value was valid when it was stored, but this node's limit for it may be lower now. In that case the
-            // node keeps its own default.
-            let _ = (setting.set)(&mut defaults, text, settings);
+        let defaults = present_defaults(call.shared());
+        let value = |name| defaults.iter().find(|default| default.name == name).map(|default| default.value.as_str());
+        Self {
+            creates_on_first_use: value(AUTO_CREATE_TOPICS).is_some_and(is_true),
+            partitions: value(NUM_PARTITIONS).and_then(|text| text.parse().ok()).unwrap_or(1),
         }
-        defaults
-    }
-
-    /// Changes the default of the topic setting `name`, by the rules for a topic's own value.
-    fn set_as_on_topic(&mut self, name: &str, text: &str) -> Result<(), InvalidValue> {
-        let changes = [(name.to_owned(), Some(text.to_owned()))].into();
-        let (change, _) = super::parse(&self.config, changes).map_err(|_| InvalidValue::NoLimit)?;
-        self.config = change.applied_to(self.config)?;
-        Ok(())
     }
 }
 
@@ -124,13 +37,26 @@ impl Defaults {
 /// settings that were changed for the whole cluster.
 pub(super) async fn describe(call: &Call, name: &str) -> Vec<Described> {
     call.refresh_briefly().await;
-    let defaults = Defaults::of(call);
-    let changed = call.shared().node.topic_defaults();
-    let source = |name| if changed.contains_key(name) { SET_ON_ALL_BROKERS } else { SET_AT_START };
-    let dynamic =
-        DYNAMIC.map(|setting| described(setting.name, (setting.get)(&defaults), STRING, source(setting.name)));
-    let all = dynamic.into_iter().chain(fixed(call).await);
+    let dynamic = present_defaults(call.shared()).into_iter().filter_map(|default| describe_default(&default));
+    let all = dynamic.chain(fixed(call).await);
     all.filter(|config| !name.is_empty() || config.config_source == SET_ON_ALL_BROKERS).collect()
+}
+
+/// Describes a setting that can be changed. If it is, the built-in value follows among its synonyms.
+fn describe_default(default: &v1::TopicDefault) -> Option<Described> {
+    let setting = KafkaSetting::of_cluster(&default.name).ok()?;
+    let source = if default.is_set {
+        SET_ON_ALL_BROKERS
+    } else if setting.default == Some(default.value.as_str()) {
+        BUILT_IN
+    } else {
+        SET_AT_START
+    };
+    let mut config = described(setting.name, &default.value, type_of(setting.values), source);
+    if source != BUILT_IN {
+        config.synonyms.extend(setting.default.map(|value| synonym(setting.name, value, BUILT_IN)));
+    }
+    Some(config)
 }
 
 /// Describes the settings that cannot be changed while the node runs.
@@ -160,43 +86,23 @@ async fn fixed(call: &Call) -> Vec<Described> {
         .into()
 }
 
-/// Returns the changes that reset each setting to its value at the node's start.
-pub(super) fn resets() -> impl Iterator<Item = (String, Option<String>)> {
-    DYNAMIC.iter().map(|setting| (setting.name.to_owned(), None))
+/// Sets the `requested` settings, and resets the others.
+///
+/// In Kafka, a request that names one broker leaves the defaults of the cluster alone. So it resets only the throttles,
+/// which have no default. A reset of the retention could delete records of all topics.
+pub(super) async fn replace_all(call: &Call, name: &str, requested: Changes, dry_run: bool) -> Result<(), Failure> {
+    let reset = CLUSTER_SETTINGS.iter().filter(|setting| name.is_empty() || setting.default.is_none());
+    let changes = reset.map(|setting| (setting.name.to_owned(), None)).chain(requested).collect();
+    alter(call, changes, dry_run).await
 }
 
-/// Changes the defaults of the whole cluster. A dry run checks the values and the permission.
+/// Changes settings of the whole cluster. A dry run checks the values and the permission.
 pub(super) async fn alter(call: &Call, changes: Changes, dry_run: bool) -> Result<(), Failure> {
-    let mut defaults = Defaults::of(call);
-    let mut settings = Vec::new();
-    for (name, text) in changes {
-        let setting = dynamic_setting(&name)?;
-        let mut value = None;
-        if let Some(text) = text {
-            if let Err(reason) = (setting.set)(&mut defaults, text.trim(), call.settings()) {
-                return Err(Failure::new(ErrorCode::INVALID_CONFIG, format!("{name:.100}={text:.100}: {reason}")));
-            }
-            value = Some((setting.get)(&defaults));
-        }
-        settings.push(v1::TopicProperty { name, value });
-    }
-
-    // A dry run sends an empty change, so that its permission is checked too.
-    if dry_run {
-        settings.clear();
-    }
-    let changed = Box::pin(call.services.change_topic_defaults(call.sender.clone(), settings)).await;
-    changed.map_err(|error| {
+    let settings = changes.into_iter().map(|(name, value)| v1::TopicProperty { name, value }).collect();
+    let request = v1::ChangeTopicDefaultsRequest { settings, dry_run };
+    let changed = Box::pin(call.services.change_topic_defaults(call.sender.clone(), request)).await;
+    changed.map(drop).map_err(|error| {
         Failure::of_change(error)
             .replacing(ErrorCode::TOPIC_AUTHORIZATION_FAILED, ErrorCode::CLUSTER_AUTHORIZATION_FAILED)
-    })
-}
-
-/// Finds the changeable setting `name`. The error lists the valid names.
-fn dynamic_setting(name: &str) -> Result<&'static Dynamic, Failure> {
-    DYNAMIC.iter().find(|setting| setting.name == name).ok_or_else(|| {
-        let names = DYNAMIC.map(|setting| setting.name).join(", ");
-        let message = format!("{name:.100} cannot be changed on running nodes: expected one of {names}");
-        Failure::new(ErrorCode::INVALID_CONFIG, message)
     })
 }

@@ -55,7 +55,10 @@ async fn fetch_waits_for_one_cold_partition_at_most_and_the_local_one_gets_its_t
     let store = Store::new(Arc::<HangingBucket>::clone(&bucket), Keys::default(), environment.clone());
     let node = Node::start_with_store(environment, config(1), Some(store)).await;
     let mut kafka = connect(&node).await;
-    assert_eq!(kafka.create(LOCAL + 1, &[("local.retention.ms", "1")]).await, ErrorCode::NONE);
+    assert_eq!(
+        kafka.create(LOCAL + 1, &[("remote.storage.enable", "true"), ("local.retention.ms", "1")]).await,
+        ErrorCode::NONE
+    );
     for cold in 0..LOCAL {
         assert_eq!(kafka.produce(cold, batch(&["cold"])).await, Ok(0));
         within(async {

@@ -6,6 +6,7 @@ mod forgotten;
 mod hanging_store;
 mod idle_consumers;
 mod leader_epochs;
+mod settings;
 
 use quipu_kafka::*;
 use quipu_protocol::batch::{BatchBuilder, Compression, EXPECTED_OFFSET_HEADER, Record, WRITER_EPOCH_HEADER};
@@ -249,7 +250,7 @@ async fn silent_member_expires_and_the_group_continues_without_it() {
 async fn invalid_topic_is_refused_with_its_own_code() {
     let node = Node::start().await;
     let mut kafka = connect(&node).await;
-    for config in [("retention.ms", "soon"), ("message.timestamp.type", "LogAppendTime"), ("colour", "red")] {
+    for config in [("retention.ms", "soon"), ("retention.ms", "default"), ("colour", "red")] {
         assert_eq!(kafka.create(1, &[config]).await, ErrorCode::INVALID_CONFIG, "{config:?}");
     }
     assert_eq!([kafka.create(0, &[]).await, kafka.create(i32::MAX, &[]).await], [ErrorCode::INVALID_PARTITIONS; 2]);
@@ -325,26 +326,6 @@ async fn omitted_setting_does_not_begin_to_delete_records() {
     let topic = node.server.node().topic(TOPIC).expect("exists");
     assert_eq!(topic.config.retention_ms, None);
     assert!(topic.config.is_compacted() && topic.config.compaction_wait_ms != Some(5));
-}
-
-#[tokio::test]
-async fn settings_of_brokers_are_the_defaults_of_later_topics() {
-    let (node, mut kafka) = with_topic(-1).await;
-    let topic = || node.server.node().topic(TOPIC).map(|topic| (topic.count(), topic.config.retention_ms));
-    let (usual, changed) = (topic(), [("num.partitions", "3"), ("log.retention.ms", "-1")]);
-    for bad in [("num.partitions", "0"), ("message.max.bytes", "1"), ("log.retention.ms", "soon"), ("node.id", "2")] {
-        assert_eq!(kafka.set_on_brokers(&[changed[1], bad], false).await, ErrorCode::INVALID_CONFIG, "{bad:?}");
-    }
-    for (settings, is_dry, expected) in
-        [(&changed[..], true, usual), (&changed, false, Some((3, None))), (&[], false, usual)]
-    {
-        let before = topic();
-        assert_eq!(kafka.set_on_brokers(settings, is_dry).await, ErrorCode::NONE);
-        assert_eq!(topic(), before);
-        kafka.delete().await;
-        kafka.create(-1, &[]).await;
-        assert_eq!(topic(), expected);
-    }
 }
 
 #[tokio::test]

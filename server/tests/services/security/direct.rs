@@ -97,6 +97,8 @@ async fn every_call_without_the_permission_is_denied_and_audited() {
         delete_topic DeleteTopicRequest { name: LOG }
         describe_topic DescribeTopicRequest { name: LOG }
         list_topics ListTopicsRequest {}
+        describe_topic_defaults DescribeTopicDefaultsRequest {}
+        change_topic_defaults ChangeTopicDefaultsRequest {}
         list_consumer_groups ListConsumerGroupsRequest {}
         describe_consumer_group DescribeConsumerGroupRequest { group: LOG }
         seek_consumer_group SeekConsumerGroupRequest { group: LOG }

@@ -35,7 +35,7 @@ const ALLOWED: [(&[Action], &str); 12] = [
         "Records/Offsets Records/DescribeWriter Cluster/ListLogs Cluster/DescribeLog Cluster/Status \
          Checkpoints/ListCheckpoints Resync/CountBytes Resync/ListSessions ReaderGroups/Describe ReaderGroups/List \
          WriterSessions/Watch Placement/DescribePlacement Placement/MayStop Topics/ListTopics Topics/DescribeTopic \
-         Inspection/InspectLogs",
+         Topics/DescribeTopicDefaults Inspection/InspectLogs",
     ),
     (
         &[Append],

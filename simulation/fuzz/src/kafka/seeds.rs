@@ -227,6 +227,7 @@ impl Seeds {
             include_synonyms: true,
             ..Default::default()
         });
+        self.add(&list_config_resources::Request { resource_types: vec![resource_type] });
         let configs = vec![alter_configs::RequestConfig { name: "retention.ms".into(), value: Some("1000".into()) }];
         let resource = alter_configs::RequestResource { resource_type, resource_name: name(), configs };
         self.add(&alter_configs::Request { resources: vec![resource], ..Default::default() });

@@ -1612,7 +1612,7 @@ pub mod access_rules {
         pub changed: bool,
     }
 }
-/// Changes all partitions of a topic, or the defaults of new topics. May be repeated.
+/// Changes all partitions of a topic, or the defaults of topics. May be repeated.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeTopic {
     /// Id of the topic to alter or to delete. For a creation, a random number that its repeats share.
@@ -1642,7 +1642,7 @@ pub mod change_topic {
         Defaults(super::ChangeTopicDefaults),
     }
 }
-/// Changes what Kafka's clients get in new topics.
+/// Changes the defaults of topics, and the topics that follow them.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeTopicDefaults {
     /// By the names of Kafka's broker settings. One without a value is removed.

@@ -20,6 +20,7 @@ mod registration;
 mod restore;
 mod snapshot;
 mod store;
+mod topic_defaults;
 mod topics;
 mod zones;
 

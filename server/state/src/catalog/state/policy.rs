@@ -10,7 +10,7 @@ use crate::catalog::changes::Affected;
 
 const MIN_DELAY_MS: u64 = 1_000;
 /// Lowest limit of a copy rate, in bytes per second.
-const MIN_RATE: u64 = 100_000;
+pub(super) const MIN_RATE: u64 = 100_000;
 
 /// The checked form of a [`PlacementPolicy`]. A field that is `None` is switched off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -80,7 +80,7 @@ impl Catalog {
         let rules = AccessRules::from_stored(import.access.unwrap_or_default())
             .map_err(|error| ApiError::invalid_argument("state", error))?;
         Arc::make_mut(&mut self.access).add_missing(rules);
-        self.topics.add_missing_defaults(import.topic_defaults);
+        self.add_missing_defaults(import.topic_defaults);
         self.numbered_after = self.numbered_after.max(import.numbered_after);
         self.next_log = self.next_log.max(self.numbered_after + 1);
         self.changed(Affected::NoLog);

@@ -12,7 +12,10 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use quipu_formats::stored::{self, change_topic::Change};
-use quipu_protocol::{ApiError, LogConfig, LogId, LogName, NameError, NodeId, ProducerId, TopicName, UserName, v1};
+use quipu_protocol::kafka_settings::{Properties, TopicSettings};
+use quipu_protocol::{
+    ApiError, LogAlteration, LogConfig, LogId, LogName, NameError, NodeId, ProducerId, TopicName, UserName, v1,
+};
 
 use super::placement::Loads;
 use super::{Catalog, GroupKind};
@@ -33,7 +36,7 @@ pub struct Topic {
     pub partitions: Vec<LogId>,
     /// Configuration that all partitions share. Its number of replicas is set in every stored topic.
     pub config: LogConfig,
-    /// Kafka settings that have no equivalent in `config`.
+    /// Kafka's settings as they were set. `config` has their effects.
     pub properties: BTreeMap<String, String>,
     /// True if this is a plain log, which counts as a topic with itself as the only partition.
     pub is_plain_log: bool,
@@ -51,8 +54,8 @@ pub(super) struct Topics {
     by_name: BTreeMap<TopicName, Arc<Topic>>,
     /// The last [`REMEMBERED_DELETIONS`] deleted topics, oldest first.
     deleted: VecDeque<stored::DeletedTopic>,
-    /// Defaults for new topics, by the names of Kafka's broker settings.
-    defaults: BTreeMap<String, String>,
+    /// The defaults that operators have set, by the names of Kafka's broker settings.
+    pub(super) defaults: Properties,
 }
 
 /// A defect in a stored topic.
@@ -102,9 +105,28 @@ impl Topic {
         }
     }
 
+    /// Returns the settings that the topic would have after a request. `defaults` are those of the cluster.
+    ///
+    /// # Errors
+    /// Fails if a value is invalid, or if the settings would contradict each other.
+    pub fn changed_settings(
+        &self,
+        change: LogAlteration,
+        properties: &[v1::TopicProperty],
+        defaults: &Properties,
+    ) -> Result<TopicSettings, ApiError> {
+        let present = TopicSettings { config: self.config, properties: self.properties.clone() };
+        let changed = if self.is_plain_log {
+            present.changed_as_plain_log(change, properties, defaults)?
+        } else {
+            present.changed(change, properties, defaults)?
+        };
+        changed.config.check_relations()?;
+        Ok(changed)
+    }
+
     /// Returns the draft of a topic, without partitions.
-    fn new(name: TopicName, config: LogConfig, properties: Vec<v1::TopicProperty>) -> Self {
-        let properties = with_changes(BTreeMap::new(), properties);
+    fn new(name: TopicName, config: LogConfig, properties: Properties) -> Self {
         Self {
             name,
             partitions: Vec::new(),
@@ -127,7 +149,7 @@ impl Catalog {
         // A log whose name is not valid for a topic does not count as a topic. That includes every partition.
         let name: TopicName = name.parse().ok()?;
         let config = self.logs.get(&id)?.config;
-        let topic = Topic::new(name, config, Vec::new());
+        let topic = Topic::new(name, config, Properties::new());
         Some(Arc::new(Topic { partitions: vec![id], is_plain_log: true, ..topic }))
     }
 
@@ -147,11 +169,6 @@ impl Catalog {
         topics.extend(self.topics.by_name.values().cloned());
         topics.sort_by(|one, other| one.name.cmp(&other.name));
         topics
-    }
-
-    /// The defaults of new topics that operators have set, by the names of Kafka's broker settings.
-    pub fn topic_defaults(&self) -> &BTreeMap<String, String> {
-        &self.topics.defaults
     }
 
     /// Fails if `name` is the name of a topic, or has the form of a partition of an existing topic.
@@ -200,7 +217,7 @@ impl Catalog {
                 let topic = self.topic_with_id(&name, topic_id)?;
                 Ok(self.delete_topic(&topic))
             }
-            Some(Change::Defaults(change)) => Ok(self.change_topic_defaults(change.settings)),
+            Some(Change::Defaults(change)) => self.change_topic_defaults(&change.settings),
             None => Err(ApiError::invalid_argument("change", "it is missing")),
         }
     }
@@ -208,16 +225,6 @@ impl Catalog {
     /// Returns the topic `name`. Fails if there is none, or if it has another id because it was re-created.
     fn topic_with_id(&self, name: &str, id: LogId) -> Result<Arc<Topic>, ApiError> {
         self.topic(name).filter(|topic| topic.id() == id).ok_or_else(|| ApiError::unknown_log(name))
-    }
-
-    fn change_topic_defaults(&mut self, settings: Vec<v1::TopicProperty>) -> v1::TopicChanged {
-        let defaults = with_changes(self.topics.defaults.clone(), settings);
-        let changed = defaults != self.topics.defaults;
-        if changed {
-            self.topics.defaults = defaults;
-            self.changed(Affected::NoLog);
-        }
-        v1::TopicChanged { topic: None, changed }
     }
 
     /// Creates a topic. It is no error if the topic exists with the same settings.
@@ -231,7 +238,9 @@ impl Catalog {
         proposer: &Proposer,
     ) -> Result<v1::TopicChanged, ApiError> {
         let name: TopicName = request.name.parse().map_err(|error| ApiError::invalid_argument("name", error))?;
-        let mut topic = Topic::new(name, request.config.unwrap_or_default(), request.properties);
+        let requested = request.config.unwrap_or_default();
+        let settings = TopicSettings::created(requested, &request.properties, &self.topics.defaults)?;
+        let mut topic = Topic::new(name, settings.config, settings.properties);
         topic.creation = creation;
         if let Some(existing) = self.topic(&request.name) {
             // A request without a number of replicas agrees with any number.
@@ -285,10 +294,12 @@ impl Catalog {
         proposer: &Proposer,
     ) -> Result<v1::TopicChanged, ApiError> {
         let change = request.change.unwrap_or_default();
-        let replicas = self.altered_config(existing.id(), change)?.replicas;
-        let config = LogConfig { replicas, ..change.applied_to(existing.config)? };
-        let mut topic = Topic { config, ..existing.clone() };
-        topic.properties = with_changes(topic.properties, request.properties);
+        let settings = existing.changed_settings(change, &request.properties, &self.topics.defaults)?;
+        // These two settings are checked against the state of the cluster.
+        let placed = LogAlteration { replicas: change.replicas, restoring: change.restoring, ..Default::default() };
+        let replicas = self.altered_config(existing.id(), placed)?.replicas;
+        let config = LogConfig { replicas, ..settings.config };
+        let topic = Topic { config, properties: settings.properties, ..existing.clone() };
         // A request for 0 partitions keeps their number.
         let count = if request.partitions == 0 { topic.count() } else { request.partitions };
         if topic.is_plain_log && (count != 1 || !topic.properties.is_empty()) {
@@ -460,10 +471,15 @@ impl Topics {
         }
     }
 
-    /// Adds the defaults of a backup. A default that is already set keeps its value.
-    pub(super) fn add_missing_defaults(&mut self, defaults: Vec<v1::TopicProperty>) {
-        for (name, value) in with_changes(BTreeMap::new(), defaults) {
-            self.defaults.entry(name).or_insert(value);
+    /// Returns all topics, by name.
+    pub(super) fn all(&self) -> impl Iterator<Item = &Arc<Topic>> {
+        self.by_name.values()
+    }
+
+    /// Replaces the configuration of the topic `name`. The caller gives it to the partitions.
+    pub(super) fn replace_config(&mut self, name: &TopicName, config: LogConfig) {
+        if let Some(topic) = self.by_name.get_mut(name) {
+            Arc::make_mut(topic).config = config;
         }
     }
 
@@ -493,25 +509,19 @@ impl Topics {
             let numbers = 0..summary.partitions.clamp(1, TopicName::MAX_PARTITIONS);
             let partitions = numbers.map(|number| logs.get(&name.partition(number)).copied()).collect::<Option<_>>();
             let partitions = partitions.ok_or_else(|| InvalidTopic::MissingPartition { name: name.clone() })?;
-            let topic = Topic::new(name.clone(), summary.config.unwrap_or_default(), summary.properties);
+            let topic =
+                Topic::new(name.clone(), summary.config.unwrap_or_default(), from_property_list(summary.properties));
             by_name.insert(
                 name,
                 Arc::new(Topic { partitions, creation, resumes_below: ProducerId::new(resumes_below), ..topic }),
             );
         }
-        Ok(Self { by_name, deleted: deleted.into(), defaults: with_changes(BTreeMap::new(), defaults) })
+        Ok(Self { by_name, deleted: deleted.into(), defaults: from_property_list(defaults) })
     }
 }
 
-/// Returns `properties` with `changes` applied. A change without a value removes its property.
-fn with_changes(mut properties: BTreeMap<String, String>, changes: Vec<v1::TopicProperty>) -> BTreeMap<String, String> {
-    for v1::TopicProperty { name, value } in changes {
-        match value {
-            Some(value) => properties.insert(name, value),
-            None => properties.remove(&name),
-        };
-    }
-    properties
+fn from_property_list(properties: Vec<v1::TopicProperty>) -> Properties {
+    properties.into_iter().filter_map(|property| Some((property.name, property.value?))).collect()
 }
 
 pub(super) fn to_property_list(properties: &BTreeMap<String, String>) -> Vec<v1::TopicProperty> {

@@ -109,6 +109,59 @@ fn compacted_topic_has_no_retention_in_old_or_new_partitions() {
     assert!(story.alter_topic(1, "delete").unwrap_err().contains("can only be added"));
 }
 
+fn property(name: &str, value: &str) -> Vec<v1::TopicProperty> {
+    vec![v1::TopicProperty { name: name.into(), value: Some(value.into()) }]
+}
+
+/// Returns a catalog with the topic `own`, and the topic `t`, which follows the default retention.
+fn with_a_following_topic() -> Story {
+    let mut story = Story::founded(1);
+    story.change_topic(1, topic("own", 1)).unwrap();
+    story.change_topic(2, topic("t", 2)).unwrap();
+    let request =
+        AlterTopic { name: "t".into(), properties: property("retention.ms", "default"), ..Default::default() };
+    story.change_topic(story.id("t/0").get(), Change::Alter(request)).unwrap();
+    story
+}
+
+#[test]
+fn changed_default_touches_only_the_logs_that_follow_it() {
+    let mut story = with_a_following_topic();
+    let version = story.catalog.version();
+    let settings = property("log.retention.ms", "3");
+    story.change_topic(1, Change::Defaults(ChangeTopicDefaults { settings })).unwrap();
+    assert_eq!(["own/0", "t/0", "t/1"].map(|log| story.log(log).config.retention_ms), [Some(5), Some(3), Some(3)]);
+    assert_eq!(story.catalog.topic("t").unwrap().config.retention_ms, Some(3));
+    assert_eq!(story.catalog.changed_since(version), Some([story.id("t/0"), story.id("t/1")].into()));
+}
+
+#[test]
+fn default_of_a_backup_never_shortens_an_existing_topic() {
+    for (saved, expected) in [("3", Some(604_800_000)), ("-1", None)] {
+        let mut story = with_a_following_topic();
+        let topic_defaults = property("log.retention.ms", saved);
+        story.apply(Command::ImportCluster(stored::ImportCluster {
+            topic_defaults,
+            ..Default::default()
+        }));
+        assert_eq!(story.log("t/0").config.retention_ms, expected);
+    }
+}
+
+#[test]
+fn throttle_limits_copies_without_replacing_the_policy() {
+    let mut story = Story::founded(1);
+    story.apply(Command::ChangePolicy(v1::PlacementPolicy { copy_rate: Some(900_000), ..Default::default() }));
+    for (throttle, expected) in
+        [(Some("500000"), 500_000), (Some("1"), 100_000), (Some("7000000"), 900_000), (None, 900_000)]
+    {
+        let name = "leader.replication.throttled.rate".into();
+        let settings = vec![v1::TopicProperty { name, value: throttle.map(String::from) }];
+        story.change_topic(1, Change::Defaults(ChangeTopicDefaults { settings })).unwrap();
+        assert_eq!(story.catalog.copy_rate(), Some(expected));
+    }
+}
+
 #[test]
 fn default_of_new_topics_is_set_and_removed() {
     let mut story = Story::founded(1);

@@ -50,7 +50,7 @@ pub struct Retention {
 impl Retention {
     /// Limits of a log's configuration.
     pub fn of(config: &LogConfig) -> Self {
-        if config.cleanup_policy == CleanupPolicy::Compact || config.restoring.is_some() {
+        if matches!(config.cleanup_policy, CleanupPolicy::Compact | CleanupPolicy::Keep) || config.restoring.is_some() {
             return Self::default();
         }
         Self { bytes: config.retention_bytes, age: config.retention_ms.map(Duration::from_millis) }

@@ -1,5 +1,7 @@
 //! `quipu topic`: creates, changes, shows and deletes topics.
 
+mod defaults;
+
 use std::io::{self, IsTerminal as _, Write as _};
 
 use clap::{Args, Subcommand};
@@ -28,6 +30,7 @@ pub(crate) enum TopicCommand {
     List(ListArguments),
     Describe(DescribeArguments),
     Delete(DeleteArguments),
+    Defaults(defaults::DefaultsArguments),
 }
 
 /// Create a topic.
@@ -47,7 +50,7 @@ pub(crate) struct CreateArguments {
     partitions: u32,
     #[command(flatten)]
     config: ConfigFlags,
-    /// A setting of Kafka's topics that has no flag here. It is only stored. May be repeated.
+    /// A setting by Kafka's name. retention.ms=default follows quipu topic defaults. May be repeated.
     #[arg(long = "property", value_name = "NAME=VALUE", value_parser = property)]
     properties: Vec<(String, String)>,
     /// Print one line of JSON.
@@ -73,10 +76,10 @@ pub(crate) struct AlterArguments {
     partitions: Option<u32>,
     #[command(flatten)]
     change: AlterationFlags,
-    /// A setting of Kafka's topics that has no flag here, such as segment.bytes=1048576. May be repeated.
+    /// A setting by Kafka's name, such as segment.bytes=1048576. The value default resets it. May be repeated.
     #[arg(long = "property", value_name = "NAME=VALUE", value_parser = property)]
     properties: Vec<(String, String)>,
-    /// Remove a property. May be repeated.
+    /// Remove a property. A setting of the logs that it has determined keeps its value. May be repeated.
     #[arg(long, value_name = "NAME")]
     remove_property: Vec<String>,
     /// Print one line of JSON.
@@ -136,6 +139,7 @@ impl TopicCommand {
             Self::List(arguments) => list(&arguments, client).await,
             Self::Describe(arguments) => describe(&arguments, client).await,
             Self::Delete(arguments) => delete(arguments, client).await,
+            Self::Defaults(arguments) => defaults::run(arguments, client).await,
         }
     }
 }
