@@ -152,6 +152,32 @@ pub struct InspectedNode {
     pub backups: Vec<BackupReport>,
     /// The last 20 topics whose settings the node has refused to Kafka's clients within an hour.
     pub refused_topics: Vec<RefusedTopic>,
+    /// Its listeners for Kafka's clients.
+    pub kafka_listeners: Vec<KafkaListener>,
+}
+
+/// A listener of a node for Kafka's clients.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KafkaListener {
+    /// Its name. Clients are sent to the listeners of the same name on other nodes.
+    pub name: String,
+    /// Address to which its clients are sent, `host:port`.
+    pub advertised: String,
+    /// The values of `security.protocol` that it accepts, separated by commas.
+    pub protocol: String,
+    /// True if it accepts TLS 1.2.
+    pub allows_tls12: bool,
+    /// User as which clients without a login act; empty for none.
+    pub anonymous_user: String,
+    /// Rules that name the user of a certificate by its subject; empty for none.
+    pub mapping_rules: String,
+    /// True if it trusts its own CAs instead of the cluster's.
+    pub has_client_authorities: bool,
+    /// End of its own certificate; `None` if it presents the node's, or has no TLS.
+    pub certificate_expires_at: Option<Timestamp>,
+    /// True if the certificate that it presents does not name the advertised host.
+    pub certificate_lacks_host: bool,
 }
 
 /// A topic that one of Kafka's clients could not create or change, because of its settings.

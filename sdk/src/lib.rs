@@ -118,8 +118,8 @@ pub use groups::{
 };
 pub use holds::{CursorHold, Hold, HoldState, HoldUsage};
 pub use inspection::{
-    ActivitySample, BackupReport, InspectedCheckpoint, InspectedCursor, InspectedLogs, InspectedNode, LogContent,
-    LogQuery, LogSelection, RefusedTopic,
+    ActivitySample, BackupReport, InspectedCheckpoint, InspectedCursor, InspectedLogs, InspectedNode, KafkaListener,
+    LogContent, LogQuery, LogSelection, RefusedTopic,
 };
 pub use listing::Logs;
 pub use log_config::{LOG_SETTINGS, LogAlteration, LogConfig, LogSetting};

@@ -8,9 +8,9 @@ use crate::wire::FromMessage;
 use crate::{
     ActivitySample, ArchiveStatus, ArchiveSummary, BackupReport, ChangedTopicDefaults, ConsumedPartition,
     ConsumerDescription, ConsumerGroupState, ConsumerGroupSummary, Detour, DiskAccount, GroupProblem, GroupProblems,
-    InspectedCheckpoint, InspectedCursor, InspectedNode, JournalCounters, KeyCompaction, LogContent, LostObject,
-    LostRecords, LowSpace, Move, NodeBalance, NodeLoad, NodePhase, NodePlacement, PlacementPolicy, RebalanceGoal,
-    RebalancePlan, RebalanceStep, RefusedTopic, ServiceCounters, TopicDefault, TransactionDescription,
+    InspectedCheckpoint, InspectedCursor, InspectedNode, JournalCounters, KafkaListener, KeyCompaction, LogContent,
+    LostObject, LostRecords, LowSpace, Move, NodeBalance, NodeLoad, NodePhase, NodePlacement, PlacementPolicy,
+    RebalanceGoal, RebalancePlan, RebalanceStep, RefusedTopic, ServiceCounters, TopicDefault, TransactionDescription,
     TransactionHolder, TransactionState,
 };
 
@@ -71,9 +71,13 @@ structs! {
     GroupProblems from GroupProblems { count, first };
     InspectedCheckpoint from Checkpoint { id, offset, bytes, created_at };
     InspectedCursor from InspectedCursor { name, position, committed_at, held_until, held_bytes };
-    InspectedNode from InspectNodeResponse { settings, activity, backups, refused_topics };
+    InspectedNode from InspectNodeResponse { settings, activity, backups, refused_topics, kafka_listeners };
     JournalCounters from JournalCounters {
         commits, fsyncs, payload_bytes, written_bytes, prepared_bytes, metadata_bytes
+    };
+    KafkaListener from KafkaListener {
+        name, advertised, protocol, allows_tls12, anonymous_user, mapping_rules, has_client_authorities,
+        certificate_expires_at, certificate_lacks_host
     };
     KeyCompaction from KeyCompaction { gaps_end, compacted_end, tombstones_from };
     LogContent from LogContent {

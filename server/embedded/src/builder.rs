@@ -123,7 +123,7 @@ impl Builder {
         self.with(|draft| Ok(draft.http(address)))
     }
 
-    /// Serves Kafka's clients on this address. Needs the cargo feature `kafka`.
+    /// Serves Kafka's clients on this address, or on a list of `NAME://host:port`. Needs the cargo feature `kafka`.
     pub fn kafka(self, address: &str) -> Self {
         self.with(|draft| Ok(draft.kafka(address)))
     }

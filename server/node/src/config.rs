@@ -55,8 +55,8 @@ pub struct BootstrapOptions {
     pub join: Option<String>,
     /// Zone that the node names when it registers; empty for none.
     pub zone: String,
-    /// Address that the node registers for Kafka's clients; empty for none.
-    pub kafka_address: String,
+    /// The addresses that the node registers for Kafka's clients, one for each listener.
+    pub kafka_endpoints: Vec<v1::KafkaEndpoint>,
     /// True if the operator has confirmed that the node's former disk is lost. The new disk
     /// then replaces it even while another node's disk is still being replaced.
     pub replaces_disk: bool,
@@ -165,7 +165,7 @@ impl NodeConfig {
                 peers: BTreeMap::new(),
                 join: None,
                 zone: String::new(),
-                kafka_address: String::new(),
+                kafka_endpoints: Vec::new(),
                 replaces_disk: false,
                 founding_delay: Self::FOUNDING_DELAY,
                 needs_permit: false,

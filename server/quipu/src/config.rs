@@ -29,14 +29,16 @@ pub(crate) struct ConfigArguments {
     /// /metrics at --http needs both. Default: none.
     #[arg(long, value_name = "ADDRESS")]
     metrics: Option<String>,
-    /// Address to listen on for Kafka's clients, host:port, such as 0.0.0.0:9092. Give one to every
-    /// node. With --certs, clients need TLS and a login. Default: none.
+    /// Listener for Kafka's clients, host:port or NAME://host:port, such as 0.0.0.0:9092. May be
+    /// repeated. Give every node the same names. With --certs, clients need TLS and a login, unless
+    /// the name is a protocol such as SASL_PLAINTEXT (docs/listeners.md). Default: none.
     #[arg(long, value_name = "ADDRESS")]
-    kafka: Option<String>,
-    /// Address to which Kafka's clients connect after their first request, host:port. Set it behind
-    /// NAT or in a container. Default: --kafka, with this node's host in --peers instead of 0.0.0.0.
+    kafka: Vec<String>,
+    /// Address to which the clients of a listener connect after their first request, in the form of
+    /// --kafka. Set it behind NAT or in a container. May be repeated. Default: --kafka, with this
+    /// node's host in --peers instead of 0.0.0.0.
     #[arg(long, value_name = "ADDRESS")]
-    kafka_advertise: Option<String>,
+    kafka_advertise: Vec<String>,
     /// Directory with ca.crt, tls.crt and tls.key of this node, from `quipu certs`. Turns on TLS,
     /// users and permissions. Changed files are used within a second. Default: no TLS.
     #[arg(long, value_name = "DIRECTORY")]
@@ -93,11 +95,11 @@ impl ConfigArguments {
         if let Some(metrics) = self.metrics {
             draft = draft.metrics(metrics);
         }
-        if let Some(address) = self.kafka {
-            draft = draft.kafka(address);
+        if !self.kafka.is_empty() {
+            draft = draft.kafka(self.kafka.join(","));
         }
-        if let Some(address) = self.kafka_advertise {
-            draft = draft.kafka_advertise(address);
+        if !self.kafka_advertise.is_empty() {
+            draft = draft.kafka_advertise(self.kafka_advertise.join(","));
         }
         if let Some(directory) = self.certs {
             draft = draft.certs_directory(directory);
@@ -211,7 +213,7 @@ fn show(arguments: ShowArguments) -> Result<(), Failure> {
     let entries = draft.entries();
     if arguments.json {
         let shown = entries.iter().map(|entry| Shown {
-            key: entry.key,
+            key: &entry.key,
             value: entry.value.as_deref(),
             from: from(&entry.origin),
         });

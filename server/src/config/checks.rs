@@ -7,6 +7,7 @@ use quipu_protocol::NodeId;
 
 use super::draft::Draft;
 use super::keys::{HTTP, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, LISTEN, METRICS, NODE_ID, OTLP_ENDPOINT, PEERS, ZONE};
+use super::listeners::{self, ListenerConfig};
 use super::settings::{INTERNAL, SETTINGS, Setting, Settings};
 use super::{ConfigError, MAX_NODES, ServerConfig};
 
@@ -15,12 +16,11 @@ impl Draft {
     pub fn check(&self) -> Result<(), ConfigError> {
         check_settings(&self.settings)?;
         check_peers(self.node.map(NodeId::new), &self.peers)?;
-        check_listeners(&[
-            (LISTEN, self.effective_listen()),
-            (HTTP, self.http.as_deref()),
-            (METRICS, self.metrics.as_deref()),
-            (KAFKA_LISTEN, self.kafka.as_deref()),
-        ])?;
+        let kafka_listeners = self.kafka_listeners()?;
+        let mut addresses =
+            vec![(LISTEN, self.effective_listen()), (HTTP, self.http.as_deref()), (METRICS, self.metrics.as_deref())];
+        addresses.extend(kafka_listeners.iter().map(|listener| (KAFKA_LISTEN, Some(listener.listen.as_str()))));
+        check_listeners(&addresses)?;
         if let Some(endpoint) = &self.otlp_endpoint {
             check_address(OTLP_ENDPOINT, without_scheme(endpoint), Port::Known)?;
         }
@@ -30,10 +30,15 @@ impl Draft {
         if let Some(zone) = &self.zone {
             check_zone(zone)?;
         }
-        if let Some(address) = &self.kafka_advertise {
+        for address in kafka_listeners.iter().filter_map(|listener| listener.advertise.as_ref()) {
             check_kafka_advertise(address)?;
         }
         Ok(())
+    }
+
+    fn kafka_listeners(&self) -> Result<Vec<ListenerConfig>, ConfigError> {
+        let Some(listen) = &self.kafka else { return Ok(Vec::new()) };
+        listeners::parse(listen, self.kafka_advertise.as_deref(), &self.listener_options)
     }
 
     /// Required keys that are not set.
@@ -45,7 +50,8 @@ impl Draft {
         if self.peers.is_empty() && !self.joins_from_listen() {
             missing.push(PEERS);
         }
-        if self.kafka_advertise.is_some() && self.kafka.is_none() {
+        let describes_listeners = self.kafka_advertise.is_some() || !self.listener_options.is_empty();
+        if describes_listeners && self.kafka.is_none() {
             missing.push(KAFKA_LISTEN);
         }
         missing
@@ -85,10 +91,9 @@ impl Draft {
         Ok(ServerConfig {
             node: NodeId::new(node),
             listen,
+            kafka_listeners: self.kafka_listeners()?,
             http: self.http,
             metrics: self.metrics,
-            kafka: self.kafka,
-            kafka_advertise: self.kafka_advertise,
             certs_directory: self.certs_directory,
             otlp_endpoint: self.otlp_endpoint.as_deref().map(without_scheme).map(ToOwned::to_owned),
             join: self.join,
@@ -105,7 +110,8 @@ impl ServerConfig {
     /// Checks that a node without certificates listens on loopback only, unless `security.insecure` is set.
     /// `quipu serve` calls this. A program that embeds a node may have another network.
     pub fn check_exposure(&self) -> Result<(), ConfigError> {
-        let mut addresses = [Some(self.listen()), self.http(), self.metrics(), self.kafka()].into_iter().flatten();
+        let of_kafka = self.kafka_listeners.iter().map(|listener| listener.listen.as_str());
+        let mut addresses = [Some(self.listen()), self.http(), self.metrics()].into_iter().flatten().chain(of_kafka);
         match addresses.find(|address| !is_loopback(host(address))) {
             Some(address) if self.certs_directory.is_none() && self.settings.insecure == 0 => {
                 Err(ConfigError::Exposed { address: address.to_owned(), node: self.node })

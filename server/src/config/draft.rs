@@ -11,6 +11,7 @@ use super::keys::{
     CERTS_DIR, DATA_DIR, HTTP, IgnoredVariable, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, KEY_FILE, LISTEN, METRICS,
     NODE_ID, OTHERS, OTLP_ENDPOINT, PEERS, STORE, ZONE,
 };
+use super::listeners::{LISTENERS, OptionKey};
 use super::nearest::nearest;
 use super::origin::{Entry, Origin};
 use super::settings::{SETTINGS, Setting, Settings, Unit};
@@ -27,6 +28,7 @@ pub struct Draft {
     pub(super) metrics: Option<String>,
     pub(super) kafka: Option<String>,
     pub(super) kafka_advertise: Option<String>,
+    pub(super) listener_options: BTreeMap<OptionKey, String>,
     pub(super) certs_directory: Option<PathBuf>,
     pub(super) otlp_endpoint: Option<String>,
     pub(super) join: Option<String>,
@@ -40,7 +42,7 @@ pub struct Draft {
     /// Source of the values that are being set.
     layer: Origin,
     /// Source of each key's value. Keys with default values are missing.
-    origins: BTreeMap<&'static str, Origin>,
+    origins: BTreeMap<String, Origin>,
 }
 
 impl Draft {
@@ -106,6 +108,9 @@ impl Draft {
             Value::String(path) if key == CERTS_DIR => Ok(self.certs_directory(path)),
             Value::String(address) if key == KAFKA_LISTEN => Ok(self.kafka(address)),
             Value::String(address) if key == KAFKA_ADVERTISE => Ok(self.kafka_advertise(address)),
+            Value::Array(_) if key == KAFKA_LISTEN => Ok(self.kafka(joined(key, value)?)),
+            Value::Array(_) if key == KAFKA_ADVERTISE => Ok(self.kafka_advertise(joined(key, value)?)),
+            value if key == LISTENERS => self.listener_tables(value),
             Value::String(address) if key == STORE => Ok(self.store(address)),
             Value::String(path) if key == KEY_FILE => Ok(self.key_file(path)),
             value if OTHERS.contains(&key) => Err(bad_value(key, value, "a string")),
@@ -118,6 +123,29 @@ impl Draft {
         }
     }
 
+    /// Sets the options in the file's tables `[kafka.listeners.NAME]`.
+    fn listener_tables(mut self, tables: &Value) -> Result<Self, ConfigError> {
+        let refused = || bad_value(LISTENERS, tables, "a table for each listener, such as [kafka.listeners.outside]");
+        for (name, options) in tables.as_table().ok_or_else(refused)? {
+            for (option, value) in options.as_table().ok_or_else(refused)? {
+                let key = format!("{LISTENERS}.{name}.{option}");
+                let text = match value {
+                    Value::Boolean(yes) => yes.to_string(),
+                    other => joined(&key, other)?,
+                };
+                self = self.listener_option(OptionKey::parse(&key)?, &text);
+            }
+        }
+        Ok(self)
+    }
+
+    /// Sets one option of a listener for Kafka's clients.
+    pub(super) fn listener_option(mut self, key: OptionKey, value: &str) -> Self {
+        self = self.note_origin(&key.to_string());
+        self.listener_options.insert(key, value.to_owned());
+        self
+    }
+
     /// Changes the source of the values that follow.
     pub(super) fn on_layer(mut self, layer: Origin) -> Self {
         self.layer = layer;
@@ -125,8 +153,8 @@ impl Draft {
     }
 
     /// Records that the present layer has set `key`.
-    fn note_origin(mut self, key: &'static str) -> Self {
-        self.origins.insert(key, self.layer.clone());
+    fn note_origin(mut self, key: &str) -> Self {
+        self.origins.insert(key.to_owned(), self.layer.clone());
         self
     }
 
@@ -174,14 +202,14 @@ impl Draft {
         self.note_origin(METRICS)
     }
 
-    /// Sets the address to listen on for Kafka's clients. Default: none.
+    /// Sets the listeners for Kafka's clients: `host:port` or `NAME://host:port`, separated by commas. Default: none.
     #[must_use]
     pub fn kafka(mut self, address: impl Into<String>) -> Self {
         self.kafka = Some(address.into());
         self.note_origin(KAFKA_LISTEN)
     }
 
-    /// Sets the address to which Kafka's clients connect. Default: see
+    /// Sets the addresses to which Kafka's clients connect, in the form of [`kafka`](Self::kafka). Default: see
     /// [`kafka_advertised`](super::ServerConfig::kafka_advertised).
     #[must_use]
     pub fn kafka_advertise(mut self, address: impl Into<String>) -> Self {
@@ -283,6 +311,7 @@ impl Draft {
             KEY_FILE => Ok(self.key_file(value)),
             KAFKA_LISTEN => Ok(self.kafka(value)),
             KAFKA_ADVERTISE => Ok(self.kafka_advertise(value)),
+            _ if key.starts_with(LISTENERS) => Ok(self.listener_option(OptionKey::parse(key)?, value)),
             _ => {
                 let setting = Setting::find(key).ok_or_else(|| unknown_key(key))?;
                 self.set(key, number(setting, value)?)
@@ -298,7 +327,7 @@ impl Draft {
         self.set(key, number(parameter, value)?)
     }
 
-    /// Every key, in the order of the example file.
+    /// Every key, in the order of the example file, and then the options of listeners that are set.
     pub fn entries(&self) -> Vec<Entry> {
         let peers: Vec<String> = self.peers.iter().map(|(node, address)| format!("{node}={address}")).collect();
         let others = [
@@ -318,8 +347,13 @@ impl Draft {
         ];
         let endpoint = [(OTLP_ENDPOINT, self.otlp_endpoint.clone())];
         let settings = SETTINGS.iter().map(|setting| (setting.key, Some(setting.text(&self.settings))));
-        let entry = |(key, value)| Entry { key, value, origin: self.origin(key) };
-        others.into_iter().chain(settings).chain(endpoint).map(entry).collect()
+        let entry = |(key, value): (&str, _)| Entry { key: key.to_owned(), value, origin: self.origin(key) };
+        let mut entries: Vec<Entry> = others.into_iter().chain(settings).chain(endpoint).map(entry).collect();
+        for (key, value) in &self.listener_options {
+            let key = key.to_string();
+            entries.push(Entry { origin: self.origin(&key), key, value: Some(value.clone()) });
+        }
+        entries
     }
 }
 
@@ -338,6 +372,13 @@ fn number(setting: &Setting, value: &str) -> Result<u64, ConfigError> {
         found: format!("{value:?}"),
         expected: "a number that is not negative",
     })
+}
+
+/// Returns a string, or the strings of a list with commas between them.
+fn joined(key: &str, value: &Value) -> Result<String, ConfigError> {
+    let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+    let texts: Option<Vec<&str>> = items.iter().map(Value::as_str).collect();
+    Ok(texts.ok_or_else(|| bad_value(key, value, "a string, or a list of strings"))?.join(","))
 }
 
 fn peers_of_table(table: &Table) -> Result<BTreeMap<NodeId, String>, ConfigError> {

@@ -36,7 +36,10 @@ fn node_listens_at_its_own_entry_in_peers_by_default() {
 
 #[test]
 fn kafka_advertises_an_address_that_clients_can_reach() {
-    let advertised = |draft: Draft| draft.validate().expect("is valid").kafka_advertised(9);
+    let advertised = |draft: Draft| {
+        let config = draft.validate().expect("is valid");
+        config.kafka_advertised(&config.kafka_listeners()[0], 9)
+    };
     for (listen, expect) in [("k:0", "k:9"), ("[::1]:9", "[::1]:9"), ("0.0.0.0:9", "a:9"), ("[::]:9", "a:9")] {
         assert_eq!(advertised(three_nodes().kafka(listen)), expect);
     }

@@ -14,6 +14,7 @@ use super::keys::{
     self, CERTS_DIR, DATA_DIR, HTTP, IgnoredVariable, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, KEY_FILE, LISTEN, METRICS,
     NODE_ID, OTLP_ENDPOINT, PEERS, PREFIX, STORE, ZONE, variable_of,
 };
+use super::listeners::OptionKey;
 use super::nearest::nearest;
 use super::origin::Origin;
 use super::settings::SETTINGS;
@@ -87,6 +88,11 @@ impl Draft {
             .filter(|(name, _)| name.starts_with(PREFIX) && !OTHERS.contains(&name.as_str()))
             .collect();
         for (variable, value) in ours {
+            if let Some(key) = OptionKey::of_variable(&variable) {
+                self =
+                    self.on_layer(Origin::Environment(variable)).listener_option(key, value.to_string_lossy().trim());
+                continue;
+            }
             let Some(key) = keys.get(&variable) else {
                 self.ignored_variables.push(ignored(variable, &value, &keys));
                 continue;

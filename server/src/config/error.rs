@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use super::mapping_rules::RuleError;
 use super::settings::Unit;
 
 /// Reason why a configuration is rejected, with the key and the expected value.
@@ -35,6 +36,14 @@ pub enum ConfigError {
         found: String,
         /// Description of the expected value.
         expected: &'static str,
+    },
+    /// The mapping rules of a listener are invalid.
+    #[error("{key}: {source}")]
+    BadRules {
+        /// The key.
+        key: String,
+        /// The defect.
+        source: RuleError,
     },
     /// A number is out of its range.
     #[error("{key} = {value}: expected {least} to {most}{}", unit.suffix())]

@@ -65,12 +65,22 @@ pub fn example() -> String {
             }
             if section == "kafka" {
                 text.push_str(
-                    "\n# Address to listen on for Kafka's clients. Default: none.\n\
-                     # listen = \"0.0.0.0:9092\"\n\
+                    "\n# Listeners for Kafka's clients, each as host:port or NAME://host:port. A name\n\
+                     # may be a protocol, such as SASL_SSL. Default: none.\n\
+                     # listen = [\"INSIDE://0.0.0.0:9092\", \"OUTSIDE://0.0.0.0:19092\"]\n\
                      \n\
-                     # Address to which Kafka's clients connect after their first request. Default:\n\
+                     # Addresses to which their clients connect after the first request. Default:\n\
                      # kafka.listen, with this node's host in [peers] instead of 0.0.0.0 or [::].\n\
-                     # advertise = \"quipu-1.example.com:9092\"\n",
+                     # advertise = [\"OUTSIDE://quipu-1.example.com:19092\"]\n\
+                     \n\
+                     # Options of the listener OUTSIDE. docs/listeners.md explains them. By default,\n\
+                     # a listener has the node's TLS, and accepts certificates and SASL.\n\
+                     # listeners.outside.protocol = \"SSL\"\n\
+                     # listeners.outside.certs_dir = \"/etc/quipu/outside\"\n\
+                     # listeners.outside.client_ca_file = \"/etc/quipu/clients.crt\"\n\
+                     # listeners.outside.principal_mapping_rules = 'RULE:^CN=([^,]+),.*$/$1/L'\n\
+                     # listeners.outside.allow_tls12 = true\n\
+                     # listeners.outside.anonymous_user = \"guest\"\n",
                 );
             }
             if section == "security" {

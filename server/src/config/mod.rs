@@ -22,6 +22,10 @@ mod environment;
 mod error;
 mod example;
 mod keys;
+mod listeners;
+#[cfg(test)]
+mod listeners_tests;
+mod mapping_rules;
 mod nearest;
 mod origin;
 mod settings;
@@ -36,6 +40,8 @@ pub use draft::Draft;
 pub use error::ConfigError;
 pub use example::example;
 pub use keys::{IgnoredVariable, variable_of};
+pub use listeners::{ListenerConfig, SecurityProtocol};
+pub use mapping_rules::{MappingRules, RuleError};
 pub use origin::{Entry, Origin};
 pub use settings::{SETTINGS, Setting, Settings, Unit};
 
@@ -51,8 +57,7 @@ pub struct ServerConfig {
     listen: String,
     http: Option<String>,
     metrics: Option<String>,
-    kafka: Option<String>,
-    kafka_advertise: Option<String>,
+    kafka_listeners: Vec<ListenerConfig>,
     certs_directory: Option<PathBuf>,
     otlp_endpoint: Option<String>,
     join: Option<String>,
@@ -84,21 +89,19 @@ impl ServerConfig {
         self.metrics.as_deref()
     }
 
-    /// Address to listen on for Kafka's clients, `host:port`; `None` without one.
-    pub fn kafka(&self) -> Option<&str> {
-        self.kafka.as_deref()
+    /// The listeners for Kafka's clients.
+    pub fn kafka_listeners(&self) -> &[ListenerConfig] {
+        &self.kafka_listeners
     }
 
-    /// Address to which Kafka's clients connect, `host:port`. Default: the host of [`kafka`](Self::kafka)
+    /// Address to which the clients of `listener` connect, `host:port`. Default: the host on which it listens,
     /// with `bound_port`. The host of [`advertised`](Self::advertised) replaces `0.0.0.0` and `[::]`.
-    pub fn kafka_advertised(&self, bound_port: u16) -> String {
-        if let Some(address) = &self.kafka_advertise {
+    pub fn kafka_advertised(&self, listener: &ListenerConfig, bound_port: u16) -> String {
+        if let Some(address) = &listener.advertise {
             return address.clone();
         }
-        let address = match self.kafka() {
-            Some(listen) if checks::is_reachable(checks::host(listen)) => listen,
-            _ => self.advertised(),
-        };
+        let is_reachable = checks::is_reachable(checks::host(&listener.listen));
+        let address = if is_reachable { &listener.listen } else { self.advertised() };
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         format!("{host}:{bound_port}")
     }

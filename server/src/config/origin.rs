@@ -23,7 +23,7 @@ pub enum Origin {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// `section.name`, as in the file.
-    pub key: &'static str,
+    pub key: String,
     /// Value as users write it. `None` if it is not set and has no default.
     pub value: Option<String>,
     /// Source of the value.

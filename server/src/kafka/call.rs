@@ -3,12 +3,14 @@
 //! A [`Call`] resolves the names in a request to topics, partitions, consumer groups and transactional ids, and checks
 //! the sender's permissions for each of them.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, ready};
 use quipu_kafka::{ErrorCode, RequestHeader, Uuid};
+use quipu_node::Locations;
 use quipu_protocol::access::Action;
 use quipu_protocol::environment::{BoxFuture, Clock};
 use quipu_protocol::{ClusterId, LogId, v1};
@@ -16,6 +18,7 @@ use quipu_state::{Isolation, Topic};
 
 use super::failure::{Close, Failure};
 use crate::config::Settings;
+use crate::security::KafkaListener;
 use crate::services::{ConsumerGroupHandle, Directory, Partition, Sender, Services, Shared, TransactionHandle};
 
 /// Number of partitions of one request that are handled at a time.
@@ -35,6 +38,8 @@ pub(super) struct Call {
     pub(super) directory: Directory,
     pub(super) header: RequestHeader,
     pub(super) from: SocketAddr,
+    /// The listener on which the client came. It has this node's advertised address for that client.
+    pub(super) listener: Arc<KafkaListener>,
     /// Number of the connection. The process counts its connections from 1, so a later one has a higher number.
     pub(super) connection: u64,
 }
@@ -61,10 +66,11 @@ impl Call {
         sender: Sender,
         header: RequestHeader,
         from: SocketAddr,
+        listener: Arc<KafkaListener>,
         connection: u64,
     ) -> Result<Self, v1::Error> {
         let directory = services.directory(sender.clone()).await?;
-        Ok(Self { services, sender, directory, header, from, connection })
+        Ok(Self { services, sender, directory, header, from, listener, connection })
     }
 
     /// The parts of the node that all requests share.
@@ -85,6 +91,24 @@ impl Call {
         if self.shared().node.follows_catalog() {
             let _ = self.clock().timeout(REFRESH_WAIT, self.directory.refresh()).await;
         }
+    }
+
+    /// Returns the leaders of logs or coordinators, and the available nodes with their addresses on the client's
+    /// listener. Every address in a response comes from here.
+    pub(super) async fn locate(&self, groups: &BTreeSet<LogId>) -> Locations {
+        self.directory.locate(groups, self.listener.name()).await
+    }
+
+    /// Returns this node's listeners in the form of Kafka's setting `advertised.listeners`. Tools expect the protocol
+    /// in the place of a missing name.
+    pub(super) fn advertised_listeners(&self) -> String {
+        let mut entries = Vec::new();
+        for listener in &self.shared().kafka_listeners {
+            let name =
+                if listener.config.has_name() { listener.name().to_owned() } else { listener.protocol().to_string() };
+            entries.push(format!("{name}://{}", listener.advertised));
+        }
+        entries.join(",")
     }
 
     /// Returns the id of the cluster. A node accepts Kafka's connections only once it is ready, and so knows the id.

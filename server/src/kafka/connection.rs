@@ -35,7 +35,7 @@ use super::frames::{self, FrameReader};
 use super::sasl::Login;
 use super::unconfirmed::Unconfirmed;
 use super::{fetch, metadata, produce};
-use crate::security::{Accepted, Traffic};
+use crate::security::{Accepted, KafkaListener, Traffic};
 use crate::services::read_buffers::SendQueue;
 use crate::services::windows::Window;
 use crate::services::{MAX_BATCH_BYTES, Services, Shared};
@@ -87,6 +87,7 @@ struct Link {
 struct Requests<'a> {
     link: &'a Link,
     from: SocketAddr,
+    listener: Arc<KafkaListener>,
     /// Number of the connection, for [`Call::connection`].
     number: u64,
     frames: FrameReader,
@@ -98,10 +99,15 @@ struct Requests<'a> {
 }
 
 /// Serves a connection until it ends, and its batches are committed.
-pub(super) async fn serve(services: Services, incoming: Incoming, number: u64) -> Result<(), Close> {
+pub(super) async fn serve(
+    services: Services,
+    listener: Arc<KafkaListener>,
+    incoming: Incoming,
+    number: u64,
+) -> Result<(), Close> {
     let shared = Arc::clone(&services.0);
     let from = incoming.peer_address();
-    let accepted = Accepted::of_kafka(shared.security.as_ref(), incoming);
+    let accepted = Accepted::of_kafka(shared.security.as_ref(), incoming, Arc::clone(&listener));
     let login = Login::new(shared.security.clone().zip(accepted.client()));
     let link = Link {
         services,
@@ -114,6 +120,7 @@ pub(super) async fn serve(services: Services, incoming: Incoming, number: u64) -
         link: &link,
         number,
         from,
+        listener,
         frames: FrameReader::new(reading),
         login,
         fetches: fetch::Session::default(),
@@ -253,7 +260,8 @@ impl Requests<'_> {
         }
 
         let sender = self.login.sender(key).await?;
-        let call = Call::new(self.link.services.clone(), sender, header, self.from, self.number).await?;
+        let listener = Arc::clone(&self.listener);
+        let call = Call::new(self.link.services.clone(), sender, header, self.from, listener, self.number).await?;
         if self.wait_for_quota(&call, key, body.len()).await.is_break() {
             return Ok(None);
         }

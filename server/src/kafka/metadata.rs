@@ -163,7 +163,7 @@ async fn create_on_first_use(call: &Call, key: &TopicKey) -> Result<Arc<Topic>, 
 /// Closes the connection if this node cannot reach a majority. Its response would list only itself as a broker, and the
 /// client would then discard the addresses of all other nodes.
 pub(super) async fn locate(call: &Call, groups: &BTreeSet<LogId>) -> Result<Locations, Close> {
-    let locations = call.directory.locate(groups).await;
+    let locations = call.locate(groups).await;
     if !locations.has_majority {
         return Err(Close(
             "this node reaches no majority of the cluster: the client has to ask another one".to_owned(),

@@ -40,6 +40,7 @@ mod transactions;
 mod unconfirmed;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
@@ -47,31 +48,43 @@ use quipu_protocol::environment::Listener;
 use tokio_util::sync::CancellationToken;
 
 use crate::listener::{self, Warnings};
+use crate::security::KafkaListener;
 use crate::services::Services;
 
 /// Accepts connections until a shutdown begins. Cancelling `severed` closes the connections that are still open.
-pub(crate) async fn serve(listener: Box<dyn Listener>, services: Services, severed: CancellationToken) {
+///
+/// `accepted` counts the connections of all listeners of the node.
+pub(crate) async fn serve(
+    socket: Box<dyn Listener>,
+    listener: Arc<KafkaListener>,
+    accepted: Arc<AtomicU64>,
+    services: Services,
+    severed: CancellationToken,
+) {
     let shared = Arc::clone(&services.0);
-    let arriving = listener::connections(listener, &shared.environment, shared.connections.clone(), severed.clone());
+    let arriving = listener::connections(socket, &shared.environment, shared.connections.clone(), severed.clone());
     let mut arriving = std::pin::pin!(arriving);
     let warnings = Arc::new(Mutex::new(Warnings::new(Arc::clone(&shared.environment.clock))));
-    let mut accepted = 0;
     while let Some(Some(Ok(incoming))) = shared.shutdown.run_until_cancelled(arriving.next()).await {
         // A node that is not ready drops the connection, so that the client tries another node.
         let readiness = tokio::task::unconstrained(shared.node.ready()).now_or_never();
         if !matches!(readiness, Some(Ok(()))) {
             continue;
         }
-        accepted += 1;
-        let number = accepted;
+        let number = accepted.fetch_add(1, Ordering::Relaxed) + 1;
         let from = incoming.peer_address();
         let services = services.clone();
+        let listener = Arc::clone(&listener);
         let severed = severed.clone();
         let warnings = Arc::clone(&warnings);
         let task = async move {
-            let ended = severed.run_until_cancelled_owned(connection::serve(services, incoming, number)).await;
+            let serving = connection::serve(services, Arc::clone(&listener), incoming, number);
+            let ended = severed.run_until_cancelled_owned(serving).await;
             if let Some(Err(failure::Close(reason))) = ended {
-                warnings.lock().warn(|| tracing::warn!(%from, reason, "closing the connection of a Kafka client"));
+                let listener = listener.name();
+                warnings
+                    .lock()
+                    .warn(|| tracing::warn!(%from, listener, reason, "closing the connection of a Kafka client"));
             }
         };
         shared.environment.tasks.spawn("kafka-connection", Box::pin(task)).detach();

@@ -1,4 +1,4 @@
-//! The login of a connection: by its certificate, or by SASL inside TLS.
+//! The login of a connection: by its certificate, or by SASL.
 //!
 //! ```text
 //!   SaslHandshake ─▶ PLAIN: one token │ SCRAM: two tokens ─▶ logged in, or closed
@@ -124,17 +124,20 @@ impl Login {
         Ok(vec![Bytes::copy_from_slice(&length.to_be_bytes()), answer.into()])
     }
 
-    /// Begins an exchange with the mechanism that the client has chosen. Without TLS, no mechanism is offered.
+    /// Begins an exchange with the mechanism that the client has chosen. A listener without SASL offers none.
     fn handshake(&mut self, request: &sasl_handshake::Request) -> sasl_handshake::Response {
-        let uses_tls = self.secured.as_ref().is_some_and(|(_, client)| client.uses_tls());
-        let offered = if uses_tls { &MECHANISMS[..] } else { &[] };
+        let offers_sasl = self.secured.as_ref().is_some_and(|(_, client)| client.offers_sasl());
+        let offered = if offers_sasl { &MECHANISMS[..] } else { &[] };
         let chosen = offered.iter().find(|(name, _)| *name == request.mechanism);
         self.step = match chosen {
             Some((_, hash)) => Step::First(*hash),
-            None if uses_tls => Step::Failed(format!("the SASL mechanism {:.40} is not supported", request.mechanism)),
-            None => {
-                Step::Failed("SASL needs TLS: use security.protocol=SASL_SSL, and a node with certificates".to_owned())
+            None if offers_sasl => {
+                Step::Failed(format!("the SASL mechanism {:.40} is not supported", request.mechanism))
             }
+            None => Step::Failed(
+                "SASL is not offered here: check the client's security.protocol, and that the node has certificates"
+                    .to_owned(),
+            ),
         };
         sasl_handshake::Response {
             error_code: if chosen.is_some() { ErrorCode::NONE } else { ErrorCode::UNSUPPORTED_SASL_MECHANISM },

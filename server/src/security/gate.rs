@@ -18,6 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::Security;
 use super::connections::{self, Port, Registration};
+use super::kafka_listener::KafkaListener;
 
 /// Number of bytes that are read from a connection before its login.
 ///
@@ -46,26 +47,29 @@ enum State {
 impl Accepted {
     /// Accepts a connection on `port`. Without `security`, it is used as it is.
     pub(crate) fn new(security: Option<&Arc<Security>>, connection: Incoming, port: Port) -> Self {
-        let protocol = if port == Port::Grpc { HttpVersion::Http2 } else { HttpVersion::Http1 };
-        Self::with_protocol(security, connection, port, protocol)
+        Self::on(security, connection, port, None)
     }
 
-    /// Accepts a connection of one of Kafka's clients, whose handshake selects no protocol.
-    pub(crate) fn of_kafka(security: Option<&Arc<Security>>, connection: Incoming) -> Self {
-        Self::with_protocol(security, connection, Port::Grpc, HttpVersion::Http1)
+    /// Accepts a connection of one of Kafka's clients, with the handshake of its `listener`.
+    pub(crate) fn of_kafka(
+        security: Option<&Arc<Security>>,
+        connection: Incoming,
+        listener: Arc<KafkaListener>,
+    ) -> Self {
+        Self::on(security, connection, Port::Grpc, Some(listener))
     }
 
-    fn with_protocol(
+    fn on(
         security: Option<&Arc<Security>>,
         connection: Incoming,
         port: Port,
-        protocol: HttpVersion,
+        listener: Option<Arc<KafkaListener>>,
     ) -> Self {
         let (closed, close) = abortable(pending());
         let Some(security) = security.cloned() else {
             return Self { state: State::Open(Box::new(connection)), client: None, closed, close };
         };
-        let registration = security.connections.register(connection.peer_address(), port);
+        let registration = security.connections.register(connection.peer_address(), port, listener);
         let client = Arc::clone(&registration.client);
         // This disables the listener's timeout for the first bytes. The gate's login timeout replaces it, and is
         // counted in a metric.
@@ -73,7 +77,13 @@ impl Accepted {
         let gate = Box::new(Gate::new(Box::new(connection), registration));
         let handshake_client = Arc::clone(&client);
         let handshake = async move {
-            let accepted = security.connections.tls().accept(gate, handshake_client.from, protocol).await;
+            let tls = security.connections.tls();
+            let from = handshake_client.from;
+            let accepted = match (&handshake_client.listener, port) {
+                (Some(listener), _) => listener.accept(gate, from, &**tls).await,
+                (None, Port::Grpc) => tls.accept(gate, from, HttpVersion::Http2).await,
+                (None, Port::Http) => tls.accept(gate, from, HttpVersion::Http1).await,
+            };
             if let Err(error) = &accepted {
                 security.on_failed_handshake(&handshake_client, error);
             }

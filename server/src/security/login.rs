@@ -28,17 +28,23 @@ pub(super) const WRONG_SECRET: &str = "wrong user name or secret";
 impl Security {
     /// Adds a connection whose handshake another protocol has made.
     pub(crate) fn connect(&self, from: std::net::SocketAddr, peer: PeerIdentity) -> super::Registration {
-        let registration = self.connections.register(from, super::Port::Grpc);
+        let registration = self.connections.register(from, super::Port::Grpc, None);
         self.on_handshake(&registration.client, peer);
         registration
     }
 
-    /// Logs in a connection with a certificate, or without TLS if that is allowed.
+    /// Logs in a connection with a certificate, or without credentials if that is allowed.
     pub(super) fn on_handshake(&self, client: &Connection, peer: PeerIdentity) {
         let principal = match client.peer.get_or_init(|| peer) {
-            PeerIdentity::Plaintext if self.connections.allows_plaintext() => Principal::Plaintext,
+            PeerIdentity::Plaintext if self.connections.allows_plaintext() && !client.has_fixed_protocol() => {
+                Principal::Plaintext
+            }
             PeerIdentity::Certified(certificate) => Principal::of(certificate),
-            PeerIdentity::Plaintext | PeerIdentity::Anonymous => return,
+            PeerIdentity::Anonymous => match client.anonymous_user() {
+                Some(user) => Principal::User(user.clone()),
+                None => return,
+            },
+            PeerIdentity::Plaintext => return,
         };
         // After a failure, the first call tries again and reports it.
         let _ = self.accept_login(client, Login { principal, secret: None }, "handshake");
@@ -151,7 +157,10 @@ impl Security {
     async fn try_log_in(&self, client: &Connection, header: Option<&[u8]>, call: &str) -> Result<Principal, Rejection> {
         let login = match (client.peer.get(), header) {
             (Some(PeerIdentity::Plaintext) | None, _) => return Err(Rejection::Invalid(NEEDS_TLS)),
-            (Some(PeerIdentity::Anonymous), None) => return Err(Rejection::Invalid(NEEDS_LOGIN)),
+            (Some(PeerIdentity::Anonymous), None) => {
+                let user = client.anonymous_user().ok_or(Rejection::Invalid(NEEDS_LOGIN))?;
+                Login { principal: Principal::User(user.clone()), secret: None }
+            }
             (Some(PeerIdentity::Anonymous), Some(header)) => {
                 self.verify(header).await.ok_or(Rejection::Invalid(WRONG_SECRET))?
             }
@@ -229,6 +238,7 @@ fn known_principal(client: &Connection, header: Option<&[u8]>) -> Option<Result<
 fn newer_rules_could_accept(client: &Connection, header: Option<&[u8]>) -> bool {
     match (client.peer.get(), header) {
         (Some(PeerIdentity::Anonymous), Some(header)) => parse_basic_header(header).is_some(),
+        (Some(PeerIdentity::Anonymous), None) => client.anonymous_user().is_some(),
         (Some(PeerIdentity::Certified(certificate)), None) => matches!(certificate.subject, Subject::User(_)),
         _ => false,
     }

@@ -23,6 +23,7 @@ mod caller;
 mod connections;
 pub(crate) mod downgrade;
 mod gate;
+mod kafka_listener;
 mod login;
 mod need;
 mod node_tls;
@@ -48,9 +49,10 @@ pub(crate) use audit::check_alteration as check_audit_alteration;
 pub(crate) use caller::{AuditedCall, Caller, WithoutAudit};
 pub(crate) use connections::{Connection, Connections, Port, Registration};
 pub(crate) use gate::Accepted;
+pub(crate) use kafka_listener::KafkaListener;
 pub(crate) use need::Need;
 pub use node_tls::SecurityError;
-pub(crate) use node_tls::secure;
+pub(crate) use node_tls::{secure, secure_listener};
 pub(crate) use quotas::Traffic;
 pub(crate) use scram::ScramExchange;
 
@@ -128,6 +130,7 @@ impl Security {
         environment: &Environment,
         node: RaftNode,
         connections: Arc<Connections>,
+        listeners: Vec<Arc<KafkaListener>>,
         disk: Arc<dyn Disk>,
     ) -> (Arc<Self>, [Task; 3]) {
         let max_rules_age = Duration::from_millis(config.settings().max_rules_age_ms);
@@ -149,7 +152,7 @@ impl Security {
         let writer = Arc::clone(&security);
         let tasks = [
             environment.tasks.spawn("access-rules", Box::pin(Arc::clone(&security).follow_rules())),
-            environment.tasks.spawn("certificates", Box::pin(Arc::clone(&security).reload_certificates())),
+            environment.tasks.spawn("certificates", Box::pin(Arc::clone(&security).reload_certificates(listeners))),
             environment
                 .tasks
                 .spawn("audit", Box::pin(async move { writer.audit.run(&writer.node, addresses, outside).await })),
@@ -166,11 +169,16 @@ impl Security {
     }
 
     /// Reads the certificate files again at each [`RELOAD_INTERVAL`]. An error is logged only when it changes.
-    async fn reload_certificates(self: Arc<Self>) {
+    async fn reload_certificates(self: Arc<Self>, listeners: Vec<Arc<KafkaListener>>) {
         let mut reported = None;
         loop {
             self.clock.sleep(RELOAD_INTERVAL).await;
-            let failure = self.connections.tls().reload().err().map(|error| error.to_string());
+            let mut failure = self.connections.tls().reload().err().map(|error| error.to_string());
+            for listener in &listeners {
+                if let Err(error) = self.connections.reload(listener) {
+                    failure.get_or_insert(format!("listener {}: {error}", listener.name()));
+                }
+            }
             if let Some(error) = &failure
                 && failure != reported
             {

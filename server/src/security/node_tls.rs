@@ -1,4 +1,4 @@
-//! TLS of a node: the check of its own certificate, and the connections that it opens.
+//! TLS of a node: the check of its own certificate, its listeners for Kafka's clients, and the connections that it opens.
 
 use std::io;
 use std::net::SocketAddr;
@@ -10,12 +10,13 @@ use quipu_protocol::access::{Certificate, Subject};
 use quipu_protocol::environment::{
     BoxFuture, Connection, Environment, Handshake, HttpVersion, Network, OwnCertificate, PeerIdentity, Tls,
 };
-use quipu_sdk::system::tls::{SystemTls, TlsError};
+use quipu_sdk::system::tls::{ListenerOptions, ListenerTls, SystemTls, TlsError};
 
 use super::Principal;
 use super::connections::{Connections, Login, Rejection};
 use super::gate::Gate;
-use crate::config::{ServerConfig, Settings};
+use super::kafka_listener::KafkaListener;
+use crate::config::{ListenerConfig, SecurityProtocol, ServerConfig, Settings};
 
 /// Reason why a node cannot use its certificates.
 #[derive(Debug, thiserror::Error)]
@@ -45,6 +46,26 @@ pub enum SecurityError {
          reaches the node read and change all logs, start it once with security.allow_downgrade"
     )]
     Downgrade,
+    /// A listener has logins or TLS, and the node has no certificates, and so no users.
+    #[error(
+        "the listener {0} has TLS or users, which need certificates on the node: pass --certs (docs/security.md). The \
+         nodes then use TLS among themselves, also if their clients do not"
+    )]
+    ListenerNeedsCertificates(String),
+    /// A listener would admit clients without a login, and names no user for them.
+    #[error(
+        "the listener {0} has the protocol PLAINTEXT, and this node has users and permissions: name the user as which \
+         its clients act in kafka.listeners.{0}.anonymous_user, or use SASL_PLAINTEXT"
+    )]
+    ListenerNeedsUser(String),
+    /// The certificates of a listener are unreadable or invalid.
+    #[error("cannot use the certificates of the listener {listener}: {source}")]
+    ListenerCertificates {
+        /// Name of the listener.
+        listener: String,
+        /// The defect.
+        source: TlsError,
+    },
 }
 
 /// Sets up TLS for a node, and makes the outbound connections of `environment` obey the access rules.
@@ -56,11 +77,14 @@ pub(crate) fn secure(
     settings: Settings,
     environment: &mut Environment,
 ) -> Result<Option<Arc<Connections>>, SecurityError> {
+    let mut files = None;
     let tls = match (environment.tls.take(), config.certs_directory()) {
         (Some(tls), _) => tls,
         (None, Some(directory)) => {
             let opened = SystemTls::open(directory, Arc::clone(&environment.clock));
-            Arc::new(opened.map_err(|source| SecurityError::Certificates { directory: directory.to_owned(), source })?)
+            let opened =
+                opened.map_err(|source| SecurityError::Certificates { directory: directory.to_owned(), source })?;
+            Arc::<SystemTls>::clone(files.insert(Arc::new(opened)))
         }
         (None, None) => return Ok(None),
     };
@@ -68,13 +92,46 @@ pub(crate) fn secure(
     if found != Some(Subject::Node(config.node())) {
         return Err(SecurityError::NotItsOwn { node: config.node(), found });
     }
-    let connections = Arc::new(Connections::new(tls, Arc::clone(&environment.clock), settings));
+    let connections = Arc::new(Connections::new(tls, files, Arc::clone(&environment.clock), settings));
     if connections.allows_plaintext() {
         tracing::warn!("security.allow_plaintext is set: anybody who reaches this node can read and change all logs");
     }
     environment.tls =
         Some(Arc::new(NodeTls { connections: Arc::clone(&connections), network: Arc::clone(&environment.network) }));
     Ok(Some(connections))
+}
+
+/// Sets up the security of a listener whose clients are sent to `advertised`. `secured` is the result of [`secure`].
+pub(crate) fn secure_listener(
+    config: &ListenerConfig,
+    advertised: String,
+    secured: Option<&Connections>,
+) -> Result<KafkaListener, SecurityError> {
+    use SecurityProtocol::{Plaintext, SaslPlaintext, SaslSsl, Ssl};
+    let name = config.name.clone();
+    let needs_files = config.has_tls_options() || matches!(config.protocol, Some(Ssl | SaslSsl));
+    let needs_users = config.anonymous_user.is_some() || config.protocol == Some(SaslPlaintext);
+    let files = secured.and_then(|connections| connections.files.clone());
+    if (needs_files && files.is_none()) || (needs_users && secured.is_none()) {
+        return Err(SecurityError::ListenerNeedsCertificates(name));
+    }
+    if secured.is_some() && config.protocol == Some(Plaintext) && config.anonymous_user.is_none() {
+        return Err(SecurityError::ListenerNeedsUser(name));
+    }
+
+    let mut tls = None;
+    if let Some(files) = files
+        && !matches!(config.protocol, Some(Plaintext | SaslPlaintext))
+    {
+        let mut options = ListenerOptions::default();
+        options.certs_directory.clone_from(&config.certs_directory);
+        options.client_ca_file.clone_from(&config.client_ca_file);
+        options.ignores_client_certificates = config.protocol == Some(SaslSsl);
+        options.allows_tls12 = config.allows_tls12;
+        let opened = ListenerTls::open(files, options);
+        tls = Some(opened.map_err(|source| SecurityError::ListenerCertificates { listener: name, source })?);
+    }
+    Ok(KafkaListener { config: config.clone(), advertised, is_secured: secured.is_some(), tls })
 }
 
 /// TLS whose outbound connections obey the access rules: a revoked node gets no more entries.

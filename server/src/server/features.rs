@@ -12,15 +12,14 @@ use crate::config::ServerConfig;
 use crate::health::Health;
 use crate::listener::Bound;
 use crate::pages::Pages;
+use crate::security::{self, Connections, KafkaListener};
 use crate::services::SharedNode;
 
 /// The optional ports, before they accept connections.
 pub(super) struct BoundPorts {
     http: Option<Bound>,
     open_metrics: Option<Bound>,
-    kafka: Option<Bound>,
-    /// The address that Kafka's clients are told to connect to; empty without a Kafka port.
-    pub(super) kafka_advertised: String,
+    kafka: Vec<(Bound, Arc<KafkaListener>)>,
 }
 
 /// The optional ports. Dropping this closes them.
@@ -33,10 +32,11 @@ pub(super) struct Ports {
 
 /// Checks that this build has all parts that `config` asks for.
 pub(super) fn check(config: &ServerConfig) -> Result<(), StartError> {
+    let kafka = config.kafka_listeners().first().map(|listener| listener.listen.as_str());
     let parts = [
         ("http", config.http(), "http", cfg!(feature = "http")),
         ("metrics", config.metrics(), "http", cfg!(feature = "http")),
-        ("kafka.listen", config.kafka(), "kafka", cfg!(feature = "kafka")),
+        ("kafka.listen", kafka, "kafka", cfg!(feature = "kafka")),
         ("telemetry.otlp_endpoint", config.otlp_endpoint(), "otlp", cfg!(feature = "otlp")),
     ];
     let missing = parts.into_iter().find(|(_, value, _, is_built)| value.is_some() && !is_built);
@@ -63,12 +63,24 @@ pub(super) fn export_spans(
 }
 
 impl BoundPorts {
-    pub(super) async fn new(config: &ServerConfig, environment: &Environment) -> Result<Self, StartError> {
+    pub(super) async fn new(
+        config: &ServerConfig,
+        environment: &Environment,
+        secured: Option<&Connections>,
+    ) -> Result<Self, StartError> {
         let http = listen_optionally(environment, config.http()).await?;
         let open_metrics = listen_optionally(environment, config.metrics()).await?;
-        let kafka = listen_optionally(environment, config.kafka()).await?;
-        let advertised = kafka.as_ref().map(|bound| config.kafka_advertised(bound.address.port()));
-        Ok(Self { http, open_metrics, kafka, kafka_advertised: advertised.unwrap_or_default() })
+        let mut kafka = Vec::new();
+        for listener in config.kafka_listeners() {
+            let bound = listen(environment, &listener.listen).await?;
+            let advertised = config.kafka_advertised(listener, bound.address.port());
+            kafka.push((bound, Arc::new(security::secure_listener(listener, advertised, secured)?)));
+        }
+        Ok(Self { http, open_metrics, kafka })
+    }
+
+    pub(super) fn kafka_listeners(&self) -> Vec<Arc<KafkaListener>> {
+        self.kafka.iter().map(|(_, listener)| Arc::clone(listener)).collect()
     }
 
     pub(super) fn serve(
@@ -79,7 +91,7 @@ impl BoundPorts {
         severed: &CancellationToken,
     ) -> Ports {
         let http = self.http.as_ref().map(|bound| bound.address);
-        let kafka = self.kafka.as_ref().map(|bound| bound.address);
+        let kafka = self.kafka.first().map(|(bound, _)| bound.address);
         let environment = &shared.environment;
         let mut accepting = Vec::new();
         let pages = Arc::default();
@@ -101,10 +113,15 @@ impl BoundPorts {
             }
         }
         #[cfg(feature = "kafka")]
-        if let Some(Bound { listener, address }) = self.kafka {
-            tracing::info!(kafka = %address, advertised = self.kafka_advertised, "Kafka's protocol is served");
-            let serving = crate::kafka::serve(listener, crate::services::Services(Arc::clone(shared)), severed.clone());
-            accepting.push(environment.tasks.spawn("kafka", Box::pin(serving)));
+        {
+            let accepted = Arc::default();
+            for (Bound { listener: socket, address }, listener) in self.kafka {
+                let quipu_protocol::v1::KafkaListener { name, advertised, protocol, .. } = listener.report();
+                tracing::info!(kafka = %address, listener = name, protocol, advertised, "Kafka's protocol is served");
+                let services = crate::services::Services(Arc::clone(shared));
+                let serving = crate::kafka::serve(socket, listener, Arc::clone(&accepted), services, severed.clone());
+                accepting.push(environment.tasks.spawn("kafka", Box::pin(serving)));
+            }
         }
         Ports { http, kafka, pages, accepting: Mutex::new(accepting) }
     }
@@ -122,7 +139,11 @@ impl Ports {
 
 async fn listen_optionally(environment: &Environment, address: Option<&str>) -> Result<Option<Bound>, StartError> {
     let Some(address) = address else { return Ok(None) };
+    Ok(Some(listen(environment, address).await?))
+}
+
+async fn listen(environment: &Environment, address: &str) -> Result<Bound, StartError> {
     let unavailable = |source| StartError::Listen { address: address.to_owned(), source };
     let listener = environment.network.listen(address).await.map_err(unavailable)?;
-    Ok(Some(Bound { address: listener.local_address().map_err(unavailable)?, listener }))
+    Ok(Bound { address: listener.local_address().map_err(unavailable)?, listener })
 }

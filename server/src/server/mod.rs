@@ -202,7 +202,8 @@ impl Server {
         let unavailable = |source| StartError::Listen { address: config.listen().to_owned(), source };
         let listener = environment.network.listen(config.listen()).await.map_err(unavailable)?;
         let address = listener.local_address().map_err(unavailable)?;
-        let ports = BoundPorts::new(&config, &environment).await?;
+        let ports = BoundPorts::new(&config, &environment, secured.as_deref()).await?;
+        let kafka_listeners = ports.kafka_listeners();
         let metrics = Arc::new(Metrics::default());
         let counted = Arc::clone(&metrics);
         let reported = secured.clone();
@@ -213,14 +214,16 @@ impl Server {
             security: Arc::new(move || reported.as_ref()?.report()),
         };
         let mut node_config = NodeConfig { process, ..node_config(&config) };
-        node_config.bootstrap.kafka_address.clone_from(&ports.kafka_advertised);
+        node_config.bootstrap.kafka_endpoints = kafka_listeners.iter().map(|listener| listener.endpoint()).collect();
         let directory = || config.store().map(|location| location.create(no_cloud, &environment));
         node_config.archive.store = store.map(Ok).or_else(directory).transpose()?;
         let node = RaftNode::start(node_config, environment.clone(), Arc::clone(&disk), || kv()).await?;
         security::downgrade::mark(&*disk, secured.is_some());
 
-        let (security, securing) =
-            secured.map(|connections| Security::start(&config, &environment, node.clone(), connections, disk)).unzip();
+        let start = |connections| {
+            Security::start(&config, &environment, node.clone(), connections, kafka_listeners.clone(), disk)
+        };
+        let (security, securing) = secured.map(start).unzip();
         let settings = config.settings().clone();
         let shared = Arc::new(Shared {
             node,
@@ -228,6 +231,7 @@ impl Server {
             version,
             environment: environment.clone(),
             security: security.clone(),
+            kafka_listeners,
             shutdown: CancellationToken::new(),
             active_requests: TaskTracker::new(),
             windows: Arc::default(),
@@ -330,7 +334,7 @@ impl Server {
         self.ports.pages.get_or_init(|| pages);
     }
 
-    /// Address for Kafka's clients, if there is one.
+    /// Address of the first listener for Kafka's clients, if there is one.
     pub fn kafka_address(&self) -> Option<SocketAddr> {
         self.ports.kafka
     }

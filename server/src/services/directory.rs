@@ -163,9 +163,9 @@ impl Directory {
         self.permit.caller().may(&Need::Manage)
     }
 
-    /// Returns the available nodes, and the leaders of logs or coordinators.
-    pub(crate) async fn locate(&self, groups: &BTreeSet<LogId>) -> Locations {
-        Box::pin(self.permit.node().leaders().locate(groups)).await
+    /// Returns the available nodes that have `listener`, and the leaders of logs or coordinators.
+    pub(crate) async fn locate(&self, groups: &BTreeSet<LogId>, listener: &str) -> Locations {
+        Box::pin(self.permit.node().leaders().locate(groups, listener)).await
     }
 
     /// Returns a node in `zone` for each of `logs` that can be read there.

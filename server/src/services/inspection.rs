@@ -62,6 +62,7 @@ pub(super) async fn inspect_node(
         activity: shared.metrics.activity.samples(),
         backups: permit.node().backups(),
         refused_topics: shared.refused_topics.unsettled(|topic| shared.node.topic(topic.as_str()).is_some()),
+        kafka_listeners: shared.kafka_listeners.iter().map(|listener| listener.report()).collect(),
     })
 }
 

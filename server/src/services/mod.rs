@@ -68,7 +68,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::config::Settings;
 use crate::listener::{ConnectionLimit, Warnings};
-use crate::security::{Caller, Registration, Security};
+use crate::security::{Caller, KafkaListener, Registration, Security};
 use crate::telemetry::LogFilter;
 
 pub use admission::Requests;
@@ -138,6 +138,7 @@ pub(crate) struct Shared {
     pub(crate) environment: Environment,
     /// `None` without TLS.
     pub(crate) security: Option<Arc<Security>>,
+    pub(crate) kafka_listeners: Vec<Arc<KafkaListener>>,
     /// Cancelled when a shutdown begins. Streams without an end of their own end then.
     pub(crate) shutdown: CancellationToken,
     /// Clients' requests that a shutdown waits for. Each holds a token while it is answered.

@@ -52,6 +52,9 @@ check_running() {
   done
 }
 
+# add_node_flags NODE: a case may replace this function, and append to the array $flags.
+add_node_flags() { :; }
+
 start_node() {
   local node=$1 flags
   read -ra flags <<<"${SERVE:-}"
@@ -62,6 +65,7 @@ start_node() {
     mkdir -p "$run/store"
     flags+=(--set archive.store="$run/store")
   fi
+  add_node_flags "$node"
   start "node-$node" "$quipu" serve --node-id "$node" --peers "$peers" --data-dir "$run/node-$node" \
     --kafka "127.0.0.1:$((PORT + 10 + node))" --metrics "127.0.0.1:$((PORT + 5 + node))" \
     --set kafka.auto_create_topics="$auto_create" \

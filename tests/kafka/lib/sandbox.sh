@@ -5,7 +5,7 @@ here=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 cache=${QUIPU_CACHE:-$HOME/.cache/quipu}/kafka
 export PATH=$PATH:/usr/sbin LC_ALL=C.UTF-8
 
-# Ports, as distances from PORT: Quipu 1-3, metrics 6-8, Kafka's protocol 11-16, Apache Kafka 20-23, other programs 30-33.
+# Ports, as distances from PORT: Quipu 1-3, metrics 6-8, Kafka's protocol 11-16 and 24-29, Apache Kafka 20-23, other programs 30-33.
 PORT=${PORT:-24000}
 # Longest wait for a command or a condition, in seconds.
 PATIENCE=${PATIENCE:-120}

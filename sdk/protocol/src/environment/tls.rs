@@ -73,7 +73,7 @@ pub struct Handshake {
 pub enum PeerIdentity {
     /// It does not use TLS.
     Plaintext,
-    /// It uses TLS without a certificate.
+    /// It has shown no certificate, and may log in. It uses TLS, unless its listener is set up without TLS.
     Anonymous,
     /// It has proven that it has the key of this valid certificate.
     Certified(Certificate),

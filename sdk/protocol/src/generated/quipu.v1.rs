@@ -8035,6 +8035,46 @@ pub struct InspectNodeResponse {
     /// The last 20 topics whose settings the node has refused to Kafka's clients within an hour.
     #[prost(message, repeated, tag = "4")]
     pub refused_topics: ::prost::alloc::vec::Vec<RefusedTopic>,
+    #[prost(message, repeated, tag = "9")]
+    pub kafka_listeners: ::prost::alloc::vec::Vec<KafkaListener>,
+}
+/// A listener of a node for Kafka's clients.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KafkaListener {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Address to which its clients are sent, `host:port`.
+    #[prost(string, tag = "2")]
+    pub advertised: ::prost::alloc::string::String,
+    /// The values of `security.protocol` that it accepts, separated by commas.
+    #[prost(string, tag = "3")]
+    pub protocol: ::prost::alloc::string::String,
+    #[prost(bool, tag = "4")]
+    pub allows_tls12: bool,
+    /// User as which clients without a login act; empty for none.
+    #[prost(string, tag = "5")]
+    pub anonymous_user: ::prost::alloc::string::String,
+    /// Rules that name the user of a certificate by its subject; empty for none.
+    #[prost(string, tag = "6")]
+    pub mapping_rules: ::prost::alloc::string::String,
+    /// True if it trusts its own CAs instead of the cluster's.
+    #[prost(bool, tag = "7")]
+    pub has_client_authorities: bool,
+    /// End of its own certificate, in ms since 1970. Not set if it has none.
+    #[prost(int64, optional, tag = "8")]
+    pub certificate_expires_at: ::core::option::Option<i64>,
+    /// True if the certificate that it presents does not name the advertised host.
+    #[prost(bool, tag = "9")]
+    pub certificate_lacks_host: bool,
+}
+/// The address that a node advertises to the clients of one listener.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KafkaEndpoint {
+    #[prost(string, tag = "1")]
+    pub listener: ::prost::alloc::string::String,
+    /// `host:port`.
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RefusedTopic {

@@ -22,16 +22,16 @@ use super::peeked::Peeked;
 use super::{Authority, CERTIFICATE_FILE, TlsError, Validity};
 
 /// First byte of a TLS handshake. No HTTP request begins with it.
-const HANDSHAKE_RECORD: u8 = 0x16;
+pub(super) const HANDSHAKE_RECORD: u8 = 0x16;
 /// Size limit of the data that waits for encryption, and so of one write to the socket, in bytes.
-const SEND_BUFFER_BYTES: usize = 256 << 10;
+pub(super) const SEND_BUFFER_BYTES: usize = 256 << 10;
 
 /// TLS 1.3 with the certificates in a directory. Each outgoing connection reads the files again.
 #[derive(derive_more::Debug)]
 #[debug("SystemTls {{ directory: {directory:?}, .. }}")]
 pub struct SystemTls {
     directory: Option<PathBuf>,
-    clock: Arc<dyn Clock>,
+    pub(super) clock: Arc<dyn Clock>,
     state: Mutex<State>,
 }
 
@@ -61,7 +61,7 @@ impl SystemTls {
         Ok(Self { directory: None, clock, state: Mutex::new(state) })
     }
 
-    fn loaded(&self) -> Arc<Loaded> {
+    pub(super) fn loaded(&self) -> Arc<Loaded> {
         Arc::clone(&self.state.lock().loaded)
     }
 
@@ -179,7 +179,7 @@ fn identity(chain: Option<&[CertificateDer<'_>]>) -> io::Result<PeerIdentity> {
 }
 
 /// Gives the errors of rustls a kind, and a text that names the next step.
-fn explained(error: io::Error) -> io::Error {
+pub(super) fn explained(error: io::Error) -> io::Error {
     match error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>()) {
         Some(cause @ rustls::Error::InvalidCertificate(_)) => {
             io::Error::new(io::ErrorKind::PermissionDenied, format!("the peer's certificate: {}", explanation(cause)))

@@ -133,7 +133,7 @@ fn invalid_authorities(error: impl std::error::Error) -> TlsError {
 }
 
 /// Joins the own `chain` with its private key, and checks that they belong together.
-fn certified_key(
+pub(super) fn certified_key(
     chain: Vec<CertificateDer<'static>>,
     key_pem: &str,
     provider: &CryptoProvider,
@@ -156,7 +156,7 @@ fn for_each_http_version(mut config: ServerConfig) -> [Arc<ServerConfig>; 2] {
 
 /// Returns ring's algorithms, with the fastest cipher and the fastest key exchange first.
 #[expect(deprecated, reason = "ring has no post-quantum key exchange, which docs/security.md says")]
-fn provider() -> Arc<CryptoProvider> {
+pub(super) fn provider() -> Arc<CryptoProvider> {
     use ring::cipher_suite::{TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256};
     use ring::kx_group::{SECP256R1, SECP384R1, X25519};
     let cipher_suites = vec![TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256];
@@ -180,7 +180,7 @@ pub(super) fn now(clock: &dyn Clock) -> UnixTime {
 }
 
 /// The environment's clock, for rustls.
-struct WallClock(Arc<dyn Clock>);
+pub(super) struct WallClock(pub(super) Arc<dyn Clock>);
 
 impl TimeProvider for WallClock {
     fn current_time(&self) -> Option<UnixTime> {

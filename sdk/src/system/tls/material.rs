@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::iter;
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use quipu_protocol::Timestamp;
@@ -13,6 +13,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::extensions::GeneralName;
 
+use super::distinguished_name::rfc2253;
 use super::{AUTHORITIES_FILE, CERTIFICATE_FILE, KEY_FILE, TlsError};
 
 /// Maximum size of a file with certificates or a key, in bytes.
@@ -47,7 +48,10 @@ impl Pem {
 }
 
 pub(super) fn read(directory: &Path, file: &str) -> Result<String, TlsError> {
-    let path = directory.join(file);
+    read_file(directory.join(file))
+}
+
+pub(super) fn read_file(path: PathBuf) -> Result<String, TlsError> {
     let mut text = String::new();
     match File::open(&path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text)) {
         Ok(bytes) if bytes as u64 <= MAX_FILE_BYTES => Ok(text),
@@ -67,6 +71,8 @@ pub struct CertificateInfo {
     pub subject: Option<Subject>,
     /// Its distinguished name.
     pub name: String,
+    /// Its distinguished name in the form of RFC 2253, such as `CN=billing,O=Shop`.
+    pub rfc2253_name: String,
     /// Distinguished name of the CA that has signed it.
     pub issuer: String,
     /// True if it belongs to a CA.
@@ -140,6 +146,7 @@ impl CertificateInfo {
         Ok(Self {
             subject,
             name: parsed.subject().to_string(),
+            rfc2253_name: rfc2253(parsed.subject()),
             issuer: parsed.issuer().to_string(),
             is_authority: parsed.is_ca(),
             key: KeyId::of(parsed.public_key().raw),

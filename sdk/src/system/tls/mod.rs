@@ -12,8 +12,10 @@
 
 mod authority;
 mod diagnosis;
+mod distinguished_name;
 mod handshake;
 mod join;
+mod listener;
 mod loaded;
 mod material;
 mod peeked;
@@ -26,6 +28,7 @@ use std::path::PathBuf;
 pub use authority::{Authority, Issued, Validity};
 pub use handshake::SystemTls;
 pub use join::{JoinError, JoinToken, join};
+pub use listener::{ListenerOptions, ListenerTls};
 pub use material::{CertificateInfo, Pem, inspect};
 
 /// File with the certificates of the trusted CAs.

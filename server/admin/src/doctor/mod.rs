@@ -7,6 +7,7 @@
 
 mod data;
 mod finding;
+mod listeners;
 mod nodes;
 mod site;
 mod survey;
@@ -20,6 +21,7 @@ pub use self::survey::{Scope, Survey};
 /// Returns the findings of all checks, the most severe first.
 pub fn findings(survey: &Survey, site: &Site) -> Vec<Finding> {
     let mut findings = nodes::check(survey, site);
+    findings.extend(listeners::check(survey, site));
     findings.extend(data::check(survey));
     // A missing majority comes first among the problems, because it stops appends.
     findings.sort_by_key(|finding| (finding.severity, finding.check != "majority"));

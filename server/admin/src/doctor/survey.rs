@@ -30,7 +30,7 @@ const LOGS_WITH_FEW_COPIES: u32 = 20;
 /// Age from which an open transaction is reported. Younger ones are normal: Flink keeps a transaction open from one
 /// checkpoint to the next.
 const OLD_TRANSACTION: Duration = Duration::from_secs(60);
-/// Time limit for each step of the direct connection to a node that is down.
+/// Time limit for each step of the direct connection to a node.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// State of a cluster, as far as it has answered.
@@ -46,6 +46,8 @@ pub struct Survey {
     pub nodes: BTreeMap<NodeId, InspectedNode>,
     /// Cause of the outage of each node that is down.
     pub(super) outages: BTreeMap<NodeId, Outage>,
+    /// The nodes none of whose addresses for Kafka's clients accepts a connection from here, with the errors.
+    pub(super) unreachable_listeners: BTreeMap<NodeId, String>,
     /// The checked logs: the largest ones, those with cursors, and those with few replicas.
     pub(super) logs: BTreeMap<LogId, (LogSummary, LogContent)>,
     /// Names of the topics that have a partition in `logs`.
@@ -189,10 +191,13 @@ impl Survey {
                 }
             }
         }
+        let nodes: BTreeMap<_, _> = up.iter().zip(nodes).filter_map(|(node, facts)| Some((node.id, facts?))).collect();
+        let probed = join_all(nodes.values().map(|node| listener_errors(node, environment))).await;
         Ok(Self {
+            unreachable_listeners: nodes.keys().zip(probed).filter_map(|(id, errors)| Some((*id, errors?))).collect(),
             now: environment.clock.wall(),
             placement: placement.map(|placement| placement.nodes).unwrap_or_default(),
-            nodes: up.iter().zip(nodes).filter_map(|(node, facts)| Some((node.id, facts?))).collect(),
+            nodes,
             outages: down.iter().map(|node| node.id).zip(outages).collect(),
             logs,
             reader_groups: reader_groups.unwrap_or_default(),
@@ -226,6 +231,18 @@ async fn old_transaction(client: &Client) -> Result<Option<HeldUp>, Failure> {
     let held_up = HeldUp::by(client, &oldest.transactional_id.parse()?).await?;
     // Its producer may have begun another transaction meanwhile.
     if is_old(&held_up.transaction) { Ok(Some(held_up)) } else { Ok(None) }
+}
+
+/// Connects to the addresses that `node` advertises to Kafka's clients. Returns the errors if each attempt has failed.
+/// An attempt without an answer proves nothing, because this machine or the network may only be slow.
+async fn listener_errors(node: &InspectedNode, environment: &Environment) -> Option<String> {
+    let mut errors = Vec::new();
+    for listener in &node.kafka_listeners {
+        let connecting = environment.network.connect(&listener.advertised);
+        let Ok(Err(error)) = environment.clock.timeout(PROBE_TIMEOUT, connecting).await else { return None };
+        errors.push(format!("{}: {error}", listener.advertised));
+    }
+    (!errors.is_empty()).then(|| errors.join("; "))
 }
 
 /// Connects to a node that is down, to find out why. The kernel accepts a connection even for a process that is stopped.

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use quipu_sdk::{
     ActivitySample, BackupReport, ClusterId, ClusterStatus, ConsumerGroupSummary, DiskAccount, InspectedCursor,
-    InspectedNode, LogConfig, LogContent, LogId, LogSummary, NodeId, NodeSecurity, NodeState, NodeStatus, Permission,
-    Timestamp, UserDescription,
+    InspectedNode, KafkaListener, LogConfig, LogContent, LogId, LogSummary, NodeId, NodeSecurity, NodeState,
+    NodeStatus, Permission, Timestamp, UserDescription,
 };
 
 use super::*;
@@ -53,6 +53,7 @@ fn healthy() -> Survey {
         status,
         placement: none(),
         outages: none(),
+        unreachable_listeners: none(),
         logs: [(log.id, (log, changed!(LogContent::default(), bytes = 10, age = Duration::from_secs(86_400))))].into(),
         topics: ["t".to_owned()].into(),
         reader_groups: none(),
@@ -131,6 +132,54 @@ fn nodes_that_cannot_read_each_others_uploads_are_found() {
     check(with_keys([&[1], &[1], &[]]), "node 3 has no archive.key_file, and node 1 has one $ quipu status --json");
     check(with_keys([&[1], &[2, 1], &[1, 2]]), "of node 1 lacks the first key of node 2 $ quipu status --json");
     check(|survey| survey.status.nodes[1].archive.has_store = true, "and node 2 has one $ quipu status --json");
+}
+
+/// Gives each node the listener `IN`, and calls `change` with it and with the node's number.
+fn with_listeners(change: impl Fn(&mut KafkaListener, u64)) -> impl FnOnce(&mut Survey) {
+    move |survey| {
+        for (id, node) in &mut survey.nodes {
+            let mut listener = changed!(
+                KafkaListener::default(),
+                name = "IN".to_owned(),
+                advertised = format!("n{id}:9092"),
+                protocol = "SSL".to_owned()
+            );
+            change(&mut listener, id.get());
+            node.kafka_listeners.push(listener);
+        }
+    }
+}
+
+#[test]
+fn listeners_that_differ_or_cannot_work_are_found() {
+    check(with_listeners(|_, _| ()), "");
+    let lone = changed!(KafkaListener::default(), name = "IN".to_owned());
+    check(|survey| last_node(survey).kafka_listeners.push(lone), "node 1 lacks the listener IN $ restart n1");
+    check(with_listeners(|listener, node| listener.has_client_authorities = node == 2), "listener IN $ restart n2");
+    check(
+        with_listeners(|listener, node| listener.advertised = format!("n{}:9092", node.min(2))),
+        "nodes 2 and 3 both advertise n2:9092 on the listener IN $ restart n3",
+    );
+    check(
+        with_listeners(|listener, node| listener.certificate_lacks_host = node == 1),
+        "does not name that host $ quipu certs node --help",
+    );
+    let end = |node| Timestamp::new(if node == 3 { 11 * DAY_MS } else { 99 * DAY_MS });
+    check(
+        with_listeners(|listener, node| listener.certificate_expires_at = Some(end(node))),
+        "$ ssh n3 quipu certs show CERTS_DIR/tls.crt",
+    );
+    check(
+        |survey| survey.unreachable_listeners = [(NodeId::new(2), "refused".to_owned())].into(),
+        "that this machine reaches $ restart n2",
+    );
+}
+
+#[test]
+fn each_weakness_of_a_listener_is_named_once() {
+    check(with_listeners(|listener, _| listener.protocol = "SASL_PLAINTEXT".to_owned()), "without TLS $ restart n1");
+    check(with_listeners(|listener, _| listener.allows_tls12 = true), "accepts TLS 1.2 $ restart n1");
+    check(with_listeners(|listener, _| listener.anonymous_user = "guest".to_owned()), "$ quipu access list guest");
 }
 
 #[test]

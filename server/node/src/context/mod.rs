@@ -336,7 +336,7 @@ fn introduction(config: &NodeConfig, identity: &stored::Identity, boot: u64) -> 
         starts: identity.starts.iter().map(start_message).collect(),
         replaces_disk: config.bootstrap.replaces_disk,
         zone: config.bootstrap.zone.clone(),
-        kafka_address: config.bootstrap.kafka_address.clone(),
+        kafka_endpoints: config.bootstrap.kafka_endpoints.clone(),
         recovered_from: identity.recovered_from.clone(),
         format_version: FORMAT_VERSION,
     }

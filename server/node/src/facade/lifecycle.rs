@@ -89,7 +89,7 @@ impl Components {
         }
         self.context.spawn("transactions", Arc::clone(&self.transactions).run());
         // Kafka's clients ask about the peers, and with TLS the audit log needs a route to each of them.
-        let serves_kafka = !self.context.config().bootstrap.kafka_address.is_empty();
+        let serves_kafka = !self.context.config().bootstrap.kafka_endpoints.is_empty();
         let uses_tls = self.context.peers().environment().tls.is_some();
         if serves_kafka || uses_tls {
             let leaders = Arc::clone(&self.leaders);

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_formats::peer::LocatedReplica;
+use quipu_protocol::v1::KafkaEndpoint;
 use quipu_protocol::{LogId, NodeId, Offset, OffsetRange};
 use quipu_state::catalog::{Catalog, CatalogLog, LeaderEpoch};
 
@@ -14,8 +15,8 @@ use super::contacts::NodeReplicas;
 /// The locations of some logs or coordinators.
 #[derive(Clone, Debug, Default)]
 pub struct Locations {
-    /// The nodes with an address for Kafka's clients. Late nodes are included. Nodes that are gone are not, unless they
-    /// are known to lead a requested log.
+    /// The nodes that have the requested listener for Kafka's clients. Late nodes are included. Nodes that are gone are
+    /// not, unless they are known to lead a requested log.
     pub brokers: BTreeMap<NodeId, Broker>,
     /// The location of each requested group that exists.
     pub logs: BTreeMap<LogId, Location>,
@@ -26,7 +27,7 @@ pub struct Locations {
 /// A node, for Kafka's clients.
 #[derive(Clone, Debug)]
 pub struct Broker {
-    /// `host:port`.
+    /// The address that it advertises on the requested listener, `host:port`.
     pub address: String,
     /// Its zone; empty for none.
     pub zone: String,
@@ -49,6 +50,14 @@ pub struct Location {
     pub range: Option<OffsetRange>,
 }
 
+impl Broker {
+    /// Returns the node with these `endpoints` as the clients of `listener` see it; `None` if it lacks that listener.
+    pub(super) fn on(listener: Option<&str>, endpoints: &[KafkaEndpoint], zone: &str, is_late: bool) -> Option<Self> {
+        let endpoint = endpoints.iter().find(|endpoint| Some(endpoint.listener.as_str()) == listener)?;
+        Some(Self { address: endpoint.address.clone(), zone: zone.to_owned(), is_late })
+    }
+}
+
 impl Location {
     /// Removes one follower from `in_sync` if all replicas are in it. This warns Kafka's operators that the catalog
     /// cannot lose another node: they watch only under-replicated partitions.
@@ -63,8 +72,13 @@ impl Location {
 /// The answers of all nodes that are not gone.
 pub(super) type Replies = BTreeMap<NodeId, NodeReplicas>;
 
-/// Combines the `replies` of the nodes into the locations of `groups`, and the list of brokers.
-pub(super) fn combine(catalog: &Catalog, groups: &BTreeSet<LogId>, replies: &Replies) -> Locations {
+/// Combines the `replies` of the nodes into the locations of `groups`, and the brokers of `listener`.
+pub(super) fn combine(
+    catalog: &Catalog,
+    groups: &BTreeSet<LogId>,
+    replies: &Replies,
+    listener: Option<&str>,
+) -> Locations {
     let voters: BTreeSet<NodeId> = catalog.voters().filter(|node| !catalog.lacks_disk(*node)).collect();
     let is_present = |node: &NodeId| replies.get(node).is_some_and(|reply| reply.is_present);
     let may_be_cut_off = !is_majority(&voters, is_present);
@@ -91,9 +105,9 @@ pub(super) fn combine(catalog: &Catalog, groups: &BTreeSet<LogId>, replies: &Rep
     let leaders: BTreeSet<NodeId> = logs.values().filter_map(|log| log.leader).collect();
     let mut brokers = BTreeMap::new();
     for (id, node) in catalog.nodes() {
-        if replies.contains_key(id) || leaders.contains(id) {
-            let is_late = !is_present(id);
-            brokers.insert(*id, Broker { address: node.kafka_address.clone(), zone: node.zone.clone(), is_late });
+        let is_listed = replies.contains_key(id) || leaders.contains(id);
+        if is_listed && let Some(broker) = Broker::on(listener, &node.kafka_endpoints, &node.zone, !is_present(id)) {
+            brokers.insert(*id, broker);
         }
     }
 

@@ -60,14 +60,14 @@ pub struct Leaders {
 }
 
 impl Leaders {
-    /// Finds the leaders of logs or coordinators. Wakes none of them.
-    pub async fn locate(&self, groups: &BTreeSet<LogId>) -> Locations {
-        self.locations(groups, LocateRequest::default()).await
+    /// Finds the leaders of logs or coordinators, and the brokers for the Kafka clients of `listener`. Wakes no log.
+    pub async fn locate(&self, groups: &BTreeSet<LogId>, listener: &str) -> Locations {
+        self.locations(groups, LocateRequest::default(), Some(listener)).await
     }
 
-    /// Like [`locate`](Self::locate), with the ranges of the logs.
+    /// Like [`locate`](Self::locate), with the ranges of the logs, and without brokers.
     pub async fn locate_with_ranges(&self, logs: &BTreeSet<LogId>) -> Locations {
-        self.locations(logs, LocateRequest { with_ranges: true, ..LocateRequest::default() }).await
+        self.locations(logs, LocateRequest { with_ranges: true, ..LocateRequest::default() }, None).await
     }
 
     /// Sorts `groups` by the nodes that probably lead them, and omits those without a leader. Asks only about groups
@@ -85,7 +85,7 @@ impl Leaders {
         if unknown.is_empty() {
             return sorted;
         }
-        let located = Box::pin(self.locate(&unknown)).await;
+        let located = Box::pin(self.locations(&unknown, LocateRequest::default(), None)).await;
         let mut cache = self.cache.lock();
         if cache.len() >= MAX_CACHED {
             cache.clear();
@@ -105,7 +105,7 @@ impl Leaders {
     }
 
     /// Asks the nodes about `groups`, and combines their answers. `request` is the template of the questions.
-    async fn locations(&self, groups: &BTreeSet<LogId>, request: LocateRequest) -> Locations {
+    async fn locations(&self, groups: &BTreeSet<LogId>, request: LocateRequest, listener: Option<&str>) -> Locations {
         let questions = self.catalog.view(|catalog| questions(catalog, groups, &request)).unwrap_or_default();
         let ask = |(node, request)| async move { Some((node, self.ask_for_leaders(node, request).await?)) };
         let replies: Replies = join_all(questions.into_iter().map(ask)).await.into_iter().flatten().collect();
@@ -114,7 +114,7 @@ impl Leaders {
             let nodes = catalog.nodes();
             let logs = catalog.logs();
             self.contacts.prune(logs.len(), |node| nodes.contains_key(&node), |id| logs.contains_key(&LogId::new(id)));
-            combine(catalog, groups, &replies)
+            combine(catalog, groups, &replies, listener)
         });
         let mut locations = combined.unwrap_or_default();
         locations.has_majority |=
@@ -123,10 +123,9 @@ impl Leaders {
         // This node is a broker even if its registration is not committed yet.
         let here = self.context.config().node;
         let own = &self.context.config().bootstrap;
-        locations
-            .brokers
-            .insert(here, Broker { address: own.kafka_address.clone(), zone: own.zone.clone(), is_late: false });
-        locations.brokers.retain(|_, broker| !broker.address.is_empty());
+        if let Some(broker) = Broker::on(listener, &own.kafka_endpoints, &own.zone, false) {
+            locations.brokers.insert(here, broker);
+        }
         locations
     }
 

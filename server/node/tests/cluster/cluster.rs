@@ -223,7 +223,8 @@ impl Cluster {
         config.bootstrap.relays_connections = self.relays_connections;
         config.sleep.after = self.sleep_after;
         config.sleep.background_wake_ups = Self::BACKGROUND_WAKE_UPS;
-        config.bootstrap.kafka_address = format!("node-{id}:9092");
+        config.bootstrap.kafka_endpoints =
+            vec![v1::KafkaEndpoint { listener: "DEFAULT".to_owned(), address: format!("node-{id}:9092") }];
         config.bootstrap.replaces_disk = self.nodes[&id].replaces_disk;
         config
     }

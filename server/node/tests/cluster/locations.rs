@@ -35,7 +35,7 @@ async fn five_nodes_with_log() -> (Cluster, LogId, Vec<NodeId>) {
 
 /// Asks node 1.
 async fn locate(cluster: &Cluster, log: LogId) -> Locations {
-    cluster.node(1).leaders().locate(&BTreeSet::from([log])).await
+    cluster.node(1).leaders().locate(&BTreeSet::from([log]), "DEFAULT").await
 }
 
 #[tokio::test(start_paused = true)]
@@ -71,7 +71,7 @@ async fn node_that_is_cut_off_still_names_a_peer_as_the_leader_but_not_itself() 
     let (cluster, log) = with_log().await;
     let leader = locate(&cluster, log).await.logs[&log].leader.expect("it has one");
     let leader_as_seen_by =
-        async |node| cluster.node(node).leaders().locate(&BTreeSet::from([log])).await.logs[&log].leader;
+        async |node| cluster.node(node).leaders().locate(&BTreeSet::from([log]), "DEFAULT").await.logs[&log].leader;
     for node in 1..=3 {
         assert_eq!(leader_as_seen_by(node).await, Some(leader));
     }
@@ -207,7 +207,7 @@ async fn no_log_looks_fully_replicated_while_the_catalog_needs_all_remaining_nod
     for (stopped, in_sync) in others.zip([3, 2]) {
         cluster.kill(stopped);
         cluster.environment.clock.sleep(Duration::from_secs(10)).await;
-        let locations = cluster.node(replicas[0].get()).leaders().locate(&BTreeSet::from([log])).await;
+        let locations = cluster.node(replicas[0].get()).leaders().locate(&BTreeSet::from([log]), "DEFAULT").await;
         assert_eq!(locations.logs[&log].in_sync.len(), in_sync, "{locations:?}");
     }
 }
@@ -219,7 +219,7 @@ async fn no_log_looks_fully_replicated_while_a_needed_voter_depends_on_a_relay()
     cluster.kill(others[0]);
     cluster.wires.hold_between(&address(others[1]), &address(replicas[1].get()));
     cluster.environment.clock.sleep(Duration::from_secs(15)).await;
-    let locations = cluster.node(replicas[0].get()).leaders().locate(&BTreeSet::from([log])).await;
+    let locations = cluster.node(replicas[0].get()).leaders().locate(&BTreeSet::from([log]), "DEFAULT").await;
     assert_eq!(locations.logs[&log].in_sync.len(), 2, "{locations:?}");
 }
 

@@ -61,14 +61,11 @@ fn describe_default(default: &v1::TopicDefault) -> Option<Described> {
 
 /// Describes the settings that cannot be changed while the node runs.
 async fn fixed(call: &Call) -> Vec<Described> {
-    let mut locations = call.directory.locate(&Default::default()).await;
-    let address = locations.brokers.remove(&call.shared().node_id).map(|broker| broker.address);
-    let scheme = if call.shared().security.is_some() { "SASL_SSL" } else { "PLAINTEXT" };
     let settings = call.settings();
     let node = &call.shared().node;
     let replicas = node.addresses().len().min(3);
     let values: [(&str, &dyn ToString); 12] = [
-        ("advertised.listeners", &format!("{scheme}://{}", address.unwrap_or_default())),
+        ("advertised.listeners", &call.advertised_listeners()),
         ("broker.id", &node.id()),
         ("connections.max.idle.ms", &settings.kafka_idle_timeout_ms),
         ("default.replication.factor", &replicas),

@@ -50,7 +50,7 @@ pub(super) async fn list_config_resources(
         let names: Vec<String> = match resource_type {
             TOPIC => call.directory.topics().await?.iter().map(|topic| topic.name.to_string()).collect(),
             BROKER | BROKER_LOGGER => {
-                let locations = call.directory.locate(&BTreeSet::new()).await;
+                let locations = call.locate(&BTreeSet::new()).await;
                 locations.brokers.keys().map(ToString::to_string).collect()
             }
             _ => Vec::new(),

@@ -71,10 +71,10 @@ impl Caller {
         self.0.is_none()
     }
 
-    /// The node's access control, if the call has arrived over TLS.
+    /// The node's access control, if the call has arrived on a connection that may carry credentials.
     pub(crate) fn security(&self) -> Result<&Security, v1::Error> {
         match &self.0 {
-            Some(call) if call.client.uses_tls() => Ok(&call.security),
+            Some(call) if call.client.may_carry_credentials() => Ok(&call.security),
             _ => Err(needs_tls()),
         }
     }

@@ -1,17 +1,18 @@
 //! One connection of a node with TLS, its login, and the reasons why a login is not accepted.
 
 use std::net::SocketAddr;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quipu_protocol::access::KeyId;
 use quipu_protocol::environment::PeerIdentity;
-use quipu_protocol::{Timestamp, point};
+use quipu_protocol::{Timestamp, UserName, point};
 use quipu_state::AccessRules;
 use tokio_util::sync::CancellationToken;
 
+use crate::security::kafka_listener::KafkaListener;
 use crate::security::{Principal, UnlessDisarmed, count};
 
 /// A port of the node.
@@ -27,6 +28,8 @@ pub(crate) struct Connection {
     pub(super) number: u64,
     pub(in crate::security) from: SocketAddr,
     pub(super) port: Port,
+    /// The listener on which a Kafka client came; `None` for any other connection.
+    pub(in crate::security) listener: Option<Arc<KafkaListener>>,
     /// Set by the handshake.
     pub(in crate::security) peer: OnceLock<PeerIdentity>,
     pub(super) login: Mutex<Option<Login>>,
@@ -136,9 +139,24 @@ impl Connection {
         if let Some(PeerIdentity::Certified(certificate)) = self.peer.get() { Some(certificate.key) } else { None }
     }
 
-    /// Returns true if the connection is encrypted.
-    pub(crate) fn uses_tls(&self) -> bool {
+    /// Returns true if the connection may carry credentials: it uses TLS, or its listener is set up without TLS.
+    pub(crate) fn may_carry_credentials(&self) -> bool {
         matches!(self.peer.get(), Some(PeerIdentity::Anonymous | PeerIdentity::Certified(_)))
+    }
+
+    /// Returns true if the client may log in by SASL.
+    pub(crate) fn offers_sasl(&self) -> bool {
+        self.may_carry_credentials() && self.listener.as_ref().is_some_and(|listener| listener.offers_sasl())
+    }
+
+    /// Returns true if the connection's listener has a protocol, which `security.allow_plaintext` does not override.
+    pub(in crate::security) fn has_fixed_protocol(&self) -> bool {
+        self.listener.as_ref().is_some_and(|listener| listener.config.protocol.is_some())
+    }
+
+    /// The user as which the client acts without credentials, if its listener has one.
+    pub(in crate::security) fn anonymous_user(&self) -> Option<&UserName> {
+        self.listener.as_ref()?.config.anonymous_user.as_ref()
     }
 
     /// Returns true if the connection has a login or a certificate.

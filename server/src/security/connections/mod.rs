@@ -12,14 +12,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use quipu_protocol::access::{Limit, Quota};
+use quipu_protocol::access::{Certificate, Limit, Quota};
 use quipu_protocol::environment::{Clock, PeerIdentity, Tls};
 use quipu_protocol::{Timestamp, UserName, point, v1};
+use quipu_sdk::system::tls::{SystemTls, TlsError};
 use quipu_state::AccessRules;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use self::connection::LoginEnd;
+use super::kafka_listener::KafkaListener;
 use super::{Principal, count};
 use crate::config::Settings;
 
@@ -40,6 +42,10 @@ const OUTBOUND: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 
 /// The open connections.
 pub(crate) struct Connections {
     tls: Arc<dyn Tls>,
+    /// The same as `tls`, if the node has read its certificates from a directory.
+    pub(super) files: Option<Arc<SystemTls>>,
+    /// Number of reloads that have changed the CAs which a listener trusts.
+    listeners_trust_version: AtomicU64,
     clock: Arc<dyn Clock>,
     pub(super) settings: Settings,
     /// Replaced only while `open` is locked, so that no login misses a change.
@@ -83,14 +89,46 @@ struct Pending {
 impl Connections {
     /// Creates an empty set of connections. `settings.max_connections` must already be lowered to fit the process's
     /// limit of open files.
-    pub(super) fn new(tls: Arc<dyn Tls>, clock: Arc<dyn Clock>, settings: Settings) -> Self {
+    pub(super) fn new(
+        tls: Arc<dyn Tls>,
+        files: Option<Arc<SystemTls>>,
+        clock: Arc<dyn Clock>,
+        settings: Settings,
+    ) -> Self {
         let rules = watch::Sender::default();
         let open = Mutex::default();
-        Self { tls, clock, settings, rules, open, closed_before_login: AtomicU64::new(0) }
+        Self {
+            tls,
+            files,
+            listeners_trust_version: AtomicU64::new(0),
+            clock,
+            settings,
+            rules,
+            open,
+            closed_before_login: AtomicU64::new(0),
+        }
     }
 
     pub(crate) fn tls(&self) -> &Arc<dyn Tls> {
         &self.tls
+    }
+
+    /// Reads the certificates of `listener` again. If its CAs have changed, [`enforce`](Self::enforce) checks all logins.
+    pub(super) fn reload(&self, listener: &KafkaListener) -> Result<(), TlsError> {
+        let Some(tls) = &listener.tls else { return Ok(()) };
+        let has_other_authorities = tls.reload()?;
+        if has_other_authorities {
+            count(&self.listeners_trust_version);
+        }
+        Ok(())
+    }
+
+    /// Returns true if a handshake on the port of `client` would still accept `certificate`.
+    fn trusts(&self, client: &Connection, certificate: &Certificate) -> bool {
+        match client.listener.as_ref().and_then(|listener| listener.tls.as_ref()) {
+            Some(of_listener) => of_listener.trusts(certificate),
+            None => self.tls.trusts(certificate),
+        }
     }
 
     pub(super) fn clock(&self) -> &Arc<dyn Clock> {
@@ -110,13 +148,18 @@ impl Connections {
     }
 
     /// Adds a connection without a login. Closes the oldest such one if there are too many.
-    pub(super) fn register(self: &Arc<Self>, from: SocketAddr, port: Port) -> Registration {
+    pub(super) fn register(
+        self: &Arc<Self>,
+        from: SocketAddr,
+        port: Port,
+        listener: Option<Arc<KafkaListener>>,
+    ) -> Registration {
         let mut open = self.open.lock();
         if let Some(oldest) = self.displaced(&open.pending[port as usize], from.ip(), port) {
             count(&self.closed_before_login);
             open.close(oldest);
         }
-        let registration = self.add(&mut open, from, port);
+        let registration = self.add(&mut open, from, port, listener);
         let pending = &mut open.pending[port as usize];
         pending.all.insert(registration.client.number);
         pending.by_address.entry(from.ip()).or_default().insert(registration.client.number);
@@ -138,15 +181,22 @@ impl Connections {
 
     /// Adds a connection that this node has opened.
     pub(super) fn register_outbound(self: &Arc<Self>) -> Registration {
-        self.add(&mut self.open.lock(), OUTBOUND, Port::Grpc)
+        self.add(&mut self.open.lock(), OUTBOUND, Port::Grpc, None)
     }
 
-    fn add(self: &Arc<Self>, open: &mut Open, from: SocketAddr, port: Port) -> Registration {
+    fn add(
+        self: &Arc<Self>,
+        open: &mut Open,
+        from: SocketAddr,
+        port: Port,
+        listener: Option<Arc<KafkaListener>>,
+    ) -> Registration {
         open.last_number += 1;
         let client = Arc::new(Connection {
             number: open.last_number,
             from,
             port,
+            listener,
             peer: OnceLock::new(),
             login: Mutex::default(),
             calls_without_login: tokio::sync::Mutex::default(),
@@ -211,7 +261,7 @@ impl Connections {
         let end = client.check(&login, &rules, self.clock.wall())?;
         // The CAs may have changed since the handshake.
         if let Some(PeerIdentity::Certified(certificate)) = client.peer.get()
-            && !self.tls.trusts(certificate)
+            && !self.trusts(client, certificate)
         {
             return Err(LoginEnd::CertificateUntrusted.into());
         }
@@ -241,7 +291,7 @@ impl Connections {
     /// The logins are checked only if the rules or the trusted CAs have changed, or a credential may have expired.
     /// Returns true if they were checked.
     pub(super) fn enforce(&self, rules: Option<Arc<AccessRules>>) -> bool {
-        let trust_version = self.tls.trust_version();
+        let trust_version = self.tls.trust_version() + self.listeners_trust_version.load(Ordering::Relaxed);
         let now = self.clock.wall();
         let mut open = self.open.lock();
         let has_other_authorities = open.trust_version != trust_version;
@@ -266,7 +316,7 @@ impl Connections {
             let Some(login) = client.login() else { continue };
             let checked = match client.peer.get() {
                 Some(PeerIdentity::Certified(certificate))
-                    if has_other_authorities && !self.tls.trusts(certificate) =>
+                    if has_other_authorities && !self.trusts(client, certificate) =>
                 {
                     Err(LoginEnd::CertificateUntrusted)
                 }

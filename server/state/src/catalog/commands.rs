@@ -22,7 +22,7 @@ pub fn register(from: &peer::Introduction) -> Command {
         boot_count: from.boot_count,
         boot: from.boot,
         zone: from.zone.clone(),
-        kafka_address: from.kafka_address.clone(),
+        kafka_endpoints: from.kafka_endpoints.clone(),
         replaces_disk: from.replaces_disk,
     })
 }

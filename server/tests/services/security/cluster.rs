@@ -22,7 +22,7 @@ use super::{POLL_INTERVAL, answer, eventually, parsed, permission};
 use crate::node::{environment_with_clock, outside, within};
 
 /// Lifetime of the CA and of certificates. No test moves the clock that far.
-const DAY: Duration = Duration::from_secs(86_400);
+pub(super) const DAY: Duration = Duration::from_secs(86_400);
 
 /// Settings of all nodes. A moved clock puts no log to sleep, and a shutdown does not wait.
 const SETTINGS: [(&str, u64); 3] =
@@ -40,6 +40,8 @@ pub(super) struct Cluster {
     pub(super) admin: Identity,
     /// Client of `admin`.
     pub(super) client: Client,
+    /// Values of `--set` for the nodes that are added. `{node}` stands for a node's number.
+    pub(super) flags: Vec<String>,
     directories: Vec<TempDir>,
 }
 
@@ -72,6 +74,7 @@ impl Cluster {
             environment,
             admin,
             client,
+            flags: Vec::new(),
             directories: Vec::new(),
         }
     }
@@ -100,7 +103,10 @@ impl Cluster {
             .http(format!("http:{node}"))
             .metrics(format!("metrics:{node}"))
             .kafka(format!("kafka:{node}"));
-        let draft = draft.certs_directory(directory.path()).peers_text(&peers.join(",")).expect("valid peers");
+        let mut draft = draft.certs_directory(directory.path()).peers_text(&peers.join(",")).expect("valid peers");
+        for flag in &self.flags {
+            draft = draft.set_text(&flag.replace("{node}", &node.to_string())).expect(flag);
+        }
         let draft = SETTINGS.iter().chain(settings).try_fold(draft, |draft, (key, value)| draft.set(key, *value));
         let config = draft.and_then(Draft::validate).expect("a valid configuration");
         self.directories.push(directory);
@@ -214,11 +220,11 @@ pub(super) fn node_subject(node: u64) -> Subject {
     Subject::Node(NodeId::new(node))
 }
 
-fn authority() -> Authority {
+pub(super) fn authority() -> Authority {
     Authority::generate(from_now(DAY)).expect("a CA")
 }
 
-fn issue(authority: &Authority, subject: &Subject, lifetime: Duration) -> Pem {
+pub(super) fn issue(authority: &Authority, subject: &Subject, lifetime: Duration) -> Pem {
     let issued = authority.issue(subject, &[], from_now(lifetime)).expect("a certificate");
     Pem { authorities: authority.certificate().pem(), own: Some((issued.certificate, issued.key)) }
 }

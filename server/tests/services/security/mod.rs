@@ -13,6 +13,7 @@ mod identity;
 mod kafka;
 mod leases;
 mod limits;
+mod listeners;
 mod peers;
 mod permissions;
 mod quotas;

@@ -41,9 +41,9 @@ pub struct Introduction {
     /// Version of the formats of its build. Nodes with different ones refuse each other.
     #[prost(uint32, tag = "9")]
     pub format_version: u32,
-    /// Address for Kafka's clients; empty for none.
-    #[prost(string, tag = "101")]
-    pub kafka_address: ::prost::alloc::string::String,
+    /// Its listeners for Kafka's clients.
+    #[prost(message, repeated, tag = "101")]
+    pub kafka_endpoints: ::prost::alloc::vec::Vec<::quipu_protocol::v1::KafkaEndpoint>,
 }
 /// One start of a data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

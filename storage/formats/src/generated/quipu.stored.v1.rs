@@ -477,7 +477,7 @@ pub struct BootstrapCluster {
     #[prost(message, repeated, tag = "2")]
     pub nodes: ::prost::alloc::vec::Vec<Node>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Node {
     #[prost(uint64, tag = "1")]
     pub id: u64,
@@ -510,9 +510,9 @@ pub struct Node {
     pub zone: ::prost::alloc::string::String,
     #[prost(bool, tag = "12")]
     pub is_dead: bool,
-    /// Address for Kafka's clients; empty for none.
-    #[prost(string, tag = "13")]
-    pub kafka_address: ::prost::alloc::string::String,
+    /// Its listeners for Kafka's clients.
+    #[prost(message, repeated, tag = "13")]
+    pub kafka_endpoints: ::prost::alloc::vec::Vec<::quipu_protocol::v1::KafkaEndpoint>,
 }
 /// A node that was removed, and the incarnations of its disks, which are never accepted again.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -614,7 +614,7 @@ pub struct Move {
 }
 /// Registers a new node, a new disk or address of a node, or another start of a known
 /// node.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegisterNode {
     #[prost(uint64, tag = "1")]
     pub id: u64,
@@ -632,8 +632,8 @@ pub struct RegisterNode {
     /// leader that proposes the command; does not change its effect.
     #[prost(bool, tag = "90")]
     pub replaces_disk: bool,
-    #[prost(string, tag = "7")]
-    pub kafka_address: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "7")]
+    pub kafka_endpoints: ::prost::alloc::vec::Vec<::quipu_protocol::v1::KafkaEndpoint>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateLog {

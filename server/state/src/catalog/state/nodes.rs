@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quipu_protocol::v1::NodePhase;
+use quipu_protocol::v1::{KafkaEndpoint, NodePhase};
 use quipu_protocol::{BootCount, Incarnation, NodeAddress, NodeId, ReplicaId};
 
 use super::{Catalog, CatalogLog, Place};
@@ -31,8 +31,8 @@ pub struct CatalogNode {
     pub successor: Option<NodeId>,
     /// Name of the node's zone; empty if it has none.
     pub zone: String,
-    /// Address for Kafka's clients, `host:port`; empty for none.
-    pub kafka_address: String,
+    /// The advertised address of each listener for Kafka's clients.
+    pub kafka_endpoints: Vec<KafkaEndpoint>,
     /// True if the node has been unreachable for so long that its replicas are restored on other nodes.
     pub is_dead: bool,
 }

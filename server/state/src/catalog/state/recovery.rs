@@ -89,7 +89,7 @@ impl Catalog {
         }
         if let Some(node) = self.nodes.get_mut(&here) {
             node.address = address;
-            node.kafka_address.clear();
+            node.kafka_endpoints.clear();
         }
     }
 }

@@ -56,7 +56,7 @@ impl Catalog {
         };
         self.set_balancing(false);
         let node = self.nodes.get_mut(&id).expect("the node was just registered");
-        node.kafka_address.clone_from(&registration.kafka_address);
+        node.kafka_endpoints.clone_from(&registration.kafka_endpoints);
         let has_new_zone = self.set_zone(id, &registration.zone);
         if has_changed || has_new_zone {
             self.changed(Affected::All);
@@ -105,7 +105,7 @@ impl Catalog {
             phase: v1::NodePhase::Active,
             successor: None,
             zone: registration.zone.clone(),
-            kafka_address: String::new(),
+            kafka_endpoints: Vec::new(),
             is_dead: false,
         };
         self.nodes.insert(id, node);
@@ -122,7 +122,7 @@ impl Catalog {
         let catalog_replica = self.next_replica();
         if let Some(node) = self.nodes.get_mut(&id) {
             node.retired.insert(node.incarnation);
-            node.kafka_address.clear();
+            node.kafka_endpoints.clear();
             node.address.clone_from(&registration.address);
             node.incarnation = Incarnation::new(registration.incarnation);
             node.boot_count = BootCount::new(registration.boot_count);

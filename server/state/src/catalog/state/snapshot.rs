@@ -145,7 +145,7 @@ impl CatalogNode {
             retired: self.retired.iter().map(|incarnation| incarnation.get()).collect(),
             phase: self.phase.into(),
             zone: self.zone.clone(),
-            kafka_address: self.kafka_address.clone(),
+            kafka_endpoints: self.kafka_endpoints.clone(),
             is_dead: self.is_dead,
             successor: self.successor.map_or(0, NodeId::get),
         }
@@ -157,7 +157,7 @@ impl CatalogNode {
             successor: moves::node_or_none(node.successor),
             address: node.address,
             zone: node.zone,
-            kafka_address: node.kafka_address,
+            kafka_endpoints: node.kafka_endpoints,
             is_dead: node.is_dead,
             incarnation: Incarnation::new(node.incarnation),
             boot_count: BootCount::new(node.boot_count),

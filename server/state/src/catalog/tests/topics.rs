@@ -140,10 +140,7 @@ fn default_of_a_backup_never_shortens_an_existing_topic() {
     for (saved, expected) in [("3", Some(604_800_000)), ("-1", None)] {
         let mut story = with_a_following_topic();
         let topic_defaults = property("log.retention.ms", saved);
-        story.apply(Command::ImportCluster(stored::ImportCluster {
-            topic_defaults,
-            ..Default::default()
-        }));
+        story.apply(Command::ImportCluster(stored::ImportCluster { topic_defaults, ..Default::default() }));
         assert_eq!(story.log("t/0").config.retention_ms, expected);
     }
 }
