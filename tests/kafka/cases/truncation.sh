@@ -24,7 +24,13 @@ expect() {
   same "$1" "$(xargs <"$run/$1.out")" "${*:2}"
 }
 
-recover_from_node_1() {
+# Leaves a copy of the cluster that gets no further records.
+keep_a_copy() {
+  await "the records on node 1" "$quipu" read orders/0 --replica 1 --at-least 3 --max-records 1
+  stop node-1
+}
+
+continue_from_the_copy() {
   local node
   for node in 2 3; do
     stop "node-$node" KILL
@@ -49,14 +55,13 @@ main() {
   start librdkafka-reports consume_with_librdkafka reports error
   for consumer in "${CONSUMERS[@]}"; do expect "$consumer" kept-{1,2,3}; done
 
-  await "the records on node 1" "$quipu" read orders/0 --replica 1 --at-least 3 --max-records 1
-  stop node-1
+  keep_a_copy
   append lost-{1,2}
   for consumer in "${CONSUMERS[@]}"; do expect "$consumer" kept-{1,2,3} lost-{1,2}; done
 
   # The log grows past the consumers' position while they are frozen. So only the epoch can show them the loss.
   signal_consumers STOP
-  recover_from_node_1
+  continue_from_the_copy
   append new-{1,2,3}
   signal_consumers CONT
   for client in java librdkafka; do
