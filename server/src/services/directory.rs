@@ -168,9 +168,14 @@ impl Directory {
         Box::pin(self.permit.node().leaders().locate(groups, listener)).await
     }
 
-    /// Returns a node in `zone` for each of `logs` that can be read there.
-    pub(crate) async fn current_replicas_in(&self, zone: &str, logs: &BTreeSet<LogId>) -> BTreeMap<LogId, NodeId> {
-        Box::pin(self.permit.node().leaders().current_replicas_in(zone, logs)).await
+    /// Returns a node in `zone` for each of `logs` that the clients of `listener` can read there.
+    pub(crate) async fn current_replicas_in(
+        &self,
+        zone: &str,
+        listener: &str,
+        logs: &BTreeSet<LogId>,
+    ) -> BTreeMap<LogId, NodeId> {
+        Box::pin(self.permit.node().leaders().current_replicas_in(zone, listener, logs)).await
     }
 
     /// Returns each topic that the caller may see, with `(partition number, bytes)` for its partitions on this node. A

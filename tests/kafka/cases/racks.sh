@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # With a consumer of Java and one of librdkafka in each of three zones, at least 95 % of the bytes stay in their zone.
-# The variant :kill also kills a node. Its zone's consumers read from the others, and come back after its restart.
+# The variant :kill also kills a node, and erases its disk. Its zone's consumers read from the others until it is rebuilt.
 needs=(kafka)
 has_zones=true
 
@@ -60,6 +60,7 @@ main() {
     stop node-3 KILL
     await_progress
     say "all consumers have continued"
+    rm -rf "$run/node-3"
     start_node 3
     await "three nodes" "$quipu" status --check
     await "the return of the consumers to node 3" is_local_from_now_on

@@ -216,7 +216,7 @@ impl Session {
     /// examined. All partitions share one question to each node of the rack.
     async fn refer(&mut self, call: &Call, rack: &str, referable: Vec<Referable>, selected: &mut ResponsePartitions) {
         let logs = referable.iter().map(|partition| partition.log).collect();
-        let replicas = call.directory.current_replicas_in(rack, &logs).await;
+        let replicas = call.directory.current_replicas_in(rack, call.listener.name(), &logs).await;
         let now = call.clock().monotonic();
         for Referable { position, log, examined } in referable {
             // The catalog may still list this node in a former zone.
