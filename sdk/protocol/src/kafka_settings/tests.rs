@@ -150,6 +150,13 @@ fn restored_topic_does_not_follow_another_default() {
 }
 
 #[test]
+fn topic_that_is_restored_without_its_local_retention_needs_no_object_store() {
+    let config = LogConfig { restoring: Some(1), ..LogConfig::default() };
+    let properties = changes("local.retention.ms=5 remote.storage.enable=true");
+    assert_eq!(TopicSettings::created(config, &properties, &defaults("")).unwrap().config, config);
+}
+
+#[test]
 fn reset_gives_a_plain_log_no_retention() {
     let log = TopicSettings { config: topic("retention.ms=5").config, properties: Properties::new() };
     let reset = log.changed_as_plain_log(LogAlteration::default(), &changes("retention.ms=default"), &defaults(""));

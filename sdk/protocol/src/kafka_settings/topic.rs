@@ -20,7 +20,7 @@ impl TopicSettings {
     /// Returns the settings of a new topic. `defaults` are the changed defaults of the cluster.
     ///
     /// A topic that is being restored keeps its `config`. It follows only those defaults that agree with it, because
-    /// another default might delete the restored records.
+    /// another default might delete the restored records. It also stays on the nodes if `config` has no local retention.
     ///
     /// # Errors
     /// Fails if a property is invalid, or contradicts a value in `config`.
@@ -32,7 +32,7 @@ impl TopicSettings {
         let mut settings = Self { config, properties: Properties::new() };
         settings.store(properties)?;
         if config.restoring.is_some() {
-            settings.stop_following_other_values(defaults);
+            settings.remove_contradictions(defaults);
         }
         settings.resolve(defaults);
         for (setting, _) in config.settings() {
@@ -159,11 +159,16 @@ impl TopicSettings {
         }
     }
 
-    /// Removes each property that follows a default which differs from the configuration.
-    fn stop_following_other_values(&mut self, defaults: &Properties) {
-        let followed = with_defaults(self.config, &self.properties, defaults);
+    /// Removes the properties of a restored topic that would change its configuration in this cluster.
+    fn remove_contradictions(&mut self, defaults: &Properties) {
+        let mut resolved = self.clone();
+        resolved.resolve(defaults);
+        // A restore removes the local retention if the nodes have no object store.
+        if resolved.config.is_tiered() && !self.config.is_tiered() {
+            self.properties.remove(REMOTE_STORAGE_ENABLE);
+        }
         for setting in followed_settings() {
-            if setting.counterpart().is_some_and(|ours| ours.get(&followed) != ours.get(&self.config)) {
+            if setting.counterpart().is_some_and(|ours| ours.get(&resolved.config) != ours.get(&self.config)) {
                 self.properties.remove(setting.name);
             }
         }
