@@ -122,10 +122,9 @@ END
 
 copy_users() {
   step "Copy the users, without knowing their passwords"
-  local files=("$run"/apache/__cluster_metadata-0/*.log)
+  local files=("$run"/apache/__cluster_metadata-0/*.{checkpoint,log})
   limited "${JAVA[@]}" -cp "$cache/kafka/*" org.apache.kafka.tools.DumpLogSegments --cluster-metadata-decoder \
-    --files "$(IFS=,; echo "${files[*]}")" >"$run/metadata.txt"
-  "$quipu" user import "$run/metadata.txt" 2>&1 | indent
+    --files "$(IFS=,; echo "${files[*]}")" | "$quipu" user import - 2>&1 | indent
   "$quipu" access grant mirror administer '*' 2>&1 | indent
 }
 

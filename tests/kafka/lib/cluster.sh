@@ -176,7 +176,7 @@ kc() { limited kcat -q -E -F "${kcat_settings:-$run/kcat.conf}" -b "$brokers" "$
 # tool CLASS ARGUMENT...: runs one of Kafka's command-line tools.
 tool() {
   limited "${JAVA[@]}" -cp "$cache/kafka/*" "org.apache.kafka.tools.$1" "${@:2}" \
-    --bootstrap-server "$brokers" --command-config "$run/client.properties"
+    --bootstrap-server "$brokers" --command-config "${java_settings:-$run/client.properties}"
 }
 
 # create_topic TOPIC [PARTITIONS]
