@@ -25,8 +25,8 @@ main() {
   step 'All configs for broker' tool ConfigCommand --entity-type brokers --entity-name 1 --describe --all
   step Completed configs --alter --add-config max.message.bytes=104857600,message.format.version=3.0-IV1
   step max.message.bytes=104857600 tool ConfigCommand --entity-type topics --describe
-  step Completed tool ConfigCommand --entity-type broker-loggers --entity-name 1 --alter --add-config quipu_admin=DEBUG
-  step quipu_admin=DEBUG tool ConfigCommand --entity-type broker-loggers --entity-name 1 --describe
+  step Completed tool ConfigCommand --entity-type broker-loggers --entity-name 1 --alter --add-config quipu_state=WARN
+  step quipu_state=WARN tool ConfigCommand --entity-type broker-loggers --entity-name 1 --describe
 
   start producer feed_topic orders
   await "the first records" has_records orders 100

@@ -4,6 +4,8 @@
 //!   info,quipu_raft=debug   ◀──▶   root=INFO, quipu_raft=DEBUG
 //! ```
 
+use std::collections::BTreeMap;
+
 use quipu_kafka::ErrorCode;
 use quipu_kafka::describe_configs::ResponseConfig as Described;
 use quipu_protocol::v1;
@@ -17,13 +19,15 @@ use crate::kafka::failure::Failure;
 const ROOT: &str = "root";
 /// Beginning of the names of Quipu's modules.
 const MODULE_PREFIX: &str = "quipu";
+/// The modules that are listed even without a directive. Kafka's tool changes only the loggers that are listed.
+const MAIN_MODULES: [&str; 5] = ["quipu_node", "quipu_raft", "quipu_server", "quipu_state", "quipu_storage"];
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
 /// Describes the loggers of this node.
 pub(super) async fn describe(call: &Call, broker: &str) -> Result<Vec<Described>, Failure> {
     let filter = present_filter(call, broker).await?;
     let logger = |(name, level): (&str, &str)| described(name, level.to_ascii_uppercase(), STRING, SET_ON_LOGGER);
-    Ok(directives(&filter).map(logger).collect())
+    Ok(levels(&filter).into_iter().map(logger).collect())
 }
 
 /// Sets and removes levels of this node's loggers, until the end of its process.
@@ -59,6 +63,19 @@ async fn change_filter(call: &Call, filter: String) -> Result<String, Failure> {
 /// Returns the logger and the level of each directive in `filter`.
 fn directives(filter: &str) -> impl Iterator<Item = (&str, &str)> {
     filter.split(',').map(str::trim).map(|directive| directive.split_once('=').unwrap_or((ROOT, directive)))
+}
+
+/// Returns the level of the root, of each main module, and of each further logger that `filter` names.
+fn levels(filter: &str) -> BTreeMap<&str, &str> {
+    let mut levels: BTreeMap<&str, &str> = directives(filter).collect();
+    let root_level = *levels.entry(ROOT).or_insert("off");
+    for module in MAIN_MODULES {
+        // A directive holds for all modules whose names begin with its own, and the longest one wins.
+        let matching = directives(filter).filter(|(name, _)| module.starts_with(name));
+        let level = matching.max_by_key(|(name, _)| name.len()).map_or(root_level, |(_, level)| level);
+        levels.insert(module, level);
+    }
+    levels
 }
 
 /// Returns `filter` with `changes` applied.
@@ -105,6 +122,13 @@ fn invalid(message: String) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn module_without_a_directive_is_listed_with_the_level_that_it_inherits() {
+        assert_eq!(levels("info")["quipu_raft"], "info");
+        let levels = levels("info,quipu=warn,quipu_raft=debug");
+        assert_eq!([levels["root"], levels["quipu_node"], levels["quipu_raft"]], ["info", "warn", "debug"]);
+    }
 
     #[test]
     fn change_of_one_logger_keeps_the_others() {
