@@ -58,6 +58,10 @@ check_estate() {
   if kc -L -m 2; then fail "another CA has named admin"; fi
   await "the subject in the audit log" is_audited 'CN=admin,OU=Services,O=Shop names no user'
 
+  openssl s_client -connect "127.0.0.1:$((PORT + ESTATE))" -cert "$run/certs/admin/tls.crt" -key "$run/certs/admin/tls.key" \
+    </dev/null >/dev/null 2>&1 || true
+  await "the refusal of the cluster's own CA" is_audited "no CA in $run/estate/ca.crt has signed it"
+
   cat "$run"/estate/service.{key,crt} >"$run/estate/service.pem"
   printf '%s\n' security.protocol=SSL ssl.protocol=TLSv1.2 ssl.enabled.protocols=TLSv1.2 ssl.{key,trust}store.type=PEM \
     "ssl.keystore.location=$run/estate/service.pem" "ssl.truststore.location=$run/estate/ca.crt" >"$run/client.properties"
@@ -84,6 +88,7 @@ main() {
   check_listener 127.0.0.1 $OPEN security.protocol=SSL "$trust"
   same "topics of the guest" "$(kc -L | grep -oP 'topic "\K[^"]+')" "on-$OPEN"
 
-  same "the doctor's findings" "$("$quipu" doctor --ignore backup,administrator,group,slow-fsync 2>&1 | grep -oP '\[\K\S+(?=\]$)' | sort | xargs)" \
+  if "$quipu" doctor --ignore backup,administrator,group,slow-fsync >"$run/doctor.log" 2>&1; then fail "the doctor finds nothing"; fi
+  same "the doctor's findings" "$(grep -oP '\[\K\S+(?=\]$)' "$run/doctor.log" | sort | xargs)" \
     "anonymous:SSL sasl-plaintext:SASL_PLAINTEXT tls12:ESTATE"
 }

@@ -71,6 +71,10 @@ pub(super) fn explanation(error: &rustls::Error) -> String {
         Defect::NotValidForName | Defect::NotValidForNameContext { .. } => {
             format!("a node's certificate needs the DNS name {NODE_NAME}")
         }
+        // rustls has no variant of its own for this error of its verifier.
+        Defect::Other(cause) if cause.to_string().contains("UnsupportedCertVersion") => {
+            "it has X.509 version 1: issue it again with an extension, such as basicConstraints=CA:FALSE".to_owned()
+        }
         other => other.to_string(),
     }
 }

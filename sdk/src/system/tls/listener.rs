@@ -119,7 +119,7 @@ impl ListenerTls {
             return Ok(Handshake { connection: Box::new(connection), peer: PeerIdentity::Plaintext });
         }
         let acceptor = TlsAcceptor::from(Arc::clone(&self.prepared().config));
-        let mut stream = acceptor.accept(connection).await.map_err(explained)?;
+        let mut stream = acceptor.accept(connection).await.map_err(|error| self.explained(error))?;
         let (_, session) = stream.get_mut();
         session.set_buffer_limit(Some(SEND_BUFFER_BYTES));
 
@@ -134,6 +134,18 @@ impl ListenerTls {
             }
         }
         Ok(Handshake { peer, connection: Box::new(stream) })
+    }
+
+    /// Explains the error of a handshake. An unknown issuer is missing from the listener's own CAs, if it has some.
+    fn explained(&self, error: io::Error) -> io::Error {
+        let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
+        if let Some(path) = &self.options.client_ca_file
+            && let Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) = cause
+        {
+            let reason = format!("the peer's certificate: no CA in {} has signed it", path.display());
+            return io::Error::new(io::ErrorKind::PermissionDenied, reason);
+        }
+        explained(error)
     }
 
     /// Returns true if a handshake would still accept `certificate`.

@@ -38,7 +38,7 @@ impl Defaults {
 pub(super) async fn describe(call: &Call, name: &str) -> Vec<Described> {
     call.refresh_briefly().await;
     let dynamic = present_defaults(call.shared()).into_iter().filter_map(|default| describe_default(&default));
-    let all = dynamic.chain(fixed(call).await);
+    let all = dynamic.chain(fixed(call));
     all.filter(|config| !name.is_empty() || config.config_source == SET_ON_ALL_BROKERS).collect()
 }
 
@@ -60,7 +60,7 @@ fn describe_default(default: &v1::TopicDefault) -> Option<Described> {
 }
 
 /// Describes the settings that cannot be changed while the node runs.
-async fn fixed(call: &Call) -> Vec<Described> {
+fn fixed(call: &Call) -> Vec<Described> {
     let settings = call.settings();
     let node = &call.shared().node;
     let replicas = node.addresses().len().min(3);
