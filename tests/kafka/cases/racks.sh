@@ -40,6 +40,29 @@ is_local_from_now_on() {
   is_local "$same" "$other"
 }
 
+# A follower leaves it to the leader to refuse an offset. kcat's old librdkafka goes back only if its connection closes.
+check_return_to_the_leader() {
+  create_topic trimmed
+  echo first | kc -P -t trimmed
+  await "a leader" find_leader trimmed
+  start slow consume_trimmed $((leader % 3 + 1))
+  await "the first record" grep first "$run/trimmed.out"
+  kill -STOP -- "-${processes[slow]}"
+  # The request that is in flight may get the first of these records.
+  echo second | kc -P -t trimmed
+  echo third | kc -P -t trimmed
+  echo last | kc -P -t trimmed
+  "$quipu" log trim trimmed/0 --to 3 >"$run/trim.log"
+  kill -CONT -- "-${processes[slow]}"
+  await "the record after the trim" grep last "$run/trimmed.out"
+  say "a consumer at a follower has continued after a trim"
+  stop slow
+}
+
+consume_trimmed() {
+  kc -C -u -t trimmed -o beginning -X client.rack="zone-$1" -X auto.offset.reset=earliest >"$run/trimmed.out"
+}
+
 main() {
   local zone consumer
   if [ "$broker_kind" = apache ]; then
@@ -69,4 +92,5 @@ main() {
 
   end_feed
   for consumer in "${CONSUMERS[@]}"; do exactly_once "$consumer" sort -n "$run/$consumer.out"; done
+  check_return_to_the_leader
 }

@@ -10,6 +10,8 @@
 //! - Only a node outside of the consumer's rack refers it, and only to a node inside. So referrals form no circle.
 //! - A consumer that comes back without progress is served here for a while. So it advances even if it cannot reach a
 //!   replica that this node can.
+//! - A consumer that stays at a replica although this refuses it loses its connection. librdkafka before version 2.1
+//!   returns to the leader only then, or after 5 minutes.
 
 use std::time::Duration;
 
@@ -25,6 +27,10 @@ const MIN_STAY: Duration = Duration::from_secs(1);
 /// Time for which a consumer is served here after a referral has failed. It doubles with each further failure.
 const MIN_PAUSE: Duration = Duration::from_secs(5);
 const MAX_PAUSE: Duration = Duration::from_secs(300);
+/// A consumer is stuck after so many refusals in a row, if they have lasted for [`MAX_REFUSED_TIME`].
+const MAX_REFUSALS: u32 = 4;
+/// This is longer than an election, during which every consumer is refused.
+const MAX_REFUSED_TIME: Duration = Duration::from_secs(3);
 
 /// The consumer's rack, compared with the zone of this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -106,6 +112,25 @@ impl Referrals {
     }
 }
 
+/// The responses in a row that have told the consumer of one partition to ask another node.
+#[derive(Default)]
+pub(super) struct Refusals {
+    count: u32,
+    /// Monotonic time of the first one.
+    since: Duration,
+}
+
+impl Refusals {
+    /// Counts a refusal. Returns true if the consumer does not react to them.
+    pub(super) fn add(&mut self, now: Duration) -> bool {
+        if self.count == 0 {
+            self.since = now;
+        }
+        self.count = self.count.saturating_add(1);
+        self.count >= MAX_REFUSALS && now >= self.since + MAX_REFUSED_TIME
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -143,6 +168,16 @@ mod tests {
         pause_after(&mut referrals, Duration::ZERO, 7, true);
         referrals.on_fetch(SECONDS(4), Offset::new(7), true);
         assert_eq!([4, 5].map(|now| referrals.is_due(SECONDS(now))), [false, true]);
+    }
+
+    #[test]
+    fn consumer_is_stuck_only_after_several_refusals_over_some_seconds() {
+        let verdicts = |seconds: [u64; 5]| {
+            let mut refusals = Refusals::default();
+            seconds.map(|now| refusals.add(SECONDS(now)))
+        };
+        assert_eq!(verdicts([10, 10, 11, 12, 13]), [false, false, false, false, true]);
+        assert_eq!(verdicts([10, 20, 30, 31, 31]), [false, false, false, true, true]);
     }
 
     #[test]

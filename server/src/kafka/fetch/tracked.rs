@@ -42,7 +42,7 @@ use quipu_protocol::environment::BoxFuture;
 use quipu_protocol::{LogId, NodeId, Offset};
 use quipu_state::{Isolation, LeaderEpoch, LogRange};
 
-use super::racks::{Locality, Referrals};
+use super::racks::{Locality, Referrals, Refusals};
 use crate::kafka::call::{Call, TopicKey};
 use crate::kafka::failure::Failure;
 use crate::kafka::leader_epochs::{NO_EPOCH, check_epoch};
@@ -74,6 +74,7 @@ pub(super) struct TrackedPartition {
     /// The replica to which the next response refers the consumer.
     referred_to: Option<NodeId>,
     referrals: Referrals,
+    refusals: Refusals,
 
     /// Range in the last response.
     reported_range: Option<LogRange>,
@@ -158,6 +159,7 @@ impl TrackedPartition {
             error: None,
             referred_to: None,
             referrals: Referrals::default(),
+            refusals: Refusals::default(),
             reported_range: None,
             is_range_news_taken: false,
         }
@@ -333,6 +335,15 @@ impl TrackedPartition {
     /// Returns the partition if it is open, and its consumer is not turned away.
     fn readable(&self) -> Option<&Partition> {
         self.opened.as_ref().filter(|_| !self.is_turned_away())
+    }
+
+    /// Records the outcome that the next response has. Returns true if the consumer keeps asking although it is refused.
+    pub(super) fn note_outcome(&mut self, now: Duration) -> bool {
+        if self.error == Some(ErrorCode::NOT_LEADER_OR_FOLLOWER) {
+            return self.refusals.add(now);
+        }
+        self.refusals = Refusals::default();
+        false
     }
 
     /// Returns the state for a response, and records that the client has it.
