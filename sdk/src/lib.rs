@@ -167,6 +167,7 @@ pub use quipu_protocol::chunk_list::ChunkSize;
 pub use quipu_protocol::environment::{self, Environment, StateProblem, StateStatus};
 pub use quipu_protocol::trace::{TraceContext, TraceContextError};
 pub use quipu_protocol::transport::AddressError;
+pub use quipu_protocol::units;
 pub use quipu_protocol::{
     BadSetting, ByteCount, Checkpoint, CheckpointId, CleanupPolicy, ClusterId, ConsumerGroupId, CursorName,
     CursorRefusal, Digest, DigestError, DiskHold, DiskUsage, Generation, KEPT_CHECKPOINTS, LogId, LogName, LogPattern,

@@ -228,7 +228,7 @@ impl LogSetting {
         self.row.text(value)
     }
 
-    /// Parses a value. The cluster checks its range.
+    /// Parses a value. A size or a duration may have a [unit](crate::units). The cluster checks the range of a count.
     ///
     /// # Errors
     /// The message says which texts are expected.

@@ -30,6 +30,7 @@ pub mod refusals;
 mod sessions;
 mod transactions;
 pub mod transport;
+pub mod units;
 
 pub use checkpoint::Checkpoint;
 pub use digest::{Digest, DigestError};

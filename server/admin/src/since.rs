@@ -4,6 +4,7 @@ use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
 use quipu_sdk::Timestamp;
+use quipu_sdk::units::{self, UnitError};
 
 /// A time, or a duration before now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,8 +32,8 @@ impl Since {
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub enum InvalidSince {
     /// The text begins with a minus, but no duration follows.
-    #[error("expected a duration such as -5m: {0}")]
-    Duration(humantime::DurationError),
+    #[error("after the minus: {0}")]
+    Duration(UnitError),
     /// The text is a number with too many digits.
     #[error("expected at most {} ms since 1970", i64::MAX)]
     Milliseconds,
@@ -58,7 +59,7 @@ impl FromStr for Since {
 
     fn from_str(text: &str) -> Result<Self, InvalidSince> {
         if let Some(span) = text.strip_prefix('-') {
-            let span = humantime::parse_duration(span).map_err(InvalidSince::Duration)?;
+            let span = units::parse_duration(span).map_err(InvalidSince::Duration)?;
             return Ok(Self::Ago(span));
         }
         if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {

@@ -60,7 +60,7 @@ pub(crate) struct CommitArguments {
     metadata: String,
     /// Also hold the records from the position on, as quipu cursor hold does, such as 30s or 2h.
     /// Default: begin no hold.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, conflicts_with = "of")]
+    #[arg(long, value_name = "DURATION", value_parser = quipu_sdk::units::parse_duration, conflicts_with = "of")]
     hold: Option<Duration>,
 }
 
@@ -80,7 +80,7 @@ pub(crate) struct HoldArguments {
     cursor: String,
     /// The hold ends after this time without a commit of the cursor, such as 30s or 2h. The log's
     /// --max-hold-ms limits it.
-    #[arg(long = "for", value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long = "for", value_name = "DURATION", value_parser = quipu_sdk::units::parse_duration)]
     duration: Duration,
 }
 

@@ -61,7 +61,6 @@ mod top;
 mod topic;
 mod transaction;
 mod transfer_bar;
-mod units;
 mod user;
 mod writer;
 

@@ -5,10 +5,9 @@ use std::time::Duration;
 use clap::Args;
 use quipu_admin::failure::Failure;
 use quipu_output::{self as output, Table};
+use quipu_sdk::units::{self, UnitError};
 use quipu_sdk::{ByteCount, Client, PlacementPolicy};
 use serde_json::json;
-
-use crate::units::{self, BYTE_UNITS};
 
 const OFF: &str = "off";
 
@@ -73,20 +72,33 @@ pub(crate) async fn run(arguments: &PolicyArguments, client: &Client) -> Result<
     Ok(table.write(&mut output::for_people(), "")?)
 }
 
+/// Reason why a text is not a value of a rule.
+#[derive(Debug, thiserror::Error)]
+enum InvalidValue {
+    #[error("{0}, or {OFF}")]
+    Unit(#[from] UnitError),
+    #[error("expected at least {0}, or {OFF}")]
+    Zero(&'static str),
+}
+
 /// Parses a duration into milliseconds. `off` becomes 0, which disables the rule.
-fn parse_delay(text: &str) -> Result<u64, &'static str> {
+fn parse_delay(text: &str) -> Result<u64, InvalidValue> {
     if text == OFF {
         return Ok(0);
     }
-    let ms = humantime::parse_duration(text).ok().and_then(|delay| u64::try_from(delay.as_millis()).ok());
-    ms.filter(|ms| *ms > 0).ok_or("expected a duration from 1s, such as 30m; or off")
+    match units::parse_duration(text)?.as_millis() {
+        0 => Err(InvalidValue::Zero("1s")),
+        ms => Ok(u64::try_from(ms).map_err(|_| UnitError::TooLarge("milliseconds"))?),
+    }
 }
 
 /// Parses bytes per second. `off` becomes 0, which means no limit.
-fn parse_rate(text: &str) -> Result<u64, &'static str> {
+fn parse_rate(text: &str) -> Result<u64, InvalidValue> {
     if text == OFF {
         return Ok(0);
     }
-    let bytes = units::parse(text.strip_suffix("/s").unwrap_or(text), &BYTE_UNITS);
-    bytes.ok_or("expected bytes per second from 100kB, such as 50MB; or off")
+    match units::parse_size(text.strip_suffix("/s").unwrap_or(text))? {
+        0 => Err(InvalidValue::Zero("100kB")),
+        bytes => Ok(bytes),
+    }
 }

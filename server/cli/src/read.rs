@@ -55,7 +55,7 @@ pub(crate) struct ReadArguments {
     max_records: Option<NonZeroU64>,
     /// Stop before the printed keys, values and headers exceed this number of bytes. One record is
     /// always printed. Default: unlimited.
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES", value_parser = parse_max_bytes)]
     max_bytes: Option<NonZeroU64>,
     /// If records were trimmed before they were read: fail, or continue at the log's start or end
     /// and report the number of skipped records.
@@ -76,12 +76,17 @@ pub(crate) struct ReadArguments {
     #[arg(long, value_name = "OFFSET")]
     at_least: Option<u64>,
     /// Maximum time to wait for --at-least, from 0s to 60s.
-    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = quipu_sdk::units::parse_duration)]
     wait: Duration,
     /// With --replica or --local: maximum age of the data, such as 1s. Every record that was
     /// acknowledged longer ago is included. Default: unlimited.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = quipu_sdk::units::parse_duration)]
     max_age: Option<Duration>,
+}
+
+fn parse_max_bytes(text: &str) -> Result<NonZeroU64, quipu_sdk::BoxError> {
+    let bytes = quipu_sdk::units::parse_size(text)?;
+    Ok(NonZeroU64::new(bytes).ok_or("expected at least 1 byte")?)
 }
 
 /// Start position in a log, as given on the command line.

@@ -59,7 +59,7 @@ pub struct Pace {
     #[arg(long, value_name = "TIME|-DURATION", allow_hyphen_values = true)]
     since: Option<Since>,
     /// Shorten longer pauses to this, such as those that a wrong timestamp causes.
-    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = quipu_sdk::units::parse_duration)]
     max_pause: Duration,
 }
 

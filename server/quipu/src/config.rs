@@ -67,7 +67,7 @@ pub(crate) struct ConfigArguments {
     /// TOML file with the settings above and those of docs/quipu.example.toml. Default: none.
     #[arg(long, value_name = "FILE", env = "QUIPU_CONFIG", hide_env_values = true)]
     config: Option<PathBuf>,
-    /// Value of one setting, such as journal.segment_bytes=134217728. May be repeated.
+    /// Value of one setting, such as journal.segment_bytes=128MiB. May be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     settings: Vec<String>,
     /// Value of an internal parameter, for tests.

@@ -78,7 +78,7 @@ pub(crate) struct UpArguments {
     /// TOML file with settings for every node (see docs/quipu.example.toml). Default: none.
     #[arg(long, value_name = "FILE", env = "QUIPU_CONFIG", hide_env_values = true)]
     config: Option<PathBuf>,
-    /// Setting of every node, such as journal.segment_bytes=134217728. May be repeated.
+    /// Setting of every node, such as journal.segment_bytes=128MiB. May be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     settings: Vec<String>,
     /// Log filter of the nodes: off, error, warn, info, debug, trace, or directives such as

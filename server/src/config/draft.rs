@@ -118,6 +118,7 @@ impl Draft {
             Value::Boolean(yes) if Setting::find(key).is_some_and(|setting| setting.unit == Unit::Switch) => {
                 self.set(key, u64::from(*yes))
             }
+            Value::String(text) => self.set_text(&format!("{key}={text}")),
             Value::Integer(number) if *number >= 0 => self.set(key, number.unsigned_abs()),
             value => Err(bad_value(key, value, "a number that is not negative")),
         }
@@ -314,7 +315,7 @@ impl Draft {
             _ if key.starts_with(LISTENERS) => Ok(self.listener_option(OptionKey::parse(key)?, value)),
             _ => {
                 let setting = Setting::find(key).ok_or_else(|| unknown_key(key))?;
-                self.set(key, number(setting, value)?)
+                self.set(key, number(setting, key, value)?)
             }
         }
     }
@@ -324,7 +325,7 @@ impl Draft {
     pub fn set_internal_text(self, text: &str) -> Result<Self, ConfigError> {
         let (key, value) = key_and_value("--internal", text)?;
         let parameter = Setting::find_internal(key).ok_or_else(|| unknown_key(key))?;
-        self.set(key, number(parameter, value)?)
+        self.set(key, number(parameter, key, value)?)
     }
 
     /// Every key, in the order of the example file, and then the options of listeners that are set.
@@ -366,12 +367,9 @@ fn key_and_value<'a>(flag: &str, text: &'a str) -> Result<(&'a str, &'a str), Co
     Ok((key.trim(), value.trim()))
 }
 
-fn number(setting: &Setting, value: &str) -> Result<u64, ConfigError> {
-    setting.parse(value).ok_or_else(|| ConfigError::BadValue {
-        key: setting.key.to_owned(),
-        found: format!("{value:?}"),
-        expected: "a number that is not negative",
-    })
+/// Parses `text` as a value of `setting`. An error calls the setting `name`, which is its key or its variable.
+pub(super) fn number(setting: &Setting, name: &str, text: &str) -> Result<u64, ConfigError> {
+    setting.parse(text).map_err(|reason| ConfigError::BadNumber { key: name.to_owned(), found: text.to_owned(), reason })
 }
 
 /// Returns a string, or the strings of a list with commas between them.

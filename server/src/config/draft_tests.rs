@@ -63,7 +63,7 @@ fn unknown_keys_are_refused_with_the_nearest_known_one() {
 #[test]
 fn values_of_the_wrong_type_or_range_are_refused_with_their_name() {
     let check = |text: &str, expect: &str| assert_eq!(refusal(three_nodes().toml(text)), expect, "{text}");
-    check("[raft]\nheartbeat_ms = \"soon\"", "raft.heartbeat_ms = \"soon\": expected a number that is not negative");
+    check("[raft]\nheartbeat_ms = \"soon\"", "raft.heartbeat_ms = \"soon\": expected a duration such as 500ms, 1h30m or 7d (units: ms, s, m, h, d, w, y)");
     check("[raft]\nheartbeat_ms = -1", "raft.heartbeat_ms = -1: expected a number that is not negative");
     check("[raft]\nheartbeat_ms = 5", "raft.heartbeat_ms = 5: expected 10 to 10000 ms");
     check(
@@ -186,4 +186,13 @@ fn each_value_is_shown_with_its_origin() {
     check("raft.heartbeat_ms", Some("60"), "QUIPU_RAFT_HEARTBEAT_MS");
     check("log.check_records", Some("true"), "default");
     assert_eq!(entries.len(), SETTINGS.len() + 14);
+}
+
+#[test]
+fn sizes_and_durations_have_units_in_files_and_flags() {
+    let draft = Draft::new().toml("[raft]\nsleep_after_ms = \"1.5m\"").expect("a duration");
+    let draft = draft.set_text("journal.segment_bytes=128MiB").expect("a size");
+    assert_eq!((draft.settings.sleep_after_ms, draft.settings.segment_bytes), (90_000, 128 << 20));
+    let refused = draft.set_text("raft.max_awake_logs=1kB").expect_err("a count has no unit");
+    assert_eq!(refused.to_string(), "raft.max_awake_logs = \"1kB\": expected a number that is not negative");
 }

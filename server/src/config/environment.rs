@@ -132,8 +132,8 @@ impl Draft {
                 _ => Err(bad("a number from 1")),
             },
             _ => {
-                let number = Setting::find(key).and_then(|setting| setting.parse(text));
-                self.set(key, number.ok_or_else(|| bad("a number that is not negative"))?)
+                let setting = Setting::find(key).ok_or_else(|| bad("the variable of a setting"))?;
+                self.set(key, super::draft::number(setting, &super::variable_of(key), text)?)
             }
         }
     }
@@ -239,7 +239,7 @@ mod tests {
     fn values_of_the_wrong_type_are_refused_with_their_variable() {
         assert_eq!(
             refusal(&[("QUIPU_RAFT_HEARTBEAT_MS", "soon")]),
-            "QUIPU_RAFT_HEARTBEAT_MS = \"soon\": expected a number that is not negative"
+            "QUIPU_RAFT_HEARTBEAT_MS = \"soon\": expected a duration such as 500ms, 1h30m or 7d (units: ms, s, m, h, d, w, y)"
         );
         assert_eq!(refusal(&[("QUIPU_NODE_ID", "0")]), "QUIPU_NODE_ID = \"0\": expected a number from 1");
     }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::mapping_rules::RuleError;
-use super::settings::Unit;
+use super::settings::{InvalidNumber, Unit};
 
 /// Reason why a configuration is rejected, with the key and the expected value.
 #[derive(Debug, thiserror::Error)]
@@ -44,6 +44,16 @@ pub enum ConfigError {
         key: String,
         /// The defect.
         source: RuleError,
+    },
+    /// The text of a setting is no number, size or duration.
+    #[error("{key} = {found:?}: {reason}")]
+    BadNumber {
+        /// The key, or its environment variable.
+        key: String,
+        /// The text.
+        found: String,
+        /// The fault of the text.
+        reason: InvalidNumber,
     },
     /// A number is out of its range.
     #[error("{key} = {value}: expected {least} to {most}{}", unit.suffix())]

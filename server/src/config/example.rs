@@ -15,6 +15,7 @@ pub fn example() -> String {
          # Environment variables override this file, and flags override both. The\n\
          # variable of raft.heartbeat_ms is QUIPU_RAFT_HEARTBEAT_MS. Unknown keys and\n\
          # contradictory values are rejected. Settings are shown with their defaults.\n\
+         # Sizes and durations may be strings with a unit, such as \"1.5GiB\" or \"7d\".\n\
          \n\
          # Number of this node, from 1.\n\
          node_id = 1\n\

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use quipu_node::{ArchiveOptions, NodeConfig};
+use quipu_protocol::units::{self, UnitError};
 use quipu_raft::GroupOptions;
 use quipu_state::LogOptions;
 use quipu_storage::journal::JournalConfig;
@@ -39,6 +40,17 @@ impl Unit {
             Self::Count | Self::Switch => "",
         }
     }
+}
+
+/// Reason why a text is not a value of a setting.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidNumber {
+    /// The setting is a count or a switch, and the text is no number.
+    #[error("expected a number that is not negative")]
+    Plain,
+    /// The setting is a size or a duration, and the text is none.
+    #[error(transparent)]
+    Unit(#[from] UnitError),
 }
 
 /// A setting: one row of the table.
@@ -258,12 +270,15 @@ impl Setting {
         *(self.slot)(&mut settings.clone())
     }
 
-    /// Parses a value: digits, also in groups (`1_000`). A switch can be `true` or `false`.
-    pub(super) fn parse(&self, text: &str) -> Option<u64> {
+    /// Parses a value: digits, also in groups (`1_000`). A size or a duration may have a unit, and a switch can be
+    /// `true` or `false`.
+    pub(super) fn parse(&self, text: &str) -> Result<u64, InvalidNumber> {
         match (self.unit, text) {
-            (Unit::Switch, "true") => Some(1),
-            (Unit::Switch, "false") => Some(0),
-            _ => text.replace('_', "").parse().ok(),
+            (Unit::Bytes, _) => Ok(units::parse_size(text)?),
+            (Unit::Milliseconds, _) => Ok(units::parse_milliseconds(text)?),
+            (Unit::Switch, "true") => Ok(1),
+            (Unit::Switch, "false") => Ok(0),
+            _ => text.replace('_', "").parse().map_err(|_| InvalidNumber::Plain),
         }
     }
 

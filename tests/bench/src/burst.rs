@@ -35,11 +35,11 @@ pub(crate) struct BurstArguments {
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     logs: u32,
     /// Exit with 1 if an append of the bystander takes longer than this.
-    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = quipu_sdk::units::parse_duration)]
     limit: Duration,
     /// Time for which the member waits at the ends of the logs, and for which the logs have to stay asleep
     /// afterwards.
-    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = quipu_sdk::units::parse_duration)]
     idle: Duration,
     #[command(flatten)]
     pub(crate) common: CommonArguments,

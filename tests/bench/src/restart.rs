@@ -20,7 +20,7 @@ pub(crate) struct RestartArguments {
     #[arg(long, value_name = "MIB", default_value_t = 2048, value_parser = clap::value_parser!(u32).range(1..))]
     mebibytes: u32,
     /// Exit with 1 if the node needs longer than this to serve.
-    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = quipu_sdk::units::parse_duration)]
     limit: Duration,
     #[command(flatten)]
     pub(crate) common: CommonArguments,

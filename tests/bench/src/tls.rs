@@ -55,7 +55,7 @@ pub(crate) struct TlsArguments {
     #[arg(long, value_name = "N", default_value_t = 7, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pairs: u16,
     /// Duration of one run, such as 500ms or 5s.
-    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = quipu_sdk::units::parse_duration)]
     duration: Duration,
     /// Directory for the nodes' data (3 GiB, and six copies of the records of one run) and logs, which
     /// must be empty or missing. It is not removed. Default: a temporary directory, which is removed

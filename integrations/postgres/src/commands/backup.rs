@@ -51,7 +51,7 @@ enum Action {
         #[command(flatten)]
         log: LogArgument,
         /// First delete the backups that no restore to a time within this period needs, such as 7d.
-        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+        #[arg(long, value_name = "DURATION", value_parser = quipu_sdk::units::parse_duration)]
         keep: Option<Duration>,
     },
     /// End the hold of a restore on its WAL. A restored server runs this at the end of its recovery.

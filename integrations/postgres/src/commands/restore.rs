@@ -42,7 +42,7 @@ pub struct RestoreArguments {
     #[arg(long, value_name = "NUMBER")]
     timeline: Option<TimelineId>,
     /// Keep the WAL for this time, unless the server's recovery ends earlier. 0s: do not keep it.
-    #[arg(long, value_name = "DURATION", default_value = "1day", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "1day", value_parser = quipu_sdk::units::parse_duration)]
     hold: Duration,
     /// Become a standby that streams from this address of `serve`. With a target, it pauses there.
     #[arg(long, value_name = "CONNINFO")]

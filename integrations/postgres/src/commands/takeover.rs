@@ -20,7 +20,7 @@ pub struct TakeoverArguments {
     #[arg(long, conflicts_with = "metrics")]
     no_receive: bool,
     /// Longest wait for a standby that makes no progress.
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = quipu_sdk::units::parse_duration)]
     wait: Duration,
     /// Timeline of the failed primary. No later one is fenced. Pass it in scripts: a standby that has lost
     /// to another takeover follows the winner, and a repetition would fail over again.

@@ -3,6 +3,7 @@
 use super::values::Value as _;
 use super::{CleanupPolicy, LogAlteration, LogConfig, Writers};
 use crate::batch::{Codecs, UnknownCompression};
+use crate::units::{self, UnitError};
 
 /// Unit of a setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,6 +81,9 @@ pub enum ParseSettingError {
     /// The text names an unknown codec.
     #[error(transparent)]
     Codec(#[from] UnknownCompression),
+    /// The text is not a size, or not a duration.
+    #[error(transparent)]
+    Unit(#[from] UnitError),
 }
 
 /// Returns `number`, unless it stands for the default.
@@ -152,13 +156,11 @@ impl LogSetting {
         }
     }
 
-    /// Parses a value.
+    /// Parses a value. A size or a duration may have a [unit](crate::units).
     ///
     /// # Errors
-    /// The message contains what is expected. The cluster checks the range, but 0 is rejected here.
+    /// The message contains what is expected. The cluster checks the range of a count, but 0 is rejected here.
     pub fn parse(&self, text: &str) -> Result<u64, ParseSettingError> {
-        let least = self.least.min(1);
-        let number = text.parse::<u64>().ok().filter(|value| *value >= least);
         match self.unit {
             LogUnit::Codecs => Ok(text.parse::<Codecs>()?.bits().into()),
             LogUnit::Writers => match text {
@@ -184,9 +186,31 @@ impl LogSetting {
                 _ => Err(ParseSettingError::Expected("on or off")),
             },
             _ if self.is_limit() && text == "none" => Ok(0),
-            _ if self.is_limit() => number.ok_or(ParseSettingError::Expected("a number from 1, or none")),
-            _ => number.ok_or(ParseSettingError::Number { least }),
+            LogUnit::Bytes => self.check_parsed(units::parse_size(text)?, units::size_text),
+            LogUnit::Milliseconds => self.check_parsed(units::parse_milliseconds(text)?, units::milliseconds_text),
+            LogUnit::Count => match text.parse() {
+                Ok(count) if count >= self.least.min(1) => Ok(count),
+                _ => Err(self.too_small()),
+            },
         }
+    }
+
+    /// Checks the range of a size or a duration. `text` formats the bounds for the error.
+    fn check_parsed(&self, value: u64, text: fn(u64) -> String) -> Result<u64, ParseSettingError> {
+        if (self.least..=self.most).contains(&value) {
+            return Ok(value);
+        }
+        if self.most == u64::MAX {
+            return Err(self.too_small());
+        }
+        Err(UnitError::OutOfRange { least: text(self.least), most: text(self.most) }.into())
+    }
+
+    fn too_small(&self) -> ParseSettingError {
+        if self.is_limit() {
+            return ParseSettingError::Expected("a number from 1, or none");
+        }
+        ParseSettingError::Number { least: self.least.min(1) }
     }
 
     /// Help, range and default, in one paragraph.

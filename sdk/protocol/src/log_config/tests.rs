@@ -135,6 +135,10 @@ fn values_survive_a_round_trip_as_text() {
         assert_eq!(setting(name).text(value), text, "{name}");
     }
     assert_eq!(setting("retention_ms").parse("none"), Ok(0));
+    assert_eq!(setting("retention_ms").parse("7d"), Ok(604_800_000));
+    assert_eq!(setting("retention_bytes").parse("1.5GiB"), Ok(3 << 29));
+    assert_eq!(setting("max_batch_bytes").parse("4GiB").unwrap_err().to_string(), "expected 1KiB to 64MiB");
+    setting("retention_bytes").parse("0GB").expect_err("only none removes a limit");
     for text in ["", "0", "-1", "1.5", "None", "18446744073709551616"] {
         setting("retention_ms").parse(text).expect_err(text);
     }

@@ -42,14 +42,14 @@ pub struct ConnectionFlags {
         value_delimiter = ','
     )]
     bootstrap: Vec<String>,
-    /// Give up after this many seconds of retries, from 1 to 86400. Default: 30; 120 for appended
-    /// records; 3 for quipu top.
+    /// Give up after retrying for this long, from 1s to 1d. A plain number counts seconds. Default: 30s;
+    /// 2m for appended records; 3s for quipu top.
     ///
     /// After a timeout, exit code 4 means that nothing was changed, and 3 that something may have
     /// been. The election of a new leader takes up to two seconds. If there is no response for one
     /// or two seconds, standard error names the addresses that are tried.
-    #[arg(long, global = true, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
-    timeout: Option<u64>,
+    #[arg(long, global = true, value_name = "DURATION", value_parser = quipu_sdk::units::seconds_in(1..=86_400))]
+    timeout: Option<Duration>,
     // A field's name is the id of its argument, and clap shares the value of a global argument with
     // all arguments of that id. `certs` must have the id of the flag of `quipu serve`, which then
     // replaces it. The others must differ from the ids of all commands.
@@ -114,7 +114,7 @@ impl ConnectionFlags {
 
     /// Value of --timeout, if it is given.
     pub fn timeout(&self) -> Option<Duration> {
-        self.timeout.map(Duration::from_secs)
+        self.timeout
     }
 
     /// Returns the configuration of a client, and `environment` with the chosen TLS.

@@ -13,6 +13,7 @@ use toml::{Table, Value};
 
 use super::error::{FileError, TableError};
 use crate::partitions::is_denied;
+use crate::user::quota::parse_limit;
 
 /// The logs, topics and users of a cluster or of a file. In a file, all ids are 0.
 #[derive(Debug, Default, PartialEq)]
@@ -194,12 +195,7 @@ fn quotas(table: &Table) -> Result<Quotas, TableError> {
             let names: Vec<&str> = Quota::ALL.iter().map(|quota| quota.name()).collect();
             return Err(TableError::UnknownQuota { key: key.clone(), expected: names.join(", ") });
         };
-        let text = text(value);
-        let limit = match text.parse() {
-            Ok(limit @ 1..) => limit,
-            _ if text == "unlimited" => Quotas::UNLIMITED,
-            _ => return Err(TableError::of_value(key, value, "expected a number from 1, or \"unlimited\"")),
-        };
+        let limit = parse_limit(*quota, &text(value)).map_err(|reason| TableError::of_value(key, value, reason))?;
         quotas.set(*quota, Some(limit));
     }
     Ok(quotas)

@@ -42,7 +42,7 @@ pub(super) struct CreateArguments {
     #[arg(long)]
     fast: bool,
     /// Longest time for which the commits of transactions may wait. A slow or widely spread cluster needs more.
-    #[arg(long, value_name = "MS", env = "QUIPU_BACKUP_MAX_PAUSE_MS", default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=800))]
+    #[arg(long, value_name = "MS", env = "QUIPU_BACKUP_MAX_PAUSE_MS", default_value_t = 50, value_parser = quipu_sdk::units::milliseconds_in(1..=800))]
     max_pause_ms: u64,
     /// Print JSON.
     #[arg(long)]

@@ -18,7 +18,7 @@ pub(super) struct PruneArguments {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     keep: Option<u64>,
     /// Keep the backups that are at most this much older than the newest one.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = quipu_sdk::units::parse_duration)]
     keep_for: Option<Duration>,
     /// Delete this backup, even if it is damaged or incomplete.
     #[arg(long, conflicts_with_all = ["keep", "keep_for"])]

@@ -34,7 +34,7 @@ pub(crate) struct InitArguments {
     #[arg(value_name = "CA_DIR")]
     directory: PathBuf,
     /// Lifetime of the CA, such as 90d or 5y. No certificate outlives its CA.
-    #[arg(long, value_name = "DURATION", default_value = "10y", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "10y", value_parser = quipu_sdk::units::parse_duration)]
     valid: Duration,
 }
 
@@ -57,7 +57,7 @@ pub(crate) struct RotateArguments {
     #[arg(value_name = "CA_DIR")]
     directory: PathBuf,
     /// Lifetime of the new CA, such as 90d or 5y.
-    #[arg(long, value_name = "DURATION", default_value = "10y", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "10y", value_parser = quipu_sdk::units::parse_duration)]
     valid: Duration,
 }
 

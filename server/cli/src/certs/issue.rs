@@ -75,7 +75,7 @@ struct IssueArguments {
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     /// Lifetime of the certificate, such as 12h or 90d. It ends with the CA's at the latest.
-    #[arg(long, value_name = "DURATION", default_value = "365d", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "365d", value_parser = quipu_sdk::units::parse_duration)]
     valid: Duration,
 }
 

@@ -43,7 +43,7 @@ pub(crate) struct TokenArguments {
     #[arg(long = "host", value_name = "HOST")]
     hosts: Vec<String>,
     /// Time in which the token can be redeemed, up to 7d. The certificate is valid for a year.
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = quipu_sdk::units::parse_duration)]
     valid: Duration,
 }
 

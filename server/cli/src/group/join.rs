@@ -78,8 +78,8 @@ pub(crate) struct JoinArguments {
     #[arg(long, value_name = "NAME", default_value = "quipu group join")]
     client: String,
     /// Time without a heartbeat after which this member is removed and its logs are reassigned, in
-    /// milliseconds, from 200 to 300000.
-    #[arg(long, value_name = "MS", default_value_t = 6_000, value_parser = clap::value_parser!(u64).range(200..=300_000))]
+    /// milliseconds or with a unit, from 200ms to 5m.
+    #[arg(long, value_name = "MS", default_value_t = 6_000, value_parser = quipu_sdk::units::milliseconds_in(200..=300_000))]
     session_ms: u64,
     /// Join even if no log matches yet. Default: fail.
     #[arg(long)]

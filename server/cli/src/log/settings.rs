@@ -14,11 +14,13 @@ use crate::log_argument::{self, LogArgument};
 ///
 /// Succeeds if the log exists with the same configuration, and fails if it exists with another one.
 /// A name has 1 to 255 characters of A-Z a-z 0-9 . _ / -
+///
+/// Sizes and durations may have a unit, such as 10GB, 1.5GiB, 7d or 1h30m.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   quipu log create orders
-  quipu log create billing/eu-1 --replicas 5 --max-batch-bytes 16777216")]
+  quipu log create billing/eu-1 --replicas 5 --max-batch-bytes 16MiB")]
 pub(crate) struct CreateArguments {
     /// The log's name.
     name: String,
@@ -39,8 +41,8 @@ pub(crate) struct CreateArguments {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  quipu log alter orders --retention-bytes 10737418240 --retention-ms none
-  quipu log alter orders --compression none,lz4 --max-timestamp-after-ms 60000")]
+  quipu log alter orders --retention-bytes 10GiB --retention-ms none
+  quipu log alter orders --compression none,lz4 --max-timestamp-after-ms 1m")]
 pub(crate) struct AlterArguments {
     #[arg(help = log_argument::HELP)]
     name: String,

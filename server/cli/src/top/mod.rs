@@ -52,9 +52,9 @@ Examples:
   quipu top --interval 5 --sort lag --filter billing/
   quipu top --once | grep down")]
 pub(crate) struct TopArguments {
-    /// Time between two updates in seconds, from 1 to 60.
-    #[arg(long, value_name = "SECONDS", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=60))]
-    interval: u64,
+    /// Time between two updates, from 1s to 1m. A plain number counts seconds.
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = quipu_sdk::units::seconds_in(1..=60))]
+    interval: Duration,
     /// Order of the logs.
     #[arg(long, value_enum, value_name = "COLUMN", default_value_t)]
     sort: Sort,
@@ -72,7 +72,7 @@ pub(crate) async fn run(
     environment: &Environment,
 ) -> Result<(), Failure> {
     let client = connection.client_with_timeout(environment, SAMPLE_TIMEOUT)?;
-    let interval = Duration::from_secs(arguments.interval);
+    let interval = arguments.interval;
     let ui = Ui::new(arguments.sort, arguments.filter);
     if arguments.once {
         return once(client, environment, interval, &ui).await;

@@ -40,7 +40,7 @@ pub(crate) enum TopicCommand {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  quipu topic create orders --partitions 12 --retention-ms 604800000
+  quipu topic create orders --partitions 12 --retention-ms 7d
   quipu topic create connect-offsets --partitions 25 --cleanup-policy compact")]
 pub(crate) struct CreateArguments {
     /// The topic's name.

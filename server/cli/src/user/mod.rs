@@ -1,7 +1,7 @@
 //! `quipu user`: users, their secrets and their quotas.
 
 mod new_secret;
-mod quota;
+pub(crate) mod quota;
 
 use std::io::{self, Write as _};
 use std::path::PathBuf;
@@ -87,7 +87,7 @@ pub(crate) struct RotateArguments {
     name: UserName,
     /// Time for which the previous secret stays valid, such as 10m or 7d, from 0 to 366 days.
     /// Default: 24h.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = quipu_sdk::units::parse_duration)]
     keep_old: Option<Duration>,
     #[arg(long, value_name = "FILE", help = SECRET_OUT_HELP)]
     secret_out: Option<PathBuf>,

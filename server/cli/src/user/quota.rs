@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use quipu_output::{Table, grouped};
+use quipu_sdk::units::{self, UnitError};
 use quipu_sdk::{Limit, Permission, Quota, Quotas, UserDescription};
 use serde_json::{Map, Value};
 
@@ -28,12 +29,9 @@ impl Args for QuotaFlags {
     fn augment_args(command: Command) -> Command {
         command.args(Quota::ALL.iter().map(|quota| {
             let help = format!("{}. Default: {}", quota.about(), text(quota.default_limit()));
+            let value_name = if quota.is_bytes() { "BYTES" } else { "N" };
             let flag = Arg::new(quota.flag()).long(quota.flag()).help(help);
-            if quota.is_bytes() {
-                flag.value_name("BYTES").value_parser(parse_bytes)
-            } else {
-                flag.value_name("N").value_parser(parse_count)
-            }
+            flag.value_name(value_name).value_parser(move |text: &str| parse_flag(*quota, text))
         }))
     }
 
@@ -54,24 +52,31 @@ impl FromArgMatches for QuotaFlags {
     }
 }
 
-fn parse_bytes(text: &str) -> Result<Option<u64>, &'static str> {
-    parse(
-        text,
-        &crate::units::BYTE_UNITS,
-        "expected a number from 1, such as 500000, 10MB or 8GiB; or unlimited, or default",
-    )
+/// Reason why a text is not a limit.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum InvalidLimit {
+    #[error("{0}, or {UNLIMITED}")]
+    Size(#[from] UnitError),
+    #[error("expected a number from 1, or {UNLIMITED}")]
+    Number,
 }
 
-fn parse_count(text: &str) -> Result<Option<u64>, &'static str> {
-    parse(text, &[], "expected a number from 1, or unlimited, or default")
-}
-
-fn parse(text: &str, units: &[(&str, u64)], expected: &'static str) -> Result<Option<u64>, &'static str> {
-    match text {
-        UNLIMITED => Ok(Some(Quotas::UNLIMITED)),
-        DEFAULT => Ok(None),
-        _ => crate::units::parse(text, units).map(Some).ok_or(expected),
+/// Parses the flag of `quota`. Returns `None` for its default.
+fn parse_flag(quota: Quota, text: &str) -> Result<Option<u64>, InvalidLimit> {
+    if text == DEFAULT {
+        return Ok(None);
     }
+    parse_limit(quota, text).map(Some)
+}
+
+/// Parses a limit of `quota`: `unlimited`, or a number from 1. Bytes may have a unit.
+pub(crate) fn parse_limit(quota: Quota, text: &str) -> Result<u64, InvalidLimit> {
+    let limit = match text {
+        UNLIMITED => Quotas::UNLIMITED,
+        _ if quota.is_bytes() => units::parse_size(text)?,
+        _ => text.parse().map_err(|_| InvalidLimit::Number)?,
+    };
+    if limit == 0 { Err(InvalidLimit::Number) } else { Ok(limit) }
 }
 
 fn text(limit: Limit) -> String {
@@ -109,10 +114,12 @@ mod tests {
 
     #[test]
     fn quota_is_a_positive_number_unlimited_or_its_default() {
-        for (text, value) in [("1", 1), ("10MB", 10_000_000), ("8MiB", 8 << 20), ("unlimited", Quotas::UNLIMITED)] {
+        let parse_bytes = |text| parse_flag(Quota::ReadRate, text);
+        let parse_count = |text| parse_flag(Quota::Logs, text);
+        for (text, value) in [("1", 1), ("1.5MB", 1_500_000), ("10MB", 10_000_000), ("8MiB", 8 << 20), ("unlimited", Quotas::UNLIMITED)] {
             assert_eq!(parse_bytes(text), Ok(Some(value)));
         }
-        for text in ["", "0", "0MB", "-1", "1.5MB", "MB", "1PB", "none", "defaultMB", "18446744073709551615kB"] {
+        for text in ["", "0", "0MB", "-1", "1.5", "MB", "1G", "none", "defaultMB", "18446744073709551615kB"] {
             parse_bytes(text).expect_err(text);
         }
         assert_eq!((parse_count("7"), parse_count("default")), (Ok(Some(7)), Ok(None)));

@@ -33,9 +33,9 @@ pub(crate) struct DiskArguments {
     /// Directory on the disk to measure.
     #[arg(long, value_name = "DIRECTORY", default_value = ".")]
     data_dir: PathBuf,
-    /// Time to write at each size in seconds, from 1 to 3600.
-    #[arg(long, value_name = "SECONDS", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3600))]
-    seconds: u64,
+    /// Time to write at each size in seconds or with a unit, from 1s to 1h.
+    #[arg(long, value_name = "SECONDS", default_value = "3", value_parser = quipu_sdk::units::seconds_in(1..=3600))]
+    seconds: Duration,
     /// Print one line of JSON.
     #[arg(long)]
     json: bool,
@@ -58,7 +58,7 @@ pub(crate) fn run(arguments: &DiskArguments, environment: &Environment) -> Resul
     let direct = disk.access(file).map_err(failed)? == Access::Direct;
     let mut rows = Vec::new();
     for (bytes, name) in WRITE_BYTES {
-        let limit = Duration::from_secs(arguments.seconds);
+        let limit = arguments.seconds;
         let mut row = Row { bytes, name, elapsed: Duration::ZERO, latencies: Latencies::new()? };
         measure(&disk, file, limit, environment, &mut row).map_err(failed)?;
         rows.push(row);

@@ -54,7 +54,7 @@ pub(crate) struct GamedayArguments {
     #[arg(long)]
     secure: bool,
     /// Time before the fault.
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = quipu_sdk::units::parse_duration)]
     calm: Duration,
     /// An empty or new directory, which is kept. Default: a temporary one.
     #[arg(long, value_name = "DIRECTORY")]

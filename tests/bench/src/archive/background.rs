@@ -27,7 +27,7 @@ pub(crate) struct BackgroundArguments {
     #[arg(long, value_name = "N", default_value_t = 9_000, value_parser = clap::value_parser!(u32).range(1..))]
     records: u32,
     /// Pause between the filling of a large log and its pair of runs.
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = quipu_sdk::units::parse_duration)]
     settle: Duration,
     #[command(flatten)]
     pub(crate) common: CommonArguments,

@@ -27,7 +27,7 @@ pub(crate) struct TieringArguments {
     #[arg(long, value_name = "MB", default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..))]
     local_megabytes: u32,
     /// Time that the journals get after the uploads to reclaim their space.
-    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = quipu_sdk::units::parse_duration)]
     settle: Duration,
     #[command(flatten)]
     pub(crate) common: CommonArguments,

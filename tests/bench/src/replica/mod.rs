@@ -57,7 +57,7 @@ pub(crate) struct ReplicaArguments {
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     pairs: u16,
     /// Length of each run of a pair, such as 500ms or 5s.
-    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = quipu_sdk::units::parse_duration)]
     duration: Duration,
     /// Number of replicas of the map, from 1 to 16; as many as --proposers if that is more. All run in
     /// this process, each with its own client.

@@ -12,6 +12,7 @@ mod report;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use clap::builder::TypedValueParser as _;
 use clap::Args;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use indicatif::ProgressBar;
@@ -56,8 +57,8 @@ pub struct AppendArguments {
     /// Number of records to append, at least 1.
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     records: u64,
-    /// Size of a record's value in bytes, from 0 to 1048576.
-    #[arg(long, value_name = "BYTES", default_value_t = 1024, value_parser = clap::value_parser!(u32).range(0..=1_048_576))]
+    /// Size of a record's value, from 0 to 1MiB.
+    #[arg(long, value_name = "BYTES", default_value_t = 1024, value_parser = quipu_sdk::units::size_in(0..=1 << 20).try_map(u32::try_from))]
     record_bytes: u32,
     /// Number of records per append call, from 1 to 1000000. A call is one batch.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
