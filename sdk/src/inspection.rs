@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quipu_protocol::v1::inspection_client::InspectionClient;
-use quipu_protocol::{CheckpointId, LogId, LogPattern, NodeId, Offset, Timestamp, WriterEpoch, v1};
+use quipu_protocol::{CheckpointId, LogId, LogName, LogPattern, NodeId, Offset, Timestamp, WriterEpoch, v1};
 
 use crate::cluster::{CallError, Channel, MAX_MESSAGE_BYTES, Target};
 use crate::options::setters;
@@ -17,6 +17,8 @@ use crate::{Client, LogSummary, RequestError};
 pub struct LogQuery {
     /// Pattern of the names of the logs. Default: all.
     pub pattern: Option<LogPattern>,
+    /// Names to which the logs are limited, up to 1,000. Default: empty, which is no limit.
+    pub names: Vec<LogName>,
     /// State of the logs, and their order.
     pub selection: LogSelection,
     /// Number of logs before the page.
@@ -29,6 +31,7 @@ pub struct LogQuery {
 
 setters!(LogQuery {
     pattern: impl Into<Option<LogPattern>>,
+    names: Vec<LogName>,
     selection: LogSelection,
     skip: u64,
     limit: u32,
@@ -95,6 +98,11 @@ pub struct LogContent {
     pub start: Offset,
     /// Offset of the next append.
     pub end: Offset,
+    /// First offset of the oldest open transaction, or `end`. Readers get no record from here on.
+    pub stable_end: Offset,
+    /// Upper bound of the records' timestamps. It may be that of a deleted record, and is the lowest possible time if the
+    /// log is empty.
+    pub newest: Timestamp,
     /// Stored size of the readable batches, as in [`LogDescription`](crate::LogDescription).
     pub bytes: u64,
     /// Age of the oldest record in log time; zero if there is none, or if it is archived.
@@ -238,10 +246,17 @@ setters!(BackupReport {
 impl Client {
     /// Returns a page of logs. Needs no majority and wakes no log, so the answer may be slightly old.
     pub async fn inspect_logs(&self, query: LogQuery) -> Result<InspectedLogs, RequestError> {
-        let LogQuery { pattern, selection, skip, limit, cursor_prefix } = query;
+        let LogQuery { pattern, names, selection, skip, limit, cursor_prefix } = query;
         let pattern = pattern.map(|pattern| pattern.to_string()).unwrap_or_default();
-        let request =
-            v1::InspectLogsRequest { pattern, selection: selection.on_wire().into(), skip, limit, cursor_prefix };
+        let names = names.iter().map(LogName::to_string).collect();
+        let request = v1::InspectLogsRequest {
+            pattern,
+            names,
+            selection: selection.on_wire().into(),
+            skip,
+            limit,
+            cursor_prefix,
+        };
         let call = |channel| async { client(channel).inspect_logs(request.clone()).await };
         decode(self.cluster().call(Target::Any, call).await.map_err(CallError::into_request_error)?)
     }

@@ -86,6 +86,7 @@ mod staleness;
 pub mod system;
 mod tiers;
 mod topic_defaults;
+mod topic_settings;
 mod topics;
 mod transaction_ref;
 mod transactions;
@@ -151,6 +152,7 @@ pub use resync::{
 pub use staleness::{Barrier, LocalOffsets, Staleness};
 pub use tiers::{CheckedTier, TierCheck, Tiers};
 pub use topic_defaults::{ChangedTopicDefaults, TopicDefault};
+pub use topic_settings::{KafkaTopicSetting, SettingSource};
 pub use topics::{ChangedTopic, PartitionDescription, TopicAlteration, TopicConfig, TopicDescription, TopicSummary};
 pub use transaction_ref::{TransactionOutcome, TransactionRef};
 pub use transactions::{

@@ -79,6 +79,11 @@ impl Browser {
         self.acts(&input, "value", json!({ "text": text })).await;
     }
 
+    /// Clicks a checkbox.
+    pub async fn ticks(&self, name: &str) {
+        self.acts(&format!("//label/*[@name='{name}']"), "click", json!({})).await;
+    }
+
     /// Waits until the page shows `text`, without loading it again. Returns all of its text.
     pub async fn shows(&self, text: &str) -> String {
         self.reaches(text, &format!("document.body.innerText.includes({})", json!(text))).await

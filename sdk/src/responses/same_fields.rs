@@ -81,7 +81,8 @@ structs! {
     };
     KeyCompaction from KeyCompaction { gaps_end, compacted_end, tombstones_from };
     LogContent from LogContent {
-        id, node, applied_index, is_awake, start, end, bytes, cursors, checkpoints, writer, writer_epoch
+        id, node, applied_index, is_awake, start, end, stable_end, newest, bytes, cursors, checkpoints, writer,
+        writer_epoch
     } durations { age: from_millis(age_ms) };
     LostObject from LostObject { start, kept_from, end, is_damaged };
     LostRecords from LostRecords { log, start, end };

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quipu_sdk::{ByteCount, DiskAccount, LowSpace, NodeState, NodeStatus, Offset, ResyncPhase, TimeSpan, Timestamp};
+use quipu_sdk::{
+    ByteCount, DiskAccount, LowSpace, NodePhase, NodeState, NodeStatus, Offset, ResyncPhase, TimeSpan, Timestamp,
+};
 
 use crate::escape::escaped;
 
@@ -17,6 +19,17 @@ pub const fn state_name(state: NodeState) -> &'static str {
         NodeState::Down => "down",
         NodeState::Resyncing => "resyncing",
         NodeState::Degraded => "degraded",
+        _ => "unknown",
+    }
+}
+
+/// Returns the word for the phase of a node.
+pub const fn node_phase_name(phase: NodePhase) -> &'static str {
+    match phase {
+        NodePhase::Active => "active",
+        NodePhase::Draining => "draining",
+        NodePhase::Drained => "drained",
+        NodePhase::Removing => "removing",
         _ => "unknown",
     }
 }

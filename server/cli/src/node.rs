@@ -4,6 +4,7 @@ use std::io::Write as _;
 
 use clap::{Args, Subcommand};
 use quipu_admin::failure::Failure;
+use quipu_admin::status::node_phase_name;
 use quipu_output::{self as output, Table, counted};
 use quipu_sdk::{
     ByteCount, Client, Environment, GroupProblems, NodeId, NodePhase, NodePlacement, PlacementDescription,
@@ -140,7 +141,7 @@ impl LeaveArguments {
                 NodePhase::Drained if goal == Goal::Drained => Ok(Progress::Done),
                 NodePhase::Active | NodePhase::Drained => Err(Failure::Refused(format!(
                     "node {id} was not {goal_name}: another command has made it {}",
-                    phase(node)
+                    node_phase_name(node.phase)
                 ))),
                 _ if node.replicas == 0 => Ok(Progress::Waiting(format!("node {id} leaves the voters of the catalog"))),
                 _ => {
@@ -164,7 +165,7 @@ fn list(placement: &PlacementDescription, json: bool) -> Result<(), Failure> {
             json!({
                 "id": node.id.get(),
                 "address": node.address,
-                "phase": phase(node),
+                "phase": node_phase_name(node.phase),
                 "reachable": node.is_reachable,
                 "dead": node.is_dead,
                 "zone": Some(&node.zone).filter(|zone| !zone.is_empty()),
@@ -197,7 +198,7 @@ fn list(placement: &PlacementDescription, json: bool) -> Result<(), Failure> {
             &node.id,
             &node.address,
             &zone,
-            &phase(node),
+            &node_phase_name(node.phase),
             &answers,
             &node.replicas,
             &node.leaders,
@@ -211,16 +212,6 @@ fn list(placement: &PlacementDescription, json: bool) -> Result<(), Failure> {
         writeln!(output, "{line}")?;
     }
     Ok(())
-}
-
-fn phase(node: &NodePlacement) -> &'static str {
-    match node.phase {
-        NodePhase::Active => "active",
-        NodePhase::Draining => "draining",
-        NodePhase::Drained => "drained",
-        NodePhase::Removing => "removing",
-        _ => "unknown",
-    }
 }
 
 /// Succeeds if every log keeps its majority without `nodes`. With `wait`, repeats the question until that is so, and

@@ -55,6 +55,11 @@ impl Visit<'_> {
         self.session.environment.clock.timeout(Duration::from_millis(timeout_ms), Box::pin(part)).await.ok()
     }
 
+    /// Waits for `part` until the request has taken `limit`, and returns `None` if it takes longer.
+    pub(crate) async fn until<T>(&self, limit: Duration, part: impl Future<Output = T>) -> Option<T> {
+        self.session.environment.clock.timeout(limit.saturating_sub(self.elapsed()), Box::pin(part)).await.ok()
+    }
+
     /// Finds the log that the field `log` names, and checks it against the field `id`. The content is `None` if no
     /// replica has answered.
     pub(crate) async fn log(&self) -> Result<(LogSummary, Option<LogContent>), Failure> {

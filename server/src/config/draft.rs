@@ -369,7 +369,11 @@ fn key_and_value<'a>(flag: &str, text: &'a str) -> Result<(&'a str, &'a str), Co
 
 /// Parses `text` as a value of `setting`. An error calls the setting `name`, which is its key or its variable.
 pub(super) fn number(setting: &Setting, name: &str, text: &str) -> Result<u64, ConfigError> {
-    setting.parse(text).map_err(|reason| ConfigError::BadNumber { key: name.to_owned(), found: text.to_owned(), reason })
+    setting.parse(text).map_err(|reason| ConfigError::BadNumber {
+        key: name.to_owned(),
+        found: text.to_owned(),
+        reason,
+    })
 }
 
 /// Returns a string, or the strings of a list with commas between them.

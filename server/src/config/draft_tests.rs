@@ -63,7 +63,10 @@ fn unknown_keys_are_refused_with_the_nearest_known_one() {
 #[test]
 fn values_of_the_wrong_type_or_range_are_refused_with_their_name() {
     let check = |text: &str, expect: &str| assert_eq!(refusal(three_nodes().toml(text)), expect, "{text}");
-    check("[raft]\nheartbeat_ms = \"soon\"", "raft.heartbeat_ms = \"soon\": expected a duration such as 500ms, 1h30m or 7d (units: ms, s, m, h, d, w, y)");
+    check(
+        "[raft]\nheartbeat_ms = \"soon\"",
+        "raft.heartbeat_ms = \"soon\": expected a duration such as 500ms, 1h30m or 7d (units: ms, s, m, h, d, w, y)",
+    );
     check("[raft]\nheartbeat_ms = -1", "raft.heartbeat_ms = -1: expected a number that is not negative");
     check("[raft]\nheartbeat_ms = 5", "raft.heartbeat_ms = 5: expected 10 to 10000 ms");
     check(

@@ -133,7 +133,7 @@ impl Draft {
             },
             _ => {
                 let setting = Setting::find(key).ok_or_else(|| bad("the variable of a setting"))?;
-                self.set(key, super::draft::number(setting, &super::variable_of(key), text)?)
+                self.set(key, super::draft::number(setting, &variable_of(key), text)?)
             }
         }
     }

@@ -43,7 +43,7 @@ pub use keys::{IgnoredVariable, variable_of};
 pub use listeners::{ListenerConfig, SecurityProtocol};
 pub use mapping_rules::{MappingRules, RuleError};
 pub use origin::{Entry, Origin};
-pub use settings::{SETTINGS, Setting, Settings, Unit};
+pub use settings::{InvalidNumber, SETTINGS, Setting, Settings, Unit};
 
 /// Maximum number of nodes in a cluster's configuration.
 pub const MAX_NODES: usize = 128;

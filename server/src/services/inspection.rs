@@ -1,5 +1,7 @@
 //! The calls with which monitoring tools inspect logs and nodes, and with which backups report their results.
 
+use std::collections::BTreeSet;
+
 use prost::Message as _;
 use quipu_node::MAX_INSPECTED;
 use quipu_protocol::access::Action;
@@ -20,11 +22,15 @@ pub(super) async fn inspect_logs(
     if request.limit as usize > MAX_INSPECTED {
         return Err(v1::Error::too_large("limit", MAX_INSPECTED as u64, request.limit.into()));
     }
+    if request.names.len() > MAX_INSPECTED {
+        return Err(v1::Error::too_large("names", MAX_INSPECTED as u64, request.names.len() as u64));
+    }
     check_length("cursor_prefix", request.cursor_prefix.len(), 0..=CursorName::MAX_BYTES)?;
     let pattern = parse_optional("pattern", &request.pattern)?;
     let caller = permit.caller();
-    let sees = |log: &LogName| caller.sees(log.as_str());
     let selection = request.selection();
+    let names: BTreeSet<String> = request.names.into_iter().collect();
+    let sees = |log: &LogName| (names.is_empty() || names.contains(log.as_str())) && caller.sees(log.as_str());
     let range = request.skip..request.skip.saturating_add(request.limit.into());
     let inspected =
         permit.node().reports().inspect_logs(selection, range, request.cursor_prefix, pattern.as_ref(), &sees);

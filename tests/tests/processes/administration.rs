@@ -100,8 +100,11 @@ async fn reduced_retention_of_a_log_trims_older_records() {
     let _ = cluster.quipu(["log", "alter", "orders"]).run().await.exits_with(2);
     let nobody = cluster.quipu(["log", "alter", "nobody", "--retention-ms", "1"]).is_refused().await;
     nobody.complains_of("there is no log nobody");
-    let bounds = cluster.quipu(["log", "alter", "orders", "--max-batch-bytes", "1023"]).is_refused().await;
-    bounds.complains_of("1023 is not from 1024 to 67108864");
+    let bounds = cluster.quipu(["log", "alter", "orders", "--max-batch-bytes", "1023"]).run().await;
+    bounds.exits_with(2).complains_of("expected 1KiB to 64MiB");
+    let with_units =
+        ["log", "alter", "orders", "--retention-ms", "7d", "--retention-bytes", "1.5GiB", "--timeout", "1m"];
+    cluster.quipu(with_units).succeeds().await.shows("retention_bytes 1610612736, retention_ms 604800000");
 }
 
 /// `count` lines of 1 KiB.

@@ -42,6 +42,18 @@ async fn operator_finds_a_record_follows_a_tail_and_sees_a_node_go_and_return() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn cluster_page_shows_the_phase_of_a_node() {
+    let cluster = Cluster::of(4).with_http().start().await;
+    cluster.quipu(["node", "drain", "4"]).succeeds().await;
+    eventually("the page shows the drained node", async || {
+        let (_, page) = http_get(&cluster.http_of(cluster.node(1)), "/").await.expect("a page");
+        let phases = (page.matches(">active<").count(), page.matches(">drained<").count());
+        if phases == (3, 1) { Ok(()) } else { Err(page) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn operator_aborts_the_oldest_transaction() {
     use crate::transactions::{accounts, teller, transfer};
     let Some((cluster, browser)) = open().await else { return };
@@ -107,11 +119,12 @@ async fn hostile_records_stay_text() {
     let producer =
         cluster.client().producer(&"hostile".parse().expect("a name"), ProducerConfig::default()).expect("a producer");
     let script = "</pre><script>window.harm=1</script><img src=x onerror='window.harm=1'>";
-    let values: [(Bytes, _); 4] = [
+    let values: [(Bytes, _); 5] = [
         (script.into(), script),
         (format!("{{\"{script}\": [9007199254740993]}}").into(), "9007199254740993"),
         (vec![b'<'; 1 << 20].into(), "The download has all"),
-        (b"\xff\xfe<img>"[..].into(), "ff fe 3c"),
+        (b"\xff\xfe\0<img>"[..].into(), "ff fe 00 3c"),
+        (b"\x1b[31m<img>caf\xe9\x1b[<img>m"[..].into(), r"\e[31m<img>caf\xe9\x1b[<img>m"),
     ];
     let has_no_harm =
         "!window.harm && !document.querySelector('main script, main img') && document.body.scrollWidth <= innerWidth";
@@ -198,20 +211,22 @@ async fn looking_wakes_no_log() {
         }
     };
     let term = eventually("the log sleeps", sleeps).await;
-    for page in ["", "doctor", "logs", "topics", "topic", "log", "records", "record", "groups", "group"] {
+    for page in
+        ["", "doctor", "logs", "topics", "topic", "topic-records", "log", "records", "record", "groups", "group"]
+    {
         let path = format!("/{page}?log=orders/0&topic=orders&offset=0&from=-1h&follow=1&kind=kafka&group=billing");
         let (status, text) = http_get(&cluster.http_of(cluster.node(1)), &path).await.expect("a page");
         assert_eq!((status, sleeps().await), (200, Ok(term)), "{page}: {text}");
     }
 }
 
-async fn open() -> Option<(Cluster, Browser)> {
+pub(crate) async fn open() -> Option<(Cluster, Browser)> {
     let (browser, cluster) = (Browser::start().await?, Cluster::of(3).with_http().start().await);
     browser.opens(&format!("http://{}", cluster.http_of(cluster.node(1)))).await;
     Some((cluster, browser))
 }
 
-async fn follow(browser: &Browser, labels: &[&str]) {
+pub(crate) async fn follow(browser: &Browser, labels: &[&str]) {
     for label in labels {
         browser.follows(label).await;
     }

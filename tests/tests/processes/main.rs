@@ -14,6 +14,7 @@ mod checkpoints;
 mod command_line;
 mod configuration;
 mod console;
+mod console_topics;
 mod cursors;
 mod damage;
 mod damage_under_load;

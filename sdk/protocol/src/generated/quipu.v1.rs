@@ -7947,6 +7947,9 @@ pub struct InspectLogsRequest {
     /// Returns only cursors whose names begin with this.
     #[prost(string, tag = "5")]
     pub cursor_prefix: ::prost::alloc::string::String,
+    /// Returns only the logs with these names, unless it is empty. Up to 1000.
+    #[prost(string, repeated, tag = "6")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InspectLogsResponse {
@@ -8001,6 +8004,13 @@ pub struct LogContent {
     pub writer: ::prost::alloc::string::String,
     #[prost(uint64, tag = "12")]
     pub writer_epoch: u64,
+    /// First offset of the oldest open transaction, or `end`. Readers get no record from here on.
+    #[prost(uint64, tag = "13")]
+    pub stable_end: u64,
+    /// No record has a later timestamp, in ms since 1970. It may be that of a deleted record. The
+    /// lowest int64 if the log is empty.
+    #[prost(int64, tag = "14")]
+    pub newest: i64,
 }
 /// A cursor with a position in its own log.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

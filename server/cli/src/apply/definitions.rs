@@ -13,6 +13,7 @@ use toml::{Table, Value};
 
 use super::error::{FileError, TableError};
 use crate::partitions::is_denied;
+use crate::topic::property::without_unit;
 use crate::user::quota::parse_limit;
 
 /// The logs, topics and users of a cluster or of a file. In a file, all ids are 0.
@@ -162,7 +163,11 @@ fn topic(mut table: Table) -> Result<TopicConfig, TableError> {
         Some(properties) => properties.try_into().map_err(|error| TableError::Properties(Box::new(error)))?,
         None => Table::new(),
     };
-    let properties = properties.into_iter().map(|(key, value)| (key, text(&value))).collect();
+    let property = |(key, value): (String, Value)| match without_unit(&key, &text(&value)) {
+        Ok(text) => Ok((key, text)),
+        Err(reason) => Err(TableError::of_value(&key, &value, reason)),
+    };
+    let properties = properties.into_iter().map(property).collect::<Result<_, _>>()?;
     // All other keys are settings of the partitions.
     let config = config(&table)?;
     let Some(partitions @ 1..=TopicName::MAX_PARTITIONS) = partitions else { return Err(TableError::Partitions) };

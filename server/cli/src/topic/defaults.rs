@@ -23,11 +23,11 @@ const MAX_NAMED_TOPICS: usize = 20;
 #[command(after_help = "\
 Examples:
   quipu topic defaults
-  quipu topic defaults --set log.retention.ms=2592000000
+  quipu topic defaults --set log.retention.ms=30d
   quipu topic defaults --reset log.retention.ms --dry-run")]
 pub(crate) struct DefaultsArguments {
     /// Set a default. The value none removes a limit. May be repeated.
-    #[arg(long, value_name = "NAME=VALUE", value_parser = assignment)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = super::property::property)]
     set: Vec<(String, String)>,
     /// Return to the built-in value. May be repeated.
     #[arg(long, value_name = "NAME")]
@@ -41,11 +41,6 @@ pub(crate) struct DefaultsArguments {
     /// Print one line of JSON.
     #[arg(long)]
     json: bool,
-}
-
-fn assignment(text: &str) -> Result<(String, String), &'static str> {
-    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE, such as log.retention.ms=2592000000")?;
-    Ok((name.to_owned(), value.to_owned()))
 }
 
 pub(super) async fn run(arguments: DefaultsArguments, client: &Client) -> Result<(), Failure> {

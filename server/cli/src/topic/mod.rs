@@ -1,6 +1,7 @@
 //! `quipu topic`: creates, changes, shows and deletes topics.
 
 mod defaults;
+pub(crate) mod property;
 
 use std::io::{self, IsTerminal as _, Write as _};
 
@@ -51,7 +52,7 @@ pub(crate) struct CreateArguments {
     #[command(flatten)]
     config: ConfigFlags,
     /// A setting by Kafka's name. retention.ms=default follows quipu topic defaults. May be repeated.
-    #[arg(long = "property", value_name = "NAME=VALUE", value_parser = property)]
+    #[arg(long = "property", value_name = "NAME=VALUE", value_parser = property::property)]
     properties: Vec<(String, String)>,
     /// Print one line of JSON.
     #[arg(long)]
@@ -76,8 +77,8 @@ pub(crate) struct AlterArguments {
     partitions: Option<u32>,
     #[command(flatten)]
     change: AlterationFlags,
-    /// A setting by Kafka's name, such as segment.bytes=1048576. The value default resets it. May be repeated.
-    #[arg(long = "property", value_name = "NAME=VALUE", value_parser = property)]
+    /// A setting by Kafka's name, such as segment.bytes=1MiB. The value default resets it. May be repeated.
+    #[arg(long = "property", value_name = "NAME=VALUE", value_parser = property::property)]
     properties: Vec<(String, String)>,
     /// Remove a property. A setting of the logs that it has determined keeps its value. May be repeated.
     #[arg(long, value_name = "NAME")]
@@ -124,11 +125,6 @@ pub(crate) struct DeleteArguments {
 
 fn partition_count() -> clap::builder::RangedI64ValueParser<u32> {
     clap::value_parser!(u32).range(1..=i64::from(TopicName::MAX_PARTITIONS))
-}
-
-fn property(text: &str) -> Result<(String, String), &'static str> {
-    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE, such as segment.bytes=1048576")?;
-    Ok((name.to_owned(), value.to_owned()))
 }
 
 impl TopicCommand {

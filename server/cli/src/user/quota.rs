@@ -116,7 +116,9 @@ mod tests {
     fn quota_is_a_positive_number_unlimited_or_its_default() {
         let parse_bytes = |text| parse_flag(Quota::ReadRate, text);
         let parse_count = |text| parse_flag(Quota::Logs, text);
-        for (text, value) in [("1", 1), ("1.5MB", 1_500_000), ("10MB", 10_000_000), ("8MiB", 8 << 20), ("unlimited", Quotas::UNLIMITED)] {
+        for (text, value) in
+            [("1", 1), ("1.5MB", 1_500_000), ("10MB", 10_000_000), ("8MiB", 8 << 20), ("unlimited", Quotas::UNLIMITED)]
+        {
             assert_eq!(parse_bytes(text), Ok(Some(value)));
         }
         for text in ["", "0", "0MB", "-1", "1.5", "MB", "1G", "none", "defaultMB", "18446744073709551615kB"] {

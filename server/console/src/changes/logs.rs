@@ -4,23 +4,18 @@
 //! future that it passes to [`change`] checks the inputs and builds the review. The future that it passes to
 //! [`Plan::new`] makes the change, after the confirmation.
 
-use std::time::Duration;
-
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use maud::html;
-use quipu_admin::escape::{command_line, quoted};
+use quipu_admin::escape::command_line;
 use quipu_admin::failure::Failure;
 use quipu_output::{counted, grouped};
 use quipu_sdk::{
-    ByteCount, Bytes, CursorName, LogContent, LogName, LogRef, LogSummary, Offset, ProducerConfig, Record,
-    TopicAlteration, TopicConfig, TopicDescription, TopicName,
+    ByteCount, CursorName, LogContent, LogName, LogRef, LogSummary, Offset, TopicAlteration, TopicConfig,
+    TopicDescription, TopicName,
 };
-use serde_json::json;
 
 use super::plan::{Described, Plan, change, done};
 use super::settings::{self, Altered, Settings};
-use crate::html::{bytes, input, url};
+use crate::html::{input, url};
 use crate::visit::Visit;
 
 pub(super) async fn create<'a>(Visit { client, fields, .. }: &'a Visit<'a>) -> Described<'a> {
@@ -115,47 +110,6 @@ pub(super) async fn release<'a>(visit: &'a Visit<'a>) -> Described<'a> {
             });
         Ok(plan.pinning("id", id))
     })
-}
-
-pub(super) async fn append<'a>(visit: &'a Visit<'a>) -> Described<'a> {
-    let (LogSummary { name, id, config, .. }, _) = visit.log().await?;
-    let key = visit.fields.optional::<String>("key")?;
-    // A browser sends each line break as CR LF.
-    let value = visit.fields.text("value").replace("\r\n", "\n");
-    let inputs = html! {
-        (input("Key", "key", visit.fields.text("key"), "none"))
-        label { span { "Value" } textarea name="value" rows="8" spellcheck="false" { "\n" (value) } }
-    };
-    change(format!("Append to {name}"), page_of(&name), inputs, async move {
-        let command = append_command(&name, key.as_deref(), &value);
-        let loss = config.is_compacted().then(|| "Compaction will remove the earlier values of this key.".to_owned());
-        let preview = html! { .card { (bytes::block(Some(value.as_bytes()), value.len(), false)) } };
-        let plan = Plan::new(command, loss, async move {
-            let config = ProducerConfig::default().delivery_timeout(Duration::from_secs(6));
-            let producer = visit.client.producer(LogRef::new(&name, id), config)?;
-            let range = producer.append(vec![Record { key: key.map(Bytes::from), ..producer.record(value) }]).await?;
-            done("/record", &[("log", name.as_str()), ("offset", &range.start().to_string())])
-        });
-        Ok(plan.pinning("id", id).showing(preview))
-    })
-}
-
-/// Returns the simplest shell command that appends a record with this `key` and `value` to `log`.
-fn append_command(log: &LogName, key: Option<&str>, value: &str) -> String {
-    let pipeline = |line: &str, flags: &str| {
-        format!("printf '%s\\n' {} | {}", quoted(line), command_line("append", &[log.as_str()], flags))
-    };
-    let is_one_line = !value.contains('\n');
-    match key {
-        None if is_one_line => pipeline(value, ""),
-        Some(key) if is_one_line && !key.contains(['=', '\n']) => {
-            pipeline(&format!("{key}={value}"), "--key-separator =")
-        }
-        _ => {
-            let record = json!({ "key": key.map(|key| STANDARD.encode(key)), "value": STANDARD.encode(value) });
-            pipeline(&record.to_string(), "--format json")
-        }
-    }
 }
 
 pub(super) async fn create_topic<'a>(Visit { client, fields, .. }: &'a Visit<'a>) -> Described<'a> {

@@ -7,6 +7,7 @@
 //! The node stores no plan between the steps: each request builds it again from its fields. The review puts the ids and
 //! offsets that it has shown into hidden fields, so that the confirmation applies to exactly those.
 
+mod append;
 mod groups;
 mod logs;
 mod plan;
@@ -61,7 +62,8 @@ async fn describe<'a>(visit: &'a Visit<'a>, name: &str) -> Result<Change<'a>, Fa
         "create-topic" => Box::pin(logs::create_topic(visit)),
         "alter-topic" => Box::pin(logs::alter_topic(visit)),
         "delete-topic" => Box::pin(logs::delete_topic(visit)),
-        "append" => Box::pin(logs::append(visit)),
+        "append" => Box::pin(append::append(visit)),
+        "produce" => Box::pin(append::produce(visit)),
         "trim" => Box::pin(logs::trim(visit)),
         "release" => Box::pin(logs::release(visit)),
         "seek" => Box::pin(groups::seek(visit)),

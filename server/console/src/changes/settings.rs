@@ -7,9 +7,9 @@ use maud::{Markup, html};
 use quipu_admin::escape::quoted;
 use quipu_admin::failure::Failure;
 use quipu_admin::keeps_less;
-use quipu_sdk::{LOG_SETTINGS, LogAlteration, LogConfig, LogSetting};
+use quipu_sdk::{LOG_SETTINGS, LogAlteration, LogConfig, LogSetting, LogUnit};
 
-use crate::html::{input, table};
+use crate::html::{input, setting_value, table};
 use crate::visit::Fields;
 
 /// Settings that a form always shows. The others are folded under "More settings".
@@ -42,8 +42,8 @@ pub(super) fn inputs(fields: &Fields, present: Option<&LogConfig>) -> Markup {
     let (common, rare): (Vec<_>, Vec<_>) = offered.partition(|setting| COMMON.contains(&setting.name));
     let inputs = |settings: &[&LogSetting]| {
         html! { @for setting in settings {
-            (input(setting.name, setting.name, fields.text(setting.name), &text(setting, &present.copied().unwrap_or_default())))
-            small.muted { (setting.help) @if setting.is_limit() { " For no limit: none." } }
+            (input(setting.name, setting.name, fields.text(setting.name), &setting_value(setting, &present.copied().unwrap_or_default())))
+            small.muted { (setting.help) (unit_hint(setting.unit)) @if setting.is_limit() { " For no limit: none." } }
         } }
     };
     html! { (inputs(&common)) details open[rare.iter().any(|setting| fields.has(setting.name))] { summary { "More settings" } (inputs(&rare)) } }
@@ -98,17 +98,17 @@ impl Settings {
             loss = Some(format!("Less is kept with the new {names}. Everything beyond that is deleted, for good."));
         }
         let rows = html! { @for setting in settings { tr {
-            td { (setting.name) } td { (text(setting, before)) } td { (text(setting, &after)) }
+            td { (setting.name) } td { (setting_value(setting, before)) } td { (setting_value(setting, &after)) }
         } } };
         let preview = table(&["Setting", "Now", "Afterwards"], "No setting changes.", rows);
         Ok(Altered { alteration: change, loss, preview })
     }
 }
 
-/// Returns the value of `setting` in `config` as text, or its default if it is not set.
-fn text(setting: &LogSetting, config: &LogConfig) -> String {
-    match setting.get(config) {
-        None if !setting.default_text.is_empty() => setting.default_text.to_owned(),
-        value => setting.text(value.unwrap_or(setting.default)),
+const fn unit_hint(unit: LogUnit) -> &'static str {
+    match unit {
+        LogUnit::Bytes => " With a unit: 10GB, 1.5GiB.",
+        LogUnit::Milliseconds => " With a unit: 7d, 1h30m.",
+        _ => "",
     }
 }

@@ -12,7 +12,7 @@ use super::hidden;
 const MENU: [(&str, &[&str]); 10] = [
     ("Cluster", &["/"]),
     ("Logs", &["/logs", "/log", "/records", "/record"]),
-    ("Topics", &["/topics", "/topic"]),
+    ("Topics", &["/topics", "/topic", "/topic-records"]),
     ("Groups", &["/groups", "/group"]),
     ("Transactions", &["/transactions"]),
     ("Resyncs", &["/resyncs"]),

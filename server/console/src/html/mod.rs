@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use maud::{Markup, html};
 use quipu_output::grouped;
-use quipu_sdk::{TimeSpan, Timestamp};
+use quipu_sdk::{LogConfig, LogSetting, LogUnit, TimeSpan, Timestamp, units};
 
 /// Returns the URL of `path` with `query`. Names of logs belong in the query: in a path, browsers and proxies would
 /// resolve their slashes and dots.
@@ -62,6 +62,20 @@ pub(crate) fn time(ms: i64) -> String {
 
 pub(crate) fn span(ms: u64) -> TimeSpan {
     TimeSpan(Duration::from_millis(ms))
+}
+
+/// Formats the value of `setting` in `config`, or its default. A size or a duration is exact, and has a unit.
+pub(crate) fn setting_value(setting: &LogSetting, config: &LogConfig) -> String {
+    let value = match setting.get(config) {
+        Some(value) => value,
+        None if setting.default == 0 => return setting.default_text.to_owned(),
+        None => setting.default,
+    };
+    match setting.unit {
+        LogUnit::Bytes => units::size_text(value),
+        LogUnit::Milliseconds => units::milliseconds_text(value),
+        _ => setting.text(value),
+    }
 }
 
 /// Returns the absolute value of `value`, rounded to an integer.

@@ -74,7 +74,7 @@ fn audit_row(log: &LogSummary, record: &ReadRecord) -> Markup {
     let result = field("result");
     let is_success = matches!(&*result, "ok" | "begun" | "login");
     html! { tr {
-        td { a href=(record_url(log, record)) { (time(record.timestamp.get())) } }
+        td { a href=(record_url(log, record.offset.get())) { (time(record.timestamp.get())) } }
         td { (field("user")) }
         td { (field("from")) }
         td { (field("call").trim_start_matches("quipu.v1.")) }

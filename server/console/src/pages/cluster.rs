@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 use quipu_admin::doctor::{Finding, Severity, Survey, findings};
 use quipu_admin::failure::Failure;
-use quipu_admin::status::{phase_name, state_name};
+use quipu_admin::status::{node_phase_name, phase_name, state_name};
 use quipu_output::{counted, grouped};
-use quipu_sdk::{ByteCount, NodeState, NodeStatus, ResyncPhase, SessionDescription};
+use quipu_sdk::{ByteCount, NodePhase, NodeState, NodeStatus, ResyncPhase, SessionDescription};
 
 use crate::html::chart::chart;
 use crate::html::layout::{Answer, Page};
@@ -30,7 +30,8 @@ pub(super) async fn overview(visit: &Visit<'_>) -> Answer {
     let (survey, sessions) = tokio::join!(survey(visit), visit.within(700, visit.client.resync_sessions()));
     let survey = survey?;
     let sessions = sessions.and_then(Result::ok).unwrap_or_default();
-    let headings = ["Node", "State", "Address", "Zone", "Disk", " Replicas", " Leaders", "Certificate", "Version"];
+    let headings =
+        ["Node", "State", "Phase", "Address", "Zone", "Disk", " Replicas", " Leaders", "Certificate", "Version"];
     Page::new("Cluster").live(interval(&survey)).body(html! {
         (verdict(&survey, &findings(&survey, visit.site)))
         @if !survey.nodes.is_empty() { (charts(&survey)) }
@@ -144,6 +145,11 @@ fn node(node: &NodeStatus, survey: &Survey) -> Markup {
     html! { tr {
         td { strong { (node.id) } }
         td { (state(state_name(node.state), node.state == NodeState::Up)) }
+        td { @match place.map(|place| place.phase) {
+            Some(NodePhase::Active) => { (node_phase_name(NodePhase::Active)) }
+            Some(phase) => { span.chip.warning { (node_phase_name(phase)) } }
+            None => "–",
+        } }
         td { (node.address) }
         td { (place.map(|place| place.zone.as_str()).filter(|zone| !zone.is_empty()).unwrap_or("–")) }
         td { @if let Some((disk, free)) = node.disk.and_then(|disk| Some((disk, disk.free?))) {

@@ -8,6 +8,7 @@ use quipu_sdk::{ByteCount, LogContent, LogDescription, LogRef, LogSummary, Repli
 
 use super::groups::{CURSOR_PREFIX, Consumers, lag};
 use super::logs::retention;
+use super::settings;
 use crate::html::chart::bar;
 use crate::html::layout::{Answer, Page};
 use crate::html::{button, number, rate, state, table, time, url};
@@ -39,9 +40,6 @@ pub(super) async fn log(visit: &Visit<'_>) -> Answer {
         ("Retention", retention(&log.config)),
         ("Exclusive writer", writer),
     ];
-    let settings = html! { @for (setting, value) in log.config.settings() { tr {
-        td { code { (setting.name) } } td { (setting.text(value)) } td.wrap.muted { (setting.help) }
-    } } };
     Page::new(format!("Log {}", log.name)).tools(tools).live(visit.interval()).body(html! {
         .cards { @for (name, value) in facts { .card.fact { span.muted { (name) } strong { (value) } } } }
         h2 { "From start to end" }
@@ -49,8 +47,7 @@ pub(super) async fn log(visit: &Visit<'_>) -> Answer {
         @if described.is_none() { p.notice.warning { "Its replicas are unknown now. This is the copy of node " (content.node) "." } }
         @if content.cursors.len() > MAX_MARKS { p.muted { code { "quipu cursor list" } " has the further cursors." } }
         (consumers.caveat())
-        h2 { "Settings" }
-        (table(&["Setting", "Value", "Meaning"], "All have their defaults.", settings))
+        (settings::of_log(&log.config))
     })
 }
 

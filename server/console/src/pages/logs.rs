@@ -6,9 +6,7 @@ use futures_util::future::join_all;
 use maud::{Markup, html};
 use quipu_admin::failure::Failure;
 use quipu_output::grouped;
-use quipu_sdk::{
-    ByteCount, InspectedLogs, LogConfig, LogContent, LogPattern, LogQuery, LogSelection, LogSummary, TopicName,
-};
+use quipu_sdk::{ByteCount, InspectedLogs, LogConfig, LogContent, LogPattern, LogQuery, LogSelection, LogSummary};
 
 use super::groups::{CURSOR_PREFIX, Consumers, lag};
 use crate::html::layout::{Answer, Page};
@@ -40,7 +38,7 @@ const ORDERS: [Order; 4] = [
 
 pub(super) async fn logs(visit: &Visit<'_>) -> Answer {
     let order = ORDERS.iter().find(|order| order.value == visit.fields.text("order")).unwrap_or(&ORDERS[0]);
-    let body = list(visit, "/logs", searched(visit, "")?, order.selection).await?;
+    let body = list(visit, searched(visit, "")?, order.selection).await?;
     let tools = html! {
         (button("Create a log", "/change/create-log", &[]))
         form.row role="search" {
@@ -52,18 +50,6 @@ pub(super) async fn logs(visit: &Visit<'_>) -> Answer {
         }
     };
     Page::new("Logs").tools(tools).live(visit.interval()).body(body)
-}
-
-pub(super) async fn topic(visit: &Visit<'_>) -> Answer {
-    let name: TopicName = visit.fields.required("topic")?;
-    let body = list(visit, "/topic", Some(LogPattern::partitions_of(&name)), LogSelection::ByName).await?;
-    let query = [("topic", name.as_str())];
-    let tools = html! {
-        (button("Records", "/records", &[("log", &format!("{name}/0")), query[0]]))
-        (button("Alter", "/change/alter-topic", &query))
-        (button("Delete", "/change/delete-topic", &query))
-    };
-    Page::new(format!("Topic {name}")).tools(tools).live(visit.interval()).body(body)
 }
 
 pub(super) async fn topics(visit: &Visit<'_>) -> Answer {
@@ -81,7 +67,7 @@ pub(super) async fn topics(visit: &Visit<'_>) -> Answer {
             @let summed = page.logs.iter().filter(|(_, content)| content.is_some()).count() as u64;
             @if summed < page.total { span.muted { " (figures of " (summed) " partitions)" } }
         }
-        (number(page.total)) (figures(visit, &page.logs, &consumers))
+        (number(page.total)) (figures(visit, &page.logs, &consumers, Some(retention)))
     } } };
     let tools = html! {
         (button("Create a topic", "/change/create-topic", &[]))
@@ -94,38 +80,27 @@ pub(super) async fn topics(visit: &Visit<'_>) -> Answer {
     })
 }
 
-/// Renders one page of the logs that match `pattern`. `path` is the page that shows the list: `/logs` or `/topic`.
-async fn list(
-    visit: &Visit<'_>,
-    path: &str,
-    pattern: Option<LogPattern>,
-    selection: LogSelection,
-) -> Result<Markup, Failure> {
+/// Renders one page of the logs that match `pattern`.
+async fn list(visit: &Visit<'_>, pattern: Option<LogPattern>, selection: LogSelection) -> Result<Markup, Failure> {
     let skip = visit.fields.optional("skip")?.unwrap_or(0);
     let page = visit.client.inspect_logs(query(pattern, selection, skip, LOGS_OF_A_PAGE));
     let (page, consumers) = tokio::join!(page, Consumers::ask(visit));
-    let mut page = page?;
-    if path == "/topic" {
-        if page.total == 0 {
-            return Err(Failure::Refused("there is no such topic, or you may not see it".to_owned()));
-        }
-        page.logs.sort_by_key(|(log, _)| log.name.as_partition().map(|(_, number)| number));
-    }
+    let page = page?;
     let rows = html! { @for row in &page.logs { tr {
         @let (log, content) = row;
         td.wrap { (log_link(log.name.as_str())) }
         td { (activity(content.as_ref())) }
-        (figures(visit, std::slice::from_ref(row), &consumers))
+        (figures(visit, std::slice::from_ref(row), &consumers, Some(retention)))
     } } };
     Ok(html! {
         (table(&headings("Log", "State"), "No logs found.", rows))
-        (pager(skip, LOGS_OF_A_PAGE.into(), page.total, &|skip| visit.fields.with(&[("skip", &skip)]).url(path)))
+        (pager(skip, LOGS_OF_A_PAGE.into(), page.total, &|skip| visit.fields.with(&[("skip", &skip)]).url("/logs")))
         (consumers.caveat())
     })
 }
 
 /// Returns a query for one page of logs. Of their cursors, it requests only those that belong to reader groups.
-fn query(pattern: Option<LogPattern>, selection: LogSelection, skip: u64, limit: u32) -> LogQuery {
+pub(super) fn query(pattern: Option<LogPattern>, selection: LogSelection, skip: u64, limit: u32) -> LogQuery {
     LogQuery::default()
         .pattern(pattern)
         .selection(selection)
@@ -148,10 +123,17 @@ fn headings<'a>(first: &'a str, second: &'a str) -> [&'a str; 7] {
     [first, second, " Offsets", " Size", " Records/s", "Retention", "Groups and their lag"]
 }
 
-/// Renders the five cells with the summed figures of `logs`. Logs whose replicas did not answer are left out.
-fn figures(visit: &Visit<'_>, logs: &[(LogSummary, Option<LogContent>)], consumers: &Consumers) -> Markup {
+/// Renders the four cells with the summed figures of `logs`, and a fifth if `describe` gives a text for their
+/// configuration. Logs whose replicas did not answer are left out.
+pub(super) fn figures(
+    visit: &Visit<'_>,
+    logs: &[(LogSummary, Option<LogContent>)],
+    consumers: &Consumers,
+    describe: Option<fn(&LogConfig) -> String>,
+) -> Markup {
+    let cells = if describe.is_some() { 5 } else { 4 };
     let known: Vec<_> = logs.iter().filter_map(|(log, content)| Some((log, content.as_ref()?))).collect();
-    let Some((first, _)) = known.first() else { return html! { td.muted colspan="5" { "unknown" } } };
+    let Some((first, _)) = known.first() else { return html! { td.muted colspan=(cells) { "unknown" } } };
     let sum =
         |figure: fn(&LogContent) -> u64| known.iter().map(|(_, content)| figure(content)).fold(0, u64::saturating_add);
     let mut lags = BTreeMap::<_, u64>::new();
@@ -164,7 +146,7 @@ fn figures(visit: &Visit<'_>, logs: &[(LogSummary, Option<LogContent>)], consume
         (number(sum(|content| content.end.get().saturating_sub(content.start.get()))))
         td.number { (ByteCount(sum(|content| content.bytes))) }
         td.number { (rate(visit.rate(&format!("{} {}", first.id, known.len()), sum(|content| content.end.get())))) }
-        td { (retention(&first.config)) }
+        @if let Some(describe) = describe { td { (describe(&first.config)) } }
         td.wrap {
             @for (group, lag) in lags.iter().take(GROUPS_OF_A_ROW) { span.chip { (group.link()) " " (grouped(*lag)) } " " }
             @if lags.len() > GROUPS_OF_A_ROW { "and " (lags.len() - GROUPS_OF_A_ROW) " more" }
@@ -172,7 +154,7 @@ fn figures(visit: &Visit<'_>, logs: &[(LogSummary, Option<LogContent>)], consume
     }
 }
 
-fn activity(content: Option<&LogContent>) -> Markup {
+pub(super) fn activity(content: Option<&LogContent>) -> Markup {
     match content {
         None => state("no answer", false),
         Some(content) if content.is_awake => state("awake", true),

@@ -7,6 +7,9 @@ mod log;
 mod logs;
 mod records;
 mod search;
+mod settings;
+mod topic;
+mod topic_records;
 mod transactions;
 
 use futures_util::future::BoxFuture;
@@ -23,7 +26,8 @@ pub(crate) fn find<'a>(visit: &'a Visit<'a>, path: &str) -> Option<BoxFuture<'a,
         "/backups" => Box::pin(cluster::backups(visit)),
         "/logs" => Box::pin(logs::logs(visit)),
         "/topics" => Box::pin(logs::topics(visit)),
-        "/topic" => Box::pin(logs::topic(visit)),
+        "/topic" => Box::pin(topic::topic(visit)),
+        "/topic-records" => Box::pin(topic_records::topic_records(visit)),
         "/log" => Box::pin(log::log(visit)),
         "/records" => Box::pin(records::records(visit)),
         "/record" => Box::pin(records::record(visit)),

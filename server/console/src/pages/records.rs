@@ -11,12 +11,12 @@ use http::header::CONTENT_DISPOSITION;
 use maud::{Markup, html};
 use quipu_admin::failure::Failure;
 use quipu_output::grouped;
-use quipu_sdk::{ByteCount, Bytes, Consistency, LogContent, LogRef, LogSummary, ReadFrom, ReadRecord};
+use quipu_sdk::{ByteCount, Bytes, Consistency, LogContent, LogRef, LogSummary, ReadFrom, ReadRecord, Timestamp};
 
 use super::search::Filter;
 use crate::html::layout::{Answer, Page, Reply, response, with_header};
 use crate::html::{button, bytes, hidden, input, log_link, table, time, url};
-use crate::visit::Visit;
+use crate::visit::{Fields, Visit};
 
 /// Maximum number of records that one step shows.
 const ROWS: u64 = 50;
@@ -51,7 +51,9 @@ impl Step {
     ) -> Result<Self, Failure> {
         let fields = &visit.fields;
         let follows = fields.has("follow");
-        let newest = content.end.get().saturating_sub(ROWS).max(content.start.get());
+        // A reader gets no record from the first open transaction on. A tail waits there, so that it misses none of them.
+        let readable_end = if follows { content.stable_end.get() } else { content.end.get() };
+        let newest = readable_end.saturating_sub(ROWS).max(content.start.get());
         let wanted = match (fields.optional("at")?, visit.position("from")?) {
             (Some(at), _) => at,
             (None, Some(from)) => offset_of(visit, log, content, from).await?.min(content.end.get()),
@@ -65,15 +67,15 @@ impl Step {
         let began = fields.optional("began")?.unwrap_or(from);
         let until = match fields.optional("until")? {
             Some(until) if !follows => until,
-            _ => content.end.get(),
+            _ => readable_end,
         };
         let has_row_for_each_offset = filter.is_empty() && !log.config.is_compacted();
         let end = if has_row_for_each_offset { until.min(from.saturating_add(ROWS)) } else { until };
-        Ok(Self { wanted, from, end: end.min(content.end.get()), began, until })
+        Ok(Self { wanted, from, end: end.min(readable_end), began, until })
     }
 }
 
-/// Shows one step of a list: reads its records, and links to the next step or to the next partition.
+/// Shows one step of a list: reads its records, and links to the next step.
 pub(super) async fn records(visit: &Visit<'_>) -> Answer {
     let fields = &visit.fields;
     let (log, content) = &visit.log_with_content().await?;
@@ -83,23 +85,23 @@ pub(super) async fn records(visit: &Visit<'_>) -> Answer {
 
     let mut rows = Vec::new();
     let mut add_row = |record| {
-        rows.push(row(log, &record, fields.has("topic")));
+        rows.push(Excerpt::of(&record).row(log, None));
         if (rows.len() as u64) < ROWS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
     let next = filter.scan(visit, log, content, from..end, &mut add_row).await?;
 
     let goes_on = follows || next < until;
-    let link = if goes_on {
-        Some(fields.with(&[("id", &log.id), ("at", &next), ("began", &began), ("until", &until)]).url("/records"))
-    } else {
-        next_partition(visit, log).await?
-    };
-    let pause_ms = if goes_on && next >= content.end.get() { 1_000 } else { 0 };
-    let title = if fields.has("topic") { fields.text("topic") } else { log.name.as_str() };
+    let next_fields = fields.with(&[("id", &log.id), ("at", &next), ("began", &began), ("until", &until)]);
+    let link = goes_on.then(|| next_fields.url("/records"));
+    let pause_ms = if goes_on && next >= content.stable_end.get() { 1_000 } else { 0 };
     if follows {
         rows.reverse();
     }
-    Page::new(format!("Records of {title}")).tools(form(visit)).body(html! {
+    let gap = html! { @if from > wanted { tr { td.note colspan="5" {
+        (grouped(from - wanted)) @if follows { " offsets skipped, to keep up" } @else { " offsets are trimmed" }
+    } } } };
+    let form = html! { form.row role="search" { (hidden("log", fields.text("log"))) (conditions(fields, &html! {})) } };
+    Page::new(format!("Records of {}", log.name)).tools(form).body(html! {
         #step .row data-follow[follows] data-pause=(pause_ms) role="status" {
             @if follows { span { "Following " (log_link(log.name.as_str())) " at offset " (grouped(next)) ", newest first." } } @else {
                 progress value=(next.saturating_sub(began)) max=(until.saturating_sub(began)) {}
@@ -113,19 +115,20 @@ pub(super) async fn records(visit: &Visit<'_>) -> Answer {
             }
             @if let Some(link) = link { a #more .button href=(link) { "Continue" } }
         }
-        .scroll { table.records {
-            thead { tr { th.number { "Offset" } th { "Time" } th { "Key" } th { "Value" } th.number { "Size" } } }
-            tbody #rows {
-                @let gap = html! { @if from > wanted { tr { td.muted colspan="5" {
-                    (grouped(from - wanted)) @if follows { " offsets skipped, to keep up" } @else { " offsets are trimmed" }
-                } } } };
-                @if !follows { (gap) }
-                @for row in rows { (row) }
-                @if follows { (gap) }
-            }
-            tfoot { tr { td.empty colspan="5" { "No records found." } } }
-        } }
+        (records_table(None, html! { @if !follows { (gap) } @for row in &rows { (row) } @if follows { (gap) } }))
     })
+}
+
+/// Renders the table of records. `origin` is the heading of a first column, which says where each record is from.
+pub(super) fn records_table(origin: Option<&str>, rows: Markup) -> Markup {
+    html! { .scroll { table.records {
+        thead { tr {
+            @if let Some(heading) = origin { th.number { (heading) } }
+            th.number { "Offset" } th { "Time" } th { "Key" } th { "Value" } th.number { "Size" }
+        } }
+        tbody #rows { (rows) }
+        tfoot { tr { td.empty colspan="6" { "No records found." } } }
+    } } }
 }
 
 /// Shows one record, or sends its key or its value as a file.
@@ -150,7 +153,10 @@ pub(super) async fn record(visit: &Visit<'_>) -> Answer {
             h2 { (title) @if let Some(part) = part {
                 " " small { a href=(url_with("download", &title.to_lowercase())) { "Download " (ByteCount(part.len() as u64)) } }
             } }
-            .card { (bytes::block(part.as_deref(), PAGE_BYTES, as_hex)) }
+            .card {
+                @if title == "Value" && part.is_none() { (bytes::tombstone()) }
+                @else { (bytes::block(part.as_deref(), PAGE_BYTES, as_hex)) }
+            }
         }
         h2 { "Headers" @if headers.len() > MAX_HEADERS { ": the first " (MAX_HEADERS) " of " (headers.len()) } }
         (table(&["Name", "Value"], "None.", html! { @for header in headers.iter().take(MAX_HEADERS) { tr {
@@ -205,45 +211,58 @@ async fn offset_of(visit: &Visit<'_>, log: &LogSummary, content: &LogContent, fr
     }
 }
 
-/// Returns the link that continues the search of a topic in the partition after `log`, if there is one.
-async fn next_partition(visit: &Visit<'_>, log: &LogSummary) -> Result<Option<String>, Failure> {
-    if !visit.fields.has("topic") {
-        return Ok(None);
-    }
-    let Some((topic, number)) = log.name.as_partition() else { return Ok(None) };
-    let next_name = format!("{topic}/{}", u64::from(number) + 1).parse()?;
-    let Some((next, _)) = visit.find(&next_name).await? else { return Ok(None) };
-    let fields = visit.fields.with(&[("log", &next.name), ("id", &""), ("at", &""), ("began", &""), ("until", &"")]);
-    Ok(Some(fields.url("/records")))
-}
-
-/// Renders the search form. The search of a topic begins in its first partition.
-fn form(Visit { fields, .. }: &Visit<'_>) -> Markup {
-    let topic = fields.text("topic");
-    html! { form.row role="search" {
-        @if topic.is_empty() { (hidden("log", fields.text("log"))) } @else { (hidden("log", &format!("{topic}/0"))) (hidden("topic", topic)) }
+/// Renders the inputs and the buttons of a search form. `further` inputs come after the common ones.
+pub(super) fn conditions(fields: &Fields, further: &Markup) -> Markup {
+    html! {
         (input("From", "from", fields.text("from"), "start, end, 1042, -5m"))
         (input("Key is", "key", fields.text("key"), ""))
         (input("Contains", "text", fields.text("text"), ""))
         (input("JSON field", "field", fields.text("field"), "customer.id=42"))
+        (further)
         button.primary { "Search" }
-        @if topic.is_empty() { button name="follow" value="1" { "Follow" } }
+        button name="follow" value="1" { "Follow" }
         button #stop type="button" hidden { "Stop" }
-    } }
+    }
 }
 
-pub(super) fn record_url(log: &LogSummary, record: &ReadRecord) -> String {
-    url("/record", &[("log", log.name.as_str()), ("id", &log.id.to_string()), ("offset", &record.offset.to_string())])
+pub(super) fn record_url(log: &LogSummary, offset: u64) -> String {
+    url("/record", &[("log", log.name.as_str()), ("id", &log.id.to_string()), ("offset", &offset.to_string())])
 }
 
-/// Renders the row of one record. With `names_log`, the row also names its log, as the search of a topic needs.
-fn row(log: &LogSummary, record: &ReadRecord, names_log: bool) -> Markup {
-    let value = record.value.as_deref();
-    html! { tr {
-        td.number { @if names_log { span.muted { (log.name) " " } } a href=(record_url(log, record)) { (grouped(record.offset.get())) } }
-        td { (time(record.timestamp.get())) }
-        td.wrap { (bytes::line(record.key.as_deref())) }
-        td.value { details { summary { (bytes::line(value)) } (bytes::block(value, ROW_BYTES, false)) } }
-        td.number { (ByteCount(value.map_or(0, |value| value.len() as u64))) }
-    } }
+/// The parts of a record that its row shows. They are copies, so that they keep no batch in memory.
+pub(super) struct Excerpt {
+    offset: u64,
+    timestamp: Timestamp,
+    key: Option<Vec<u8>>,
+    value: Option<Vec<u8>>,
+    /// Size of the whole value.
+    value_bytes: usize,
+}
+
+impl Excerpt {
+    pub(super) fn of(record: &ReadRecord) -> Self {
+        let beginning = |part: &Bytes| bytes::beginning(part, ROW_BYTES).to_vec();
+        Self {
+            offset: record.offset.get(),
+            timestamp: record.timestamp,
+            key: record.key.as_ref().map(beginning),
+            value: record.value.as_ref().map(beginning),
+            value_bytes: record.value.as_ref().map_or(0, Bytes::len),
+        }
+    }
+
+    /// Renders the row of a record of `log`. In the table of a topic, it begins with the number of the `partition`.
+    pub(super) fn row(&self, log: &LogSummary, partition: Option<u32>) -> Markup {
+        html! { tr {
+            @if let Some(number) = partition { td.number { (number) } }
+            td.number { a href=(record_url(log, self.offset)) { (grouped(self.offset)) } }
+            td { (time(self.timestamp.get())) }
+            td.wrap { (bytes::line(self.key.as_deref())) }
+            td.value { @match &self.value {
+                Some(value) => { details { summary { (bytes::line(Some(value))) } (bytes::excerpt(value, self.value_bytes, false)) } }
+                None => { (bytes::tombstone()) }
+            } }
+            td.number { (ByteCount(self.value_bytes as u64)) }
+        } }
+    }
 }

@@ -67,7 +67,7 @@ impl<'a> Filter<'a> {
         self.key.is_none() && self.text.is_none() && self.field.is_none()
     }
 
-    fn matches(&self, record: &ReadRecord) -> bool {
+    pub(super) fn matches(&self, record: &ReadRecord) -> bool {
         if let Some(key) = self.key
             && record.key.as_deref() != Some(key)
         {

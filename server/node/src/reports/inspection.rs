@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quipu_formats::peer::{LogSize, NodeReport, StatusRequest};
 use quipu_protocol::v1::{self, LogSelection};
-use quipu_protocol::{LogId, LogName, LogPattern, NodeId};
+use quipu_protocol::{LogId, LogName, LogPattern, NodeId, Timestamp};
 use quipu_state::log::LogView;
 
 use super::{Reports, index};
@@ -157,7 +157,7 @@ impl Reports {
 /// Describes a replica with at most `max_marks` cursors, and as many checkpoints. While rows are unreadable, its sizes
 /// are 0.
 fn content(log: &LogView, prefix: &str, max_marks: usize) -> v1::LogContent {
-    let range = log.range();
+    let range = log.log_range();
     let writer = log.local_writer();
     let holds = log.hold_usages().unwrap_or_default();
     let holds: BTreeMap<&str, _> = holds.iter().map(|usage| (usage.hold.cursor.as_str(), usage)).collect();
@@ -183,6 +183,8 @@ fn content(log: &LogView, prefix: &str, max_marks: usize) -> v1::LogContent {
         applied_index: index(log.applied()),
         start: range.start().get(),
         end: range.end().get(),
+        stable_end: range.stable_end.get(),
+        newest: log.newest_timestamp().map_or(i64::MIN, Timestamp::get),
         bytes: log.retained().unwrap_or_default().bytes,
         age_ms: (log.archive().end() <= range.start()).then(age).flatten().unwrap_or(0),
         cursors,

@@ -92,6 +92,11 @@ impl TimeIndex {
         }
     }
 
+    /// Newest timestamp in all blocks; `None` if there are none.
+    pub(super) fn newest(&self) -> Option<Timestamp> {
+        self.blocks.iter().map(|block| block.newest).max()
+    }
+
     /// First block that may contain a record at or after the time `at`, limited to offsets from
     /// `from` on. The log ends at `end`.
     pub(super) fn find(&self, from: Offset, at: Timestamp, end: Offset) -> Option<Range<Offset>> {

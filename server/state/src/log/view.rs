@@ -155,6 +155,11 @@ impl LogView {
         self.state.on_archived(end.get());
     }
 
+    /// Returns an upper bound of the records' timestamps; `None` if the log is empty. Reads nothing from the disk.
+    pub fn newest_timestamp(&self) -> Option<Timestamp> {
+        self.state.view(LogMachine::newest_timestamp)
+    }
+
     /// Returns the time at which the record at `offset` was appended. A trimmed offset stands for the log's first
     /// record. Returns the present time if `offset` is `None`, or if the log has no record there.
     pub fn times_of(&self, offset: Option<Offset>) -> Result<AppendTime, ReadError> {

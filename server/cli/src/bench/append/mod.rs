@@ -12,8 +12,8 @@ mod report;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use clap::builder::TypedValueParser as _;
 use clap::Args;
+use clap::builder::TypedValueParser as _;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use indicatif::ProgressBar;
 use quipu_admin::failure::Failure;

@@ -233,6 +233,16 @@ impl LogMachine {
         self.bytes
     }
 
+    /// Upper bound of the records' timestamps; `None` if the log is empty.
+    pub(super) fn newest_timestamp(&self) -> Option<Timestamp> {
+        if self.start == self.end {
+            return None;
+        }
+        let kept_spans = self.archive().outline.iter().filter(|span| span.end > self.start.get());
+        let archived = kept_spans.map(|span| Timestamp::new(span.newest)).max();
+        archived.max(self.times.newest())
+    }
+
     /// First block of rows that may contain a record at or after the time `at`, limited to offsets
     /// from `from` on.
     pub(super) fn block_with(&self, from: Offset, at: Timestamp) -> Option<Range<Offset>> {
