@@ -35,8 +35,10 @@ pub struct UserDescription {
     pub old_secret_ends_at: Option<Timestamp>,
     /// Its permissions, sorted.
     pub permissions: Vec<Permission>,
-    /// Its quotas.
+    /// Its own quotas.
     pub quotas: Quotas,
+    /// The cluster's default quotas, which hold where it has not set its own.
+    pub default_quotas: Quotas,
     /// Number of existing logs that it has created.
     pub logs: u64,
 }
@@ -51,6 +53,7 @@ impl UserDescription {
             old_secret_ends_at: None,
             permissions: Vec::new(),
             quotas: Quotas::default(),
+            default_quotas: Quotas::default(),
             logs: 0,
         }
     }
@@ -159,8 +162,29 @@ impl Access {
             request_id: self.cluster.request_id(),
             user: user.to_string(),
             quotas: Some(quotas.0),
+            of_defaults: false,
         };
         self.change(request, |mut client, request| async move { client.set_quotas(request).await }).await
+    }
+
+    /// Replaces the default quotas. Each holds for every user that has not set that quota itself, also for a user with
+    /// `administer` on `*`. Only the built-in administrator is exempt.
+    pub async fn set_default_quotas(&self, quotas: Quotas) -> Result<bool, AccessError> {
+        let request = v1::SetQuotasRequest {
+            request_id: self.cluster.request_id(),
+            user: String::new(),
+            quotas: Some(quotas.0),
+            of_defaults: true,
+        };
+        self.change(request, |mut client, request| async move { client.set_quotas(request).await }).await
+    }
+
+    /// Returns the [default quotas](Self::set_default_quotas). Only administrators may call this. Other users find
+    /// them in their own [description](Self::user).
+    pub async fn default_quotas(&self) -> Result<Quotas, AccessError> {
+        let request = v1::ListUsersRequest::default();
+        let listed = self.call(request, |mut client, request| async move { client.list_users(request).await }).await?;
+        Ok(Quotas(listed.value.default_quotas.unwrap_or_default()))
     }
 
     /// Describes a user. Users may describe themselves.
@@ -301,6 +325,7 @@ impl Access {
                 old_secret_ends_at: user.old_secret_ends_at.map(Timestamp::new),
                 permissions: permissions.map_err(|error| malformed(&address, &error))?,
                 quotas: Quotas(user.quotas.unwrap_or_default()),
+                default_quotas: Quotas(value.default_quotas.unwrap_or_default()),
                 logs: user.logs,
             })
         };

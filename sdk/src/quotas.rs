@@ -3,7 +3,8 @@
 use quipu_protocol::access::{Limit, Quota};
 use quipu_protocol::v1;
 
-/// Limits of a user, each at least 1. A quota that is not set has its [default](Quota::default_limit), which is
+/// Limits of a user, each at least 1. A quota that is not set has the value of the cluster's
+/// [default quotas](crate::Access::default_quotas), or else its [built-in default](Quota::default_limit), which is
 /// unlimited for a user with `administer` on `*`.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, derive_more::Debug)]
 #[debug("{_0:?}")]
@@ -31,7 +32,13 @@ impl Quotas {
         self.0.set(quota, value);
     }
 
-    /// Returns the limit that is in force. Defaults do not apply to a user with `administer` on `*`, who could lift
+    /// Returns these quotas, with the value from `defaults` for each one that is not set.
+    #[must_use]
+    pub fn or(self, defaults: Self) -> Self {
+        Self(self.0.or(defaults.0))
+    }
+
+    /// Returns the limit that these quotas give. Built-in defaults do not apply to a user with `administer` on `*`, who could lift
     /// them anyway.
     pub const fn limit(&self, quota: Quota, is_administrator: bool) -> Limit {
         self.0.limit(quota, is_administrator)

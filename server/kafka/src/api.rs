@@ -85,15 +85,24 @@ apis! {
     AddPartitionsToTxn = 24, add_partitions_to_txn, in 0..=3, flexible 3..;
     AddOffsetsToTxn = 25, add_offsets_to_txn, in 0..=4, flexible 3..;
     EndTxn = 26, end_txn, in 0..=5, flexible 3..;
+    WriteTxnMarkers = 27, write_txn_markers, in 1..=1, flexible 1..;
     TxnOffsetCommit = 28, txn_offset_commit, in 0..=5, flexible 3..;
     DescribeConfigs = 32, describe_configs, in 1..=4, flexible 4..;
     AlterConfigs = 33, alter_configs, in 0..=2, flexible 2..;
+    AlterReplicaLogDirs = 34, alter_replica_log_dirs, in 1..=2, flexible 2..;
     DescribeLogDirs = 35, describe_log_dirs, in 1..=4, flexible 2..;
     SaslAuthenticate = 36, sasl_authenticate, in 0..=2, flexible 2..;
     CreatePartitions = 37, create_partitions, in 0..=3, flexible 2..;
     DeleteGroups = 42, delete_groups, in 0..=2, flexible 2..;
+    ElectLeaders = 43, elect_leaders, in 0..=2, flexible 2..;
     IncrementalAlterConfigs = 44, incremental_alter_configs, in 0..=1, flexible 1..;
+    AlterPartitionReassignments = 45, alter_partition_reassignments, in 0..=1, flexible 0..;
+    ListPartitionReassignments = 46, list_partition_reassignments, in 0..=0, flexible 0..;
     OffsetDelete = 47, offset_delete, in 0..=0;
+    DescribeClientQuotas = 48, describe_client_quotas, in 0..=1, flexible 1..;
+    AlterClientQuotas = 49, alter_client_quotas, in 0..=1, flexible 1..;
+    DescribeQuorum = 55, describe_quorum, in 0..=2, flexible 0..;
+    UpdateFeatures = 57, update_features, in 0..=2, flexible 0..;
     DescribeCluster = 60, describe_cluster, in 0..=2, flexible 0..;
     DescribeProducers = 61, describe_producers, in 0..=0, flexible 0..;
     DescribeTransactions = 65, describe_transactions, in 0..=0, flexible 0..;
@@ -101,4 +110,5 @@ apis! {
     ConsumerGroupHeartbeat = 68, consumer_group_heartbeat, in 0..=1, flexible 0..;
     ConsumerGroupDescribe = 69, consumer_group_describe, in 0..=1, flexible 0..;
     ListConfigResources = 74, list_config_resources, in 0..=1, flexible 0..;
+    DescribeTopicPartitions = 75, describe_topic_partitions, in 0..=0, flexible 0..;
 }

@@ -25,6 +25,7 @@ pub use api::ApiKey;
 pub use error_code::ErrorCode;
 pub use frame::{RequestHeader, decode_request, decode_response, encode_api_versions, encode_request, encode_response};
 pub use messages::{cluster::*, groups::*, members::*, offsets::*, records::*, topics::*, transactions::*};
+pub use messages::{placement::*, quorum::*, quotas::*};
 pub use reader::DecodeError;
 pub use request::Request;
 pub use wire::{Records, Uuid};

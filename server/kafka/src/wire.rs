@@ -30,7 +30,7 @@ pub(crate) fn write_or_empty<T: Wire + Default>(value: Option<&T>, writer: &mut 
     value.unwrap_or(&T::default()).write(writer);
 }
 
-macro_rules! integers {
+macro_rules! numbers {
     ($($type:ty),*) => {$(
         impl Wire for $type {
             fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
@@ -44,7 +44,7 @@ macro_rules! integers {
     )*};
 }
 
-integers!(i8, i16, i32, i64, u128);
+numbers!(i8, i16, i32, i64, u16, u128, f64);
 
 impl Wire for bool {
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {

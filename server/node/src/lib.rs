@@ -22,7 +22,7 @@
 //! | `reports` | the status of the node, its logs and its cluster |
 //! | `transactions` | calls between coordinators and participants; markers and timeouts |
 //! | `members` | nodes that join, and replacements of disks and replicas |
-//! | `placement` | drains and removals of nodes, and moves of replicas |
+//! | `placement` | drains and removals of nodes, moves of replicas, and elections of preferred leaders |
 //! | `repair` | damaged replicas |
 //! | `reconciler` | replicas and memberships that differ from the catalog |
 //! | `recovery` | a new cluster from one data directory |
@@ -68,10 +68,10 @@ pub use errors::{
 pub use facade::{CoordinatorLookupError, FailedReplica, LocalAccessRules, PeersService, RaftNode, SleepingReplica};
 pub use leaders::{Broker, Leaders, Location, Locations};
 pub use leadership::{Leadership, LeadershipLoss, TransferError};
-pub use placement::Placement;
+pub use placement::{Election, PartitionTarget, Placement, ReassignError};
 pub use readiness::{Absences, Readiness};
 pub use recovery::{Completeness, LogCopy, Recovered, RecoveryError, RecoveryMode, recover};
 pub use replicas::{LogReader, ReadFrom, WaitEnd, WakeLane};
-pub use reports::{CursorLag, MAX_INSPECTED, ObservedLog, Reports};
+pub use reports::{CursorLag, MAX_INSPECTED, ObservedLog, Quorum, QuorumProgress, QuorumReplica, Reports};
 pub use tiers::Tiers;
 pub use transactions::{Enlistment, TransactionLoad, Transactions};

@@ -8,6 +8,7 @@ use quipu_protocol::environment::BoxFuture;
 
 use super::call::Call;
 use super::failure::Close;
+use super::tools::{directories, elections, features, markers, partitions, quorum, quotas, reassignments};
 use super::{
     committed, configs, coordinators, fetch, groups, leader_epochs, members, metadata, offsets, produce, topics,
     transactions,
@@ -52,7 +53,17 @@ pub(super) fn dispatch<'a>(
         ApiKey::DeleteRecords => run(call, body, offsets::delete_records),
         ApiKey::Metadata => run(call, body, metadata::metadata),
         ApiKey::DescribeCluster => run(call, body, metadata::describe_cluster),
-        ApiKey::DescribeLogDirs => run(call, body, metadata::describe_log_dirs),
+        ApiKey::DescribeTopicPartitions => run(call, body, partitions::describe_topic_partitions),
+        ApiKey::DescribeLogDirs => run(call, body, directories::describe_log_dirs),
+        ApiKey::AlterReplicaLogDirs => run(call, body, directories::alter_replica_log_dirs),
+        ApiKey::AlterPartitionReassignments => run(call, body, reassignments::alter_partition_reassignments),
+        ApiKey::ListPartitionReassignments => run(call, body, reassignments::list_partition_reassignments),
+        ApiKey::ElectLeaders => run(call, body, elections::elect_leaders),
+        ApiKey::DescribeQuorum => run(call, body, quorum::describe_quorum),
+        ApiKey::UpdateFeatures => run(call, body, features::update_features),
+        ApiKey::DescribeClientQuotas => run(call, body, quotas::describe_client_quotas),
+        ApiKey::AlterClientQuotas => run(call, body, quotas::alter_client_quotas),
+        ApiKey::WriteTxnMarkers => run(call, body, markers::write_txn_markers),
         ApiKey::FindCoordinator => run(call, body, coordinators::find_coordinator),
         ApiKey::JoinGroup => run(call, body, groups::join_group),
         ApiKey::SyncGroup => run(call, body, groups::sync_group),

@@ -112,6 +112,11 @@ impl Failure {
         }
     }
 
+    /// Converts the error of a request of Kafka's tools that concerns the whole cluster.
+    pub(super) fn of_operation(error: v1::Error) -> Self {
+        Self::of_change(error).replacing(ErrorCode::TOPIC_AUTHORIZATION_FAILED, ErrorCode::CLUSTER_AUTHORIZATION_FAILED)
+    }
+
     /// Converts the error of a request about a consumer group.
     pub(super) fn of_group(error: v1::Error) -> Self {
         let code = match error.kind {

@@ -1,13 +1,12 @@
 //! Requests that describe the cluster to a client: versions, brokers and leaders.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_kafka::{
-    ApiKey, ErrorCode, RequestHeader, Uuid, api_versions, describe_cluster, describe_log_dirs as dirs,
-    encode_api_versions, metadata,
+    ApiKey, ErrorCode, RequestHeader, Uuid, api_versions, describe_cluster, encode_api_versions, metadata,
 };
 use quipu_node::{Broker, Locations};
 use quipu_protocol::access::Action;
@@ -36,6 +35,13 @@ const OPERATIONS: [(u8, Action); 8] = [
     (11, Action::Alter),
 ];
 
+/// The features that ApiVersions reports, each with its only level.
+///
+/// Clients choose their protocols for groups and transactions by the first and the last one. `metadata.version` has no
+/// meaning inside Quipu. Tools derive Kafka's version from it, and 27 is that of Kafka 4.1, whose requests we speak.
+pub(super) const FEATURES: [(&str, i16); 3] =
+    [("group.version", 1), ("metadata.version", 27), ("transaction.version", 2)];
+
 /// Value of a field with authorized operations that the client has not asked for.
 const NOT_ASKED: i32 = i32::MIN;
 
@@ -55,7 +61,7 @@ pub(super) fn api_versions(header: &RequestHeader) -> Vec<Bytes> {
     let error_code = if is_known { ErrorCode::NONE } else { ErrorCode::UNSUPPORTED_VERSION };
     let response =
         api_versions::Response { error_code, api_keys: ApiKey::ALL.map(version).into(), throttle_time_ms: 0 };
-    encode_api_versions(header, &response, &[("group.version", 1), ("transaction.version", 2)])
+    encode_api_versions(header, &response, &FEATURES)
 }
 
 /// Answers Metadata.
@@ -193,7 +199,11 @@ fn describe_failure(key: TopicKey, failure: Failure) -> metadata::ResponseTopic 
     }
 }
 
-fn describe_partition(partition_index: i32, log: LogId, locations: &Locations) -> metadata::ResponsePartition {
+pub(super) fn describe_partition(
+    partition_index: i32,
+    log: LogId,
+    locations: &Locations,
+) -> metadata::ResponsePartition {
     let location = locations.logs.get(&log).cloned().unwrap_or_default();
     let is_available = |node: &NodeId| locations.brokers.contains_key(node);
     let number = |node: &NodeId| int(node.get());
@@ -222,7 +232,7 @@ pub(super) fn broker((node, broker): (&NodeId, &Broker)) -> metadata::Broker {
 }
 
 /// Returns a bit for each of the [`OPERATIONS`] that the sender may do on `topic`.
-fn topic_operations(call: &Call, topic: &Topic) -> i32 {
+pub(super) fn topic_operations(call: &Call, topic: &Topic) -> i32 {
     let allowed = OPERATIONS.iter().filter(|(_, action)| call.directory.may(*action, topic));
     allowed.map(|(bit, _)| 1 << bit).sum()
 }
@@ -275,32 +285,4 @@ pub(super) async fn describe_cluster(
         },
         ..response
     })
-}
-
-/// Answers DescribeLogDirs. The journal counts as one directory.
-pub(super) async fn describe_log_dirs(call: &Call, request: dirs::Request) -> Result<dirs::Response, Close> {
-    // A request without a list asks for all partitions.
-    let asks_for_all = request.topics.is_none();
-    let mut requested: BTreeMap<String, BTreeSet<i32>> = BTreeMap::new();
-    for topic in request.topics.unwrap_or_default() {
-        requested.insert(topic.topic, topic.partitions.into_iter().collect());
-    }
-
-    let mut topics = Vec::new();
-    for (name, sizes) in call.directory.local_sizes().await? {
-        let requested_numbers = requested.get(name.as_str());
-        let mut partitions = Vec::new();
-        for (number, bytes) in sizes {
-            let partition_index = int(number);
-            if asks_for_all || requested_numbers.is_some_and(|numbers| numbers.contains(&partition_index)) {
-                let partition_size = bytes.cast_signed();
-                partitions.push(dirs::ResponsePartition { partition_index, partition_size, ..Default::default() });
-            }
-        }
-        if !partitions.is_empty() {
-            topics.push(dirs::ResponseTopic { name: name.to_string(), partitions });
-        }
-    }
-    let directory = dirs::LogDir { log_dir: "/journal".to_owned(), topics, ..Default::default() };
-    Ok(dirs::Response { results: vec![directory], ..Default::default() })
 }

@@ -5,6 +5,7 @@
 //!             (order, limits)             ├─ groups, members, committed    consumer groups
 //!                                         ├─ transactions                  transactional ids
 //!                                         ├─ coordinators                  the nodes that store groups and ids
+//!                                         ├─ tools                         quotas, replicas and leaders, for operators
 //!                                         └─ metadata, topics, configs     the catalog
 //! ```
 //!
@@ -35,6 +36,7 @@ mod offsets;
 mod produce;
 mod regex;
 mod sasl;
+mod tools;
 mod topics;
 mod transactions;
 mod unconfirmed;

@@ -58,7 +58,7 @@ impl Security {
     pub(super) fn charge_stored(&self, name: &UserName, log: &LogName, bytes: u64) -> Result<(), v1::Error> {
         let rules = self.rules();
         let Some(user) = rules.user(name) else { return Ok(()) };
-        let limit = user.limit(Quota::StoredBytes);
+        let limit = rules.limit(name, Quota::StoredBytes);
         if limit == Limit::Unlimited {
             return Ok(());
         }

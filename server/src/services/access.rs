@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quipu_formats::stored;
 use quipu_formats::stored::change_access::{Change, Create, CreateToken, Permissions, RedeemToken, Rotate};
-use quipu_protocol::access::{Action, KeyId, Permission, Secret, join_token_id};
+use quipu_protocol::access::{Action, KeyId, Permission, Quota, Secret, join_token_id};
 use quipu_protocol::{LogName, UserName, v1};
 use quipu_state::{AccessRules, JoinToken, User};
 
@@ -42,7 +42,15 @@ pub(super) async fn rotate_secret(
 }
 
 pub(super) async fn set_quotas(permit: &Permit, request: v1::SetQuotasRequest) -> Result<v1::AccessChanged, v1::Error> {
-    let v1::SetQuotasRequest { request_id, user, quotas } = request;
+    let v1::SetQuotasRequest { request_id, user, quotas, of_defaults } = request;
+    if of_defaults {
+        if !user.is_empty() {
+            return Err(v1::Error::invalid_argument("user", "the default quotas belong to no user: leave it empty"));
+        }
+        let names = Quota::ALL.iter().map(|quota| quota.name().to_owned()).collect();
+        let all = stored::change_access::AlterQuotas { names, values: quotas, of_defaults };
+        return change(permit, request_id, user, Change::AlterQuotas(all)).await;
+    }
     change(permit, request_id, user, Change::SetQuotas(quotas.unwrap_or_default())).await
 }
 
@@ -89,13 +97,14 @@ pub(super) async fn list_users(
     request: v1::ListUsersRequest,
 ) -> Result<v1::ListUsersResponse, v1::Error> {
     let rules = newest_rules(permit).await?;
+    let default_quotas = Some(rules.default_quotas());
     if let Some(name) = parse_optional("user", &request.user)? {
         let users = rules.user(&name).map(|user| describe(permit, &name, user)).into_iter().collect();
-        return Ok(v1::ListUsersResponse { users, more: false });
+        return Ok(v1::ListUsersResponse { users, more: false, default_quotas });
     }
     let mut remaining = rules.users_after(&request.after);
     let users = remaining.by_ref().take(USERS_PER_PAGE).map(|(name, user)| describe(permit, name, user)).collect();
-    Ok(v1::ListUsersResponse { users, more: remaining.next().is_some() })
+    Ok(v1::ListUsersResponse { users, more: remaining.next().is_some(), default_quotas })
 }
 
 /// Checks if a user may do an action on a log. The response names a permission that allows it, if there is one.
@@ -184,7 +193,7 @@ pub(super) async fn redeem_join_token(
 }
 
 /// Changes the rules in the caller's name.
-async fn change(
+pub(super) async fn change(
     permit: &Permit,
     request_id: Bytes,
     user: String,
@@ -204,7 +213,7 @@ async fn propose(permit: &Permit, change: stored::ChangeAccess) -> Result<v1::Ac
 }
 
 /// Returns the access rules, including every change that was acknowledged before this call.
-async fn newest_rules(permit: &Permit) -> Result<Arc<AccessRules>, v1::Error> {
+pub(super) async fn newest_rules(permit: &Permit) -> Result<Arc<AccessRules>, v1::Error> {
     let security = permit.caller().security()?;
     security.catch_up().await?;
     Ok(security.rules())

@@ -35,6 +35,16 @@ struct Refresh {
     error: Option<v1::Error>,
 }
 
+/// This node's replica of a partition.
+pub(crate) struct LocalPartition {
+    pub(crate) topic: TopicName,
+    pub(crate) number: u32,
+    /// Size of its records and checkpoints; 0 if that is not known.
+    pub(crate) bytes: u64,
+    /// Number of offsets by which it is behind the furthest replica.
+    pub(crate) lag: u64,
+}
+
 /// One request's view of the topics and the nodes. It checks the caller's permission for each topic.
 ///
 /// This node's copy of the catalog may be behind. So a topic is reported as unknown only after the copy was refreshed
@@ -178,25 +188,47 @@ impl Directory {
         Box::pin(self.permit.node().leaders().current_replicas_in(zone, listener, logs)).await
     }
 
-    /// Returns each topic that the caller may see, with `(partition number, bytes)` for its partitions on this node. A
-    /// partition whose size is not known has 0 bytes.
-    pub(crate) async fn local_sizes(&self) -> Result<Vec<(TopicName, Vec<(u32, u64)>)>, v1::Error> {
+    /// Returns this node's replicas of the partitions that `is_requested` selects, in the topics that the caller may
+    /// see. They are sorted by topic and number.
+    pub(crate) async fn local_replicas(
+        &self,
+        is_requested: impl Fn(&TopicName, u32) -> bool,
+    ) -> Result<Vec<LocalPartition>, v1::Error> {
         let node = self.permit.node();
-        let sizes: BTreeMap<u64, u64> = node.reports().sizes().into_iter().map(|size| (size.log, size.bytes)).collect();
-        let mut topics = Vec::new();
+        let mut found = Vec::new();
         for topic in self.topics().await? {
-            let mut partitions = Vec::new();
-            for number in 0..topic.count() {
+            for number in (0..topic.count()).filter(|number| is_requested(&topic.name, *number)) {
                 let Some((id, name)) = topic.partition(number) else { continue };
-                let is_here = node.replicas_of(&name).iter().any(|replica| replica.node == node.id());
-                if is_here {
-                    let bytes = sizes.get(&id.get()).copied().unwrap_or(0);
-                    partitions.push((number, bytes));
+                if node.replicas_of(&name).iter().any(|replica| replica.node == node.id()) {
+                    found.push((id, topic.name.clone(), number));
                 }
             }
-            topics.push((topic.name.clone(), partitions));
         }
-        Ok(topics)
+        let logs = found.iter().map(|(id, ..)| *id).collect();
+        let lags = Box::pin(node.leaders().local_lags(&logs)).await;
+        let sizes: BTreeMap<u64, u64> = node.reports().sizes().into_iter().map(|size| (size.log, size.bytes)).collect();
+        let describe = |(id, topic, number): (LogId, TopicName, u32)| LocalPartition {
+            topic,
+            number,
+            bytes: sizes.get(&id.get()).copied().unwrap_or(0),
+            lag: lags.get(&id).copied().unwrap_or(0),
+        };
+        Ok(found.into_iter().map(describe).collect())
+    }
+
+    /// Returns the size of this node's file system and its free space, in bytes. `None` if they are unknown, or the
+    /// caller may not see the node's status.
+    pub(crate) async fn total_and_free_bytes(&self) -> Option<(u64, u64)> {
+        if !self.permit.caller().may(&Need::AnyLog(&[Action::Monitor])) {
+            return None;
+        }
+        Box::pin(self.permit.node().reports().total_and_free_bytes()).await
+    }
+
+    /// Checks that the caller may manage the cluster. It is for requests that are answered without a change.
+    pub(crate) async fn check_may_manage(&self) -> Result<(), v1::Error> {
+        self.permit.for_need(Need::Manage).await?;
+        Ok(())
     }
 
     /// Charges `bytes` to the caller's quota. Returns the time that it has to pause before its next request.

@@ -34,11 +34,13 @@ mod partition;
 mod permissions;
 mod permit;
 mod placement;
+mod quotas;
 mod read;
 pub(crate) mod read_ahead;
 pub(crate) mod read_buffers;
 mod reader_groups;
 mod refused_topics;
+mod relocations;
 mod resumptions;
 pub(crate) mod resync;
 mod reused_sequences;
@@ -80,11 +82,13 @@ pub(crate) use logs::check_not_internal_to_kafka;
 pub(crate) use metrics::Metrics;
 pub(crate) use partition::{Partition, PartitionRead, Position, ReadLimit};
 pub use permit::Sender;
+pub(crate) use quotas::QuotaChange;
 pub use read::Reader;
 pub use read_buffers::Buffered;
 pub(crate) use refused_topics::{RefusedTopics, TopicRequest};
+pub(crate) use relocations::{LeaderElection, TopicReassignment};
 pub(crate) use topic_defaults::present_defaults;
-pub(crate) use transactions::{ANY_CONNECTION, TransactionHandle};
+pub(crate) use transactions::{ANY_CONNECTION, OpenTransaction, TransactionHandle};
 
 /// Maximum of `max_batch_bytes` for every log.
 pub(crate) const MAX_BATCH_BYTES: usize = 64 << 20;

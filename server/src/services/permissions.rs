@@ -19,6 +19,7 @@ use super::permit::{Cost, Permit, Rule, Sender};
 use super::read::Reader;
 use super::read_buffers::Buffered;
 use super::{Directory, Services, parse};
+use super::{LeaderElection, OpenTransaction, QuotaChange, TopicReassignment, quotas, relocations};
 use crate::security::Need;
 
 /// Generates a method for each row: `module::call(Request) -> Response = |request| rule;`.
@@ -63,6 +64,37 @@ impl Services {
     pub(crate) async fn directory(&self, sender: Sender) -> Result<Directory, v1::Error> {
         Ok(Directory::new(Permit::obtain(&self.0, sender, Rule::from(Need::Login).in_lane(), 0).await?))
     }
+}
+
+/// Generates a method for each row: `module::call(arguments) -> Response = rule;`.
+macro_rules! kafka_permissions {
+    ($($module:ident::$call:ident($($argument:ident: $type:ty),*) -> $response:ty = $rule:expr;)*) => {
+        impl Services {$(
+            pub(crate) async fn $call(&self, sender: Sender, $($argument: $type),*) -> Result<$response, v1::Error> {
+                let permit = Permit::obtain(&self.0, sender, $rule, 0).await?;
+                let answer = super::$module::$call(&permit, $($argument),*).await;
+                permit.finish(answer.as_ref().map(|_| 0)).await?;
+                answer
+            }
+        )*}
+    };
+}
+
+// These calls of Kafka's tools have no message in `quipu.v1`.
+kafka_permissions! {
+    // Urgent, because a full disk may need a move.
+    relocations::reassign(change: &TopicReassignment) -> relocations::InvalidTargets =
+        Rule::from(Need::Manage).urgent(change.to_string());
+    // Lists only the topics that the caller may monitor.
+    relocations::list_relocations() -> relocations::ByTopic = any_log(&[Monitor]).costs(Cost::Answer);
+    relocations::elect_leaders(request: &LeaderElection) -> relocations::Elections =
+        Rule::from(Need::Manage).urgent(request.to_string());
+    relocations::describe_quorum() -> quipu_node::Quorum = any_log(&[Monitor]).costs(Cost::Answer);
+    quotas::list_quotas(user: Option<&str>) -> quotas::Listed =
+        user.map_or_else(administer, |user| Need::Oneself(user.to_owned()).into());
+    quotas::alter_quotas(change: &QuotaChange) -> () = administer().audited(change.to_string());
+    transactions::cancel_transaction(open: &OpenTransaction) -> bool =
+        transaction(&open.key.transactional_id)?.urgent(open.key.transactional_id.clone());
 }
 
 /// The actions that each allow the use of cursors. Readers keep cursors in the logs that they read, and pipelines keep
@@ -302,8 +334,8 @@ permissions! {
         |request| administer()
             .audited(format!("{}, old secret kept for {} ms", request.user, request.keep_old_ms))
             .urgent_if(request.keep_old_ms == 0);
-    access::set_quotas(v1::SetQuotasRequest) -> v1::AccessChanged =
-        |request| administer().audited(with_quotas(&request.user, request.quotas));
+    access::set_quotas(v1::SetQuotasRequest) -> v1::AccessChanged = |request|
+        administer().audited(with_quotas(if request.of_defaults { "(default)" } else { &request.user }, request.quotas));
     access::list_users(v1::ListUsersRequest) -> v1::ListUsersResponse =
         |request| Need::Oneself(request.user.clone()).into();
     access::grant(v1::ChangePermissionsRequest) -> v1::AccessChanged = |request| administer_patterns(request)?;

@@ -89,7 +89,7 @@ fn answer(changed: Result<bool, PlacementError>) -> Result<v1::PlacementChanged,
     changed.map(|changed| v1::PlacementChanged { changed }).map_err(of_placement_error)
 }
 
-fn of_placement_error(error: PlacementError) -> v1::Error {
+pub(super) fn of_placement_error(error: PlacementError) -> v1::Error {
     match error {
         PlacementError::Refused(error) => error,
         PlacementError::Catalog(error) => error_mapping::of_catalog(error),

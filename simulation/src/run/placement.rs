@@ -158,6 +158,7 @@ fn unsettled(catalog: &Catalog) -> Option<String> {
         let is_placed =
             if log.is_internal() { nodes == voters } else { u32::try_from(nodes.len()).ok() == log.config.replicas };
         log.moving.is_some()
+            || catalog.target_of(log).is_some()
             || !is_placed
             || nodes.iter().any(|node| catalog.nodes().get(node).is_none_or(|entry| !entry.is_active()))
     });

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quipu_sdk::{LogAlteration, NodeId, NodePhase, PlacementPolicy};
 
 use super::Context;
+use super::kafka::operator;
 use crate::environment::clock::now;
 
 /// Number of nodes that are never drained, so that the catalog survives the loss of a disk.
@@ -34,6 +35,9 @@ async fn change(context: &Context) -> Option<bool> {
         0 => placement.drain(leaving?).await.ok(),
         1 => placement.remove(leaving?, other.filter(|_| context.below(2) == 0)).await.ok(),
         2 | 3 => placement.resume(leaving?).await.ok(),
+        4 | 7 if operator::is_available(context) => {
+            Box::pin(operator::relocate(context, &plan.name, plan.replicas as usize)).await
+        }
         4..=6 => placement.move_log(&log, home, other?).await.ok(),
         7..=9 => {
             let is_cancelled = placement.cancel(one(context, before.moves.iter())?).await.ok()?;

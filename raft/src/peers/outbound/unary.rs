@@ -10,9 +10,10 @@ use quipu_formats::peer::peers_client::PeersClient;
 use quipu_formats::peer::refusal::Reason;
 use quipu_formats::peer::{
     CompareReply, CompareRequest, ConfirmDownRequest, ConfirmStoreRequest, ElectionState, FetchChunkRequest,
-    FetchRequest, FetchedEntry, HelloRequest, Introduction, JoinReply, JoinRequest, LastEntry, LocateRequest,
-    LocatedReplica, NodeReport, ProposeReply, ProposeRequest, Refusal, SecureChunksRequest, StatusRequest, StoreClaim,
-    TransactReply, TransactRequest, fetch_reply, propose_reply, secure_chunks_request, status_reply,
+    FetchRequest, FetchedEntry, HandOverRequest, HelloRequest, Introduction, JoinReply, JoinRequest, LastEntry,
+    LocateRequest, LocatedReplica, NodeReport, ProposeReply, ProposeRequest, Refusal, SecureChunksRequest,
+    StatusRequest, StoreClaim, TransactReply, TransactRequest, fetch_reply, propose_reply, secure_chunks_request,
+    status_reply,
 };
 use quipu_protocol::transport::{self, ChannelOptions};
 use quipu_protocol::{ClusterId, Digest, Index, LogId, NodeId, Term, v1};
@@ -187,6 +188,24 @@ impl Peers {
             return Err(self.refused(&address, refusal));
         }
         Ok(reply)
+    }
+
+    /// Asks `node` to hand the leadership of the log `group` to the node `leader`. Returns true if that one leads now.
+    pub async fn hand_over(
+        &self,
+        node: NodeId,
+        group: LogId,
+        leader: NodeId,
+        deadline: Duration,
+    ) -> Result<bool, UnaryError> {
+        let (address, mut client) = self.client_of(node)?;
+        let request =
+            HandOverRequest { from: Some(self.me()), to: node.get(), group: group.get(), leader: leader.get() };
+        let reply = self.within(&address, deadline, client.hand_over(request)).await?;
+        if let Some(refusal) = reply.refusal {
+            return Err(self.refused(&address, refusal));
+        }
+        Ok(reply.leads)
     }
 
     /// The chunk `hash` of the log `group`, if `node` has an intact copy.

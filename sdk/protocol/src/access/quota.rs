@@ -116,6 +116,15 @@ impl Quotas {
         }
     }
 
+    /// Returns these quotas, with the value from `defaults` for each one that is not set.
+    #[must_use]
+    pub fn or(mut self, defaults: Self) -> Self {
+        for quota in Quota::ALL {
+            self.set(*quota, self.get(*quota).or(defaults.get(*quota)));
+        }
+        self
+    }
+
     /// Checks that no quota is set to 0. To deny access, an operator revokes the permission instead.
     pub fn check(&self) -> Result<(), ApiError> {
         let set_to_zero = Quota::ALL.iter().find(|quota| self.get(**quota) == Some(0));

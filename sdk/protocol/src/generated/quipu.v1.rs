@@ -926,6 +926,10 @@ pub struct SetQuotasRequest {
     pub user: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "3")]
     pub quotas: ::core::option::Option<Quotas>,
+    /// True to replace the default quotas, which hold for each user that has not set its own.
+    /// `user` has to be empty then.
+    #[prost(bool, tag = "4")]
+    pub of_defaults: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListUsersRequest {
@@ -943,6 +947,9 @@ pub struct ListUsersResponse {
     /// True if more users follow.
     #[prost(bool, tag = "2")]
     pub more: bool,
+    /// See SetQuotasRequest.
+    #[prost(message, optional, tag = "3")]
+    pub default_quotas: ::core::option::Option<Quotas>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct User {
@@ -1142,7 +1149,7 @@ pub mod access_client {
             }
             call(&mut self.0, request.into_request())
         }
-        /// Replaces all quotas of a user.
+        /// Replaces all quotas of a user, or the default quotas.
         pub fn set_quotas(
             &mut self,
             request: impl tonic::IntoRequest<super::SetQuotasRequest>,
@@ -1322,7 +1329,7 @@ pub mod access_server {
         ) -> impl Future<
             Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>,
         > + Send;
-        /// Replaces all quotas of a user.
+        /// Replaces all quotas of a user, or the default quotas.
         fn set_quotas(
             &self,
             request: tonic::Request<super::SetQuotasRequest>,

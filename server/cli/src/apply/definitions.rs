@@ -22,6 +22,8 @@ pub(super) struct Definitions {
     pub(super) logs: BTreeMap<LogName, (LogId, LogConfig)>,
     pub(super) topics: BTreeMap<TopicName, (LogId, TopicConfig)>,
     pub(super) users: BTreeMap<UserName, (Quotas, Vec<Permission>)>,
+    /// The default quotas; `None` for a file that does not mention them, and for a cluster that has none.
+    pub(super) default_quotas: Option<Quotas>,
     /// True if the users could not be listed, because the cluster has no TLS or the caller is not an administrator.
     pub(super) hides_users: bool,
     /// The defaults that the topics of a cluster may follow. A file has none.
@@ -38,6 +40,8 @@ struct File {
     topics: BTreeMap<String, Table>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     users: BTreeMap<String, Table>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    default_quotas: Option<Table>,
 }
 
 impl Definitions {
@@ -66,6 +70,8 @@ impl Definitions {
         }
         match client.access().users().await {
             Ok(users) => {
+                let defaults = client.access().default_quotas().await.map_err(Failure::from_access_query)?;
+                found.default_quotas = (defaults != Quotas::default()).then_some(defaults);
                 found.users = users.into_iter().map(|user| (user.name, (user.quotas, user.permissions))).collect();
             }
             Err(AccessError::Request(error)) if is_denied(&error) => {
@@ -79,11 +85,12 @@ impl Definitions {
 
     /// Parses the text of a file, and checks each of its tables.
     pub(super) fn parse(text: &str) -> Result<Self, FileError> {
-        let File { logs, topics, users } = toml::from_str(text)?;
+        let File { logs, topics, users, default_quotas } = toml::from_str(text)?;
         Ok(Self {
             logs: section("logs", logs, |table| Ok((LogId::default(), config(&table)?)))?,
             topics: section("topics", topics, |table| Ok((LogId::default(), topic(table)?)))?,
             users: section("users", users, user)?,
+            default_quotas: default_quotas.as_ref().map(quotas).transpose().map_err(FileError::DefaultQuotas)?,
             hides_users: false,
             topic_defaults: Vec::new(),
         })
@@ -93,6 +100,7 @@ impl Definitions {
     pub(super) fn to_toml(&self) -> String {
         let mut file = File {
             logs: self.logs.iter().map(|(name, (_, config))| (name.to_string(), settings(config))).collect(),
+            default_quotas: self.default_quotas.as_ref().map(quota_table),
             ..File::default()
         };
         for (name, (_, topic)) in &self.topics {
@@ -103,12 +111,7 @@ impl Definitions {
             }
         }
         for (name, (quotas, permissions)) in &self.users {
-            let mut table = Table::new();
-            for quota in Quota::ALL {
-                if let Some(limit) = quotas.get(*quota) {
-                    table.insert(quota.name().to_owned(), value(quota_text(limit)));
-                }
-            }
+            let mut table = quota_table(quotas);
             let permissions: Vec<String> =
                 permissions.iter().map(|permission| format!("{} {}", permission.action, permission.pattern)).collect();
             table.insert("permissions".to_owned(), permissions.into());
@@ -116,6 +119,17 @@ impl Definitions {
         }
         toml::to_string(&file).expect("it consists of tables")
     }
+}
+
+/// Returns a table with the quotas that are set.
+fn quota_table(quotas: &Quotas) -> Table {
+    let mut table = Table::new();
+    for quota in Quota::ALL {
+        if let Some(limit) = quotas.get(*quota) {
+            table.insert(quota.name().to_owned(), value(quota_text(limit)));
+        }
+    }
+    table
 }
 
 pub(super) fn quota_text(limit: u64) -> String {

@@ -9,6 +9,8 @@ pub(super) enum FileError {
     Syntax(#[from] toml::de::Error),
     #[error("[{section}.{name:?}] {reason}")]
     Table { section: &'static str, name: String, reason: TableError },
+    #[error("[default_quotas] {0}")]
+    DefaultQuotas(TableError),
     #[error(transparent)]
     ReservedName(#[from] ReservedName),
     #[error("log {log}: the name belongs to the topic {topic}")]

@@ -116,6 +116,9 @@ async fn execute(operation: Operation, client: &Client) -> Result<(), Failure> {
         Operation::SetQuotas(name, quotas) => {
             access.set_quotas(&name, quotas).await?;
         }
+        Operation::SetDefaultQuotas(quotas) => {
+            access.set_default_quotas(quotas).await?;
+        }
         Operation::Grant(name, permission) => {
             access.grant(&name, &[permission]).await?;
         }

@@ -33,6 +33,7 @@ pub(super) enum Operation {
     DeleteTopic(TopicName, LogId),
     CreateUser(UserName, Quotas),
     SetQuotas(UserName, Quotas),
+    SetDefaultQuotas(Quotas),
     Grant(UserName, Permission),
     Revoke(UserName, Permission),
     DeleteUser(UserName),
@@ -49,8 +50,14 @@ impl Operation {
 pub(super) fn changes(present: &Definitions, wanted: &Definitions) -> Result<Vec<Step>, FileError> {
     let mut steps = log_changes(present, wanted)?;
     steps.extend(topic_changes(present, wanted)?);
-    if present.hides_users && !wanted.users.is_empty() {
+    if present.hides_users && (!wanted.users.is_empty() || wanted.default_quotas.is_some()) {
         return Err(FileError::UsersAreHidden);
+    }
+    if let Some(quotas) = wanted.default_quotas {
+        let changed = changed_quotas(present.default_quotas.unwrap_or_default(), quotas);
+        if !changed.is_empty() {
+            steps.push(Operation::SetDefaultQuotas(quotas).step(&format!("~ default quotas: {changed}")));
+        }
     }
     steps.extend(user_changes(present, wanted));
     Ok(steps)
@@ -157,16 +164,21 @@ fn topic_change(name: &TopicName, before: &TopicConfig, after: &TopicConfig) -> 
     Ok(difference.step(Operation::AlterTopic(name.clone(), change)))
 }
 
+/// Lists the quotas that differ, each with its value in `after`.
+fn changed_quotas(before: Quotas, after: Quotas) -> String {
+    let changed = Quota::ALL.iter().filter(|quota| before.get(**quota) != after.get(**quota));
+    changed
+        .map(|quota| format!("{} {}, ", quota.name(), after.get(*quota).map_or("default".to_owned(), quota_text)))
+        .collect()
+}
+
 /// Returns the steps for users. Revocations come last, so that no client is locked out in between.
 fn user_changes(present: &Definitions, wanted: &Definitions) -> Vec<Step> {
     let mut steps = Vec::new();
     let mut revocations = Vec::new();
     for (name, (quotas, permissions)) in &wanted.users {
         let (present_quotas, granted) = present.users.get(name).cloned().unwrap_or_default();
-        let changed = Quota::ALL.iter().filter(|quota| present_quotas.get(**quota) != quotas.get(**quota));
-        let changed: String = changed
-            .map(|quota| format!("{} {}, ", quota.name(), quotas.get(*quota).map_or("default".to_owned(), quota_text)))
-            .collect();
+        let changed = changed_quotas(present_quotas, *quotas);
         if !present.users.contains_key(name) {
             steps.push(Operation::CreateUser(name.clone(), *quotas).step(&format!("+ user {name}: {changed}")));
         } else if !changed.is_empty() {
@@ -266,6 +278,18 @@ mod tests {
             let steps = changes(&topic(""), &topic(properties)).expect("possible");
             assert_eq!(steps[0].keeps_less, expected, "{properties}");
         }
+    }
+
+    #[test]
+    fn default_quotas_change_only_if_the_file_has_their_table() {
+        let present = Definitions::parse("[default_quotas]\nlogs = 5").expect("valid");
+        assert_eq!(Definitions::parse(&present.to_toml()).expect("valid"), present);
+        let texts = |file: &str| -> Vec<String> {
+            let steps = changes(&present, &Definitions::parse(file).expect("valid")).expect("possible");
+            steps.into_iter().map(|step| step.text).collect()
+        };
+        assert!(texts("").is_empty());
+        assert_eq!(texts("[default_quotas]\nconnections = 9"), ["~ default quotas: connections 9, logs default"]);
     }
 
     #[test]

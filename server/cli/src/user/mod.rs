@@ -93,18 +93,23 @@ pub(crate) struct RotateArguments {
     secret_out: Option<PathBuf>,
 }
 
-/// Show or change a user's quotas.
+/// Show or change a user's quotas, or the default quotas of all users.
 ///
 /// Quotas that are not given stay as they are. A value is a number, such as 20 or 10MB, or unlimited,
-/// or default. Users with administer on * have no default limits. Users may show their own quotas.
+/// or default. Users with administer on * have no built-in limits. Users may show their own quotas.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   quipu user quota billing
-  quipu user quota billing --append-rate 10MB --logs unlimited")]
+  quipu user quota billing --append-rate 10MB --logs unlimited
+  quipu user quota --default --read-rate 50MB")]
 pub(crate) struct QuotaArguments {
     /// The user's name.
-    name: UserName,
+    #[arg(required_unless_present = "default")]
+    name: Option<UserName>,
+    /// The default quotas instead of a user's. Each holds for all users that have not set it, except admin.
+    #[arg(long, conflicts_with = "name")]
+    default: bool,
     #[command(flatten)]
     quotas: QuotaFlags,
     /// Print one line of JSON. Null stands for a quota's default.
@@ -169,7 +174,8 @@ async fn rotate(arguments: &RotateArguments, access: &Access) -> Result<(), Fail
 }
 
 async fn quotas(arguments: &QuotaArguments, access: &Access) -> Result<(), Failure> {
-    let mut user = access.user(&arguments.name).await.map_err(Failure::from_access_query)?;
+    let Some(name) = &arguments.name else { return default_quotas(arguments, access).await };
+    let mut user = access.user(name).await.map_err(Failure::from_access_query)?;
     if arguments.quotas != QuotaFlags::default() {
         user.quotas = arguments.quotas.applied_to(user.quotas);
         access.set_quotas(&user.name, user.quotas).await?;
@@ -178,6 +184,18 @@ async fn quotas(arguments: &QuotaArguments, access: &Access) -> Result<(), Failu
         return Ok(output::print_json(&quota::json(user.quotas))?);
     }
     Ok(quota::table(&user).write(&mut output::for_people(), "")?)
+}
+
+async fn default_quotas(arguments: &QuotaArguments, access: &Access) -> Result<(), Failure> {
+    let mut quotas = access.default_quotas().await.map_err(Failure::from_access_query)?;
+    if arguments.quotas != QuotaFlags::default() {
+        quotas = arguments.quotas.applied_to(quotas);
+        access.set_default_quotas(quotas).await?;
+    }
+    if arguments.json {
+        return Ok(output::print_json(&quota::json(quotas))?);
+    }
+    Ok(quota::table_of_defaults(quotas).write(&mut output::for_people(), "")?)
 }
 
 async fn list(arguments: &ListArguments, access: &Access) -> Result<(), Failure> {

@@ -91,10 +91,21 @@ fn text(limit: Limit) -> String {
 pub(super) fn table(user: &UserDescription) -> Table<4> {
     let mut table = Table::new(["quota", " limit", "set", "counts"]);
     for &quota in Quota::ALL {
-        let limit = user.quotas.limit(quota, user.permissions.contains(&Permission::everything()));
+        let limit =
+            user.quotas.or(user.default_quotas).limit(quota, user.permissions.contains(&Permission::everything()));
         let used = if quota == Quota::Logs { format!(": it has {}", grouped(user.logs)) } else { String::new() };
         let origin = if user.quotas.get(quota).is_some() { "yes" } else { DEFAULT };
         table.row([&quota.flag(), &text(limit), &origin, &format!("{}{used}", quota.about())]);
+    }
+    table
+}
+
+/// The limits of a user that has set no quota, for people.
+pub(super) fn table_of_defaults(defaults: Quotas) -> Table<4> {
+    let mut table = Table::new(["quota", " limit", "set", "counts"]);
+    for &quota in Quota::ALL {
+        let origin = if defaults.get(quota).is_some() { "yes" } else { DEFAULT };
+        table.row([&quota.flag(), &text(defaults.limit(quota, false)), &origin, &quota.about()]);
     }
     table
 }

@@ -85,6 +85,39 @@ messages! {
         }
     }
 
+    /// Ends transactions in partitions. Operators abort a transaction with it.
+    mod write_txn_markers {
+        Request {
+            markers: Vec<RequestMarker>;
+        }
+        RequestMarker {
+            producer_id: i64;
+            producer_epoch: i16;
+            transaction_result: bool;
+            topics: Vec<RequestTopic>;
+            coordinator_epoch: i32;
+        }
+        RequestTopic {
+            name: String;
+            partition_indexes: Vec<i32>;
+        }
+        Response {
+            markers: Vec<ResponseMarker>;
+        }
+        ResponseMarker {
+            producer_id: i64;
+            topics: Vec<ResponseTopic>;
+        }
+        ResponseTopic {
+            name: String;
+            partitions: Vec<ResponsePartition>;
+        }
+        ResponsePartition {
+            partition_index: i32;
+            error_code: ErrorCode;
+        }
+    }
+
     /// Lists the producers that partitions remember.
     mod describe_producers {
         Request {

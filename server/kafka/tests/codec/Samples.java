@@ -19,8 +19,8 @@ import org.apache.kafka.common.utils.Utils;
 
 public class Samples {
     static final int[] KEYS = {
-        0, 1, 2, 3, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 28,
-        32, 33, 35, 36, 37, 42, 44, 47, 60, 61, 65, 66, 68, 69, 74
+        0, 1, 2, 3, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28,
+        32, 33, 34, 35, 36, 37, 42, 43, 44, 45, 46, 47, 48, 49, 55, 57, 60, 61, 65, 66, 68, 69, 74, 75
     };
 
     enum Nulls { NONE, STRINGS, ARRAYS }
@@ -96,6 +96,8 @@ public class Samples {
             case "BOOLEAN" -> (hash % 2 == 0) == (nulls == Nulls.NONE);
             case "INT8" -> (byte) hash;
             case "INT16" -> (short) hash;
+            case "UINT16" -> hash & 0xffff;
+            case "FLOAT64" -> (hash & 0xffff) + 0.5;
             case "INT32" -> hash;
             case "INT64" -> hash * 1_000_003L;
             case "UUID" -> new Uuid(0, Integer.toUnsignedLong(hash));

@@ -147,7 +147,14 @@ impl Components {
             leaders.clone(),
         ));
         let members = Arc::new(Members::new(context.clone(), catalog.clone(), table.clone(), reports.clone()));
-        let placement = Arc::new(Placement::new(context.clone(), catalog.clone(), leadership.clone(), reports.clone()));
+        let placement = Arc::new(Placement::new(
+            context.clone(),
+            catalog.clone(),
+            leadership.clone(),
+            replicas.clone(),
+            leaders.clone(),
+            reports.clone(),
+        ));
         let repair = Arc::new(Repair::new(
             context.clone(),
             reconcile_queue.clone(),

@@ -7,10 +7,10 @@ use futures_util::{Stream, StreamExt as _};
 use quipu_formats::peer::peers_server::Peers as PeersRpc;
 use quipu_formats::peer::{
     self, CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, ConfirmStoreReply, ConfirmStoreRequest,
-    FetchChunkReply, FetchChunkRequest, FetchReply, FetchRequest, Fetched, Frame, HelloReply, HelloRequest, JoinReply,
-    JoinRequest, LocateReply, LocateRequest, ProposeReply, ProposeRequest, RelayMessage, SecureChunksReply,
-    SecureChunksRequest, StatusReply, StatusRequest, TransactReply, TransactRequest, fetch_reply, join_reply,
-    propose_reply, refusal as refused, status_reply,
+    FetchChunkReply, FetchChunkRequest, FetchReply, FetchRequest, Fetched, Frame, HandOverReply, HandOverRequest,
+    HelloReply, HelloRequest, JoinReply, JoinRequest, LocateReply, LocateRequest, ProposeReply, ProposeRequest,
+    RelayMessage, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest, TransactReply, TransactRequest,
+    fetch_reply, join_reply, propose_reply, refusal as refused, status_reply,
 };
 use quipu_protocol::transport::CertifiedNode;
 use quipu_protocol::{Index, LogId, NodeId, ReplicaId};
@@ -176,6 +176,15 @@ impl PeersRpc for PeersService {
             Ok(()) => LocateReply { replicas: self.parts.leaders.answer(&request).await, refusal: None },
             Err(refusal) => LocateReply { replicas: Vec::new(), refusal: Some(refusal) },
         }))
+    }
+
+    async fn hand_over(&self, request: Request<HandOverRequest>) -> Result<Response<HandOverReply>, Status> {
+        let HandOverRequest { from, to, group, leader } = authenticate(request, |message| &message.from)?;
+        if let Err(refusal) = self.admit(from.as_ref(), to) {
+            return Ok(Response::new(HandOverReply { leads: false, refusal: Some(refusal) }));
+        }
+        let leads = Box::pin(self.parts.topology.placement.hand_over(LogId::new(group), NodeId::new(leader))).await;
+        Ok(Response::new(HandOverReply { leads, refusal: None }))
     }
 
     async fn transact(&self, request: Request<TransactRequest>) -> Result<Response<TransactReply>, Status> {

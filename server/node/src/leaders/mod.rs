@@ -65,9 +65,27 @@ impl Leaders {
         self.locations(groups, LocateRequest::default(), Some(listener)).await
     }
 
+    /// Like [`locate`](Self::locate), without brokers.
+    pub async fn locate_leaders(&self, groups: &BTreeSet<LogId>) -> Locations {
+        self.locations(groups, LocateRequest::default(), None).await
+    }
+
     /// Like [`locate`](Self::locate), with the ranges of the logs, and without brokers.
     pub async fn locate_with_ranges(&self, logs: &BTreeSet<LogId>) -> Locations {
         self.locations(logs, LocateRequest { with_ranges: true, ..LocateRequest::default() }, None).await
+    }
+
+    /// Returns the number of offsets by which this node's replica of each of `logs` is behind the furthest one. Omits a
+    /// log of which no replica reports its range. Wakes no log.
+    pub async fn local_lags(&self, logs: &BTreeSet<LogId>) -> BTreeMap<LogId, u64> {
+        let mut lags = BTreeMap::new();
+        // The local ends are read last, so that appends during this call do not count as a lag.
+        for (log, location) in self.locate_with_ranges(logs).await.logs {
+            let Some(furthest) = location.range else { continue };
+            let local_end = self.replicas.local_range(log).await.map_or(furthest.start(), |range| range.end());
+            lags.insert(log, furthest.end().get().saturating_sub(local_end.get()));
+        }
+        lags
     }
 
     /// Sorts `groups` by the nodes that probably lead them, and omits those without a leader. Asks only about groups
@@ -85,7 +103,7 @@ impl Leaders {
         if unknown.is_empty() {
             return sorted;
         }
-        let located = Box::pin(self.locations(&unknown, LocateRequest::default(), None)).await;
+        let located = Box::pin(self.locate_leaders(&unknown)).await;
         let mut cache = self.cache.lock();
         if cache.len() >= MAX_CACHED {
             cache.clear();

@@ -136,7 +136,8 @@ impl Balance {
             let bytes = sizes.get(id).map_or(0, |bytes| MAX_LOG_BYTES.min(*bytes));
             let homes = log.staying().filter_map(|place| nodes.binary_search_by_key(&place.node, |node| node.id).ok());
             let homes: Vec<usize> = homes.collect();
-            let is_movable = !log.is_internal() && homes.len() == log.staying().count();
+            let is_movable =
+                !log.is_internal() && catalog.target_of(log).is_none() && homes.len() == log.staying().count();
             for (position, home) in homes.iter().enumerate() {
                 let node = &mut nodes[*home];
                 node.load.replicas += 1;

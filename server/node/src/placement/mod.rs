@@ -1,8 +1,8 @@
 //! Requests of operators for nodes and moves, and the planner that drains, restores and balances.
 //!
 //! ```text
-//!   drain, remove, replicas ─▶ catalog ─▶ planner ─┐
-//!   move ──────────────────────────────────────────┴─▶ BeginMove ─▶ the group's leader ─▶ FinishMove
+//!   drain, remove, replicas, reassign ─▶ catalog ─▶ planner ─┐
+//!   move ────────────────────────────────────────────────────┴─▶ BeginMove ─▶ the group's leader ─▶ FinishMove
 //! ```
 //!
 //! Everything that is in progress is in the catalog, so it survives the death of any node. The
@@ -10,8 +10,10 @@
 
 mod balance;
 mod balancer;
+mod elections;
 mod plan;
 mod planner;
+mod reassignments;
 #[cfg(test)]
 mod tests;
 
@@ -29,9 +31,14 @@ use quipu_state::catalog::{self, Catalog, CatalogLog};
 use crate::catalog_client::{CatalogClient, unexpected};
 use crate::context::NodeContext;
 use crate::errors::PlacementError;
+use crate::leaders::Leaders;
 use crate::leadership::Leadership;
 use crate::readiness::{MAX_NAMED, problem};
+use crate::replicas::Replicas;
 use crate::reports::{LOST, Reports, Survey, lost_logs};
+
+pub use elections::Election;
+pub use reassignments::{PartitionTarget, ReassignError};
 
 /// Largest number of logs whose sizes a description asks for.
 const MEASURED_LOGS: usize = 8;
@@ -43,6 +50,8 @@ pub struct Placement {
     context: Arc<NodeContext>,
     catalog: Arc<CatalogClient>,
     leadership: Arc<Leadership>,
+    replicas: Arc<Replicas>,
+    leaders: Arc<Leaders>,
     reports: Arc<Reports>,
     /// Held while a plan for the balancing is computed.
     #[new(default)]
@@ -143,7 +152,8 @@ impl Placement {
             if !catalog.check_move(id, Some(from), Some(to))? {
                 return Ok(None);
             }
-            check_zones(catalog, log, from, to).map(|()| Some(id))
+            let after: Vec<NodeId> = log.established().map(|node| if node == from { to } else { node }).collect();
+            catalog.check_zones("to", log, &after).map(|()| Some(id))
         })?;
         let Some(id) = id else { return Ok(false) };
         let refused = |field, reason: String| PlacementError::Refused(v1::Error::invalid_argument(field, reason));
@@ -245,21 +255,6 @@ impl Placement {
             other => Err(unexpected(&other).into()),
         }
     }
-}
-
-/// Refuses a move after which `log` would no longer survive the loss of a zone.
-fn check_zones(catalog: &Catalog, log: &CatalogLog, from: NodeId, to: NodeId) -> Result<(), v1::Error> {
-    let before: Vec<NodeId> = log.established().collect();
-    let after: Vec<NodeId> = before.iter().map(|node| if *node == from { to } else { *node }).collect();
-    let (None, Some((zone, count @ 2..))) = (catalog.fatal_zone(&before), catalog.fatal_zone(&after)) else {
-        return Ok(());
-    };
-    let reason = format!(
-        "zone {zone} would have {count} of the {} replicas of {}: choose a node in another zone",
-        after.len(),
-        log.name
-    );
-    Err(v1::Error::invalid_argument("to", reason))
 }
 
 /// The log `name`, if it has this `id` or none is given.

@@ -6,7 +6,8 @@
 //! | one on a node that has to lose it | move it |
 //! | too few | add one; two if it has one and needs three |
 //!
-//! An internal group belongs on the voters of the catalog, and a log on any active nodes. A new replica goes
+//! An internal group belongs on the voters of the catalog, and a log on any active nodes. A log that is being reassigned
+//! belongs on the chosen nodes, and keeps its surplus replicas until all of those have one. A new replica goes
 //! to a node that answers and has the space: the successor, else one in another zone, else the one with the
 //! fewest replicas. A dead node loses a replica only if another node could take it.
 
@@ -59,7 +60,8 @@ pub(super) fn next_move(catalog: &Catalog, log: &CatalogLog, survey: &Survey, by
         let is_silent = !survey.contains_key(node);
         (is_misplaced, is_silent, catalog.in_zone_of(*node, nodes()), catalog.replicas_on(*node))
     };
-    if log.wanted.len() > catalog.replicas_due(log) {
+    let lacks_chosen_node = catalog.target_of(log).into_iter().flatten().any(|node| log.replica_on(*node).is_none());
+    if log.wanted.len() > catalog.replicas_due(log) && !lacks_chosen_node {
         // A node without a disk has no copy.
         let from = nodes().max_by_key(|node| (catalog.lacks_disk(*node), urgency(node)));
         check_majority(catalog, log, survey, from)?;
@@ -138,6 +140,9 @@ pub(super) fn is_outage(catalog: &Catalog, survey: &Survey) -> bool {
 
 /// Returns true if `node` may keep or get a replica of `log`. A dead node keeps it while no other node could take it.
 fn belongs(catalog: &Catalog, log: &CatalogLog, node: NodeId) -> bool {
+    if let Some(target) = catalog.target_of(log) {
+        return target.contains(&node);
+    }
     let has_substitute = || catalog.nodes().iter().any(|(id, node)| node.is_usable() && log.replica_on(*id).is_none());
     catalog.nodes().get(&node).is_some_and(|node| {
         if log.is_internal() { node.catalog_voter } else { node.is_active() && !(node.is_dead && has_substitute()) }

@@ -1,4 +1,4 @@
-//! Begins the moves that drains, dead nodes and changed numbers of replicas need, on the catalog's leader.
+//! Begins the moves that drains, dead nodes, reassignments and changed numbers of replicas need, on the catalog's leader.
 //!
 //! A new leader computes the planner's state again, and begins its waits anew. The planner visits all logs only after a change of
 //! the nodes or of the catalog's leader, and otherwise only asks each node for its report now and then.
@@ -171,6 +171,8 @@ impl Placement {
             let futile = catalog.moves().filter_map(|(id, moving)| {
                 let log = catalog.logs().get(&id)?;
                 let is_surplus = moving.from.is_none() && log.wanted.len() > catalog.replicas_due(log);
+                // A reassignment may keep the new replica, and drop another one later.
+                let is_surplus = is_surplus && catalog.target_of(log).is_none();
                 let reason = |to| reason(to).or(is_surplus.then_some("needs no replica any more"));
                 moving.targets().find_map(|to| Some((id, moving.revision, to, reason(to)?)))
             });
@@ -191,7 +193,8 @@ impl Placement {
         let plan = |id: LogId, survey: &Survey, bytes: u64| {
             let route = self.catalog.view(|catalog| {
                 let log = catalog.logs().get(&id).filter(|log| is_waiting(catalog, log) && !lost.contains(&id))?;
-                next_move(catalog, log, survey, bytes).ok()
+                let is_reassigned = catalog.target_of(log).is_some();
+                Some((next_move(catalog, log, survey, bytes).ok()?, is_reassigned))
             });
             route.flatten()
         };
@@ -205,9 +208,10 @@ impl Placement {
             }
             backlog.last = id;
             let Some(bytes) = self.size_of(id, &survey).await else { continue };
-            let Some(Route { from, to, companion }) = plan(id, &survey, bytes) else { continue };
+            let Some((Route { from, to, companion }, is_reassigned)) = plan(id, &survey, bytes) else { continue };
             let log = self.catalog.view(|catalog| catalog.group_name(id));
             let command = match to.zip(companion) {
+                _ if is_reassigned => catalog::reassignment_step(id, from, to, companion, bytes),
                 Some(nodes) => catalog::add_two_replicas(id, nodes.into(), bytes),
                 None => catalog::begin_move(id, from, to, bytes),
             };

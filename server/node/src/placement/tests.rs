@@ -82,6 +82,31 @@ fn target_answers_has_the_space_and_is_the_successor_if_possible() {
 }
 
 #[test]
+fn reassignment_reaches_its_nodes_and_drops_no_replica_before_the_last_copy() {
+    let mut catalog = cluster(6, 1);
+    for (target, expected) in
+        [(&[6, 2, 4][..], &[(3, 4), (3, 6)][..]), (&[5], &[(3, 5), (3, 0), (2, 0)]), (&[3, 5, 1], &[(1, 1)])]
+    {
+        let nodes: Vec<NodeId> = target.iter().copied().map(NodeId::new).collect();
+        apply(&mut catalog, catalog::reassign([(FIRST, nodes.clone())], true));
+        // Each step is listed with the number of replicas before it, and the node that gets one.
+        let mut steps = Vec::new();
+        while is_waiting(&catalog, &catalog.logs()[&FIRST]) {
+            let log = &catalog.logs()[&FIRST];
+            let Route { from, to, companion } = next_move(&catalog, log, &survey(1..=6), 0).expect("a route");
+            steps.push((log.wanted.len(), to.map_or(0, NodeId::get)));
+            assert!(steps.len() <= expected.len(), "{steps:?}");
+            apply(&mut catalog, catalog::reassignment_step(FIRST, from, to, companion, 0));
+            let revision = catalog.version();
+            apply(&mut catalog, catalog::finish_move(FIRST, revision));
+        }
+        assert_eq!(steps, expected);
+        assert_eq!(catalog.logs()[&FIRST].established().collect::<Vec<_>>(), nodes);
+        assert!(catalog.relocations().is_empty());
+    }
+}
+
+#[test]
 fn moves_that_have_begun_take_space() {
     let mut catalog = cluster(4, 1);
     apply(&mut catalog, catalog::begin_move(FIRST, Some(NodeId::new(1)), Some(NodeId::new(4)), 60));

@@ -75,6 +75,14 @@ impl Reports {
         }
     }
 
+    /// Returns the size of the node's file system and its free space, in bytes; `None` if they are unknown.
+    pub async fn total_and_free_bytes(&self) -> Option<(u64, u64)> {
+        let account = self.disk_account().await?;
+        let free = account.free?;
+        let DiskAccount { records, checkpoints, reclaimable, reserved, metadata, other_files, .. } = account;
+        Some((records + checkpoints + reclaimable + reserved + metadata + other_files + free, free))
+    }
+
     /// Use of the file system. `None` if the disk has never answered.
     pub(super) async fn disk_account(&self) -> Option<DiskAccount> {
         let (asleep, active) = {

@@ -9,6 +9,7 @@ mod majorities;
 mod moves;
 mod observed_logs;
 mod own_report;
+mod quorum;
 
 pub use cursor_lags::CursorLag;
 pub use inspection::MAX_INSPECTED;
@@ -16,6 +17,7 @@ pub use inspection::MAX_INSPECTED;
 pub(crate) use moves::NodeFacts;
 pub(crate) use moves::{LOST, Survey, lost_logs};
 pub use observed_logs::ObservedLog;
+pub use quorum::{Quorum, QuorumProgress, QuorumReplica};
 
 use std::sync::Arc;
 use std::time::Duration;

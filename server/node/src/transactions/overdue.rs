@@ -11,7 +11,7 @@ use futures_util::FutureExt as _;
 use futures_util::stream::{self, StreamExt as _};
 use quipu_formats::peer::transact_request::Step;
 use quipu_protocol::environment::BoxFuture;
-use quipu_protocol::v1::{TransactionKey, TransactionState};
+use quipu_protocol::v1::{self, TransactionKey, TransactionState};
 use quipu_protocol::{LogId, point};
 use quipu_state::participant::Participant;
 
@@ -77,6 +77,25 @@ impl Transactions {
             // Without an answer of their coordinator, the transactions count as open.
             let _ = self.context.clock().timeout(RESOLVE_TIMEOUT, resolve_all).await;
         })
+    }
+
+    /// Aborts the transaction `key` for an operator, in all its participants, unless it is committed. Then ends it in
+    /// `participants` at once, instead of waiting for the coordinator's markers.
+    ///
+    /// Returns true if the transaction is aborted, and false if it has ended by its commit.
+    ///
+    /// # Errors
+    /// If the coordinator or one of the participants does not answer. The call may be repeated.
+    pub async fn cancel(&self, key: &TransactionKey, participants: &BTreeSet<LogId>) -> Result<bool, v1::Error> {
+        let reply = self.ask_coordinator(Step::Cancel, key, &[]).await?;
+        let mut unmarked = participants.clone();
+        if reply.state() != TransactionState::Open {
+            self.send_markers(key, reply.state(), reply.decided_at, &mut unmarked).await;
+        }
+        if !unmarked.is_empty() {
+            return Err(v1::Error::unavailable("the transaction's markers are not written yet"));
+        }
+        Ok(!reply.state().commits())
     }
 
     /// Asks the coordinator about a transaction, and ends it here if it is decided. Returns true if the participants

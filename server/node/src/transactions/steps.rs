@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `Add`, `Verify` | the coordinator | return the number of the open transaction |
 //! | `Resolve` | the coordinator | return the outcome |
+//! | `Cancel` | the coordinator | abort the transaction unless it is decided, and return the outcome |
 //! | `Commit`, `Abort` | participants | append a [marker](super::markers) |
 //! | `Pause`, `Offsets`, `Resume` | each coordinator | take part in a [cut](super::cuts) |
 
@@ -108,8 +109,13 @@ impl Transactions {
                 reply.number = coordinator.add_participants(&key, request.participants, ANY_CONNECTION).await?;
             }
             Step::Verify => reply.number = coordinator.verify_participants(&key, &request.participants).await?,
-            Step::Resolve => {
-                let (state, decided_at) = coordinator.resolve_transaction(&key).await?;
+            Step::Resolve | Step::Cancel => {
+                let (mut state, mut decided_at) = coordinator.resolve_transaction(&key).await?;
+                if step == Step::Cancel && state == v1::TransactionState::Open {
+                    // A commit may come first, so only the state afterwards shows the outcome.
+                    coordinator.abort_transaction(&key.transactional_id, key.number).await?;
+                    (state, decided_at) = coordinator.resolve_transaction(&key).await?;
+                }
                 reply.set_state(state);
                 reply.decided_at = decided_at;
             }

@@ -226,6 +226,19 @@ impl Partition {
         }
     }
 
+    /// Returns the transaction that `producer` has open here, as of a time after the call. Only the leader knows that.
+    pub(crate) async fn transaction_of(&self, producer: i64) -> Result<Option<v1::TransactionKey>, v1::Error> {
+        self.confirmed_range().await?;
+        let open = self.open().await?.view().open_transactions();
+        Ok(open.into_iter().find(|key| key.producer_id() == producer))
+    }
+
+    /// Returns true if the catalog assigns a replica of the partition to this node.
+    pub(crate) fn is_local(&self) -> bool {
+        let node = self.permit.node();
+        node.replicas_of(self.name()).iter().any(|replica| replica.node == node.id())
+    }
+
     pub(crate) async fn producers(&self) -> Result<Vec<ProducerState>, v1::Error> {
         Ok(self.open().await?.view().producer_states())
     }

@@ -3,10 +3,12 @@
 
 mod handle;
 
+use std::collections::BTreeSet;
+
 use quipu_formats::stored::transaction_command::End;
 use quipu_node::Enlistment;
 use quipu_protocol::batch::BatchHeader;
-use quipu_protocol::{ProducerId, v1};
+use quipu_protocol::{LogId, ProducerId, v1};
 use quipu_state::{AppendConditions, Newcomers};
 
 use super::error_mapping::{of_coordinator, of_coordinator_lookup};
@@ -15,6 +17,12 @@ use super::permit::Permit;
 use super::{append, page_size};
 
 pub(crate) use handle::{ANY_CONNECTION, TransactionHandle};
+
+/// A transaction, and some logs in which it was found open.
+pub(crate) struct OpenTransaction {
+    pub(crate) key: v1::TransactionKey,
+    pub(crate) logs: BTreeSet<LogId>,
+}
 
 pub(super) async fn init_transactions(
     permit: &Permit,
@@ -101,4 +109,9 @@ pub(super) async fn abort_transaction(
     // The description shows if markers are still missing.
     let _ = handle.wait_for_markers().await;
     handle.describe().await
+}
+
+/// Aborts a transaction in all its logs. Returns false if it is committed, and so cannot be aborted any more.
+pub(super) async fn cancel_transaction(permit: &Permit, open: &OpenTransaction) -> Result<bool, v1::Error> {
+    Box::pin(permit.node().transactions().cancel(&open.key, &open.logs)).await
 }

@@ -107,6 +107,20 @@ pub fn add_two_replicas(log: LogId, nodes: [NodeId; 2], bytes: u64) -> Command {
     Command::BeginMove(stored::BeginMove { log: log.get(), to, companion, bytes, ..Default::default() })
 }
 
+/// Like [`begin_move`], for a step of the log's reassignment. A log with one replica may get a second new one, on
+/// `companion`.
+pub fn reassignment_step(
+    log: LogId,
+    from: Option<NodeId>,
+    to: Option<NodeId>,
+    companion: Option<NodeId>,
+    bytes: u64,
+) -> Command {
+    let [from, to, companion] = [from, to, companion].map(|node| node.map_or(0, NodeId::get));
+    let step = stored::BeginMove { log: log.get(), from, to, companion, bytes, ..Default::default() };
+    Command::BeginMove(stored::BeginMove { for_reassignment: true, ..step })
+}
+
 /// Like [`begin_move`], for a move that an operator has requested. Balancing then prefers to move other logs.
 pub fn move_by_operator(log: LogId, from: NodeId, to: NodeId, bytes: u64) -> Command {
     Command::BeginMove(stored::BeginMove {
@@ -115,8 +129,19 @@ pub fn move_by_operator(log: LogId, from: NodeId, to: NodeId, bytes: u64) -> Com
         to: to.get(),
         bytes,
         by_operator: true,
-        companion: 0,
+        ..Default::default()
     })
+}
+
+/// Chooses the nodes of some partitions of one topic, each with its preferred leader first. An empty list of nodes
+/// cancels the partition's reassignment or move.
+pub fn reassign(targets: impl IntoIterator<Item = (LogId, Vec<NodeId>)>, may_change_replicas: bool) -> Command {
+    let mut partitions = Vec::new();
+    for (log, nodes) in targets {
+        let nodes = nodes.into_iter().map(NodeId::get).collect();
+        partitions.push(stored::reassign::Partition { log: log.get(), nodes });
+    }
+    Command::Reassign(stored::Reassign { partitions, may_change_replicas })
 }
 
 /// Reverses the move of `log`. Has no effect unless the move still has this [revision](super::Move::revision).

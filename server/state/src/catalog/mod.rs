@@ -11,6 +11,7 @@
 //!   ChangeTopic ──▶ all partitions of a topic, which are logs
 //!   CreateCoordinators ──▶ the coordinators, which are listed with the logs
 //!   BeginMove, CancelMove, FinishMove ──▶ the replicas that a log wants
+//!   Reassign ──▶ the nodes to which the planner moves a log
 //!   ChangeNode, FinishDrain ──▶ nodes that are drained or removed, and the voters
 //!   ChangePolicy, SetDead, SetBalancing, PreferLeader ──▶ what the planner does by itself
 //!   ChangeAccess ──▶ users, permissions, revoked keys, join tokens
@@ -30,11 +31,11 @@ pub use access::{AccessRules, Actor, JoinToken, MAX_PERMISSIONS, User};
 pub use commands::{
     add_two_replicas, allocate_producers, alter_log, begin_move, bootstrap, cancel_move, change_node,
     create_coordinators, create_log, create_log_of, delete_log, encode, finish_drain, finish_move, move_by_operator,
-    register, replace_replica,
+    reassign, reassignment_step, register, replace_replica,
 };
 pub use state::{Ancestry, LeaderEpoch};
 pub use state::{Catalog, CatalogLog, CatalogNode, GroupKind, Move, Origin, Place, Policy, Survived, Topic, Zone};
-pub use state::{StoreId, bootstrap_nodes, logs_matching};
+pub use state::{Relocation, StoreId, bootstrap_nodes, logs_matching};
 
 use quipu_raft::machine::CompactionPoint;
 

@@ -211,6 +211,11 @@ impl LogView {
         self.state.view(LogMachine::log_range)
     }
 
+    /// Keys of the transactions that are open in the log.
+    pub fn open_transactions(&self) -> Vec<v1::TransactionKey> {
+        self.state.view(|machine| machine.transactions().keys())
+    }
+
     /// The producers that the log remembers.
     pub fn producer_states(&self) -> Vec<ProducerState> {
         self.state.view(LogMachine::producer_states)

@@ -7,6 +7,7 @@ mod hanging_store;
 mod idle_consumers;
 mod leader_epochs;
 mod settings;
+pub(crate) mod tools;
 
 use quipu_kafka::*;
 use quipu_protocol::batch::{BatchBuilder, Compression, EXPECTED_OFFSET_HEADER, Record, WRITER_EPOCH_HEADER};

@@ -11,6 +11,7 @@ mod endpoints;
 mod every_call;
 mod identity;
 mod kafka;
+mod kafka_tools;
 mod leases;
 mod limits;
 mod listeners;

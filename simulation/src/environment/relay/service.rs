@@ -9,9 +9,9 @@ use quipu_formats::peer::peers_client::PeersClient;
 use quipu_formats::peer::peers_server::Peers;
 use quipu_formats::peer::{
     CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, ConfirmStoreReply, ConfirmStoreRequest,
-    FetchChunkReply, FetchChunkRequest, FetchReply, FetchRequest, Frame, HelloReply, HelloRequest, JoinReply,
-    JoinRequest, LocateReply, LocateRequest, ProposeReply, ProposeRequest, RelayMessage, SecureChunksReply,
-    SecureChunksRequest, StatusReply, StatusRequest, TransactReply, TransactRequest,
+    FetchChunkReply, FetchChunkRequest, FetchReply, FetchRequest, Frame, HandOverReply, HandOverRequest, HelloReply,
+    HelloRequest, JoinReply, JoinRequest, LocateReply, LocateRequest, ProposeReply, ProposeRequest, RelayMessage,
+    SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest, TransactReply, TransactRequest,
 };
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -141,6 +141,7 @@ relay! {
     compare(CompareRequest) -> CompareReply, repeatable: Yes;
     transact(TransactRequest) -> TransactReply, repeatable: Yes;
     locate(LocateRequest) -> LocateReply, repeatable: Yes;
+    hand_over(HandOverRequest) -> HandOverReply, repeatable: Yes;
     fetch_chunk(FetchChunkRequest) -> FetchChunkReply, repeatable: Yes;
     secure_chunks(SecureChunksRequest) -> SecureChunksReply, repeatable: Yes;
     confirm_store(ConfirmStoreRequest) -> ConfirmStoreReply, repeatable: Yes;

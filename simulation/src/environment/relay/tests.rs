@@ -6,9 +6,10 @@ use futures_util::Stream;
 use quipu_formats::peer::peers_server::Peers;
 use quipu_formats::peer::{
     CompareReply, CompareRequest, ConfirmDownReply, ConfirmDownRequest, ConfirmStoreReply, ConfirmStoreRequest,
-    FetchChunkReply, FetchChunkRequest, FetchReply, FetchRequest, Frame, HelloReply, HelloRequest, Introduction,
-    JoinReply, JoinRequest, LocateReply, LocateRequest, Piece, ProposeReply, ProposeRequest, RelayMessage,
-    SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest, TransactReply, TransactRequest, frame,
+    FetchChunkReply, FetchChunkRequest, FetchReply, FetchRequest, Frame, HandOverReply, HandOverRequest, HelloReply,
+    HelloRequest, Introduction, JoinReply, JoinRequest, LocateReply, LocateRequest, Piece, ProposeReply,
+    ProposeRequest, RelayMessage, SecureChunksReply, SecureChunksRequest, StatusReply, StatusRequest, TransactReply,
+    TransactRequest, frame,
 };
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
@@ -99,6 +100,10 @@ impl Peers for Echo {
     }
 
     async fn confirm_down(&self, _: Request<ConfirmDownRequest>) -> Result<Response<ConfirmDownReply>, Status> {
+        Err(Status::unimplemented("not asked"))
+    }
+
+    async fn hand_over(&self, _: Request<HandOverRequest>) -> Result<Response<HandOverReply>, Status> {
         Err(Status::unimplemented("not asked"))
     }
 

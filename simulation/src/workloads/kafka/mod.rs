@@ -7,6 +7,7 @@ mod calm;
 mod connection;
 mod fetch;
 mod member;
+pub(super) mod operator;
 mod produce;
 pub(super) mod transactions;
 

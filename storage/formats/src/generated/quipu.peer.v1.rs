@@ -1156,6 +1156,26 @@ pub struct LocatedReplica {
     pub is_current: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HandOverRequest {
+    #[prost(message, optional, tag = "1")]
+    pub from: ::core::option::Option<Introduction>,
+    #[prost(uint64, tag = "2")]
+    pub to: u64,
+    #[prost(uint64, tag = "3")]
+    pub group: u64,
+    /// Node that is to lead.
+    #[prost(uint64, tag = "4")]
+    pub leader: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HandOverReply {
+    /// True if that node leads now.
+    #[prost(bool, tag = "1")]
+    pub leads: bool,
+    #[prost(message, optional, tag = "2")]
+    pub refusal: ::core::option::Option<Refusal>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TransactRequest {
     #[prost(message, optional, tag = "1")]
     pub from: ::core::option::Option<Introduction>,
@@ -1210,6 +1230,8 @@ pub mod transact_request {
         Offsets = 6,
         /// Ends the pause.
         Resume = 7,
+        /// For the coordinator: aborts the transaction unless it is decided, and returns its state.
+        Cancel = 8,
     }
     impl Step {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -1226,6 +1248,7 @@ pub mod transact_request {
                 Self::Pause => "STEP_PAUSE",
                 Self::Offsets => "STEP_OFFSETS",
                 Self::Resume => "STEP_RESUME",
+                Self::Cancel => "STEP_CANCEL",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1239,6 +1262,7 @@ pub mod transact_request {
                 "STEP_PAUSE" => Some(Self::Pause),
                 "STEP_OFFSETS" => Some(Self::Offsets),
                 "STEP_RESUME" => Some(Self::Resume),
+                "STEP_CANCEL" => Some(Self::Cancel),
                 _ => None,
             }
         }
@@ -1392,6 +1416,19 @@ pub mod peers_client {
                 request: tonic::Request<super::LocateRequest>,
             ) -> grpc::Answer<'_, super::LocateReply> {
                 client.unary("/quipu.peer.v1.Peers/Locate", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
+        /// Hands the leadership of a log to its replica on another node. Wakes the log. May be repeated.
+        pub fn hand_over(
+            &mut self,
+            request: impl tonic::IntoRequest<super::HandOverRequest>,
+        ) -> grpc::Answer<'_, super::HandOverReply> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::HandOverRequest>,
+            ) -> grpc::Answer<'_, super::HandOverReply> {
+                client.unary("/quipu.peer.v1.Peers/HandOver", request)
             }
             call(&mut self.0, request.into_request())
         }
@@ -1549,6 +1586,13 @@ pub mod peers_server {
             request: tonic::Request<super::LocateRequest>,
         ) -> impl Future<
             Output = Result<tonic::Response<super::LocateReply>, tonic::Status>,
+        > + Send;
+        /// Hands the leadership of a log to its replica on another node. Wakes the log. May be repeated.
+        fn hand_over(
+            &self,
+            request: tonic::Request<super::HandOverRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::HandOverReply>, tonic::Status>,
         > + Send;
         /// One step of a transaction, between its coordinator and its participants. May be repeated.
         fn transact(
@@ -1724,6 +1768,13 @@ pub mod peers_server {
                         .unary(
                             service,
                             |service, request| Box::pin(service.locate(request)),
+                        )
+                }
+                "/quipu.peer.v1.Peers/HandOver" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.hand_over(request)),
                         )
                 }
                 "/quipu.peer.v1.Peers/Transact" => {

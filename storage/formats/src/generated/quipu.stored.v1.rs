@@ -411,7 +411,7 @@ pub struct CatalogCommand {
     pub rules: u32,
     #[prost(
         oneof = "catalog_command::Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 100, 101, 102, 103, 20, 70, 80, 81, 82, 83, 84, 85"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 100, 101, 102, 103, 118, 20, 70, 80, 81, 82, 83, 84, 85"
     )]
     pub command: ::core::option::Option<catalog_command::Command>,
 }
@@ -450,6 +450,8 @@ pub mod catalog_command {
         /// Begins or ends the balancing.
         #[prost(bool, tag = "103")]
         SetBalancing(bool),
+        #[prost(message, tag = "118")]
+        Reassign(super::Reassign),
         #[prost(message, tag = "20")]
         ReplaceReplica(super::ReplaceReplica),
         #[prost(message, tag = "70")]
@@ -560,6 +562,9 @@ pub struct BeginMove {
     /// Second node that gets a replica, if a log with one needs three or more; 0 for none.
     #[prost(uint64, tag = "6")]
     pub companion: u64,
+    /// True for a step of a reassignment. It is ignored if that has ended meanwhile.
+    #[prost(bool, tag = "7")]
+    pub for_reassignment: bool,
 }
 /// Makes a log's replica its first one, which should lead it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -570,6 +575,39 @@ pub struct PreferLeader {
     pub node: u64,
     #[prost(bool, tag = "3")]
     pub by_operator: bool,
+}
+/// Chooses the nodes of some partitions of one topic. Takes effect for all of them, or for none.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Reassign {
+    #[prost(message, repeated, tag = "1")]
+    pub partitions: ::prost::alloc::vec::Vec<reassign::Partition>,
+    /// False if the topic has to keep its number of replicas.
+    #[prost(bool, tag = "2")]
+    pub may_change_replicas: bool,
+}
+/// Nested message and enum types in `Reassign`.
+pub mod reassign {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Partition {
+        #[prost(uint64, tag = "1")]
+        pub log: u64,
+        /// The preferred leader comes first. Empty to cancel a reassignment or a move.
+        #[prost(uint64, repeated, tag = "2")]
+        pub nodes: ::prost::alloc::vec::Vec<u64>,
+    }
+}
+/// A log that is on its way to the nodes that an operator has chosen.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Reassignment {
+    #[prost(uint64, tag = "1")]
+    pub log: u64,
+    #[prost(uint64, repeated, tag = "2")]
+    pub target: ::prost::alloc::vec::Vec<u64>,
+    /// Its nodes, and its configured number of replicas, before the reassignment.
+    #[prost(uint64, repeated, tag = "3")]
+    pub former_nodes: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint32, tag = "4")]
+    pub former_replicas: u32,
 }
 /// Reports that a node has been silent for long, or answers again.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -723,6 +761,8 @@ pub struct Catalog {
     /// Logs whose nodes or leader an operator has chosen.
     #[prost(uint64, repeated, tag = "13")]
     pub hand_placed: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "45")]
+    pub reassignments: ::prost::alloc::vec::Vec<Reassignment>,
     #[prost(message, repeated, tag = "14")]
     pub topics: ::prost::alloc::vec::Vec<Topic>,
     /// The last deleted topics, oldest first.
@@ -1468,7 +1508,10 @@ pub struct ChangeAccess {
     pub actor: ::prost::alloc::string::String,
     #[prost(bytes = "bytes", tag = "21")]
     pub actor_key_id: ::prost::bytes::Bytes,
-    #[prost(oneof = "change_access::Change", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    #[prost(
+        oneof = "change_access::Change",
+        tags = "3, 4, 5, 6, 36, 7, 8, 9, 10, 11, 12"
+    )]
     pub change: ::core::option::Option<change_access::Change>,
 }
 /// Nested message and enum types in `ChangeAccess`.
@@ -1486,6 +1529,18 @@ pub mod change_access {
         pub credentials: ::core::option::Option<::quipu_protocol::v1::ScramCredentials>,
         #[prost(uint64, tag = "2")]
         pub keep_old_ms: u64,
+    }
+    /// Changes some quotas, and keeps the others.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct AlterQuotas {
+        /// Names of the quotas that change. Those that `values` lacks are reset.
+        #[prost(string, repeated, tag = "1")]
+        pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+        #[prost(message, optional, tag = "2")]
+        pub values: ::core::option::Option<::quipu_protocol::v1::Quotas>,
+        /// True to change the default quotas, instead of those of a user.
+        #[prost(bool, tag = "3")]
+        pub of_defaults: bool,
     }
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Permissions {
@@ -1520,6 +1575,8 @@ pub mod change_access {
         RotateSecret(Rotate),
         #[prost(message, tag = "6")]
         SetQuotas(::quipu_protocol::v1::Quotas),
+        #[prost(message, tag = "36")]
+        AlterQuotas(AlterQuotas),
         #[prost(message, tag = "7")]
         Grant(Permissions),
         #[prost(message, tag = "8")]
@@ -1547,6 +1604,9 @@ pub struct AccessRules {
     /// The last changes, oldest first.
     #[prost(message, repeated, tag = "4")]
     pub applied: ::prost::alloc::vec::Vec<access_rules::Applied>,
+    /// Quotas of all users that have not set their own.
+    #[prost(message, optional, tag = "19")]
+    pub default_quotas: ::core::option::Option<::quipu_protocol::v1::Quotas>,
 }
 /// Nested message and enum types in `AccessRules`.
 pub mod access_rules {

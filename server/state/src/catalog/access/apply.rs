@@ -9,7 +9,7 @@ use quipu_formats::stored::change_access::{Change, Create, CreateToken, Permissi
 use quipu_protocol::access::{KeyId, Permission, ScramCredentials, join_token_id};
 use quipu_protocol::{ApiError, NodeId, Timestamp, UserName, v1};
 
-use super::{AccessRules, Actor, JoinToken, User};
+use super::{AccessRules, Actor, JoinToken, User, quotas};
 use crate::REQUEST_ID_BYTES;
 use crate::catalog::FIRST_ALLOTTED_REPLICA;
 
@@ -66,6 +66,10 @@ impl AccessRules {
                 user.quotas = quotas;
                 Ok(())
             })?,
+            Change::AlterQuotas(change) if change.of_defaults => quotas::alter(&mut self.default_quotas, &change)?,
+            Change::AlterQuotas(change) => {
+                self.change_user(user, |user| quotas::alter(&mut user.quotas, &change).map(drop))?
+            }
             Change::Grant(granted) => {
                 let delegate = actor.map(|actor| actor.user).filter(|name| !self.is_administrator(name));
                 self.change_user(user, |user| user.grant(parse_permissions(&granted)?, delegate.as_ref()))?

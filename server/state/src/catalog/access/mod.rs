@@ -4,6 +4,7 @@
 //! This module only stores the rules. The server enforces them.
 
 mod apply;
+mod quotas;
 #[cfg(test)]
 mod tests;
 
@@ -13,9 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quipu_formats::stored::access_rules as stored;
-use quipu_protocol::access::{
-    Action, KeyId, Limit, ParseError, Permission, Quota, Quotas, ScramCredentials, join_token_id,
-};
+use quipu_protocol::access::{Action, KeyId, ParseError, Permission, Quotas, ScramCredentials, join_token_id};
 use quipu_protocol::{ApiError, LogName, LogPattern, NameError, NodeId, Timestamp, UserName, v1};
 
 pub use apply::MAX_PERMISSIONS;
@@ -26,6 +25,8 @@ pub struct AccessRules {
     /// The users by name. Each change copies the rules while requests still read the old ones, so the users are behind
     /// an `Arc` to keep that copy cheap.
     users: BTreeMap<UserName, Arc<User>>,
+    /// The quotas of each user that has not set its own.
+    default_quotas: Quotas,
     /// Keys of revoked certificates, each with the time of its revocation.
     revoked_keys: BTreeMap<KeyId, Timestamp>,
     /// The join tokens, by the hashes of their secrets.
@@ -86,6 +87,8 @@ pub(super) enum InvalidRules {
     User { name: UserName, defect: UserDefect },
     #[error(transparent)]
     KeyId(#[from] ParseError),
+    #[error("default quotas: {}", .0.message)]
+    DefaultQuota(ApiError),
     #[error("the creator of a join token is invalid")]
     TokenCreator,
 }
@@ -134,14 +137,6 @@ impl User {
         self.permissions.iter().any(|permission| allows_writing(permission, log) && has_accepted_grantor(permission))
     }
 
-    /// Returns the user's limit for `quota`: the configured one, or else the default.
-    pub fn limit(&self, quota: Quota) -> Limit {
-        // Administrators are exempt from the defaults, but finding that out needs a search of the permissions. Most
-        // calls are about a rate that is unlimited anyway, so that case is answered first.
-        let limit = self.quotas.limit(quota, false);
-        if limit == Limit::Unlimited { limit } else { self.quotas.limit(quota, self.is_administrator()) }
-    }
-
     /// Returns the credentials that are valid at `now`, each with its end if it has one.
     pub fn secrets(&self, now: Timestamp) -> impl Iterator<Item = (&ScramCredentials, Option<Timestamp>)> {
         let old = self.old_secret.iter().filter(move |(_, ends_at)| now < *ends_at);
@@ -157,12 +152,13 @@ fn allows_writing(permission: &Permission, log: &LogName) -> bool {
 }
 
 impl AccessRules {
-    /// Adds the users and the revoked keys of a backup. A user that exists already is not changed.
+    /// Adds the users, the default quotas and the revoked keys of a backup. A user that exists already is not changed.
     pub(super) fn add_missing(&mut self, backup: Self) {
         for (name, user) in backup.users.into_iter().filter(|(name, _)| !name.is_admin()) {
             self.users.entry(name).or_insert(user);
         }
         self.revoked_keys.extend(backup.revoked_keys);
+        self.default_quotas = self.default_quotas.or(backup.default_quotas);
     }
 
     /// Removes all join tokens. A recovery does this, because its old copy of the rules does not show which tokens were
@@ -187,12 +183,6 @@ impl AccessRules {
             Some(user) => user.permissions.iter().any(|permission| permission.allows(action, log)),
             None => name.is_admin() && Permission::everything().allows(action, log),
         }
-    }
-
-    /// Returns the limit of `quota` for the user `name`. A user that is not stored, like the built-in administrator,
-    /// has no limit.
-    pub fn limit(&self, name: &UserName, quota: Quota) -> Limit {
-        self.user(name).map_or(Limit::Unlimited, |user| user.limit(quota))
     }
 
     /// The users whose names sort after `after`, in order.
@@ -236,6 +226,7 @@ impl AccessRules {
             users: self.users.iter().map(|(name, user)| user.to_stored(name)).collect(),
             revoked_keys: self.revoked_keys.iter().map(key).collect(),
             tokens: self.tokens.iter().map(token).collect(),
+            default_quotas: Some(self.default_quotas),
             applied: self.applied.iter().cloned().collect(),
         })
     }
@@ -243,6 +234,8 @@ impl AccessRules {
     pub(super) fn from_stored(stored: quipu_formats::stored::AccessRules) -> Result<Self, InvalidRules> {
         let key = |id: &[u8]| KeyId::try_from(id);
         let mut rules = Self { applied: stored.applied.into(), ..Self::default() };
+        rules.default_quotas = stored.default_quotas.unwrap_or_default();
+        rules.default_quotas.check().map_err(InvalidRules::DefaultQuota)?;
         for user in stored.users {
             let name = user.name.parse::<UserName>()?;
             let user = User::from_stored(user).map_err(|defect| InvalidRules::User { name: name.clone(), defect })?;

@@ -153,3 +153,30 @@ fn invalid_changes_are_refused() {
     assert_eq!(apply(&mut rules, 1, Change::DeleteUser(Blank {})), Ok(true));
     assert_eq!(apply(&mut rules, 2, Change::DeleteUser(Blank {})), Err(ApiError::unknown_user("ann")));
 }
+
+#[test]
+fn default_quota_holds_until_the_user_sets_its_own_and_an_alteration_keeps_the_others() {
+    use quipu_formats::stored::change_access::AlterQuotas;
+    use quipu_protocol::access::{Limit, Quota};
+
+    let alter = |of_defaults, quota: Quota, value| {
+        let mut values = Quotas::default();
+        values.set(quota, value);
+        Change::AlterQuotas(AlterQuotas { names: vec![quota.name().to_owned()], values: Some(values), of_defaults })
+    };
+    let limits = |rules: &AccessRules, user: &str| {
+        [Quota::AppendRate, Quota::ReadRate].map(|quota| rules.limit(&user.parse().expect("a name"), quota))
+    };
+    let mut rules = with_ann();
+    assert_eq!(apply(&mut rules, 1, alter(true, Quota::AppendRate, Some(5))), Ok(true));
+    assert_eq!(apply(&mut rules, 2, alter(false, Quota::ReadRate, Some(7))), Ok(true));
+    assert_eq!(limits(&rules, "ann"), [Limit::Of(5), Limit::Of(7)]);
+    assert_eq!(limits(&rules, "admin"), [Limit::Unlimited; 2]);
+    assert_eq!(apply(&mut rules, 3, alter(false, Quota::AppendRate, Some(Quotas::UNLIMITED))), Ok(true));
+    assert_eq!(limits(&rules, "ann"), [Limit::Unlimited, Limit::Of(7)]);
+    apply(&mut rules, 4, alter(true, Quota::AppendRate, Some(0))).expect_err("0 is no quota");
+
+    let mut restored = AccessRules::default();
+    restored.add_missing(rules.clone());
+    assert_eq!(restored.default_quotas(), rules.default_quotas());
+}

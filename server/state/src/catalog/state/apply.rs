@@ -36,7 +36,9 @@ impl Machine for Catalog {
         self.time = self.time.max(stamp);
         let too_new = || unreadable(format!("entry {id:?} holds a command of a newer version"));
         let command = command.command.ok_or_else(too_new)?;
+        let version_before = self.version;
         let outcome = self.execute(command, stamp).ok_or_else(too_new)?;
+        self.settle_reassignments(version_before);
         Ok(CatalogReply { version: self.version, outcome: Some(outcome) })
     }
 
@@ -83,6 +85,7 @@ impl Catalog {
             Command::BeginMove(request) => placement_outcome(self.begin_move(&request, stamp)),
             Command::CancelMove(named) => placement_outcome(Ok(self.cancel_move(&named))),
             Command::FinishMove(named) => placement_outcome(Ok(self.finish_move(&named))),
+            Command::Reassign(request) => placement_outcome(self.reassign(&request)),
             Command::PreferLeader(request) => placement_outcome(Ok(self.prefer_leader(&request))),
             Command::ChangePolicy(change) => placement_outcome(self.change_policy(change)),
             Command::SetBalancing(is_balancing) => placement_outcome(Ok(self.set_balancing(is_balancing))),

@@ -15,6 +15,7 @@ mod phases;
 mod placement;
 mod policy;
 mod producers;
+mod reassignments;
 mod recovery;
 mod registration;
 mod restore;
@@ -42,6 +43,7 @@ pub use nodes::CatalogNode;
 pub(super) use origins::MAX_ORIGINS;
 pub use origins::{Origin, Survived};
 pub use policy::Policy;
+pub use reassignments::Relocation;
 pub use registration::bootstrap_nodes;
 pub use store::StoreId;
 pub use topics::Topic;
@@ -72,6 +74,8 @@ pub struct Catalog {
     pub(super) coordinators: BTreeSet<LogId>,
     /// Logs with a move in progress. Derived from `logs`.
     pub(super) moving: BTreeSet<LogId>,
+    /// The logs that are on their way to nodes that an operator has chosen.
+    reassignments: BTreeMap<LogId, reassignments::Reassignment>,
     pub(super) policy: Policy,
     /// True while the planner evens out the nodes.
     pub(super) is_balancing: bool,
@@ -114,6 +118,7 @@ impl Default for Catalog {
             removed: BTreeMap::new(),
             logs: BTreeMap::new(),
             moving: BTreeSet::new(),
+            reassignments: BTreeMap::new(),
             policy: Policy::default(),
             is_balancing: false,
             hand_placed: BTreeSet::new(),

@@ -70,6 +70,9 @@ impl Catalog {
     /// Begins a move. Returns false if the same move is already in progress, or finished.
     pub(super) fn begin_move(&mut self, request: &stored::BeginMove, now: Timestamp) -> Result<bool, ApiError> {
         let id = LogId::new(request.log);
+        if request.for_reassignment && !self.reassignments.contains_key(&id) {
+            return Ok(false);
+        }
         let from = node_or_none(request.from);
         let to = node_or_none(request.to);
         if !self.check_move(id, from, to)? {
@@ -135,6 +138,11 @@ impl Catalog {
                 );
             }
         }
+        if let Some(target) = self.target_of(log)
+            && (from.is_some_and(|from| target.contains(&from)) || to.is_some_and(|to| !target.contains(&to)))
+        {
+            return refuse("log", format!("{name} is being reassigned: wait for that, or cancel it"));
+        }
         let due = self.replicas_due(log);
         let approaches_due_count = match (from, to) {
             (Some(_), Some(_)) => true,
@@ -151,11 +159,12 @@ impl Catalog {
         Ok(true)
     }
 
-    /// Reverses a move. Returns false if there is no such move.
+    /// Reverses a move, and ends the reassignment that it belongs to. Returns false if there is no such move.
     pub(super) fn cancel_move(&mut self, named: &stored::MoveRevision) -> bool {
         let Some((id, moving)) = self.named_move(named) else { return false };
         self.changed(Affected::One(id));
         self.hand_placed.insert(id);
+        self.reassignments.remove(&id);
         let Move { from, to, is_cancelled, .. } = moving;
         let reversed = Move { revision: self.version, from: to, to: from, is_cancelled: !is_cancelled, ..moving };
         self.change_places(id, |log| log.moving = Some(Box::new(reversed)));
@@ -212,7 +221,7 @@ impl Catalog {
     }
 
     /// Applies `change` to the replicas or the move of a log, and updates the derived fields `loads` and `moving`.
-    fn change_places(&mut self, id: LogId, change: impl FnOnce(&mut CatalogLog)) {
+    pub(super) fn change_places(&mut self, id: LogId, change: impl FnOnce(&mut CatalogLog)) {
         let Some(log) = self.logs.get_mut(&id) else { return };
         self.loads.remove(log);
         change(log);

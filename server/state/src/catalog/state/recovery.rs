@@ -70,8 +70,9 @@ impl Catalog {
         self.origins.drain(..self.origins.len().saturating_sub(MAX_ORIGINS));
     }
 
-    /// Ends all moves, and retires the disks of all nodes but `here`.
+    /// Ends all moves and reassignments, and retires the disks of all nodes but `here`.
     fn keep_only(&mut self, here: NodeId, address: String, random: &dyn Random) {
+        self.reassignments.clear();
         // The replicas of `here` are the only ones left. So each move ends in the direction that keeps them.
         let moves: Vec<_> = self.moves().map(|(id, moving)| (id, moving.from, moving.to)).collect();
         for (id, from, to) in moves {

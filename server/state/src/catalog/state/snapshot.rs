@@ -10,6 +10,7 @@ use quipu_protocol::{
     ApiError, BootCount, ClusterId, Incarnation, LogId, NameError, NodeId, ReplicaId, Timestamp, UserName,
 };
 
+use super::reassignments::Reassignment;
 use super::{
     Catalog, CatalogLog, CatalogNode, GroupKind, LeaderEpoch, Move, Origin, Place, Policy, StoreId, moves, topics,
 };
@@ -69,6 +70,7 @@ impl Catalog {
             removed: self.removed.iter().map(removed).collect(),
             policy: Some(self.policy.into()),
             is_balancing: self.is_balancing,
+            reassignments: self.reassignments.iter().map(|(log, reassignment)| reassignment.to_stored(*log)).collect(),
             hand_placed: self.hand_placed.iter().map(|log| log.get()).collect(),
         };
         snapshot.encode_to_vec().into()
@@ -97,6 +99,7 @@ impl Catalog {
             version: snapshot.version,
             policy: Policy::default().with(snapshot.policy.unwrap_or_default()).map_err(InvalidSnapshot::Policy)?,
             is_balancing: snapshot.is_balancing,
+            reassignments: snapshot.reassignments.into_iter().map(Reassignment::from_stored).collect(),
             hand_placed: snapshot.hand_placed.into_iter().map(LogId::new).collect(),
             access: Arc::new(AccessRules::from_stored(snapshot.access.unwrap_or_default())?),
             ..Self::default()

@@ -16,6 +16,7 @@ use super::*;
 mod leader_epochs;
 mod logs;
 mod moves;
+mod reassignments;
 mod topics;
 
 const NOW: i64 = 1_700_000_000_000;
