@@ -63,7 +63,8 @@ impl Identity {
         let channel = transport::channel(&self.environment, node.address(), ChannelOptions::default());
         let mut request = tonic::Request::new(StatusRequest { addresses_only: true });
         if let Some((login, secret)) = &self.login {
-            let header = basic_header(login.user(), secret).parse().expect("base64 is ASCII");
+            let header =
+                basic_header(login.user().expect("a login with a secret"), secret).parse().expect("base64 is ASCII");
             request.metadata_mut().insert("authorization", header);
         }
         let answer = ClusterClient::new(channel.expect("the test's own address")).status(request).await;

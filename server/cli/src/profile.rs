@@ -29,7 +29,7 @@ pub(crate) enum ProfileCommand {
     Delete(DeleteArguments),
 }
 
-/// Save the values of --bootstrap, --certs, --user and --secret-file as a profile.
+/// Save the values of --bootstrap, --certs, --user, --secret-file and --oauth-token-file as a profile.
 ///
 /// Their variables count too, except QUIPU_SECRET. Paths are saved as absolute paths. An existing
 /// profile of that name is replaced as a whole. The cluster is not contacted.
@@ -152,7 +152,8 @@ fn to_save(given: Profile) -> Result<Profile, Failure> {
     };
     let certs = absolute(given.certs)?;
     let secret_file = absolute(given.secret_file)?;
-    let profile = Profile { bootstrap: given.bootstrap, certs, user: given.user, secret_file };
+    let oauth_token_file = absolute(given.oauth_token_file)?;
+    let profile = Profile { bootstrap: given.bootstrap, certs, user: given.user, secret_file, oauth_token_file };
     profile.check().map_err(|error| Failure::Usage(error.to_string()))?;
     Ok(profile)
 }
@@ -180,7 +181,7 @@ fn list(profiles: &Profiles, arguments: &ListArguments) -> Result<(), Failure> {
             &bootstrap,
             &shown(profile.certs.as_deref()),
             &profile.user.as_deref().unwrap_or("-"),
-            &shown(profile.secret_file.as_deref()),
+            &shown(profile.secret_file.as_deref().or(profile.oauth_token_file.as_deref())),
         ]);
     }
     if !arguments.json {

@@ -156,7 +156,12 @@ impl Console {
     /// Handles the login form: sets the cookie and redirects, or shows the form again with the error.
     async fn log_in(&self, frame: &Frame<'_>, fields: &Fields) -> Response<Bytes> {
         let next = guard::local_path(fields.text("next"));
-        match self.sessions.begin(fields.text("user").trim(), fields.text("secret").trim()).await {
+        let cookie = if fields.has("bearer") {
+            self.sessions.begin_with_token(fields.text("bearer")).await
+        } else {
+            self.sessions.begin(fields.text("user").trim(), fields.text("secret")).await
+        };
+        match cookie {
             Ok(cookie) => layout::with_header(layout::redirect(next), SET_COOKIE, &cookie),
             Err(failure) => frame.login(next, failure.message()),
         }

@@ -1,7 +1,10 @@
-//! Logins. A session is a client with its user's secret, in the memory of one node.
+//! Logins. A session is a client with its user's secret or token, in the memory of one node.
 //!
-//! The cluster checks the secret for each page. A session therefore ends when its secret ends, or when its user is
-//! deleted. Without TLS there are no users, and all visitors share one session.
+//! The cluster checks the login for each page. A session therefore ends when its secret or token ends, or when its user
+//! is deleted. Without TLS there are no users, and all visitors share one session.
+//!
+//! A session is named by a cookie. A proxy that logs people in at an OpenID provider sends their token with each
+//! request instead, in the header `authorization`. That header then names the session.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -9,12 +12,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::HeaderMap;
-use http::header::COOKIE;
+use http::header::{AUTHORIZATION, COOKIE};
 use parking_lot::Mutex;
 use quipu_admin::doctor::Scope;
 use quipu_admin::failure::Failure;
 use quipu_sdk::system::tls::{Pem, SystemTls};
-use quipu_sdk::{Client, ClientConfig, Denial, Digest, Environment, LogQuery, Login, RequestError, Secret, UserName};
+use quipu_sdk::{
+    AccessError, Client, ClientConfig, Denial, Digest, Environment, LogQuery, Login, RequestError, Secret, Token,
+    UserName,
+};
 
 use crate::ConsoleConfig;
 use crate::trends::Trends;
@@ -29,8 +35,9 @@ const MAX_CONFIRMED: usize = 1_024;
 /// Time from a login to the end of its session.
 const LIFETIME: Duration = Duration::from_secs(12 * 3_600);
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
+const WRONG_SECRET: &str = "the user or the secret is wrong";
 const UNCONFIRMED: &str = "Your login cannot be confirmed: this node reaches no majority, its certificate is refused, \
-    or your user has used up a quota. In a terminal, quipu doctor with the certificate of admin still works.";
+    too many logins of your user have failed, or it has used up a quota. In a terminal, quipu doctor with the certificate of admin still works.";
 
 /// The open sessions of one node.
 pub(crate) struct Sessions {
@@ -48,7 +55,7 @@ pub(crate) struct Sessions {
 
 /// The state of one login.
 pub(crate) struct Session {
-    /// Hash of the cookie's value. Hashes are compared instead of values, so that the time of a comparison reveals
+    /// Hash of the cookie's value, or of the token in a header. Hashes are compared instead of values, so that the time of a comparison reveals
     /// nothing about a valid cookie.
     id: Digest,
     /// Monotonic time at which the session expires.
@@ -85,11 +92,17 @@ impl Sessions {
         if self.certs.is_none() {
             let mut open = self.open.lock();
             if open.is_empty() {
-                open.push(self.connect("", None, self.environment.clone())?);
+                let client = self.connect(None, self.environment.clone())?;
+                open.push(self.session("", None, client, self.environment.clone()));
             }
             return Ok(open.first().cloned());
         }
-        let Some(session) = self.find(headers) else { return Ok(None) };
+        let bearer = headers.get(AUTHORIZATION).and_then(|header| header.to_str().ok()?.strip_prefix("Bearer "));
+        let known = self.find(self.cookie_in(headers)).or_else(|| self.find(bearer.map(str::as_bytes)));
+        let Some(session) = known else {
+            let Some(token) = bearer else { return Ok(None) };
+            return self.open_for_proxy(token).await;
+        };
         if session.is_valid().await? {
             return Ok(Some(session));
         }
@@ -97,18 +110,51 @@ impl Sessions {
         Ok(None)
     }
 
-    /// Logs in, and returns the cookie to set.
+    /// Logs in with a secret or a password, and returns the cookie to set.
     pub(crate) async fn begin(&self, user: &str, secret: &str) -> Result<String, Failure> {
-        let wrong = || Failure::Refused("the user or the secret is wrong".to_owned());
-        let (Some(certs), Ok(user), Ok(secret)) = (&self.certs, user.parse(), secret.parse()) else {
-            return Err(wrong());
+        let (Ok(user), Ok(secret)) = (user.parse(), Secret::from_line(secret)) else {
+            return Err(Failure::Refused(WRONG_SECRET.to_owned()));
         };
+        self.open_with_cookie(Login::new(user, &secret)).await
+    }
+
+    /// Logs in with a token of the OpenID provider, and returns the cookie to set.
+    pub(crate) async fn begin_with_token(&self, token: &str) -> Result<String, Failure> {
+        self.open_with_cookie(login_with(token)?).await
+    }
+
+    /// Logs in with the token in a request's header. If it is refused, the visitor gets the login page, since a proxy may
+    /// also send tokens that are not meant for this cluster.
+    async fn open_for_proxy(&self, token: &str) -> Result<Option<Arc<Session>>, Failure> {
+        let Ok(login) = login_with(token) else { return Ok(None) };
+        match self.open(token, login).await {
+            Ok(session) => Ok(Some(session)),
+            Err(Failure::Refused(_)) => Ok(None),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    async fn open_with_cookie(&self, login: Login) -> Result<String, Failure> {
+        let cookie = self.token();
+        self.open(&cookie, login).await?;
+        Ok(format!("{}={cookie}; Path=/; Secure; HttpOnly; SameSite=Lax", self.cookie))
+    }
+
+    /// Adds a session that the secret text `key` names, if the cluster accepts `login`.
+    async fn open(&self, key: &str, login: Login) -> Result<Arc<Session>, Failure> {
+        let wrong = || Failure::Refused(WRONG_SECRET.to_owned());
+        let certs = self.certs.as_ref().ok_or_else(wrong)?;
         let tls =
             Pem::authorities_only(certs).and_then(|pem| SystemTls::from_pem(pem, Arc::clone(&self.environment.clock)));
         let tls = tls.map_err(|error| Failure::system("read the CAs", &error))?;
-        let cookie = self.token();
         let environment = Environment { tls: Some(Arc::new(tls)), ..self.environment.clone() };
-        let session = self.connect(&cookie, Some(Login::new(user, &secret)), environment)?;
+        let named_user = login.user().cloned();
+        let client = self.connect(Some(login), environment.clone())?;
+        let user = match named_user {
+            Some(user) => user,
+            None => self.user_of_token(&client).await?,
+        };
+        let session = self.session(key, Some(user), client, environment);
         if !session.is_valid().await? {
             return Err(wrong());
         }
@@ -119,8 +165,19 @@ impl Sessions {
             let evicted = own.first().copied().unwrap_or(0);
             open.remove(evicted);
         }
-        open.push(session);
-        Ok(format!("{}={cookie}; Path=/; Secure; HttpOnly; SameSite=Lax", self.cookie))
+        open.push(Arc::clone(&session));
+        Ok(session)
+    }
+
+    /// Asks the cluster for the user that the token of `client` names.
+    async fn user_of_token(&self, client: &Client) -> Result<UserName, Failure> {
+        match self.environment.clock.timeout(LOGIN_TIMEOUT, client.access().oneself()).await {
+            Ok(Ok(Some(user))) => Ok(user.name),
+            Ok(Ok(None)) => Err(Failure::Refused("the token's user was deleted".to_owned())),
+            Ok(Err(AccessError::Request(error))) => Err(error.into()),
+            Ok(Err(error)) => Err(Failure::Refused(error.to_string())),
+            Err(_) => Err(Failure::Unavailable(UNCONFIRMED.to_owned())),
+        }
     }
 
     /// Ends `session`, so that its cookie is no longer accepted.
@@ -128,45 +185,58 @@ impl Sessions {
         self.open.lock().retain(|other| other.id != session.id);
     }
 
-    /// Returns the session that the cookie in `headers` names. Removes the expired sessions first.
-    fn find(&self, headers: &HeaderMap) -> Option<Arc<Session>> {
+    /// Returns the value of the session cookie.
+    fn cookie_in<'a>(&self, headers: &'a HeaderMap) -> Option<&'a [u8]> {
+        let headers = headers.get_all(COOKIE);
+        let mut cookies = headers.into_iter().flat_map(|header| header.as_bytes().split(|byte| *byte == b';'));
+        let prefix = format!("{}=", self.cookie);
+        cookies.find_map(|cookie| cookie.trim_ascii().strip_prefix(prefix.as_bytes()))
+    }
+
+    /// Returns the session that `key` names. Removes the expired sessions first.
+    fn find(&self, key: Option<&[u8]>) -> Option<Arc<Session>> {
         let mut open = self.open.lock();
         let now = self.environment.clock.monotonic();
         open.retain(|session| now < session.ends_at);
-        let headers = headers.get_all(COOKIE);
-        let mut cookies = headers.iter().flat_map(|header| header.as_bytes().split(|byte| *byte == b';'));
-        let prefix = format!("{}=", self.cookie);
-        let value = cookies.find_map(|cookie| cookie.trim_ascii().strip_prefix(prefix.as_bytes()))?;
-        let id = Digest::of(value);
+        let id = Digest::of(key?);
         open.iter().find(|session| session.id == id).cloned()
     }
 
-    /// Creates a session with a client of its own. It is neither checked nor added to the open sessions yet.
-    fn connect(&self, cookie: &str, login: Option<Login>, environment: Environment) -> Result<Arc<Session>, Failure> {
-        let user = login.as_ref().map(|login| login.user().clone());
+    /// Creates the client of a session.
+    fn connect(&self, login: Option<Login>, environment: Environment) -> Result<Client, Failure> {
         let request_timeout = Duration::from_secs(4);
         let retry_timeout = Duration::from_secs(6);
         let config = ClientConfig::new([&self.address])
             .login(login)
             .request_timeout(request_timeout)
             .retry_timeout(retry_timeout);
-        Ok(Arc::new(Session {
-            id: Digest::of(cookie.as_bytes()),
+        Ok(Client::new(config, environment)?)
+    }
+
+    /// Creates a session. It is neither checked nor added to the open sessions yet.
+    fn session(&self, key: &str, user: Option<UserName>, client: Client, environment: Environment) -> Arc<Session> {
+        Arc::new(Session {
+            id: Digest::of(key.as_bytes()),
             ends_at: environment.clock.monotonic() + LIFETIME,
             user,
             token: self.token(),
-            client: Client::new(config, environment.clone())?,
+            client,
             environment,
             scope: Scope::new(Duration::from_secs(3)),
             trends: Mutex::default(),
             confirmed: Mutex::default(),
-        }))
+        })
     }
 
     /// Returns a new random text, for a cookie or a form token.
     fn token(&self) -> String {
         Secret::generate(&*self.environment.random).expose()[Secret::PREFIX.len()..].to_owned()
     }
+}
+
+fn login_with(token: &str) -> Result<Login, Failure> {
+    let token = token.trim().parse::<Token>().map_err(|error| Failure::Refused(error.to_string()))?;
+    Ok(Login::with_tokens(move || token.clone()))
 }
 
 impl Session {

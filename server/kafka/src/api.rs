@@ -101,6 +101,8 @@ apis! {
     OffsetDelete = 47, offset_delete, in 0..=0;
     DescribeClientQuotas = 48, describe_client_quotas, in 0..=1, flexible 1..;
     AlterClientQuotas = 49, alter_client_quotas, in 0..=1, flexible 1..;
+    DescribeUserScramCredentials = 50, describe_user_scram_credentials, in 0..=0, flexible 0..;
+    AlterUserScramCredentials = 51, alter_user_scram_credentials, in 0..=0, flexible 0..;
     DescribeQuorum = 55, describe_quorum, in 0..=2, flexible 0..;
     UpdateFeatures = 57, update_features, in 0..=2, flexible 0..;
     DescribeCluster = 60, describe_cluster, in 0..=2, flexible 0..;

@@ -8,6 +8,7 @@ use quipu_protocol::NodeId;
 use super::draft::Draft;
 use super::keys::{HTTP, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, LISTEN, METRICS, NODE_ID, OTLP_ENDPOINT, PEERS, ZONE};
 use super::listeners::{self, ListenerConfig};
+use super::oauth::OauthConfig;
 use super::settings::{INTERNAL, SETTINGS, Setting, Settings};
 use super::{ConfigError, MAX_NODES, ServerConfig};
 
@@ -89,6 +90,7 @@ impl Draft {
             return Err(missing(KAFKA_LISTEN, "--kafka"));
         }
         Ok(ServerConfig {
+            oauth: OauthConfig::of(&self.oauth, self.certs_directory.is_some())?,
             node: NodeId::new(node),
             listen,
             kafka_listeners: self.kafka_listeners()?,

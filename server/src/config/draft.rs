@@ -9,7 +9,7 @@ use toml::{Table, Value};
 use super::ConfigError;
 use super::keys::{
     CERTS_DIR, DATA_DIR, HTTP, IgnoredVariable, JOIN, KAFKA_ADVERTISE, KAFKA_LISTEN, KEY_FILE, LISTEN, METRICS,
-    NODE_ID, OTHERS, OTLP_ENDPOINT, PEERS, STORE, ZONE,
+    NODE_ID, OAUTH, OTHERS, OTLP_ENDPOINT, PEERS, STORE, ZONE,
 };
 use super::listeners::{LISTENERS, OptionKey};
 use super::nearest::nearest;
@@ -37,6 +37,8 @@ pub struct Draft {
     pub(super) data_directory: Option<PathBuf>,
     pub(super) store: Option<String>,
     pub(super) key_file: Option<PathBuf>,
+    /// Values of the keys in [`OAUTH`].
+    pub(super) oauth: BTreeMap<&'static str, String>,
     pub(super) settings: Settings,
     pub(super) ignored_variables: Vec<IgnoredVariable>,
     /// Source of the values that are being set.
@@ -113,6 +115,7 @@ impl Draft {
             value if key == LISTENERS => self.listener_tables(value),
             Value::String(address) if key == STORE => Ok(self.store(address)),
             Value::String(path) if key == KEY_FILE => Ok(self.key_file(path)),
+            Value::String(text) if OAUTH.contains(&key) => self.oauth(key, text),
             value if OTHERS.contains(&key) => Err(bad_value(key, value, "a string")),
             _ if Setting::find(key).is_none() => Err(unknown_key(key)),
             Value::Boolean(yes) if Setting::find(key).is_some_and(|setting| setting.unit == Unit::Switch) => {
@@ -233,6 +236,13 @@ impl Draft {
         self.note_origin(OTLP_ENDPOINT)
     }
 
+    /// Sets a key that describes the OpenID provider, such as `oauth.issuer`.
+    pub fn oauth(mut self, key: &str, text: impl Into<String>) -> Result<Self, ConfigError> {
+        let key = OAUTH.into_iter().find(|known| *known == key).ok_or_else(|| unknown_key(key))?;
+        self.oauth.insert(key, text.into());
+        Ok(self.note_origin(key))
+    }
+
     /// Sets the data directory.
     #[must_use]
     pub fn data_directory(mut self, path: impl Into<PathBuf>) -> Self {
@@ -308,6 +318,7 @@ impl Draft {
         match key {
             OTLP_ENDPOINT => Ok(self.otlp_endpoint(value)),
             CERTS_DIR => Ok(self.certs_directory(value)),
+            _ if OAUTH.contains(&key) => self.oauth(key, value),
             STORE => Ok(self.store(value)),
             KEY_FILE => Ok(self.key_file(value)),
             KAFKA_LISTEN => Ok(self.kafka(value)),
@@ -346,10 +357,12 @@ impl Draft {
             (KAFKA_ADVERTISE, self.kafka_advertise.clone()),
             (CERTS_DIR, self.certs_directory.as_ref().map(|path| path.display().to_string())),
         ];
+        let oauth = OAUTH.map(|key| (key, self.oauth.get(key).cloned()));
         let endpoint = [(OTLP_ENDPOINT, self.otlp_endpoint.clone())];
         let settings = SETTINGS.iter().map(|setting| (setting.key, Some(setting.text(&self.settings))));
         let entry = |(key, value): (&str, _)| Entry { key: key.to_owned(), value, origin: self.origin(key) };
-        let mut entries: Vec<Entry> = others.into_iter().chain(settings).chain(endpoint).map(entry).collect();
+        let mut entries: Vec<Entry> =
+            others.into_iter().chain(oauth).chain(settings).chain(endpoint).map(entry).collect();
         for (key, value) in &self.listener_options {
             let key = key.to_string();
             entries.push(Entry { origin: self.origin(&key), key, value: Some(value.clone()) });
@@ -400,7 +413,8 @@ fn is_section(name: &str) -> bool {
 
 fn unknown_key(key: &str) -> ConfigError {
     let known = SETTINGS.iter().map(|setting| setting.key).chain(OTHERS);
-    let sections = ["raft", "log", "journal", "storage", "archive", "server", "kafka", "security", "telemetry"];
+    let sections =
+        ["raft", "log", "journal", "storage", "archive", "server", "kafka", "security", "oauth", "telemetry"];
     ConfigError::UnknownKey { key: key.to_owned(), nearest: nearest(key, known.chain(sections)) }
 }
 

@@ -1,6 +1,7 @@
 //! Tests of accepted and rejected drafts, and of the messages.
 
 use super::super::ConfigError;
+use super::super::keys::OTHERS;
 use super::super::settings::SETTINGS;
 use super::Draft;
 
@@ -188,7 +189,7 @@ fn each_value_is_shown_with_its_origin() {
     check("http", None, "default");
     check("raft.heartbeat_ms", Some("60"), "QUIPU_RAFT_HEARTBEAT_MS");
     check("log.check_records", Some("true"), "default");
-    assert_eq!(entries.len(), SETTINGS.len() + 14);
+    assert_eq!(entries.len(), SETTINGS.len() + OTHERS.len());
 }
 
 #[test]

@@ -21,7 +21,7 @@ use super::settings::SETTINGS;
 use super::{ConfigError, Setting};
 
 /// Variables that the command line reads. They are not settings of a node, and are not reported as unknown.
-const OTHERS: [&str; 17] = [
+const OTHERS: [&str; 18] = [
     "QUIPU_BACKUP_KEY_FILE",
     "QUIPU_BACKUP_STORE",
     "QUIPU_BOOTSTRAP",
@@ -30,6 +30,7 @@ const OTHERS: [&str; 17] = [
     "QUIPU_JOIN_TOKEN",
     "QUIPU_LOG",
     "QUIPU_NODE_DIR",
+    "QUIPU_OAUTH_TOKEN_FILE",
     "QUIPU_POSTGRES_LOG",
     "QUIPU_POSTGRES_SOURCE",
     "QUIPU_PROFILE",
@@ -126,6 +127,7 @@ impl Draft {
             OTLP_ENDPOINT => Ok(self.otlp_endpoint(text)),
             KAFKA_LISTEN => Ok(self.kafka(text)),
             KAFKA_ADVERTISE => Ok(self.kafka_advertise(text)),
+            _ if keys::OAUTH.contains(&key) => self.oauth(key, text),
             PEERS => self.peers_text(text),
             NODE_ID => match text.parse() {
                 Ok(node) if node >= 1 => Ok(self.node(node)),

@@ -91,6 +91,9 @@ pub fn example() -> String {
                      # certs_dir = \"/etc/quipu/certs\"\n",
                 );
             }
+            if section == "oauth" {
+                text.push_str(super::oauth::EXAMPLE);
+            }
             if section == "telemetry" {
                 text.push_str(
                     "\n# OpenTelemetry collector that receives the spans of traced appends, by OTLP\n\

@@ -17,8 +17,15 @@ pub(super) const KEY_FILE: &str = "archive.key_file";
 pub(super) const KAFKA_LISTEN: &str = "kafka.listen";
 pub(super) const KAFKA_ADVERTISE: &str = "kafka.advertise";
 pub(super) const OTLP_ENDPOINT: &str = "telemetry.otlp_endpoint";
+pub(super) const OAUTH_ISSUER: &str = "oauth.issuer";
+pub(super) const OAUTH_AUDIENCE: &str = "oauth.audience";
+pub(super) const OAUTH_USER_CLAIM: &str = "oauth.user_claim";
+pub(super) const OAUTH_JWKS: &str = "oauth.jwks";
+pub(super) const OAUTH_CA_FILE: &str = "oauth.ca_file";
+/// The keys that describe the OpenID provider.
+pub(super) const OAUTH: [&str; 5] = [OAUTH_ISSUER, OAUTH_AUDIENCE, OAUTH_USER_CLAIM, OAUTH_JWKS, OAUTH_CA_FILE];
 /// All keys that are not in the table of settings, in the order of the example file.
-pub(super) const OTHERS: [&str; 14] = [
+pub(super) const OTHERS: [&str; 19] = [
     NODE_ID,
     LISTEN,
     HTTP,
@@ -32,6 +39,11 @@ pub(super) const OTHERS: [&str; 14] = [
     KAFKA_LISTEN,
     KAFKA_ADVERTISE,
     CERTS_DIR,
+    OAUTH_ISSUER,
+    OAUTH_AUDIENCE,
+    OAUTH_USER_CLAIM,
+    OAUTH_JWKS,
+    OAUTH_CA_FILE,
     OTLP_ENDPOINT,
 ];
 

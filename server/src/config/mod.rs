@@ -27,6 +27,7 @@ mod listeners;
 mod listeners_tests;
 mod mapping_rules;
 mod nearest;
+mod oauth;
 mod origin;
 mod settings;
 
@@ -42,6 +43,7 @@ pub use example::example;
 pub use keys::{IgnoredVariable, variable_of};
 pub use listeners::{ListenerConfig, SecurityProtocol};
 pub use mapping_rules::{MappingRules, RuleError};
+pub(crate) use oauth::{KeysLocation, OauthConfig};
 pub use origin::{Entry, Origin};
 pub use settings::{InvalidNumber, SETTINGS, Setting, Settings, Unit};
 
@@ -59,6 +61,7 @@ pub struct ServerConfig {
     metrics: Option<String>,
     kafka_listeners: Vec<ListenerConfig>,
     certs_directory: Option<PathBuf>,
+    oauth: Option<OauthConfig>,
     otlp_endpoint: Option<String>,
     join: Option<String>,
     zone: Option<String>,
@@ -109,6 +112,11 @@ impl ServerConfig {
     /// Directory with the node's certificates; `None` without one.
     pub fn certs_directory(&self) -> Option<&Path> {
         self.certs_directory.as_deref()
+    }
+
+    /// The OpenID provider whose tokens are accepted; `None` without one.
+    pub(crate) fn oauth(&self) -> Option<&OauthConfig> {
+        self.oauth.as_ref()
     }
 
     /// Address of the collector for spans (OTLP over gRPC), `host:port`; `None` without one.

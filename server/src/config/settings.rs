@@ -234,6 +234,10 @@ settings! {
             "Time for a new connection to complete its handshake and its login.";
         logins_per_address = "security.logins_per_address", Count, 256, 1 => 1_024,
             "Maximum number of connections from one IP address that have not logged in yet. A further one closes the oldest.";
+        oauth_clock_skew_ms = "oauth.clock_skew_ms", Milliseconds, 30_000, 0 => 600_000,
+            "Tolerated difference between the clocks of the OpenID provider and of the node. A token is accepted for this long before its beginning, and after its expiry.";
+        oauth_refresh_ms = "oauth.refresh_ms", Milliseconds, 300_000, 5_000 => DAY_MS,
+            "Interval at which the provider's keys are loaded again, so that a withdrawn key ends. A token of an unknown key causes an earlier load, at most every 5 s.";
         sample_per_million = "telemetry.sample_per_million", Count, 10_000, 0 => 1_000_000,
             "Number of appends to trace, of a million without a trace context of their client. Those with one are traced if it says so. Needs telemetry.otlp_endpoint.";
     }

@@ -210,6 +210,7 @@ calls! {
         create_user(v1::CreateUserRequest) -> v1::AccessChanged;
         delete_user(v1::DeleteUserRequest) -> v1::AccessChanged;
         rotate_secret(v1::RotateSecretRequest) -> v1::AccessChanged;
+        change_credentials(v1::ChangeCredentialsRequest) -> v1::AccessChanged;
         set_quotas(v1::SetQuotasRequest) -> v1::AccessChanged;
         list_users(v1::ListUsersRequest) -> v1::ListUsersResponse;
         grant(v1::ChangePermissionsRequest) -> v1::AccessChanged;

@@ -7,6 +7,7 @@ use quipu_kafka::{ApiKey, Request, decode_request, encode_response};
 use quipu_protocol::environment::BoxFuture;
 
 use super::call::Call;
+use super::credentials::{alter_user_scram_credentials, describe_user_scram_credentials};
 use super::failure::Close;
 use super::tools::{directories, elections, features, markers, partitions, quorum, quotas, reassignments};
 use super::{
@@ -84,6 +85,8 @@ pub(super) fn dispatch<'a>(
         ApiKey::DescribeProducers => run(call, body, transactions::administration::describe_producers),
         ApiKey::DescribeTransactions => run(call, body, transactions::administration::describe_transactions),
         ApiKey::ListTransactions => run(call, body, transactions::administration::list_transactions),
+        ApiKey::DescribeUserScramCredentials => run(call, body, describe_user_scram_credentials),
+        ApiKey::AlterUserScramCredentials => run(call, body, alter_user_scram_credentials),
         ApiKey::CreateTopics => run(call, body, topics::create_topics),
         ApiKey::DeleteTopics => run(call, body, topics::delete_topics),
         ApiKey::CreatePartitions => run(call, body, topics::create_partitions),

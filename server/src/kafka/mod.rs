@@ -23,6 +23,7 @@ mod committed;
 mod configs;
 mod connection;
 mod coordinators;
+mod credentials;
 mod dispatch;
 mod failure;
 mod fetch;

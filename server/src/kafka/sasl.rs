@@ -1,8 +1,11 @@
 //! The login of a connection: by its certificate, or by SASL.
 //!
 //! ```text
-//!   SaslHandshake ─▶ PLAIN: one token │ SCRAM: two tokens ─▶ logged in, or closed
+//!   SaslHandshake ─▶ PLAIN, OAUTHBEARER: one token │ SCRAM: two tokens ─▶ logged in, or closed
 //! ```
+//!
+//! A login by OAUTHBEARER ends with its JWT. The response tells the client the remaining time, within which it repeats
+//! the exchange on the same connection (KIP-368). Otherwise the connection is closed.
 //!
 //! A token is one message of the SASL exchange. After a handshake of version 0, each token is sent as a bare frame
 //! without a request header. After later versions, tokens are sent in SaslAuthenticate requests.
@@ -14,16 +17,28 @@ use quipu_kafka::{
     ApiKey, ErrorCode, RequestHeader, decode_request, encode_response, sasl_authenticate, sasl_handshake,
 };
 use quipu_node::WakeLane;
-use quipu_protocol::access::{ScramHash, basic_header};
+use quipu_protocol::access::{ScramHash, basic_header, parse_bearer_header};
 use quipu_protocol::v1::{self, error::Kind};
 
 use super::failure::{Close, Failure};
 use crate::security::{Caller, Connection, ScramExchange, Security};
 use crate::services::{Sender, Shared};
 
-/// The supported SASL mechanisms, each with its SCRAM hash. PLAIN has none.
-const MECHANISMS: [(&str, Option<ScramHash>); 3] =
-    [("PLAIN", None), ("SCRAM-SHA-256", Some(ScramHash::Sha256)), ("SCRAM-SHA-512", Some(ScramHash::Sha512))];
+/// A SASL mechanism.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mechanism {
+    Plain,
+    Scram(ScramHash),
+    OauthBearer,
+}
+
+/// The mechanisms with their names. OAUTHBEARER is offered only by a node that knows an OpenID provider.
+const MECHANISMS: [(&str, Mechanism); 4] = [
+    ("PLAIN", Mechanism::Plain),
+    (ScramHash::Sha256.name(), Mechanism::Scram(ScramHash::Sha256)),
+    (ScramHash::Sha512.name(), Mechanism::Scram(ScramHash::Sha512)),
+    ("OAUTHBEARER", Mechanism::OauthBearer),
+];
 
 /// Name of a login in the audit log.
 const CALL: &str = "kafka/SaslAuthenticate";
@@ -45,8 +60,8 @@ enum Step {
     /// No exchange is running.
     #[default]
     Idle,
-    /// The client's first token. It belongs to SCRAM with this hash, or to PLAIN if there is no hash.
-    First(Option<ScramHash>),
+    /// The client's first token of this mechanism.
+    First(Mechanism),
     /// The second token of SCRAM.
     Proof(ScramExchange),
     /// The exchange has failed for this reason, and the connection is closed after the response.
@@ -112,9 +127,16 @@ impl Login {
             error_code,
             error_message,
             auth_bytes: outcome.unwrap_or_default().into(),
-            session_lifetime_ms: 0,
+            session_lifetime_ms: self.session_lifetime_ms(shared),
         };
         Ok(encode_response::<sasl_authenticate::Request>(header, &response))
+    }
+
+    /// Returns the time until the JWT of the connection's login ends; 0 without one, which means no limit.
+    fn session_lifetime_ms(&self, shared: &Shared) -> i64 {
+        let ends_at = self.secured.as_ref().and_then(|(_, client)| client.token_ends_at());
+        let now = shared.environment.clock.wall();
+        ends_at.map_or(0, |ends_at| ends_at.get().saturating_sub(now.get()).max(1))
     }
 
     /// Answers a token that was sent as a bare frame. The answer is a bare frame too.
@@ -127,10 +149,12 @@ impl Login {
     /// Begins an exchange with the mechanism that the client has chosen. A listener without SASL offers none.
     fn handshake(&mut self, request: &sasl_handshake::Request) -> sasl_handshake::Response {
         let offers_sasl = self.secured.as_ref().is_some_and(|(_, client)| client.offers_sasl());
-        let offered = if offers_sasl { &MECHANISMS[..] } else { &[] };
+        let accepts_jwts = self.secured.as_ref().is_some_and(|(security, _)| security.provider.is_some());
+        let is_offered = |mechanism: Mechanism| offers_sasl && (accepts_jwts || mechanism != Mechanism::OauthBearer);
+        let offered: Vec<_> = MECHANISMS.into_iter().filter(|(_, mechanism)| is_offered(*mechanism)).collect();
         let chosen = offered.iter().find(|(name, _)| *name == request.mechanism);
         self.step = match chosen {
-            Some((_, hash)) => Step::First(*hash),
+            Some((_, mechanism)) => Step::First(*mechanism),
             None if offers_sasl => {
                 Step::Failed(format!("the SASL mechanism {:.40} is not supported", request.mechanism))
             }
@@ -148,12 +172,17 @@ impl Login {
     /// Processes a token of the client, and returns the token with which the node answers.
     async fn advance(&mut self, shared: &Shared, token: &[u8]) -> Result<String, v1::Error> {
         match (std::mem::take(&mut self.step), self.secured.clone()) {
-            (Step::First(None), Some((security, client))) => {
+            (Step::First(Mechanism::Plain), Some((security, client))) => {
                 let authorization = plain_as_header(token).unwrap_or_default();
                 Caller::log_in(security, client, Some(authorization.as_bytes()), CALL).await?;
                 Ok(String::new())
             }
-            (Step::First(Some(hash)), Some((security, client))) => {
+            (Step::First(Mechanism::OauthBearer), Some((security, client))) => {
+                let authorization = oauth_bearer_as_header(token).unwrap_or("Bearer ");
+                Caller::log_in(security, client, Some(authorization.as_bytes()), CALL).await?;
+                Ok(String::new())
+            }
+            (Step::First(Mechanism::Scram(hash)), Some((security, client))) => {
                 let (exchange, answer) =
                     security.begin_scram(&client, hash, token, &*shared.environment.random, CALL).await?;
                 self.step = Step::Proof(exchange);
@@ -176,4 +205,16 @@ fn plain_as_header(token: &[u8]) -> Option<String> {
         return None;
     }
     Some(basic_header(&user.parse().ok()?, &secret.parse().ok()?))
+}
+
+/// Returns the HTTP `Bearer` authorization header inside an OAUTHBEARER token (RFC 7628); `None` for an invalid token.
+///
+/// The JWT alone names the user, so the client's authorization identity and its extensions are ignored.
+fn oauth_bearer_as_header(token: &[u8]) -> Option<&str> {
+    let mut fields = str::from_utf8(token).ok()?.split('\x01');
+    if !fields.next()?.starts_with("n,") {
+        return None;
+    }
+    let header = fields.find_map(|field| field.strip_prefix("auth="))?;
+    parse_bearer_header(header.as_bytes()).is_some().then_some(header)
 }

@@ -17,6 +17,7 @@ pub(super) struct SecurityMetrics {
     failed_logins: u64,
     closed_before_login: u64,
     denials: u64,
+    provider_keys_age_seconds: Option<f64>,
     delayed: u64,
     throttled: u64,
     dropped_audit_records: u64,
@@ -27,7 +28,9 @@ impl SecurityMetrics {
     pub(super) fn of(security: &Security) -> Self {
         let counters = &security.counters;
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let provider_keys_age = security.provider.as_ref().and_then(|provider| provider.keys_age());
         Self {
+            provider_keys_age_seconds: provider_keys_age.map(|age| age.as_secs_f64()),
             report: security.connections.report(),
             reload_fails: counters.reload_fails.load(Ordering::Relaxed),
             rules_age_seconds: security.rules_age().map(|age| age.as_secs_f64()),
@@ -65,7 +68,9 @@ impl SecurityMetrics {
         )?;
         let age = "Upper bound of the age of the node's copy of users and permissions; absent while unknown";
         page.gauge_if_known("quipu_access_rules_age_seconds", age, self.rules_age_seconds)?;
-        page.counter("quipu_failed_logins", "Refused certificates, secrets and join tokens", self.failed_logins)?;
+        let age = "Time since the keys of the OpenID provider were last loaded; absent before that";
+        page.gauge_if_known("quipu_oauth_keys_age_seconds", age, self.provider_keys_age_seconds)?;
+        page.counter("quipu_failed_logins", "Refused certificates, secrets and tokens", self.failed_logins)?;
         let help = "Connections that were closed because they did not log in in time, or too many did not";
         page.counter("quipu_connections_closed_before_login", help, self.closed_before_login)?;
         page.counter("quipu_denied_calls", "Calls without the permission that they need", self.denials)?;

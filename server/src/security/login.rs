@@ -1,17 +1,22 @@
-//! Logins: by a certificate, or by the name and secret in a call's `authorization` header.
+//! Logins: by a certificate, or by the name and secret or the token in a call's `authorization` header.
 //!
-//! A connection logs in once, and belongs to one principal. A later call with another secret of the
-//! same user logs it in again, so that it outlasts a rotation.
+//! A connection logs in once, and belongs to one principal. A later call with another secret or token of the
+//! same user logs it in again, so that it outlasts a rotation or an expiry.
 
 use std::io;
 use std::sync::Arc;
 
-use quipu_protocol::access::{KeyId, Quota, ScramCredentials, Subject, parse_basic_header, sha256};
+use bytes::Bytes;
+use quipu_protocol::access::{
+    KeyId, Quota, ScramHash, ScramKeys, Secret, Subject, Token, parse_basic_header, parse_bearer_header, sha256,
+};
 use quipu_protocol::environment::PeerIdentity;
 use quipu_protocol::{UserName, v1};
+use quipu_state::User;
 
 use super::audit::{Event, Outcome};
-use super::connections::{Connection, Login, Rejection, VerifiedSecret};
+use super::connections::{Connection, Login, Rejection, Validity, VerifiedSecret};
+use super::oauth::TokenError;
 use super::{Principal, Security, UnlessDisarmed, count, reconnect};
 
 /// Number of calls that a connection may make without a login.
@@ -24,6 +29,9 @@ const NEEDS_LOGIN: &str = "this node requires a login: a user's certificate, or 
 pub(super) const TWO_CREDENTIALS: &str = "the client has sent a certificate and a secret: use only one of them";
 /// An unknown name and a wrong secret get this one answer, so that it reveals no names.
 pub(super) const WRONG_SECRET: &str = "wrong user name or secret";
+const TOO_MANY_GUESSES: &str =
+    "too many logins of this user have failed, so this password was not checked: try again in a second";
+const NO_PROVIDER: &str = "this node accepts no tokens: oauth.issuer is not set";
 
 impl Security {
     /// Adds a connection whose handshake another protocol has made.
@@ -116,12 +124,12 @@ impl Security {
         let rules = self.rules();
         let mut outcome = self.try_log_in(client, header, call).await;
         // The user or its secret may be newer than this node's rules.
-        if let Err(Rejection::Invalid(reason)) = outcome
+        if let Some(reason) = outcome.as_ref().err().and_then(Rejection::refusal)
             && newer_rules_could_accept(client, header)
         {
             // The failed login is recorded even if the call is cancelled during the wait. The delay alone tells the
             // client that its secret was wrong.
-            let unanswered = UnlessDisarmed::new(|| self.record_failed_login(client, name_in(header), call, reason));
+            let unanswered = UnlessDisarmed::new(|| self.record_failed_login(client, name_in(header), call, &reason));
             self.catch_up().await?;
             if !Arc::ptr_eq(&rules, &self.rules()) {
                 outcome = self.try_log_in(client, header, call).await;
@@ -141,10 +149,17 @@ impl Security {
         rejection: &Rejection,
     ) -> v1::Error {
         match *rejection {
-            Rejection::Invalid(reason) => {
-                self.record_failed_login(client, user, call, reason);
+            Rejection::Invalid(_) | Rejection::NoUserOfToken(_) => {
+                let reason = rejection.refusal().unwrap_or_default();
+                self.record_failed_login(client, user, call, &reason);
                 v1::Error::unauthenticated(reason)
             }
+            // The credentials of these two may be right. Clients retry only if the node is unavailable.
+            Rejection::TooManyGuesses => {
+                self.record_failed_login(client, user, call, TOO_MANY_GUESSES);
+                v1::Error::unavailable(TOO_MANY_GUESSES)
+            }
+            Rejection::KeysUnavailable => v1::Error::unavailable(TokenError::KeysUnavailable.text()),
             Rejection::TooManyConnections(limit) => {
                 count(&self.counters.throttled);
                 v1::Error::throttled(Quota::Connections.name(), limit, CONNECTION_RETRY_MS)
@@ -161,9 +176,7 @@ impl Security {
                 let user = client.anonymous_user().ok_or(Rejection::Invalid(NEEDS_LOGIN))?;
                 Login { principal: Principal::User(user.clone()), secret: None }
             }
-            (Some(PeerIdentity::Anonymous), Some(header)) => {
-                self.verify(header).await.ok_or(Rejection::Invalid(WRONG_SECRET))?
-            }
+            (Some(PeerIdentity::Anonymous), Some(header)) => self.verify(client, header).await?,
             (Some(PeerIdentity::Certified(_)), Some(_)) => {
                 return Err(Rejection::Invalid(TWO_CREDENTIALS));
             }
@@ -176,7 +189,11 @@ impl Security {
 
     pub(super) fn accept_login(&self, client: &Connection, login: Login, call: &str) -> Result<Principal, Rejection> {
         let principal = login.principal.clone();
-        let secret = login.secret.as_ref().map(|secret| secret.stored_key.clone());
+        let secret = login.secret.as_ref().map(|secret| match &secret.validity {
+            Validity::WhileStored(stored_key) => stored_key.clone(),
+            // All tokens of a user count as one credential, since each of them is short-lived.
+            Validity::Until(_) => Bytes::from_static(b"token"),
+        });
         let event = Event { principal: Some(&principal), key: client.key(), from: client.from, call, target: "" };
         if let Err(rejection) = self.connections.log_in(client, login) {
             if let Rejection::TooManyConnections(limit) = &rejection {
@@ -190,22 +207,75 @@ impl Security {
         Ok(principal)
     }
 
-    /// Returns the login for the name and the secret in `header`; `None` if they are wrong.
-    async fn verify(&self, header: &[u8]) -> Option<Login> {
-        let (name, secret) = parse_basic_header(header)?;
+    /// Returns the login for the token, or for the name and the secret, in `header`.
+    async fn verify(&self, client: &Connection, header: &[u8]) -> Result<Login, Rejection> {
+        let (name, validity) = if let Some(token) = parse_bearer_header(header) {
+            let token = token.map_err(|_| Rejection::Invalid(TokenError::Malformed.text()))?;
+            self.verify_token(&token).await?
+        } else {
+            let (name, secret) = parse_basic_header(header).ok_or(Rejection::Invalid(WRONG_SECRET))?;
+            let stored_key = self.verify_secret(client, &name, &secret).await?;
+            (name, Validity::WhileStored(stored_key))
+        };
+        let secret = VerifiedSecret { validity, header: sha256(header) };
+        Ok(Login { principal: Principal::User(name), secret: Some(secret) })
+    }
+
+    /// Returns the user that `token` names, and the token's end.
+    async fn verify_token(&self, token: &Token) -> Result<(UserName, Validity), Rejection> {
+        let provider = self.provider.as_ref().ok_or(Rejection::Invalid(NO_PROVIDER))?;
+        let grant = provider.verify(token).await.map_err(|error| match error {
+            TokenError::KeysUnavailable => Rejection::KeysUnavailable,
+            _ => Rejection::Invalid(error.text()),
+        })?;
+        if self.rules().user(&grant.user).is_none() {
+            return Err(Rejection::NoUserOfToken(grant.user));
+        }
+        Ok((grant.user, Validity::Until(grant.ends_at)))
+    }
+
+    /// Returns the StoredKey of the credential that `secret` matches.
+    async fn verify_secret(&self, client: &Connection, name: &UserName, secret: &Secret) -> Result<Bytes, Rejection> {
         let _alone = self.verifying.lock().await;
         // Lets the thread's other tasks run between two logins.
         tokio::task::yield_now().await;
         let rules = self.rules();
-        let nobody = ScramCredentials::of_nobody();
-        let known = rules.user(&name).into_iter().flat_map(|user| user.secrets(self.clock.wall()));
-        // A failure always takes two derivations, so that its duration does not show if the user exists.
-        let mut candidates = known.map(|(credentials, _)| credentials).chain([&nobody, &nobody]).take(2);
-        let stored_key = candidates.find(|credentials| credentials.verify(&secret))?.sha256_stored_key.clone();
-        Some(Login {
-            principal: Principal::User(name),
-            secret: Some(VerifiedSecret { stored_key, header: sha256(header) }),
+        let user = rules.user(name);
+        let valid = user.into_iter().flat_map(|user| user.secrets(self.clock.wall()));
+        let mut candidates: Vec<_> = valid.flat_map(|(credentials, _)| credentials.to_verify()).collect();
+        // A failure takes at least two derivations, so that its duration does not reveal a user with a generated secret.
+        let nobody = ScramKeys::of_nobody();
+        candidates.resize(candidates.len().max(2), (ScramHash::Sha256, &nobody));
+        self.limit_guesses(client, name, user, || {
+            let (_, keys) = candidates.iter().find(|(hash, keys)| keys.verify(*hash, secret))?;
+            Some(keys.stored_key.clone())
         })
+    }
+
+    /// Runs `verify`, which returns `None` for a wrong secret. If the user has a password, that counts as a guess, and
+    /// is refused beyond the [limits](super::guesses).
+    pub(super) fn limit_guesses<T>(
+        &self,
+        client: &Connection,
+        name: &UserName,
+        user: Option<&User>,
+        verify: impl FnOnce() -> Option<T>,
+    ) -> Result<T, Rejection> {
+        let mut valid = user.into_iter().flat_map(|user| user.secrets(self.clock.wall()));
+        if valid.all(|(credentials, _)| credentials.is_generated) {
+            return verify().ok_or(Rejection::Invalid(WRONG_SECRET));
+        }
+        let from = client.from.ip();
+        let now = self.clock.monotonic();
+        if !self.guesses.allows(name, from, now) {
+            return Err(Rejection::TooManyGuesses);
+        }
+        let Some(verified) = verify() else {
+            self.guesses.on_failure(name, from, now);
+            return Err(Rejection::Invalid(WRONG_SECRET));
+        };
+        self.guesses.on_success(name, from);
+        Ok(verified)
     }
 
     fn record_failed_login(&self, client: &Connection, user: Option<UserName>, call: &str, reason: &str) {
@@ -237,7 +307,9 @@ fn known_principal(client: &Connection, header: Option<&[u8]>) -> Option<Result<
 /// Returns true if newer rules could accept a login that has failed.
 fn newer_rules_could_accept(client: &Connection, header: Option<&[u8]>) -> bool {
     match (client.peer.get(), header) {
-        (Some(PeerIdentity::Anonymous), Some(header)) => parse_basic_header(header).is_some(),
+        (Some(PeerIdentity::Anonymous), Some(header)) => {
+            parse_basic_header(header).is_some() || matches!(parse_bearer_header(header), Some(Ok(_)))
+        }
         (Some(PeerIdentity::Anonymous), None) => client.anonymous_user().is_some(),
         (Some(PeerIdentity::Certified(certificate)), None) => matches!(certificate.subject, Subject::User(_)),
         _ => false,

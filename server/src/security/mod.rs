@@ -23,10 +23,12 @@ mod caller;
 mod connections;
 pub(crate) mod downgrade;
 mod gate;
+mod guesses;
 mod kafka_listener;
 mod login;
 mod need;
 mod node_tls;
+mod oauth;
 mod quotas;
 mod rules;
 mod scram;
@@ -74,6 +76,9 @@ pub(crate) struct Security {
     catching_up: tokio::sync::Mutex<()>,
     /// Held while a secret is verified, so that logins occupy one thread at most.
     verifying: tokio::sync::Mutex<()>,
+    guesses: guesses::Guesses,
+    /// The OpenID provider whose tokens are accepted, if there is one.
+    pub(crate) provider: Option<Arc<oauth::Provider>>,
     quotas: quotas::ByteQuotas,
     stored_bytes: stored_bytes::StoredBytes,
     pub(crate) audit: audit::Audit,
@@ -132,7 +137,7 @@ impl Security {
         connections: Arc<Connections>,
         listeners: Vec<Arc<KafkaListener>>,
         disk: Arc<dyn Disk>,
-    ) -> (Arc<Self>, [Task; 3]) {
+    ) -> (Arc<Self>, Vec<Task>) {
         let max_rules_age = Duration::from_millis(config.settings().max_rules_age_ms);
         let security = Arc::new(Self {
             node,
@@ -142,6 +147,8 @@ impl Security {
             rules_as_of: Mutex::default(),
             catching_up: tokio::sync::Mutex::default(),
             verifying: tokio::sync::Mutex::default(),
+            guesses: guesses::Guesses::default(),
+            provider: config.oauth().map(|oauth| Arc::new(oauth::Provider::new(oauth, config.settings(), environment))),
             quotas: quotas::ByteQuotas::default(),
             stored_bytes: stored_bytes::StoredBytes::default(),
             audit: audit::Audit::new(config.node(), Arc::clone(&environment.clock), disk),
@@ -150,13 +157,16 @@ impl Security {
         let addresses = config.peers().values().cloned().collect();
         let outside = security.node.routed_environment();
         let writer = Arc::clone(&security);
-        let tasks = [
+        let mut tasks = vec![
             environment.tasks.spawn("access-rules", Box::pin(Arc::clone(&security).follow_rules())),
             environment.tasks.spawn("certificates", Box::pin(Arc::clone(&security).reload_certificates(listeners))),
             environment
                 .tasks
                 .spawn("audit", Box::pin(async move { writer.audit.run(&writer.node, addresses, outside).await })),
         ];
+        if let Some(provider) = security.provider.clone() {
+            tasks.push(environment.tasks.spawn("oauth-keys", Box::pin(provider.follow_keys())));
+        }
         (security, tasks)
     }
 

@@ -154,9 +154,7 @@ impl NodeTls {
             Err(Rejection::Invalid(reason)) => {
                 Err(io::Error::new(io::ErrorKind::PermissionDenied, format!("node {node}: {reason}")))
             }
-            Err(Rejection::TooManyConnections(_) | Rejection::Full(_) | Rejection::Closed) => {
-                Err(io::ErrorKind::ConnectionAborted.into())
-            }
+            Err(_) => Err(io::ErrorKind::ConnectionAborted.into()),
         }
     }
 }

@@ -46,6 +46,7 @@ impl Security {
         let has_changed = self.connections.enforce(local.map(|local| local.rules));
         if has_changed {
             self.quotas.retain_users_of(&self.rules());
+            self.guesses.retain_users_of(&self.rules());
             self.stored_bytes.clear();
         }
     }

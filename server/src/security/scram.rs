@@ -5,15 +5,17 @@
 //!   node                  r=nonce+more,s=salt,i=4096                       v=signature
 //! ```
 //!
-//! An unknown user gets a salt too, and fails like one with a wrong secret.
+//! An unknown user gets a salt too, and fails like one with a wrong secret. So does a user that has no credential of
+//! the chosen mechanism.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use quipu_protocol::access::{ScramCredentials, ScramHash, sha256};
+use bytes::Bytes;
+use quipu_protocol::access::{ScramHash, ScramKeys, sha256};
 use quipu_protocol::environment::{PeerIdentity, Random};
 use quipu_protocol::{UserName, v1};
 
-use super::connections::{Connection, Login, Rejection, VerifiedSecret};
+use super::connections::{Connection, Login, Rejection, Validity, VerifiedSecret};
 use super::login::{TWO_CREDENTIALS, WRONG_SECRET};
 use super::{Principal, Security};
 
@@ -59,12 +61,12 @@ impl Security {
         // A comma and an equals sign in a name are escaped: RFC 5802, section 5.1.
         let user = name.replace("=2C", ",").replace("=3D", "=").parse().ok();
         let secret = user.as_ref().and_then(|user| rules.user(user)?.secret.as_ref());
-        let (salt, iterations) = match secret {
-            Some((credentials, _)) => (STANDARD.encode(&credentials.salt), credentials.iterations),
+        let (salt, iterations) = match secret.and_then(|(credentials, _)| credentials.get(hash)) {
+            Some(keys) => (STANDARD.encode(&keys.salt), keys.iterations),
             None => {
                 // Like a real salt, the invented one is the same for each attempt and on each node.
                 let invented = sha256(format!("{:?} {name}", self.node.cluster()).as_bytes());
-                (STANDARD.encode(invented), ScramCredentials::of_nobody().iterations)
+                (STANDARD.encode(invented), ScramKeys::of_nobody().iterations)
             }
         };
         let nonce = format!("{client_nonce}{:016x}{:016x}", random.next(), random.next());
@@ -101,23 +103,21 @@ impl Security {
         exchange: &ScramExchange,
         message: &[u8],
         call: &str,
-    ) -> Result<Vec<u8>, Rejection> {
+    ) -> Result<Bytes, Rejection> {
         let (signed, proof) = exchange.proof_in(message).ok_or(Rejection::Invalid(MALFORMED))?;
-        let (login, signature) =
-            self.verify_scram(exchange, &signed, &proof).ok_or(Rejection::Invalid(WRONG_SECRET))?;
-        self.accept_login(client, login, call)?;
-        Ok(signature)
-    }
-
-    /// Checks `proof` against each valid secret of the user. Returns the login, and the node's signature.
-    fn verify_scram(&self, exchange: &ScramExchange, signed: &str, proof: &[u8]) -> Option<(Login, Vec<u8>)> {
+        let name = exchange.user.as_ref().ok_or(Rejection::Invalid(WRONG_SECRET))?;
         let rules = self.rules();
-        let name = exchange.user.as_ref()?;
-        rules.user(name)?.secrets(self.clock.wall()).find_map(|(credentials, _)| {
-            let signature = credentials.verify_proof(exchange.hash, signed.as_bytes(), proof)?;
-            let secret = VerifiedSecret { stored_key: credentials.sha256_stored_key.clone(), header: sha256(proof) };
-            Some((Login { principal: Principal::User(name.clone()), secret: Some(secret) }, signature))
-        })
+        let user = rules.user(name);
+        let (stored_key, signature) = self.limit_guesses(client, name, user, || {
+            user?.secrets(self.clock.wall()).find_map(|(credentials, _)| {
+                let keys = credentials.get(exchange.hash)?;
+                let signature = keys.verify_proof(exchange.hash, signed.as_bytes(), &proof)?;
+                Some((keys.stored_key.clone(), signature))
+            })
+        })?;
+        let secret = VerifiedSecret { validity: Validity::WhileStored(stored_key), header: sha256(&proof) };
+        self.accept_login(client, Login { principal: Principal::User(name.clone()), secret: Some(secret) }, call)?;
+        Ok(signature)
     }
 }
 

@@ -127,7 +127,7 @@ pub struct Server {
     severed: CancellationToken,
     serving: Mutex<Option<Task>>,
     ports: Ports,
-    _securing: Option<[Task; 3]>,
+    _securing: Option<Vec<Task>>,
     _announcing: Task,
     _closing_stalled_readers: Task,
     _exporting: Option<Task>,

@@ -41,6 +41,14 @@ pub(super) async fn rotate_secret(
     change(permit, request_id, user, Change::RotateSecret(Rotate { credentials, keep_old_ms })).await
 }
 
+pub(super) async fn change_credentials(
+    permit: &Permit,
+    request: v1::ChangeCredentialsRequest,
+) -> Result<v1::AccessChanged, v1::Error> {
+    let v1::ChangeCredentialsRequest { request_id, user, change: changed } = request;
+    change(permit, request_id, user, Change::ChangeCredentials(changed.unwrap_or_default())).await
+}
+
 pub(super) async fn set_quotas(permit: &Permit, request: v1::SetQuotasRequest) -> Result<v1::AccessChanged, v1::Error> {
     let v1::SetQuotasRequest { request_id, user, quotas, of_defaults } = request;
     if of_defaults {
@@ -98,7 +106,11 @@ pub(super) async fn list_users(
 ) -> Result<v1::ListUsersResponse, v1::Error> {
     let rules = newest_rules(permit).await?;
     let default_quotas = Some(rules.default_quotas());
-    if let Some(name) = parse_optional("user", &request.user)? {
+    let named = if request.oneself { permit.caller().user().cloned() } else { parse_optional("user", &request.user)? };
+    if request.oneself && named.is_none() {
+        return Ok(v1::ListUsersResponse::default());
+    }
+    if let Some(name) = named {
         let users = rules.user(&name).map(|user| describe(permit, &name, user)).into_iter().collect();
         return Ok(v1::ListUsersResponse { users, more: false, default_quotas });
     }
@@ -229,6 +241,6 @@ fn describe(permit: &Permit, name: &UserName, user: &User) -> v1::User {
         permissions: user.permissions.iter().map(v1::Permission::of).collect(),
         quotas: Some(user.quotas),
         logs: permit.node().logs_of(name),
-        salt: user.secret.as_ref().map(|(secret, _)| secret.salt.clone()).unwrap_or_default(),
+        scram: user.secret.as_ref().map(|(secret, _)| secret.without_keys()),
     }
 }

@@ -21,6 +21,7 @@ pub(crate) mod background;
 mod backups;
 mod checkpoints;
 mod consumer_groups;
+mod credentials;
 mod cursors;
 mod directory;
 mod error_mapping;

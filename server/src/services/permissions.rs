@@ -6,12 +6,14 @@
 //! A row's rule is computed from the request alone, so a denial cannot reveal which logs exist. A comment above a row
 //! describes a second check, which the called function makes.
 
+use std::sync::Arc;
+
 use prost::Message as _;
 use quipu_protocol::access::Action::{self, Alter, Append, Checkpoint, Create, Delete, Monitor, Read};
 use quipu_protocol::access::{KeyId, Quota, Quotas, join_token_id};
 use quipu_protocol::kafka_settings::TOPIC_SETTINGS;
-use quipu_protocol::{LogAlteration, LogPattern, v1};
-use quipu_state::MAX_PERMISSIONS;
+use quipu_protocol::{LogAlteration, LogPattern, UserName, v1};
+use quipu_state::{AccessRules, MAX_PERMISSIONS};
 
 use super::admission::Requests;
 use super::append::Pipeline;
@@ -95,6 +97,11 @@ kafka_permissions! {
     quotas::alter_quotas(change: &QuotaChange) -> () = administer().audited(change.to_string());
     transactions::cancel_transaction(open: &OpenTransaction) -> bool =
         transaction(&open.key.transactional_id)?.urgent(open.key.transactional_id.clone());
+    // The rules are for looking up the credentials of `user`, or of all users.
+    credentials::describe_credentials(user: Option<&str>) -> Arc<AccessRules> =
+        user.map_or_else(administer, |user| Need::Oneself(user.to_owned()).into());
+    credentials::alter_credentials(user: &UserName, change: v1::CredentialsChange) -> bool =
+        credentials_change(user.as_str(), &change);
 }
 
 /// The actions that each allow the use of cursors. Readers keep cursors in the logs that they read, and pipelines keep
@@ -334,10 +341,12 @@ permissions! {
         |request| administer()
             .audited(format!("{}, old secret kept for {} ms", request.user, request.keep_old_ms))
             .urgent_if(request.keep_old_ms == 0);
+    access::change_credentials(v1::ChangeCredentialsRequest) -> v1::AccessChanged =
+        |request| credentials_change(&request.user, &request.change.clone().unwrap_or_default());
     access::set_quotas(v1::SetQuotasRequest) -> v1::AccessChanged = |request|
         administer().audited(with_quotas(if request.of_defaults { "(default)" } else { &request.user }, request.quotas));
     access::list_users(v1::ListUsersRequest) -> v1::ListUsersResponse =
-        |request| Need::Oneself(request.user.clone()).into();
+        |request| Rule::from(if request.oneself { Need::Login } else { Need::Oneself(request.user.clone()) });
     access::grant(v1::ChangePermissionsRequest) -> v1::AccessChanged = |request| administer_patterns(request)?;
     access::revoke(v1::ChangePermissionsRequest) -> v1::AccessChanged =
         |request| administer_patterns(request)?.urgent_if(true);
@@ -421,6 +430,13 @@ fn read_all(pattern: &str) -> Result<Rule, v1::Error> {
 /// Requires `administer` on all logs.
 fn administer() -> Rule {
     Need::Administer(vec![LogPattern::all()]).into()
+}
+
+/// A credential lets its holder act as the user, so only the cluster's administrators may change one. A removal ends
+/// access, and is therefore urgent.
+fn credentials_change(user: &str, change: &v1::CredentialsChange) -> Rule {
+    let only_removes = change.set_sha256.is_none() && change.set_sha512.is_none();
+    administer().audited(format!("{user}: {change}")).urgent_if(only_removes)
 }
 
 /// An administrator of some logs may grant and revoke permissions on them.

@@ -199,14 +199,13 @@ pub fn seeds() -> Vec<Vec<u8>> {
 fn access_commands(now: i64) -> Vec<Bytes> {
     use stored::change_access::{Change, Create, CreateToken, Permissions, RedeemToken, Rotate};
     let bytes = |byte: u8, count: usize| Bytes::from(vec![byte; count]);
-    let credentials = |byte| v1::ScramCredentials {
-        salt: bytes(byte, 16),
-        iterations: 4_096,
-        sha256_stored_key: bytes(byte, 32),
-        sha256_server_key: bytes(byte, 32),
-        sha512_stored_key: bytes(byte, 64),
-        sha512_server_key: bytes(byte, 64),
+    let keys = |byte, length| {
+        let key = bytes(byte, length);
+        Some(v1::ScramKeys { salt: bytes(byte, 16), iterations: 4_096, stored_key: key.clone(), server_key: key })
     };
+    let credentials =
+        |byte| v1::ScramCredentials { sha256: keys(byte, 32), sha512: keys(byte, 64), is_generated: true };
+    let imported = v1::CredentialsChange { set_sha512: keys(3, 64), removes_sha256: true, ..Default::default() };
     let permission =
         |action: &str, pattern: &str| v1::Permission { action: action.to_owned(), pattern: pattern.to_owned() };
     let change = |request, user: &str, change| {
@@ -230,6 +229,7 @@ fn access_commands(now: i64) -> Vec<Bytes> {
     let commands = [
         change(1, "ann", Change::CreateUser(Create { credentials: Some(credentials(1)), quotas: None })),
         change(2, "ann", Change::RotateSecret(Rotate { credentials: Some(credentials(2)), keep_old_ms: 1_000 })),
+        change(30, "bob", Change::ChangeCredentials(imported)),
         change(3, "ann", Change::SetQuotas(v1::Quotas { logs: Some(1), ..v1::Quotas::default() })),
         change(4, "ann", Change::Grant(Permissions { permissions: granted })),
         change(5, "ann", Change::Revoke(Permissions { permissions: vec![permission("read", "orders/*")] })),

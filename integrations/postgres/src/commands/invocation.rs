@@ -21,7 +21,7 @@ pub(super) fn program(connection: &ConnectionFlags) -> io::Result<Vec<String>> {
 /// working directory, and a profile may later name another cluster. The server's environment variables can still add a
 /// login.
 fn connection_arguments(values: Profile, timeout: Option<Duration>) -> io::Result<Vec<String>> {
-    let Profile { bootstrap, certs, user, secret_file } = values;
+    let Profile { bootstrap, certs, user, secret_file, oauth_token_file } = values;
     let mut words = vec![format!("--profile={NO_PROFILE}"), format!("--bootstrap={}", bootstrap.join(","))];
     if let Some(certs) = certs {
         words.push(format!("--certs={}", text(path::absolute(certs)?)?));
@@ -31,6 +31,9 @@ fn connection_arguments(values: Profile, timeout: Option<Duration>) -> io::Resul
     }
     if let Some(secret_file) = secret_file {
         words.push(format!("--secret-file={}", text(path::absolute(secret_file)?)?));
+    }
+    if let Some(token_file) = oauth_token_file {
+        words.push(format!("--oauth-token-file={}", text(path::absolute(token_file)?)?));
     }
     if let Some(timeout) = timeout {
         words.push(format!("--timeout={}", timeout.as_secs()));
@@ -54,6 +57,7 @@ mod tests {
             certs: Some("/c".into()),
             user: Some("ann".to_owned()),
             secret_file: Some("secret".into()),
+            oauth_token_file: None,
         };
         let repeated = connection_arguments(values, Some(Duration::from_secs(9))).expect("valid").join(" ");
         let secret_file = env::current_dir().expect("exists").join("secret");

@@ -129,7 +129,7 @@ fn api_config() -> Config {
         .message_attribute(".quipu.v1.ArchiveStatus", "#[derive(Eq)]")
         .message_attribute(".quipu.v1.TransactionalProducer", "#[derive(PartialOrd, Ord)]")
         // Secrets and their verifiers must not reach a log.
-        .skip_debug([".quipu.v1.ScramCredentials", ".quipu.v1.RedeemJoinTokenRequest"]);
+        .skip_debug([".quipu.v1.ScramKeys", ".quipu.v1.RedeemJoinTokenRequest"]);
     config
 }
 

@@ -2,16 +2,20 @@
 
 mod permission;
 mod quota;
+mod scram;
 mod secret;
+mod token;
 
 pub use permission::{Action, Permission};
 pub use quota::{Limit, Quota};
-pub use secret::{ScramHash, Secret, basic_header, parse_basic_header};
+pub use scram::{ScramCredential, ScramHash};
+pub use secret::{Secret, basic_header, parse_basic_header};
+pub use token::{Token, bearer_header, parse_bearer_header};
 
 pub use crate::certificate::{Certificate, KeyId, Subject};
 pub use crate::digest::sha256;
 pub use crate::names::ParseError;
-pub use crate::v1::{Quotas, ScramCredentials};
+pub use crate::v1::{CredentialsChange, Quotas, ScramCredentials, ScramKeys};
 
 /// Returns the id of the join token whose secret has this `hash`. It reveals nothing of the secret.
 pub fn join_token_id(hash: &[u8]) -> String {

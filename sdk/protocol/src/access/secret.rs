@@ -1,30 +1,26 @@
-//! Secrets, the SCRAM credentials that verify them, and the header that carries them.
+//! Secrets, and the header that carries them.
 
 use std::fmt;
-use std::num::NonZeroU32;
-use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
-use ring::{digest, hmac, pbkdf2};
-use subtle::ConstantTimeEq as _;
 
-use super::{ParseError, ScramCredentials, sha256};
+use crate::digest::sha256;
 use crate::environment::Random;
-use crate::{ApiError, UserName, v1};
+use crate::names::ParseError;
+use crate::{UserName, v1};
 
-const SECRET_BYTES: RangeInclusive<usize> = 16..=256;
-const SALT_BYTES: RangeInclusive<usize> = 16..=64;
-/// Allowed numbers of PBKDF2 iterations, the same as in Apache Kafka. New credentials use the lowest: a generated
-/// secret cannot be guessed anyway, and each login costs a node this many hashes.
-const ITERATIONS: RangeInclusive<u32> = 4_096..=16_384;
+const MAX_SECRET_BYTES: usize = 1_024;
+/// Length of the random part of a generated secret, in bytes.
+const RANDOM_BYTES: usize = 32;
 /// Maximum length of an `authorization` header, in bytes.
 const MAX_HEADER_BYTES: usize = 4_096;
 
-/// Secret of a user or of a join token: 16 to 256 printable ASCII characters, without spaces.
-/// `Debug` does not show it.
+/// Secret of a user or of a join token: 1 to 1,024 bytes without control characters. `Debug` does not show it.
+///
+/// A secret is [generated](Self::generate), or it is a *password* that somebody has chosen.
 #[derive(Clone, derive_more::Debug)]
 #[debug("Secret(..)")]
 pub struct Secret(String);
@@ -36,6 +32,20 @@ impl Secret {
     /// Generates a secret of 256 random bits.
     pub fn generate(random: &dyn Random) -> Self {
         Self(format!("{}{}", Self::PREFIX, URL_SAFE_NO_PAD.encode(random_bytes(random))))
+    }
+
+    /// Parses the content of a file or of an input field, which may end with a line break. Spaces belong to a password,
+    /// but those around a generated secret were pasted by mistake, and are ignored.
+    pub fn from_line(line: &str) -> Result<Self, ParseError> {
+        let is_generated = line.trim_start().starts_with(Self::PREFIX);
+        let text = if is_generated { line.trim() } else { line.trim_end_matches(['\r', '\n']) };
+        text.parse()
+    }
+
+    /// Returns true if it has the form of a generated secret, and false for a password.
+    pub fn is_generated(&self) -> bool {
+        let random = self.0.strip_prefix(Self::PREFIX).and_then(|rest| URL_SAFE_NO_PAD.decode(rest).ok());
+        random.is_some_and(|random| random.len() == RANDOM_BYTES)
     }
 
     /// Returns the secret as text.
@@ -53,17 +63,12 @@ impl FromStr for Secret {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        if SECRET_BYTES.contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic()) {
+        if (1..=MAX_SECRET_BYTES).contains(&text.len()) && !text.contains(char::is_control) {
             return Ok(Self(text.to_owned()));
         }
-        let (least, most) = SECRET_BYTES.into_inner();
-        Err(ParseError(format!("invalid secret: expected {least} to {most} printable ASCII characters without spaces")))
-    }
-}
-
-impl fmt::Debug for ScramCredentials {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ScramCredentials").finish_non_exhaustive()
+        Err(ParseError(format!(
+            "invalid secret: expected one line of 1 to {MAX_SECRET_BYTES} bytes, without control characters"
+        )))
     }
 }
 
@@ -73,90 +78,8 @@ impl fmt::Debug for v1::RedeemJoinTokenRequest {
     }
 }
 
-impl ScramCredentials {
-    /// Derives the credentials for `secret`, with a new salt.
-    pub fn derive(secret: &Secret, random: &dyn Random) -> Self {
-        Self::with_salt(secret, random_bytes(random).into())
-    }
-
-    /// Derives the credentials for `secret`, with the `salt` of the user's former secret.
-    pub fn with_salt(secret: &Secret, salt: Bytes) -> Self {
-        let iterations = *ITERATIONS.start();
-        let (sha256_stored_key, sha256_server_key) = SHA_256.keys(secret, &salt, iterations);
-        let (sha512_stored_key, sha512_server_key) = SHA_512.keys(secret, &salt, iterations);
-        Self { salt, iterations, sha256_stored_key, sha256_server_key, sha512_stored_key, sha512_server_key }
-    }
-
-    /// Returns credentials that no secret matches. Verifying takes as long as with real ones.
-    pub fn of_nobody() -> Self {
-        Self { iterations: *ITERATIONS.start(), ..Self::default() }
-    }
-
-    /// Returns true if they were derived from `secret`. Takes about a millisecond.
-    pub fn verify(&self, secret: &Secret) -> bool {
-        let (stored_key, _) = SHA_256.keys(secret, &self.salt, self.iterations);
-        stored_key[..].ct_eq(&self.sha256_stored_key).into()
-    }
-
-    /// Verifies a client's `proof` of the AuthMessage `message`, and returns the ServerSignature: RFC 5802,
-    /// section 3.
-    pub fn verify_proof(&self, hash: ScramHash, message: &[u8], proof: &[u8]) -> Option<Vec<u8>> {
-        let (algorithm, stored_key, server_key) = match hash {
-            ScramHash::Sha256 => (*SHA_256.1, &self.sha256_stored_key, &self.sha256_server_key),
-            ScramHash::Sha512 => (*SHA_512.1, &self.sha512_stored_key, &self.sha512_server_key),
-        };
-        let sign = |key: &[u8]| hmac::sign(&hmac::Key::new(algorithm, key), message).as_ref().to_vec();
-        let client_key: Vec<u8> = sign(stored_key).iter().zip(proof).map(|(signed, sent)| signed ^ sent).collect();
-        let is_equal = digest::digest(algorithm.digest_algorithm(), &client_key).as_ref().ct_eq(stored_key);
-        (bool::from(is_equal) && proof.len() == stored_key.len()).then(|| sign(server_key))
-    }
-
-    /// Checks the number of iterations, and the lengths of the salt and the keys.
-    pub fn check(&self) -> Result<(), ApiError> {
-        let keys = [&self.sha256_stored_key, &self.sha256_server_key, &self.sha512_stored_key, &self.sha512_server_key];
-        let reason = if !ITERATIONS.contains(&self.iterations) {
-            format!("{} iterations: expected {ITERATIONS:?}", self.iterations)
-        } else if !SALT_BYTES.contains(&self.salt.len()) {
-            format!("a salt of {} bytes: expected {SALT_BYTES:?}", self.salt.len())
-        } else if keys.map(Bytes::len) != [32, 32, 64, 64] {
-            format!("keys of {:?} bytes: expected [32, 32, 64, 64]", keys.map(Bytes::len))
-        } else {
-            return Ok(());
-        };
-        Err(ApiError::invalid_argument("credentials", reason))
-    }
-}
-
-/// Hash function of a SCRAM exchange.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ScramHash {
-    /// SCRAM-SHA-256.
-    Sha256,
-    /// SCRAM-SHA-512.
-    Sha512,
-}
-
-/// SCRAM with one hash function.
-struct Mechanism(&'static pbkdf2::Algorithm, &'static hmac::Algorithm);
-
-static SHA_256: Mechanism = Mechanism(&pbkdf2::PBKDF2_HMAC_SHA256, &hmac::HMAC_SHA256);
-static SHA_512: Mechanism = Mechanism(&pbkdf2::PBKDF2_HMAC_SHA512, &hmac::HMAC_SHA512);
-
-impl Mechanism {
-    /// Returns StoredKey and ServerKey: RFC 5802, section 3. SASLprep does not change a secret.
-    fn keys(&self, secret: &Secret, salt: &[u8], iterations: u32) -> (Bytes, Bytes) {
-        let iterations = NonZeroU32::new(iterations).unwrap_or(NonZeroU32::MIN);
-        let hash = self.1.digest_algorithm();
-        let mut salted = vec![0; hash.output_len()];
-        pbkdf2::derive(*self.0, iterations, salt, secret.0.as_bytes(), &mut salted);
-        let key = hmac::Key::new(*self.1, &salted);
-        let stored_key = digest::digest(hash, hmac::sign(&key, b"Client Key").as_ref());
-        (Bytes::copy_from_slice(stored_key.as_ref()), Bytes::copy_from_slice(hmac::sign(&key, b"Server Key").as_ref()))
-    }
-}
-
-fn random_bytes(random: &dyn Random) -> Vec<u8> {
-    (0..4).flat_map(|_| random.next().to_be_bytes()).collect()
+pub(super) fn random_bytes(random: &dyn Random) -> Vec<u8> {
+    (0..RANDOM_BYTES / size_of::<u64>()).flat_map(|_| random.next().to_be_bytes()).collect()
 }
 
 /// Returns the value of the `authorization` header for a login: RFC 7617.
@@ -190,51 +113,28 @@ pub fn parse_basic_header(header: &[u8]) -> Option<(UserName, Secret)> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU64, Ordering};
-
     use super::*;
 
-    #[derive(Default)]
-    struct Counter(AtomicU64);
-
-    impl Random for Counter {
-        fn next(&self) -> u64 {
-            self.0.fetch_add(1, Ordering::Relaxed)
+    #[test]
+    fn password_keeps_its_spaces_and_a_generated_secret_does_not() {
+        let password = Secret::from_line(" grüne Tür \r\n").expect("a password");
+        assert_eq!((password.expose(), password.is_generated()), (" grüne Tür ", false));
+        let generated = format!("{}{}", Secret::PREFIX, "A".repeat(43));
+        let pasted = Secret::from_line(&format!(" {generated} \n")).expect("a secret");
+        assert_eq!((pasted.expose(), pasted.is_generated()), (&*generated, true));
+        assert!(!Secret::from_line("quipu_secret_chosen").expect("a password").is_generated());
+        for line in ["", "\n", "two\nlines"] {
+            Secret::from_line(line).expect_err(line);
         }
-    }
-
-    #[test]
-    fn keys_verify_the_example_of_rfc_7677() {
-        let salt = STANDARD.decode("W22ZaJ0SNY7soEsUEjb6gQ==").expect("base64");
-        let (stored_key, server_key) = SHA_256.keys(&Secret("pencil".to_owned()), &salt, 4_096);
-        let nonce = "rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
-        let message =
-            format!("n=user,r=rOprNGfwEbeRWgbNEkqO,r={nonce},s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096,c=biws,r={nonce}");
-        let sign = |key: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), message.as_bytes());
-        assert_eq!(STANDARD.encode(sign(&server_key)), "6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=");
-        let proof = STANDARD.decode("dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=").expect("base64");
-        let client_key: Vec<u8> = proof.iter().zip(sign(&stored_key).as_ref()).map(|(a, b)| a ^ b).collect();
-        assert_eq!(sha256(&client_key), stored_key[..]);
-    }
-
-    #[test]
-    fn credentials_verify_only_their_own_secret() {
-        let random = Counter::default();
-        let (secret, other) = (Secret::generate(&random), Secret::generate(&random));
-        let credentials = ScramCredentials::derive(&secret, &random);
-        assert_eq!(credentials.check(), Ok(()));
-        assert!(credentials.verify(&secret) && !credentials.verify(&other));
-        assert!(!ScramCredentials::of_nobody().verify(&secret));
-        ScramCredentials { iterations: u32::MAX, ..credentials }.check().expect_err("a login would take hours");
     }
 
     #[test]
     fn longest_header_round_trips_and_nothing_prints_the_secret() {
         let user: UserName = ":%25%3A".repeat(UserName::MAX_BYTES / 7).parse().expect("a name");
-        let secret: Secret = ":".repeat(256).parse().expect("a secret");
+        let secret: Secret = ":".repeat(MAX_SECRET_BYTES).parse().expect("a secret");
         let (name, parsed) = parse_basic_header(basic_header(&user, &secret).as_bytes()).expect("a login");
         assert_eq!((name, parsed.expose()), (user, secret.expose()));
         assert_eq!(format!("{secret:?}"), "Secret(..)");
-        assert!(!"too-short".parse::<Secret>().expect_err("9 bytes").to_string().contains("too-short"));
+        assert!(!"marked\0".parse::<Secret>().expect_err("a NUL").to_string().contains("marked"));
     }
 }

@@ -860,26 +860,45 @@ pub struct Quotas {
     #[prost(uint64, optional, tag = "11")]
     pub transactional_ids: ::core::option::Option<u64>,
 }
-/// Verifies a secret without containing it (RFC 5802, section 3).
+/// Verifies a user's secret without containing it. Each mechanism may be missing, and may have another secret.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScramCredentials {
+    #[prost(message, optional, tag = "1")]
+    pub sha256: ::core::option::Option<ScramKeys>,
+    #[prost(message, optional, tag = "2")]
+    pub sha512: ::core::option::Option<ScramKeys>,
+    /// True if both were derived from a generated secret, which nobody can guess. Otherwise the nodes
+    /// limit the rate of failed logins.
+    #[prost(bool, tag = "3")]
+    pub is_generated: bool,
+}
+/// The credential of one mechanism (RFC 5802, section 3).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
-pub struct ScramCredentials {
-    /// 16 to 64 random bytes.
+pub struct ScramKeys {
+    /// 1 to 256 bytes.
     #[prost(bytes = "bytes", tag = "1")]
     pub salt: ::prost::bytes::Bytes,
     /// Iterations of PBKDF2, from 4096 to 16384.
     #[prost(uint32, tag = "2")]
     pub iterations: u32,
-    /// StoredKey and ServerKey of SCRAM-SHA-256, 32 bytes each.
+    /// 32 bytes each with SCRAM-SHA-256, and 64 with SCRAM-SHA-512.
     #[prost(bytes = "bytes", tag = "3")]
-    pub sha256_stored_key: ::prost::bytes::Bytes,
+    pub stored_key: ::prost::bytes::Bytes,
     #[prost(bytes = "bytes", tag = "4")]
-    pub sha256_server_key: ::prost::bytes::Bytes,
-    /// StoredKey and ServerKey of SCRAM-SHA-512, 64 bytes each.
-    #[prost(bytes = "bytes", tag = "5")]
-    pub sha512_stored_key: ::prost::bytes::Bytes,
-    #[prost(bytes = "bytes", tag = "6")]
-    pub sha512_server_key: ::prost::bytes::Bytes,
+    pub server_key: ::prost::bytes::Bytes,
+}
+/// Sets or removes the credentials of single mechanisms. The others stay.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CredentialsChange {
+    #[prost(message, optional, tag = "1")]
+    pub set_sha256: ::core::option::Option<ScramKeys>,
+    #[prost(message, optional, tag = "2")]
+    pub set_sha512: ::core::option::Option<ScramKeys>,
+    #[prost(bool, tag = "3")]
+    pub removes_sha256: bool,
+    #[prost(bool, tag = "4")]
+    pub removes_sha512: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AccessChanged {
@@ -893,7 +912,7 @@ pub struct CreateUserRequest {
     pub request_id: ::prost::bytes::Bytes,
     #[prost(string, tag = "2")]
     pub user: ::prost::alloc::string::String,
-    /// Unset: the user logs in with a certificate only.
+    /// Unset: the user logs in with a certificate or a token only.
     #[prost(message, optional, tag = "3")]
     pub credentials: ::core::option::Option<ScramCredentials>,
     #[prost(message, optional, tag = "4")]
@@ -919,6 +938,15 @@ pub struct RotateSecretRequest {
     pub keep_old_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeCredentialsRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub request_id: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub change: ::core::option::Option<CredentialsChange>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetQuotasRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub request_id: ::prost::bytes::Bytes,
@@ -939,6 +967,9 @@ pub struct ListUsersRequest {
     /// If set, lists only this user.
     #[prost(string, tag = "2")]
     pub user: ::prost::alloc::string::String,
+    /// Lists only the caller, which needs no permission.
+    #[prost(bool, tag = "11")]
+    pub oneself: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListUsersResponse {
@@ -971,9 +1002,10 @@ pub struct User {
     /// Number of existing logs that the user has created.
     #[prost(uint64, tag = "7")]
     pub logs: u64,
-    /// Salt of its secret. A rotation reuses it, because a SCRAM exchange offers one salt for both secrets.
-    #[prost(bytes = "bytes", tag = "8")]
-    pub salt: ::prost::bytes::Bytes,
+    /// Its credentials without their keys. A rotation reuses the salts and the iterations, because a SCRAM
+    /// exchange offers only one of each for both secrets.
+    #[prost(message, optional, tag = "8")]
+    pub scram: ::core::option::Option<ScramCredentials>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangePermissionsRequest {
@@ -1093,7 +1125,8 @@ pub mod access_client {
     /// Users, their permissions and quotas, revoked keys, and join tokens. Available over TLS only.
     ///
     /// A client logs in with a certificate, or with the header `authorization: Basic ...` (RFC 7617)
-    /// in the first call of a connection.
+    /// in the first call of a connection. If the nodes know an OpenID provider, `authorization: Bearer ...`
+    /// (RFC 6750) carries one of its tokens.
     ///
     /// Each change has a `request_id` of 16 random bytes. A change that is repeated with the same id
     /// takes effect once, and gets the same answer. The cluster remembers the last 1024 ids.
@@ -1146,6 +1179,19 @@ pub mod access_client {
                 request: tonic::Request<super::RotateSecretRequest>,
             ) -> grpc::Answer<'_, super::AccessChanged> {
                 client.unary("/quipu.v1.Access/RotateSecret", request)
+            }
+            call(&mut self.0, request.into_request())
+        }
+        /// Sets or removes a user's SCRAM credentials. The first one creates the user. A replaced one ends at once.
+        pub fn change_credentials(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangeCredentialsRequest>,
+        ) -> grpc::Answer<'_, super::AccessChanged> {
+            fn call(
+                client: &mut grpc::Client,
+                request: tonic::Request<super::ChangeCredentialsRequest>,
+            ) -> grpc::Answer<'_, super::AccessChanged> {
+                client.unary("/quipu.v1.Access/ChangeCredentials", request)
             }
             call(&mut self.0, request.into_request())
         }
@@ -1302,7 +1348,8 @@ pub mod access_server {
     /// Users, their permissions and quotas, revoked keys, and join tokens. Available over TLS only.
     ///
     /// A client logs in with a certificate, or with the header `authorization: Basic ...` (RFC 7617)
-    /// in the first call of a connection.
+    /// in the first call of a connection. If the nodes know an OpenID provider, `authorization: Bearer ...`
+    /// (RFC 6750) carries one of its tokens.
     ///
     /// Each change has a `request_id` of 16 random bytes. A change that is repeated with the same id
     /// takes effect once, and gets the same answer. The cluster remembers the last 1024 ids.
@@ -1326,6 +1373,13 @@ pub mod access_server {
         fn rotate_secret(
             &self,
             request: tonic::Request<super::RotateSecretRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>,
+        > + Send;
+        /// Sets or removes a user's SCRAM credentials. The first one creates the user. A replaced one ends at once.
+        fn change_credentials(
+            &self,
+            request: tonic::Request<super::ChangeCredentialsRequest>,
         ) -> impl Future<
             Output = Result<tonic::Response<super::AccessChanged>, tonic::Status>,
         > + Send;
@@ -1495,6 +1549,15 @@ pub mod access_server {
                         .unary(
                             service,
                             |service, request| Box::pin(service.rotate_secret(request)),
+                        )
+                }
+                "/quipu.v1.Access/ChangeCredentials" => {
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(
+                                service.change_credentials(request),
+                            ),
                         )
                 }
                 "/quipu.v1.Access/SetQuotas" => {

@@ -33,6 +33,7 @@ pub(super) enum SecretSource {
 }
 
 pub(super) const SECRET_VARIABLE: &str = "QUIPU_SECRET";
+const NEEDS_TLS: &str = "a login needs TLS: set --certs or QUIPU_CERTS to a directory with the cluster's ca.crt";
 
 impl Choice {
     /// Returns the values of the variables. An empty variable counts as unset.
@@ -46,12 +47,21 @@ impl Choice {
             certs: value("QUIPU_CERTS").map(PathBuf::from),
             user: text("QUIPU_USER"),
             secret_file: value("QUIPU_SECRET_FILE").map(PathBuf::from),
+            oauth_token_file: value("QUIPU_OAUTH_TOKEN_FILE").map(PathBuf::from),
         };
         Self { profile: text("QUIPU_PROFILE"), values, has_secret_variable: value(SECRET_VARIABLE).is_some() }
     }
 
     /// Fills in missing values from `later`, a source of lower priority.
-    pub(super) fn or(self, later: Self) -> Self {
+    pub(super) fn or(self, mut later: Self) -> Self {
+        // A login is by a token or by a name and a secret. The first source that has a part of one decides which.
+        if self.values.oauth_token_file.is_some() {
+            later.values.user = None;
+            later.values.secret_file = None;
+            later.has_secret_variable = false;
+        } else if self.names_user_or_secret() {
+            later.values.oauth_token_file = None;
+        }
         // The file and the variable are two forms of one value, the secret, so both come from the same source.
         let (secret_file, has_secret_variable) = if self.has_secret_variable || self.values.secret_file.is_some() {
             (self.values.secret_file, self.has_secret_variable)
@@ -63,6 +73,7 @@ impl Choice {
             certs: self.values.certs.or(later.values.certs),
             user: self.values.user.or(later.values.user),
             secret_file,
+            oauth_token_file: self.values.oauth_token_file.or(later.values.oauth_token_file),
         };
         Self { profile: self.profile.or(later.profile), values, has_secret_variable }
     }
@@ -87,6 +98,23 @@ impl Choice {
         Ok(self.values.bootstrap.clone())
     }
 
+    fn names_user_or_secret(&self) -> bool {
+        self.values.user.is_some() || self.values.secret_file.is_some() || self.has_secret_variable
+    }
+
+    /// Returns the file with the token of the login, if there is one.
+    pub(super) fn token_file(&self) -> Result<Option<PathBuf>, ConnectError> {
+        let Some(file) = &self.values.oauth_token_file else { return Ok(None) };
+        let message = if self.names_user_or_secret() {
+            "both a token and a user or a secret are given: the token names its user, so set only one of them"
+        } else if self.values.certs.is_none() {
+            NEEDS_TLS
+        } else {
+            return Ok(Some(file.clone()));
+        };
+        Err(ConnectError::Usage(message.to_owned()))
+    }
+
     /// Returns the user that logs in with a secret, if there is one.
     ///
     /// A user without a secret is an error, and so is a secret without a user. The command would otherwise run silently
@@ -106,9 +134,7 @@ impl Choice {
                 "no secret is given for user {user}: set --secret-file, QUIPU_SECRET_FILE or QUIPU_SECRET. To log in \
                  with a certificate, name no user"
             ))),
-            (Some(_), Some(_)) if self.values.certs.is_none() => {
-                Err(usage("a login needs TLS: set --certs or QUIPU_CERTS to a directory with the cluster's ca.crt"))
-            }
+            (Some(_), Some(_)) if self.values.certs.is_none() => Err(usage(NEEDS_TLS)),
             (Some(user), Some(source)) => {
                 let user = user.parse::<UserName>().map_err(|error| usage(&error.to_string()))?;
                 Ok(Some((user, source)))
@@ -127,6 +153,7 @@ mod tests {
             certs: Some("/profile".into()),
             user: Some("ann".to_owned()),
             secret_file: Some("/profile/secret".into()),
+            oauth_token_file: None,
         }
     }
 
@@ -149,6 +176,7 @@ mod tests {
             certs: Some("/flag".into()),
             user: Some("eve".to_owned()),
             secret_file: Some("/flag/secret".into()),
+            oauth_token_file: None,
         };
         assert_eq!(choose(flags.clone(), &variables, saved()).values, flags);
         let of_variables = Profile {
@@ -174,6 +202,16 @@ mod tests {
         let user = |name: &str| choose(Profile::default(), &[("QUIPU_USER", name)], saved());
         assert_eq!(secret(&user("ann")), SecretSource::File("/profile/secret".into()));
         assert_eq!(user("bob").values.secret_file, None);
+    }
+
+    #[test]
+    fn first_source_with_a_login_decides_between_a_token_and_a_secret() {
+        let token = ("QUIPU_OAUTH_TOKEN_FILE", "/token");
+        let token_of = |flags, variables: &[(&str, &str)]| choose(flags, variables, saved()).token_file();
+        assert_eq!(token_of(Profile::default(), &[token]).expect("is valid"), Some("/token".into()));
+        let ann = Profile { user: Some("ann".to_owned()), ..Profile::default() };
+        assert_eq!(token_of(ann, &[token]).expect("is valid"), None);
+        token_of(Profile::default(), &[token, ("QUIPU_USER", "ann")]).expect_err("is ambiguous");
     }
 
     #[test]

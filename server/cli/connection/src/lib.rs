@@ -6,6 +6,7 @@
 mod choice;
 mod error;
 pub mod profiles;
+mod token_file;
 
 use std::env;
 use std::fs::File;
@@ -61,10 +62,14 @@ pub struct ConnectionFlags {
     /// presented. Default: QUIPU_USER, then the profile.
     #[arg(long = "user", global = true, value_name = "NAME", help_heading = LOGIN_HEADING)]
     login_user: Option<String>,
-    /// File with the secret of --user. Default: the file in QUIPU_SECRET_FILE or the secret itself
+    /// File with the secret or the password of --user. Default: the file in QUIPU_SECRET_FILE or the secret itself
     /// in QUIPU_SECRET, then the profile.
     #[arg(long = "secret-file", global = true, value_name = "FILE", help_heading = LOGIN_HEADING)]
     login_secret_file: Option<PathBuf>,
+    /// Log in with the OpenID provider's token in this file, as the user that it names. The file is
+    /// read again every second. Needs --certs. Default: QUIPU_OAUTH_TOKEN_FILE, then the profile.
+    #[arg(long, global = true, value_name = "FILE", help_heading = LOGIN_HEADING)]
+    oauth_token_file: Option<PathBuf>,
     /// Profile that supplies the values which no flag and no variable sets; none: no profile.
     /// Default: QUIPU_PROFILE, then the one of quipu profile use.
     #[arg(long = "profile", global = true, value_name = "NAME", help_heading = LOGIN_HEADING)]
@@ -144,13 +149,15 @@ impl ConnectionFlags {
     ) -> Result<(ClientConfig, Environment), ConnectError> {
         let mut config = ClientConfig::new(choice.addresses()?);
         config.retry_timeout = self.timeout().unwrap_or(config.retry_timeout);
-        if let Some((user, source)) = choice.login()? {
+        if let Some(path) = choice.token_file()? {
+            config.login = Some(token_file::login(path, environment)?);
+        } else if let Some((user, source)) = choice.login()? {
             config.login = Some(Login::new(user, &read_secret(&source)?));
         }
         let mut environment = environment.clone();
         if let Some(directory) = &choice.values.certs {
             let clock = Arc::clone(&environment.clock);
-            // With a login, the client presents no certificate, so that only the secret identifies the user.
+            // With a login, the client presents no certificate, so that only the login identifies the user.
             let tls = if config.login.is_some() {
                 Pem::authorities_only(directory).and_then(|pem| SystemTls::from_pem(pem, clock))
             } else {
@@ -169,6 +176,7 @@ impl ConnectionFlags {
             certs: self.certs.clone(),
             user: self.login_user.clone(),
             secret_file: self.login_secret_file.clone(),
+            oauth_token_file: self.oauth_token_file.clone(),
         };
         let flags = Choice { profile: self.profile_name.clone(), values, has_secret_variable: false };
         flags.or(Choice::of_variables(|name| env::var_os(name)))
@@ -193,7 +201,7 @@ impl ConnectionFlags {
     }
 }
 
-/// Reads a secret. White space around it is ignored.
+/// Reads a secret, which may be followed by a line break.
 fn read_secret(source: &SecretSource) -> Result<Secret, ConnectError> {
     let (place, text) = match source {
         SecretSource::Variable => (
@@ -210,7 +218,7 @@ fn read_secret(source: &SecretSource) -> Result<Secret, ConnectError> {
             (path.display().to_string(), text)
         }
     };
-    text.trim().parse::<Secret>().map_err(|error| ConnectError::Invalid(format!("{place}: {error}")))
+    Secret::from_line(&text).map_err(|error| ConnectError::Invalid(format!("{place}: {error}")))
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ pub struct Profiles {
     pub profiles: BTreeMap<String, Profile>,
 }
 
-/// Values of --bootstrap, --certs, --user and --secret-file.
+/// Values of --bootstrap, --certs, --user, --secret-file and --oauth-token-file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Profile {
@@ -48,6 +48,8 @@ pub struct Profile {
     pub user: Option<String>,
     /// File with that secret.
     pub secret_file: Option<PathBuf>,
+    /// File with a token, instead of a user and a secret.
+    pub oauth_token_file: Option<PathBuf>,
 }
 
 /// Error of a profile with a value that no command could use.
@@ -132,7 +134,7 @@ impl Profile {
         if let Some(user) = &self.user {
             user.parse::<UserName>()?;
         }
-        match self.certs.iter().chain(&self.secret_file).find(|path| path.is_relative()) {
+        match self.certs.iter().chain(&self.secret_file).chain(&self.oauth_token_file).find(|path| path.is_relative()) {
             Some(path) => Err(InvalidProfile::RelativePath(path.clone())),
             None => Ok(()),
         }
@@ -149,6 +151,7 @@ mod tests {
             certs: Some("/etc/quipu/a \"quoted\" name".into()),
             user: Some("ann@example.org".to_owned()),
             secret_file: Some("/etc/quipu/secret".into()),
+            oauth_token_file: None,
         };
         let local = Profile { bootstrap: vec!["127.0.0.1:7001".to_owned()], ..Profile::default() };
         let profiles = [("eu.production".to_owned(), production), ("local".to_owned(), local)];

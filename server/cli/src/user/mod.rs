@@ -1,6 +1,9 @@
 //! `quipu user`: users, their secrets and their quotas.
 
+mod import;
+mod kafka_dump;
 mod new_secret;
+mod password;
 pub(crate) mod quota;
 
 use std::io::{self, Write as _};
@@ -15,6 +18,7 @@ use quipu_output::{Table, grouped};
 use quipu_sdk::{Access, Client, Quotas, TimeSpan, Timestamp, UserDescription, UserName};
 use serde_json::{Value, json};
 
+use self::import::ImportArguments;
 use self::new_secret::NewSecret;
 use self::quota::QuotaFlags;
 use crate::report;
@@ -23,14 +27,20 @@ use crate::report;
 const SECRET_OUT_HELP: &str = "Write the secret to FILE, with mode 0600, and do not print it. The secret is in \
     FILE.new until the cluster has accepted it; then it replaces FILE atomically. Default: standard output";
 
-/// Create, list and delete users, rotate their secrets, and set their quotas.
+/// Help text of --password-file.
+const PASSWORD_FILE_HELP: &str = "Generate no secret, and use the password in FILE; - is standard input. Prefer a \
+    generated secret: a password can be guessed, also from a copy of a node's disk or of a backup";
+
+/// Create, import, list and delete users, rotate their secrets, and set their quotas.
 ///
-/// Users exist only in a cluster with TLS. A user logs in with a secret, or with a certificate from
-/// quipu certs user. Changes need the permission administer on *, and reach open connections within
+/// Users exist only in a cluster with TLS. A user logs in with a secret or a password, with a
+/// token of an OpenID provider, or with a certificate from quipu certs user.
+/// Changes need the permission administer on *, and reach open connections within
 /// 5 seconds. The built-in administrator, admin, logs in with a certificate and cannot be changed.
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserCommand {
     Create(CreateArguments),
+    Import(ImportArguments),
     List(ListArguments),
     Rotate(RotateArguments),
     Quota(QuotaArguments),
@@ -47,21 +57,25 @@ pub(crate) enum UserCommand {
 Examples:
   quipu user create billing --secret-out billing.secret
   quipu user create reports --read-rate 10MB --connections 20
-  quipu user create ann@example.org --certificate-only")]
+  quipu user create legacy --password-file legacy.password
+  quipu user create ann@example.org --no-secret")]
 pub(crate) struct CreateArguments {
     /// The user's name: 1 to 255 bytes of printable ASCII, letters and digits
     name: UserName,
-    /// Generate no secret. The user logs in with a certificate from quipu certs user.
-    #[arg(long, conflicts_with = "secret_out")]
-    certificate_only: bool,
+    /// Generate no secret. The user logs in with a token, or with a certificate from quipu certs user.
+    #[arg(long, visible_alias = "certificate-only", conflicts_with_all = ["secret_out", "password_file"])]
+    no_secret: bool,
     #[arg(long, value_name = "FILE", help = SECRET_OUT_HELP)]
     secret_out: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", help = PASSWORD_FILE_HELP, conflicts_with = "secret_out")]
+    password_file: Option<PathBuf>,
     #[command(flatten)]
     quotas: QuotaFlags,
 }
 
 /// List the users by name, without the built-in administrator.
 ///
+/// `secret` is generated or a password, with its mechanism if it has only one.
 /// `secret set` is the time at which the user got its secret, or - if it has none. `old secret
 /// ends` is the end of the secret before the last rotation, while that is valid. `logs` is the
 /// number of existing logs that the user has created.
@@ -91,6 +105,8 @@ pub(crate) struct RotateArguments {
     keep_old: Option<Duration>,
     #[arg(long, value_name = "FILE", help = SECRET_OUT_HELP)]
     secret_out: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", help = PASSWORD_FILE_HELP, conflicts_with = "secret_out")]
+    password_file: Option<PathBuf>,
 }
 
 /// Show or change a user's quotas, or the default quotas of all users.
@@ -133,6 +149,7 @@ impl UserCommand {
         let access = client.access();
         match self {
             Self::Create(arguments) => create(&arguments, &access).await,
+            Self::Import(arguments) => arguments.run(&access).await,
             Self::List(arguments) => list(&arguments, &access).await,
             Self::Rotate(arguments) => rotate(&arguments, &access).await,
             Self::Quota(arguments) => quotas(&arguments, &access).await,
@@ -147,9 +164,16 @@ impl UserCommand {
 async fn create(arguments: &CreateArguments, access: &Access) -> Result<(), Failure> {
     let name = &arguments.name;
     let quotas = arguments.quotas.applied_to(Quotas::default());
-    if arguments.certificate_only {
+    if arguments.no_secret {
         access.create_user(name, None, quotas).await?;
-        report(&format!("created user {name}. Issue its certificate with quipu certs user {}", name.quoted()));
+        report(&format!(
+            "created user {name}. It logs in with a token, or a certificate from quipu certs user {}",
+            name.quoted()
+        ));
+    } else if let Some(file) = &arguments.password_file {
+        let password = password::read(file).await?;
+        access.create_user(name, Some(&password), quotas).await?;
+        report(&format!("created user {name} with its password"));
     } else {
         let secret = access.generate_secret();
         let new_secret = NewSecret::prepare(name, &secret, arguments.secret_out.as_deref())?;
@@ -164,10 +188,15 @@ async fn create(arguments: &CreateArguments, access: &Access) -> Result<(), Fail
 async fn rotate(arguments: &RotateArguments, access: &Access) -> Result<(), Failure> {
     let name = &arguments.name;
     let keep_old = arguments.keep_old.unwrap_or(Access::KEEP_OLD_SECRET);
-    let secret = access.generate_secret();
-    let new_secret = NewSecret::prepare(name, &secret, arguments.secret_out.as_deref())?;
-    let outcome = access.rotate_secret(name, &secret, keep_old).await;
-    new_secret.finish(outcome.map_err(Failure::from), &mut io::stdout())?;
+    if let Some(file) = &arguments.password_file {
+        let password = password::read(file).await?;
+        access.rotate_secret(name, &password, keep_old).await?;
+    } else {
+        let secret = access.generate_secret();
+        let new_secret = NewSecret::prepare(name, &secret, arguments.secret_out.as_deref())?;
+        let outcome = access.rotate_secret(name, &secret, keep_old).await;
+        new_secret.finish(outcome.map_err(Failure::from), &mut io::stdout())?;
+    }
     let end = if keep_old.is_zero() { "now".to_owned() } else { format!("in {}", TimeSpan(keep_old)) };
     report(&format!("user {name} has a new secret. A previous one ends {end}"));
     Ok(())
@@ -209,13 +238,14 @@ async fn list(arguments: &ListArguments, access: &Access) -> Result<(), Failure>
     Ok(table(&users).write(&mut output::for_people(), "")?)
 }
 
-fn table(users: &[UserDescription]) -> Table<6> {
+fn table(users: &[UserDescription]) -> Table<7> {
     let time = |time: Option<Timestamp>| time.and_then(utc).unwrap_or_else(|| "-".to_owned());
-    let mut table = Table::new(["user", "created", "secret set", "old secret ends", " permissions", " logs"]);
+    let mut table = Table::new(["user", "created", "secret", "secret set", "old secret ends", " permissions", " logs"]);
     for user in users {
         table.row([
             &user.name,
             &time(Some(user.created_at)),
+            &kind_of_secret(user),
             &time(user.secret_set_at),
             &time(user.old_secret_ends_at),
             &user.permissions.len(),
@@ -225,7 +255,16 @@ fn table(users: &[UserDescription]) -> Table<6> {
     table
 }
 
-/// Returns `user` as JSON. `secret_set_at_ms` is null if the user logs in with a certificate only.
+fn kind_of_secret(user: &UserDescription) -> String {
+    let kind = if user.has_password { "password" } else { "generated" };
+    match user.mechanisms[..] {
+        [] => "-".to_owned(),
+        [only] => format!("{kind}, {}", only.name()),
+        _ => kind.to_owned(),
+    }
+}
+
+/// Returns `user` as JSON. `secret_set_at_ms` is null if the user has no secret.
 fn to_json(user: &UserDescription) -> Value {
     let permissions = user.permissions.iter();
     let permissions = permissions
@@ -234,6 +273,8 @@ fn to_json(user: &UserDescription) -> Value {
         "name": user.name.as_str(),
         "created_at_ms": user.created_at.get(),
         "secret_set_at_ms": user.secret_set_at.map(Timestamp::get),
+        "has_password": user.has_password,
+        "mechanisms": Value::from_iter(user.mechanisms.iter().map(|hash| hash.name())),
         "old_secret_ends_at_ms": user.old_secret_ends_at.map(Timestamp::get),
         "permissions": Value::from_iter(permissions),
         "quotas": quota::json(user.quotas),
@@ -255,6 +296,8 @@ mod tests {
         let user = changed!(
             UserDescription::new("ann".parse().expect("a name"), Timestamp::new(0)),
             secret_set_at = Some(Timestamp::new(60_000)),
+            has_password = true,
+            mechanisms = vec![quipu_sdk::ScramHash::Sha512],
             permissions = vec![Permission::everything()],
             quotas = Quotas::default().with(Quota::Logs, 9).with(Quota::Connections, Quotas::UNLIMITED),
             logs = 1_200
@@ -263,6 +306,8 @@ mod tests {
             "name": "ann",
             "created_at_ms": 0,
             "secret_set_at_ms": 60_000,
+            "has_password": true,
+            "mechanisms": ["SCRAM-SHA-512"],
             "old_secret_ends_at_ms": null,
             "permissions": [{"action": "administer", "pattern": "*"}],
             "quotas": {
@@ -273,7 +318,7 @@ mod tests {
             "logs": 1_200,
         });
         assert_eq!(serde_json::to_value(to_json(&user)).expect("JSON"), expected);
-        let row = "| ann | 1970-01-01T00:00:00Z | 1970-01-01T00:01:00Z | - | 1 | 1,200 |";
+        let row = "| ann | 1970-01-01T00:00:00Z | password, SCRAM-SHA-512 | 1970-01-01T00:01:00Z | - | 1 | 1,200 |";
         assert_eq!(table(&[user]).to_markdown().lines().last(), Some(row));
     }
 }

@@ -146,9 +146,13 @@ impl Frame<'_> {
         let body = html! { (complaint(error)) form.card.narrow method="post" action="/login" {
             (hidden("next", next))
             label { span { "User" } input name="user" autocomplete="username" required autofocus; }
-            label { span { "Secret" } input name="secret" type="password" autocomplete="current-password" required; }
+            label { span { "Secret or password" } input name="secret" type="password" autocomplete="current-password" required; }
             p { button.primary { "Log in" } }
             p.muted { "An administrator makes both with " code { "quipu user create" } "." }
+        } form.card.narrow method="post" action="/login" {
+            (hidden("next", next))
+            label { span { "Or a token of your OpenID provider" } input name="bearer" type="password" autocomplete="off" required; }
+            p { button { "Use the token" } }
         } };
         self.page(StatusCode::UNAUTHORIZED, &Page { body, ..Page::new("Log in") })
     }

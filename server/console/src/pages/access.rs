@@ -24,7 +24,7 @@ pub(super) async fn users(visit: &Visit<'_>) -> Answer {
     let rows = html! { @for user in users.iter().skip(skip).take(ROWS) { tr {
         @let named = ("user", user.name.as_str());
         td { strong { (user.name) } }
-        td { (user.secret_set_at.map_or("certificate only".to_owned(), |set_at| time(set_at.get()))) }
+        td { (user.secret_set_at.map_or("no secret".to_owned(), |set_at| time(set_at.get()))) }
         (number(user.logs))
         td.wrap { @for permission in &user.permissions { span.chip {
             (permission.action.name()) " " code { (permission.pattern) } " "

@@ -78,6 +78,7 @@ mod vocabulary {
 }
 
 pub(crate) mod cluster;
+pub(crate) mod credentials;
 pub(crate) mod groups;
 pub(crate) mod members;
 pub(crate) mod offsets;

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quipu_protocol::access::KeyId;
+use quipu_protocol::access::{KeyId, ScramCredentials};
 use quipu_protocol::environment::PeerIdentity;
 use quipu_protocol::{Timestamp, UserName, point};
 use quipu_state::AccessRules;
@@ -58,24 +58,54 @@ pub(in crate::security) struct Login {
     pub(in crate::security) secret: Option<VerifiedSecret>,
 }
 
-/// A secret that a connection has presented.
+/// A secret or a token that a connection has presented.
 #[derive(Clone)]
 pub(in crate::security) struct VerifiedSecret {
-    /// StoredKey of the credentials that it has matched.
-    pub(in crate::security) stored_key: Bytes,
+    pub(in crate::security) validity: Validity,
     /// Hash of the header that has carried it.
     pub(in crate::security) header: [u8; 32],
+}
+
+/// The condition under which a verified secret or token stays valid.
+#[derive(Clone)]
+pub(in crate::security) enum Validity {
+    /// A secret is valid while the user has the credential with this StoredKey.
+    WhileStored(Bytes),
+    /// A token is valid before this time.
+    Until(Timestamp),
 }
 
 /// Reason why a login is not accepted.
 pub(in crate::security) enum Rejection {
     /// The credentials are refused. The text is sent to the client, and written to the audit log.
     Invalid(&'static str),
+    /// A valid token names this user, which does not exist.
+    NoUserOfToken(UserName),
+    /// The password was not checked, because too many logins of its user have failed.
+    TooManyGuesses,
+    /// The token was not checked, because its key is unknown, and the provider's newest keys are not available.
+    KeysUnavailable,
     /// The user has this many connections, which is its quota.
     TooManyConnections(u64),
     /// All users together have this many, which is the node's limit.
     Full(u64),
     Closed,
+}
+
+impl Rejection {
+    /// Returns the reason if the credentials are refused, so that a retry would not help.
+    pub(in crate::security) fn refusal(&self) -> Option<String> {
+        match self {
+            Self::Invalid(reason) => Some((*reason).to_owned()),
+            Self::NoUserOfToken(user) if user.is_admin() => Some("admin logs in with a certificate only".to_owned()),
+            Self::NoUserOfToken(user) => Some(format!(
+                "the token names the user {user}, which does not exist: an administrator can run `quipu user create {} \
+                 --no-secret`",
+                user.quoted()
+            )),
+            _ => None,
+        }
+    }
 }
 
 /// Reason why a login that was valid is no longer so.
@@ -86,6 +116,7 @@ pub(super) enum LoginEnd {
     CertificateUntrusted,
     UnknownUser,
     SecretEnded,
+    TokenExpired,
 }
 
 impl LoginEnd {
@@ -96,6 +127,7 @@ impl LoginEnd {
             Self::CertificateUntrusted => "the certificate is no longer trusted",
             Self::UnknownUser => "the user does not exist",
             Self::SecretEnded => "the secret has ended",
+            Self::TokenExpired => "the token has expired",
         }
     }
 }
@@ -132,6 +164,14 @@ impl Connection {
 
     pub(in crate::security) fn login(&self) -> Option<Login> {
         self.login.lock().clone()
+    }
+
+    /// Time at which the token of the login ends; `None` for any other login.
+    pub(crate) fn token_ends_at(&self) -> Option<Timestamp> {
+        match self.login()?.secret?.validity {
+            Validity::Until(ends_at) => Some(ends_at),
+            Validity::WhileStored(_) => None,
+        }
     }
 
     /// Key of the peer's certificate.
@@ -184,13 +224,16 @@ impl Connection {
             end = Some(certificate.expires_at);
         }
         let Principal::User(name) = &login.principal else { return Ok(end) };
-        match (rules.user(name), &login.secret) {
+        match (rules.user(name), login.secret.as_ref().map(|secret| &secret.validity)) {
             (None, None) if name.is_admin() => Ok(end),
             (None, _) => Err(LoginEnd::UnknownUser),
             (Some(_), None) => Ok(end),
-            (Some(user), Some(secret)) => {
-                let valid =
-                    user.secrets(now).find(|(credentials, _)| credentials.sha256_stored_key == secret.stored_key);
+            (Some(_), Some(Validity::Until(ends_at))) if now < *ends_at => Ok(Some(*ends_at)),
+            (Some(_), Some(Validity::Until(_))) => Err(LoginEnd::TokenExpired),
+            (Some(user), Some(Validity::WhileStored(stored_key))) => {
+                let has_key =
+                    |credentials: &ScramCredentials| credentials.iter().any(|(_, keys)| keys.stored_key == stored_key);
+                let valid = user.secrets(now).find(|(credentials, _)| has_key(credentials));
                 valid.map(|(_, end)| end).ok_or(LoginEnd::SecretEnded)
             }
         }

@@ -26,7 +26,7 @@ use super::{Principal, count};
 use crate::config::Settings;
 
 pub(crate) use connection::{Connection, Port};
-pub(super) use connection::{Login, Rejection, VerifiedSecret};
+pub(super) use connection::{Login, Rejection, Validity, VerifiedSecret};
 
 /// Maximum number of connections without a login on the gRPC port.
 const MAX_PENDING: u64 = 1_024;

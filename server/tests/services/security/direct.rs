@@ -166,6 +166,7 @@ async fn every_call_without_the_permission_is_denied_and_audited() {
         create_user CreateUserRequest {}
         delete_user DeleteUserRequest {}
         rotate_secret RotateSecretRequest {}
+        change_credentials ChangeCredentialsRequest {}
         set_quotas SetQuotasRequest {}
         list_users ListUsersRequest {}
         grant ChangePermissionsRequest {}

@@ -81,6 +81,44 @@ async fn scram_accepts_both_secrets_of_a_rotation_and_ends_with_its_secret() {
     assert_eq!(former.frame().await, None);
 }
 
+/// Gives `user` a password for SCRAM-SHA-256, as Kafka's tools do.
+async fn set_password(kafka: &mut Kafka, user: &str, password: &str) -> ErrorCode {
+    let mut salted = vec![0; 32];
+    pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, parsed("4096"), b"salt", password.as_bytes(), &mut salted);
+    let upsertion = alter_user_scram_credentials::Upsertion {
+        name: user.to_owned(),
+        mechanism: 1,
+        iterations: 4_096,
+        salt: "salt".into(),
+        salted_password: salted.into(),
+    };
+    let request = alter_user_scram_credentials::Request { upsertions: vec![upsertion], deletions: Vec::new() };
+    kafka.call(request).await.results[0].error_code
+}
+
+#[tokio::test]
+async fn only_an_administrator_of_the_cluster_sets_credentials_and_never_those_of_admin() {
+    let cluster = Cluster::start().await;
+    cluster.user_with_secret("boss", &[(Action::Administer, "*")]).await;
+    let mut delegate = connect(&cluster.user("ann", &[(Action::Administer, "events/*")]).await).await;
+    for user in ["boss", "ann", "new"] {
+        assert_eq!(set_password(&mut delegate, user, "pencil").await, ErrorCode::CLUSTER_AUTHORIZATION_FAILED);
+    }
+    let deletion = alter_user_scram_credentials::Deletion { name: "boss".to_owned(), mechanism: 1 };
+    let removal = alter_user_scram_credentials::Request { deletions: vec![deletion], upsertions: Vec::new() };
+    assert_eq!(delegate.call(removal).await.results[0].error_code, ErrorCode::CLUSTER_AUTHORIZATION_FAILED);
+    let listed = delegate.call(describe_user_scram_credentials::Request::default()).await;
+    assert_eq!((listed.error_code, listed.results), (ErrorCode::CLUSTER_AUTHORIZATION_FAILED, Vec::new()));
+    record(&cluster, "kafka/AlterUserScramCredentials", "denied").await;
+
+    let mut admin = connect(&cluster.admin).await;
+    assert_eq!(set_password(&mut admin, "admin", "pencil").await, ErrorCode::UNACCEPTABLE_CREDENTIAL);
+    assert_eq!(set_password(&mut admin, "CN=new,O=Shop", "pencil").await, ErrorCode::NONE);
+    let mut first = log_in(&cluster, "CN=3Dnew=2CO=3DShop", &parsed("pencil")).await.expect("the user was created");
+    assert_eq!(set_password(&mut admin, "CN=new,O=Shop", "crayon").await, ErrorCode::NONE);
+    assert_eq!(first.frame().await, None);
+}
+
 #[tokio::test]
 async fn each_request_needs_its_permission_and_a_denial_is_audited() {
     let cluster = Cluster::start().await;

@@ -1510,7 +1510,7 @@ pub struct ChangeAccess {
     pub actor_key_id: ::prost::bytes::Bytes,
     #[prost(
         oneof = "change_access::Change",
-        tags = "3, 4, 5, 6, 36, 7, 8, 9, 10, 11, 12"
+        tags = "3, 4, 5, 6, 36, 7, 8, 9, 10, 11, 12, 30"
     )]
     pub change: ::core::option::Option<change_access::Change>,
 }
@@ -1590,6 +1590,8 @@ pub mod change_access {
         /// Id of a join token.
         #[prost(string, tag = "12")]
         RevokeToken(::prost::alloc::string::String),
+        #[prost(message, tag = "30")]
+        ChangeCredentials(::quipu_protocol::v1::CredentialsChange),
     }
 }
 /// The catalog's state about access. Times are ms since 1970.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quipu_formats::stored::access_rules::Applied;
 use quipu_formats::stored::change_access::{Change, Create, CreateToken, Permissions, RedeemToken, Rotate};
-use quipu_protocol::access::{KeyId, Permission, ScramCredentials, join_token_id};
+use quipu_protocol::access::{CredentialsChange, KeyId, Permission, ScramCredentials, join_token_id};
 use quipu_protocol::{ApiError, NodeId, Timestamp, UserName, v1};
 
 use super::{AccessRules, Actor, JoinToken, User, quotas};
@@ -53,7 +53,7 @@ impl AccessRules {
         if let Some(applied) = self.applied.iter().find(|applied| applied.request_id == request_id) {
             return Ok(applied.changed);
         }
-        let rotated_user = matches!(change, Change::RotateSecret(_)).then_some(user);
+        let concerns_secret = matches!(change, Change::RotateSecret(_) | Change::ChangeCredentials(_));
         let changed = match change {
             Change::CreateUser(create) => self.create_user(parse_user_name(user)?, create, now)?,
             Change::DeleteUser(_) => {
@@ -61,6 +61,7 @@ impl AccessRules {
                 true
             }
             Change::RotateSecret(rotate) => self.change_user(user, |user| user.rotate(rotate, now))?,
+            Change::ChangeCredentials(change) => self.change_credentials(user, change, now)?,
             Change::SetQuotas(quotas) => self.change_user(user, |user| {
                 quotas.check()?;
                 user.quotas = quotas;
@@ -87,6 +88,7 @@ impl AccessRules {
             }
             Change::RedeemToken(redeem) => self.redeem_token(&redeem, now)?,
         };
+        let rotated_user = (concerns_secret && changed).then_some(user);
         self.end_tokens_of_former_creators(rotated_user);
         if self.applied.len() >= REMEMBERED_CHANGES {
             self.applied.pop_front();
@@ -119,6 +121,19 @@ impl AccessRules {
         let user = User { created_at: now, secret, old_secret: None, permissions, quotas, delegated };
         self.users.insert(name, Arc::new(user));
         Ok(true)
+    }
+
+    /// Sets or removes the credentials of single mechanisms. The first credential creates the user, but the user stays
+    /// without its last one, since it may also log in with a certificate or a token.
+    fn change_credentials(&mut self, user: &str, change: CredentialsChange, now: Timestamp) -> Result<bool, ApiError> {
+        let name = parse_user_name(user)?;
+        if self.users.contains_key(&name) {
+            return self.change_user(user, |user| user.change_credentials(change, now));
+        }
+        match change.applied_to(ScramCredentials::default()) {
+            None => Ok(false),
+            credentials => self.create_user(name, Create { credentials, ..Create::default() }, now),
+        }
     }
 
     /// Applies `change` to a copy of `user`, and stores the copy only on success. Returns true if the user has changed.
@@ -211,6 +226,18 @@ impl User {
         Ok(())
     }
 
+    fn change_credentials(&mut self, change: CredentialsChange, now: Timestamp) -> Result<(), ApiError> {
+        let present = self.secret.as_ref().map(|(credentials, _)| credentials);
+        let changed = change.applied_to(present.cloned().unwrap_or_default());
+        if changed.as_ref() == present {
+            return Ok(());
+        }
+        self.secret = changed.map(checked_credentials).transpose()?.map(|credentials| (credentials, now));
+        // The secret from before a rotation would otherwise outlive the one that is replaced or removed here.
+        self.old_secret = None;
+        Ok(())
+    }
+
     /// Adds permissions. `delegate` is the granting user if it administers only some logs. Grants of delegates have
     /// their own limits, so that they cannot use up the limit of the cluster's administrators.
     fn grant(&mut self, permissions: BTreeSet<Permission>, delegate: Option<&UserName>) -> Result<(), ApiError> {
@@ -253,14 +280,9 @@ fn parse_key_id(id: &[u8]) -> Result<KeyId, ApiError> {
 }
 
 /// Validates `credentials`, and copies their bytes out of the command's buffer.
-fn checked_credentials(mut credentials: ScramCredentials) -> Result<ScramCredentials, ApiError> {
+fn checked_credentials(credentials: ScramCredentials) -> Result<ScramCredentials, ApiError> {
     credentials.check()?;
-    let ScramCredentials { salt, sha256_stored_key, sha256_server_key, sha512_stored_key, sha512_server_key, .. } =
-        &mut credentials;
-    for bytes in [salt, sha256_stored_key, sha256_server_key, sha512_stored_key, sha512_server_key] {
-        *bytes = owned(bytes);
-    }
-    Ok(credentials)
+    Ok(credentials.copied())
 }
 
 /// Copies bytes out of a command. A slice would keep the buffer of the whole entry in memory.

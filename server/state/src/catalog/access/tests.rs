@@ -27,16 +27,22 @@ fn apply_as(
     outcome
 }
 
-fn credentials(salt: u8) -> Option<ScramCredentials> {
+fn keys(salt: u8, key_bytes: usize) -> Option<v1::ScramKeys> {
     let bytes = |count| Bytes::from(vec![salt; count]);
-    Some(ScramCredentials {
+    Some(v1::ScramKeys {
         salt: bytes(16),
         iterations: 4_096,
-        sha256_stored_key: bytes(32),
-        sha256_server_key: bytes(32),
-        sha512_stored_key: bytes(64),
-        sha512_server_key: bytes(64),
+        stored_key: bytes(key_bytes),
+        server_key: bytes(key_bytes),
     })
+}
+
+fn credentials(salt: u8) -> Option<ScramCredentials> {
+    Some(ScramCredentials { sha256: keys(salt, 32), sha512: keys(salt, 64), is_generated: true })
+}
+
+fn setting_sha512(keys: Option<v1::ScramKeys>) -> Change {
+    Change::ChangeCredentials(v1::CredentialsChange { set_sha512: keys, ..v1::CredentialsChange::default() })
 }
 
 fn with_ann() -> AccessRules {
@@ -73,7 +79,10 @@ fn late_copy_of_a_grant_does_not_undo_its_revocation() {
 fn old_secret_is_valid_for_the_requested_time_or_until_the_next_rotation() {
     let mut rules = with_ann();
     let valid = |rules: &AccessRules, ms| -> Vec<u8> {
-        ann(rules).secrets(Timestamp::new(NOW.get() + ms)).map(|(secret, _)| secret.salt[0]).collect()
+        ann(rules)
+            .secrets(Timestamp::new(NOW.get() + ms))
+            .map(|(secret, _)| secret.sha256.as_ref().expect("both mechanisms").salt[0])
+            .collect()
     };
     apply(&mut rules, 1, Change::RotateSecret(Rotate { credentials: credentials(2), keep_old_ms: 10 }))
         .expect("rotates");
@@ -81,6 +90,30 @@ fn old_secret_is_valid_for_the_requested_time_or_until_the_next_rotation() {
     apply(&mut rules, 2, Change::RotateSecret(Rotate { credentials: credentials(3), keep_old_ms: 0 }))
         .expect("rotates");
     assert_eq!(valid(&rules, -5), [3], "also on a node whose clock is behind");
+}
+
+#[test]
+fn first_credential_creates_a_user_which_outlasts_its_last_one() {
+    let mut rules = AccessRules::default();
+    let removal = || Change::ChangeCredentials(v1::CredentialsChange { removes_sha512: true, ..Default::default() });
+    assert_eq!(apply(&mut rules, 1, removal()), Ok(false));
+    apply(&mut rules, 2, setting_sha512(keys(1, 32))).expect_err("the keys are too short");
+    assert_eq!(rules.users_after("").count(), 0);
+
+    assert_eq!(apply(&mut rules, 3, setting_sha512(keys(1, 64))), Ok(true));
+    assert_eq!(apply(&mut rules, 4, setting_sha512(keys(1, 64))), Ok(false));
+    assert_eq!(apply(&mut rules, 5, removal()), Ok(true));
+    assert_eq!(ann(&rules).secret, None);
+}
+
+#[test]
+fn changed_credential_ends_the_secret_from_before_a_rotation() {
+    let mut rules = with_ann();
+    let rotation = Change::RotateSecret(Rotate { credentials: credentials(2), keep_old_ms: 10 });
+    apply(&mut rules, 1, rotation).expect("rotates");
+    assert_eq!(apply(&mut rules, 2, setting_sha512(keys(3, 64))), Ok(true));
+    let expected = ScramCredentials { sha256: keys(2, 32), sha512: keys(3, 64), is_generated: false };
+    assert_eq!(Vec::from_iter(ann(&rules).secrets(NOW)), [(&expected, None)]);
 }
 
 #[test]
@@ -107,6 +140,7 @@ fn join_token_ends_with_the_rights_and_the_credentials_of_its_creator() {
         (None, Change::Revoke(everything()), false),
         (None, Change::RevokeToken(join_token_id(&hash)), false),
         (None, rotate(0), false),
+        (None, setting_sha512(keys(2, 64)), false),
         (Some(key), Change::RevokeKey(key.to_bytes()), false),
         (None, Change::RevokeKey(key.to_bytes()), true),
         (None, rotate(1), false),
