@@ -40,7 +40,7 @@ pub(super) struct Cluster {
     pub(super) admin: Identity,
     /// Client of `admin`.
     pub(super) client: Client,
-    /// Values of `--set` for the nodes that are added. `{node}` stands for a node's number.
+    /// Values of `--set` for the nodes that are added.
     pub(super) flags: Vec<String>,
     directories: Vec<TempDir>,
 }
@@ -105,7 +105,7 @@ impl Cluster {
             .kafka(format!("kafka:{node}"));
         let mut draft = draft.certs_directory(directory.path()).peers_text(&peers.join(",")).expect("valid peers");
         for flag in &self.flags {
-            draft = draft.set_text(&flag.replace("{node}", &node.to_string())).expect(flag);
+            draft = draft.set_text(flag).expect(flag);
         }
         let draft = SETTINGS.iter().chain(settings).try_fold(draft, |draft, (key, value)| draft.set(key, *value));
         let config = draft.and_then(Draft::validate).expect("a valid configuration");

@@ -53,9 +53,9 @@ async fn log_in(kafka: &mut Kafka, user: &str, secret: &Secret) -> ErrorCode {
 
 #[tokio::test]
 async fn client_gets_the_addresses_of_its_own_listener_only() {
-    let flags = ["kafka.listen=IN://in:{node},OUT://out:{node}", "kafka.advertise=OUT://public:900{node}"];
+    let flags = ["kafka.listen=IN://in:1,OUT://out:1", "kafka.advertise=IN://in:1,OUT://public:9001"];
     let mut cluster = start(&[1], &flags).await;
-    cluster.flags = vec!["kafka.listen=IN://in:2".to_owned()];
+    cluster.flags = vec!["kafka.listen=IN://in:2".to_owned(), "kafka.advertise=IN://in:2".to_owned()];
     cluster.add(2, &node_subject(2), &[1, 2], &[]).await.expect("the node starts");
 
     let mut inside = connect(&cluster.admin, "in:1").await;
