@@ -311,7 +311,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("kafka-fetched-is-stored", "A fetch returns the stored records from its offset on, without gaps."),
     ("kafka-end-covers-acknowledged", "ListOffsets returns at least the end that any earlier answer has shown."),
     ("kafka-no-false-out-of-range", "No node answers OFFSET_OUT_OF_RANGE for an offset that exists."),
-    ("kafka-referrals-end-in-the-rack", "A referral has no records, needs a rack, and leads to no further one."),
+    ("kafka-referrals-end-in-the-rack", "A referral has no records, needs a rack, and is not simply passed on."),
     ("kafka-topics-keep-their-records", "Retention trims neither a compact topic nor one without limits."),
     ("kafka-one-assignment-a-generation", "All assignments of a generation come from one SyncGroup request."),
     ("kafka-fenced-commit-has-no-effect", "A commit of an ended generation is refused, and overwrites nothing."),

@@ -44,7 +44,7 @@ pub(super) fn dispatch<'a>(
     match key {
         ApiKey::Fetch => Box::pin(async move {
             let (response, memory) =
-                fetch::fetch(call, fetches, decode_request(&call.header, body, MAX_ELEMENTS)?).await?;
+                fetch::fetch(call, fetches, decode_request(&call.header, body, MAX_ELEMENTS)?).await;
             let pieces = encode_response::<quipu_kafka::fetch::Request>(&call.header, &response);
             Ok(Response { pieces, _memory: memory.map(|memory| send_queue.track(memory.bytes, memory.buffer)) })
         }),

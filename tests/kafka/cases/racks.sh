@@ -40,12 +40,14 @@ is_local_from_now_on() {
   is_local "$same" "$other"
 }
 
-# A follower leaves it to the leader to refuse an offset. kcat's old librdkafka goes back only if its connection closes.
+# A follower leaves it to the leader to refuse an offset. kcat's old librdkafka goes back only if it is referred there.
 check_return_to_the_leader() {
+  local follower
   create_topic trimmed
   echo first | kc -P -t trimmed
   await "a leader" find_leader trimmed
-  start slow consume_trimmed $((leader % 3 + 1))
+  follower=$((leader % 3 + 1))
+  start slow consume_trimmed "$follower"
   await "the first record" grep first "$run/trimmed.out"
   kill -STOP -- "-${processes[slow]}"
   # The request that is in flight may get the first of these records.
@@ -55,12 +57,15 @@ check_return_to_the_leader() {
   "$quipu" log trim trimmed/0 --to 3 >"$run/trim.log"
   kill -CONT -- "-${processes[slow]}"
   await "the record after the trim" grep last "$run/trimmed.out"
+  # A change of the leader would also have brought the consumer back.
+  grep -q "migrating from broker $follower to $leader (leader is $leader): preferred" "$run/kcat.log" ||
+    fail "node $follower has not referred the consumer back"
   say "a consumer at a follower has continued after a trim"
   stop slow
 }
 
 consume_trimmed() {
-  kc -C -u -t trimmed -o beginning -X client.rack="zone-$1" -X auto.offset.reset=earliest >"$run/trimmed.out"
+  kc -C -u -d topic -t trimmed -o beginning -X client.rack="zone-$1" -X auto.offset.reset=earliest >"$run/trimmed.out"
 }
 
 main() {

@@ -34,7 +34,6 @@ use quipu_protocol::batch::PlacedBatch;
 use quipu_state::LeaderEpoch;
 
 use super::call::{Call, int};
-use super::failure::Close;
 use super::leader_epochs::NO_EPOCH;
 use crate::services::ReadLimit;
 use crate::services::read_buffers::Buffer;
@@ -94,42 +93,28 @@ impl Limits {
 }
 
 /// Answers a request. The caller keeps the memory until the response is sent.
-///
-/// Closes the connection of a consumer that is stuck at a replica in its rack: see [`racks`].
 pub(super) async fn fetch(
     call: &Call,
     session: &mut Session,
     mut request: fetch::Request,
-) -> Result<(fetch::Response, Option<Memory>), Close> {
+) -> (fetch::Response, Option<Memory>) {
     let limits = Limits::of(&request);
     let locality = Locality::of(&request.rack_id, call.shared().node.zone());
     let rack = std::mem::take(&mut request.rack_id);
     let mut selected = match session.update(request, locality) {
         Ok(added) => ResponsePartitions { ready: Vec::new(), to_report: added },
-        Err(error_code) => return Ok((fetch::Response { error_code, ..Default::default() }, None)),
+        Err(error_code) => return (fetch::Response { error_code, ..Default::default() }, None),
     };
     wait(call, session, &rack, &mut selected, &limits).await;
     if selected.ready.is_empty() {
-        return Ok((respond(session, selected, Batches::new()), None));
+        return (respond(session, selected, Batches::new()), None);
     }
     let (batches, memory) = read(call, session, &selected.ready, limits.max_bytes).await;
     if locality == Locality::SameZone {
-        check_not_stuck(call, session, &selected.ready)?;
+        session.refer_stuck_to_leaders(call, &selected.ready).await;
     }
     locality.count(&call.shared().metrics, memory.bytes);
-    Ok((respond(session, selected, batches), Some(memory)))
-}
-
-/// Fails if the consumer keeps asking for one of the `ready` partitions, although this node refuses it.
-fn check_not_stuck(call: &Call, session: &mut Session, ready: &[usize]) -> Result<(), Close> {
-    let now = call.clock().monotonic();
-    for position in ready {
-        let is_stuck = session.partition(*position).note_outcome(now);
-        if is_stuck {
-            return Err(Close("a replica here cannot serve this consumer: it has to return to the leader".to_owned()));
-        }
-    }
-    Ok(())
+    (respond(session, selected, batches), Some(memory))
 }
 
 /// Examines the session's partitions until they have `min_bytes` of records, one has an error, or the request's time is

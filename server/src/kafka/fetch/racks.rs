@@ -10,8 +10,9 @@
 //! - Only a node outside of the consumer's rack refers it, and only to a node inside. So referrals form no circle.
 //! - A consumer that comes back without progress is served here for a while. So it advances even if it cannot reach a
 //!   replica that this node can.
-//! - A consumer that stays at a replica although this refuses it loses its connection. librdkafka before version 2.1
-//!   returns to the leader only then, or after 5 minutes.
+//!
+//! There is one exception to the first rule. librdkafka before version 2.1 ignores the refusals of a follower for 5
+//! minutes. Such a *stuck* consumer is referred back to the leader.
 
 use std::time::Duration;
 

@@ -231,6 +231,29 @@ impl Session {
         }
     }
 
+    /// Replaces the refusal of each of the `ready` partitions by a referral to its leader, if the consumer keeps asking
+    /// here.
+    pub(super) async fn refer_stuck_to_leaders(&mut self, call: &Call, ready: &[usize]) {
+        let now = call.clock().monotonic();
+        let mut stuck = BTreeMap::new();
+        for position in ready {
+            if let Some(log) = self.partitions[*position].note_outcome(now) {
+                stuck.insert(log, *position);
+            }
+        }
+        if stuck.is_empty() {
+            return;
+        }
+        let logs: BTreeSet<LogId> = stuck.keys().copied().collect();
+        let locations = call.locate(&logs).await;
+        for (log, position) in stuck {
+            let leader = locations.logs.get(&log).and_then(|location| location.leader);
+            if let Some(leader) = leader.filter(|leader| *leader != call.shared().node_id) {
+                self.partitions[position].refer_back(leader);
+            }
+        }
+    }
+
     /// Moves a partition to the state that its examination calls for.
     fn on_examined(&mut self, position: usize, examined: Examined, selected: &mut ResponsePartitions) {
         let state = match examined {

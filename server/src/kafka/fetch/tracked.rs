@@ -337,13 +337,23 @@ impl TrackedPartition {
         self.opened.as_ref().filter(|_| !self.is_turned_away())
     }
 
-    /// Records the outcome that the next response has. Returns true if the consumer keeps asking although it is refused.
-    pub(super) fn note_outcome(&mut self, now: Duration) -> bool {
-        if self.error == Some(ErrorCode::NOT_LEADER_OR_FOLLOWER) {
-            return self.refusals.add(now);
+    /// Records the outcome that the next response has. Returns the partition's log if the consumer is stuck: it keeps
+    /// asking although it is refused.
+    pub(super) fn note_outcome(&mut self, now: Duration) -> Option<LogId> {
+        if self.error != Some(ErrorCode::NOT_LEADER_OR_FOLLOWER) {
+            self.refusals = Refusals::default();
+            return None;
         }
+        let is_stuck = self.refusals.add(now);
+        self.opened.as_ref().filter(|_| is_stuck).map(Partition::id)
+    }
+
+    /// Replaces the error of the next response by a referral to `leader`.
+    pub(super) fn refer_back(&mut self, leader: NodeId) {
+        self.error = None;
+        self.referred_to = Some(leader);
         self.refusals = Refusals::default();
-        false
+        self.close();
     }
 
     /// Returns the state for a response, and records that the client has it.

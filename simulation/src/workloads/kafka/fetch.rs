@@ -32,8 +32,10 @@ pub(super) struct Fetcher<'a> {
     session_epoch: i32,
     /// Empty for none.
     rack: String,
-    /// True if another node has referred the consumer to this one.
+    /// True if another node has referred the consumer to this one, as the replica in its rack.
     is_referred: bool,
+    /// True once the node has refused a partition. It may then refer the consumer back to the leader.
+    was_refused: bool,
     /// The last referral that was not followed yet.
     referral: Option<Referral>,
 }
@@ -138,6 +140,7 @@ impl<'a> Fetcher<'a> {
             session_epoch,
             rack: String::new(),
             is_referred: false,
+            was_refused: false,
             referral: None,
         }
     }
@@ -146,7 +149,8 @@ impl<'a> Fetcher<'a> {
     async fn follow_referral(self) -> Option<Self> {
         let Referral { node, partition, offset } = self.referral?;
         let connection = Connection::open(self.connection.client, kafka_address(node)).await?;
-        let mut fetcher = Self { rack: self.rack, is_referred: true, ..Self::new(connection.with_newest_versions()) };
+        let is_referred = !self.was_refused;
+        let mut fetcher = Self { rack: self.rack, is_referred, ..Self::new(connection.with_newest_versions()) };
         fetcher.positions.insert(partition, offset);
         Some(fetcher)
     }
@@ -213,11 +217,13 @@ impl<'a> Fetcher<'a> {
             return Err(Violation::new("kafka-no-false-out-of-range", format!("a fetch at {from} is refused")));
         }
         if client.succeeded("Fetch", answer.error_code).is_none() {
+            self.was_refused = true;
             return Ok(());
         }
         let records = decode(&answer.records);
         if let Ok(node) = u64::try_from(answer.preferred_read_replica) {
-            if self.is_referred || self.rack.is_empty() || !records.is_empty() {
+            let is_passed_on = self.is_referred && !self.was_refused;
+            if is_passed_on || self.rack.is_empty() || !records.is_empty() {
                 let details =
                     format!("a consumer in the rack {:?} is sent to node {node}, with {records:?}", self.rack);
                 return Err(Violation::new("kafka-referrals-end-in-the-rack", details));
