@@ -3,6 +3,7 @@
 Sends two records a second to the topic `tokens`. Prints the number of acknowledged ones, or the error of the login.
 """
 
+import os
 import sys
 import time
 
@@ -14,7 +15,9 @@ acknowledged = []
 
 def on_error(error):
     if error.code() == KafkaError._AUTHENTICATION:
-        sys.exit(error.str())
+        print(error.str(), flush=True)
+        # An exception would not end the flush that runs this callback.
+        os._exit(1)
 
 
 producer = Producer({
