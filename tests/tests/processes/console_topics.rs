@@ -175,6 +175,28 @@ async fn tails_show_the_records_of_a_transaction_after_its_commit() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn partition_without_a_running_replica_is_named() {
+    let cluster = Cluster::of(3).with_http().start().await;
+    cluster.quipu(["topic", "create", "orders", "--partitions", "3", "--replicas", "1"]).succeeds().await;
+    for partition in 0..3 {
+        append(&cluster, partition, [partition]).await;
+    }
+    let topic = cluster.client().describe_topic(&"orders".parse().expect("a name")).await.expect("a description");
+    let (lost, _) = (0..).zip(&topic.partitions).find(|(_, partition)| partition.replicas[0].get() == 3).expect("one");
+    cluster.node(3).kill();
+
+    let note = format!(">Left out, because no replica answers: partition {lost}.</td>");
+    for path in ["/topic-records?topic=orders", "/topic-records?topic=orders&follow=1"] {
+        eventually("the page has the others, and a row with the note", async || {
+            let step = Step::at(&cluster, path).await;
+            let has_others = step.numbers().into_iter().eq((0..3).rev().filter(|number| *number != lost));
+            if has_others && step.html.contains(&note) { Ok(()) } else { Err(step.html) }
+        })
+        .await;
+    }
+}
+
 /// Appends the record `order N.` for each of the `numbers`. Its time is N seconds after 1970.
 async fn append(cluster: &Cluster, partition: i64, numbers: impl IntoIterator<Item = i64>) {
     let log = format!("orders/{partition}").parse().expect("a name");

@@ -254,7 +254,7 @@ impl Excerpt {
     /// Renders the row of a record of `log`. In the table of a topic, it begins with the number of the `partition`.
     pub(super) fn row(&self, log: &LogSummary, partition: Option<u32>) -> Markup {
         html! { tr {
-            @if let Some(number) = partition { td.number { (number) } }
+            @if let Some(number) = partition { td.number.partition { (number) } }
             td.number { a href=(record_url(log, self.offset)) { (grouped(self.offset)) } }
             td { (time(self.timestamp.get())) }
             td.wrap { (bytes::line(self.key.as_deref())) }
@@ -262,7 +262,7 @@ impl Excerpt {
                 Some(value) => { details { summary { (bytes::line(Some(value))) } (bytes::excerpt(value, self.value_bytes, false)) } }
                 None => { (bytes::tombstone()) }
             } }
-            td.number { (ByteCount(self.value_bytes as u64)) }
+            td.number { @if self.value.is_some() { (ByteCount(self.value_bytes as u64)) } @else { "–" } }
         } }
     }
 }

@@ -1,7 +1,7 @@
 //! All settings of a log or a topic, with their values and sources.
 
 use maud::{Markup, html};
-use quipu_sdk::{KafkaTopicSetting, LOG_SETTINGS, LogConfig, SettingSource, TopicDefault, TopicSummary};
+use quipu_sdk::{KafkaTopicSetting, LOG_SETTINGS, LogConfig, LogSetting, SettingSource, TopicDefault, TopicSummary};
 
 use crate::html::{setting_value, table};
 
@@ -29,7 +29,10 @@ pub(super) fn of_topic(topic: &TopicSummary, defaults: &[TopicDefault]) -> Marku
 
 /// Renders each setting of a log. One with a counterpart in `of_kafka` also shows that, and has its source.
 fn in_effect(config: &LogConfig, of_kafka: &[KafkaTopicSetting]) -> Markup {
-    let rows = html! { @for setting in LOG_SETTINGS.iter().filter(|setting| setting.has_flag()) { tr {
+    // A topic accepts transactions whatever this setting says, so its value would mislead.
+    let is_shown =
+        |setting: &&LogSetting| setting.has_flag() && (setting.name != "transactions" || of_kafka.is_empty());
+    let rows = html! { @for setting in LOG_SETTINGS.iter().filter(is_shown) { tr {
         @let counterpart = of_kafka.iter().find(|theirs| theirs.counterpart == Some(setting.name));
         @let own_source = if setting.get(config).is_some() { SettingSource::Topic } else { SettingSource::BuiltIn };
         td {

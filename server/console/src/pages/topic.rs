@@ -70,19 +70,17 @@ pub(super) async fn topic(visit: &Visit<'_>) -> Answer {
     Page::new(format!("Topic {name}")).tools(tools).live(visit.interval()).body(html! {
         @match &described {
             Some(described) => { (facts(described)) }
-            None => { p.notice.warning { "Its leaders, replicas and settings are unknown now, or you may not see them." } }
+            None => { p.notice.warning { "Its leaders and replicas are unknown now, or you may not see them." } }
         }
         h2 { "Partitions" }
         (table(&HEADINGS, "No partitions on this page.", rows))
         (pager(skip.into(), PARTITIONS_OF_A_PAGE.into(), total, &|skip| visit.fields.with(&[("skip", &skip)]).url("/topic")))
         (consumers.caveat())
-        @match (&described, &defaults) {
-            (Some(described), Some(defaults)) => { (settings::of_topic(&described.topic, defaults)) }
-            (Some(described), None) => {
-                (settings::of_log(&described.topic.config))
-                p.muted { "The cluster's defaults are unknown now, so Kafka's settings are left out." }
-            }
-            (None, _) => {}
+        @if let (Some(described), Some(defaults)) = (&described, &defaults) {
+            (settings::of_topic(&described.topic, defaults))
+        } @else if let Some((log, _)) = page.logs.first() {
+            (settings::of_log(&log.config))
+            p.muted { "These are the settings of " (log.name) ". Kafka's settings and their sources are unknown now." }
         }
     })
 }

@@ -74,6 +74,7 @@ pub(super) async fn step(visit: &Visit<'_>, topic: &TopicName, filter: &Filter<'
                 (MAX_PARTITIONS) " partitions at a time, now up to " (grouped(group_end)) " of " (grouped(total))
             } @else { "from " (counted(total, "partition", "partitions")) }
             @if next.is_none() { ": nothing is left to read." }
+            @else if unread == 0 { "." }
             @else { ": " (counted(unread, "offset is", "offsets are")) " left to read." }
         }
     };

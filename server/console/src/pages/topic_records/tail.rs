@@ -7,7 +7,7 @@
 
 use maud::html;
 use quipu_admin::failure::Failure;
-use quipu_output::counted;
+use quipu_output::{counted, grouped};
 use quipu_sdk::{Timestamp, TopicName};
 
 use super::merge::Direction;
@@ -71,12 +71,20 @@ pub(super) async fn step(visit: &Visit<'_>, topic: &TopicName, filter: &Filter<'
     let pause_ms = if is_behind || is_first { 0 } else { (visit.elapsed().as_millis() * 3).max(MIN_PAUSE_MS) };
     let id = found.highest_id().max(fields.optional("id")?).map(|id| id.to_string()).unwrap_or_default();
     let next = fields.with(&[("at", &positions_text(&positions)), ("since", &since.get()), ("id", &id)]);
+    // Later steps do not look at the partitions that the first one has missed, so its notes have to stay on the page.
+    let mut notes = if is_first { omissions(&found.silent, &[]) } else { Vec::new() };
+    if is_first && found.inspected < found.total {
+        let missed = grouped(found.total - found.inspected);
+        notes.push(format!("There was no time to look for earlier records in {missed} of the partitions."));
+    }
+    let silent: &[u32] = if is_first { &[] } else { &found.silent };
     let status = html! { span {
         "Following " (partitions_text(positions.len())) ", newest first."
         @if positions.len() == MAX_PARTITIONS && !fields.has("partitions") { " Any other joins when it gets a record." }
-        @for sentence in omissions(&found.silent, &step.failed) { " " strong { (sentence) } }
+        @for sentence in omissions(silent, &step.failed) { " " strong { (sentence) } }
     } };
     let rows = html! {
+        @for text in &notes { (note(text)) }
         @for row in &step.rows { (row) }
         @if skipped > 0 { (note(&format!("{} skipped, to keep up", counted(skipped, "offset", "offsets")))) }
         @if crowded_out > 0 { (note(&format!("{} skipped, to keep up", counted(crowded_out, "partition", "partitions")))) }
