@@ -3,10 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_protocol::access::{Action, KeyId, ParseError, Permission, ScramCredentials, Secret};
+use quipu_protocol::access::{
+    Action, Decision, KeyId, ParseError, Permission, ResourcePattern, ScramCredentials, Secret,
+};
 use quipu_protocol::access::{CredentialsChange, ScramCredential, ScramHash};
 use quipu_protocol::v1::access_client::AccessClient;
-use quipu_protocol::{LogName, NodeId, Timestamp, UserName, v1};
+use quipu_protocol::{NodeId, Timestamp, UserName, v1};
 use tonic::{Response, Status};
 
 use crate::cluster::{Cluster, MAX_MESSAGE_BYTES, NodeResponse, Target};
@@ -38,7 +40,7 @@ pub struct UserDescription {
     pub mechanisms: Vec<ScramHash>,
     /// End of the secret before the last rotation, if that is still valid.
     pub old_secret_ends_at: Option<Timestamp>,
-    /// Its permissions, sorted.
+    /// Its own grants and denials, sorted.
     pub permissions: Vec<Permission>,
     /// Its own quotas.
     pub quotas: Quotas,
@@ -93,7 +95,8 @@ impl Client {
     /// let access = client.access();
     /// let secret = access.generate_secret();
     /// access.create_user(user, Some(&secret), Quotas::default().with(Quota::Logs, 10)).await?;
-    /// access.grant(user, &[Permission { action: Action::Append, pattern: "orders/*".parse()? }]).await?;
+    /// access.grant(user, &[Permission::allow(Action::Append, "orders/*".parse()?)]).await?;
+    /// access.grant(user, &[Permission::deny(Action::Append, "orders/archive".parse()?)]).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -237,7 +240,15 @@ impl Access {
         }
     }
 
-    /// Adds permissions to a user. It can have 256, and 64 more from each administrator of some logs.
+    /// Lists the permissions that hold for [all users](UserName::everyone), sorted.
+    pub async fn permissions_of_everyone(&self) -> Result<Vec<Permission>, AccessError> {
+        Ok(self.user(&UserName::everyone()).await?.permissions)
+    }
+
+    /// Adds up to 256 grants and [denials](Permission::deny) to a user, or to [all users](UserName::everyone).
+    ///
+    /// A user can have 10,000, and 64 more from each administrator of some logs. No denial binds a user with
+    /// `administer` on `*`, so such a user cannot have one.
     pub async fn grant(&self, user: &UserName, permissions: &[Permission]) -> Result<bool, AccessError> {
         self.change(
             self.permissions(user, permissions),
@@ -255,19 +266,24 @@ impl Access {
         .await
     }
 
-    /// Returns a permission that allows `user` the `action` on `log`; `None` if none does. Users may
-    /// check themselves.
+    /// Decides if `user` may perform `action` on `target`: a log, all logs of a pattern, or one resource of Kafka.
+    /// Users may check themselves.
     pub async fn check(
         &self,
         user: &UserName,
         action: Action,
-        log: &LogName,
-    ) -> Result<Option<Permission>, AccessError> {
+        target: &ResourcePattern,
+    ) -> Result<Decision, AccessError> {
         let request =
-            v1::CheckPermissionRequest { user: user.to_string(), action: action.to_string(), log: log.to_string() };
+            v1::CheckPermissionRequest { user: user.to_string(), action: action.to_string(), log: target.to_string() };
         let NodeResponse { address, value } =
             self.call(request, |mut client, request| async move { client.check_permission(request).await }).await?;
-        value.allowed_by.as_ref().map(v1::Permission::parse).transpose().map_err(|error| malformed(&address, &error))
+        let decision = match (value.denied_by, value.allowed_by) {
+            (Some(denial), _) => denial.parse().map(Decision::Denied),
+            (None, Some(grant)) => grant.parse().map(Decision::Allowed),
+            (None, None) => Ok(Decision::NotGranted),
+        };
+        decision.map_err(|error| malformed(&address, &error))
     }
 
     /// Makes the nodes refuse all certificates with `key`, and close their connections. Cannot be undone.
@@ -349,7 +365,7 @@ impl Access {
         let user = |user: &v1::User| {
             let permissions = user.permissions.iter().map(v1::Permission::parse).collect::<Result<_, _>>();
             Ok(UserDescription {
-                name: user.name.parse().map_err(|error| malformed(&address, &error))?,
+                name: UserName::parse_grantee(&user.name).map_err(|error| malformed(&address, &error))?,
                 created_at: Timestamp::new(user.created_at),
                 secret_set_at: user.secret_set_at.map(Timestamp::new),
                 has_password: user.scram.as_ref().is_some_and(|scram| !scram.is_generated),

@@ -163,7 +163,10 @@ pub use writers::{AcquireWriter, AcquiredWriter, WriterDescription};
 
 #[doc(no_inline)]
 pub use bytes::Bytes;
-pub use quipu_protocol::access::{Action, Certificate, KeyId, Limit, ParseError, Permission, Quota, Secret, Subject};
+pub use quipu_protocol::access::{
+    Action, Certificate, Decision, Effect, KeyId, Limit, NamePattern, ParseError, Permission, Quota, ResourcePattern,
+    Secret, Subject,
+};
 pub use quipu_protocol::access::{ScramCredential, ScramHash, Token};
 pub use quipu_protocol::batch::{BatchError, Codecs, Compression, Header, Record, RecordFault, UnknownCompression};
 pub use quipu_protocol::chunk_list::ChunkSize;

@@ -33,6 +33,23 @@ impl LogPattern {
         Self(format!("{topic}/*"))
     }
 
+    /// Returns a pattern that matches at least the names that `text` would, if it could be one. Each byte that no log's
+    /// name may contain becomes a `?`.
+    pub(crate) fn around(text: &str) -> Self {
+        let kept = |character: char| if character == '*' || is_log_character(character) { character } else { '?' };
+        Self(text.bytes().map(char::from).map(kept).collect())
+    }
+
+    /// Returns true if the pattern consists of stars, and so matches every name but that of the audit log.
+    pub fn is_all(&self) -> bool {
+        self.0.bytes().all(|byte| byte == b'*')
+    }
+
+    /// Returns `T` if this is the pattern `T/*` of a topic's [partitions](Self::partitions_of).
+    pub fn as_topic(&self) -> Option<&str> {
+        self.0.strip_suffix("/*").filter(|topic| !topic.is_empty() && !topic.contains(['*', '?', '/']))
+    }
+
     /// The only name that matches; `None` if the pattern contains `*` or `?`.
     pub fn as_name(&self) -> Option<LogName> {
         self.0.parse().ok()
@@ -53,6 +70,16 @@ impl LogPattern {
     /// false for unusual pairs, such as `?*` and `*`.
     pub fn covers(&self, other: &Self) -> bool {
         other.as_name().map_or_else(|| self.matches_text(&other.0), |name| self.matches(&name))
+    }
+
+    /// Returns true if a name exists that matches both patterns.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        have_common_name(self.0.as_bytes(), other.0.as_bytes(), |_| true)
+    }
+
+    /// Returns true if `topic` could have a partition that matches.
+    pub(crate) fn matches_a_partition_of(&self, topic: &str) -> bool {
+        have_common_name(self.0.as_bytes(), format!("{topic}/?*").as_bytes(), |byte| byte.is_ascii_digit())
     }
 
     /// Matches `text`, which is a name or another pattern. A `*` in `text` is matched only by a `*` of this pattern,
@@ -85,6 +112,40 @@ impl LogPattern {
         }
         pattern[in_pattern..].iter().all(|rest| *rest == b'*')
     }
+}
+
+/// Returns true if a name matches two patterns. The wildcards of `other` stand only for bytes for which `fits` is true.
+///
+/// The search visits each pair of positions that some text can reach in both patterns. A star can be skipped, and a
+/// byte that both patterns accept moves each of them on, unless it is at a star.
+fn have_common_name(one: &[u8], other: &[u8], fits: fn(u8) -> bool) -> bool {
+    let columns = other.len() + 1;
+    let mut is_visited = vec![false; (one.len() + 1) * columns];
+    let mut reached = vec![(0, 0)];
+    while let Some((in_one, in_other)) = reached.pop() {
+        if std::mem::replace(&mut is_visited[in_one * columns + in_other], true) {
+            continue;
+        }
+        let ours = one.get(in_one).copied();
+        let theirs = other.get(in_other).copied();
+        if ours == Some(b'*') {
+            reached.push((in_one + 1, in_other));
+        }
+        if theirs == Some(b'*') {
+            reached.push((in_one, in_other + 1));
+        }
+        let accept_same_byte = match (ours, theirs) {
+            (None, None) => return true,
+            (None, _) | (_, None) => false,
+            (Some(b'*' | b'?'), _) => true,
+            (Some(byte), Some(b'*' | b'?')) => fits(byte),
+            _ => ours == theirs,
+        };
+        if accept_same_byte {
+            reached.push((in_one + usize::from(ours != Some(b'*')), in_other + usize::from(theirs != Some(b'*'))));
+        }
+    }
+    false
 }
 
 /// Matches only the log of that name.
@@ -177,6 +238,14 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn patterns_overlap_exactly_if_a_name_matches_both(one in "[ab*?]{1,4}", other in "[ab*?]{1,4}") {
+            let name_of = |bits: u32| Vec::from_iter((0..bits.ilog2()).map(|bit| if bits >> bit & 1 == 0 { b'a' } else { b'b' }));
+            let matches_both = |name: Vec<u8>| by_trying(one.as_bytes(), &name) && by_trying(other.as_bytes(), &name);
+            let overlap = LogPattern(one.clone()).overlaps(&LogPattern(other.clone()));
+            prop_assert_eq!(overlap, (2..512).map(name_of).any(matches_both));
+        }
+
         #[test]
         fn covered_pattern_matches_no_other_names(wide in "[ab*?]{1,4}", narrow in "[ab*?]{1,4}", name in "[ab]{1,5}") {
             let covers = wide.parse::<LogPattern>().expect("a pattern").covers(&narrow.parse().expect("a pattern"));

@@ -228,6 +228,22 @@ impl UserName {
         self.0 == Self::ADMIN
     }
 
+    /// Returns `*`, which stands for all users where permissions are granted, revoked and listed. It names no user,
+    /// so only [`parse_grantee`](Self::parse_grantee) accepts it.
+    pub fn everyone() -> Self {
+        Self("*".to_owned())
+    }
+
+    /// Returns true if this stands for [all users](Self::everyone).
+    pub fn is_everyone(&self) -> bool {
+        self.0 == "*"
+    }
+
+    /// Parses the holder of permissions: the name of a user, or `*` for [all users](Self::everyone).
+    pub fn parse_grantee(text: &str) -> Result<Self, NameError> {
+        if text == "*" { Ok(Self::everyone()) } else { text.parse() }
+    }
+
     /// Returns the name as one word of a shell's command line: in quotes, if it needs them.
     pub fn quoted(&self) -> String {
         let is_plain = |character: char| character.is_ascii_alphanumeric() || "._@-:,=/".contains(character);
@@ -261,7 +277,7 @@ fn check_user_name(text: &str) -> Result<(), NameError> {
     let reason = if text.starts_with(' ') || text.ends_with(' ') {
         "neither begins nor ends with a space"
     } else if text == "*" {
-        "is not *, which stands for all users in Kafka"
+        "is not *, which stands for all users"
     } else if text.starts_with("node/") {
         "does not begin with node/, which names a node in the audit log"
     } else {

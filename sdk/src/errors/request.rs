@@ -123,11 +123,7 @@ impl Denial {
         match error.kind.as_ref()? {
             Kind::Unauthenticated(_) => Some(Self::Unauthenticated { message: error.message.clone() }),
             Kind::PermissionDenied(v1::PermissionDenied { action, pattern, .. }) => {
-                let missing = action
-                    .parse()
-                    .ok()
-                    .zip(pattern.parse().ok())
-                    .map(|(action, pattern)| Permission { action, pattern });
+                let missing = format!("{action} {pattern}").parse::<Permission>().ok();
                 Some(Self::PermissionDenied { missing, message: error.message.clone() })
             }
             _ => None,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};
+use std::mem::discriminant;
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
@@ -9,18 +10,21 @@ use quipu_admin::failure::Failure;
 use quipu_output as output;
 use quipu_output::Table;
 use quipu_protocol::access::ParseError;
-use quipu_sdk::{Access, Action, Client, LogName, LogPattern, Permission, TopicName, UserName};
-use serde_json::json;
+use quipu_sdk::{
+    Access, AccessError, Action, Client, Decision, Effect, LogPattern, Permission, ResourcePattern, TopicName, UserName,
+};
+use serde_json::{Value, json};
 
 use crate::report;
 
-/// Grant, revoke, list and check permissions: the actions that users may perform on logs.
+/// Grant, deny, revoke, list and check permissions: the actions that users may perform on logs.
 ///
 /// A permission allows one action on the logs of a pattern, also on those that are created later.
-/// Everything else is denied. Changes reach open connections within 5 seconds.
+/// Everything else is refused, and a denial wins over every grant. Changes reach open connections within 5 seconds.
 #[derive(Debug, Subcommand)]
 pub(crate) enum AccessCommand {
     Grant(GrantArguments),
+    Deny(DenyArguments),
     Revoke(RevokeArguments),
     List(ListArguments),
     Check(CheckArguments),
@@ -29,14 +33,15 @@ pub(crate) enum AccessCommand {
 /// Allow a user actions on the logs of a pattern.
 ///
 /// Needs the permission administer on these logs. Succeeds if the user has the permissions already.
-/// A user can have 256 permissions.
+/// A user can have 10,000 permissions.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Actions:
-  append      append records, acquire the writer epoch, upload checkpoints, use cursors
+  append      append records, acquire the writer epoch, use cursors
   read        read records and checkpoints, join reader groups, use cursors
+  checkpoint  upload checkpoints
   create      create the log
-  alter       change the log's configuration
+  alter       change the log's configuration, add partitions to a topic
   delete      delete the log, its checkpoints or its oldest records
   monitor     see the log's name, configuration and offsets; the actions above include it
   group       use the consumer groups of Kafka's clients whose ids match the pattern; a consumer
@@ -44,10 +49,15 @@ Actions:
   transact    use the transactional ids that match the pattern; a producer also needs append
   administer  all other actions, and granting them; on *, also managing users and nodes
 
+Kafka's ACLs are permissions for topic:NAME, group:ID, transactional-id:ID or cluster:*, where a
+name may end with *. Their actions are Kafka's operations: read, append (for Write), create, delete,
+alter, describe, describe-configs, alter-configs, idempotent-write, cluster-action and all.
+
 Examples:
   quipu access grant billing create,append,read 'billing/*'
   quipu access grant billing read --topic orders
   quipu access grant billing group 'billing-*'
+  quipu access grant '*' describe 'topic:public-*'
   quipu access grant auditor read _audit
   quipu access grant ann administer '*'")]
 pub(crate) struct GrantArguments {
@@ -55,22 +65,42 @@ pub(crate) struct GrantArguments {
     change: Change,
 }
 
-/// Remove permissions from a user.
+/// Forbid a user actions on the logs of a pattern, whatever its grants allow.
+///
+/// The denial holds for Quipu's clients and for Kafka's. It forbids only the named actions: deny
+/// administer to forbid all. No denial binds a user with administer on *. Needs that permission.
+/// quipu access revoke --denial removes a denial.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  quipu access deny billing read 'payroll*'
+  quipu access deny '*' append,delete topic:ledger")]
+pub(crate) struct DenyArguments {
+    #[command(flatten)]
+    change: Change,
+}
+
+/// Remove grants or denials from a user.
 ///
 /// Only permissions with exactly this pattern are removed. Succeeds if the user does not have them.
 /// Standard error warns in that case, and if another permission still allows the same.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  quipu access revoke billing create,append 'billing/*'")]
+  quipu access revoke billing create,append 'billing/*'
+  quipu access revoke billing read 'payroll*' --denial")]
 pub(crate) struct RevokeArguments {
     #[command(flatten)]
     change: Change,
+    /// Remove denials instead of grants.
+    #[arg(long)]
+    denial: bool,
 }
 
 #[derive(Debug, Args)]
 struct Change {
-    /// The user's name.
+    /// The user's name, or '*' for all users.
+    #[arg(value_parser = UserName::parse_grantee)]
     user: UserName,
     /// Actions, separated by commas: append, read, checkpoint, create, alter, delete, monitor,
     /// group, transact, administer.
@@ -78,8 +108,9 @@ struct Change {
     actions: Actions,
     /// A log's name, in which * stands for any characters and ? for one. Quote it for the shell.
     /// The audit log, _audit, matches only its own name. For group and transact: a pattern of ids.
+    /// Or a resource of Kafka, such as topic:orders.
     #[arg(required_unless_present = "topic", conflicts_with = "topic")]
-    pattern: Option<LogPattern>,
+    pattern: Option<ResourcePattern>,
     /// All partitions of this topic, instead of PATTERN: the same as 'TOPIC/*'. For a plain log, give
     /// its name as PATTERN.
     #[arg(long, value_name = "TOPIC")]
@@ -89,28 +120,32 @@ struct Change {
 /// List permissions, by user. Users may list their own.
 #[derive(Debug, Args)]
 pub(crate) struct ListArguments {
-    /// The user's name. Default: all users but the built-in administrator.
+    /// The user's name, or '*' for the permissions that hold for all users. Default: both, without
+    /// the built-in administrator.
+    #[arg(value_parser = UserName::parse_grantee)]
     user: Option<UserName>,
     /// Print one line of JSON for each permission.
     #[arg(long)]
     json: bool,
 }
 
-/// Check if a user may perform an action on a log, and name the permission that allows it.
+/// Check if a user may perform an action on a log, and name the permission that decides.
 ///
 /// The exit code is 0 if the action is allowed, and 1 if it is not. The log need not exist. Users
 /// may check themselves.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  quipu access check billing append billing/eu-1")]
+  quipu access check billing append billing/eu-1
+  quipu access check billing read topic:orders")]
 pub(crate) struct CheckArguments {
     /// The user's name.
     user: UserName,
-    /// One of append, read, create, alter, delete, monitor, group, transact and administer.
+    /// One of the actions that quipu access grant --help lists.
     action: Action,
-    /// The log's name, the group's id, or the transactional id.
-    log: LogName,
+    /// The log's name, the group's id, or the transactional id. Or a resource of Kafka, such as
+    /// topic:orders.
+    log: ResourcePattern,
 }
 
 /// At least one action.
@@ -126,21 +161,34 @@ impl FromStr for Actions {
 }
 
 impl Change {
-    fn pattern(&self) -> LogPattern {
+    fn pattern(&self) -> ResourcePattern {
         match &self.topic {
-            Some(topic) => LogPattern::partitions_of(topic),
+            Some(topic) => LogPattern::partitions_of(topic).into(),
             None => self.pattern.clone().expect("clap requires a topic or a pattern"),
         }
     }
 
-    fn permissions(&self) -> Vec<Permission> {
-        self.actions.0.iter().map(|action| Permission { action: *action, pattern: self.pattern() }).collect()
+    fn permissions(&self, effect: Effect) -> Vec<Permission> {
+        self.actions.0.iter().map(|action| Permission { effect, action: *action, pattern: self.pattern() }).collect()
+    }
+
+    /// Returns the permissions that are to be added. Fails if an action does not go with the pattern.
+    fn checked_permissions(&self, effect: Effect) -> Result<Vec<Permission>, Failure> {
+        let permissions = self.permissions(effect);
+        for permission in &permissions {
+            let action = permission.action;
+            if self.topic.is_some() && matches!(action, Action::Group | Action::Transact) {
+                return Err(Failure::Usage(format!("the action {action} needs a pattern of ids instead of --topic")));
+            }
+            permission.check().map_err(|error| Failure::Usage(error.to_string()))?;
+        }
+        Ok(permissions)
     }
 
     /// The permissions as text: `append, read on "orders/*"`.
     fn text(&self) -> String {
         let actions: Vec<&str> = self.actions.0.iter().copied().map(Action::name).collect();
-        format!("{} on {:?}", actions.join(", "), self.pattern().as_str())
+        format!("{} on {:?}", actions.join(", "), self.pattern().to_string())
     }
 }
 
@@ -149,6 +197,8 @@ impl AccessCommand {
         let access = client.access();
         match self {
             Self::Grant(arguments) => grant(&arguments.change, &access).await,
+            Self::Deny(arguments) => deny(&arguments.change, client).await,
+            Self::Revoke(arguments) if arguments.denial => revoke_denial(&arguments.change, &access).await,
             Self::Revoke(arguments) => revoke(&arguments.change, &access).await,
             Self::List(arguments) => list(&arguments, &access).await,
             Self::Check(arguments) => check(&arguments, &access).await,
@@ -157,30 +207,59 @@ impl AccessCommand {
 }
 
 async fn grant(change: &Change, access: &Access) -> Result<(), Failure> {
-    if change.topic.is_some()
-        && let Some(action) = change.actions.0.iter().find(|action| matches!(action, Action::Group | Action::Transact))
-    {
-        return Err(Failure::Usage(format!("the action {action} needs a pattern of ids instead of --topic")));
-    }
     let user = &change.user;
     let text = change.text();
-    let changed = access.grant(user, &change.permissions()).await?;
+    let changed = access.grant(user, &change.checked_permissions(Effect::Allow)?).await?;
     let message = if changed { format!("granted {text} to {user}") } else { format!("no change: {user} has {text}") };
     Ok(writeln!(io::stdout(), "{message}")?)
+}
+
+async fn deny(change: &Change, client: &Client) -> Result<(), Failure> {
+    let user = &change.user;
+    let text = change.text();
+    let changed = client.access().grant(user, &change.checked_permissions(Effect::Deny)?).await?;
+    if let ResourcePattern::Logs(pattern) = change.pattern() {
+        warn_if_it_misses_its_topic(&pattern, client).await;
+    }
+    let message =
+        if changed { format!("denied {text} to {user}") } else { format!("no change: {user} has a denial of {text}") };
+    Ok(writeln!(io::stdout(), "{message}")?)
+}
+
+/// Warns if `pattern` is spelled like an existing topic, but matches none of its logs. Nobody would notice such a denial.
+async fn warn_if_it_misses_its_topic(pattern: &LogPattern, client: &Client) {
+    let Ok(name) = pattern.as_topic().unwrap_or(pattern.as_str()).parse::<TopicName>() else { return };
+    let Ok(described) = client.describe_topic(&name).await else { return };
+    if !described.partitions.iter().any(|partition| pattern.matches(&partition.log)) {
+        report(&format!("warning: {:?} matches no log of the topic {name}: use topic:{name}", pattern.as_str()));
+    }
+}
+
+async fn revoke_denial(change: &Change, access: &Access) -> Result<(), Failure> {
+    let user = &change.user;
+    let text = change.text();
+    if access.revoke(user, &change.permissions(Effect::Deny)).await? {
+        writeln!(io::stdout(), "revoked the denial of {text} from {user}")?;
+    } else {
+        let list = format!("quipu access list {}", user.quoted());
+        report(&format!("warning: nothing was revoked: {user} has no denial of {text}. See {list}"));
+    }
+    Ok(())
 }
 
 async fn revoke(change: &Change, access: &Access) -> Result<(), Failure> {
     let user = &change.user;
     let text = change.text();
-    let revoked = change.permissions();
+    let revoked = change.permissions(Effect::Allow);
     let changed = access.revoke(user, &revoked).await?;
     // The warnings come first: a closed standard output ends the command.
     if !changed {
-        report(&format!("warning: nothing was revoked: {user} has no permission {text}. See quipu access list {user}"));
+        let list = format!("quipu access list {}", user.quoted());
+        report(&format!("warning: nothing was revoked: {user} has no permission {text}. See {list}"));
     }
-    match access.user(user).await {
-        Ok(described) => {
-            for warning in still_allowed(&revoked, &described.permissions) {
+    match all_permissions_of(user, access).await {
+        Ok(remaining) => {
+            for warning in still_allowed(&revoked, &remaining) {
                 report(&format!("warning: {user} {warning}"));
             }
         }
@@ -193,25 +272,43 @@ async fn revoke(change: &Change, access: &Access) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Describes the `remaining` permissions that allow a revoked action on all or some of its logs.
+/// Returns the permissions of `user`, and those that hold for all users.
+async fn all_permissions_of(user: &UserName, access: &Access) -> Result<Vec<Permission>, AccessError> {
+    let mut permissions = access.user(user).await?.permissions;
+    if !user.is_everyone() {
+        permissions.extend(access.permissions_of_everyone().await?);
+    }
+    Ok(permissions)
+}
+
+/// Describes the `remaining` grants that allow a revoked action on all or some of its logs.
 fn still_allowed(revoked: &[Permission], remaining: &[Permission]) -> Vec<String> {
     let mut sentences = Vec::new();
     for revoked in revoked {
         let action = revoked.action;
         let pattern = &revoked.pattern;
-        for kept in remaining {
-            let partial_prefix = if kept.allows_all(action, pattern) {
+        for kept in remaining.iter().filter(|kept| kept.effect == Effect::Allow && allows_the_same(kept, revoked)) {
+            let partial_prefix = if kept.is_everything() || kept.pattern.covers(pattern) {
                 ""
-            } else if revoked.allows_all(action, &kept.pattern) && kept.allows_all(action, &kept.pattern) {
+            } else if kept.pattern.overlaps(pattern) {
                 "some logs of "
             } else {
                 continue;
             };
-            sentences
-                .push(format!("still has {kept}, which allows {action} on {partial_prefix}{:?}", pattern.as_str()));
+            let pattern = pattern.to_string();
+            sentences.push(format!("still has {kept}, which allows {action} on {partial_prefix}{pattern:?}"));
         }
     }
     sentences
+}
+
+/// Returns true if `kept` allows the action of `revoked` on the same kind of resources, whatever their names.
+fn allows_the_same(kept: &Permission, revoked: &Permission) -> bool {
+    if revoked.actions_on_logs().contains(revoked.action) {
+        return kept.actions_on_logs().contains(revoked.action);
+    }
+    let is_same_kind = discriminant(&kept.pattern) == discriminant(&revoked.pattern);
+    is_same_kind && [revoked.action, Action::All, Action::Administer].contains(&kept.action)
 }
 
 async fn list(arguments: &ListArguments, access: &Access) -> Result<(), Failure> {
@@ -219,17 +316,17 @@ async fn list(arguments: &ListArguments, access: &Access) -> Result<(), Failure>
         // The cluster stores nothing about the built-in administrator.
         Some(user) if user.is_admin() => Ok(vec![(user.clone(), vec![Permission::everything()])]),
         Some(user) => access.user(user).await.map(|user| vec![(user.name, user.permissions)]),
-        None => access.users().await.map(|users| users.into_iter().map(|user| (user.name, user.permissions)).collect()),
+        None => permissions_by_user(access).await,
     };
-    let mut table = Table::new(["user", "action", "pattern"]);
+    let mut table = Table::new(["user", "effect", "action", "pattern"]);
     for (user, permissions) in users.map_err(Failure::from_access_query)? {
         for permission in &permissions {
             if arguments.json {
-                let action = permission.action.name();
-                let pattern = permission.pattern.as_str();
-                output::print_json(&json!({ "user": user.as_str(), "action": action, "pattern": pattern }))?;
+                let mut line = to_json(permission);
+                line["user"] = user.as_str().into();
+                output::print_json(&line)?;
             } else {
-                table.row([&user, &permission.action, &permission.pattern]);
+                table.row([&user, &permission.effect, &permission.action, &permission.pattern]);
             }
         }
     }
@@ -239,11 +336,26 @@ async fn list(arguments: &ListArguments, access: &Access) -> Result<(), Failure>
     Ok(())
 }
 
+/// Returns the permissions that hold for all users, and then those of each user.
+async fn permissions_by_user(access: &Access) -> Result<Vec<(UserName, Vec<Permission>)>, AccessError> {
+    let mut all = vec![(UserName::everyone(), access.permissions_of_everyone().await?)];
+    all.extend(access.users().await?.into_iter().map(|user| (user.name, user.permissions)));
+    Ok(all)
+}
+
+pub(crate) fn to_json(permission: &Permission) -> Value {
+    let Permission { effect, action, pattern } = permission;
+    json!({ "effect": effect.to_string(), "action": action.name(), "pattern": pattern.to_string() })
+}
+
 async fn check(arguments: &CheckArguments, access: &Access) -> Result<(), Failure> {
     let CheckArguments { user, action, log } = arguments;
     match access.check(user, *action, log).await.map_err(Failure::from_access_query)? {
-        Some(permission) => Ok(writeln!(io::stdout(), "allowed: {user} has {permission}")?),
-        None => Err(Failure::Refused(format!("denied: no permission of {user} allows {action} on {log}"))),
+        Decision::Allowed(grant) => Ok(writeln!(io::stdout(), "allowed: {user} has {grant}")?),
+        Decision::Denied(denial) => Err(Failure::Refused(format!("denied: {user} has {denial}"))),
+        Decision::NotGranted => {
+            Err(Failure::Refused(format!("denied: no permission of {user} allows {action} on {log}")))
+        }
     }
 }
 
@@ -266,8 +378,10 @@ mod tests {
 
     #[test]
     fn revocation_names_wider_and_narrower_permissions_that_remain() {
-        let revoked = change("read", "orders/*").permissions();
-        let warnings = |actions: &str, pattern: &str| still_allowed(&revoked, &change(actions, pattern).permissions());
+        let revoked = change("read", "orders/*").permissions(Effect::Allow);
+        let warnings = |actions: &str, pattern: &str| {
+            still_allowed(&revoked, &change(actions, pattern).permissions(Effect::Allow))
+        };
         assert_eq!(warnings("read", "*"), [r#"still has read on "*", which allows read on "orders/*""#]);
         assert_eq!(
             warnings("append,administer", "orders/1"),

@@ -87,6 +87,9 @@ apis! {
     EndTxn = 26, end_txn, in 0..=5, flexible 3..;
     WriteTxnMarkers = 27, write_txn_markers, in 1..=1, flexible 1..;
     TxnOffsetCommit = 28, txn_offset_commit, in 0..=5, flexible 3..;
+    DescribeAcls = 29, describe_acls, in 1..=3, flexible 2..;
+    CreateAcls = 30, create_acls, in 1..=3, flexible 2..;
+    DeleteAcls = 31, delete_acls, in 1..=3, flexible 2..;
     DescribeConfigs = 32, describe_configs, in 1..=4, flexible 4..;
     AlterConfigs = 33, alter_configs, in 0..=2, flexible 2..;
     AlterReplicaLogDirs = 34, alter_replica_log_dirs, in 1..=2, flexible 2..;

@@ -24,6 +24,7 @@ mod writer;
 pub use api::ApiKey;
 pub use error_code::ErrorCode;
 pub use frame::{RequestHeader, decode_request, decode_response, encode_api_versions, encode_request, encode_response};
+pub use messages::acls::*;
 pub use messages::credentials::*;
 pub use messages::{cluster::*, groups::*, members::*, offsets::*, records::*, topics::*, transactions::*};
 pub use messages::{placement::*, quorum::*, quotas::*};

@@ -18,7 +18,7 @@ use quipu_state::{Isolation, Topic};
 
 use super::failure::{Close, Failure};
 use crate::config::Settings;
-use crate::security::KafkaListener;
+use crate::security::{KafkaListener, Need};
 use crate::services::{ConsumerGroupHandle, Directory, Partition, Sender, Services, Shared, TransactionHandle};
 
 /// Number of partitions of one request that are handled at a time.
@@ -133,16 +133,16 @@ impl Call {
 
     /// Finds a topic that the sender may see.
     pub(super) async fn topic(&self, key: &TopicKey) -> Result<Arc<Topic>, Failure> {
-        self.topic_for(Action::Monitor, key).await
+        self.topic_for(Action::Describe, key).await
     }
 
-    /// Finds a topic. A lookup by name needs the permission `action`, and a lookup by id needs `monitor`.
-    async fn topic_for(&self, action: Action, key: &TopicKey) -> Result<Arc<Topic>, Failure> {
+    /// Finds a topic on which the sender may perform `action`.
+    pub(super) async fn topic_for(&self, action: Action, key: &TopicKey) -> Result<Arc<Topic>, Failure> {
         if key.id == 0 {
             return Ok(self.directory.topic(action, &key.name).await?);
         }
 
-        let found = self.directory.topic_with_id(self.first_log(Uuid(key.id))).await;
+        let found = self.directory.topic_with_id(action, self.first_log(Uuid(key.id))).await;
         found.map_err(|error| {
             Failure::from(error).replacing(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, ErrorCode::UNKNOWN_TOPIC_ID)
         })
@@ -199,9 +199,30 @@ impl Call {
         group_by_topic(requested, outcomes)
     }
 
-    /// Opens a transactional id that the sender may see.
+    /// Works like [`for_partitions`](Self::for_partitions), for a sender that has `need` on the cluster instead of a
+    /// permission on each topic. Without it, each partition has the denial as its outcome.
+    pub(super) async fn operate_partitions<'a, T, R>(
+        &self,
+        need: Need,
+        request: ByPartition<T>,
+        handle: impl Fn(Partition, T) -> BoxFuture<'a, Result<R, Failure>>,
+    ) -> ByPartition<Result<R, Failure>> {
+        match self.require_on_cluster(need).await {
+            Ok(()) => self.for_partitions(&[Action::ClusterAction], request, handle).await,
+            Err(denial) => {
+                respond(request, |number, _| (number, Err(denial.clone())), |key, partitions| (key, partitions))
+            }
+        }
+    }
+
+    /// Opens a transactional id that the sender may use.
     pub(super) async fn transaction(&self, id: &str) -> Result<TransactionHandle, Failure> {
-        TransactionHandle::open(&self.directory, id).await.map_err(Failure::of_transaction)
+        TransactionHandle::open(&self.directory, Need::Transaction, id).await.map_err(Failure::of_transaction)
+    }
+
+    /// Opens a transactional id that the sender may see.
+    pub(super) async fn visible_transaction(&self, id: &str) -> Result<TransactionHandle, Failure> {
+        TransactionHandle::open(&self.directory, Need::SeeTransaction, id).await.map_err(Failure::of_transaction)
     }
 
     /// Looks up the log of each partition. `requested` lists each topic with the numbers of its partitions.
@@ -218,9 +239,19 @@ impl Call {
         self.for_partitions(actions, request, |partition, ()| Box::pin(ready(Ok(partition.id())))).await
     }
 
-    /// Opens a consumer group that the sender may see.
+    /// Opens a consumer group in which the sender may take part.
     pub(super) async fn group(&self, id: &str) -> Result<ConsumerGroupHandle, Failure> {
-        ConsumerGroupHandle::open(&self.directory, id).await.map_err(Failure::of_group)
+        self.group_for(Action::Read, id).await
+    }
+
+    /// Opens a consumer group on which the sender may perform `action`.
+    pub(super) async fn group_for(&self, action: Action, id: &str) -> Result<ConsumerGroupHandle, Failure> {
+        ConsumerGroupHandle::open(&self.directory, action, id).await.map_err(Failure::of_group)
+    }
+
+    /// Checks a permission that concerns the whole cluster.
+    pub(super) async fn require_on_cluster(&self, need: Need) -> Result<(), Failure> {
+        self.directory.require(need).await.map_err(Failure::of_operation)
     }
 }
 

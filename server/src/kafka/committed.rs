@@ -20,6 +20,7 @@ use quipu_state::ConsumerGroup;
 use super::call::{ByPartition, Call, TopicKey, check_count, int, respond, successes};
 use super::failure::{Close, Failure};
 use super::leader_epochs::{NO_EPOCH, epoch_to_commit};
+use crate::security::Need;
 use crate::services::{ConsumerGroupHandle, MAX_OFFSET_METADATA_BYTES};
 
 /// The offset in a response for a partition that has no committed offset.
@@ -65,7 +66,11 @@ pub(super) async fn offset_commit(call: &Call, request: commit::Request) -> Resu
         let group = call.group(&request.group_id).await?;
         Ok(group.commit(sender, offsets, None).await?)
     };
-    Ok(commit::Response { topics: commit_with(call, requested, store).await, throttle_time_ms: 0 })
+    let topics = match denial_of_group(call, &request.group_id).await {
+        Some(denial) => refuse_all(requested, denial),
+        None => commit_with(call, requested, store).await,
+    };
+    Ok(commit::Response { topics, throttle_time_ms: 0 })
 }
 
 /// Stores offsets as part of a transaction. The coordinator of the consumer group takes part in it like a log: it keeps
@@ -95,8 +100,9 @@ pub(super) async fn txn_offset_commit(call: &Call, request: txn::Request) -> Res
     let store = |offsets| async {
         let transaction = call.transaction(&request.transactional_id).await?;
         let group = call.group(&request.group_id).await?;
-        let coordinator =
-            ConsumerGroupHandle::coordinator(&call.directory, &request.group_id).await.map_err(Failure::of_group)?;
+        let coordinator = ConsumerGroupHandle::coordinator(&call.directory, Action::Read, &request.group_id)
+            .await
+            .map_err(Failure::of_group)?;
         let knows_abortable = call.header.version >= 4;
         // Version 5 belongs to transaction protocol 2, in which the client sends no AddOffsetsToTxn first.
         let enlistment = if call.header.version >= 5 { Enlistment::Add } else { Enlistment::Verify };
@@ -109,7 +115,27 @@ pub(super) async fn txn_offset_commit(call: &Call, request: txn::Request) -> Res
             Failure::from(error).replacing(ErrorCode::STALE_MEMBER_EPOCH, ErrorCode::ILLEGAL_GENERATION)
         })
     };
-    Ok(txn::Response { topics: commit_with(call, requested, store).await, throttle_time_ms: 0 })
+    let denial = match call.transaction(&request.transactional_id).await {
+        Err(Failure { code: code @ ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, .. }) => Some(code),
+        _ => denial_of_group(call, &request.group_id).await,
+    };
+    let topics = match denial {
+        Some(denial) => refuse_all(requested, denial),
+        None => commit_with(call, requested, store).await,
+    };
+    Ok(txn::Response { topics, throttle_time_ms: 0 })
+}
+
+/// Returns an error code if the sender may not commit in the group. Kafka reports that before any error of a topic.
+async fn denial_of_group(call: &Call, group_id: &str) -> Option<ErrorCode> {
+    let need = Need::ConsumerGroup(Action::Read, group_id.parse().ok()?);
+    let error = call.directory.require(need).await.err()?;
+    Some(Failure::of_group(error).code)
+}
+
+fn refuse_all<T>(requested: ByPartition<T>, error_code: ErrorCode) -> Vec<commit::ResponseTopic> {
+    let partition = |partition_index, _| commit::ResponsePartition { partition_index, error_code };
+    respond(requested, partition, |key, partitions| commit::ResponseTopic { name: key.name, partitions })
 }
 
 /// Checks each offset with its metadata, and passes the valid ones to `store`.
@@ -184,7 +210,7 @@ async fn fetch_group_offsets(
     let error_code = code_of(&offsets);
     let offsets = offsets.unwrap_or_default();
     let logs = match requested {
-        Some(requested) => call.logs_of(&[Action::Monitor], distinct_partitions(requested)).await,
+        Some(requested) => call.logs_of(&[Action::Describe], distinct_partitions(requested)).await,
         None => partitions_with_offsets(call, &offsets),
     };
     let partition = |partition_index, log| fetched_partition(partition_index, &log, &offsets, error_code);
@@ -203,7 +229,7 @@ async fn read_offsets(call: &Call, group_id: &str, requires_stable: bool) -> Res
         }
         Offsets { committed: group.offsets.clone(), unstable }
     };
-    let group = call.group(group_id).await?;
+    let group = call.group_for(Action::Describe, group_id).await?;
     Ok(group.look(|group| group.map(read).unwrap_or_default()).await?)
 }
 
@@ -282,7 +308,7 @@ async fn delete_offsets(
     group_id: &str,
     requested: Vec<(TopicKey, Vec<i32>)>,
 ) -> Result<ByPartition<Result<LogId, Failure>>, Failure> {
-    let group = call.group(group_id).await?;
+    let group = call.group_for(Action::Delete, group_id).await?;
     let subscribed = group.look(subscriptions).await??;
     let mut logs = call.logs_of(&[Action::Read], requested).await;
     for (topic, partitions) in &mut logs {

@@ -6,6 +6,7 @@
 use quipu_kafka::{ErrorCode, find_coordinator, metadata};
 use quipu_node::Locations;
 use quipu_protocol::LogId;
+use quipu_protocol::access::Action;
 
 use super::call::Call;
 use super::failure::{Close, Failure};
@@ -45,9 +46,11 @@ pub(super) async fn find_coordinator(
 /// Returns the coordinator that stores the consumer group or the transactional id `key`.
 async fn coordinator_of(call: &Call, key_type: i8, key: &str) -> Result<LogId, Failure> {
     match key_type {
-        GROUP => ConsumerGroupHandle::coordinator(&call.directory, key).await.map_err(Failure::of_group),
+        GROUP => {
+            ConsumerGroupHandle::coordinator(&call.directory, Action::Describe, key).await.map_err(Failure::of_group)
+        }
         TRANSACTION => {
-            let transaction = call.transaction(key).await?;
+            let transaction = call.visible_transaction(key).await?;
             transaction.coordinator().await.map_err(Failure::of_transaction)
         }
         other => Err(Failure::new(ErrorCode::INVALID_REQUEST, format!("unsupported type of coordinator {other}"))),

@@ -20,8 +20,7 @@ pub(super) async fn describe_user_scram_credentials(
 ) -> Result<describe::Response, Close> {
     let requested = request.users.unwrap_or_default();
     check_count(requested.len())?;
-    let only_user = if let [user] = &requested[..] { Some(user.name.as_str()) } else { None };
-    let rules = match call.services.describe_credentials(call.sender.clone(), only_user).await {
+    let rules = match call.services.describe_credentials(call.sender.clone()).await {
         Ok(rules) => rules,
         Err(error) => {
             let Failure { code: error_code, message: error_message } = failure_of(error);

@@ -11,7 +11,7 @@ use super::credentials::{alter_user_scram_credentials, describe_user_scram_crede
 use super::failure::Close;
 use super::tools::{directories, elections, features, markers, partitions, quorum, quotas, reassignments};
 use super::{
-    committed, configs, coordinators, fetch, groups, leader_epochs, members, metadata, offsets, produce, topics,
+    acls, committed, configs, coordinators, fetch, groups, leader_epochs, members, metadata, offsets, produce, topics,
     transactions,
 };
 use crate::services::read_buffers::{SendQueue, Unsent};
@@ -90,6 +90,9 @@ pub(super) fn dispatch<'a>(
         ApiKey::CreateTopics => run(call, body, topics::create_topics),
         ApiKey::DeleteTopics => run(call, body, topics::delete_topics),
         ApiKey::CreatePartitions => run(call, body, topics::create_partitions),
+        ApiKey::DescribeAcls => run(call, body, acls::describe_acls),
+        ApiKey::CreateAcls => run(call, body, acls::create_acls),
+        ApiKey::DeleteAcls => run(call, body, acls::delete_acls),
         ApiKey::ListConfigResources => run(call, body, configs::list_config_resources),
         ApiKey::DescribeConfigs => run(call, body, configs::describe_configs),
         ApiKey::AlterConfigs => run(call, body, configs::alter_configs),

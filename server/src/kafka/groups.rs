@@ -9,12 +9,14 @@ use quipu_kafka::{
     ErrorCode, consumer, delete_groups, describe_groups, heartbeat, join_group, leave_group, list_groups, sync_group,
 };
 use quipu_protocol::ConsumerGroupId;
+use quipu_protocol::access::Action::Describe;
 use quipu_protocol::v1::{self, ConsumerGroupState as State};
 use quipu_state::{ClassicAssignment, ConsumerGroup, ExpectedProtocol, MemberMetadata, Refused, SyncedAssignment};
 
 use super::call::{Call, check_count};
 use super::failure::{Close, Failure};
 use super::mixed_groups;
+use super::operations;
 use crate::services::ConsumerGroupHandle;
 
 /// Longest session timeout that a member may ask for, in ms. It equals Kafka's default maximum.
@@ -256,7 +258,10 @@ pub(super) async fn describe_groups(
         }
         let described = describe_classic(call, &group_id).await;
         let Failure { code: error_code, message: error_message } = Failure::of(&described);
-        let description = described.unwrap_or_else(|_| dead_group());
+        let mut description = described.unwrap_or_else(|_| dead_group());
+        if request.include_authorized_operations && error_code == ErrorCode::NONE {
+            description.authorized_operations = operations::on_group(call, &group_id);
+        }
         groups.push(describe_groups::ResponseGroup { group_id, error_code, error_message, ..description });
     }
     Ok(describe_groups::Response { groups, throttle_time_ms: 0 })
@@ -265,7 +270,7 @@ pub(super) async fn describe_groups(
 /// Describes a consumer group that uses the classic protocol. A group with `group.protocol=consumer` is reported as
 /// missing.
 async fn describe_classic(call: &Call, group_id: &str) -> Result<describe_groups::ResponseGroup, Failure> {
-    let group = call.group(group_id).await?;
+    let group = call.group_for(Describe, group_id).await?;
     let described = group.look(|group| group.filter(|group| !group.is_server_assigned).map(describe)).await?;
     match described {
         Some(description) => Ok(description),

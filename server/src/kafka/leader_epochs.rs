@@ -20,6 +20,7 @@ use quipu_state::LeaderEpoch;
 
 use super::call::{Call, respond};
 use super::failure::{Close, Failure};
+use crate::security::Need;
 use crate::services::Partition;
 
 /// The value of a field without an epoch.
@@ -58,7 +59,10 @@ pub(super) async fn offset_for_leader_epoch(call: &Call, request: epoch::Request
     }
 
     let find = |partition, question| end_of_epoch(call, partition, question).boxed();
-    let outcomes = call.for_partitions(&[Action::Monitor], requested, find).await;
+    // Kafka's brokers send this request too, and need no permission on the topics.
+    let is_like_broker = call.directory.has(&Need::Cluster(Action::ClusterAction));
+    let actions: &[Action] = if is_like_broker { &[Action::ClusterAction] } else { &[Action::Describe] };
+    let outcomes = call.for_partitions(actions, requested, find).await;
 
     let partition = |partition, outcome: Result<(i32, Offset), _>| {
         let error_code = Failure::of(&outcome).or_retry_with(ErrorCode::NOT_LEADER_OR_FOLLOWER).code;

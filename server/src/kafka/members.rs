@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use quipu_formats::stored::consumer_group_command::{Action as GroupAction, Reconcile};
 use quipu_formats::stored::{Consumer, ConsumerId, TopicPartition};
 use quipu_kafka::{ErrorCode, consumer_group_describe as describe, consumer_group_heartbeat as heartbeat};
+use quipu_protocol::LogId;
 use quipu_protocol::access::Action;
 use quipu_protocol::v1::ConsumerGroupState as State;
 use quipu_state::{ASSIGNORS, ConsumerGroup, is_classic};
@@ -17,7 +18,7 @@ use super::call::{Call, check_count, int};
 use super::failure::{Close, Failure};
 use super::groups::{GroupProtocol, MAX_NAME_BYTES};
 use super::mixed_groups::{self, by_topic};
-use super::regex;
+use super::{operations, regex};
 
 /// Number of heartbeats that a member of a stable group sends within one session timeout.
 const HEARTBEATS_PER_SESSION: u64 = 15;
@@ -206,19 +207,36 @@ pub(super) async fn consumer_group_describe(
         }
         let found = describe_group(call, &group_id).await;
         let Failure { code: error_code, message: error_message } = Failure::of(&found);
-        groups.push(describe::Group { group_id, error_code, error_message, ..found.unwrap_or_default() });
+        let mut description = found.unwrap_or_default();
+        if request.include_authorized_operations && error_code == ErrorCode::NONE {
+            description.authorized_operations = operations::on_group(call, &group_id);
+        }
+        groups.push(describe::Group { group_id, error_code, error_message, ..description });
     }
     Ok(describe::Response { groups, throttle_time_ms: 0 })
 }
 
 async fn describe_group(call: &Call, group_id: &str) -> Result<describe::Group, Failure> {
-    let handle = call.group(group_id).await?;
+    let handle = call.group_for(Action::Describe, group_id).await?;
     let found = handle.look(|group| group.filter(|group| group.is_server_assigned).cloned()).await?;
     let Some(group) = found else {
         let reason = format!("there is no group {group_id} with group.protocol=consumer");
         return Err(Failure::new(ErrorCode::GROUP_ID_NOT_FOUND, reason));
     };
+    if has_hidden_topic(call, &group) {
+        let reason = "the group reads a topic that the user may not describe";
+        return Err(Failure::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, reason));
+    }
     Ok(description(call, group))
+}
+
+/// Returns true if a member of `group` has or gets a partition of a topic that the sender may not see.
+fn has_hidden_topic(call: &Call, group: &ConsumerGroup) -> bool {
+    let progresses = group.members.values().filter_map(|member| member.progress.as_ref());
+    let partitions = progresses.flat_map(|progress| progress.assigned.iter().chain(&progress.target));
+    let logs: BTreeSet<LogId> = partitions.map(|partition| LogId::new(partition.topic)).collect();
+    let mut topics = logs.into_iter().filter_map(|log| call.shared().node.topic_of(log));
+    topics.any(|(topic, _)| !call.directory.may(Action::Describe, &topic))
 }
 
 fn description(call: &Call, group: ConsumerGroup) -> describe::Group {

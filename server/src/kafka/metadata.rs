@@ -9,7 +9,6 @@ use quipu_kafka::{
     ApiKey, ErrorCode, RequestHeader, Uuid, api_versions, describe_cluster, encode_api_versions, metadata,
 };
 use quipu_node::{Broker, Locations};
-use quipu_protocol::access::Action;
 use quipu_protocol::{LogId, NodeId};
 use quipu_state::{LeaderEpoch, Topic};
 
@@ -17,23 +16,12 @@ use super::call::{Call, TopicKey, int};
 use super::configs::Defaults;
 use super::failure::{Close, Failure};
 use super::leader_epochs::NO_EPOCH;
+use super::operations::{self, NOT_ASKED};
 use super::topics;
 use crate::services::check_not_internal_to_kafka;
 
 /// Longest time that a request for several topics waits to confirm that some of them do not exist.
 const UNKNOWN_TOPIC_WAIT: Duration = Duration::from_millis(500);
-
-/// Kafka's operations on a topic, each as the number of its bit, and the action that allows it.
-const OPERATIONS: [(u8, Action); 8] = [
-    (3, Action::Read),
-    (4, Action::Append),
-    (5, Action::Create),
-    (6, Action::Delete),
-    (7, Action::Alter),
-    (8, Action::Monitor),
-    (10, Action::Monitor),
-    (11, Action::Alter),
-];
 
 /// The features that ApiVersions reports, each with its only level.
 ///
@@ -41,9 +29,6 @@ const OPERATIONS: [(u8, Action); 8] = [
 /// meaning inside Quipu. Tools derive Kafka's version from it, and 27 is that of Kafka 4.1, whose requests we speak.
 pub(super) const FEATURES: [(&str, i16); 3] =
     [("group.version", 1), ("metadata.version", 27), ("transaction.version", 2)];
-
-/// Value of a field with authorized operations that the client has not asked for.
-const NOT_ASKED: i32 = i32::MIN;
 
 /// A topic of a Metadata request, or the reason why it cannot be described.
 type Found = Result<Arc<Topic>, (TopicKey, Failure)>;
@@ -91,7 +76,7 @@ pub(super) async fn metadata(call: &Call, request: metadata::Request) -> Result<
             Ok(topic) => {
                 let mut described = describe_topic(call, &topic, &locations);
                 if request.include_topic_authorized_operations {
-                    described.topic_authorized_operations = topic_operations(call, &topic);
+                    described.topic_authorized_operations = operations::on_topic(call, &topic);
                 }
                 described
             }
@@ -100,7 +85,7 @@ pub(super) async fn metadata(call: &Call, request: metadata::Request) -> Result<
         topics.push(described);
     }
     let cluster_authorized_operations =
-        if request.include_cluster_authorized_operations { cluster_operations(call) } else { NOT_ASKED };
+        if request.include_cluster_authorized_operations { operations::on_cluster(call) } else { NOT_ASKED };
     Ok(metadata::Response {
         brokers: locations.brokers.iter().map(broker).collect(),
         cluster_id: Some(call.cluster().to_string()),
@@ -231,20 +216,6 @@ pub(super) fn broker((node, broker): (&NodeId, &Broker)) -> metadata::Broker {
     }
 }
 
-/// Returns a bit for each of the [`OPERATIONS`] that the sender may do on `topic`.
-pub(super) fn topic_operations(call: &Call, topic: &Topic) -> i32 {
-    let allowed = OPERATIONS.iter().filter(|(_, action)| call.directory.may(*action, topic));
-    allowed.map(|(bit, _)| 1 << bit).sum()
-}
-
-/// Returns a bit for each operation that the sender may do on the cluster.
-///
-/// Every user may describe the cluster and its settings (bits 8 and 10). An administrator has all operations.
-fn cluster_operations(call: &Call) -> i32 {
-    let bits: &[u8] = if call.directory.is_administrator() { &[5, 7, 8, 9, 10, 11, 12] } else { &[8, 10] };
-    bits.iter().map(|bit| 1 << bit).sum()
-}
-
 /// Chooses the node to which clients send administrative requests. Every node accepts them, so the reachable node with
 /// the lowest id is named. Returns -1 if there is none.
 fn controller(locations: &Locations) -> i32 {
@@ -279,7 +250,7 @@ pub(super) async fn describe_cluster(
         controller_id: controller(&locations),
         brokers: brokers.collect(),
         cluster_authorized_operations: if request.include_cluster_authorized_operations {
-            cluster_operations(call)
+            operations::on_cluster(call)
         } else {
             NOT_ASKED
         },

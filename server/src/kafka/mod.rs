@@ -6,6 +6,7 @@
 //!                                         ├─ transactions                  transactional ids
 //!                                         ├─ coordinators                  the nodes that store groups and ids
 //!                                         ├─ tools                         quotas, replicas and leaders, for operators
+//!                                         ├─ acls                          permissions
 //!                                         └─ metadata, topics, configs     the catalog
 //! ```
 //!
@@ -18,6 +19,7 @@
 //! - An idle log sleeps: its Raft group does not run. Only writes wake it: Produce, DeleteRecords and the markers that
 //!   end a transaction. A read does so only if the replicas do not agree on the log's range.
 
+mod acls;
 mod call;
 mod committed;
 mod configs;
@@ -34,6 +36,7 @@ mod members;
 mod metadata;
 mod mixed_groups;
 mod offsets;
+mod operations;
 mod produce;
 mod regex;
 mod sasl;

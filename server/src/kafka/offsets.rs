@@ -41,7 +41,7 @@ pub(super) async fn list_offsets(call: &Call, request: list_offsets::Request) ->
         }
         .boxed()
     };
-    let outcomes = call.for_partitions(&[Action::Monitor], requested, find).await;
+    let outcomes = call.for_partitions(&[Action::Describe], requested, find).await;
 
     let partition = |partition_index, outcome: Result<Option<(Offset, Timestamp, LeaderEpoch)>, _>| {
         let error_code = Failure::of(&outcome).or_retry_with(ErrorCode::NOT_LEADER_OR_FOLLOWER).code;

@@ -58,7 +58,13 @@ pub(super) async fn produce(
             Ok(partition.append(batch, position, key, deadline).await?)
         })
     });
-    let proposals = proposals.await;
+    let mut proposals = proposals.await;
+    // Kafka reports a denied transactional id for every partition, also for those with an error of their own.
+    if let Err(denial @ Failure { code: ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, .. }) = transaction {
+        for (_, proposal) in proposals.iter_mut().flat_map(|(_, partitions)| partitions) {
+            *proposal = Err(denial.clone());
+        }
+    }
 
     let unconfirmed = Arc::clone(unconfirmed);
     let header = call.header;
@@ -173,7 +179,7 @@ pub(super) async fn init_producer_id(
     if let Some(id) = request.transactional_id.as_ref().filter(|id| !id.is_empty()) {
         return Ok(transactions::init(call, id, &request).await.unwrap_or_else(refused));
     }
-    let allocated = call.services.allocate_producer(call.sender.clone(), v1::AllocateProducerRequest::default()).await;
+    let allocated = call.services.allocate_idempotent_producer(call.sender.clone()).await;
     let response = match allocated {
         Ok(allocated) => init_producer_id::Response { producer_id: allocated.producer_id, ..Default::default() },
         Err(v1::Error { kind: Some(v1::error::Kind::PermissionDenied(_)), .. }) => {

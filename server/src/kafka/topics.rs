@@ -4,11 +4,13 @@
 use std::collections::BTreeMap;
 
 use quipu_kafka::{ErrorCode, create_partitions, create_topics, delete_topics};
+use quipu_protocol::access::Action;
 use quipu_protocol::{LogId, v1};
 
-use super::call::{Call, TopicKey, check_count, int};
+use super::call::{Call, check_count, int};
 use super::configs;
 use super::failure::{Close, Failure};
+use crate::security::Need;
 use crate::services::{TopicRequest, check_not_internal_to_kafka};
 
 /// The number of partitions or replicas with which a client asks for the cluster's default.
@@ -41,6 +43,10 @@ pub(super) async fn create_topics(
         let response = match created {
             Ok(created) => {
                 let mut response = describe_created(call, name, &created);
+                let may_see_settings = |name| call.directory.has(&Need::Topic(Action::DescribeConfigs, name));
+                if !created.name.parse().is_ok_and(may_see_settings) {
+                    response.configs = Some(Vec::new());
+                }
                 // A topic that is only validated has no id.
                 if !request.validate_only {
                     response.topic_id = call.topic_id(LogId::new(created.id));
@@ -195,7 +201,7 @@ async fn grow(
     dry_run: bool,
 ) -> Result<v1::TopicChanged, Failure> {
     call.directory.refresh().await?;
-    let current_count = call.topic(&topic.name.clone().into()).await?.count();
+    let current_count = call.topic_for(Action::Alter, &topic.name.clone().into()).await?.count();
     if topic.count <= int(current_count) {
         return Err(Failure::new(
             ErrorCode::INVALID_PARTITIONS,
@@ -241,8 +247,14 @@ pub(super) async fn delete_topics(
 /// Deletes one topic. Once it is found, `requested` gets both its name and its id, for the response.
 async fn delete(call: &Call, requested: &mut delete_topics::RequestTopic) -> Result<(), Failure> {
     call.directory.refresh().await?;
-    let key = TopicKey { name: requested.name.clone().unwrap_or_default(), id: requested.topic_id.0 };
-    let topic = call.topic(&key).await?;
+    let name = requested.name.clone().unwrap_or_default();
+    let id = (requested.topic_id.0 != 0).then(|| call.first_log(requested.topic_id));
+    let topic = match call.directory.topic_to_delete(Action::Describe, &name, id).await.map_err(Failure::from) {
+        Err(failure) if id.is_some() => {
+            return Err(failure.replacing(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, ErrorCode::UNKNOWN_TOPIC_ID));
+        }
+        found => found?,
+    };
     requested.name = Some(topic.name.to_string());
     requested.topic_id = call.topic_id(topic.id());
 

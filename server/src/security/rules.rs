@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_protocol::access::Action;
+use quipu_protocol::access::{Action, Resource};
 use quipu_protocol::{LogName, UserName, point, v1};
 use quipu_state::AccessRules;
 
@@ -53,7 +53,7 @@ impl Security {
 
     /// Returns true if it is certain that `user` may not perform `action` on `log`.
     pub(crate) async fn denies(&self, user: &UserName, action: Action, log: &LogName) -> bool {
-        let denies = || !self.rules().allows(user, action, log);
+        let denies = || !self.rules().rights(user).is_some_and(|rights| rights.allows(action, Resource::Log(log)));
         denies() && self.catch_up().await.is_ok() && denies()
     }
 

@@ -6,16 +6,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quipu_formats::stored;
 use quipu_formats::stored::change_access::{Change, Create, CreateToken, Permissions, RedeemToken, Rotate};
-use quipu_protocol::access::{Action, KeyId, Permission, Quota, Secret, join_token_id};
-use quipu_protocol::{LogName, UserName, v1};
-use quipu_state::{AccessRules, JoinToken, User};
+use quipu_protocol::access::{Action, Decision, KeyId, Quota, Resource, ResourcePattern, Secret, join_token_id};
+use quipu_protocol::{LogPattern, TopicName, UserName, v1};
+use quipu_state::{AccessRules, JoinToken, PermissionSet, User};
 
 use super::permit::Permit;
 use super::{parse, parse_optional};
-use crate::security::WithoutAudit;
+use crate::security::{Need, WithoutAudit};
 
-/// Number of users on a page. With all their permissions, they fit into a message of 4 MiB.
+/// Maximum number of users on a page.
 const USERS_PER_PAGE: usize = 16;
+/// Number of permissions after which a page gets no further user. So it fits into a message of 4 MiB.
+const PERMISSIONS_PER_PAGE: usize = 2_000;
 
 pub(super) async fn create_user(
     permit: &Permit,
@@ -70,6 +72,15 @@ pub(super) async fn grant(
     change(permit, request_id, user, Change::Grant(Permissions { permissions })).await
 }
 
+pub(super) async fn grant_to_principal(
+    permit: &Permit,
+    request: v1::ChangePermissionsRequest,
+) -> Result<v1::AccessChanged, v1::Error> {
+    permit.for_need(Need::Users(Action::Alter)).await?;
+    let v1::ChangePermissionsRequest { request_id, user, permissions } = request;
+    change(permit, request_id, user, Change::GrantToPrincipal(Permissions { permissions })).await
+}
+
 pub(super) async fn revoke(
     permit: &Permit,
     request: v1::ChangePermissionsRequest,
@@ -106,6 +117,11 @@ pub(super) async fn list_users(
 ) -> Result<v1::ListUsersResponse, v1::Error> {
     let rules = newest_rules(permit).await?;
     let default_quotas = Some(rules.default_quotas());
+    if !request.oneself && request.user == UserName::everyone().as_str() {
+        let permissions = rules.permissions_of(&UserName::everyone()).map(sorted).unwrap_or_default();
+        let everyone = v1::User { name: request.user, permissions, ..Default::default() };
+        return Ok(v1::ListUsersResponse { users: vec![everyone], more: false, default_quotas });
+    }
     let named = if request.oneself { permit.caller().user().cloned() } else { parse_optional("user", &request.user)? };
     if request.oneself && named.is_none() {
         return Ok(v1::ListUsersResponse::default());
@@ -115,27 +131,65 @@ pub(super) async fn list_users(
         return Ok(v1::ListUsersResponse { users, more: false, default_quotas });
     }
     let mut remaining = rules.users_after(&request.after);
-    let users = remaining.by_ref().take(USERS_PER_PAGE).map(|(name, user)| describe(permit, name, user)).collect();
+    let mut users = Vec::new();
+    let mut permissions = 0;
+    for (name, user) in remaining.by_ref() {
+        users.push(describe(permit, name, user));
+        permissions += user.permissions.len();
+        if users.len() == USERS_PER_PAGE || permissions >= PERMISSIONS_PER_PAGE {
+            break;
+        }
+    }
     Ok(v1::ListUsersResponse { users, more: remaining.next().is_some(), default_quotas })
 }
 
-/// Checks if a user may do an action on a log. The response names a permission that allows it, if there is one.
+/// Checks if a user may do an action on a log. The response names the permission that decides, if there is one.
 pub(super) async fn check_permission(
     permit: &Permit,
     request: v1::CheckPermissionRequest,
 ) -> Result<v1::CheckPermissionResponse, v1::Error> {
     let action: Action = parse("action", &request.action)?;
     let user: UserName = parse("user", &request.user)?;
-    let log: LogName = parse("log", &request.log)?;
+    let target: ResourcePattern = parse("log", &request.log)?;
     let rules = newest_rules(permit).await?;
-    let everything = [Permission::everything()];
-    let permissions: Vec<&Permission> = match rules.user(&user) {
-        _ if user.is_admin() => everything.iter().collect(),
-        Some(known) => known.permissions.iter().collect(),
-        None => return Err(v1::Error::unknown_user(user.as_str())),
+    let rights = rules.rights(&user).ok_or_else(|| v1::Error::unknown_user(user.as_str()))?;
+    let on_logs = |logs: &LogPattern| match logs.as_name() {
+        Some(log) => rights.decide(action, Resource::Log(&log)),
+        None => rights.decide(action, Resource::Logs(logs)),
     };
-    let allowed_by = permissions.into_iter().find(|permission| permission.allows(action, &log)).map(v1::Permission::of);
-    Ok(v1::CheckPermissionResponse { allowed_by })
+    let decision = match (&target, action) {
+        (ResourcePattern::Logs(id), Action::Group) => rights.decide(Action::Read, Resource::Group(id.as_str())),
+        (ResourcePattern::Logs(id), Action::Transact) => {
+            rights.decide(Action::Append, Resource::TransactionalId(id.as_str()))
+        }
+        (ResourcePattern::Logs(logs), _) => on_logs(logs),
+        (ResourcePattern::Cluster, _) => rights.decide(action, Resource::Cluster),
+        (
+            ResourcePattern::Topics(names) | ResourcePattern::Groups(names) | ResourcePattern::TransactionalIds(names),
+            _,
+        ) if names.is_prefix() => {
+            return Err(v1::Error::invalid_argument("log", format!("{target} is a prefix: expected one name")));
+        }
+        (ResourcePattern::Topics(name), _) => {
+            let name: TopicName = parse("log", name.stem())?;
+            let is_plain_log = permit.node().topic(name.as_str()).is_some_and(|topic| topic.is_plain_log);
+            // Only a caller that may see the log learns of which kind it is.
+            if is_plain_log && permit.caller().sees(name.as_str()) {
+                rights.decide(action, Resource::Log(&name.as_log()))
+            } else {
+                on_logs(&LogPattern::partitions_of(&name))
+            }
+        }
+        (ResourcePattern::Groups(id), _) => rights.decide(action, Resource::Group(id.stem())),
+        (ResourcePattern::TransactionalIds(id), _) => rights.decide(action, Resource::TransactionalId(id.stem())),
+    };
+    let mut response = v1::CheckPermissionResponse::default();
+    match decision {
+        Decision::Allowed(grant) => response.allowed_by = Some(v1::Permission::of(&grant)),
+        Decision::Denied(denial) => response.denied_by = Some(v1::Permission::of(&denial)),
+        Decision::NotGranted => {}
+    }
+    Ok(response)
 }
 
 pub(super) async fn list_revoked_keys(
@@ -224,11 +278,21 @@ async fn propose(permit: &Permit, change: stored::ChangeAccess) -> Result<v1::Ac
     Ok(v1::AccessChanged { changed: changed? })
 }
 
+pub(super) async fn access_rules(permit: &Permit, _: Action) -> Result<Arc<AccessRules>, v1::Error> {
+    newest_rules(permit).await
+}
+
 /// Returns the access rules, including every change that was acknowledged before this call.
 pub(super) async fn newest_rules(permit: &Permit) -> Result<Arc<AccessRules>, v1::Error> {
     let security = permit.caller().security()?;
     security.catch_up().await?;
     Ok(security.rules())
+}
+
+fn sorted(permissions: &PermissionSet) -> Vec<v1::Permission> {
+    let mut sorted = Vec::from_iter(permissions.iter());
+    sorted.sort_unstable();
+    sorted.into_iter().map(v1::Permission::of).collect()
 }
 
 fn describe(permit: &Permit, name: &UserName, user: &User) -> v1::User {
@@ -238,7 +302,7 @@ fn describe(permit: &Permit, name: &UserName, user: &User) -> v1::User {
         created_at: user.created_at.get(),
         secret_set_at: user.secret.as_ref().map(|(_, at)| at.get()),
         old_secret_ends_at: user.secrets(now).find_map(|(_, end)| end).map(quipu_protocol::Timestamp::get),
-        permissions: user.permissions.iter().map(v1::Permission::of).collect(),
+        permissions: sorted(&user.permissions),
         quotas: Some(user.quotas),
         logs: permit.node().logs_of(name),
         scram: user.secret.as_ref().map(|(secret, _)| secret.without_keys()),

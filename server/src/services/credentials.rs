@@ -15,7 +15,7 @@ use quipu_state::AccessRules;
 use super::permit::Permit;
 
 /// Returns the access rules, including every change that was acknowledged before this call.
-pub(super) async fn describe_credentials(permit: &Permit, _user: Option<&str>) -> Result<Arc<AccessRules>, v1::Error> {
+pub(super) async fn describe_credentials(permit: &Permit) -> Result<Arc<AccessRules>, v1::Error> {
     if let Some(security) = &permit.shared().security {
         security.catch_up().await?;
         return Ok(security.rules());

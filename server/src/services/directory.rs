@@ -109,12 +109,57 @@ impl Directory {
         Ok(topic)
     }
 
-    /// Returns the topic with this id, if the caller may see it.
-    pub(crate) async fn topic_with_id(&self, id: LogId) -> Result<Arc<Topic>, v1::Error> {
+    /// Returns the topic with this id, if the caller may do `action` on it.
+    pub(crate) async fn topic_with_id(&self, action: Action, id: LogId) -> Result<Arc<Topic>, v1::Error> {
+        let topic = self.find_with_id(id).await?;
+        self.permit.for_need(need(action, &topic)).await?;
+        Ok(topic)
+    }
+
+    async fn find_with_id(&self, id: LogId) -> Result<Arc<Topic>, v1::Error> {
         let look = || self.permit.node().topic_of(id).filter(|(_, number)| *number == 0);
         let (topic, _) = self.find(look, || format!("with id {id}")).await?;
-        self.permit.for_need(need(Action::Monitor, &topic)).await?;
         Ok(topic)
+    }
+
+    /// Finds a topic that is to be deleted: by its `id` if there is one, and else by its `name`. The caller needs
+    /// `action` on it, or `delete` on the cluster.
+    pub(crate) async fn topic_to_delete(
+        &self,
+        action: Action,
+        name: &str,
+        id: Option<LogId>,
+    ) -> Result<Arc<Topic>, v1::Error> {
+        let on_cluster = Need::Cluster(Action::Delete);
+        if !self.has(&on_cluster) {
+            return match id {
+                Some(id) => self.topic_with_id(action, id).await,
+                None => self.topic(action, name).await,
+            };
+        }
+        self.require(on_cluster).await?;
+        let topic = match id {
+            Some(id) => self.find_with_id(id).await?,
+            None => {
+                parse::<TopicName>("name", name)?;
+                self.find(|| self.permit.node().topic(name), || name.to_owned()).await?
+            }
+        };
+        if topic.name.as_log().is_audit() {
+            self.require(need(action, &topic)).await?;
+        }
+        Ok(topic)
+    }
+
+    /// Checks that the caller has `need`. A denial is audited.
+    pub(crate) async fn require(&self, need: Need) -> Result<(), v1::Error> {
+        self.permit.for_need(need).await?;
+        Ok(())
+    }
+
+    /// Returns true if this node's rules give the caller `need`. It may only shape an answer, or select another check.
+    pub(crate) fn has(&self, need: &Need) -> bool {
+        self.permit.caller().may(need)
     }
 
     /// Opens a partition for one of `actions`.
@@ -146,7 +191,7 @@ impl Directory {
     /// Checks that this node's access rules are recent enough to decide which items of a listing the caller may see. A
     /// caller who may see nothing needs no check.
     pub(super) async fn confirm_rules(&self) -> Result<(), v1::Error> {
-        let need = Need::AnyLog(&[Action::Monitor, Action::Group, Action::Transact]);
+        let need = Need::Anything;
         if self.permit.caller().may(&need) {
             self.permit.for_need(need).await?;
         }
@@ -160,17 +205,12 @@ impl Directory {
     }
 
     fn sees(&self, topic: &Topic) -> bool {
-        self.permit.caller().is_unchecked() || self.may(Action::Monitor, topic)
+        self.permit.caller().is_unchecked() || self.may(Action::Describe, topic)
     }
 
     /// Returns true if the caller may do `action` on `topic`.
     pub(crate) fn may(&self, action: Action, topic: &Topic) -> bool {
         self.permit.caller().may(&need(action, topic))
-    }
-
-    /// Returns true if the caller may manage the cluster.
-    pub(crate) fn is_administrator(&self) -> bool {
-        self.permit.caller().may(&Need::Manage)
     }
 
     /// Returns the available nodes that have `listener`, and the leaders of logs or coordinators.
@@ -223,12 +263,6 @@ impl Directory {
             return None;
         }
         Box::pin(self.permit.node().reports().total_and_free_bytes()).await
-    }
-
-    /// Checks that the caller may manage the cluster. It is for requests that are answered without a change.
-    pub(crate) async fn check_may_manage(&self) -> Result<(), v1::Error> {
-        self.permit.for_need(Need::Manage).await?;
-        Ok(())
     }
 
     /// Charges `bytes` to the caller's quota. Returns the time that it has to pause before its next request.

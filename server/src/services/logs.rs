@@ -185,6 +185,10 @@ fn hide_unseen_logs(permit: &Permit, answer: &mut v1::StatusResponse) {
     answer.moves.retain(|moving| permit.caller().sees_group(&moving.name));
 }
 
+pub(super) async fn allocate_idempotent_producer(permit: &Permit) -> Result<v1::AllocateProducerResponse, v1::Error> {
+    allocate_producer(permit, v1::AllocateProducerRequest::default()).await
+}
+
 pub(super) async fn allocate_producer(
     permit: &Permit,
     request: v1::AllocateProducerRequest,

@@ -9,11 +9,13 @@
 use std::sync::Arc;
 
 use prost::Message as _;
-use quipu_protocol::access::Action::{self, Alter, Append, Checkpoint, Create, Delete, Monitor, Read};
-use quipu_protocol::access::{KeyId, Quota, Quotas, join_token_id};
+use quipu_protocol::access::Action::{
+    self, Alter, AlterConfigs, Append, Checkpoint, Create, Delete, Describe, Monitor, Read,
+};
+use quipu_protocol::access::{Effect, KeyId, Permission, Quota, Quotas, join_token_id};
 use quipu_protocol::kafka_settings::TOPIC_SETTINGS;
-use quipu_protocol::{LogAlteration, LogPattern, UserName, v1};
-use quipu_state::{AccessRules, MAX_PERMISSIONS};
+use quipu_protocol::{LogAlteration, UserName, v1};
+use quipu_state::AccessRules;
 
 use super::admission::Requests;
 use super::append::Pipeline;
@@ -23,6 +25,9 @@ use super::read_buffers::Buffered;
 use super::{Directory, Services, parse};
 use super::{LeaderElection, OpenTransaction, QuotaChange, TopicReassignment, quotas, relocations};
 use crate::security::Need;
+
+/// Maximum number of permissions in one grant or revocation.
+const MAX_PERMISSIONS_PER_CHANGE: usize = 256;
 
 /// Generates a method for each row: `module::call(Request) -> Response = |request| rule;`.
 macro_rules! permissions {
@@ -86,22 +91,25 @@ macro_rules! kafka_permissions {
 kafka_permissions! {
     // Urgent, because a full disk may need a move.
     relocations::reassign(change: &TopicReassignment) -> relocations::InvalidTargets =
-        Rule::from(Need::Manage).urgent(change.to_string());
+        Rule::from(Need::Cluster(Alter)).urgent(change.to_string());
     // Lists only the topics that the caller may monitor.
-    relocations::list_relocations() -> relocations::ByTopic = any_log(&[Monitor]).costs(Cost::Answer);
+    relocations::list_relocations() -> relocations::ByTopic = Rule::from(Need::Status(Describe)).costs(Cost::Answer);
     relocations::elect_leaders(request: &LeaderElection) -> relocations::Elections =
-        Rule::from(Need::Manage).urgent(request.to_string());
-    relocations::describe_quorum() -> quipu_node::Quorum = any_log(&[Monitor]).costs(Cost::Answer);
-    quotas::list_quotas(user: Option<&str>) -> quotas::Listed =
-        user.map_or_else(administer, |user| Need::Oneself(user.to_owned()).into());
-    quotas::alter_quotas(change: &QuotaChange) -> () = administer().audited(change.to_string());
+        Rule::from(Need::Cluster(Alter)).urgent(request.to_string());
+    relocations::describe_quorum() -> quipu_node::Quorum = Rule::from(Need::Status(Describe)).costs(Cost::Answer);
+    quotas::list_quotas(user: Option<&str>) -> quotas::Listed = Need::Users(Action::DescribeConfigs).into();
+    quotas::alter_quotas(change: &QuotaChange) -> () = Rule::from(Need::Users(AlterConfigs)).audited(change.to_string());
     transactions::cancel_transaction(open: &OpenTransaction) -> bool =
-        transaction(&open.key.transactional_id)?.urgent(open.key.transactional_id.clone());
-    // The rules are for looking up the credentials of `user`, or of all users.
-    credentials::describe_credentials(user: Option<&str>) -> Arc<AccessRules> =
-        user.map_or_else(administer, |user| Need::Oneself(user.to_owned()).into());
+        Rule::from(Need::Markers).urgent(open.key.transactional_id.clone());
+    credentials::describe_credentials() -> Arc<AccessRules> = Need::Users(Describe).into();
+    // The catalog also checks that the caller could grant all permissions of the user.
     credentials::alter_credentials(user: &UserName, change: v1::CredentialsChange) -> bool =
-        credentials_change(user.as_str(), &change);
+        credentials_change(Need::Users(Alter), user.as_str(), &change);
+    // Kafka's ACLs are a view of the permissions. They are removed by `revoke`.
+    access::access_rules(action: Action) -> Arc<AccessRules> = Rule::from(Need::Users(action)).waits();
+    // It creates a user that does not exist, and so also needs `alter` on the cluster.
+    access::grant_to_principal(request: v1::ChangePermissionsRequest) -> v1::AccessChanged = granting(&request)?;
+    logs::allocate_idempotent_producer() -> v1::AllocateProducerResponse = Rule::from(Need::ProducerId).changes();
 }
 
 /// The actions that each allow the use of cursors. Readers keep cursors in the logs that they read, and pipelines keep
@@ -130,7 +138,7 @@ permissions! {
         |request| named(&[Create], &request.name)?
             .audited(format!("{} {}", request.name, request.config.unwrap_or_default()).trim_end().to_owned());
     logs::alter_log(v1::AlterLogRequest) -> v1::AlterLogResponse =
-        |request| named(&[Alter], &request.name)?
+        |request| named(&[AlterConfigs], &request.name)?
             .audited(format!("{} {}", request.name, request.change.unwrap_or_default()))
             .urgent_if(frees_space(request.change));
     logs::delete_log(v1::DeleteLogRequest) -> v1::DeleteLogResponse =
@@ -147,7 +155,7 @@ permissions! {
         |request| if request.log.is_empty() { any_log(&[Append]) } else { log(&[Append], &request.log)? }.changes();
 
     topics::create_topic(v1::CreateTopicRequest) -> v1::TopicChanged = |request|
-        Rule::from(Need::Logs(Create, LogPattern::partitions_of(&parse("name", &request.name)?)))
+        Rule::from(Need::CreateTopic(parse("name", &request.name)?))
             .audited(topic_change(
                 &request.name,
                 request.partitions,
@@ -155,9 +163,10 @@ permissions! {
                 &request.properties,
                 request.dry_run,
             ));
-    // These three need the action on `T/*`, or on `T` if that is a plain log. New partitions also need `create`.
+    // These three need the action on `T/*`, or on `T` if that is a plain log. A change of both the partitions
+    // and the settings needs both actions.
     topics::alter_topic(v1::AlterTopicRequest) -> v1::TopicChanged =
-        |request| topic(Alter, &request.name)?
+        |request| topic(if request.partitions > 0 { Alter } else { AlterConfigs }, &request.name)?
             .audited(topic_change(
                 &request.name,
                 request.partitions,
@@ -169,7 +178,7 @@ permissions! {
                 request.partitions == 0 && request.properties.iter().all(limits_retention) && frees_space(request.change)
             );
     topics::delete_topic(v1::DeleteTopicRequest) -> v1::TopicChanged =
-        |request| topic(Delete, &request.name)?.urgent(request.name.clone());
+        |request| Rule::from(Need::DeleteTopic(parse("name", &request.name)?)).urgent(request.name.clone());
     topics::describe_topic(v1::DescribeTopicRequest) -> v1::DescribeTopicResponse = |request|
         topic(Monitor, &request.name)?.costs(Cost::Answer);
     // Lists only the topics that the caller may monitor.
@@ -178,18 +187,19 @@ permissions! {
         |_| any_log(&[Monitor]);
     // Further audit records name the topics whose retention becomes shorter.
     topic_defaults::change_topic_defaults(v1::ChangeTopicDefaultsRequest) -> v1::TopicDefaultsChanged =
-        |request| Rule::from(Need::Manage).audited(topic_change("defaults", 0, "", &request.settings, request.dry_run));
+        |request| Rule::from(Need::Cluster(AlterConfigs))
+            .audited(topic_change("defaults", 0, "", &request.settings, request.dry_run));
 
     // These two show only the groups and the topics that the caller may see.
     consumer_groups::list_consumer_groups(v1::ListConsumerGroupsRequest) -> v1::ListConsumerGroupsResponse = |_|
         any_log(&[Monitor, Action::Group]).costs(Cost::Answer);
     consumer_groups::describe_consumer_group(v1::DescribeConsumerGroupRequest) -> v1::DescribeConsumerGroupResponse =
-        |request| Rule::from(Need::SeeConsumerGroup(parse("group", &request.group)?)).costs(Cost::Answer);
+        |request| group(Describe, &request.group)?.costs(Cost::Answer);
     // The call also needs `read` on each partition.
     consumer_groups::seek_consumer_group(v1::SeekConsumerGroupRequest) -> v1::ConsumerGroupChanged = |request|
-        Rule::from(Need::ConsumerGroup(parse("group", &request.group)?)).audited(request.group.clone());
+        group(Read, &request.group)?.audited(request.group.clone());
     consumer_groups::delete_consumer_group(v1::DeleteConsumerGroupRequest) -> v1::ConsumerGroupChanged = |request|
-        Rule::from(Need::ConsumerGroup(parse("group", &request.group)?)).urgent(request.group.clone());
+        group(Delete, &request.group)?.urgent(request.group.clone());
 
     transactions::init_transactions(v1::InitTransactionsRequest) -> v1::TransactionalProducer =
         |request| transaction(&request.transactional_id)?.costs(Cost::Request);
@@ -342,14 +352,14 @@ permissions! {
             .audited(format!("{}, old secret kept for {} ms", request.user, request.keep_old_ms))
             .urgent_if(request.keep_old_ms == 0);
     access::change_credentials(v1::ChangeCredentialsRequest) -> v1::AccessChanged =
-        |request| credentials_change(&request.user, &request.change.clone().unwrap_or_default());
+        |request| credentials_change(Need::Administer, &request.user, &request.change.clone().unwrap_or_default());
     access::set_quotas(v1::SetQuotasRequest) -> v1::AccessChanged = |request|
         administer().audited(with_quotas(if request.of_defaults { "(default)" } else { &request.user }, request.quotas));
     access::list_users(v1::ListUsersRequest) -> v1::ListUsersResponse =
         |request| Rule::from(if request.oneself { Need::Login } else { Need::Oneself(request.user.clone()) });
-    access::grant(v1::ChangePermissionsRequest) -> v1::AccessChanged = |request| administer_patterns(request)?;
+    access::grant(v1::ChangePermissionsRequest) -> v1::AccessChanged = |request| granting(request)?;
     access::revoke(v1::ChangePermissionsRequest) -> v1::AccessChanged =
-        |request| administer_patterns(request)?.urgent_if(true);
+        |request| revocation(request)?;
     access::check_permission(v1::CheckPermissionRequest) -> v1::CheckPermissionResponse =
         |request| Need::Oneself(request.user.clone()).into();
     access::revoke_key(v1::RevokeKeyRequest) -> v1::AccessChanged =
@@ -381,6 +391,10 @@ fn named(actions: &'static [Action], name: &str) -> Result<Rule, v1::Error> {
 
 fn topic(action: Action, name: &str) -> Result<Rule, v1::Error> {
     Ok(Need::Topic(action, parse("name", name)?).into())
+}
+
+fn group(action: Action, id: &str) -> Result<Rule, v1::Error> {
+    Ok(Need::ConsumerGroup(action, parse("group", id)?).into())
 }
 
 fn transaction(id: &str) -> Result<Rule, v1::Error> {
@@ -429,32 +443,51 @@ fn read_all(pattern: &str) -> Result<Rule, v1::Error> {
 
 /// Requires `administer` on all logs.
 fn administer() -> Rule {
-    Need::Administer(vec![LogPattern::all()]).into()
+    Need::Administer.into()
 }
 
-/// A credential lets its holder act as the user, so only the cluster's administrators may change one. A removal ends
-/// access, and is therefore urgent.
-fn credentials_change(user: &str, change: &v1::CredentialsChange) -> Rule {
+/// The rule of a change of credentials. A removal ends access, and is therefore urgent.
+fn credentials_change(need: Need, user: &str, change: &v1::CredentialsChange) -> Rule {
     let only_removes = change.set_sha256.is_none() && change.set_sha512.is_none();
-    administer().audited(format!("{user}: {change}")).urgent_if(only_removes)
+    Rule::from(need).audited(format!("{user}: {change}")).urgent_if(only_removes)
 }
 
-/// An administrator of some logs may grant and revoke permissions on them.
-fn administer_patterns(request: &v1::ChangePermissionsRequest) -> Result<Rule, v1::Error> {
+/// Requires the right to change the permissions of a request, and names them all in the audit record.
+fn change_permissions(request: &v1::ChangePermissionsRequest) -> Result<Rule, v1::Error> {
     // The number of permissions is limited here already, so that the audit record can list them all.
-    if request.permissions.len() > MAX_PERMISSIONS {
-        return Err(v1::Error::too_large("max_permissions", MAX_PERMISSIONS as u64, request.permissions.len() as u64));
+    let count = request.permissions.len();
+    if count > MAX_PERMISSIONS_PER_CHANGE {
+        return Err(v1::Error::too_large(
+            "max_permissions_per_change",
+            MAX_PERMISSIONS_PER_CHANGE as u64,
+            count as u64,
+        ));
     }
     let permissions: Result<Vec<_>, _> = request.permissions.iter().map(v1::Permission::parse).collect();
     let permissions = permissions.map_err(|error| v1::Error::invalid_argument("permissions", error))?;
-    let described: Vec<String> =
-        permissions.iter().map(|permission| format!("{} on {}", permission.action, permission.pattern)).collect();
-    let rule = if permissions.is_empty() {
-        administer()
-    } else {
-        Need::Administer(permissions.into_iter().map(|permission| permission.pattern).collect()).into()
+    let described = |Permission { effect, action, pattern }: &Permission| match effect {
+        Effect::Allow => format!("{action} on {pattern}"),
+        Effect::Deny => format!("deny {action} on {pattern}"),
     };
-    Ok(rule.audited(format!("{}: {}", request.user, described.join(", "))))
+    let target = format!("{}: {}", request.user, Vec::from_iter(permissions.iter().map(described)).join(", "));
+    let rule = match UserName::parse_grantee(&request.user) {
+        Ok(user) if count > 0 => Need::ChangePermissions(user, permissions).into(),
+        _ => administer(),
+    };
+    Ok(rule.audited(target))
+}
+
+/// The rule of a grant. It is urgent if it has only denials, which end access.
+fn granting(request: &v1::ChangePermissionsRequest) -> Result<Rule, v1::Error> {
+    let permissions = &request.permissions;
+    let only_denies = !permissions.is_empty() && permissions.iter().all(|permission| permission.denies);
+    Ok(change_permissions(request)?.urgent_if(only_denies))
+}
+
+/// The rule of a revocation. It is urgent unless it removes a denial, which widens access.
+fn revocation(request: &v1::ChangePermissionsRequest) -> Result<Rule, v1::Error> {
+    let removes_a_denial = request.permissions.iter().any(|permission| permission.denies);
+    Ok(change_permissions(request)?.urgent_if(!removes_a_denial))
 }
 
 /// Returns true if `change` touches only the limits of retention and holds, and removes none of them. An operator may

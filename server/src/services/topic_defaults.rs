@@ -1,13 +1,14 @@
 //! Shows and changes the cluster's defaults for topics.
 
 use quipu_formats::stored::{ChangeTopicDefaults, change_topic::Change};
+use quipu_protocol::access::Action;
 use quipu_protocol::kafka_settings::{self, AUTO_CREATE_TOPICS, CLUSTER_SETTINGS, NUM_PARTITIONS};
 use quipu_protocol::{TopicName, v1};
 
 use super::Shared;
 use super::permit::Permit;
 use super::topics::{change, refreshed_directory};
-use crate::security::{AuditedCall, WithoutAudit};
+use crate::security::{AuditedCall, Need, WithoutAudit};
 
 /// Maximum number of topics that an answer names.
 const MAX_LISTED_TOPICS: usize = 1_000;
@@ -59,9 +60,10 @@ pub(super) async fn change_topic_defaults(
         return Err(v1::Error::invalid_argument("settings", "a setting is named twice"));
     }
     let shortened = permit.node().view_catalog(|catalog| catalog.shortened_by(&after)).unwrap_or_default();
+    let visible = shortened.iter().filter(|name| permit.caller().may(&Need::Topic(Action::Describe, (*name).clone())));
     let mut answer = v1::TopicDefaultsChanged {
         changed: after != before,
-        shortened: shortened.iter().take(MAX_LISTED_TOPICS).map(ToString::to_string).collect(),
+        shortened: visible.take(MAX_LISTED_TOPICS).map(ToString::to_string).collect(),
         shortened_count: shortened.len() as u64,
     };
     if request.dry_run {

@@ -35,9 +35,10 @@ pub(super) async fn alter_topic(
     request: v1::AlterTopicRequest,
 ) -> Result<v1::TopicChanged, v1::Error> {
     let directory = refreshed_directory(permit).await?;
-    let topic = directory.topic(Action::Alter, &request.name).await?;
-    if request.partitions > topic.count() {
-        directory.topic(Action::Create, &request.name).await?;
+    let action = if request.partitions > 0 { Action::Alter } else { Action::AlterConfigs };
+    let topic = directory.topic(action, &request.name).await?;
+    if request.change.unwrap_or_default() != LogAlteration::default() || !request.properties.is_empty() {
+        directory.topic(Action::AlterConfigs, &request.name).await?;
     }
     let requested = request.change.unwrap_or_default();
     let settings = topic.changed_settings(requested, &request.properties, &permit.node().topic_defaults())?;
@@ -60,7 +61,7 @@ pub(super) async fn delete_topic(
     let requested_id = log_id(request.id);
     // A request with an id is idempotent: if no topic has that name and id any more, the call succeeds without a
     // change.
-    let topic = match directory.topic(Action::Delete, &request.name).await {
+    let topic = match directory.topic_to_delete(Action::Delete, &request.name, None).await {
         Ok(topic) => topic,
         Err(v1::Error { kind: Some(v1::error::Kind::UnknownLog(_)), .. }) if requested_id.is_some() => {
             return Ok(v1::TopicChanged::default());
@@ -80,7 +81,9 @@ pub(super) async fn list_topics(
     let limit = page_size(request.limit)?;
     let directory = refreshed_directory(permit).await?;
     let visible = directory.topics().await?;
-    let mut remaining = visible.into_iter().filter(|topic| topic.name.as_str() > request.after.as_str());
+    let later = visible.into_iter().filter(|topic| topic.name.as_str() > request.after.as_str());
+    // A summary has the topic's settings, which `describe` alone does not show.
+    let mut remaining = later.filter(|topic| permit.caller().is_unchecked() || directory.may(Action::Monitor, topic));
     let topics = remaining.by_ref().take(limit).map(|topic| topic.summary()).collect();
     Ok(v1::ListTopicsResponse { topics, more: remaining.next().is_some() })
 }

@@ -206,8 +206,11 @@ fn access_commands(now: i64) -> Vec<Bytes> {
     let credentials =
         |byte| v1::ScramCredentials { sha256: keys(byte, 32), sha512: keys(byte, 64), is_generated: true };
     let imported = v1::CredentialsChange { set_sha512: keys(3, 64), removes_sha256: true, ..Default::default() };
-    let permission =
-        |action: &str, pattern: &str| v1::Permission { action: action.to_owned(), pattern: pattern.to_owned() };
+    let permission = |action: &str, pattern: &str| v1::Permission {
+        action: action.to_owned(),
+        pattern: pattern.to_owned(),
+        denies: false,
+    };
     let change = |request, user: &str, change| {
         let request_id = bytes(request, 16);
         let user = user.to_owned();
@@ -224,7 +227,8 @@ fn access_commands(now: i64) -> Vec<Bytes> {
         let config = v1::LogConfig { max_batch_bytes: Some(1 << 20), ..v1::LogConfig::default() };
         catalog::create_log_of(Some(&owner), &name, config, [NodeId::new(1)])
     };
-    let granted = vec![permission("read", "orders/*"), permission("create", "ann/?")];
+    let denial = v1::Permission { denies: true, ..permission("all", "topic:payroll*") };
+    let granted = vec![permission("read", "orders/*"), permission("create", "ann/?"), denial];
     let token = CreateToken { hash: bytes(7, 32), node: 4, hosts: vec!["n4".to_owned()], valid_ms: 60_000 };
     let commands = [
         change(1, "ann", Change::CreateUser(Create { credentials: Some(credentials(1)), quotas: None })),

@@ -20,7 +20,7 @@ use quipu_output::{self as output, Table, counted};
 use quipu_sdk::system::tls::{Pem, SystemTls};
 use quipu_sdk::{
     Action, Client, ClientConfig, Consistency, Environment, LogConfig, LogName, Login, Permission, Producer,
-    ProducerConfig, Quotas, UserName,
+    ProducerConfig, Quotas, ResourcePattern, UserName,
 };
 use serde_json::{Value, json};
 
@@ -145,7 +145,7 @@ impl Side {
             let (access, user) = (admin.access(), NAME.parse::<UserName>()?);
             let secret = access.generate_secret();
             access.create_user(&user, Some(&secret), Quotas::default()).await?;
-            access.grant(&user, &[Permission { action: Action::Append, pattern: NAME.parse()? }]).await?;
+            access.grant(&user, &[Permission::allow(Action::Append, ResourcePattern::Logs(NAME.parse()?))]).await?;
             config.login = Some(Login::new(user, &secret));
             let tls = Pem::read(&certificates.admin())
                 .and_then(|pem| SystemTls::from_pem(Pem { own: None, ..pem }, Arc::clone(&environment.clock)));

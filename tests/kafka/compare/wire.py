@@ -77,6 +77,8 @@ class Form:
             out += struct.pack(NUMBERS[kind], value)
         elif kind == "uuid":
             out += value
+        elif value is None and "fields" in field and not kind.startswith("[]"):
+            out += struct.pack(NUMBERS["int8"], -1)
         elif value is None:
             self.write_length(out, -1, "int16" if kind == "string" else "int32")
         elif kind == "string":

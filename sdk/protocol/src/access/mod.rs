@@ -1,13 +1,17 @@
 //! Terms of access control: permissions, quotas, secrets, and the identities in certificates.
 
+mod action;
 mod permission;
 mod quota;
+mod resource;
 mod scram;
 mod secret;
 mod token;
 
-pub use permission::{Action, Permission};
+pub use action::{Action, ActionSet};
+pub use permission::{Decision, Effect, Permission};
 pub use quota::{Limit, Quota};
+pub use resource::{NamePattern, Resource, ResourcePattern};
 pub use scram::{ScramCredential, ScramHash};
 pub use secret::{Secret, basic_header, parse_basic_header};
 pub use token::{Token, bearer_header, parse_bearer_header};

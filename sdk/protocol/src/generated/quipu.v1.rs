@@ -813,15 +813,20 @@ pub struct LostRecords {
     #[prost(uint64, tag = "3")]
     pub end: u64,
 }
-/// Allows an action on the logs of a pattern.
+/// Allows or denies an action on the resources of a pattern. A denial wins over every grant.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Permission {
-    /// append, read, checkpoint, create, alter, delete, monitor, group or administer.
+    /// On logs: append, read, checkpoint, create, alter, delete, monitor, group, transact or
+    /// administer. On Kafka's resources: append, read, create, alter, delete, describe,
+    /// describe-configs, alter-configs, idempotent-write, cluster-action or all.
     #[prost(string, tag = "1")]
     pub action: ::prost::alloc::string::String,
-    /// A log's name, in which `*` stands for any characters and `?` for one.
+    /// A log's name, in which `*` stands for any characters and `?` for one. Or a resource of Kafka:
+    /// `topic:NAME`, `group:ID` or `transactional-id:ID`, which may end with `*`, or `cluster:*`.
     #[prost(string, tag = "2")]
     pub pattern: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub denies: bool,
 }
 /// Limits of a user, each at least 1. The largest number means unlimited. One that is unset has
 /// its default, which is unlimited for a user with `administer` on `*`.
@@ -964,7 +969,7 @@ pub struct ListUsersRequest {
     /// Lists users whose names sort after this one.
     #[prost(string, tag = "1")]
     pub after: ::prost::alloc::string::String,
-    /// If set, lists only this user.
+    /// If set, lists only this user. `*` lists the permissions that hold for all users.
     #[prost(string, tag = "2")]
     pub user: ::prost::alloc::string::String,
     /// Lists only the caller, which needs no permission.
@@ -1011,8 +1016,10 @@ pub struct User {
 pub struct ChangePermissionsRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub request_id: ::prost::bytes::Bytes,
+    /// `*` stands for all users.
     #[prost(string, tag = "2")]
     pub user: ::prost::alloc::string::String,
+    /// Up to 256.
     #[prost(message, repeated, tag = "3")]
     pub permissions: ::prost::alloc::vec::Vec<Permission>,
 }
@@ -1023,14 +1030,18 @@ pub struct CheckPermissionRequest {
     /// See Permission.action.
     #[prost(string, tag = "2")]
     pub action: ::prost::alloc::string::String,
+    /// The log. It may also be a pattern of logs, or a resource of Kafka as in Permission.pattern.
     #[prost(string, tag = "3")]
     pub log: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckPermissionResponse {
-    /// A permission of the user that allows the action. Unset if none does.
+    /// A grant that allows the action. Unset if it is not allowed.
     #[prost(message, optional, tag = "1")]
     pub allowed_by: ::core::option::Option<Permission>,
+    /// A denial that forbids it. Unset if there is none.
+    #[prost(message, optional, tag = "2")]
+    pub denied_by: ::core::option::Option<Permission>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RevokeKeyRequest {
@@ -1221,7 +1232,7 @@ pub mod access_client {
             }
             call(&mut self.0, request.into_request())
         }
-        /// Adds permissions to a user.
+        /// Adds grants and denials to a user.
         pub fn grant(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangePermissionsRequest>,
@@ -1397,7 +1408,7 @@ pub mod access_server {
         ) -> impl Future<
             Output = Result<tonic::Response<super::ListUsersResponse>, tonic::Status>,
         > + Send;
-        /// Adds permissions to a user.
+        /// Adds grants and denials to a user.
         fn grant(
             &self,
             request: tonic::Request<super::ChangePermissionsRequest>,

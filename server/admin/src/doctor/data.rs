@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quipu_output::{counted, grouped};
-use quipu_sdk::{Action, ByteCount, GroupProblems, LogPattern, LogSummary, StateReportKind, TimeSpan, Timestamp};
+use quipu_sdk::{ByteCount, GroupProblems, LogSummary, StateReportKind, TimeSpan, Timestamp};
 
 use super::finding::Finding;
 use super::finding::Severity::{Problem, Warning};
@@ -314,15 +314,14 @@ fn backup(survey: &Survey) -> Vec<Finding> {
 
 /// Finds the users that may do everything.
 fn users(survey: &Survey) -> Vec<Finding> {
-    let all_logs = LogPattern::all();
     let mut findings = Vec::new();
     for user in &survey.users {
-        let found = user.permissions.iter().find(|permission| permission.allows_all(Action::Administer, &all_logs));
+        let found = user.permissions.iter().find(|permission| permission.is_everything());
         let Some(permission) = found else { continue };
         let title = format!("the user {} may do everything", user.name);
         findings.push(Warning.of("administrator", &user.name, title).advice(
             "A leak of its login exposes all logs. Grant it the actions that it needs, then:",
-            command_line("access revoke", &[user.name.as_str(), "administer", permission.pattern.as_str()], ""),
+            command_line("access revoke", &[user.name.as_str(), "administer", &permission.pattern.to_string()], ""),
         ));
     }
     findings

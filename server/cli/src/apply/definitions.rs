@@ -21,6 +21,7 @@ use crate::user::quota::parse_limit;
 pub(super) struct Definitions {
     pub(super) logs: BTreeMap<LogName, (LogId, LogConfig)>,
     pub(super) topics: BTreeMap<TopicName, (LogId, TopicConfig)>,
+    /// The permissions that hold for all users have the name `*`, and no quotas.
     pub(super) users: BTreeMap<UserName, (Quotas, Vec<Permission>)>,
     /// The default quotas; `None` for a file that does not mention them, and for a cluster that has none.
     pub(super) default_quotas: Option<Quotas>,
@@ -73,6 +74,11 @@ impl Definitions {
                 let defaults = client.access().default_quotas().await.map_err(Failure::from_access_query)?;
                 found.default_quotas = (defaults != Quotas::default()).then_some(defaults);
                 found.users = users.into_iter().map(|user| (user.name, (user.quotas, user.permissions))).collect();
+                let of_everyone =
+                    client.access().permissions_of_everyone().await.map_err(Failure::from_access_query)?;
+                if !of_everyone.is_empty() {
+                    found.users.insert(UserName::everyone(), (Quotas::default(), of_everyone));
+                }
             }
             Err(AccessError::Request(error)) if is_denied(&error) => {
                 crate::report("users are left out: they need an administrator");
@@ -85,11 +91,22 @@ impl Definitions {
 
     /// Parses the text of a file, and checks each of its tables.
     pub(super) fn parse(text: &str) -> Result<Self, FileError> {
-        let File { logs, topics, users, default_quotas } = toml::from_str(text)?;
+        let File { logs, topics, mut users, default_quotas } = toml::from_str(text)?;
+        let everyone = UserName::everyone();
+        let of_everyone = users.remove(everyone.as_str());
+        let mut users = section("users", users, user)?;
+        if let Some(table) = of_everyone {
+            let invalid = |reason| FileError::Table { section: "users", name: everyone.to_string(), reason };
+            let (quotas, permissions) = user(table).map_err(invalid)?;
+            if quotas != Quotas::default() {
+                return Err(invalid(TableError::QuotaOfEveryone));
+            }
+            users.insert(everyone, (quotas, permissions));
+        }
         Ok(Self {
             logs: section("logs", logs, |table| Ok((LogId::default(), config(&table)?)))?,
             topics: section("topics", topics, |table| Ok((LogId::default(), topic(table)?)))?,
-            users: section("users", users, user)?,
+            users,
             default_quotas: default_quotas.as_ref().map(quotas).transpose().map_err(FileError::DefaultQuotas)?,
             hides_users: false,
             topic_defaults: Vec::new(),
@@ -112,8 +129,7 @@ impl Definitions {
         }
         for (name, (quotas, permissions)) in &self.users {
             let mut table = quota_table(quotas);
-            let permissions: Vec<String> =
-                permissions.iter().map(|permission| format!("{} {}", permission.action, permission.pattern)).collect();
+            let permissions: Vec<String> = permissions.iter().map(Permission::to_line).collect();
             table.insert("permissions".to_owned(), permissions.into());
             file.users.insert(name.to_string(), table);
         }
@@ -196,9 +212,7 @@ fn user(mut table: Table) -> Result<(Quotas, Vec<Permission>), TableError> {
     let quotas = quotas(&table)?;
     let mut permissions = Vec::new();
     for text in listed {
-        let (action, pattern) = text.split_once(' ').unwrap_or((&text, ""));
-        let parts = quipu_protocol::v1::Permission { action: action.to_owned(), pattern: pattern.trim().to_owned() };
-        match parts.parse() {
+        match text.parse::<Permission>() {
             Ok(permission) => permissions.push(permission),
             Err(error) => return Err(TableError::Permission { text, reason: error.to_string() }),
         }

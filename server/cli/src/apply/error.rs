@@ -48,6 +48,8 @@ pub(super) enum TableError {
     Partitions,
     #[error(r#"expected permissions = ["ACTION PATTERN", …]"#)]
     NoPermissions,
+    #[error("expected only permissions, which hold for all users")]
+    QuotaOfEveryone,
     #[error("permission {text:?}: {reason}")]
     Permission { text: String, reason: String },
     #[error("unknown quota {key:?}: expected {expected}")]

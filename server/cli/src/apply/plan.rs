@@ -1,11 +1,11 @@
 //! The steps from the present definitions to the wanted ones. Does no I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_admin::keeps_less;
 use quipu_sdk::{
-    LOG_SETTINGS, LogAlteration, LogConfig, LogId, LogName, LogSetting, Permission, Quota, Quotas, TopicAlteration,
-    TopicConfig, TopicName, UserName,
+    Effect, LOG_SETTINGS, LogAlteration, LogConfig, LogId, LogName, LogSetting, Permission, Quota, Quotas,
+    TopicAlteration, TopicConfig, TopicName, UserName,
 };
 
 use super::definitions::{Definitions, quota_text};
@@ -128,9 +128,16 @@ pub(super) fn deletions(present: &Definitions, wanted: &Definitions) -> Vec<Step
         }
     }
     for name in present.users.keys() {
-        if !wanted.users.contains_key(name) {
+        if !wanted.users.contains_key(name) && !name.is_everyone() {
             steps.push(Operation::DeleteUser(name.clone()).step(&format!("- user {name}")));
         }
+    }
+    let everyone = UserName::everyone();
+    if let Some((_, permissions)) = present.users.get(&everyone)
+        && !wanted.users.contains_key(&everyone)
+    {
+        // Grants sort before denials, and so end first.
+        steps.extend(permissions.iter().map(|permission| revocation(&everyone, permission)));
     }
     steps
 }
@@ -172,34 +179,43 @@ fn changed_quotas(before: Quotas, after: Quotas) -> String {
         .collect()
 }
 
-/// Returns the steps for users. Revocations come last, so that no client is locked out in between.
+/// Returns the steps for users.
+///
+/// Grants come before their revocations, so that no client is locked out in between. New denials come before both, and
+/// old ones end after both, so that no client gets rights in between that neither the cluster nor the file gives it.
 fn user_changes(present: &Definitions, wanted: &Definitions) -> Vec<Step> {
     let mut steps = Vec::new();
+    let mut denials = Vec::new();
+    let mut grants = Vec::new();
     let mut revocations = Vec::new();
+    let mut ended_denials = Vec::new();
     for (name, (quotas, permissions)) in &wanted.users {
         let (present_quotas, granted) = present.users.get(name).cloned().unwrap_or_default();
         let changed = changed_quotas(present_quotas, *quotas);
-        if !present.users.contains_key(name) {
+        if !present.users.contains_key(name) && !name.is_everyone() {
             steps.push(Operation::CreateUser(name.clone(), *quotas).step(&format!("+ user {name}: {changed}")));
         } else if !changed.is_empty() {
             steps.push(Operation::SetQuotas(name.clone(), *quotas).step(&format!("~ user {name}: {changed}")));
         }
-        let text = |sign, permission: &Permission| {
-            format!("{sign} permission of {name}: {} {}", permission.action, permission.pattern)
-        };
-        for permission in permissions {
-            if !granted.contains(permission) {
-                steps.push(Operation::Grant(name.clone(), permission.clone()).step(&text('+', permission)));
-            }
+        let held: BTreeSet<&Permission> = granted.iter().collect();
+        let listed: BTreeSet<&Permission> = permissions.iter().collect();
+        for permission in listed.difference(&held).copied() {
+            let phase = if permission.effect == Effect::Deny { &mut denials } else { &mut grants };
+            let text = format!("+ permission of {name}: {}", permission.to_line());
+            phase.push(Operation::Grant(name.clone(), permission.clone()).step(&text));
         }
-        for permission in &granted {
-            if !permissions.contains(permission) {
-                revocations.push(Operation::Revoke(name.clone(), permission.clone()).step(&text('-', permission)));
-            }
+        for permission in held.difference(&listed).copied() {
+            let phase = if permission.effect == Effect::Deny { &mut ended_denials } else { &mut revocations };
+            phase.push(revocation(name, permission));
         }
     }
-    steps.extend(revocations);
+    steps.extend([denials, grants, revocations, ended_denials].into_iter().flatten());
     steps
+}
+
+fn revocation(user: &UserName, permission: &Permission) -> Step {
+    Operation::Revoke(user.clone(), permission.clone())
+        .step(&format!("- permission of {user}: {}", permission.to_line()))
 }
 
 /// The settings in which a log or a topic differs from its definition.
@@ -290,6 +306,22 @@ mod tests {
         };
         assert!(texts("").is_empty());
         assert_eq!(texts("[default_quotas]\nconnections = 9"), ["~ default quotas: connections 9, logs default"]);
+    }
+
+    #[test]
+    fn denials_begin_before_grants_and_end_after_them() {
+        let present = Definitions::parse("[users.ann]\npermissions = ['read a*', 'deny read ab']").expect("valid");
+        let wanted = "[users.ann]\npermissions = ['read b*']\n[users.'*']\npermissions = ['deny read topic:bc']";
+        let wanted = Definitions::parse(wanted).expect("valid");
+        assert_eq!(Definitions::parse(&wanted.to_toml()).expect("valid"), wanted);
+        let steps = changes(&present, &wanted).expect("possible");
+        let expected = [
+            "+ permission of *: deny read topic:bc",
+            "+ permission of ann: read b*",
+            "- permission of ann: read a*",
+            "- permission of ann: deny read ab",
+        ];
+        assert_eq!(Vec::from_iter(steps.iter().map(|step| step.text.as_str())), expected);
     }
 
     #[test]

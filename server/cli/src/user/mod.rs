@@ -266,9 +266,7 @@ fn kind_of_secret(user: &UserDescription) -> String {
 
 /// Returns `user` as JSON. `secret_set_at_ms` is null if the user has no secret.
 fn to_json(user: &UserDescription) -> Value {
-    let permissions = user.permissions.iter();
-    let permissions = permissions
-        .map(|permission| json!({ "action": permission.action.name(), "pattern": permission.pattern.as_str() }));
+    let permissions = user.permissions.iter().map(crate::access::to_json);
     json!({
         "name": user.name.as_str(),
         "created_at_ms": user.created_at.get(),
@@ -309,7 +307,7 @@ mod tests {
             "has_password": true,
             "mechanisms": ["SCRAM-SHA-512"],
             "old_secret_ends_at_ms": null,
-            "permissions": [{"action": "administer", "pattern": "*"}],
+            "permissions": [{"effect": "allow", "action": "administer", "pattern": "*"}],
             "quotas": {
                 "append_bytes_per_second": null, "read_bytes_per_second": null, "stored_bytes": null,
                 "audit_bytes_per_day": null, "connections": "unlimited", "logs": 9, "reader_groups": null,

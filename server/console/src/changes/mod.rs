@@ -72,6 +72,7 @@ async fn describe<'a>(visit: &'a Visit<'a>, name: &str) -> Result<Change<'a>, Fa
         "create-user" => Box::pin(users::create(visit)),
         "delete-user" => Box::pin(users::delete(visit)),
         "grant" => Box::pin(users::grant(visit)),
+        "deny" => Box::pin(users::deny(visit)),
         "revoke" => Box::pin(users::revoke(visit)),
         _ => return Err(Failure::Usage(format!("there is no change {name:?}"))),
     };

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use maud::{Markup, html};
 use quipu_admin::failure::Failure;
-use quipu_sdk::{LogName, LogSummary, ReadRecord};
+use quipu_sdk::{Effect, LogName, LogSummary, Permission, ReadRecord, UserName};
 
 use super::records::record_url;
 use super::search::Filter;
@@ -14,29 +14,56 @@ use crate::json;
 use crate::visit::Visit;
 
 const ROWS: usize = 100;
+/// Maximum number of permissions that are shown for one user.
+const CHIPS: usize = 256;
 
 pub(super) async fn users(visit: &Visit<'_>) -> Answer {
     if visit.session.user.is_none() {
         return without_tls("Users");
     }
     let users = visit.client.access().users().await?;
+    let of_everyone = visit.client.access().permissions_of_everyone().await?;
     let skip = visit.fields.optional("skip")?.unwrap_or(0);
     let rows = html! { @for user in users.iter().skip(skip).take(ROWS) { tr {
         @let named = ("user", user.name.as_str());
         td { strong { (user.name) } }
         td { (user.secret_set_at.map_or("no secret".to_owned(), |set_at| time(set_at.get()))) }
         (number(user.logs))
-        td.wrap { @for permission in &user.permissions { span.chip {
-            (permission.action.name()) " " code { (permission.pattern) } " "
-            a href=(url("/change/revoke", &[named, ("actions", permission.action.name()), ("pattern", permission.pattern.as_str())]))
-                title="Revoke" aria-label="Revoke" { "×" }
-        } " " } }
-        td { a href=(url("/change/grant", &[named])) { "Grant" } " · " a href=(url("/change/delete-user", &[named])) { "Delete" } }
+        td.wrap { (chips(&user.name, &user.permissions)) }
+        td { (grant_or_deny(&user.name)) " · " a href=(url("/change/delete-user", &[named])) { "Delete" } }
     } } };
     Page::new("Users").tools(button("Create a user", "/change/create-user", &[])).live(10).body(html! {
         (table(&["User", "Secret since", " Logs", "Permissions", ""], "No users.", rows))
         (pager(skip as u64, ROWS as u64, users.len() as u64, &|skip| format!("/users?skip={skip}")))
+        h2 { "For all users" }
+        p { (chips(&UserName::everyone(), &of_everyone)) (grant_or_deny(&UserName::everyone())) }
     })
+}
+
+/// Renders the permissions of `user`, each with a link that revokes it. Denials come first.
+fn chips(user: &UserName, permissions: &[Permission]) -> Markup {
+    let (denials, grants): (Vec<_>, Vec<_>) =
+        permissions.iter().partition(|permission| permission.effect == Effect::Deny);
+    html! {
+        @for permission in denials.into_iter().chain(grants).take(CHIPS) {
+            @let effect = permission.effect.to_string();
+            @let pattern = permission.pattern.to_string();
+            @let query = [("user", user.as_str()), ("effect", &effect), ("actions", permission.action.name()), ("pattern", &pattern)];
+            span.chip {
+                @if permission.effect == Effect::Deny { strong { "deny" } " " }
+                (permission.action.name()) " " code { (pattern) } " "
+                a href=(url("/change/revoke", &query)) title="Revoke" aria-label="Revoke" { "×" }
+            } " "
+        }
+        @if permissions.len() > CHIPS {
+            span.muted { (permissions.len() - CHIPS) " more: see " code { "quipu access list " (user.quoted()) } } " "
+        }
+    }
+}
+
+fn grant_or_deny(user: &UserName) -> Markup {
+    let query = [("user", user.as_str())];
+    html! { a href=(url("/change/grant", &query)) { "Grant" } " · " a href=(url("/change/deny", &query)) { "Deny" } }
 }
 
 pub(super) async fn audit(visit: &Visit<'_>) -> Answer {

@@ -77,6 +77,7 @@ mod vocabulary {
     pub(super) use crate::{DecodeError, ErrorCode, Records, Uuid};
 }
 
+pub(crate) mod acls;
 pub(crate) mod cluster;
 pub(crate) mod credentials;
 pub(crate) mod groups;

@@ -12,11 +12,13 @@ use quipu_kafka::describe_configs::ResponseConfig as Described;
 use quipu_kafka::{
     ErrorCode, alter_configs, describe_configs, incremental_alter_configs as incremental, list_config_resources,
 };
+use quipu_protocol::access::Action;
 
 use self::changes::changes_of;
 use self::described::{INT, SET_AT_START, described};
 use super::call::{Call, check_count};
 use super::failure::{Close, Failure};
+use crate::security::Need;
 
 pub(super) use broker::Defaults;
 pub(super) use topic::{describe as of_topic, failure_of_settings, new_properties, note_outcome};
@@ -40,6 +42,10 @@ pub(super) async fn list_config_resources(
         kinds = if call.header.version == 0 { [CLIENT_METRICS].into() } else { ALL_KINDS.into() };
     }
     let mut response = list_config_resources::Response::default();
+    if let Err(denial) = call.require_on_cluster(Need::Status(Action::DescribeConfigs)).await {
+        response.error_code = denial.code;
+        return Ok(response);
+    }
     if !kinds.iter().all(|kind| ALL_KINDS.contains(kind)) {
         response.error_code = ErrorCode::UNSUPPORTED_VERSION;
         return Ok(response);
@@ -96,11 +102,19 @@ pub(super) async fn describe_configs(
 
 async fn describe(call: &Call, resource_type: i8, name: &str) -> Result<Vec<Described>, Failure> {
     match resource_type {
-        TOPIC => Ok(topic::describe(call, &topic::find(call, name).await?)),
-        BROKER => Ok(broker::describe(call, name).await),
+        TOPIC => Ok(topic::describe(call, &topic::find(call, Action::DescribeConfigs, name).await?)),
+        BROKER => {
+            call.require_on_cluster(Need::Status(Action::DescribeConfigs)).await?;
+            Ok(broker::describe(call, name).await)
+        }
         BROKER_LOGGER => loggers::describe(call, name).await,
         GROUP => {
-            // All groups have the node's value, so that the answer reveals nothing about this one.
+            let id = name.parse().map_err(|error| Failure::new(ErrorCode::INVALID_REQUEST, error))?;
+            call.directory
+                .require(Need::ConsumerGroup(Action::DescribeConfigs, id))
+                .await
+                .map_err(Failure::of_group)?;
+            // All groups have the node's value.
             let timeout_ms = call.settings().kafka_consumer_session_timeout_ms;
             let timeout = described("consumer.session.timeout.ms", timeout_ms, INT, SET_AT_START);
             Ok(vec![Described { read_only: true, ..timeout }])

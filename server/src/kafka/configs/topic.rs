@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use quipu_kafka::ErrorCode;
 use quipu_kafka::describe_configs::ResponseConfig as Described;
 use quipu_kafka::incremental_alter_configs::RequestConfig;
+use quipu_protocol::access::Action;
 use quipu_protocol::kafka_settings::{self, DEFAULT, KafkaSetting, Properties, Reported, Source, TopicSettings};
 use quipu_protocol::{LogConfig, TopicName, v1};
 
@@ -87,17 +88,17 @@ fn effect_of(setting: &KafkaSetting, config: &LogConfig) -> String {
     }
 }
 
-/// Finds a topic in the newest catalog.
-pub(super) async fn find(call: &Call, name: &str) -> Result<v1::TopicSummary, Failure> {
+/// Finds a topic in the newest catalog, if the sender may perform `action` on it.
+pub(super) async fn find(call: &Call, action: Action, name: &str) -> Result<v1::TopicSummary, Failure> {
     let retriable = |failure: Failure| failure.or_retry_with(ErrorCode::REQUEST_TIMED_OUT);
     call.directory.refresh().await.map_err(|error| retriable(error.into()))?;
-    let topic = call.topic(&name.to_owned().into()).await.map_err(retriable)?;
+    let topic = call.topic_for(action, &name.to_owned().into()).await.map_err(retriable)?;
     Ok(topic.summary())
 }
 
 /// Sets the `requested` settings of a topic, and resets the others to their defaults.
 pub(super) async fn replace_all(call: &Call, name: &str, requested: Changes, dry_run: bool) -> Result<(), Failure> {
-    let topic = find(call, name).await?;
+    let topic = find(call, Action::AlterConfigs, name).await?;
     let mut changes = Changes::new();
     for Reported { setting, value, source } in settings_of(&topic).report(&Properties::new()) {
         // The cleanup policy and an unlimited retention are kept even if the request omits them. Resetting them could
@@ -119,7 +120,7 @@ pub(super) async fn change_some(
     operations: Vec<RequestConfig>,
     dry_run: bool,
 ) -> Result<(), Failure> {
-    let topic = find(call, name).await?;
+    let topic = find(call, Action::AlterConfigs, name).await?;
     let all = settings_of(&topic).report(&Properties::new());
     let lists = all.into_iter().filter(|reported| reported.setting.values.is_list());
     let lists: BTreeMap<&str, String> = lists.map(|reported| (reported.setting.name, reported.value)).collect();

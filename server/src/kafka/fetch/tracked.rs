@@ -240,7 +240,7 @@ impl TrackedPartition {
     }
 
     async fn open(&self, call: &Call) -> Result<(Partition, LeaderEpoch), Failure> {
-        let topic = call.topic(&self.topic).await?;
+        let topic = call.topic_for(Action::Read, &self.topic).await?;
         let partition = call.partition(&[Action::Read], &topic, self.number).await?;
         let leader_epoch = check_epoch(call, &partition, self.client_epoch).await?;
         Ok((partition, leader_epoch))

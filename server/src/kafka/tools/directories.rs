@@ -9,6 +9,7 @@ use quipu_protocol::access::Action;
 
 use crate::kafka::call::{Call, int, respond};
 use crate::kafka::failure::{Close, Failure};
+use crate::security::Need;
 
 /// Name of the directory. It is the same on all nodes, so that a plan which names it is valid for each of them.
 const DIRECTORY: &str = "/journal";
@@ -18,6 +19,9 @@ pub(in crate::kafka) async fn describe_log_dirs(
     call: &Call,
     request: describe::Request,
 ) -> Result<describe::Response, Close> {
+    if let Err(denial) = call.require_on_cluster(Need::Status(Action::Describe)).await {
+        return Ok(describe::Response { error_code: denial.code, ..Default::default() });
+    }
     // A request without a list asks for all partitions.
     let asks_for_all = request.topics.is_none();
     let mut requested: BTreeMap<String, BTreeSet<i32>> = BTreeMap::new();
@@ -64,7 +68,7 @@ pub(in crate::kafka) async fn alter_replica_log_dirs(
     }
 
     call.refresh_briefly().await;
-    let outcomes = call.for_partitions(&[Action::Alter], requested, |partition, exists| {
+    let outcomes = call.operate_partitions(Need::Cluster(Action::Alter), requested, |partition, exists| {
         let outcome = if !exists {
             Err(Failure::from_code(ErrorCode::LOG_DIR_NOT_FOUND))
         } else if !partition.is_local() {

@@ -10,6 +10,7 @@ use quipu_protocol::{LogId, v1};
 
 use crate::kafka::call::{ByPartition, Call, check_count, respond, successes};
 use crate::kafka::failure::{Close, Failure};
+use crate::security::Need;
 use crate::services::LeaderElection;
 
 /// The values of the request's field `election_type`.
@@ -44,7 +45,7 @@ pub(in crate::kafka) async fn elect_leaders(call: &Call, request: elect::Request
 
 /// Runs the elections, and returns the outcome for each partition.
 async fn run(call: &Call, request: &elect::Request) -> Result<ByPartition<Failure>, Failure> {
-    call.directory.check_may_manage().await.map_err(Failure::of_operation)?;
+    call.require_on_cluster(Need::Cluster(Action::Alter)).await?;
     if ![PREFERRED, UNCLEAN].contains(&request.election_type) {
         let reason =
             format!("the type of the election is {}: expected {PREFERRED} or {UNCLEAN}", request.election_type);
@@ -77,7 +78,7 @@ async fn find_logs(
     call.directory.refresh().await?;
     if let Some(requested) = requested {
         let requested = requested.iter().map(|topic| (topic.topic.clone().into(), topic.partitions.clone())).collect();
-        return Ok(call.logs_of(&[Action::Monitor], requested).await);
+        return Ok(call.logs_of(&[Action::ClusterAction], requested).await);
     }
     let mut all = Vec::new();
     for topic in call.directory.topics().await? {

@@ -1,10 +1,12 @@
 //! Changes of the cluster's features. Each feature has one level, so that only a request for that level succeeds.
 
 use quipu_kafka::{ErrorCode, update_features as update};
+use quipu_protocol::access::Action;
 
 use crate::kafka::call::{Call, check_count};
 use crate::kafka::failure::{Close, Failure};
 use crate::kafka::metadata::FEATURES;
+use crate::security::Need;
 
 /// The level of a feature that is switched off. It is that of each feature that ApiVersions does not report.
 const DISABLED: i16 = 0;
@@ -15,9 +17,9 @@ pub(in crate::kafka) async fn update_features(
     request: update::Request,
 ) -> Result<update::Response, Close> {
     check_count(request.feature_updates.len())?;
-    let outcome = match call.directory.check_may_manage().await {
+    let outcome = match call.require_on_cluster(Need::Cluster(Action::Alter)).await {
         Ok(()) => request.feature_updates.iter().try_for_each(check),
-        Err(error) => Err(Failure::of_operation(error)),
+        denial => denial,
     };
     let Failure { code: error_code, message: error_message } = Failure::of(&outcome);
     let results = request.feature_updates.into_iter().map(|update| update::ResponseFeature {

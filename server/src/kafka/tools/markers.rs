@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use quipu_kafka::{ErrorCode, write_txn_markers as write};
 use quipu_protocol::LogId;
-use quipu_protocol::access::Action;
 use quipu_protocol::v1::TransactionKey;
 
 use crate::kafka::call::{ByPartition, Call, check_count, respond, successes};
 use crate::kafka::failure::{Close, Failure};
+use crate::security::Need;
 use crate::services::{OpenTransaction, Partition};
 
 /// Answers WriteTxnMarkers.
@@ -43,7 +43,7 @@ async fn abort(call: &Call, marker: write::RequestMarker) -> ByPartition<ErrorCo
     let requested = topics
         .into_iter()
         .map(|topic| (topic.name.into(), topic.partition_indexes.into_iter().map(|number| (number, ())).collect()));
-    let found = call.for_partitions(&[Action::Monitor], requested.collect(), |partition, ()| {
+    let found = call.operate_partitions(Need::Markers, requested.collect(), |partition, ()| {
         Box::pin(async move {
             if commits {
                 return Err(Failure::from_code(ErrorCode::INVALID_REQUEST));
@@ -64,7 +64,14 @@ async fn abort(call: &Call, marker: write::RequestMarker) -> ByPartition<ErrorCo
         let code = match Box::pin(call.services.cancel_transaction(call.sender.clone(), &open)).await {
             Ok(true) => ErrorCode::NONE,
             Ok(false) => ErrorCode::INVALID_TXN_STATE,
-            Err(error) => Failure::of_transaction(error).code,
+            Err(error) => {
+                Failure::of_transaction(error)
+                    .replacing(
+                        ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+                        ErrorCode::CLUSTER_AUTHORIZATION_FAILED,
+                    )
+                    .code
+            }
         };
         codes.insert(number, code);
     }

@@ -11,7 +11,8 @@ use quipu_state::Topic;
 
 use crate::kafka::call::{Call, int};
 use crate::kafka::failure::Close;
-use crate::kafka::metadata::{describe_partition, locate, topic_operations};
+use crate::kafka::metadata::{describe_partition, locate};
+use crate::kafka::operations;
 
 /// Maximum number of partitions on a page. It is Kafka's default.
 const MAX_PAGE_PARTITIONS: i32 = 2_000;
@@ -109,7 +110,7 @@ fn describe_topic(call: &Call, topic: &Topic, numbers: Range<usize>, locations: 
         topic_id: call.topic_id(topic.id()),
         is_internal: topic.name.as_log().is_audit(),
         partitions: partitions.collect(),
-        topic_authorized_operations: topic_operations(call, topic),
+        topic_authorized_operations: operations::on_topic(call, topic),
     }
 }
 

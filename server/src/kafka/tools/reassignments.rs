@@ -7,10 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use quipu_kafka::{ErrorCode, alter_partition_reassignments as alter, list_partition_reassignments as list};
 use quipu_node::{PartitionTarget, ReassignError};
 use quipu_protocol::NodeId;
+use quipu_protocol::access::Action;
 use quipu_state::{Relocation, Topic};
 
 use crate::kafka::call::{Call, check_count, int};
 use crate::kafka::failure::{Close, Failure};
+use crate::security::Need;
 use crate::services::TopicReassignment;
 
 /// The brokers that a request names for each partition of a topic; `None` cancels the partition's reassignment.
@@ -24,8 +26,8 @@ pub(in crate::kafka) async fn alter_partition_reassignments(
     check_count(request.topics.len())?;
     let may_change_replicas = request.allow_replication_factor_change;
     let mut response = alter::Response { allow_replication_factor_change: may_change_replicas, ..Default::default() };
-    if let Err(error) = call.directory.check_may_manage().await {
-        let Failure { code: error_code, message: error_message } = Failure::of_operation(error);
+    if let Err(denial) = call.require_on_cluster(Need::Cluster(Action::Alter)).await {
+        let Failure { code: error_code, message: error_message } = denial;
         return Ok(alter::Response { error_code, error_message, ..response });
     }
 
@@ -37,7 +39,7 @@ pub(in crate::kafka) async fn alter_partition_reassignments(
     }
     call.refresh_briefly().await;
     for (name, requested) in topics {
-        let failures = match call.topic(&name.clone().into()).await {
+        let failures = match call.topic_for(Action::ClusterAction, &name.clone().into()).await {
             Ok(topic) => reassign(call, &topic, &requested, may_change_replicas).await,
             Err(failure) => {
                 let failure = failure.or_retry_with(ErrorCode::REQUEST_TIMED_OUT);

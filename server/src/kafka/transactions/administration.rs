@@ -94,7 +94,7 @@ pub(in crate::kafka) async fn describe_transactions(
 }
 
 async fn describe_transaction(call: &Call, transactional_id: String) -> describe::Transaction {
-    let outcome = match call.transaction(&transactional_id).await {
+    let outcome = match call.visible_transaction(&transactional_id).await {
         Ok(transaction) => transaction.describe().await.map_err(Failure::of_transaction),
         Err(failure) => Err(failure),
     };

@@ -145,8 +145,11 @@ pub(super) async fn add_partitions_to_txn(
     let logs = call.logs_of(&[Action::Append], requested).await;
     let added = add_logs(call, &request.v3_and_below_transactional_id, sender, &logs).await;
     let partition = |partition_index, log: Result<LogId, Failure>| {
-        // A partition's own error takes precedence over the error of the whole request.
-        let outcome = log.and(added.clone());
+        // A partition's own error takes precedence over that of the whole request, unless the id is denied.
+        let outcome = match &added {
+            Err(Failure { code: ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, .. }) => added.clone(),
+            _ => log.and(added.clone()),
+        };
         let partition_error_code = code_for_client(call, Failure::of(&outcome), FENCED_SINCE);
         add_partitions::ResponsePartition { partition_index, partition_error_code }
     };
@@ -184,8 +187,9 @@ pub(super) async fn add_offsets_to_txn(
 /// Adds the coordinator of the request's consumer group to the transaction, as if it were a partition.
 async fn add_group(call: &Call, request: &add_offsets::Request) -> Result<(), Failure> {
     let transaction = call.transaction(&request.transactional_id).await?;
-    let coordinator =
-        ConsumerGroupHandle::coordinator(&call.directory, &request.group_id).await.map_err(Failure::of_group)?;
+    let coordinator = ConsumerGroupHandle::coordinator(&call.directory, Action::Read, &request.group_id)
+        .await
+        .map_err(Failure::of_group)?;
     let sender = producer(request.producer_id, request.producer_epoch);
     transaction.add(sender, &[coordinator], call.connection).await.map_err(Failure::of_transaction)?;
     Ok(())

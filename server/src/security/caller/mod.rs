@@ -6,9 +6,9 @@ mod charges;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quipu_protocol::access::{Action, KeyId, Permission};
+use quipu_protocol::access::{Action, KeyId};
 use quipu_protocol::{NodeId, UserName, v1};
-use quipu_state::{AccessRules, Owner};
+use quipu_state::{AccessRules, Owner, Rights};
 
 use super::audit::{Event, Outcome};
 use super::connections::Connection;
@@ -194,20 +194,19 @@ impl Caller {
 
 impl CheckedCall {
     fn is_allowed(&self, need: &Need, rules: &AccessRules) -> bool {
-        let is_met_by_administrator = || need.is_met_by([Permission::everything()].iter());
+        let is_met_by_administrator = || need.is_met_by(Rights::of_administrator());
         match &self.principal {
             None => false,
             Some(Principal::Node(_)) => self.is_allowed_for_node(need),
             Some(Principal::Plaintext) => match need {
-                Need::Administer(_) | Need::Oneself(_) => false,
+                Need::Administer | Need::ChangePermissions(..) | Need::Users(_) | Need::Oneself(_) => false,
                 _ => is_met_by_administrator(),
             },
             Some(Principal::User(user)) => match need {
                 Need::Node => false,
                 Need::Oneself(name) if user.as_str() == name => true,
                 Need::Owner(name) if name.is_empty() || user.as_str() == &**name => true,
-                _ if user.is_admin() => is_met_by_administrator(),
-                _ => rules.user(user).is_some_and(|known| need.is_met_by(known.permissions.iter())),
+                _ => rules.rights(user).is_some_and(|rights| need.is_met_by(rights)),
             },
         }
     }
@@ -239,14 +238,20 @@ impl CheckedCall {
 
     /// Counts and records a denial, and returns the error for the caller.
     fn deny(&self, need: &Need, target: Option<&str>) -> v1::Error {
+        let is_forbidden_to = |user: &UserName| {
+            let rules = self.security.rules();
+            let is_forbidden = |rights: Rights<'_>| !need.is_met_by(rights) && need.is_met_by(rights.without_denials());
+            rules.rights(user).is_some_and(is_forbidden)
+        };
         let error = match (&self.principal, need) {
+            (Some(Principal::User(user)), _) if is_forbidden_to(user) => Need::prohibition(user),
             (Some(Principal::User(user)), need) => need.denial(user.as_str()),
             (Some(Principal::Node(_)), _) => {
                 let why =
                     "a node's certificate is for calls between nodes: issue one for a user with `quipu certs user`";
                 v1::Error::permission_denied(v1::PermissionDenied::default(), why)
             }
-            (_, Need::Administer(_) | Need::Oneself(_)) => needs_tls(),
+            (_, Need::Administer | Need::ChangePermissions(..) | Need::Users(_) | Need::Oneself(_)) => needs_tls(),
             (_, need) => need.denial(""),
         };
         count(&self.security.counters.denials);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quipu_formats::stored::consumer_group_command::Action;
 use quipu_formats::stored::{Blank, CommittedOffset, Consumer};
 use quipu_node::{Locations, RaftNode};
-use quipu_protocol::access::Action::Read;
+use quipu_protocol::access::Action::{Delete, Describe, Read};
 use quipu_protocol::v1::error::Kind;
 use quipu_protocol::{LogId, v1};
 use quipu_raft::Role;
@@ -60,7 +60,7 @@ pub(in crate::services) async fn describe_consumer_group(
     request: v1::DescribeConsumerGroupRequest,
 ) -> Result<v1::DescribeConsumerGroupResponse, v1::Error> {
     let directory = Directory::of(permit).await?;
-    let handle = ConsumerGroupHandle::open(&directory, &request.group).await?;
+    let handle = ConsumerGroupHandle::open(&directory, Describe, &request.group).await?;
     let copy_of = |group: Option<&ConsumerGroup>| group.cloned().ok_or_else(|| unknown(&handle.id));
     let found = handle.look(copy_of).await.map_err(|error| refusal(&handle, error))?;
     let group = found?;
@@ -109,8 +109,8 @@ pub(in crate::services) async fn seek_consumer_group(
         offsets.push(CommittedOffset { log, offset, metadata, ..Default::default() });
     }
     // The coordinators may not exist yet, and this creates them.
-    ConsumerGroupHandle::coordinator(&directory, &request.group).await?;
-    let handle = ConsumerGroupHandle::open(&directory, &request.group).await?;
+    ConsumerGroupHandle::coordinator(&directory, Read, &request.group).await?;
+    let handle = ConsumerGroupHandle::open(&directory, Read, &request.group).await?;
     handle.commit(None, offsets, None).await.map_err(|error| refusal(&handle, error))?;
     Ok(v1::ConsumerGroupChanged { changed: true })
 }
@@ -120,7 +120,7 @@ pub(in crate::services) async fn delete_consumer_group(
     permit: &Permit,
     request: v1::DeleteConsumerGroupRequest,
 ) -> Result<v1::ConsumerGroupChanged, v1::Error> {
-    let handle = match ConsumerGroupHandle::open(&Directory::of(permit).await?, &request.group).await {
+    let handle = match ConsumerGroupHandle::open(&Directory::of(permit).await?, Delete, &request.group).await {
         Err(v1::Error { kind: Some(Kind::UnknownReaderGroup(_)), .. }) => {
             return Ok(v1::ConsumerGroupChanged::default());
         }

@@ -4,6 +4,7 @@ mod administration;
 
 use quipu_formats::stored::consumer_group_command::{Action, Commit, Join, Reconcile};
 use quipu_formats::stored::{CommittedOffset, Consumer, ConsumerId, MemberProgress, NamedBytes};
+use quipu_protocol::access::Action as Operation;
 use quipu_protocol::{ConsumerGroupId, LogId, v1};
 use quipu_state::{
     ConsumerGroup, CoordinatorError, CoordinatorReplica, ExpectedProtocol, JoinedGeneration, Owner, SyncedAssignment,
@@ -34,33 +35,37 @@ pub(crate) enum ConsumerGroupError {
     Coordinator(#[from] CoordinatorError),
 }
 
-/// A handle to a consumer group that the caller may see. The group need not exist. Each method that changes the group
-/// checks the permission for that itself.
+/// A handle to a consumer group on which the caller may perform an operation. The group need not exist. Each method that
+/// changes the group checks the permission for that itself.
 pub(crate) struct ConsumerGroupHandle {
     permit: Permit,
     id: ConsumerGroupId,
+    /// The operation that a change needs: `delete` if the handle was opened for that, and else `read`.
+    changing: Operation,
     replica: CoordinatorReplica,
 }
 
 impl ConsumerGroupHandle {
     /// Returns the id of the coordinator of a consumer group. Creates the coordinators if there are none.
-    pub(crate) async fn coordinator(directory: &Directory, id: &str) -> Result<LogId, v1::Error> {
+    pub(crate) async fn coordinator(directory: &Directory, operation: Operation, id: &str) -> Result<LogId, v1::Error> {
         let id: ConsumerGroupId = parse("group", id)?;
-        let permit = directory.permit.for_need(Need::SeeConsumerGroup(id.clone())).await?;
+        let permit = directory.permit.for_need(Need::ConsumerGroup(operation, id.clone())).await?;
         let coordinator = permit.node().coordinator_id(id.stable_hash()).await;
         coordinator.ok_or_else(|| v1::Error::unavailable("the coordinators cannot be created now"))
     }
 
-    /// Checks that the caller may see the consumer group `id`, and finds this node's replica of its coordinator.
-    pub(crate) async fn open(directory: &Directory, id: &str) -> Result<Self, v1::Error> {
+    /// Checks that the caller may perform `operation` on the group `id`, and finds this node's replica of its coordinator.
+    pub(crate) async fn open(directory: &Directory, operation: Operation, id: &str) -> Result<Self, v1::Error> {
         let id: ConsumerGroupId = parse("group", id)?;
-        let permit = directory.permit.for_need(Need::SeeConsumerGroup(id.clone())).await?;
+        let permit = directory.permit.for_need(Need::ConsumerGroup(operation, id.clone())).await?;
         let replica = Box::pin(permit.node().coordinator_of_shard(id.stable_hash())).await;
         let replica = replica.map_err(|error| of_coordinator_lookup(error).unwrap_or_else(|| unknown(&id)))?;
-        Ok(Self { permit, id, replica })
+        let changing = if operation == Operation::Delete { operation } else { Operation::Read };
+        Ok(Self { permit, id, changing, replica })
     }
 
-    /// Returns the consumer groups that this node coordinates and the caller may see, without their lags.
+    /// Returns the consumer groups that this node coordinates and the caller may see, without their lags. As in
+    /// Kafka, `describe` on the cluster lists all of them.
     pub(crate) async fn list_local(directory: &Directory) -> Result<Vec<v1::ConsumerGroupSummary>, ConsumerGroupError> {
         directory.confirm_rules().await.map_err(ConsumerGroupError::Request)?;
         let mut listed = Vec::new();
@@ -74,7 +79,9 @@ impl ConsumerGroupHandle {
                 Err(error) => return Err(error.into()),
             }
         }
-        listed.retain(|summary| sees(&directory.permit, &summary.group));
+        if !directory.has(&Need::Cluster(Operation::Describe)) {
+            listed.retain(|summary| sees(&directory.permit, &summary.group));
+        }
         Ok(listed)
     }
 
@@ -155,7 +162,10 @@ impl ConsumerGroupHandle {
     }
 
     async fn authorize_change(&self) -> Result<(), ConsumerGroupError> {
-        self.permit.for_need(Need::ConsumerGroup(self.id.clone())).await.map_err(ConsumerGroupError::Request)?;
+        self.permit
+            .for_need(Need::ConsumerGroup(self.changing, self.id.clone()))
+            .await
+            .map_err(ConsumerGroupError::Request)?;
         Ok(())
     }
 
@@ -166,7 +176,7 @@ impl ConsumerGroupHandle {
 
 /// Returns true if the caller may see the consumer group with the id `group`.
 pub(super) fn sees(permit: &Permit, group: &str) -> bool {
-    group.parse().is_ok_and(|id| permit.caller().may(&Need::SeeConsumerGroup(id)))
+    group.parse().is_ok_and(|id| permit.caller().may(&Need::ConsumerGroup(Operation::Describe, id)))
 }
 
 fn unknown(id: &ConsumerGroupId) -> v1::Error {

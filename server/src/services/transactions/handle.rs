@@ -9,6 +9,7 @@ use futures_util::FutureExt as _;
 use quipu_formats::stored::TransactionCommand;
 use quipu_formats::stored::transaction_command::{Action, End, Init};
 use quipu_node::Enlistment;
+use quipu_protocol::access::Action::Describe;
 use quipu_protocol::v1::transaction_refused::Reason;
 use quipu_protocol::v1::{self, TransactionDescription, TransactionKey, TransactionalProducer};
 use quipu_protocol::{LogId, TransactionalId};
@@ -23,7 +24,7 @@ use crate::services::{error_mapping, parse};
 /// Number of the connection for requests whose order the coordinator need not check.
 pub(crate) const ANY_CONNECTION: u64 = 0;
 
-/// A handle to a transactional id that the caller may see. The id need not exist. Each method that changes it checks
+/// A handle to a transactional id that the caller may see or use. The id need not exist. Each method that changes it checks
 /// the permission for that itself.
 pub(crate) struct TransactionHandle {
     permit: Permit,
@@ -31,13 +32,18 @@ pub(crate) struct TransactionHandle {
 }
 
 impl TransactionHandle {
-    pub(crate) async fn open(directory: &Directory, id: &str) -> Result<Self, v1::Error> {
-        Self::of(&directory.permit, id).await
+    /// Opens an id for which the caller has `need`: [`Need::Transaction`] or [`Need::SeeTransaction`].
+    pub(crate) async fn open(
+        directory: &Directory,
+        need: fn(TransactionalId) -> Need,
+        id: &str,
+    ) -> Result<Self, v1::Error> {
+        Self::of(&directory.permit, need, id).await
     }
 
-    pub(super) async fn of(permit: &Permit, id: &str) -> Result<Self, v1::Error> {
+    pub(super) async fn of(permit: &Permit, need: fn(TransactionalId) -> Need, id: &str) -> Result<Self, v1::Error> {
         let id: TransactionalId = parse("transactional_id", id)?;
-        let permit = permit.for_need(Need::SeeTransaction(id.clone())).await?;
+        let permit = permit.for_need(need(id.clone())).await?;
         Ok(Self { permit, id })
     }
 
@@ -141,7 +147,8 @@ impl TransactionHandle {
         let replica = self.replica().await?;
         let described = replica.describe_transaction(self.id.as_str()).await;
         let mut described = described.map_err(|error| of_coordinator(self.permit.node(), &replica, error))?;
-        described.logs.retain(|log| self.permit.caller().sees(log));
+        let may_describe = |log| self.permit.caller().may(&Need::Log(&[Describe], log));
+        described.logs.retain(|log| self.permit.caller().is_unchecked() || log.parse().is_ok_and(may_describe));
         Ok(described)
     }
 

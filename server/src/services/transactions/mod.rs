@@ -15,6 +15,7 @@ use super::error_mapping::{of_coordinator, of_coordinator_lookup};
 use super::log::Log;
 use super::permit::Permit;
 use super::{append, page_size};
+use crate::security::Need;
 
 pub(crate) use handle::{ANY_CONNECTION, TransactionHandle};
 
@@ -28,7 +29,7 @@ pub(super) async fn init_transactions(
     permit: &Permit,
     request: v1::InitTransactionsRequest,
 ) -> Result<v1::TransactionalProducer, v1::Error> {
-    let handle = TransactionHandle::of(permit, &request.transactional_id).await?;
+    let handle = TransactionHandle::of(permit, Need::Transaction, &request.transactional_id).await?;
     handle.init(None, request.timeout_ms, request.request_id).await
 }
 
@@ -38,7 +39,7 @@ pub(super) async fn append_in_transaction(
 ) -> Result<v1::AppendResponse, v1::Error> {
     let began = permit.shared().environment.clock.monotonic();
     let bytes = request.batch.len();
-    let handle = TransactionHandle::of(permit, &request.transactional_id).await?;
+    let handle = TransactionHandle::of(permit, Need::Transaction, &request.transactional_id).await?;
     let producer = BatchHeader::parse(&request.batch)?
         .producer
         .ok_or_else(|| v1::Error::invalid_argument("batch", "it has no producer"))?;
@@ -60,7 +61,7 @@ pub(super) async fn end_transaction(
     permit: &Permit,
     request: v1::EndTransactionRequest,
 ) -> Result<v1::EndTransactionResponse, v1::Error> {
-    let handle = TransactionHandle::of(permit, &request.transactional_id).await?;
+    let handle = TransactionHandle::of(permit, Need::Transaction, &request.transactional_id).await?;
     let end = End { commit: request.commit, raises_epoch: true, refuses_empty_commit: false };
     let ended = handle.end(request.producer.unwrap_or_default(), end, ANY_CONNECTION).await?;
     // The error is ignored. A log without a majority gets its marker late, but the decision is final either way.
@@ -97,14 +98,14 @@ pub(super) async fn describe_transaction(
     permit: &Permit,
     request: v1::DescribeTransactionRequest,
 ) -> Result<v1::TransactionDescription, v1::Error> {
-    TransactionHandle::of(permit, &request.transactional_id).await?.describe().await
+    TransactionHandle::of(permit, Need::SeeTransaction, &request.transactional_id).await?.describe().await
 }
 
 pub(super) async fn abort_transaction(
     permit: &Permit,
     request: v1::AbortTransactionRequest,
 ) -> Result<v1::TransactionDescription, v1::Error> {
-    let handle = TransactionHandle::of(permit, &request.transactional_id).await?;
+    let handle = TransactionHandle::of(permit, Need::Transaction, &request.transactional_id).await?;
     handle.abort(request.number).await?;
     // The description shows if markers are still missing.
     let _ = handle.wait_for_markers().await;

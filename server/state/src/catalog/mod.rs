@@ -27,7 +27,7 @@ mod changes;
 mod commands;
 mod state;
 
-pub use access::{AccessRules, Actor, JoinToken, MAX_PERMISSIONS, User};
+pub use access::{AccessRules, Actor, JoinToken, PermissionSet, Rights, User};
 pub use commands::{
     add_two_replicas, allocate_producers, alter_log, begin_move, bootstrap, cancel_move, change_node,
     create_coordinators, create_log, create_log_of, delete_log, encode, finish_drain, finish_move, move_by_operator,

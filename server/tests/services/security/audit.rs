@@ -103,7 +103,7 @@ async fn failed_login_does_not_record_an_unknown_name() {
 #[tokio::test]
 async fn no_user_appends_to_trims_or_deletes_the_audit_log() {
     let cluster = Cluster::start().await;
-    let auditor = cluster.user("auditor", &Action::ALL.map(|action| (action, AUDIT))).await;
+    let auditor = cluster.user("auditor", &Action::ON_LOGS.map(|action| (action, AUDIT))).await;
     record(&cluster, "quipu.v1.Access/CreateUser", "ok").await;
     for identity in [&cluster.admin, &auditor] {
         for call in [

@@ -164,7 +164,7 @@ async fn every_call_is_denied_to_a_user_without_permissions() {
 #[tokio::test]
 async fn permissions_on_other_logs_allow_no_call_that_names_a_log_and_reveal_none() {
     let cluster = cluster_with_secret_logs().await;
-    let ann = cluster.user("ann", &Action::ALL.map(|action| (action, "ann/*"))).await;
+    let ann = cluster.user("ann", &Action::ON_LOGS.map(|action| (action, "ann/*"))).await;
     let (naming, others): (Vec<_>, Vec<_>) = calls("quipu.").into_iter().partition(Call::names_a_log);
     assert!(naming.len() >= 30, "only {} calls were found to name a log", naming.len());
     for call in naming {

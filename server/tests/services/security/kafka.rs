@@ -16,9 +16,9 @@ use super::{MINUTE, parsed, permission};
 use crate::batches::{batch, batch_of};
 use crate::kafka::client::{Kafka, fetching};
 
-const DENIED: ErrorCode = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
+pub(super) const DENIED: ErrorCode = ErrorCode::TOPIC_AUTHORIZATION_FAILED;
 
-async fn connect(identity: &Identity) -> Kafka {
+pub(super) async fn connect(identity: &Identity) -> Kafka {
     Kafka(identity.connect("kafka:1").await)
 }
 
@@ -133,7 +133,7 @@ async fn each_request_needs_its_permission_and_a_denial_is_audited() {
 
     grant(Action::Monitor, "events/*").await;
     assert_eq!((ann.offset_at(-1).await, ann.produce(0, batch(&["a"])).await), (Ok(0), Err(DENIED)));
-    assert_eq!([ann.fetch(0).await.error_code, ann.commit(0).await, ann.delete().await], [DENIED; 3]);
+    assert_eq!([ann.fetch(0).await.error_code, ann.delete().await], [DENIED; 2]);
     assert_eq!(record(&cluster, "kafka/Produce", "denied").await["user"], "ann");
     record(&cluster, "kafka/CreateTopics", "ok").await;
     assert_eq!(ann.set_on_brokers(&[], true).await, ErrorCode::CLUSTER_AUTHORIZATION_FAILED);

@@ -88,7 +88,7 @@ async fn tools_change_the_cluster_only_for_an_administrator() {
 }
 
 #[tokio::test]
-async fn abort_by_a_marker_needs_the_permission_for_the_transactional_id() {
+async fn abort_by_a_marker_needs_alter_on_the_cluster() {
     let cluster = Cluster::start().await;
     let mut admin = connect(&cluster.admin).await;
     let mut ann = connect(&cluster.user("ann", &[(Action::Read, "events/*")]).await).await;
@@ -97,8 +97,8 @@ async fn abort_by_a_marker_needs_the_permission_for_the_transactional_id() {
     let abort = marker_request(&mut ann, false, 0).await;
 
     let denied = ann.call(abort.clone()).await;
-    assert_eq!(denied.markers[0].topics[0].partitions[0].error_code, ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
-    cluster.access().grant(&parsed("ann"), &[permission(Action::Transact, "transfers")]).await.expect("is granted");
+    assert_eq!(denied.markers[0].topics[0].partitions[0].error_code, DENIED);
+    cluster.access().grant(&parsed("ann"), &[permission(Action::Alter, "cluster:*")]).await.expect("is granted");
     assert_eq!(ann.call(abort).await.markers[0].topics[0].partitions[0].error_code, ErrorCode::NONE);
     assert_eq!(record(&cluster, "kafka/WriteTxnMarkers", "ok").await["target"], "transfers");
 }

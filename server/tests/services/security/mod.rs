@@ -3,6 +3,7 @@
 //! Handshakes are those of rustls, with certificates of the built-in CA. Only the nodes' clock is
 //! moved, so that a client may still present a certificate that has expired for them.
 
+mod acls;
 mod audit;
 mod cluster;
 mod descriptors;
@@ -42,7 +43,7 @@ fn parsed<T: FromStr<Err: Debug>>(text: &str) -> T {
 }
 
 fn permission(action: Action, pattern: &str) -> Permission {
-    Permission { action, pattern: parsed(pattern) }
+    Permission::allow(action, parsed(pattern))
 }
 
 /// Returns the message of an answer, or the kind of its refusal.

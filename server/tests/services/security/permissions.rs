@@ -11,7 +11,9 @@ use quipu_protocol::v1::records_client::RecordsClient;
 use quipu_protocol::v1::resync_client::ResyncClient;
 use quipu_protocol::v1::writer_sessions_client::WriterSessionsClient;
 use quipu_protocol::{UserName, v1};
-use quipu_sdk::{AccessError, AppendError, Denial, LogName, ProducerConfig, Quotas, RequestError};
+use quipu_sdk::{
+    AccessError, AppendError, Decision, Denial, LogName, ProducerConfig, Quotas, RequestError, ResourcePattern,
+};
 
 use super::cluster::Cluster;
 use super::descriptors::{GROUP, Outcome, calls};
@@ -90,7 +92,7 @@ async fn each_action_allows_its_calls_and_no_others() {
         let different: Vec<_> = admitted.symmetric_difference(&expected).collect();
         assert!(different.is_empty(), "{action} differs from the table in {different:?}");
     };
-    join_all(Action::ALL.map(|action| Box::pin(check(action)))).await;
+    join_all(Action::ON_LOGS.map(|action| Box::pin(check(action)))).await;
 }
 
 #[tokio::test]
@@ -255,10 +257,13 @@ async fn user_inspects_itself_and_nobody_else() {
     let cluster = Cluster::start().await;
     let access = cluster.user("ann", &[(Read, "o*")]).await.client().access();
     cluster.user("bob", &[]).await;
-    let (ann, bob, log): (UserName, UserName, LogName) = (parsed("ann"), parsed("bob"), parsed(LOG));
+    let (ann, bob, log): (UserName, UserName, ResourcePattern) = (parsed("ann"), parsed("bob"), parsed(LOG));
     assert_eq!(within(access.user(&ann)).await.expect("is described").permissions, [permission(Read, "o*")]);
-    assert_eq!(within(access.check(&ann, Read, &log)).await.expect("is checked"), Some(permission(Read, "o*")));
-    assert_eq!(within(access.check(&ann, Append, &log)).await.expect("is checked"), None);
+    assert_eq!(
+        within(access.check(&ann, Read, &log)).await.expect("is checked"),
+        Decision::Allowed(permission(Read, "o*"))
+    );
+    assert_eq!(within(access.check(&ann, Append, &log)).await.expect("is checked"), Decision::NotGranted);
     assert!(is_denied(&within(access.user(&bob)).await));
     assert!(is_denied(&within(access.users()).await));
     assert!(is_denied(&within(access.check(&bob, Read, &log)).await));

@@ -118,6 +118,7 @@ async fn users(context: &Context, log: &LogName, pause_ms: u64, certificates: Op
             login: context.shared.counters.identity(),
             key: None,
             granted: Vec::new(),
+            interruptions: 0,
             sessions: Vec::new(),
         };
         // After an unknown outcome, the order of further changes would be unknown too.
@@ -165,6 +166,7 @@ struct User<'a> {
     /// Key of its certificate; `None` if it has a secret.
     key: Option<KeyId>,
     granted: Vec<Action>,
+    interruptions: u64,
     /// One for each login that it has had.
     sessions: Vec<Running>,
 }
@@ -231,14 +233,32 @@ impl User<'_> {
         Some(expires_at)
     }
 
-    /// Revokes a permission and grants it again, soon or after the limit.
+    /// Takes an action away and allows it again, soon or after the limit. Every second time, a denial does that.
     async fn interrupt(&mut self, action: Action, pause_ms: u64) -> Option<()> {
-        self.toggle(action).await?;
+        let is_by_denial = self.interruptions % 2 == 1;
+        self.interruptions += 1;
+        if is_by_denial {
+            self.change_denial(action, false).await?;
+        } else {
+            self.toggle(action).await?;
+        }
         match self.context.below(2) {
             0 => self.context.outlast_revocation().await,
             _ => self.context.pause(pause_ms).await,
         }
-        self.toggle(action).await
+        if is_by_denial { self.change_denial(action, true).await } else { self.toggle(action).await }
+    }
+
+    /// Adds or removes a denial of an action that is granted, so that the user `may_act` or not.
+    async fn change_denial(&self, action: Action, may_act: bool) -> Option<()> {
+        let subject = self.name.to_string();
+        let effects = [(Fact::Permission(self.number, action), may_act, Duration::ZERO)];
+        let denials = [Permission::deny(action, LogPattern::from(self.log).into())];
+        if may_act {
+            self.context.administer("Revoke", subject, &effects, self.access.revoke(&self.name, &denials)).await
+        } else {
+            self.context.administer("Grant", subject, &effects, self.access.grant(&self.name, &denials)).await
+        }
     }
 
     /// Grants a permission that the user lacks, or revokes one that it has.
@@ -246,7 +266,7 @@ impl User<'_> {
         let grants = !self.granted.contains(&action);
         let subject = self.name.to_string();
         let effects = [(Fact::Permission(self.number, action), grants, Duration::ZERO)];
-        let permissions = [Permission { action, pattern: LogPattern::from(self.log) }];
+        let permissions = [Permission::allow(action, LogPattern::from(self.log).into())];
         if grants {
             self.granted.push(action);
             self.context.administer("Grant", subject, &effects, self.access.grant(&self.name, &permissions)).await

@@ -1510,7 +1510,7 @@ pub struct ChangeAccess {
     pub actor_key_id: ::prost::bytes::Bytes,
     #[prost(
         oneof = "change_access::Change",
-        tags = "3, 4, 5, 6, 36, 7, 8, 9, 10, 11, 12, 30"
+        tags = "3, 4, 5, 6, 36, 7, 8, 33, 9, 10, 11, 12, 30"
     )]
     pub change: ::core::option::Option<change_access::Change>,
 }
@@ -1581,6 +1581,9 @@ pub mod change_access {
         Grant(Permissions),
         #[prost(message, tag = "8")]
         Revoke(Permissions),
+        /// A grant that also creates its user, as an ACL of Kafka does.
+        #[prost(message, tag = "33")]
+        GrantToPrincipal(Permissions),
         #[prost(bytes, tag = "9")]
         RevokeKey(::prost::bytes::Bytes),
         #[prost(message, tag = "10")]
@@ -1609,6 +1612,9 @@ pub struct AccessRules {
     /// Quotas of all users that have not set their own.
     #[prost(message, optional, tag = "19")]
     pub default_quotas: ::core::option::Option<::quipu_protocol::v1::Quotas>,
+    /// The permissions that hold for all users.
+    #[prost(message, repeated, tag = "16")]
+    pub everyone: ::prost::alloc::vec::Vec<::quipu_protocol::v1::Permission>,
 }
 /// Nested message and enum types in `AccessRules`.
 pub mod access_rules {
@@ -1632,6 +1638,9 @@ pub mod access_rules {
         pub quotas: ::core::option::Option<::quipu_protocol::v1::Quotas>,
         #[prost(message, repeated, tag = "9")]
         pub delegated: ::prost::alloc::vec::Vec<Delegated>,
+        /// True if the user exists only because an ACL has named it.
+        #[prost(bool, tag = "21")]
+        pub is_implied: bool,
     }
     /// A permission that a user without `administer` on `*` has granted.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

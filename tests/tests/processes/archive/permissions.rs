@@ -41,10 +41,8 @@ async fn users_that_fill_several_entries_are_restored() {
     const USERS: usize = 56;
     let (old, new) = tokio::join!(Secured::start(1), Secured::start(1));
     let store = &old.path("store");
-    let long_permission = |number: usize| Permission {
-        action: Action::Read,
-        pattern: format!("{number:0240}").parse().expect("a pattern"),
-    };
+    let long_permission =
+        |number: usize| Permission::allow(Action::Read, format!("{number:0240}").parse().expect("a pattern"));
     let permissions = Vec::from_iter((0..256).map(long_permission));
     let access = old.admin().client(&old).access();
     for number in 0..USERS {

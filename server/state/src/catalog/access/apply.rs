@@ -1,25 +1,19 @@
 //! Checks and applies changes of the access rules. A refused change has no effect.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quipu_formats::stored::access_rules::Applied;
 use quipu_formats::stored::change_access::{Change, Create, CreateToken, Permissions, RedeemToken, Rotate};
-use quipu_protocol::access::{CredentialsChange, KeyId, Permission, ScramCredentials, join_token_id};
-use quipu_protocol::{ApiError, NodeId, Timestamp, UserName, v1};
+use quipu_protocol::access::{CredentialsChange, KeyId, ScramCredentials, join_token_id};
+use quipu_protocol::{ApiError, NodeId, Timestamp, UserName};
 
-use super::{AccessRules, Actor, JoinToken, User, quotas};
+use super::grants::parse_permissions;
+use super::{AccessRules, Actor, JoinToken, PermissionSet, User, quotas};
 use crate::REQUEST_ID_BYTES;
 use crate::catalog::FIRST_ALLOTTED_REPLICA;
 
 const MAX_USERS: usize = 10_000;
-/// Maximum number of permissions that the cluster's administrators may grant to one user.
-pub const MAX_PERMISSIONS: usize = 256;
-/// Maximum number of permissions that one *delegate* may grant to one user. A delegate administers only some logs.
-pub(super) const MAX_DELEGATED_BY_ONE: usize = 64;
-/// Maximum number of permissions that all delegates together may grant to one user.
-const MAX_DELEGATED: usize = 768;
 const MAX_REVOKED_KEYS: usize = 10_000;
 const MAX_TOKENS: usize = 1_000;
 const SHA256_BYTES: usize = 32;
@@ -54,6 +48,7 @@ impl AccessRules {
             return Ok(applied.changed);
         }
         let concerns_secret = matches!(change, Change::RotateSecret(_) | Change::ChangeCredentials(_));
+        let is_for_everyone = user == UserName::everyone().as_str();
         let changed = match change {
             Change::CreateUser(create) => self.create_user(parse_user_name(user)?, create, now)?,
             Change::DeleteUser(_) => {
@@ -61,7 +56,10 @@ impl AccessRules {
                 true
             }
             Change::RotateSecret(rotate) => self.change_user(user, |user| user.rotate(rotate, now))?,
-            Change::ChangeCredentials(change) => self.change_credentials(user, change, now)?,
+            Change::ChangeCredentials(change) => {
+                self.check_may_act_as(actor.as_ref(), user)?;
+                self.change_credentials(user, change, now)?
+            }
             Change::SetQuotas(quotas) => self.change_user(user, |user| {
                 quotas.check()?;
                 user.quotas = quotas;
@@ -71,14 +69,13 @@ impl AccessRules {
             Change::AlterQuotas(change) => {
                 self.change_user(user, |user| quotas::alter(&mut user.quotas, &change).map(drop))?
             }
-            Change::Grant(granted) => {
-                let delegate = actor.map(|actor| actor.user).filter(|name| !self.is_administrator(name));
-                self.change_user(user, |user| user.grant(parse_permissions(&granted)?, delegate.as_ref()))?
+            Change::Grant(granted) | Change::GrantToPrincipal(granted) if is_for_everyone => {
+                self.grant_to_everyone(&granted)?
             }
-            Change::Revoke(revoked) => self.change_user(user, |user| {
-                user.revoke(&parse_permissions(&revoked)?);
-                Ok(())
-            })?,
+            Change::Revoke(revoked) if is_for_everyone => self.revoke_from_everyone(&revoked)?,
+            Change::Grant(granted) => self.grant(user, &granted, actor.as_ref())?,
+            Change::GrantToPrincipal(granted) => self.grant_to_principal(user, &granted, actor.as_ref(), now)?,
+            Change::Revoke(revoked) => self.revoke(user, &revoked)?,
             Change::RevokeKey(id) => self.revoke_key(parse_key_id(&id)?, now)?,
             Change::CreateToken(create) => self.create_token(create, actor, now)?,
             Change::RevokeToken(id) => {
@@ -112,13 +109,15 @@ impl AccessRules {
         let quotas = create.quotas.unwrap_or_default();
         quotas.check()?;
         let secret = create.credentials.map(checked_credentials).transpose()?.map(|secret| (secret, now));
-        if self.users.contains_key(&name) {
-            return Err(ApiError::user_exists(name.as_str()));
-        }
-        check_limit("max_users", MAX_USERS, self.users.len() + 1)?;
-        let permissions = BTreeSet::new();
-        let delegated = BTreeMap::new();
-        let user = User { created_at: now, secret, old_secret: None, permissions, quotas, delegated };
+        let permissions = match self.users.get(&name) {
+            Some(user) if user.is_implied => user.permissions.clone(),
+            Some(_) => return Err(ApiError::user_exists(name.as_str())),
+            None => {
+                check_limit("max_users", MAX_USERS, self.users.len() + 1)?;
+                PermissionSet::default()
+            }
+        };
+        let user = User { created_at: now, secret, old_secret: None, permissions, quotas, is_implied: false };
         self.users.insert(name, Arc::new(user));
         Ok(true)
     }
@@ -136,6 +135,47 @@ impl AccessRules {
         }
     }
 
+    fn grant(&mut self, user: &str, granted: &Permissions, actor: Option<&Actor>) -> Result<bool, ApiError> {
+        let name = parse_user_name(user)?;
+        let present = &self.user(&name).ok_or_else(|| ApiError::unknown_user(user))?.permissions;
+        let extended = self.extended(present, granted, actor)?;
+        Ok(self.replace_permissions(&name, extended))
+    }
+
+    /// Grants permissions to a user that need not exist. A new user has no secret.
+    fn grant_to_principal(
+        &mut self,
+        user: &str,
+        granted: &Permissions,
+        actor: Option<&Actor>,
+        now: Timestamp,
+    ) -> Result<bool, ApiError> {
+        let name = parse_user_name(user)?;
+        if self.users.contains_key(&name) {
+            return self.grant(user, granted, actor);
+        }
+        let permissions = self.extended(&PermissionSet::default(), granted, actor)?;
+        self.create_user(name.clone(), Create::default(), now)?;
+        let created = Arc::make_mut(self.users.get_mut(&name).expect("the user was just created"));
+        created.permissions = permissions;
+        created.is_implied = true;
+        Ok(true)
+    }
+
+    fn revoke(&mut self, user: &str, revoked: &Permissions) -> Result<bool, ApiError> {
+        let name = parse_user_name(user)?;
+        let mut remaining = self.user(&name).ok_or_else(|| ApiError::unknown_user(user))?.permissions.clone();
+        remaining.remove(&parse_permissions(revoked)?);
+        Ok(self.replace_permissions(&name, remaining))
+    }
+
+    /// Stores the permissions of an existing user. Returns true if they have changed.
+    fn replace_permissions(&mut self, name: &UserName, permissions: PermissionSet) -> bool {
+        let Some(user) = self.users.get_mut(name).filter(|user| user.permissions != permissions) else { return false };
+        Arc::make_mut(user).permissions = permissions;
+        true
+    }
+
     /// Applies `change` to a copy of `user`, and stores the copy only on success. Returns true if the user has changed.
     fn change_user(
         &mut self,
@@ -146,6 +186,8 @@ impl AccessRules {
         let mut changed = User::clone(stored);
         change(&mut changed)?;
         let differs = changed != **stored;
+        // A creation would replace the secret and the quotas that the user may have now.
+        changed.is_implied &= !differs;
         *stored = Arc::new(changed);
         Ok(differs)
     }
@@ -237,26 +279,6 @@ impl User {
         self.old_secret = None;
         Ok(())
     }
-
-    /// Adds permissions. `delegate` is the granting user if it administers only some logs. Grants of delegates have
-    /// their own limits, so that they cannot use up the limit of the cluster's administrators.
-    fn grant(&mut self, permissions: BTreeSet<Permission>, delegate: Option<&UserName>) -> Result<(), ApiError> {
-        for permission in permissions {
-            let is_new = self.permissions.insert(permission.clone());
-            if is_new && let Some(grantor) = delegate {
-                self.delegated.insert(permission, grantor.clone());
-            }
-        }
-        let granted_by_delegate = self.delegated.values().filter(|grantor| Some(*grantor) == delegate).count();
-        check_limit("max_permissions_by_one_user", MAX_DELEGATED_BY_ONE, granted_by_delegate)?;
-        check_limit("max_permissions_by_all_users", MAX_DELEGATED, self.delegated.len())?;
-        check_limit("max_permissions", MAX_PERMISSIONS, self.permissions.len().saturating_sub(self.delegated.len()))
-    }
-
-    fn revoke(&mut self, permissions: &BTreeSet<Permission>) {
-        self.permissions.retain(|permission| !permissions.contains(permission));
-        self.delegated.retain(|permission, _| !permissions.contains(permission));
-    }
 }
 
 /// Parses the name of a user that may be changed. The built-in administrator may not.
@@ -268,11 +290,6 @@ fn parse_user_name(user: &str) -> Result<UserName, ApiError> {
         }
         name => name.map_err(|error| ApiError::invalid_argument("user", error)),
     }
-}
-
-fn parse_permissions(permissions: &Permissions) -> Result<BTreeSet<Permission>, ApiError> {
-    let parsed = permissions.permissions.iter().map(v1::Permission::parse).collect::<Result<_, _>>();
-    parsed.map_err(|error| ApiError::invalid_argument("permissions", error))
 }
 
 fn parse_key_id(id: &[u8]) -> Result<KeyId, ApiError> {

@@ -1,23 +1,27 @@
 //! The catalog's state about access: users with their credentials, permissions and quotas, revoked
 //! keys, and join tokens.
 //!
-//! This module only stores the rules. The server enforces them.
+//! This module stores the rules, and [`Rights`] says what they allow. The server enforces that.
 
 mod apply;
+mod grants;
+mod permissions;
 mod quotas;
+mod rights;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quipu_formats::stored::access_rules as stored;
-use quipu_protocol::access::{Action, KeyId, ParseError, Permission, Quotas, ScramCredentials, join_token_id};
-use quipu_protocol::{ApiError, LogName, LogPattern, NameError, NodeId, Timestamp, UserName, v1};
+use quipu_protocol::access::{Effect, KeyId, ParseError, Quotas, ScramCredentials, join_token_id};
+use quipu_protocol::{ApiError, NameError, NodeId, Timestamp, UserName, v1};
 
-pub use apply::MAX_PERMISSIONS;
+pub use permissions::PermissionSet;
+pub use rights::Rights;
 
 /// The rules of access to a cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -27,6 +31,8 @@ pub struct AccessRules {
     users: BTreeMap<UserName, Arc<User>>,
     /// The quotas of each user that has not set its own.
     default_quotas: Quotas,
+    /// The permissions that hold for all users.
+    everyone: Arc<PermissionSet>,
     /// Keys of revoked certificates, each with the time of its revocation.
     revoked_keys: BTreeMap<KeyId, Timestamp>,
     /// The join tokens, by the hashes of their secrets.
@@ -45,12 +51,11 @@ pub struct User {
     /// The secret from before the last rotation, and the time at which it stops being valid.
     pub old_secret: Option<(ScramCredentials, Timestamp)>,
     /// All permissions of the user, from all grantors.
-    pub permissions: BTreeSet<Permission>,
+    pub permissions: PermissionSet,
     /// The quotas that were set for the user. The others have their defaults.
     pub quotas: Quotas,
-    /// The subset of `permissions` that *delegates* have granted, each with its delegate. A delegate is a user that
-    /// administers only some logs.
-    delegated: BTreeMap<Permission, UserName>,
+    /// True if the user exists only because an ACL has named it. It can then still be created.
+    is_implied: bool,
 }
 
 /// The user that makes a change.
@@ -89,6 +94,8 @@ pub(super) enum InvalidRules {
     KeyId(#[from] ParseError),
     #[error("default quotas: {}", .0.message)]
     DefaultQuota(ApiError),
+    #[error("the permissions of all users: {0}")]
+    Everyone(ParseError),
     #[error("the creator of a join token is invalid")]
     TokenCreator,
 }
@@ -116,25 +123,7 @@ impl Actor {
 impl User {
     /// Returns true if the user has `administer` on `*`.
     pub fn is_administrator(&self) -> bool {
-        self.permissions.iter().any(|permission| permission.allows_all(Action::Administer, &LogPattern::all()))
-    }
-
-    /// Returns the delegates that have granted this user a permission to write to `log`. A delegate is a user that
-    /// administers only some logs.
-    pub fn sponsors_of(&self, log: &LogName) -> BTreeSet<UserName> {
-        self.delegated
-            .iter()
-            .filter(|(permission, _)| allows_writing(permission, log))
-            .map(|(_, delegate)| delegate.clone())
-            .collect()
-    }
-
-    /// Returns true if this user may write to `log` by a grant of a cluster administrator, or of one of the delegates
-    /// in `sponsors`.
-    pub fn may_write_by(&self, sponsors: &BTreeSet<UserName>, log: &LogName) -> bool {
-        let has_accepted_grantor =
-            |permission| self.delegated.get(permission).is_none_or(|delegate| sponsors.contains(delegate));
-        self.permissions.iter().any(|permission| allows_writing(permission, log) && has_accepted_grantor(permission))
+        self.permissions.summary().is_administrator
     }
 
     /// Returns the credentials that are valid at `now`, each with its end if it has one.
@@ -147,18 +136,22 @@ impl User {
     }
 }
 
-fn allows_writing(permission: &Permission, log: &LogName) -> bool {
-    permission.allows(Action::Append, log) || permission.allows(Action::Checkpoint, log)
-}
-
 impl AccessRules {
     /// Adds the users, the default quotas and the revoked keys of a backup. A user that exists already is not changed.
     pub(super) fn add_missing(&mut self, backup: Self) {
+        let had_no_rules = self.everyone.is_empty() && self.users.values().all(|user| user.is_administrator());
         for (name, user) in backup.users.into_iter().filter(|(name, _)| !name.is_admin()) {
             self.users.entry(name).or_insert(user);
         }
         self.revoked_keys.extend(backup.revoked_keys);
         self.default_quotas = self.default_quotas.or(backup.default_quotas);
+        // The grants of a backup must not widen the rights of users that are not in it, but its denials bind its users.
+        let everyone = Arc::make_mut(&mut self.everyone);
+        for permission in backup.everyone.iter() {
+            if had_no_rules || permission.effect == Effect::Deny {
+                everyone.insert(permission.clone(), None);
+            }
+        }
     }
 
     /// Removes all join tokens. A recovery does this, because its old copy of the rules does not show which tokens were
@@ -177,12 +170,17 @@ impl AccessRules {
         name.is_admin() || self.user(name).is_some_and(User::is_administrator)
     }
 
-    /// Returns true if the user `name` exists, and may perform `action` on `log`.
-    pub fn allows(&self, name: &UserName, action: Action, log: &LogName) -> bool {
+    /// Returns the rights of the user `name`; `None` if there is no such user.
+    pub fn rights(&self, name: &UserName) -> Option<Rights<'_>> {
         match self.user(name) {
-            Some(user) => user.permissions.iter().any(|permission| permission.allows(action, log)),
-            None => name.is_admin() && Permission::everything().allows(action, log),
+            Some(user) => Some(Rights::new(&user.permissions, &self.everyone)),
+            None => name.is_admin().then(Rights::of_administrator),
         }
+    }
+
+    /// Returns the permissions that are stored for a user, or for [all users](UserName::everyone).
+    pub fn permissions_of(&self, grantee: &UserName) -> Option<&PermissionSet> {
+        if grantee.is_everyone() { Some(&*self.everyone) } else { self.user(grantee).map(|user| &user.permissions) }
     }
 
     /// The users whose names sort after `after`, in order.
@@ -228,6 +226,7 @@ impl AccessRules {
             tokens: self.tokens.iter().map(token).collect(),
             default_quotas: Some(self.default_quotas),
             applied: self.applied.iter().cloned().collect(),
+            everyone: self.everyone.iter().map(v1::Permission::of).collect(),
         })
     }
 
@@ -236,6 +235,8 @@ impl AccessRules {
         let mut rules = Self { applied: stored.applied.into(), ..Self::default() };
         rules.default_quotas = stored.default_quotas.unwrap_or_default();
         rules.default_quotas.check().map_err(InvalidRules::DefaultQuota)?;
+        let everyone = stored.everyone.iter().map(v1::Permission::parse).collect::<Result<_, _>>();
+        rules.everyone = Arc::new(PermissionSet::new(everyone.map_err(InvalidRules::Everyone)?, BTreeMap::new()));
         for user in stored.users {
             let name = user.name.parse::<UserName>()?;
             let user = User::from_stored(user).map_err(|defect| InvalidRules::User { name: name.clone(), defect })?;
@@ -268,8 +269,10 @@ impl User {
             old_secret_ends_at: ends_at.unwrap_or_default().get(),
             permissions: self.permissions.iter().map(v1::Permission::of).collect(),
             quotas: Some(self.quotas),
+            is_implied: self.is_implied,
             delegated: self
-                .delegated
+                .permissions
+                .delegated()
                 .iter()
                 .map(|(permission, by)| stored::Delegated {
                     permission: Some(v1::Permission::of(permission)),
@@ -288,12 +291,13 @@ impl User {
         let permissions = user.permissions.iter().map(v1::Permission::parse).collect::<Result<_, _>>();
         let delegated =
             |grant: &stored::Delegated| Some((grant.permission.as_ref()?.parse().ok()?, grant.by.parse().ok()?));
+        let delegated = user.delegated.iter().map(delegated).collect::<Option<_>>().ok_or(UserDefect::Grant)?;
         Ok(Self {
-            delegated: user.delegated.iter().map(delegated).collect::<Option<_>>().ok_or(UserDefect::Grant)?,
+            is_implied: user.is_implied,
             created_at: Timestamp::new(user.created_at),
             secret: user.secret.map(|secret| (secret, Timestamp::new(user.secret_set_at))),
             old_secret: user.old_secret.map(|secret| (secret, Timestamp::new(user.old_secret_ends_at))),
-            permissions: permissions?,
+            permissions: PermissionSet::new(permissions?, delegated),
             quotas,
         })
     }

@@ -20,10 +20,7 @@ impl AccessRules {
     pub fn limit(&self, name: &UserName, quota: Quota) -> Limit {
         let Some(user) = self.user(name) else { return Limit::Unlimited };
         let quotas = if user.quotas.get(quota).is_some() { &user.quotas } else { &self.default_quotas };
-        // Recognizing an administrator needs a search of the permissions. Most calls are about a rate that is
-        // unlimited anyway, so that case is answered first.
-        let limit = quotas.limit(quota, false);
-        if limit == Limit::Unlimited { limit } else { quotas.limit(quota, user.is_administrator()) }
+        quotas.limit(quota, user.is_administrator())
     }
 }
 

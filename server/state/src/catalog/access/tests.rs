@@ -2,10 +2,10 @@
 
 use quipu_formats::stored::Blank;
 use quipu_formats::stored::change_access::{Change, Create, CreateToken, Permissions, RedeemToken, Rotate};
-use quipu_protocol::access::Action;
+use quipu_protocol::access::{Action, Permission, Resource};
 use quipu_protocol::{ApiError, v1};
 
-use super::apply::MAX_DELEGATED_BY_ONE;
+use super::grants::{MAX_DELEGATED_BY_ONE, MAX_PERMISSIONS};
 use super::*;
 
 const NOW: Timestamp = Timestamp::new(1_000_000);
@@ -59,8 +59,7 @@ fn ann(rules: &AccessRules) -> &User {
 }
 
 fn reading(logs: usize) -> Permissions {
-    let permission =
-        |log| Permission { action: Action::Read, pattern: format!("log-{log}").parse().expect("a pattern") };
+    let permission = |log| Permission::allow(Action::Read, format!("log-{log}").parse().expect("a pattern"));
     Permissions { permissions: (0..logs).map(|log| v1::Permission::of(&permission(log))).collect() }
 }
 
@@ -213,4 +212,68 @@ fn default_quota_holds_until_the_user_sets_its_own_and_an_alteration_keeps_the_o
     let mut restored = AccessRules::default();
     restored.add_missing(rules.clone());
     assert_eq!(restored.default_quotas(), rules.default_quotas());
+}
+
+fn permissions(lines: &[&str]) -> Permissions {
+    Permissions { permissions: lines.iter().map(|line| v1::Permission::of(&line.parse().expect(line))).collect() }
+}
+
+fn grant_to_everyone(rules: &mut AccessRules, request: u8, lines: &[&str]) -> Result<bool, ApiError> {
+    rules.apply(&vec![request; 16].into(), None, "*", Change::Grant(permissions(lines)), NOW)
+}
+
+fn may_read(rules: &AccessRules, log: &str) -> bool {
+    let rights = rules.rights(&"ann".parse().expect("a name")).expect("a user");
+    rights.allows(Action::Read, Resource::Log(&log.parse().expect("a name")))
+}
+
+#[test]
+fn user_that_an_acl_has_named_can_be_created_once_and_keeps_its_permissions() {
+    let mut rules = AccessRules::default();
+    let create = || Change::CreateUser(Create { credentials: credentials(1), quotas: None });
+    assert_eq!(apply(&mut rules, 1, Change::Grant(reading(1))), Err(ApiError::unknown_user("ann")));
+    apply(&mut rules, 1, Change::GrantToPrincipal(reading(MAX_PERMISSIONS + 1))).expect_err("creates no user");
+    assert_eq!(apply(&mut rules, 1, Change::GrantToPrincipal(reading(1))), Ok(true));
+    assert_eq!(apply(&mut rules, 2, create()), Ok(true));
+    assert!(may_read(&rules, "log-0"));
+    assert_eq!(apply(&mut rules, 3, create()), Err(ApiError::user_exists("ann")));
+}
+
+#[test]
+fn denial_that_would_not_bind_is_refused() {
+    for (first, second) in [("administer *", "deny read payroll"), ("deny read payroll", "administer *")] {
+        let mut rules = with_ann();
+        assert_eq!(apply(&mut rules, 1, Change::Grant(permissions(&[first]))), Ok(true));
+        apply(&mut rules, 2, Change::Grant(permissions(&[second]))).expect_err("administrators obey no denial");
+    }
+    grant_to_everyone(&mut with_ann(), 1, &["administer *"]).expect_err("would make all users administrators");
+}
+
+#[test]
+fn restore_keeps_the_denials_of_all_users_and_widens_no_existing_user() {
+    let mut backup = with_ann();
+    assert_eq!(grant_to_everyone(&mut backup, 1, &["read *", "deny read topic:payroll"]), Ok(true));
+    let backup = AccessRules::from_stored(backup.to_stored().expect("rules")).expect("is valid");
+
+    let mut empty = AccessRules::default();
+    empty.add_missing(backup.clone());
+    assert!(may_read(&empty, "orders") && !may_read(&empty, "payroll/0"));
+
+    let mut in_use = with_ann();
+    assert_eq!(apply(&mut in_use, 1, Change::Grant(permissions(&["read pay*"]))), Ok(true));
+    in_use.add_missing(backup);
+    assert!(!may_read(&in_use, "orders") && !may_read(&in_use, "payroll/0"));
+}
+
+#[test]
+fn manager_of_acls_changes_only_the_passwords_of_users_that_have_nothing_but_acls() {
+    let mut rules = with_ann();
+    let to_manager = Change::GrantToPrincipal(permissions(&["alter cluster:*"]));
+    let admin = Actor { user: UserName::admin(), key: None };
+    assert_eq!(rules.apply(&vec![1; 16].into(), Some(admin), "manager", to_manager, NOW), Ok(true));
+    assert_eq!(apply(&mut rules, 2, Change::Grant(permissions(&["all topic:*"]))), Ok(true));
+    assert_eq!(apply_as(&mut rules, ("manager", None), 3, setting_sha512(keys(2, 64))), Ok(true));
+
+    assert_eq!(apply(&mut rules, 4, Change::Grant(permissions(&["administer *"]))), Ok(true));
+    apply_as(&mut rules, ("manager", None), 5, setting_sha512(keys(3, 64))).expect_err("would make an administrator");
 }
