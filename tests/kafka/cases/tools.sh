@@ -1,5 +1,6 @@
 # shellcheck shell=bash
 # The tools of Kafka's operators, with their answers. The cluster has TLS, because users and quotas need it.
+# ONLY names the parts that run, such as move_partitions. Default: all.
 needs=(kafka confluent-kafka)
 tls=true
 
@@ -74,11 +75,11 @@ look_at_topics_and_groups() {
   shows '"partition":"orders-0","size":[1-9]\d*,"offsetLag":0' tool LogDirsCommand --describe --topic-list orders --broker-list 1
   shows '^1$' tool consumer.ConsoleConsumer --topic orders --from-beginning --max-messages 1 --command-property client.rack=b
   shows '^orders:0:9$' tool GetOffsetShell --topic orders
+  shows finished tool GetOffsetShell --topic orders --time earliest-pending-upload
 }
 
 change_users() {
   shows 'Completed' users --alter --entity-name ann --add-config 'SCRAM-SHA-512=[password=a-password-of-ann]'
-  shows 'principal=User:tester' tool AclCommand --list
   shows 'Completed' users --alter --entity-name ann --add-config producer_byte_rate=1000,consumer_byte_rate=2000
   shows 'Completed' users --alter --entity-name ann --delete-config consumer_byte_rate
   shows 'Completed' users --alter --entity-default --add-config consumer_byte_rate=900000000
@@ -90,6 +91,7 @@ change_users() {
   is_refused 'no quota request_percentage' users --alter --entity-name ann --add-config request_percentage=50
   is_refused 'only for users' tool ConfigCommand --alter --entity-type clients --entity-name a --add-config producer_byte_rate=9
   same "quotas of client ids" "$(tool ConfigCommand --describe --entity-type clients)" ""
+  shows 'principal=User:tester' tool AclCommand --list
 }
 
 move_partitions() {
@@ -150,7 +152,7 @@ end_transactions() {
   shows 'Ongoing.*payments-\d,payments-\d' transactions describe --transactional-id teller
   shows '^\d+\s+0\s.*\s0\s*$' transactions describe-producers --topic payments --partition 0
   shows '^Topic\s+Partition' transactions find-hanging --topic payments --max-transaction-timeout 0
-  same "hanging transactions" "$(grep -c ^payments "$run/step.log")" 0
+  same "hanging transactions" "$(sed -n /^payments/p "$run/step.log")" ""
   shows finished transactions abort --topic payments --partition 0 --start-offset 0
   cannot_commit teller
 
@@ -170,7 +172,7 @@ main() {
   create_topic orders 2
   seq 9 | kc -P -t orders -p 0
   read_in_group billing orders >/dev/null
-  for part in ${PARTS:-look_at_the_cluster look_at_topics_and_groups change_users move_partitions elect_leaders end_transactions}; do
+  for part in ${ONLY:-look_at_the_cluster look_at_topics_and_groups change_users move_partitions elect_leaders end_transactions}; do
     "$part"
   done
 }
