@@ -26,7 +26,7 @@ pub(crate) struct TopicReassignment {
     pub(crate) topic: TopicName,
     /// The request for each partition, by its number.
     pub(crate) partitions: BTreeMap<u32, PartitionTarget>,
-    /// False if the topic has to keep its number of replicas.
+    /// False if each partition has to keep its number of replicas.
     pub(crate) may_change_replicas: bool,
 }
 

@@ -100,8 +100,6 @@ move_partitions() {
     tool reassign.ReassignPartitionsCommand --generate --topics-to-move-json-file "$run/topics.json" --broker-list 1,2,3
   tail -n 2 "$run/step.log" | head -n 1 >"$run/plan.json"
   shows 'Successfully started' reassign --execute
-  plan 1
-  is_refused 'only 1 of the 2 partitions' reassign --execute
   plan 1,2 2,3
   is_refused 'name 3 nodes' reassign --execute
   completes 1 2
@@ -118,6 +116,9 @@ move_partitions() {
   shows 'No partition reassignments found' tool reassign.ReassignPartitionsCommand --list
   "$quipu" node policy --copy-rate off >/dev/null
 
+  completes 3,2,1 2
+  "$quipu" topic alter orders --max-batch-bytes 2000000 >/dev/null
+  shows '"replicas": ?1\b' "$quipu" log describe orders/1 --json
   completes 3,2,1 1,3,2
   same "records after the moves" "$(read_topic orders -p 0 | xargs)" "$(seq 9 | xargs)"
 }

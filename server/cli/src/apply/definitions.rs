@@ -53,11 +53,12 @@ impl Definitions {
         let mut found =
             Self { logs: logs.map(|log| (log.name.clone(), (log.id, config_of(&log)))).collect(), ..Self::default() };
         for topic in client.list_topics().await?.into_iter().filter(|topic| !topic.is_plain_log) {
-            // Partitions are also listed as logs. Remove them there, and take the number of replicas from them.
+            // Partitions are also listed as logs. Remove them there, and take the largest number of replicas from them.
             let mut config = topic.config;
+            config.replicas = None;
             for number in 0..topic.partitions {
                 if let Some((_, partition_config)) = found.logs.remove(&topic.name.partition(number)) {
-                    config.replicas = partition_config.replicas;
+                    config.replicas = config.replicas.max(partition_config.replicas);
                 }
             }
             let definition = TopicConfig::new(topic.partitions).config(config).properties(topic.properties);

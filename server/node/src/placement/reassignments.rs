@@ -42,7 +42,8 @@ impl Placement {
     ) -> Result<BTreeMap<LogId, ReassignError>, PlacementError> {
         self.catalog.refresh().await?;
         let invalid = self.read(|catalog| {
-            let failed = |target: &PartitionTarget| Some((target.log, check(catalog, target).err()?));
+            let failed =
+                |target: &PartitionTarget| Some((target.log, check(catalog, target, may_change_replicas).err()?));
             Ok(targets.iter().filter_map(failed).collect::<BTreeMap<_, _>>())
         })?;
         let mut valid = Vec::new();
@@ -67,11 +68,11 @@ impl Placement {
     }
 }
 
-fn check(catalog: &Catalog, target: &PartitionTarget) -> Result<(), ReassignError> {
+fn check(catalog: &Catalog, target: &PartitionTarget, may_change_replicas: bool) -> Result<(), ReassignError> {
     let unknown = || ReassignError::Refused(v1::Error::unknown_log(&format!("with id {}", target.log)));
     let log = catalog.logs().get(&target.log).ok_or_else(unknown)?;
     match &target.nodes {
-        Some(nodes) => catalog.check_target(log, nodes).map_err(ReassignError::Refused),
+        Some(nodes) => catalog.check_target(log, nodes, may_change_replicas).map_err(ReassignError::Refused),
         None if log.moving.is_some() || catalog.target_of(log).is_some() => Ok(()),
         None => Err(ReassignError::NotInProgress),
     }

@@ -53,7 +53,10 @@ pub(in crate::kafka) async fn describe_log_dirs(
     Ok(describe::Response { results: vec![directory], ..Default::default() })
 }
 
-/// Answers AlterReplicaLogDirs. It succeeds for the directory that a replica is in already, and changes nothing.
+/// Answers AlterReplicaLogDirs. It succeeds for the node's only directory, and changes nothing.
+///
+/// It also succeeds for a replica that the node does not have yet, because that will be in this directory. Kafka's tool
+/// would otherwise wait only 10 s for a reassignment to create it.
 pub(in crate::kafka) async fn alter_replica_log_dirs(
     call: &Call,
     request: alter::Request,
@@ -68,15 +71,8 @@ pub(in crate::kafka) async fn alter_replica_log_dirs(
     }
 
     call.refresh_briefly().await;
-    let outcomes = call.operate_partitions(Need::Cluster(Action::Alter), requested, |partition, exists| {
-        let outcome = if !exists {
-            Err(Failure::from_code(ErrorCode::LOG_DIR_NOT_FOUND))
-        } else if !partition.is_local() {
-            // Kafka's tool repeats the request after this code, until its reassignment has created the replica.
-            Err(Failure::from_code(ErrorCode::REPLICA_NOT_AVAILABLE))
-        } else {
-            Ok(())
-        };
+    let outcomes = call.operate_partitions(Need::Cluster(Action::Alter), requested, |_, exists| {
+        let outcome = if exists { Ok(()) } else { Err(Failure::from_code(ErrorCode::LOG_DIR_NOT_FOUND)) };
         Box::pin(ready(outcome))
     });
     let partition =

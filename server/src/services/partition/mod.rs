@@ -233,12 +233,6 @@ impl Partition {
         Ok(open.into_iter().find(|key| key.producer_id() == producer))
     }
 
-    /// Returns true if the catalog assigns a replica of the partition to this node.
-    pub(crate) fn is_local(&self) -> bool {
-        let node = self.permit.node();
-        node.replicas_of(self.name()).iter().any(|replica| replica.node == node.id())
-    }
-
     pub(crate) async fn producers(&self) -> Result<Vec<ProducerState>, v1::Error> {
         Ok(self.open().await?.view().producer_states())
     }

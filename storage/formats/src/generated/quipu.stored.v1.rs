@@ -581,7 +581,7 @@ pub struct PreferLeader {
 pub struct Reassign {
     #[prost(message, repeated, tag = "1")]
     pub partitions: ::prost::alloc::vec::Vec<reassign::Partition>,
-    /// False if the topic has to keep its number of replicas.
+    /// False if each partition has to keep its number of replicas.
     #[prost(bool, tag = "2")]
     pub may_change_replicas: bool,
 }

@@ -89,6 +89,12 @@ impl CatalogLog {
         self.was_tiered || self.config.is_tiered()
     }
 
+    /// Gives a partition the configuration of its topic. It keeps its number of replicas, which a reassignment may have
+    /// chosen.
+    pub(super) fn follow_topic(&mut self, config: LogConfig) {
+        self.set_config(LogConfig { replicas: self.config.replicas, ..config });
+    }
+
     /// Replaces the configuration. Returns true if that is a change.
     pub(super) fn set_config(&mut self, config: LogConfig) -> bool {
         self.was_tiered = self.may_have_objects();

@@ -7,8 +7,7 @@
 //!   wanted: A B C ────────▶ D B C ──────────▶ D E C ─────────▶ E D C
 //! ```
 //!
-//! All partitions of a topic have the same number of replicas. So a command changes that number only if it gives it to
-//! all of them.
+//! The target's size becomes the log's number of replicas. So the partitions of a topic can differ in that number.
 //!
 //! # Invariant
 //! The target of a reassignment has as many nodes as its log should have replicas, and all of them are usable. A
@@ -54,7 +53,6 @@ struct Order {
     reassignment: Option<Reassignment>,
     /// Number of replicas that the partition is to have.
     replicas: u32,
-    is_cancellation: bool,
 }
 
 impl Catalog {
@@ -86,8 +84,9 @@ impl Catalog {
     }
 
     /// Checks the nodes that an operator has chosen for `log`. They have to be distinct and usable, and a log that
-    /// survives the loss of any zone has to do so afterwards too.
-    pub fn check_target(&self, log: &CatalogLog, target: &[NodeId]) -> Result<(), ApiError> {
+    /// survives the loss of any zone has to do so afterwards too. Their number may differ from the log's number of
+    /// replicas only if `may_change_replicas` is true.
+    pub fn check_target(&self, log: &CatalogLog, target: &[NodeId], may_change_replicas: bool) -> Result<(), ApiError> {
         let refuse = |reason: String| Err(ApiError::invalid_argument("placement", reason));
         if log.is_internal() {
             return refuse(format!("{} stays on the voters of the catalog", log.name));
@@ -105,7 +104,25 @@ impl Catalog {
                 return refuse(format!("node {node} is named twice: expected different nodes"));
             }
         }
+        self.check_replicas(log, target.len(), may_change_replicas)?;
         self.check_zones("placement", log, target)
+    }
+
+    /// Checks that a reassignment may give `log` this number of `replicas`.
+    fn check_replicas(&self, log: &CatalogLog, replicas: usize, may_change: bool) -> Result<(), ApiError> {
+        let refuse = |reason: String| Err(ApiError::invalid_argument("replicas", reason));
+        let name = &log.name;
+        let present = self.replicas_due(log);
+        if replicas == present {
+            return Ok(());
+        }
+        if !may_change {
+            return refuse(format!("{name} has {present}, and the request does not allow a change to {replicas}"));
+        }
+        if replicas == 2 && self.active_nodes().count() >= DEFAULT_REPLICAS as usize {
+            return refuse(format!("with 2, {name} would stop whenever one of its nodes does: name 3 nodes"));
+        }
+        Ok(())
     }
 
     /// Refuses the nodes `after` if `log` would then no longer survive the loss of a zone. The error names `field`.
@@ -124,39 +141,47 @@ impl Catalog {
 
     /// Begins, replaces or cancels the reassignments of some partitions of a topic. Returns true if that is a change.
     ///
-    /// 1. The request for each partition is checked, and so is the number of replicas that results for the topic.
-    /// 2. The topic gets that number.
-    /// 3. Each partition gets its target. Its move is reversed if it leads away from there.
+    /// 1. The request for each partition is checked.
+    /// 2. Each partition gets its number of replicas and its target. Its move is reversed if it leads away from there.
+    /// 3. The topic gets the largest number of replicas that one of its partitions has.
     pub(super) fn reassign(&mut self, command: &stored::Reassign) -> Result<bool, ApiError> {
         let Some(first) = command.partitions.first() else { return Ok(false) };
         let unknown = || ApiError::unknown_log(&format!("with id {}", first.log));
         let (topic, _) = self.topic_of(LogId::new(first.log)).ok_or_else(unknown)?;
         let mut orders = BTreeMap::new();
         for partition in &command.partitions {
-            orders.insert(LogId::new(partition.log), self.check_order(&topic, partition)?);
+            orders.insert(LogId::new(partition.log), self.check_order(&topic, partition, command.may_change_replicas)?);
         }
         let added = orders.keys().filter(|id| !self.reassignments.contains_key(id)).count();
         let total = self.reassignments.len() + added;
         if total > MAX_REASSIGNMENTS {
             return Err(ApiError::too_large("max_reassignments", MAX_REASSIGNMENTS as u64, total as u64));
         }
-        let new_replicas = self.check_replicas(&topic, &orders, command.may_change_replicas)?;
 
         let version = self.version;
-        if let Some(replicas) = new_replicas {
-            self.set_replicas(&topic, replicas);
-        }
+        let mut has_new_replicas = false;
         for (id, order) in orders {
+            has_new_replicas |= self.set_replicas(id, order.replicas);
             match order.reassignment {
                 Some(reassignment) => self.set_reassignment(id, reassignment),
                 None => self.undo_move(id),
             }
         }
+        if has_new_replicas {
+            self.set_default_replicas(&topic.partitions, false);
+            let replicas = topic.partitions.iter().filter_map(|id| self.logs.get(id)?.config.replicas).max();
+            self.topics.replace_config(&topic.name, LogConfig { replicas, ..topic.config });
+        }
         Ok(self.version != version)
     }
 
     /// Checks the request for one partition of `topic`.
-    fn check_order(&self, topic: &Topic, request: &stored::reassign::Partition) -> Result<Order, ApiError> {
+    fn check_order(
+        &self,
+        topic: &Topic,
+        request: &stored::reassign::Partition,
+        may_change_replicas: bool,
+    ) -> Result<Order, ApiError> {
         let id = LogId::new(request.log);
         if self.topic_of(id).is_none_or(|(own_topic, _)| own_topic.id() != topic.id()) {
             return Err(ApiError::unknown_log(&format!("with id {id} in the topic {}", topic.name)));
@@ -166,61 +191,32 @@ impl Catalog {
         let present = self.reassignments.get(&id).cloned();
         if request.nodes.is_empty() {
             let Some(present) = present else {
-                return Ok(Order { reassignment: None, replicas: configured, is_cancellation: true });
+                return Ok(Order { reassignment: None, replicas: configured });
             };
             let replicas = present.former_replicas;
+            // The cluster may have too few nodes for that number by now.
+            self.altered_config(id, LogAlteration { replicas: Some(Some(replicas)), ..LogAlteration::default() })?;
             let way_back = Reassignment { target: present.former_nodes.clone(), ..present };
-            return Ok(Order { reassignment: Some(way_back), replicas, is_cancellation: true });
+            return Ok(Order { reassignment: Some(way_back), replicas });
         }
         let target: Vec<NodeId> = request.nodes.iter().copied().map(NodeId::new).collect();
-        self.check_target(log, &target)?;
+        self.check_target(log, &target, may_change_replicas)?;
         let replicas = u32::try_from(target.len()).unwrap_or(u32::MAX);
         let reassignment = match present {
             Some(present) => Reassignment { target, ..present },
             None => Reassignment { target, former_nodes: log.established().collect(), former_replicas: configured },
         };
-        Ok(Order { reassignment: Some(reassignment), replicas, is_cancellation: false })
+        Ok(Order { reassignment: Some(reassignment), replicas })
     }
 
-    /// Returns the number of replicas that `orders` give to `topic`; `None` if it keeps its number.
-    fn check_replicas(
-        &self,
-        topic: &Topic,
-        orders: &BTreeMap<LogId, Order>,
-        may_change: bool,
-    ) -> Result<Option<u32>, ApiError> {
-        let name = &topic.name;
-        let present = topic.config.replicas.unwrap_or_default();
-        let Some(changing) = orders.values().find(|order| order.replicas != present) else { return Ok(None) };
-        let Order { replicas, is_cancellation, .. } = *changing;
-        let refuse = |reason: String| Err(ApiError::invalid_argument("replicas", reason));
-        if !may_change && !is_cancellation {
-            return refuse(format!("{name} has {present}, and the request does not allow a change to {replicas}"));
+    /// Sets the number of replicas that the log `id` should have. Returns true if that is a change.
+    pub(super) fn set_replicas(&mut self, id: LogId, replicas: u32) -> bool {
+        let Some(log) = self.logs.get_mut(&id) else { return false };
+        let has_changed = log.set_config(LogConfig { replicas: Some(replicas), ..log.config });
+        if has_changed {
+            self.changed(Affected::One(id));
         }
-        let agreeing = orders.values().filter(|order| order.replicas == replicas).count();
-        if agreeing != topic.partitions.len() {
-            return refuse(format!(
-                "only {agreeing} of the {} partitions of {name} would have {replicas} instead of {present}: all \
-                 partitions have the same number, so reassign all of them in one request",
-                topic.count()
-            ));
-        }
-        if replicas == 2 && !is_cancellation && self.active_nodes().count() >= DEFAULT_REPLICAS as usize {
-            return refuse(format!("with 2, {name} would stop whenever one of its nodes does: name 3 nodes"));
-        }
-        let change = LogAlteration { replicas: Some(Some(replicas)), ..LogAlteration::default() };
-        Ok(self.altered_config(topic.id(), change)?.replicas)
-    }
-
-    /// Gives `topic` and all its partitions a chosen number of replicas.
-    fn set_replicas(&mut self, topic: &Topic, replicas: u32) {
-        for id in &topic.partitions {
-            let Some(log) = self.logs.get_mut(id) else { continue };
-            log.set_config(LogConfig { replicas: Some(replicas), ..log.config });
-            self.changed(Affected::One(*id));
-        }
-        self.set_default_replicas(&topic.partitions, false);
-        self.topics.replace_config(&topic.name, LogConfig { replicas: Some(replicas), ..topic.config });
+        has_changed
     }
 
     /// Stores the reassignment of the log `id`, unless the log has it or is at its target. Reverses a move of which

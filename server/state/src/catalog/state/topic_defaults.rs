@@ -69,7 +69,7 @@ impl Catalog {
         for (topic, config) in self.reached_by(&defaults) {
             for id in &topic.partitions {
                 if let Some(log) = self.logs.get_mut(id) {
-                    log.set_config(config);
+                    log.follow_topic(config);
                     self.changed(Affected::One(*id));
                 }
             }

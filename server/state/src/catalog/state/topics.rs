@@ -34,7 +34,8 @@ pub struct Topic {
     /// The log of each partition, indexed by the partition's number. Empty only in the draft of a topic that is not
     /// stored yet.
     pub partitions: Vec<LogId>,
-    /// Configuration that all partitions share. Its number of replicas is set in every stored topic.
+    /// Configuration that all partitions share. Its number of replicas is set in every stored topic. After a
+    /// reassignment, some partitions may have fewer.
     pub config: LogConfig,
     /// Kafka's settings as they were set. `config` has their effects.
     pub properties: BTreeMap<String, String>,
@@ -297,8 +298,10 @@ impl Catalog {
         let settings = existing.changed_settings(change, &request.properties, &self.topics.defaults)?;
         // These two settings are checked against the state of the cluster.
         let placed = LogAlteration { replicas: change.replicas, restoring: change.restoring, ..Default::default() };
-        let replicas = self.altered_config(existing.id(), placed)?.replicas;
-        let config = LogConfig { replicas, ..settings.config };
+        let altered = self.altered_config(existing.id(), placed)?;
+        // Only a request that names a number of replicas gives all partitions the same one.
+        let named_replicas = altered.replicas.filter(|_| change.replicas.is_some());
+        let config = LogConfig { replicas: named_replicas.or(existing.config.replicas), ..settings.config };
         let topic = Topic { config, properties: settings.properties, ..existing.clone() };
         // A request for 0 partitions keeps their number.
         let count = if request.partitions == 0 { topic.count() } else { request.partitions };
@@ -321,10 +324,18 @@ impl Catalog {
             Some(Some(_)) => false,
         };
         let changes_settings = topic != *existing || has_default_replicas != had_default_replicas;
-        let changed = changes_settings || changes_count;
+        let has_other_replicas =
+            |id: &LogId| self.logs.get(id).is_some_and(|log| log.config.replicas != named_replicas);
+        let changes_replicas = named_replicas.is_some() && existing.partitions.iter().any(has_other_replicas);
+        let changed = changes_settings || changes_count || changes_replicas;
         let summary = if request.dry_run || !changed {
             v1::TopicSummary { partitions: count, ..topic.summary() }
         } else {
+            if let Some(replicas) = named_replicas {
+                for id in &existing.partitions {
+                    self.set_replicas(*id, replicas);
+                }
+            }
             self.store_topic(topic, count, request.placement, has_default_replicas, proposer)
         };
         Ok(v1::TopicChanged { topic: Some(summary), changed })
@@ -397,7 +408,7 @@ impl Catalog {
             // Every partition exists: a deleted one is replaced at once.
             let Some(log) = self.logs.get_mut(id) else { continue };
             loads.add(log);
-            log.set_config(config);
+            log.follow_topic(config);
             self.changed(Affected::One(*id));
         }
         let mut placement = placement.into_iter();

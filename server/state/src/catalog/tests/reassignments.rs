@@ -92,17 +92,33 @@ fn late_step_of_a_cancelled_reassignment_moves_nothing() {
 }
 
 #[test]
-fn number_of_replicas_changes_for_all_partitions_or_for_none() {
+fn partition_keeps_its_own_number_of_replicas_until_the_topic_is_given_one() {
     let mut story = with_topic();
-    let replicas = |story: &Story| [story.catalog.topic("t").expect("exists").config, story.log("t/1").config];
-    assert!(reassigns(&mut story, &[&[1]]).unwrap_err().contains("only 1 of the 2 partitions"));
-    assert!(reassigns(&mut story, &[&[1], &[1, 2, 3]]).unwrap_err().contains("only 1 of the 2 partitions"));
-    assert!(reassigns(&mut story, &[&[1, 2], &[2, 3]]).unwrap_err().contains("name 3 nodes"));
+    // The numbers of the topic, and of its two partitions.
+    let replicas = |story: &Story| {
+        let configs =
+            [story.catalog.topic("t").expect("exists").config, story.log("t/0").config, story.log("t/1").config];
+        configs.map(|config| config.replicas.expect("a number"))
+    };
+    let alter = |story: &mut Story, change: v1::LogAlteration| {
+        let request = stored::AlterTopic { name: "t".into(), change: Some(change), ..Default::default() };
+        let id = story.id("t/0").get();
+        story.apply(Command::ChangeTopic(ChangeTopic {
+            change: Some(Change::Alter(request)),
+            id,
+            ..Default::default()
+        }));
+    };
+    assert!(reassigns(&mut story, &[&[1], &[2, 3]]).unwrap_err().contains("name 3 nodes"));
     assert_eq!(reassigns(&mut story, &[&[1], &[4]]), Ok(true));
-    assert_eq!(replicas(&story).map(|config| config.replicas), [Some(1); 2]);
-    assert_eq!(reassigns(&mut story, &[&[], &[]]), Ok(true));
-    assert_eq!(replicas(&story).map(|config| config.replicas), [Some(3); 2]);
-    assert!(story.catalog.relocations().is_empty());
+    assert_eq!(replicas(&story), [1, 1, 1]);
+    assert_eq!(reassigns(&mut story, &[&[1], &[]]), Ok(true));
+    assert_eq!(replicas(&story), [3, 1, 3]);
+
+    alter(&mut story, v1::LogAlteration { retention_ms: Some(Some(9)), ..Default::default() });
+    assert_eq!((replicas(&story), state(&story).1), ([3, 1, 3], true));
+    alter(&mut story, v1::LogAlteration { replicas: Some(Some(3)), ..Default::default() });
+    assert_eq!((replicas(&story), state(&story).1), ([3, 3, 3], false));
 }
 
 #[test]
