@@ -21,7 +21,8 @@ const MAX_STATE_BYTES: usize = 3 << 20;
 /// Maximum size of the users and their permissions, which are exported and imported in one message.
 const MAX_CLUSTER_BYTES: usize = 60 << 20;
 
-/// Checks that the caller may read every topic that the pattern of a backup selects.
+/// Checks that the caller may read every topic that the pattern of a backup selects, and that no denial hides a
+/// selected log from the listing on which the backup relies.
 pub(super) async fn check_readable(
     permit: &Permit,
     request: v1::CheckReadableRequest,
@@ -32,12 +33,17 @@ pub(super) async fn check_readable(
         return Ok(v1::CheckReadableResponse {});
     }
 
+    if pattern.as_name().is_none() {
+        permit.for_need(Need::Logs(Action::Monitor, pattern.clone())).await?;
+    }
     let directory = Directory::of(permit).await?;
     directory.refresh().await?;
     for topic in permit.node().topics() {
         let partitions = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
         if !topic.is_plain_log && pattern.selects_topic(&topic.name, partitions) {
-            permit.for_need(Need::Logs(Action::Read, LogPattern::partitions_of(&topic.name))).await?;
+            for action in [Action::Read, Action::Monitor] {
+                permit.for_need(Need::Logs(action, LogPattern::partitions_of(&topic.name))).await?;
+            }
         }
     }
     Ok(v1::CheckReadableResponse {})

@@ -73,3 +73,27 @@ async fn restored_log_counts_against_the_quota_of_its_owner() {
 
     cluster.fails(create("second")).await.mentions("quota");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn denial_refuses_a_backup_of_its_logs_and_holds_after_a_restore() {
+    let (old, new) = tokio::join!(Secured::start(1), Secured::start(1));
+    let store = &old.path("store");
+    for log in ["shop-orders", "shop-salaries"] {
+        old.succeeds(old.quipu(["log", "create", log])).await;
+    }
+    let secret = old.user_with_secret("ann", "read", "*").await;
+    let create = || patient(old.quipu_as("ann", &secret, ["backup", "create", "shop-*", "--store", store]));
+
+    old.succeeds(old.quipu(["access", "deny", "ann", "monitor", "shop-salaries"])).await;
+    old.fails(create()).await.mentions("a denial");
+    old.succeeds(old.quipu(["access", "revoke", "ann", "monitor", "shop-salaries", "--denial"])).await;
+    old.succeeds(old.quipu(["access", "deny", "*", "read", "topic:shop-sal*"])).await;
+    old.fails(create()).await.mentions("a denial");
+
+    old.succeeds(patient(old.quipu(["backup", "create", "--store", store]))).await;
+    new.succeeds(new.quipu(["restore", "--store", store])).await;
+
+    new.succeeds(new.quipu_as("ann", &secret, ["read", "shop-orders"])).await;
+    new.fails(new.quipu_as("ann", &secret, ["read", "shop-salaries"])).await.mentions("a denial");
+    new.fails(new.quipu(["access", "check", "ann", "read", "shop-salaries"])).await.mentions("topic:shop-sal*");
+}
