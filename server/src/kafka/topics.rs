@@ -249,7 +249,9 @@ async fn delete(call: &Call, requested: &mut delete_topics::RequestTopic) -> Res
     call.directory.refresh().await?;
     let name = requested.name.clone().unwrap_or_default();
     let id = (requested.topic_id.0 != 0).then(|| call.first_log(requested.topic_id));
-    let topic = match call.directory.topic_to_delete(Action::Describe, &name, id).await.map_err(Failure::from) {
+    // In Kafka, only a deletion by name also needs the right to describe the topic.
+    let action = if id.is_some() { Action::Delete } else { Action::Describe };
+    let topic = match call.directory.topic_to_delete(action, &name, id).await.map_err(Failure::from) {
         Err(failure) if id.is_some() => {
             return Err(failure.replacing(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, ErrorCode::UNKNOWN_TOPIC_ID));
         }
