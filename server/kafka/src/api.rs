@@ -63,7 +63,7 @@ macro_rules! apis {
 apis! {
     Produce = 0, produce, in 3..=13, flexible 9..;
     Fetch = 1, fetch, in 4..=18, flexible 12..;
-    ListOffsets = 2, list_offsets, in 1..=10, flexible 6..;
+    ListOffsets = 2, list_offsets, in 1..=11, flexible 6..;
     Metadata = 3, metadata, in 0..=13, flexible 9..;
     OffsetCommit = 8, offset_commit, in 2..=9, flexible 8..;
     OffsetFetch = 9, offset_fetch, in 1..=9, flexible 6..;

@@ -1,4 +1,4 @@
-//! Kafka's wire format: requests and responses to and from bytes, in the versions of Kafka 4.1.
+//! Kafka's wire format: requests and responses to and from bytes, in at least the versions of Kafka 4.1.
 //!
 //! Each API has a module with a `Request` and a `Response`, such as [`produce`]. One struct serves all versions.
 //! A field that a version lacks is omitted by the encoder, and gets its default from the decoder.

@@ -20,6 +20,7 @@ const EARLIEST: i64 = -2;
 const NEWEST_RECORD: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
+const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
 /// Timestamp in a response whose offset was not found by a time.
 const NO_TIMESTAMP: Timestamp = Timestamp::new(-1);
@@ -71,7 +72,9 @@ async fn offset_at(
     let found = match at {
         LATEST => Some((end, NO_TIMESTAMP)),
         EARLIEST => Some((range.start(), NO_TIMESTAMP)),
-        EARLIEST_LOCAL => {
+        EARLIEST_PENDING_UPLOAD if !partition.is_tiered() => None,
+        // A record leaves the nodes with its upload, so the first local one is the next to be uploaded.
+        EARLIEST_LOCAL | EARLIEST_PENDING_UPLOAD => {
             let tiered_end = partition.tiered_end().await?;
             Some((tiered_end.max(range.start()), NO_TIMESTAMP))
         }

@@ -11,6 +11,7 @@ main() {
   create_topic events
   head -c 15000000 /dev/urandom | base64 -w 10000 | kc -P -t events
   same "the first local offset before any upload" "$(offset_at earliest-local)" 0
+  same "the next upload of a topic without tiering" "$(offset_at earliest-pending-upload)" ""
 
   "$quipu" topic alter events --local-retention-bytes 200000
   await "an upload" has_tiered_records
@@ -20,4 +21,5 @@ main() {
   # Further uploads only raise the first local offset.
   [ "$last_tiered" -ge 0 ] && [ "$last_tiered" -lt "$(offset_at earliest-local)" ] ||
     fail "the last tiered offset is \"$last_tiered\""
+  [ "$last_tiered" -lt "$(offset_at earliest-pending-upload)" ] || fail "a tiered record waits for its upload"
 }

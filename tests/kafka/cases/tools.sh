@@ -75,7 +75,7 @@ look_at_topics_and_groups() {
   shows '"partition":"orders-0","size":[1-9]\d*,"offsetLag":0' tool LogDirsCommand --describe --topic-list orders --broker-list 1
   shows '^1$' tool consumer.ConsoleConsumer --topic orders --from-beginning --max-messages 1 --command-property client.rack=b
   shows '^orders:0:9$' tool GetOffsetShell --topic orders
-  shows finished tool GetOffsetShell --topic orders --time earliest-pending-upload
+  same "pending uploads" "$(tool GetOffsetShell --topic orders --time earliest-pending-upload 2>&1)" ""
 }
 
 change_users() {

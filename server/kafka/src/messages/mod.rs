@@ -7,7 +7,7 @@
 //! name: Option<String>, null 12..;    nullable from version 12; earlier versions write None as empty
 //! ```
 //!
-//! Names, types and versions follow the message schemas of Apache Kafka 4.1.
+//! Names, types and versions follow the message schemas of Apache Kafka 4.2.
 
 macro_rules! messages {
     ($($(#[$doc:meta])* mod $module:ident { $($name:ident $fields:tt)* })*) => {$(

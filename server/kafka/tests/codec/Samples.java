@@ -1,6 +1,6 @@
 // Writes samples.txt with Apache Kafka's own classes. Run it by hand after adding an API or a version:
 //
-//   mvn -q dependency:copy -Dartifact=org.apache.kafka:kafka-clients:4.1.0 -DoutputDirectory=/tmp/jars
+//   mvn -q dependency:copy -Dartifact=org.apache.kafka:kafka-clients:4.2.0 -DoutputDirectory=/tmp/jars
 //   mvn -q dependency:copy -Dartifact=org.slf4j:slf4j-api:1.7.36 -DoutputDirectory=/tmp/jars
 //   java -cp '/tmp/jars/*' Samples.java > samples.txt
 //
@@ -23,6 +23,10 @@ public class Samples {
         32, 33, 34, 35, 36, 37, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 55, 57, 60, 61, 65, 66, 68, 69, 74, 75
     };
 
+    /** The newest version that the codec has, for each API of which Kafka has a newer one. */
+    static final Map<ApiKeys, Integer> NEWEST = Map.of(
+        ApiKeys.OFFSET_COMMIT, 9, ApiKeys.OFFSET_FETCH, 9, ApiKeys.ADD_PARTITIONS_TO_TXN, 3, ApiKeys.WRITE_TXN_MARKERS, 1);
+
     enum Nulls { NONE, STRINGS, ARRAYS }
 
     public static void main(String[] arguments) throws Exception {
@@ -37,7 +41,7 @@ public class Samples {
         var type = api.messageType;
         Schema[] schemas = request ? type.requestSchemas() : type.responseSchemas();
         short oldest = type.lowestSupportedVersion(), newest = type.highestSupportedVersion(false);
-        if (api == ApiKeys.ADD_PARTITIONS_TO_TXN) newest = 3;
+        if (NEWEST.containsKey(api)) newest = NEWEST.get(api).shortValue();
         Set<String> names = new HashSet<>();
         for (short version = oldest; version <= newest; version++) collectNames(schemas[version], names);
 

@@ -200,6 +200,11 @@ impl Partition {
             .map_err(|error| read::refusal(shared, self.name(), &replica, Offset::ZERO, error))
     }
 
+    /// Returns true if the partition's topic moves old records to the object store.
+    pub(crate) fn is_tiered(&self) -> bool {
+        self.permit.node().topic_of(self.id).is_some_and(|(topic, _)| topic.config.is_tiered())
+    }
+
     /// Returns the offset before which the records are only in the object store.
     pub(crate) async fn tiered_end(&self) -> Result<Offset, v1::Error> {
         Ok(self.open().await?.view().tiered_end())
