@@ -130,14 +130,12 @@ copy_users() {
 
 start_mirror() {
   step "Let MirrorMaker 2 copy topics, settings, records and offsets"
-  sed -n '/^# mirror.properties/,/^`/p' "$here/../../docs/migration.md" | sed '$d' >"$run/mirror.properties"
-  {
-    sed 's/^/old./' "$run/old.properties"
-    sed 's/^/new./' "$run/new.properties"
-    printf '%s\n' plugin.discovery=service_load offset.flush.interval.ms=1000 \
-      {sync.group.offsets,emit.checkpoints,refresh.groups}.interval.seconds=1 \
-      sync.topic.{acls,configs}.interval.seconds=3
-  } >>"$run/mirror.properties"
+  sed -n '/^# mirror.properties/,/^`/p' "$here/../../docs/migration.md" |
+    sed -e '$d' -e "s/kafka-1:9092/$old_address/" -e "s/quipu-1:9092/$new_address/" -e 's/…/mirror-password/' \
+      >"$run/mirror.properties"
+  printf '%s\n' plugin.discovery=service_load offset.flush.interval.ms=1000 \
+    {sync.group.offsets,emit.checkpoints,refresh.groups}.interval.seconds=1 \
+    sync.topic.{acls,configs}.interval.seconds=3 >>"$run/mirror.properties"
   start mirror "${JAVA[@]}" -cp "$cache/apps/*" org.apache.kafka.connect.mirror.MirrorMaker \
     "$run/mirror.properties" --clusters new
 
@@ -176,7 +174,7 @@ move_producers() {
   local topic
   for topic in "${TOPICS[@]}"; do
     await "the last records of $topic" is_copied "$topic"
-    say "$topic is equal in both clusters: $(records_of "$topic" | wc -l) records, with their keys and timestamps"
+    say "both clusters have the same keys, values and timestamps in $topic: $(records_of "$topic" | wc -l)"
   done
   check_running mirror
   stop mirror

@@ -12,7 +12,7 @@ start_source() {
   printf '%s\n' authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer \
     super.users=User:ANONYMOUS >"$run/apache.properties"
   tls=false start_apache
-  "$quipu" user create reader --secret-out "$run/reader.secret" >/dev/null
+  "$quipu" user create reader --secret-out "$run/reader.secret" >>"$run/users.log" 2>&1
   at_source tool AclCommand --add --topic numbers --allow-principal User:reader --operation Read --operation Write >/dev/null
   at_source tool AclCommand --add --topic numbers --deny-principal User:reader --operation Delete >/dev/null
 }

@@ -78,7 +78,7 @@ def stop_event():
 
 
 def set_up(broker):
-    admin = AdminClient({"bootstrap.servers": broker})
+    admin = AdminClient({"bootstrap.servers": broker, "log_level": 3})
     wait_for(admin.create_topics([NewTopic(name, count, config=config) for name, (count, config) in TOPICS.items()]))
     credentials = [
         UserScramCredentialUpsertion(user, ScramCredentialInfo(mechanism, 4096), f"{user}-password".encode())
@@ -106,7 +106,7 @@ def set_up(broker):
 
 
 def print_settings(client):
-    admin = AdminClient(settings_in(client))
+    admin = AdminClient({**settings_in(client), "log_level": 3})
     described = admin.describe_configs([ConfigResource("TOPIC", topic) for topic in TOPICS])
     for resource, future in described.items():
         entries = future.result(PATIENCE).values()
