@@ -16,7 +16,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "compare"))
 
-from client import errors_in
+from client import PASSING, errors_in
 from cluster import EVERY_ACL, Cluster
 from generation import ALLOW, DENY, EVERYONE, NAMES, odd_acl, ordinary_acl, random_filter, victim_of
 from probes import BYSTANDERS_ACL, PROBES, Choice
@@ -26,6 +26,7 @@ ALLOWED = "allowed"
 LISTINGS_PER_ROUND, DELETIONS_PER_ROUND = 20, 5
 # With fewer sets, a rare decision may be missing by chance.
 MIN_SETS_FOR_COVERAGE = 200
+SETS_PER_PROGRESS = 100
 MAX_SHOWN = 10
 
 
@@ -79,8 +80,6 @@ class Comparison:
             self.quipu.delete_acls([EVERY_ACL | {"PermissionType": DENY}])
             acls = acls - denials
         self.quipu.await_acls(acls)
-        for cluster in (self.kafka, self.quipu):
-            cluster.renew_live_group()
 
     def decisions(self, user, seed):
         """Returns each probe with its choice, the decision of Kafka, and that of Quipu."""
@@ -140,6 +139,7 @@ def decide(probe, login, choice):
     """Returns the error with which a cluster denies a probe. Otherwise returns what it shows of the ACLs."""
     result = probe(login, choice)
     answer, shown = result if isinstance(result, tuple) else (result, "")
+    assert PASSING.isdisjoint(errors_in(answer)), f"{probe.__name__} has no decision: {answer}"
     denials = {error for error in errors_in(answer) if error.endswith("_AUTHORIZATION_FAILED")}
     # Clients look at the error of a group before those of its topics.
     return min(denials) if denials else f"{ALLOWED} {shown}"
@@ -171,6 +171,8 @@ def main():
     per_round = len(quipu.users)
     for start in range(0, len(seeds), per_round):
         comparison.run_round(seeds[start : start + per_round])
+        if comparison.counts["sets"] % SETS_PER_PROGRESS == 0:
+            print(f"{comparison.counts['sets']} sets, {len(comparison.differences)} differences", flush=True)
     agrees = comparison.report()
 
     control = Comparison(kafka, quipu, loses_denials=True)

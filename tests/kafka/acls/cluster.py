@@ -2,8 +2,11 @@
 
 import threading
 
-from client import ANY_NODE, GROUP, PARTITION, TRANSACTION, Client, Connection, errors_in
+from client import ANY_NODE, GROUP, PARTITION, PASSING, TRANSACTION, Client, Connection, errors_in
 from generation import ANY, LIVE, NAMES, SCRATCH, Acl, victim_of
+
+# A timeout hides the decision, and every request here may be repeated.
+PASSING.add("REQUEST_TIMED_OUT")
 
 ANYWHERE = (ANY_NODE,)
 ADMINISTRATOR = "tester"
@@ -31,6 +34,9 @@ class Login(Client):
                 connection.send(api, 1, message)
                 succeeded(connection.receive())
         return self.connections[address]
+
+    def disconnect(self, place):
+        self.connections.pop(self.addresses[place]).socket.close()
 
     def at_each_broker(self, api, version, **message):
         answers = []
@@ -69,12 +75,14 @@ class Cluster:
 
     def create_topic(self, name, partitions):
         topic = {"Name": name, "NumPartitions": partitions, "ReplicationFactor": 1}
-        created = succeeded(self.administer(ANYWHERE, "CreateTopics", 7, Topics=[topic], timeoutMs=30_000))
-        self.topic_ids[name] = created["Topics"][0]["TopicId"]
-        self.administrator.await_true(lambda: self.describe(name)["TopicId"] == self.topic_ids[name], f"the topic {name}")
+        answer = self.administer(ANYWHERE, "CreateTopics", 7, Topics=[topic], timeoutMs=30_000)
+        assert set(errors_in(answer)) <= {"TOPIC_ALREADY_EXISTS"}, answer
+        former_ids = (bytes(16), self.topic_ids.get(name))
+        self.administrator.await_true(lambda: self.describe(name)["TopicId"] not in former_ids, f"the topic {name}")
+        self.topic_ids[name] = self.describe(name)["TopicId"]
 
     def set_up(self):
-        """Creates a topic, a group with offsets and a transactional id of each name."""
+        """Creates a topic, a group with offsets and a transactional id of each name, and a member of the group LIVE."""
         for name in NAMES:
             self.create_topic(name, 2)
         for user in self.users:
@@ -83,9 +91,6 @@ class Cluster:
         for name in NAMES:
             succeeded(self.administer((GROUP, name), "OffsetCommit", 8, GroupId=name, Topics=offsets))
             succeeded(self.administer((TRANSACTION, name), "InitProducerId", 4, TransactionalId=name, TransactionTimeoutMs=60_000))
-
-    def renew_live_group(self):
-        """Gives the group LIVE a member, which gets the partitions of the topics `a` and `b`."""
         joining = {"MemberId": "the-member", "RebalanceTimeoutMs": 60_000, "SubscribedTopicNames": ["a", "b"], "TopicPartitions": []}
         succeeded(self.administer((GROUP, LIVE), "ConsumerGroupHeartbeat", 1, GroupId=LIVE, **joining))
 

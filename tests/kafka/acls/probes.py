@@ -168,7 +168,7 @@ def delete_topics(login, choice):
     name = victim_of(login.name)
     topic = {"Name": name} if choice.seed % 2 == 0 else {"Name": None, "TopicId": login.cluster.topic_ids[name]}
     answer = login.call_quietly(ANYWHERE, "DeleteTopics", 6, Topics=[topic], TimeoutMs=30_000)
-    if not errors_in(answer):
+    if "TOPIC_AUTHORIZATION_FAILED" not in errors_in(answer):
         login.cluster.create_topic(name, 1)
     return answer
 
@@ -328,7 +328,10 @@ def add_partitions_to_txn(login, choice):
 
 @probe
 def add_offsets_to_txn(login, choice):
-    return at_coordinator(login, choice, "AddOffsetsToTxn", 3, TransactionalId=choice.transactional_id, GroupId=choice.group, **STRANGER)
+    answer = at_coordinator(login, choice, "AddOffsetsToTxn", 3, TransactionalId=choice.transactional_id, GroupId=choice.group, **STRANGER)
+    # Quipu closes a connection that is idle for 2 s after this request.
+    login.disconnect((TRANSACTION, choice.transactional_id))
+    return answer
 
 
 @probe

@@ -4,6 +4,9 @@ needs=(kafka)
 tls=true
 has_plaintext_logins=true
 
+# A member of a group outlasts the test without heartbeats.
+SESSION_MS=1800000
+SERVE="${SERVE:-} --set kafka.consumer_session_timeout_ms=$SESSION_MS"
 # Number of users, each of which tries one set of ACLs at a time.
 USERS=25
 
@@ -21,6 +24,8 @@ main() {
   cat >"$run/apache.properties" <<END
 authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
 super.users=User:ANONYMOUS;User:$user
+group.consumer.session.timeout.ms=$SESSION_MS
+group.consumer.max.session.timeout.ms=$SESSION_MS
 sasl.enabled.mechanisms=PLAIN
 listener.name.client.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required$passwords;
 END
