@@ -162,6 +162,8 @@ pub struct InspectedNode {
     pub refused_topics: Vec<RefusedTopic>,
     /// Its listeners for Kafka's clients.
     pub kafka_listeners: Vec<KafkaListener>,
+    /// Reason why its last load of the OpenID provider's keys has failed; empty if it has not.
+    pub provider_failure: String,
 }
 
 /// A listener of a node for Kafka's clients.

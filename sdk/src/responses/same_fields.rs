@@ -71,7 +71,9 @@ structs! {
     GroupProblems from GroupProblems { count, first };
     InspectedCheckpoint from Checkpoint { id, offset, bytes, created_at };
     InspectedCursor from InspectedCursor { name, position, committed_at, held_until, held_bytes };
-    InspectedNode from InspectNodeResponse { settings, activity, backups, refused_topics, kafka_listeners };
+    InspectedNode from InspectNodeResponse {
+        settings, activity, backups, refused_topics, kafka_listeners, provider_failure
+    };
     JournalCounters from JournalCounters {
         commits, fsyncs, payload_bytes, written_bytes, prepared_bytes, metadata_bytes
     };

@@ -238,6 +238,8 @@ settings! {
             "Tolerated difference between the clocks of the OpenID provider and of the node. A token is accepted for this long before its beginning, and after its expiry.";
         oauth_refresh_ms = "oauth.refresh_ms", Milliseconds, 300_000, 5_000 => DAY_MS,
             "Interval at which the provider's keys are loaded again, so that a withdrawn key ends. A token of an unknown key causes an earlier load, at most every 5 s.";
+        oauth_max_keys_age_ms = "oauth.max_keys_age_ms", Milliseconds, DAY_MS, 0 => 30 * DAY_MS,
+            "Maximum age of the provider's keys while they cannot be loaded again. Beyond it, the node accepts no token, since it might miss the withdrawal of a key. 0 uses the last keys without a limit.";
         sample_per_million = "telemetry.sample_per_million", Count, 10_000, 0 => 1_000_000,
             "Number of appends to trace, of a million without a trace context of their client. Those with one are traced if it says so. Needs telemetry.otlp_endpoint.";
     }

@@ -192,7 +192,7 @@ impl Security {
         let secret = login.secret.as_ref().map(|secret| match &secret.validity {
             Validity::WhileStored(stored_key) => stored_key.clone(),
             // All tokens of a user count as one credential, since each of them is short-lived.
-            Validity::Until(_) => Bytes::from_static(b"token"),
+            Validity::Token { .. } => Bytes::from_static(b"token"),
         });
         let event = Event { principal: Some(&principal), key: client.key(), from: client.from, call, target: "" };
         if let Err(rejection) = self.connections.log_in(client, login) {
@@ -224,14 +224,14 @@ impl Security {
     /// Returns the user that `token` names, and the token's end.
     async fn verify_token(&self, token: &Token) -> Result<(UserName, Validity), Rejection> {
         let provider = self.provider.as_ref().ok_or(Rejection::Invalid(NO_PROVIDER))?;
-        let grant = provider.verify(token).await.map_err(|error| match error {
+        let (grant, key_withdrawn) = provider.verify(token).await.map_err(|error| match error {
             TokenError::KeysUnavailable => Rejection::KeysUnavailable,
             _ => Rejection::Invalid(error.text()),
         })?;
         if self.rules().user(&grant.user).is_none() {
             return Err(Rejection::NoUserOfToken(grant.user));
         }
-        Ok((grant.user, Validity::Until(grant.ends_at)))
+        Ok((grant.user, Validity::Token { ends_at: grant.ends_at, key_withdrawn }))
     }
 
     /// Returns the StoredKey of the credential that `secret` matches.

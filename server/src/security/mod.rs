@@ -165,7 +165,9 @@ impl Security {
                 .spawn("audit", Box::pin(async move { writer.audit.run(&writer.node, addresses, outside).await })),
         ];
         if let Some(provider) = security.provider.clone() {
-            tasks.push(environment.tasks.spawn("oauth-keys", Box::pin(provider.follow_keys())));
+            let connections = Arc::clone(&security.connections);
+            let following = provider.follow_keys(move || connections.on_key_withdrawn());
+            tasks.push(environment.tasks.spawn("oauth-keys", Box::pin(following)));
         }
         (security, tasks)
     }

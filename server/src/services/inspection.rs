@@ -63,12 +63,17 @@ pub(super) async fn inspect_node(
     if let Some(address) = &shared.store_address {
         settings.push(format!("archive.store={address}"));
     }
+    let provider = shared.security.as_ref().and_then(|security| security.provider.as_ref());
+    if let Some(provider) = provider {
+        settings.extend(provider.settings());
+    }
     Ok(v1::InspectNodeResponse {
         settings,
         activity: shared.metrics.activity.samples(),
         backups: permit.node().backups(),
         refused_topics: shared.refused_topics.unsettled(|topic| shared.node.topic(topic.as_str()).is_some()),
         kafka_listeners: shared.kafka_listeners.iter().map(|listener| listener.report()).collect(),
+        provider_failure: provider.and_then(|provider| provider.failure()).unwrap_or_default(),
     })
 }
 

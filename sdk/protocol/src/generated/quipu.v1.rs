@@ -8128,6 +8128,9 @@ pub struct InspectNodeResponse {
     pub refused_topics: ::prost::alloc::vec::Vec<RefusedTopic>,
     #[prost(message, repeated, tag = "9")]
     pub kafka_listeners: ::prost::alloc::vec::Vec<KafkaListener>,
+    /// Reason why the last load of the OpenID provider's keys has failed; empty if it has not.
+    #[prost(string, tag = "18")]
+    pub provider_failure: ::prost::alloc::string::String,
 }
 /// A listener of a node for Kafka's clients.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

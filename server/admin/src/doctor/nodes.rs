@@ -24,7 +24,7 @@ const MIN_SYNCING_MS: u64 = 5_000;
 
 /// A check of one node. It returns `None` if it finds nothing to report.
 type Check = fn(&NodeStatus, &Survey, &Site) -> Option<Finding>;
-const CHECKS: [Check; 12] = [
+const CHECKS: [Check; 13] = [
     outage,
     cut_link,
     full_disk,
@@ -37,6 +37,7 @@ const CHECKS: [Check; 12] = [
     certificate,
     authority,
     plaintext,
+    provider,
 ];
 
 /// Runs every check on every node, and then the checks that compare the nodes with each other.
@@ -300,6 +301,21 @@ fn plaintext(node: &NodeStatus, _: &Survey, site: &Site) -> Option<Finding> {
         "They may do everything. Remove security.allow_plaintext, and restart it.",
         filled(&site.restart_command, node),
     ))
+}
+
+/// Reports a node that cannot load the keys of the OpenID provider.
+fn provider(node: &NodeStatus, survey: &Survey, _: &Site) -> Option<Finding> {
+    let failure = &survey.nodes.get(&node.id)?.provider_failure;
+    if failure.is_empty() {
+        return None;
+    }
+    let title = format!("node {} cannot load the keys of the OpenID provider", node.id);
+    let reason = format!(
+        "Its last attempt: {}. It accepts no token of a new key, and misses the withdrawal of an old one. Check the \
+         provider, and the settings oauth.jwks and oauth.ca_file.",
+        escaped(failure)
+    );
+    Some(Warning.of("provider-keys", node.id, title).advice(reason, filled("ssh {host} journalctl -u quipu", node)))
 }
 
 /// Names each version or setting that is not equal on all nodes. The node with the rarest value should change.

@@ -105,6 +105,10 @@ fn risks_of_nodes_are_found() {
         authority_expires_at = authority_expires_at
     );
     check(|survey| survey.status.nodes[1].security = Some(security), "$ renew 2");
+    check(
+        |survey| last_node(survey).provider_failure.push_str("no answer"),
+        "of the OpenID provider $ ssh n3 journalctl -u quipu",
+    );
 }
 
 #[test]

@@ -71,8 +71,8 @@ pub(in crate::security) struct VerifiedSecret {
 pub(in crate::security) enum Validity {
     /// A secret is valid while the user has the credential with this StoredKey.
     WhileStored(Bytes),
-    /// A token is valid before this time.
-    Until(Timestamp),
+    /// A token is valid before `ends_at`, unless the key that has signed it is withdrawn.
+    Token { ends_at: Timestamp, key_withdrawn: CancellationToken },
 }
 
 /// Reason why a login is not accepted.
@@ -117,6 +117,7 @@ pub(super) enum LoginEnd {
     UnknownUser,
     SecretEnded,
     TokenExpired,
+    TokenKeyWithdrawn,
 }
 
 impl LoginEnd {
@@ -128,6 +129,7 @@ impl LoginEnd {
             Self::UnknownUser => "the user does not exist",
             Self::SecretEnded => "the secret has ended",
             Self::TokenExpired => "the token has expired",
+            Self::TokenKeyWithdrawn => "the key of the token is no longer trusted",
         }
     }
 }
@@ -169,7 +171,7 @@ impl Connection {
     /// Time at which the token of the login ends; `None` for any other login.
     pub(crate) fn token_ends_at(&self) -> Option<Timestamp> {
         match self.login()?.secret?.validity {
-            Validity::Until(ends_at) => Some(ends_at),
+            Validity::Token { ends_at, .. } => Some(ends_at),
             Validity::WhileStored(_) => None,
         }
     }
@@ -228,8 +230,11 @@ impl Connection {
             (None, None) if name.is_admin() => Ok(end),
             (None, _) => Err(LoginEnd::UnknownUser),
             (Some(_), None) => Ok(end),
-            (Some(_), Some(Validity::Until(ends_at))) if now < *ends_at => Ok(Some(*ends_at)),
-            (Some(_), Some(Validity::Until(_))) => Err(LoginEnd::TokenExpired),
+            (Some(_), Some(Validity::Token { key_withdrawn, .. })) if key_withdrawn.is_cancelled() => {
+                Err(LoginEnd::TokenKeyWithdrawn)
+            }
+            (Some(_), Some(Validity::Token { ends_at, .. })) if now < *ends_at => Ok(Some(*ends_at)),
+            (Some(_), Some(Validity::Token { .. })) => Err(LoginEnd::TokenExpired),
             (Some(user), Some(Validity::WhileStored(stored_key))) => {
                 let has_key =
                     |credentials: &ScramCredentials| credentials.iter().any(|(_, keys)| keys.stored_key == stored_key);

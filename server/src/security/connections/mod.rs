@@ -123,6 +123,11 @@ impl Connections {
         Ok(())
     }
 
+    /// Makes [`enforce`](Self::enforce) check all logins, because a key of the OpenID provider has ended.
+    pub(super) fn on_key_withdrawn(&self) {
+        self.open.lock().next_end = Some(Timestamp::new(0));
+    }
+
     /// Returns true if a handshake on the port of `client` would still accept `certificate`.
     fn trusts(&self, client: &Connection, certificate: &Certificate) -> bool {
         match client.listener.as_ref().and_then(|listener| listener.tls.as_ref()) {

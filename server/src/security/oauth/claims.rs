@@ -37,6 +37,15 @@ impl Expected {
         }
     }
 
+    /// Returns the settings that decide which tokens are accepted, as `key=value`.
+    pub(super) fn settings(&self) -> Vec<String> {
+        vec![
+            format!("oauth.issuer={}", self.issuer),
+            format!("oauth.audience={}", self.audience),
+            format!("oauth.user_claim={}", self.user_claim),
+        ]
+    }
+
     /// Returns the login that `token` allows at `now`, provided that its signature is right.
     pub(super) fn check(&self, token: &Token, now: Timestamp) -> Result<Grant, TokenError> {
         let claims: Map<String, Value> = insecure_decode_claims(token.expose()).map_err(|_| TokenError::Malformed)?;

@@ -8,12 +8,13 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use jsonwebtoken::jwk::{Jwk, KeyAlgorithm, KeyOperations, PublicKeyUse};
+use jsonwebtoken::jwk::{AlgorithmParameters, Jwk, KeyAlgorithm, KeyOperations, PublicKeyUse};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind, decode_header};
 use quipu_protocol::access::Token;
 use ring::signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
 use serde::Deserialize;
 use serde_json::Value;
+use tokio_util::sync::CancellationToken;
 
 use super::error::TokenError;
 
@@ -29,6 +30,10 @@ struct Key {
     /// The only algorithm of the key, if the provider names one.
     algorithm: Option<KeyAlgorithm>,
     public: DecodingKey,
+    /// The numbers of `public`, by which a key is recognized in a later load.
+    numbers: AlgorithmParameters,
+    /// Cancelled when the key is no longer trusted. All keys with the same numbers share it.
+    withdrawn: CancellationToken,
 }
 
 /// A JWK Set, whose keys are parsed one by one.
@@ -49,20 +54,42 @@ impl Keys {
         Self(set.keys.into_iter().filter_map(Key::parse).collect())
     }
 
+    /// Prepares these keys to replace the `former` ones. The logins by a key that remains continue, and those by any
+    /// other key end. Returns true if a key was withdrawn.
+    pub(super) fn take_over_from(&mut self, former: &Self) -> bool {
+        for mut key in std::mem::take(&mut self.0) {
+            if let Some(same) = former.with_numbers_of(&key).or_else(|| self.with_numbers_of(&key)) {
+                key.withdrawn = same.withdrawn.clone();
+            }
+            self.0.push(key);
+        }
+        let missing: Vec<&Key> = former.0.iter().filter(|key| self.with_numbers_of(key).is_none()).collect();
+        for key in &missing {
+            key.withdrawn.cancel();
+        }
+        !missing.is_empty()
+    }
+
+    fn with_numbers_of(&self, other: &Key) -> Option<&Key> {
+        self.0.iter().find(|key| key.numbers == other.numbers)
+    }
+
     pub(super) fn ids(&self) -> Vec<String> {
         self.0.iter().map(|key| key.id.clone().unwrap_or_default()).collect()
     }
 
-    /// Checks that one of the keys has signed `token`.
-    pub(super) fn verify(&self, token: &Token) -> Result<(), TokenError> {
+    /// Checks that one of the keys has signed `token`. Returns the signal of that key's withdrawal.
+    pub(super) fn verify(&self, token: &Token) -> Result<CancellationToken, TokenError> {
         let header = decode_header(token.expose()).map_err(|_| TokenError::UnsupportedHeader)?;
         let scheme = scheme_of(header.alg).filter(|_| header.crit.is_none()).ok_or(TokenError::UnsupportedHeader)?;
         let (message, signature) = token.expose().rsplit_once('.').ok_or(TokenError::Malformed)?;
         let signature = URL_SAFE_NO_PAD.decode(signature).map_err(|_| TokenError::Malformed)?;
 
         let named: Vec<&Key> = self.0.iter().filter(|key| header.kid.is_none() || key.id == header.kid).collect();
-        if named.iter().any(|key| key.fits(header.alg) && key.verifies(&scheme, message.as_bytes(), &signature)) {
-            return Ok(());
+        for key in &named {
+            if key.fits(header.alg) && key.verifies(&scheme, message.as_bytes(), &signature) {
+                return Ok(key.withdrawn.clone());
+            }
         }
         // Without an id, a wrong signature cannot be told from that of a new key.
         let is_known = header.kid.is_some() && !named.is_empty();
@@ -74,11 +101,12 @@ impl Key {
     fn parse(json: Value) -> Option<Self> {
         let jwk: Jwk = serde_json::from_value(json).ok()?;
         let public = DecodingKey::from_jwk(&jwk).ok()?;
-        let common = jwk.common;
+        let Jwk { common, algorithm: numbers } = jwk;
         let is_for_signatures = common.public_key_use.is_none_or(|purpose| purpose == PublicKeyUse::Signature)
             && common.key_operations.is_none_or(|operations| operations.contains(&KeyOperations::Verify));
         let is_usable = is_for_signatures && public.family() != AlgorithmFamily::Hmac;
-        is_usable.then_some(Self { id: common.key_id, algorithm: common.key_algorithm, public })
+        let withdrawn = CancellationToken::new();
+        is_usable.then_some(Self { id: common.key_id, algorithm: common.key_algorithm, public, numbers, withdrawn })
     }
 
     fn fits(&self, algorithm: Algorithm) -> bool {

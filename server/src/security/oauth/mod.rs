@@ -9,7 +9,9 @@
 //!
 //! # Invariants
 //! - Only one task asks the provider, at most once in [`MIN_LOAD_INTERVAL`], whatever clients send.
-//! - A token of a known key never waits for the provider. While that is down, the last keys stay in use.
+//! - A token of a known key never waits for the provider. While that is down, the last keys stay in use, up to
+//!   `oauth.max_keys_age_ms`.
+//! - A login ends with the key of its token. The thief of a key could otherwise stay for as long as its own token says.
 //! - A token of an unknown key is refused only by keys that were loaded after it arrived. Otherwise the node answers
 //!   that it is unavailable, because clients do not retry a refused login.
 //! - No address and no key is ever taken from a token.
@@ -28,6 +30,7 @@ use std::time::Duration;
 use quipu_protocol::access::Token;
 use quipu_protocol::environment::{Clock, Environment};
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use self::claims::{Expected, Grant};
 use self::keys::Keys;
@@ -48,6 +51,8 @@ pub(crate) struct Provider {
     expected: Expected,
     source: Source,
     refresh_interval: Duration,
+    /// Age from which a failed load ends the keys; `None` if unlimited.
+    max_keys_age: Option<Duration>,
     clock: Arc<dyn Clock>,
     loaded: watch::Sender<Loaded>,
     /// Monotonic time at which the last token of an unknown key has arrived.
@@ -62,6 +67,8 @@ struct Loaded {
     as_of: Option<Duration>,
     /// Beginning of the last load that has ended, with or without success.
     tried_at: Option<Duration>,
+    /// Reason why the last load has failed, if it has.
+    failure: Option<String>,
 }
 
 impl Provider {
@@ -70,6 +77,7 @@ impl Provider {
             expected: Expected::new(config, Duration::from_millis(settings.oauth_clock_skew_ms)),
             source: Source::new(config, environment),
             refresh_interval: Duration::from_millis(settings.oauth_refresh_ms),
+            max_keys_age: Some(Duration::from_millis(settings.oauth_max_keys_age_ms)).filter(|age| !age.is_zero()),
             clock: Arc::clone(&environment.clock),
             loaded: watch::Sender::default(),
             wanted_at: watch::Sender::default(),
@@ -77,14 +85,16 @@ impl Provider {
     }
 
     /// Verifies a token. Its claims are checked first, so that the tokens of other providers cause no load of keys.
-    pub(super) async fn verify(&self, token: &Token) -> Result<Grant, TokenError> {
+    ///
+    /// Returns its login, and a signal that is cancelled when its key is withdrawn.
+    pub(super) async fn verify(&self, token: &Token) -> Result<(Grant, CancellationToken), TokenError> {
         let grant = self.expected.check(token, self.clock.wall())?;
         let keys = Arc::clone(&self.loaded.borrow().keys);
-        match keys.verify(token) {
+        let key_withdrawn = match keys.verify(token) {
             Err(TokenError::UnknownKey) => self.newer_keys().await?.verify(token)?,
             outcome => outcome?,
-        }
-        Ok(grant)
+        };
+        Ok((grant, key_withdrawn))
     }
 
     /// Asks for a load, and returns the keys of one that has not begun before this call.
@@ -104,22 +114,32 @@ impl Provider {
         Some(self.clock.monotonic().saturating_sub(as_of))
     }
 
-    /// Loads the keys now, at each refresh interval, and when a login asks for it. An error is logged only when it
-    /// changes. Never returns.
-    pub(super) async fn follow_keys(self: Arc<Self>) {
-        let mut reported = None;
+    /// Returns the reason why the last load of the keys has failed, if it has.
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.loaded.borrow().failure.clone()
+    }
+
+    /// Returns the settings that decide which tokens are accepted, as `key=value`.
+    pub(crate) fn settings(&self) -> Vec<String> {
+        self.expected.settings()
+    }
+
+    /// Loads the keys now, at each refresh interval, and when a login asks for it. Calls `on_withdrawal` after a key has
+    /// ended. Never returns.
+    pub(super) async fn follow_keys(self: Arc<Self>, on_withdrawal: impl Fn() + Send) {
         loop {
             let began = self.clock.monotonic();
-            let failure = self.load(began).await.err().map(|error| error.to_string());
-            if let Some(error) = &failure
-                && failure != reported
-            {
-                tracing::warn!(error, "cannot load the keys of the OpenID provider: the former ones stay in use");
+            let outcome = self.clock.timeout(LOAD_TIMEOUT, self.source.load()).await;
+            let is_key_withdrawn = match outcome.unwrap_or(Err(LoadError::TimedOut(LOAD_TIMEOUT))) {
+                Ok(keys) => self.on_success(keys, began),
+                Err(error) => self.on_failure(&error, began),
+            };
+            if is_key_withdrawn {
+                on_withdrawal();
             }
-            reported = failure;
 
             self.clock.sleep(MIN_LOAD_INTERVAL).await;
-            if reported.is_none() {
+            if self.failure().is_none() {
                 let mut wanted_at = self.wanted_at.subscribe();
                 let wanted = async { wanted_at.wait_for(|wanted_at| *wanted_at > began).await.is_ok() };
                 let _ = self.clock.timeout(self.refresh_interval.saturating_sub(MIN_LOAD_INTERVAL), wanted).await;
@@ -127,26 +147,38 @@ impl Provider {
         }
     }
 
-    /// Loads the keys once, and publishes the outcome.
-    async fn load(&self, began: Duration) -> Result<(), LoadError> {
-        let outcome = self.clock.timeout(LOAD_TIMEOUT, self.source.load()).await;
-        match outcome.unwrap_or(Err(LoadError::TimedOut(LOAD_TIMEOUT))) {
-            Ok(keys) => {
-                let ids = keys.ids();
-                let former = self.loaded.send_replace(Loaded {
-                    keys: Arc::new(keys),
-                    as_of: Some(began),
-                    tried_at: Some(began),
-                });
-                if former.as_of.is_none() || former.keys.ids() != ids {
-                    tracing::info!(?ids, "loaded the usable keys of the OpenID provider");
-                }
-                Ok(())
-            }
-            Err(error) => {
-                self.loaded.send_modify(|loaded| loaded.tried_at = Some(began));
-                Err(error)
-            }
+    /// Publishes the `keys` of the load that has begun at `began`. Returns true if a former key is not among them.
+    fn on_success(&self, mut keys: Keys, began: Duration) -> bool {
+        let former = self.loaded.borrow().clone();
+        let is_key_withdrawn = keys.take_over_from(&former.keys);
+        let ids = keys.ids();
+        if former.as_of.is_none() || former.keys.ids() != ids {
+            tracing::info!(?ids, "loaded the usable keys of the OpenID provider");
         }
+        let loaded = Loaded { keys: Arc::new(keys), as_of: Some(began), tried_at: Some(began), failure: None };
+        self.loaded.send_replace(loaded);
+        is_key_withdrawn
+    }
+
+    /// Publishes the failure of the load that has begun at `began`. An error is logged only when it changes. Returns true
+    /// if the former keys have ended, because they are too old.
+    fn on_failure(&self, error: &LoadError, began: Duration) -> bool {
+        let mut loaded = self.loaded.borrow().clone();
+        let error = error.to_string();
+        if loaded.failure.as_ref() != Some(&error) {
+            tracing::warn!(error, "cannot load the keys of the OpenID provider");
+        }
+        let is_too_old = self.max_keys_age.is_some_and(|limit| self.keys_age() > Some(limit));
+        let is_key_withdrawn = is_too_old && Keys::default().take_over_from(&loaded.keys);
+        if is_key_withdrawn {
+            tracing::warn!(
+                "the keys of the OpenID provider are older than oauth.max_keys_age_ms: no token is accepted"
+            );
+            loaded.keys = Arc::default();
+        }
+        loaded.tried_at = Some(began);
+        loaded.failure = Some(error);
+        self.loaded.send_replace(loaded);
+        is_key_withdrawn
     }
 }

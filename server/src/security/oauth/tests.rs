@@ -56,7 +56,7 @@ impl Story {
         };
         fs::write(directory.path().join("keys"), json!({"keys": [jwk(1)]}).to_string()).expect("is written");
         let provider = Arc::new(Provider::new(&config, &Settings::default(), &environment));
-        let task = environment.tasks.spawn("oauth-keys", Box::pin(Arc::clone(&provider).follow_keys()));
+        let task = environment.tasks.spawn("oauth-keys", Box::pin(Arc::clone(&provider).follow_keys(|| ())));
         provider.clock.sleep(2 * MIN_LOAD_INTERVAL).await;
         Self { provider, directory, _task: task }
     }
@@ -75,6 +75,13 @@ impl Story {
 
     async fn verify(&self, token: &Token) -> Result<(), TokenError> {
         self.provider.verify(token).await.map(drop)
+    }
+
+    /// Logs in with a token of `key`, and returns the signal of that key's withdrawal.
+    async fn log_in_by(&self, key: u8) -> CancellationToken {
+        let token = signed(key, &header(key), &self.claims());
+        let (_, key_withdrawn) = self.provider.verify(&token).await.expect("is accepted");
+        key_withdrawn
     }
 
     async fn verify_token_of(&self, key: u8) -> Result<(), TokenError> {
@@ -150,6 +157,36 @@ async fn failing_provider_leaves_its_keys_in_use_and_no_other_token_is_refused_f
     assert_eq!(story.verify_token_of(1).await, Ok(()));
     assert_eq!(story.verify_token_of(2).await, Err(TokenError::KeysUnavailable));
     assert!(story.provider.keys_age() >= Some(10 * story.provider.refresh_interval));
+}
+
+#[tokio::test(start_paused = true)]
+async fn login_outlasts_a_refresh_and_ends_with_its_key() {
+    let story = Story::start().await;
+    let by_first = story.log_in_by(1).await;
+    story.publish(&json!({"keys": [jwk(1), jwk(2)]}));
+    let by_second = story.log_in_by(2).await;
+    assert!(!by_first.is_cancelled());
+
+    let mut with_reused_id = jwk(3);
+    with_reused_id["kid"] = json!("1");
+    story.publish(&json!({"keys": [with_reused_id, jwk(2)]}));
+    story.provider.clock.sleep(story.provider.refresh_interval + 2 * MIN_LOAD_INTERVAL).await;
+    assert!(by_first.is_cancelled() && !by_second.is_cancelled());
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_end_after_a_long_outage_and_return_with_the_provider() {
+    let story = Story::start().await;
+    let key_withdrawn = story.log_in_by(1).await;
+    story.publish(&json!("out of order"));
+    story.provider.clock.sleep(story.provider.max_keys_age.expect("a limit") + 2 * MIN_LOAD_INTERVAL).await;
+    assert!(key_withdrawn.is_cancelled() && story.provider.failure().is_some());
+    assert_eq!(story.verify_token_of(1).await, Err(TokenError::KeysUnavailable));
+
+    story.publish(&json!({"keys": [jwk(1)]}));
+    story.provider.clock.sleep(2 * MIN_LOAD_INTERVAL).await;
+    assert!(!story.log_in_by(1).await.is_cancelled());
+    assert_eq!(story.provider.failure(), None);
 }
 
 #[tokio::test(start_paused = true)]

@@ -31,7 +31,9 @@ async fn start() -> Secured {
     let file = cluster.directory().join("jwks.json");
     fs::write(&file, keys.to_string()).expect("is written");
     let jwks = format!("oauth.jwks={}", file.display());
-    for setting in ["oauth.issuer=shop", "oauth.audience=quipu", "oauth.user_claim=email", &jwks] {
+    for setting in
+        ["oauth.refresh_ms=5000", "oauth.issuer=shop", "oauth.audience=quipu", "oauth.user_claim=email", &jwks]
+    {
         cluster.node(1).add_flags(&["--set", setting]);
     }
     cluster.start_all().await;
@@ -90,6 +92,21 @@ async fn stream_ends_with_its_token_unless_that_is_renewed() {
     assert!(format!("{error:?}").contains(EXPIRED), "{error:?}");
     within(producer.append(vec![producer.record("after")])).await.expect("is acknowledged");
     assert_eq!(within(continuing.next()).await.expect("is read").expect("a record").value, Some("after".into()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stream_ends_when_the_key_of_its_token_is_withdrawn() {
+    let cluster = start().await;
+    let orders = "orders".parse().expect("a name");
+    let forged = token("ann@example.org", 10_000 * HOUR);
+    let thief = client(&cluster, Login::with_tokens(move || forged.clone()));
+    let producer = thief.producer(&orders, ProducerConfig::default()).expect("a producer");
+    within(producer.append(vec![producer.record("before")])).await.expect("is acknowledged");
+    let mut reader = thief.reader(&orders, ReaderConfig::default().follow(true)).expect("a reader");
+    within(reader.next()).await.expect("is read").expect("a record");
+
+    fs::write(cluster.directory().join("jwks.json"), json!({"keys": []}).to_string()).expect("is written");
+    within(reader.next()).await.expect_err("its login ends");
 }
 
 #[tokio::test(flavor = "multi_thread")]
