@@ -46,7 +46,7 @@ main() {
   echo grün | "$quipu" user create chosen --password-file - 2>/dev/null
   check_logins chosen grün PLAIN SCRAM-SHA-256 SCRAM-SHA-512
 
-  dump_metadata | "$quipu" user import -
+  dump_metadata | "$quipu" user import - --skip admin
   check_logins old@example.com abc PLAIN SCRAM-SHA-512
   check_logins admin abc
 }

@@ -50,6 +50,7 @@ struct Subject {
 pub(super) struct ImportedUser {
     pub(super) name: UserName,
     pub(super) set: Vec<ScramCredential>,
+    /// All mechanisms that are not in `set`. A snapshot of Kafka's metadata keeps no record of a removal.
     pub(super) remove: Vec<ScramHash>,
 }
 
@@ -60,10 +61,15 @@ pub(super) enum DumpError {
     Malformed(u64),
     #[error("line {0} names a mechanism other than SCRAM-SHA-256 and SCRAM-SHA-512")]
     Mechanism(u64),
-    #[error("line {0}: {1}: remove that line, and give its clients another user")]
+    #[error("line {0}: {1}: leave that user out with --skip, and give its clients another one")]
     Name(u64, NameError),
-    #[error("line {0}: {1}: remove that line, or set the password again in Kafka")]
+    #[error("line {0}: {1}: leave that user out with --skip, or set the password again in Kafka")]
     Credential(u64, ParseError),
+    #[error(
+        "line {0} has a password of admin, which is built in here and logs in with a certificate only: give its clients \
+         another user, and pass --skip admin"
+    )]
+    Admin(u64),
     #[error(
         "it has no SCRAM credential: expected the output of `kafka-dump-log.sh --cluster-metadata-decoder`, or of \
          `kafka-configs.sh --zookeeper`. With --bootstrap-server, that tool shows no keys"
@@ -110,29 +116,29 @@ impl Dump {
         Ok(())
     }
 
-    /// Checks the final credentials, and returns them by the names of their users.
-    pub(super) fn into_users(self) -> Result<Vec<ImportedUser>, DumpError> {
+    /// Checks the final credentials, and returns them by the names of their users, without the `skipped` ones.
+    pub(super) fn into_users(self, skipped: &[String]) -> Result<Vec<ImportedUser>, DumpError> {
         if self.0.is_empty() {
             return Err(DumpError::Empty);
         }
         let mut users = Vec::new();
-        for (name, entries) in self.0 {
+        for (name, entries) in self.0.into_iter().filter(|(name, _)| !skipped.contains(name)) {
             let mut set = Vec::new();
-            let mut remove = Vec::new();
+            let mut remove = ScramHash::ALL.to_vec();
             let mut line_of_credential = None;
             for (hash, Entry { line, keys }) in entries {
                 if let Some(keys) = keys {
                     set.push(keys.decode(hash, line)?);
+                    remove.retain(|other| *other != hash);
                     line_of_credential = Some(line);
-                } else {
-                    remove.push(hash);
                 }
             }
-            match (name.parse(), line_of_credential) {
-                (Ok(name), _) => users.push(ImportedUser { name, set, remove }),
+            match (name.parse::<UserName>(), line_of_credential) {
+                (Ok(name), _) if !name.is_admin() => users.push(ImportedUser { name, set, remove }),
+                (Ok(_), Some(line)) => return Err(DumpError::Admin(line)),
                 (Err(error), Some(line)) => return Err(DumpError::Name(line, error)),
-                // The cluster has no user of an invalid name, and so nothing to remove.
-                (Err(_), None) => {}
+                // The cluster has no credential of such a name, and so nothing to remove.
+                (_, None) => {}
             }
         }
         Ok(users)
@@ -199,7 +205,7 @@ mod tests {
         for (number, line) in (1..).zip(text.lines()) {
             dump.add_line(number, line)?;
         }
-        dump.into_users()
+        dump.into_users(&["skipped".to_owned()])
     }
 
     #[test]
@@ -215,11 +221,14 @@ mod tests {
             removal("bob"),
             upsertion("*", 4_096),
             removal("*"),
+            removal("admin"),
+            upsertion("skipped", 1),
         ];
         let users = parse(&lines.concat()).expect("is valid");
         assert_eq!(Vec::from_iter(users.iter().map(|user| user.name.as_str())), ["ann", "bob"]);
-        assert_eq!((&users[0].set, &users[0].remove), (&vec![credential(ScramHash::Sha256, 32, 8_192)], &vec![]));
-        assert_eq!((&users[1].set, &users[1].remove), (&vec![], &vec![ScramHash::Sha256]));
+        assert_eq!(users[0].set, [credential(ScramHash::Sha256, 32, 8_192)]);
+        assert_eq!(users[0].remove, [ScramHash::Sha512]);
+        assert_eq!((&users[1].set, &users[1].remove), (&vec![], &ScramHash::ALL.to_vec()));
     }
 
     #[test]
@@ -246,6 +255,7 @@ mod tests {
             (format!("{valid}{}", &valid[..valid.len() - 9]), "line 2 is incomplete"),
             (upsertion("ann", 20_000), "line 1: SCRAM-SHA-256 with 20000 iterations"),
             (upsertion("a\tb", 4_096), "line 1: a user name"),
+            (upsertion("admin", 4_096), "--skip admin"),
             (
                 "SCRAM credential configs for user-principal 'ann' are SCRAM-SHA-256=iterations=4096".to_owned(),
                 "no keys",

@@ -43,7 +43,9 @@ async fn imported_password_survives_a_restart_and_a_rotation_and_ends_with_its_r
     let invalid = ZOOKEEPER.replace("legacy", "other").replace("=4096", "=1");
     cluster.fails(import(&format!("{ZOOKEEPER}{invalid}"))).await.complains_of("line 2");
     let with_admin = format!("{}{ZOOKEEPER}", ZOOKEEPER.replace("legacy", "admin"));
-    cluster.succeeds(import(&with_admin)).await.prints("imported user legacy: SCRAM-SHA-256\n").mentions("skipped");
+    cluster.fails(import(&with_admin)).await.complains_of("--skip admin");
+    let skipping = cluster.quipu(["user", "import", "-", "--skip", "admin"]).input(with_admin);
+    cluster.succeeds(skipping).await.prints("imported user legacy: SCRAM-SHA-256\n");
     cluster.succeeds(import(ZOOKEEPER)).await.prints("unchanged user legacy: SCRAM-SHA-256\n");
 
     cluster.kill_all();
@@ -54,8 +56,26 @@ async fn imported_password_survives_a_restart_and_a_rotation_and_ends_with_its_r
     cluster.login("legacy", &secret).is_accepted(&cluster).await;
     imported.is_accepted(&cluster).await;
 
-    cluster.succeeds(import(REMOVAL)).await;
+    cluster.fails(import(ZOOKEEPER)).await.complains_of("--replace NAME");
+    cluster.succeeds(cluster.quipu(["user", "import", "-", "--replace", "legacy"]).input(REMOVAL)).await;
     imported.is_refused(&cluster, WRONG_SECRET).await;
+    cluster.login("legacy", &secret).is_refused(&cluster, WRONG_SECRET).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn import_leaves_no_other_password_valid_and_opens_no_administrator() {
+    let cluster = Secured::start(1).await;
+    let import = |input: &str| cluster.quipu(["user", "import", "-"]).input(input);
+    for name in ["legacy", "stranger"] {
+        cluster.succeeds(cluster.quipu(["user", "create", name, "--password-file", "-"]).input(PASSWORD)).await;
+    }
+    cluster.succeeds(import(ZOOKEEPER)).await.shows("Removed SCRAM-SHA-512").mentions("passwords: stranger.");
+    legacy(&cluster, "pencil").is_accepted(&cluster).await;
+    legacy(&cluster, PASSWORD).is_refused(&cluster, WRONG_SECRET).await;
+
+    cluster.succeeds(cluster.quipu(["user", "create", "ops", "--no-secret"])).await;
+    cluster.succeeds(cluster.quipu(["access", "grant", "ops", "administer", "*"])).await;
+    cluster.fails(import(&ZOOKEEPER.replace("legacy", "ops"))).await.complains_of("administrators: ops.");
 }
 
 #[tokio::test(flavor = "multi_thread")]
