@@ -267,9 +267,11 @@ const fn is_topic_character(character: char) -> bool {
     character.is_ascii_alphanumeric() || matches!(character, '.' | '_' | '-')
 }
 
-/// Leaves out the characters that a terminal would obey, and those that change the direction of a text.
+/// Leaves out the characters that a terminal would obey, those that change the direction of a text, and invisible ones.
 fn is_user_character(character: char) -> bool {
-    character == ' ' || character.is_ascii_graphic() || character.is_alphanumeric()
+    // Unicode counts the fillers of Hangul as letters, although they show nothing.
+    let is_filler = matches!(character, '\u{115f}' | '\u{1160}' | '\u{3164}' | '\u{ffa0}');
+    character == ' ' || character.is_ascii_graphic() || (character.is_alphanumeric() && !is_filler)
 }
 
 /// Refuses the names that a reader would take for something else.
@@ -359,7 +361,9 @@ mod tests {
         for text in names {
             assert_eq!(text.parse::<UserName>().expect("a name").as_str(), text);
         }
-        for text in ["*", "node/2", " admin", "admin ", "ad\u{200b}min", "a\u{202e}b", "a\nb", "a\u{1b}[2J"] {
+        for text in
+            ["*", "node/2", " admin", "admin ", "ad\u{200b}min", "admin\u{3164}", "a\u{202e}b", "a\nb", "a\u{1b}[2J"]
+        {
             refusal::<UserName>(text);
         }
     }
