@@ -12,6 +12,7 @@ use crate::transactions::teller;
 
 /// An expression for the value in each row of the table of records.
 const VALUES: &str = "[...document.querySelectorAll('#rows summary')].map(cell => cell.textContent)";
+const HIDDEN: &str = "An open transaction hides";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn operator_pages_searches_and_follows_all_partitions_of_a_topic() {
@@ -162,6 +163,11 @@ async fn tails_show_the_records_of_a_transaction_after_its_commit() {
     for tail in &mut tails {
         assert!(tail.next(&cluster).await.is_empty());
     }
+    for path in ["/topic-records?topic=orders", "/records?log=orders/0"] {
+        let list = Step::at(&cluster, path).await;
+        assert!(list.html.contains(HIDDEN) && !list.html.contains("its end"), "{path}");
+    }
+    assert!(tails.iter().all(|tail| tail.html.contains(HIDDEN)));
     transaction.commit().await.expect("a commit");
     // A linearizable read of the record proves that the marker has arrived.
     eventually("the record is readable", async || {
@@ -172,6 +178,7 @@ async fn tails_show_the_records_of_a_transaction_after_its_commit() {
     .await;
     for tail in &mut tails {
         assert_eq!(tail.next(&cluster).await, [1]);
+        assert!(!tail.html.contains(HIDDEN));
     }
 }
 

@@ -52,7 +52,7 @@ impl Step {
         let fields = &visit.fields;
         let follows = fields.has("follow");
         // A reader gets no record from the first open transaction on. A tail waits there, so that it misses none of them.
-        let readable_end = if follows { content.stable_end.get() } else { content.end.get() };
+        let readable_end = content.stable_end.get();
         let newest = readable_end.saturating_sub(ROWS).max(content.start.get());
         let wanted = match (fields.optional("at")?, visit.position("from")?) {
             (Some(at), _) => at,
@@ -100,6 +100,7 @@ pub(super) async fn records(visit: &Visit<'_>) -> Answer {
     let gap = html! { @if from > wanted { tr { td.note colspan="5" {
         (grouped(from - wanted)) @if follows { " offsets skipped, to keep up" } @else { " offsets are trimmed" }
     } } } };
+    let is_held_up = content.stable_end.get() < content.end.get();
     let form = html! { form.row role="search" { (hidden("log", fields.text("log"))) (conditions(fields, &html! {})) } };
     Page::new(format!("Records of {}", log.name)).tools(form).body(html! {
         #step .row data-follow[follows] data-pause=(pause_ms) role="status" {
@@ -107,11 +108,14 @@ pub(super) async fn records(visit: &Visit<'_>) -> Answer {
                 progress value=(next.saturating_sub(began)) max=(until.saturating_sub(began)) {}
                 span {
                     (log_link(log.name.as_str())) ": read from offset " (grouped(began)) " to " (grouped(next))
-                    @if next < until { " of " (grouped(until)) "." } @else { ", its end." }
+                    @if next < until { " of " (grouped(until)) "." } @else if is_held_up { "." } @else { ", its end." }
                 }
                 @if filter.is_empty() && began > content.start.get() {
                     (button("Older", "/records", &[("log", log.name.as_str()), ("from", &began.saturating_sub(ROWS).max(content.start.get()).to_string())]))
                 }
+            }
+            @if is_held_up {
+                span { "An open transaction hides the offsets from " (grouped(content.stable_end.get())) " on, until it ends." }
             }
             @if let Some(link) = link { a #more .button href=(link) { "Continue" } }
         }
@@ -182,13 +186,15 @@ async fn read_one(
     if let Some(record) = found {
         return Ok(record);
     }
-    let LogContent { start, end, .. } = *content;
-    let reason = if (start.get()..end.get()).contains(&offset) {
-        "compaction has removed it".to_owned()
-    } else {
+    let LogContent { start, stable_end, end, .. } = *content;
+    let reason = if !(start.get()..end.get()).contains(&offset) {
         format!("it has {start}..{end}")
+    } else if offset >= stable_end.get() {
+        format!("an open transaction hides the offsets from {stable_end} on, until it ends")
+    } else {
+        "compaction has removed it, its transaction was aborted, or it marks the end of a transaction".to_owned()
     };
-    Err(Failure::Refused(format!("{} has no record at offset {offset}: {reason}", log.name)))
+    Err(Failure::Refused(format!("{} has no readable record at offset {offset}: {reason}", log.name)))
 }
 
 /// Returns `bytes`, which are this `part` of the record at `offset`, as a file.

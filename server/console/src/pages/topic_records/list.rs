@@ -16,7 +16,7 @@ use quipu_sdk::{ReadFrom, TopicName};
 
 use super::merge::Direction;
 use super::partitions::{Found, MAX_PARTITIONS, Partition, Positions, chosen, positions, positions_text};
-use super::shown::{Shown, note, omissions, partitions_text};
+use super::shown::{Shown, note, omissions, open_transactions, partitions_text};
 use super::step::{Step, seek};
 use crate::html::time;
 use crate::pages::search::Filter;
@@ -42,6 +42,9 @@ pub(super) async fn step(visit: &Visit<'_>, topic: &TopicName, filter: &Filter<'
     } else {
         begin(visit, topic, filter, from, skip).await?
     };
+    if !fields.has("at") {
+        notes.extend(open_transactions(&found.partitions));
+    }
     let offsets = fields.optional("offsets")?.unwrap_or_else(|| unread_offsets(&found.partitions));
     let id = found.highest_id().map(|id| id.to_string()).unwrap_or_default();
 

@@ -4,6 +4,7 @@ use maud::{Markup, html};
 use quipu_admin::failure::Failure;
 use quipu_output::{counted, grouped};
 
+use super::partitions::Partition;
 use crate::visit::Fields;
 
 /// Maximum number of partitions that a note names.
@@ -41,6 +42,17 @@ pub(super) fn omissions(silent: &[u32], failed: &[(u32, Failure)]) -> Vec<String
         sentences.push(format!("Left out: {} ({}).", named(&numbers), failure.message().unwrap_or_default()));
     }
     sentences
+}
+
+/// Returns a sentence for the `partitions` whose newest records cannot be read yet, if there are any.
+pub(super) fn open_transactions(partitions: &[Partition]) -> Option<String> {
+    let held_up =
+        partitions.iter().filter(|partition| partition.content.stable_end.get() < partition.content.end.get());
+    let numbers: Vec<u32> = held_up.map(|partition| partition.number).collect();
+    if numbers.is_empty() {
+        return None;
+    }
+    Some(format!("An open transaction hides the newest records of {}, until it ends.", named(&numbers)))
 }
 
 /// Returns a text such as `partitions 3, 7`.

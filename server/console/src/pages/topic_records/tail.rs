@@ -12,7 +12,7 @@ use quipu_sdk::{Timestamp, TopicName};
 
 use super::merge::Direction;
 use super::partitions::{Found, MAX_PARTITIONS, Partition, Positions, chosen, positions, positions_text};
-use super::shown::{Shown, note, omissions, partitions_text};
+use super::shown::{Shown, note, omissions, open_transactions, partitions_text};
 use super::step::{Step, seek};
 use crate::pages::search::Filter;
 use crate::visit::Visit;
@@ -81,6 +81,7 @@ pub(super) async fn step(visit: &Visit<'_>, topic: &TopicName, filter: &Filter<'
     let status = html! { span {
         "Following " (partitions_text(positions.len())) ", newest first."
         @if positions.len() == MAX_PARTITIONS && !fields.has("partitions") { " Any other joins when it gets a record." }
+        @if let Some(sentence) = open_transactions(&found.partitions) { " " (sentence) }
         @for sentence in omissions(silent, &step.failed) { " " strong { (sentence) } }
     } };
     let rows = html! {
