@@ -82,6 +82,11 @@ impl LogPattern {
         have_common_name(self.0.as_bytes(), format!("{topic}/?*").as_bytes(), |byte| byte.is_ascii_digit())
     }
 
+    /// Returns true if `other` may match a partition of a topic whose name matches this pattern.
+    pub(crate) fn overlaps_by_topic(&self, other: &Self) -> bool {
+        !self.0.contains('/') && Self(format!("{}/?*", self.0)).overlaps(other)
+    }
+
     /// Matches `text`, which is a name or another pattern. A `*` in `text` is matched only by a `*` of this pattern,
     /// never by a `?`.
     pub(crate) fn matches_text(&self, text: &str) -> bool {

@@ -226,9 +226,9 @@ async fn deny(change: &Change, client: &Client) -> Result<(), Failure> {
     Ok(writeln!(io::stdout(), "{message}")?)
 }
 
-/// Warns if `pattern` is spelled like an existing topic, but matches none of its logs. Nobody would notice such a denial.
+/// Warns if `pattern` names the partitions of a topic that is a plain log. Nobody would notice that such a denial misses it.
 async fn warn_if_it_misses_its_topic(pattern: &LogPattern, client: &Client) {
-    let Ok(name) = pattern.as_topic().unwrap_or(pattern.as_str()).parse::<TopicName>() else { return };
+    let Some(Ok(name)) = pattern.as_topic().map(str::parse::<TopicName>) else { return };
     let Ok(described) = client.describe_topic(&name).await else { return };
     if !described.partitions.iter().any(|partition| pattern.matches(&partition.log)) {
         report(&format!("warning: {:?} matches no log of the topic {name}: use topic:{name}", pattern.as_str()));

@@ -144,13 +144,19 @@ impl Permission {
     }
 
     /// Returns true if it counts for `resource`, which is one log or many.
+    ///
+    /// A denial that matches the name of a topic also counts for its partitions. Commands accept that name in the place of
+    /// a log's, so nobody would expect a denial of `orders` to leave `orders/0` open.
     fn matches_logs(&self, resource: Resource<'_>) -> bool {
         match (&self.pattern, resource) {
-            (ResourcePattern::Logs(own), Resource::Log(log)) => own.matches(log),
+            (ResourcePattern::Logs(own), Resource::Log(log)) => {
+                let denies_topic = |(topic, _): (&str, u32)| self.effect == Effect::Deny && own.matches_text(topic);
+                own.matches(log) || log.as_partition().is_some_and(denies_topic)
+            }
             (ResourcePattern::Logs(own), Resource::Logs(logs)) => match (self.effect, logs.as_topic()) {
                 (Effect::Allow, _) => own.covers(logs),
-                (Effect::Deny, Some(topic)) => own.matches_a_partition_of(topic),
-                (Effect::Deny, None) => own.overlaps(logs),
+                (Effect::Deny, Some(topic)) => own.matches_text(topic) || own.matches_a_partition_of(topic),
+                (Effect::Deny, None) => own.overlaps(logs) || own.overlaps_by_topic(logs),
             },
             (ResourcePattern::Topics(names), Resource::Log(log)) => names.matches_topic_of(log),
             (ResourcePattern::Topics(names), Resource::Logs(logs)) => match logs.as_topic() {
@@ -276,6 +282,19 @@ mod tests {
         }
         for (line, logs) in [("deny read *secret*", "orders/*"), ("deny read topic:orders", "pay*")] {
             assert_eq!(affected(line, logs), [], "{line} on {logs}");
+        }
+    }
+
+    #[test]
+    fn name_of_a_topic_stands_for_its_partitions_in_a_denial_but_not_in_a_grant() {
+        for pattern in ["hr-pay", "*-pay"] {
+            for logs in ["hr-pay/0", "hr-pay/*", "h*/?"] {
+                assert_eq!(affected(&format!("deny read {pattern}"), logs), [Read, Administer], "{pattern} on {logs}");
+                assert_eq!(affected(&format!("read {pattern}"), logs), [], "{pattern} on {logs}");
+            }
+            for logs in ["hr-pay/notes", "hr-payroll/0", "hr-payroll/*"] {
+                assert_eq!(affected(&format!("deny read {pattern}"), logs), [], "{pattern} on {logs}");
+            }
         }
     }
 

@@ -163,7 +163,7 @@ fn show_for_logs(permission: &Permission, pattern: &LogPattern, form_of: impl Fn
 
     let Permission { effect, action, .. } = *permission;
     let mut shown = Shown::default();
-    if let Some(topics) = Resources::topics_of(pattern, form_of) {
+    if let Some(topics) = Resources::topics_of(pattern, effect, form_of) {
         let (stated, implied): (&[Action], &[Action]) = match action {
             Action::Group | Action::Transact => (&[], &[]),
             Action::Administer => (&[All], &[]),
@@ -224,11 +224,12 @@ impl Resources {
         }
     }
 
-    /// Names the topics of a pattern of logs. Returns `None` if it has the name of a topic, but none of its logs.
-    fn topics_of(pattern: &LogPattern, form_of: impl Fn(&str) -> Option<TopicForm>) -> Option<Self> {
+    /// Names the topics of a pattern of logs. Returns `None` for a grant with the name of a topic, which matches none of
+    /// its logs.
+    fn topics_of(pattern: &LogPattern, effect: Effect, form_of: impl Fn(&str) -> Option<TopicForm>) -> Option<Self> {
         match pattern.as_topic() {
             Some(topic) if form_of(topic) != Some(TopicForm::PlainLog) => Some(Self::literal(TOPIC, topic)),
-            _ if form_of(pattern.as_str()) == Some(TopicForm::Partitions) => None,
+            _ if effect == Effect::Allow && form_of(pattern.as_str()) == Some(TopicForm::Partitions) => None,
             _ => Some(Self::matching(TOPIC, pattern)),
         }
     }
@@ -306,6 +307,7 @@ mod tests {
         };
         assert_eq!(names("read orders/*"), [("orders".to_owned(), LITERAL)]);
         assert_eq!(names("read orders"), []);
+        assert_eq!(names("deny read orders"), [("orders".to_owned(), LITERAL)]);
         assert_eq!(names("read wal"), [("wal".to_owned(), LITERAL)]);
         assert_eq!(names("read wal/*"), [("wal/".to_owned(), PREFIXED)]);
         assert_eq!(names("deny read or*"), [("or".to_owned(), PREFIXED)]);
