@@ -173,6 +173,10 @@ impl AccessRules {
     /// Returns the rights of the user `name`; `None` if there is no such user.
     pub fn rights(&self, name: &UserName) -> Option<Rights<'_>> {
         match self.user(name) {
+            // Otherwise a denial for an unknown user would open the grants of all users to it.
+            Some(user) if user.is_implied && user.permissions.summary().grants == 0 => {
+                Some(Rights::alone(&user.permissions))
+            }
             Some(user) => Some(Rights::new(&user.permissions, &self.everyone)),
             None => name.is_admin().then(Rights::of_administrator),
         }

@@ -29,6 +29,11 @@ impl<'a> Rights<'a> {
         Self { own, of_everyone, obeys_denials: true }
     }
 
+    /// Returns the rights of a user that does not get the permissions of all users.
+    pub(super) fn alone(own: &'a PermissionSet) -> Self {
+        Self::new(own, &NOTHING)
+    }
+
     /// Returns the rights of the built-in administrator.
     pub fn of_administrator() -> Self {
         Self::new(&EVERYTHING, &NOTHING)

@@ -240,6 +240,17 @@ fn user_that_an_acl_has_named_can_be_created_once_and_keeps_its_permissions() {
 }
 
 #[test]
+fn denial_for_an_unknown_user_gives_it_nothing() {
+    let mut rules = AccessRules::default();
+    assert_eq!(grant_to_everyone(&mut rules, 1, &["read topic:*"]), Ok(true));
+    assert_eq!(apply(&mut rules, 2, Change::GrantToPrincipal(permissions(&["deny read topic:payroll"]))), Ok(true));
+    assert!(!may_read(&rules, "orders/0"));
+
+    assert_eq!(apply(&mut rules, 3, Change::CreateUser(Create::default())), Ok(true));
+    assert!(may_read(&rules, "orders/0") && !may_read(&rules, "payroll/0"));
+}
+
+#[test]
 fn denial_that_would_not_bind_is_refused() {
     for (first, second) in [("administer *", "deny read payroll"), ("deny read payroll", "administer *")] {
         let mut rules = with_ann();
