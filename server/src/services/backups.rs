@@ -8,6 +8,7 @@ use quipu_formats::stored;
 use quipu_node::{ArchiveError, ImportedRecords, LogReader};
 use quipu_protocol::access::Action;
 use quipu_protocol::{LogId, LogPattern, Offset, Timestamp, UserName, v1};
+use quipu_state::catalog::Catalog;
 
 use super::directory::Directory;
 use super::log::Log;
@@ -38,6 +39,9 @@ pub(super) async fn check_readable(
     }
     let directory = Directory::of(permit).await?;
     directory.refresh().await?;
+    if pattern.as_topic().is_some() {
+        check_all_are_visible(permit, &pattern)?;
+    }
     for topic in permit.node().topics() {
         let partitions = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
         if !topic.is_plain_log && pattern.selects_topic(&topic.name, partitions) {
@@ -47,6 +51,20 @@ pub(super) async fn check_readable(
         }
     }
     Ok(v1::CheckReadableResponse {})
+}
+
+/// Checks that the caller may see all logs of `pattern`, which has the form `T/*`. A permission counts for that pattern
+/// by the partitions of `T` alone, but a backup also selects logs such as `T/notes`.
+fn check_all_are_visible(permit: &Permit, pattern: &LogPattern) -> Result<(), v1::Error> {
+    let selected =
+        |catalog: &Catalog| Vec::from_iter(catalog.names().keys().filter(|log| pattern.matches(log)).cloned());
+    let logs = permit.node().view_catalog(selected).unwrap_or_default();
+    if logs.iter().all(|log| permit.caller().sees(log.as_str())) {
+        return Ok(());
+    }
+    let user = permit.caller().user().map(UserName::to_string).unwrap_or_default();
+    let reason = format!("{pattern} matches a log that user {user} may not see: name the topic or the logs instead");
+    Err(v1::Error::permission_denied(v1::PermissionDenied { user, ..Default::default() }, reason))
 }
 
 pub(super) async fn export_cluster(

@@ -87,6 +87,12 @@ async fn denial_refuses_a_backup_of_its_logs_and_holds_after_a_restore() {
     old.succeeds(old.quipu(["access", "deny", "ann", "monitor", "shop-salaries"])).await;
     old.fails(create()).await.mentions("a denial");
     old.succeeds(old.quipu(["access", "revoke", "ann", "monitor", "shop-salaries", "--denial"])).await;
+
+    old.succeeds(old.quipu(["log", "create", "hr/notes"])).await;
+    old.succeeds(old.quipu(["access", "deny", "ann", "administer", "hr/notes"])).await;
+    let of_partitions = old.quipu_as("ann", &secret, ["backup", "create", "hr/*", "--store", store]);
+    old.fails(patient(of_partitions)).await.mentions("may not see");
+
     old.succeeds(old.quipu(["access", "deny", "*", "read", "topic:shop-sal*"])).await;
     old.fails(create()).await.mentions("a denial");
 
