@@ -85,7 +85,8 @@ impl Transactions {
     /// Returns true if the transaction is aborted, and false if it has ended by its commit.
     ///
     /// # Errors
-    /// If the coordinator or one of the participants does not answer. The call may be repeated.
+    /// If the coordinator or one of the participants does not answer. The call may then be repeated. Also if the
+    /// coordinator has forgotten the transaction, and so its outcome.
     pub async fn cancel(&self, key: &TransactionKey, participants: &BTreeSet<LogId>) -> Result<bool, v1::Error> {
         let reply = self.ask_coordinator(Step::Cancel, key, &[]).await?;
         let mut unmarked = participants.clone();

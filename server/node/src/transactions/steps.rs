@@ -110,12 +110,11 @@ impl Transactions {
             }
             Step::Verify => reply.number = coordinator.verify_participants(&key, &request.participants).await?,
             Step::Resolve | Step::Cancel => {
-                let (mut state, mut decided_at) = coordinator.resolve_transaction(&key).await?;
-                if step == Step::Cancel && state == v1::TransactionState::Open {
-                    // A commit may come first, so only the state afterwards shows the outcome.
-                    coordinator.abort_transaction(&key.transactional_id, key.number).await?;
-                    (state, decided_at) = coordinator.resolve_transaction(&key).await?;
-                }
+                let (state, decided_at) = if step == Step::Cancel {
+                    coordinator.cancel_transaction(&key).await?
+                } else {
+                    coordinator.resolve_transaction(&key).await?
+                };
                 reply.set_state(state);
                 reply.decided_at = decided_at;
             }

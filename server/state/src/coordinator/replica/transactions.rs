@@ -114,6 +114,24 @@ impl CoordinatorReplica {
     /// An unknown transaction counts as aborted. The coordinator forgets a committed one only after all participants
     /// have its marker, so what is still open cannot belong to it.
     pub async fn resolve_transaction(&self, key: &TransactionKey) -> Result<(TransactionState, i64), CoordinatorError> {
+        Ok(self.state_of(key).await?.unwrap_or((TransactionState::Aborted, 0)))
+    }
+
+    /// Aborts the transaction `key` unless it is decided. Returns its state, and the time of its commit if it was committed.
+    ///
+    /// An unknown transaction is refused as not open. It may have been committed since the caller found it open.
+    pub async fn cancel_transaction(&self, key: &TransactionKey) -> Result<(TransactionState, i64), CoordinatorError> {
+        let mut found = self.state_of(key).await?;
+        if matches!(found, Some((TransactionState::Open, _))) {
+            // A commit may come first, so only the state afterwards shows the outcome.
+            self.abort_transaction(&key.transactional_id, key.number).await?;
+            found = self.state_of(key).await?;
+        }
+        Ok(found.ok_or(Refused::from(Reason::NotOpen))?)
+    }
+
+    /// Returns the state and the time of the commit, if `key` is the last transaction of its id.
+    async fn state_of(&self, key: &TransactionKey) -> Result<Option<(TransactionState, i64)>, CoordinatorError> {
         let state = self.confirmed(|coordinator| {
             let row = coordinator.transactions.all().get(&key.transactional_id)?;
             if row.number != key.number || row.begun_by != key.producer {
@@ -121,7 +139,7 @@ impl CoordinatorReplica {
             }
             Some((row.state(), row.decided_at))
         });
-        Ok(state.await?.unwrap_or((TransactionState::Aborted, 0)))
+        state.await
     }
 
     /// Returns the last transaction of `id`, with the names of all its logs.
