@@ -188,6 +188,12 @@ impl Directory {
         Ok(self.permit.node().topics().into_iter().filter(|topic| self.sees(topic)).collect())
     }
 
+    /// Returns the topics on which the caller may do `action`, by name.
+    pub(crate) async fn topics_for(&self, action: Action) -> Result<Vec<Arc<Topic>>, v1::Error> {
+        self.confirm_rules().await?;
+        Ok(self.permit.node().topics().into_iter().filter(|topic| self.may(action, topic)).collect())
+    }
+
     /// Checks that this node's access rules are recent enough to decide which items of a listing the caller may see. A
     /// caller who may see nothing needs no check.
     pub(super) async fn confirm_rules(&self) -> Result<(), v1::Error> {
@@ -206,6 +212,12 @@ impl Directory {
 
     fn sees(&self, topic: &Topic) -> bool {
         self.permit.caller().is_unchecked() || self.may(Action::Describe, topic)
+    }
+
+    /// Returns true if the caller may see the replicas of `topic`. As in Kafka, `describe` on the cluster shows those of
+    /// all topics, apart from the audit log.
+    pub(super) fn sees_replicas_of(&self, topic: &Topic) -> bool {
+        self.sees(topic) || (self.has(&Need::Cluster(Action::Describe)) && !topic.name.as_log().is_audit())
     }
 
     /// Returns true if the caller may do `action` on `topic`.
@@ -228,15 +240,16 @@ impl Directory {
         Box::pin(self.permit.node().leaders().current_replicas_in(zone, listener, logs)).await
     }
 
-    /// Returns this node's replicas of the partitions that `is_requested` selects, in the topics that the caller may
-    /// see. They are sorted by topic and number.
+    /// Returns this node's replicas of the partitions that `is_requested` selects, as far as the caller may
+    /// [see](Self::sees_replicas_of) them. They are sorted by topic and number.
     pub(crate) async fn local_replicas(
         &self,
         is_requested: impl Fn(&TopicName, u32) -> bool,
     ) -> Result<Vec<LocalPartition>, v1::Error> {
         let node = self.permit.node();
         let mut found = Vec::new();
-        for topic in self.topics().await? {
+        self.confirm_rules().await?;
+        for topic in node.topics().into_iter().filter(|topic| self.sees_replicas_of(topic)) {
             for number in (0..topic.count()).filter(|number| is_requested(&topic.name, *number)) {
                 let Some((id, name)) = topic.partition(number) else { continue };
                 if node.replicas_of(&name).iter().any(|replica| replica.node == node.id()) {
@@ -259,7 +272,7 @@ impl Directory {
     /// Returns the size of this node's file system and its free space, in bytes. `None` if they are unknown, or the
     /// caller may not see the node's status.
     pub(crate) async fn total_and_free_bytes(&self) -> Option<(u64, u64)> {
-        if !self.permit.caller().may(&Need::AnyLog(&[Action::Monitor])) {
+        if !self.has(&Need::AnyLog(&[Action::Monitor])) && !self.has(&Need::Cluster(Action::Describe)) {
             return None;
         }
         Box::pin(self.permit.node().reports().total_and_free_bytes()).await

@@ -92,7 +92,7 @@ kafka_permissions! {
     // Urgent, because a full disk may need a move.
     relocations::reassign(change: &TopicReassignment) -> relocations::InvalidTargets =
         Rule::from(Need::Cluster(Alter)).urgent(change.to_string());
-    // Lists only the topics that the caller may monitor.
+    // Without `describe` on the cluster, it lists only the topics that the caller may see.
     relocations::list_relocations() -> relocations::ByTopic = Rule::from(Need::Status(Describe)).costs(Cost::Answer);
     relocations::elect_leaders(request: &LeaderElection) -> relocations::Elections =
         Rule::from(Need::Cluster(Alter)).urgent(request.to_string());

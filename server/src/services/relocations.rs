@@ -81,8 +81,10 @@ pub(super) async fn list_relocations(permit: &Permit) -> Result<ByTopic, v1::Err
     let directory = Directory::of(permit).await?;
     let mut topics = ByTopic::new();
     for (log, relocation) in relocations {
-        if let Some((topic, number)) = directory.name_of(log) {
-            topics.entry(topic).or_default().insert(number, relocation);
+        if let Some((topic, number)) = permit.node().topic_of(log)
+            && directory.sees_replicas_of(&topic)
+        {
+            topics.entry(topic.name.clone()).or_default().insert(number, relocation);
         }
     }
     Ok(topics)

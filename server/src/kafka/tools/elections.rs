@@ -81,7 +81,7 @@ async fn find_logs(
         return Ok(call.logs_of(&[Action::ClusterAction], requested).await);
     }
     let mut all = Vec::new();
-    for topic in call.directory.topics().await? {
+    for topic in call.directory.topics_for(Action::ClusterAction).await? {
         let partitions = (0..).zip(topic.partitions.iter().copied().map(Ok)).collect();
         all.push((topic.name.to_string().into(), partitions));
     }

@@ -102,3 +102,17 @@ async fn abort_by_a_marker_needs_alter_on_the_cluster() {
     assert_eq!(ann.call(abort).await.markers[0].topics[0].partitions[0].error_code, ErrorCode::NONE);
     assert_eq!(record(&cluster, "kafka/WriteTxnMarkers", "ok").await["target"], "transfers");
 }
+
+#[tokio::test]
+async fn permission_on_the_cluster_shows_the_replicas_of_all_topics() {
+    let cluster = Cluster::start().await;
+    assert_eq!(connect(&cluster.admin).await.create(1, &[]).await, ErrorCode::NONE);
+    let operator = cluster.user("operator", &[(Action::Describe, "cluster:*")]).await;
+    let tenant = cluster.user("tenant", &[(Action::Read, "other*")]).await;
+
+    for (user, expected) in [(operator, vec![TOPIC]), (tenant, Vec::new())] {
+        let described = connect(&user).await.call(describe_log_dirs::Request { topics: None }).await;
+        let names = described.results[0].topics.iter().map(|topic| topic.name.as_str());
+        assert_eq!(Vec::from_iter(names), expected);
+    }
+}
