@@ -164,6 +164,13 @@ fn reset_gives_a_plain_log_no_retention() {
 }
 
 #[test]
+fn plain_log_ignores_the_lists_of_throttled_replicas() {
+    let lists = changes("leader.replication.throttled.replicas=0:1,0:2 follower.replication.throttled.replicas=0:3");
+    let throttled = TopicSettings::default().changed_as_plain_log(LogAlteration::default(), &lists, &defaults(""));
+    assert_eq!(throttled, Ok(TopicSettings::default()));
+}
+
+#[test]
 fn refusal_of_a_log_is_translated_word_by_word() {
     let translated = in_kafkas_words("invalid local_retention_ms: below retention_ms, see transactions");
     assert_eq!(translated, "invalid local.retention.ms: below retention.ms, see transactions");

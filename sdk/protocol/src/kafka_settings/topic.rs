@@ -4,7 +4,7 @@ use super::setting::{DEFAULT, Effect, KafkaSetting, LOCAL_RETENTION, Properties,
 use super::table::{
     REMOTE_COPY_DISABLE, REMOTE_STORAGE_ENABLE, TIMESTAMP_DIFFERENCE, TOPIC_SETTINGS, followed_settings, with_defaults,
 };
-use super::values::is_true;
+use super::values::{Values, is_true};
 use crate::{BadSetting, LOG_SETTINGS, LogAlteration, LogConfig, LogSetting, v1};
 
 /// All settings of a topic.
@@ -96,7 +96,8 @@ impl TopicSettings {
                 Effect::SetsIfTiered(_) | Effect::EnablesTiering => settings.config.is_tiered(),
                 Effect::None | Effect::StopsUploads => false,
             };
-            if is_expressed {
+            // Kafka's tool sets the lists of throttled replicas for each topic that it moves. They have no effect.
+            if is_expressed || setting.values == Values::Replicas {
                 settings.properties.remove(setting.name);
             }
         }
