@@ -183,12 +183,15 @@ fn changed_quotas(before: Quotas, after: Quotas) -> String {
 ///
 /// Grants come before their revocations, so that no client is locked out in between. New denials come before both, and
 /// old ones end after both, so that no client gets rights in between that neither the cluster nor the file gives it.
+/// An administrator can have no denial. So a user that changes between the two loses the one before it gets the other.
 fn user_changes(present: &Definitions, wanted: &Definitions) -> Vec<Step> {
     let mut steps = Vec::new();
+    let mut demotions = Vec::new();
     let mut denials = Vec::new();
     let mut grants = Vec::new();
     let mut revocations = Vec::new();
     let mut ended_denials = Vec::new();
+    let mut promotions = Vec::new();
     for (name, (quotas, permissions)) in &wanted.users {
         let (present_quotas, granted) = present.users.get(name).cloned().unwrap_or_default();
         let changed = changed_quotas(present_quotas, *quotas);
@@ -199,17 +202,26 @@ fn user_changes(present: &Definitions, wanted: &Definitions) -> Vec<Step> {
         }
         let held: BTreeSet<&Permission> = granted.iter().collect();
         let listed: BTreeSet<&Permission> = permissions.iter().collect();
+        let has_denial = held.union(&listed).any(|permission| permission.effect == Effect::Deny);
         for permission in listed.difference(&held).copied() {
-            let phase = if permission.effect == Effect::Deny { &mut denials } else { &mut grants };
+            let phase = match permission.effect {
+                Effect::Deny => &mut denials,
+                Effect::Allow if has_denial && permission.is_everything() => &mut promotions,
+                Effect::Allow => &mut grants,
+            };
             let text = format!("+ permission of {name}: {}", permission.to_line());
             phase.push(Operation::Grant(name.clone(), permission.clone()).step(&text));
         }
         for permission in held.difference(&listed).copied() {
-            let phase = if permission.effect == Effect::Deny { &mut ended_denials } else { &mut revocations };
+            let phase = match permission.effect {
+                Effect::Deny => &mut ended_denials,
+                Effect::Allow if has_denial && permission.is_everything() => &mut demotions,
+                Effect::Allow => &mut revocations,
+            };
             phase.push(revocation(name, permission));
         }
     }
-    steps.extend([denials, grants, revocations, ended_denials].into_iter().flatten());
+    steps.extend([demotions, denials, grants, revocations, ended_denials, promotions].into_iter().flatten());
     steps
 }
 
@@ -322,6 +334,16 @@ mod tests {
             "- permission of ann: deny read ab",
         ];
         assert_eq!(Vec::from_iter(steps.iter().map(|step| step.text.as_str())), expected);
+    }
+
+    #[test]
+    fn user_never_is_an_administrator_with_a_denial() {
+        let ann = |line: &str| Definitions::parse(&format!("[users.ann]\npermissions = ['{line}']")).expect("valid");
+        for (before, after) in [("administer *", "deny read a"), ("deny read a", "administer *")] {
+            let steps = changes(&ann(before), &ann(after)).expect("possible");
+            let expected = [format!("- permission of ann: {before}"), format!("+ permission of ann: {after}")];
+            assert_eq!(Vec::from_iter(steps.into_iter().map(|step| step.text)), expected);
+        }
     }
 
     #[test]
