@@ -221,7 +221,7 @@ async fn fetch_group_offsets(
 async fn read_offsets(call: &Call, group_id: &str, requires_stable: bool) -> Result<Offsets, Failure> {
     // In an outdated catalog, a topic's name could still refer to a deleted log. The client would then get the deleted
     // log's offset for the new topic of the same name.
-    call.directory.refresh().await?;
+    let refreshed = call.directory.refresh().await;
     let read = |group: &ConsumerGroup| {
         let mut unstable = BTreeSet::new();
         if requires_stable {
@@ -230,7 +230,11 @@ async fn read_offsets(call: &Call, group_id: &str, requires_stable: bool) -> Res
         Offsets { committed: group.offsets.clone(), unstable }
     };
     let group = call.group_for(Action::Describe, group_id).await?;
-    Ok(group.look(|group| group.map(read).unwrap_or_default()).await?)
+    let offsets = group.look(|group| group.map(read).unwrap_or_default()).await?;
+    // This node is the coordinator, so the client has only to wait for the catalog. After any other code, librdkafka does
+    // not ask again, and leaves the partitions unread until the next rebalance.
+    refreshed.map_err(|error| Failure::from(error).or_retry_with(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS))?;
+    Ok(offsets)
 }
 
 /// Merges the topics and partitions that a request names more than once.

@@ -93,6 +93,8 @@ struct Requests<'a> {
     frames: FrameReader,
     login: Login,
     fetches: fetch::Session,
+    /// True once a ConsumerGroupHeartbeat has succeeded.
+    has_answered_heartbeat: bool,
     unconfirmed: Arc<Unconfirmed>,
     /// Kind of the previous request, which decides whether [`IDLE_AFTER_OFFSETS`] applies.
     last_key: Option<ApiKey>,
@@ -124,6 +126,7 @@ pub(super) async fn serve(
         frames: FrameReader::new(reading),
         login,
         fetches: fetch::Session::default(),
+        has_answered_heartbeat: false,
         unconfirmed: Arc::default(),
         last_key: None,
     };
@@ -290,9 +293,11 @@ impl Requests<'_> {
     /// result is then `None`.
     async fn answer(&mut self, call: &Call, key: ApiKey, body: Bytes) -> Result<Option<Response>, Close> {
         let may_wait = matches!(key, ApiKey::Fetch | ApiKey::JoinGroup | ApiKey::SyncGroup);
+        let answer =
+            dispatch(key, call, body, &mut self.fetches, &mut self.has_answered_heartbeat, &self.link.send_queue);
         let response = tokio::select! {
             biased;
-            response = dispatch(key, call, body, &mut self.fetches, &self.link.send_queue) => response?,
+            response = answer => response?,
             _ = self.link.ended.run_until_cancelled(self.frames.closed()), if may_wait => return Ok(None),
         };
         let bytes = response.pieces.iter().map(|piece| piece.len() as u64).sum();

@@ -39,6 +39,7 @@ pub(super) fn dispatch<'a>(
     call: &'a Call,
     body: Bytes,
     fetches: &'a mut fetch::Session,
+    has_answered_heartbeat: &'a mut bool,
     send_queue: &'a Arc<SendQueue>,
 ) -> BoxFuture<'a, Result<Response, Close>> {
     match key {
@@ -77,7 +78,12 @@ pub(super) fn dispatch<'a>(
         ApiKey::OffsetFetch => run(call, body, committed::offset_fetch),
         ApiKey::OffsetDelete => run(call, body, committed::offset_delete),
         ApiKey::TxnOffsetCommit => run(call, body, committed::txn_offset_commit),
-        ApiKey::ConsumerGroupHeartbeat => run(call, body, members::consumer_group_heartbeat),
+        ApiKey::ConsumerGroupHeartbeat => Box::pin(async move {
+            let request = decode_request(&call.header, body, MAX_ELEMENTS)?;
+            let response = members::consumer_group_heartbeat(call, has_answered_heartbeat, request).await;
+            let pieces = encode_response::<quipu_kafka::consumer_group_heartbeat::Request>(&call.header, &response);
+            Ok(Response::without_records(pieces))
+        }),
         ApiKey::ConsumerGroupDescribe => run(call, body, members::consumer_group_describe),
         ApiKey::AddPartitionsToTxn => run(call, body, transactions::add_partitions_to_txn),
         ApiKey::AddOffsetsToTxn => run(call, body, transactions::add_offsets_to_txn),

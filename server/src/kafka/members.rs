@@ -30,17 +30,24 @@ const CLASSIC_MEMBER: i8 = 0;
 const CONSUMER_MEMBER: i8 = 1;
 
 /// Answers ConsumerGroupHeartbeat, with which a member joins its group, stays in it and leaves it.
+///
+/// `has_answered` is true once a heartbeat has succeeded on this connection. Until then, the member may have missed an
+/// answer: after a timeout, librdkafka repeats its request unchanged, on a new connection.
 pub(super) async fn consumer_group_heartbeat(
     call: &Call,
+    has_answered: &mut bool,
     request: heartbeat::Request,
-) -> Result<heartbeat::Response, Close> {
-    match answer(call, request).await {
-        Ok(response) => Ok(response),
+) -> heartbeat::Response {
+    match answer(call, request, !*has_answered).await {
+        Ok(response) => {
+            *has_answered = true;
+            response
+        }
         Err(failure) => {
             // An upgrade can collide with a classic rebalance. Clients of this protocol do not retry that code.
             let failure = failure.replacing(ErrorCode::REBALANCE_IN_PROGRESS, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
             let failure = failure.or_retry_with(ErrorCode::COORDINATOR_NOT_AVAILABLE);
-            Ok(heartbeat::Response { error_code: failure.code, error_message: failure.message, ..Default::default() })
+            heartbeat::Response { error_code: failure.code, error_message: failure.message, ..Default::default() }
         }
     }
 }
@@ -52,7 +59,11 @@ pub(super) async fn consumer_group_heartbeat(
 /// 2. The fields of the request are applied to it, and its topics are looked up.
 /// 3. The coordinator receives the whole member, and moves its assignment one step towards the target assignment. A join
 ///    also brings what the coordinator needs to upgrade a classic group.
-async fn answer(call: &Call, request: heartbeat::Request) -> Result<heartbeat::Response, Failure> {
+async fn answer(
+    call: &Call,
+    request: heartbeat::Request,
+    may_be_repeated: bool,
+) -> Result<heartbeat::Response, Failure> {
     check(&request)?;
     let group = call.group(&request.group_id).await?;
     let joins = request.member_epoch == 0;
@@ -66,7 +77,7 @@ async fn answer(call: &Call, request: heartbeat::Request) -> Result<heartbeat::R
         member_epoch: request.member_epoch,
         ..Default::default()
     };
-    let sender =
+    let mut sender =
         ConsumerId { member: member_id, instance: request.instance_id.clone(), generation: request.member_epoch };
     if request.member_epoch < 0 {
         group.change(Some(sender), GroupAction::Reconcile(Reconcile::default())).await?;
@@ -74,7 +85,12 @@ async fn answer(call: &Call, request: heartbeat::Request) -> Result<heartbeat::R
     }
 
     let mut member = if joins { newcomer(call, &sender) } else { group.renew_member(&sender).await? };
-    let assigned_before = member.progress.take().unwrap_or_default().assigned;
+    let before = member.progress.take().unwrap_or_default();
+    // The missed answer may have begun an epoch. That happens only when the member reads no partition that it has to
+    // release, so it need not prove that by a list.
+    if may_be_repeated && request.topic_partitions.is_none() && !joins && sender.generation == before.previous_epoch {
+        sender.generation = before.epoch;
+    }
 
     let owned = owned_partitions(call, &request);
     let reports_owned = joins || request.topic_partitions.is_some();
@@ -86,7 +102,8 @@ async fn answer(call: &Call, request: heartbeat::Request) -> Result<heartbeat::R
     let upgrade = if joins { mixed_groups::upgrade_of(call, &group).await? } else { None };
     let heartbeat = Reconcile { member: Some(member), reports_owned, owned, upgrade };
     let (progress, state) = group.reconcile(&sender, heartbeat).await?;
-    let needs_assignment = is_full || progress.epoch != sender.generation || progress.assigned != assigned_before;
+    let needs_assignment =
+        is_full || may_be_repeated || progress.epoch != sender.generation || progress.assigned != before.assigned;
     Ok(heartbeat::Response {
         member_epoch: progress.epoch,
         heartbeat_interval_ms: int(heartbeat_interval_ms(call, state)),

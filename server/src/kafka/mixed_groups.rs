@@ -17,6 +17,10 @@ use super::call::{Call, int};
 use super::failure::Failure;
 use crate::services::ConsumerGroupHandle;
 
+/// The assignors of Kafka's clients. Data in their assignments means nothing: librdkafka only copies it from the member's
+/// subscription.
+const STANDARD_ASSIGNORS: [&str; 4] = ["cooperative-sticky", "range", "roundrobin", "sticky"];
+
 /// Describes the members of a classic consumer group, so that the coordinator can take over their assignments. Returns
 /// `None` if the group is server-assigned already, or has no members.
 ///
@@ -39,19 +43,19 @@ pub(super) async fn upgrade_of(call: &Call, handle: &ConsumerGroupHandle) -> Res
         members.push(UpgradedMember {
             id: member.id.clone(),
             subscription: Some(subscription_to(call, &member.topics, |_| true)),
-            assigned: assigned_partitions(call, member)?,
+            assigned: assigned_partitions(call, &group.protocol, member)?,
             owned,
         });
     }
     Ok(Some(Upgrade { step: group.step, members }))
 }
 
-/// Returns the partitions that the leading member has last assigned to `member`.
-fn assigned_partitions(call: &Call, member: &Consumer) -> Result<Vec<TopicPartition>, Failure> {
+/// Returns the partitions that the leading member has last assigned to `member`, with this `assignor`.
+fn assigned_partitions(call: &Call, assignor: &str, member: &Consumer) -> Result<Vec<TopicPartition>, Failure> {
     if member.assignment.is_empty() {
         return Ok(Vec::new());
     }
-    if consumer::has_user_data(&member.assignment) == Some(true) {
+    if !STANDARD_ASSIGNORS.contains(&assignor) && consumer::has_user_data(&member.assignment) == Some(true) {
         return Err(cannot_upgrade("its assignor sends data of its own, which the coordinator cannot compute"));
     }
     let named = consumer::assigned_partitions(&member.assignment);

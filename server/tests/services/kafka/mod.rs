@@ -6,6 +6,7 @@ mod forgotten;
 mod hanging_store;
 mod idle_consumers;
 mod leader_epochs;
+mod members;
 mod settings;
 pub(crate) mod tools;
 
