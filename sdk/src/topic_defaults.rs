@@ -8,7 +8,7 @@ use quipu_protocol::v1::topics_client::TopicsClient;
 
 use crate::cluster::{CallError, Target};
 use crate::wire::FromMessage;
-use crate::{Client, LOG_SETTINGS, LogSetting, RequestError};
+use crate::{BadSetting, Client, LOG_SETTINGS, LogSetting, RequestError};
 
 /// One default of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,6 +35,14 @@ pub struct ChangedTopicDefaults {
 }
 
 impl TopicDefault {
+    /// Checks that the cluster has a default of this `name`, and that `value` is valid for it.
+    ///
+    /// # Errors
+    /// Names the valid names or values.
+    pub fn check(name: &str, value: &str) -> Result<(), BadSetting> {
+        KafkaSetting::of_cluster(name)?.check(value)
+    }
+
     /// Returns the setting of a log that this default determines in the topics that follow it.
     pub fn log_setting(&self) -> Option<&'static LogSetting> {
         let name = KafkaSetting::of_cluster(&self.name).ok()?.counterpart()?.name;
@@ -55,11 +63,13 @@ impl Client {
     ///
     /// The change reaches each topic whose [property](crate::TopicSummary::properties) has the value `default`. A lower
     /// retention deletes records there: see [`preview_topic_defaults`](Self::preview_topic_defaults).
+    /// The change is refused if it would shorten more topics than `max_shortened`.
     pub async fn change_topic_defaults(
         &self,
         changes: BTreeMap<String, Option<String>>,
+        max_shortened: Option<u64>,
     ) -> Result<ChangedTopicDefaults, RequestError> {
-        self.send_topic_defaults(request_for(changes)).await
+        self.send_topic_defaults(v1::ChangeTopicDefaultsRequest { max_shortened, ..request_for(changes) }).await
     }
 
     /// Returns the effect that [`change_topic_defaults`](Self::change_topic_defaults) would have, and changes nothing.
@@ -82,5 +92,5 @@ impl Client {
 
 fn request_for(changes: BTreeMap<String, Option<String>>) -> v1::ChangeTopicDefaultsRequest {
     let settings = changes.into_iter().map(|(name, value)| v1::TopicProperty { name, value }).collect();
-    v1::ChangeTopicDefaultsRequest { settings, dry_run: false }
+    v1::ChangeTopicDefaultsRequest { settings, dry_run: false, max_shortened: None }
 }

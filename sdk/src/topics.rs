@@ -12,8 +12,7 @@ use crate::options::setters;
 use crate::requests::decode;
 use crate::wire::{self, MalformedResponse, TryFromMessage};
 use crate::{
-    Client, ConfigError, LogAlteration, LogConfig, LogRef, ProducerConfig, RequestError, TopicDefault, TopicError,
-    TopicProducer,
+    Client, ConfigError, LogAlteration, LogConfig, LogRef, ProducerConfig, RequestError, TopicError, TopicProducer,
 };
 
 /// Configuration of a new topic.
@@ -115,17 +114,16 @@ impl TopicConfig {
         Self { partitions, config: LogConfig::default(), properties: BTreeMap::new() }
     }
 
-    /// Returns the settings that a cluster with these `defaults` would store: the configuration has the effects of the
-    /// properties.
+    /// Returns the settings that a cluster would store: the configuration has the effects of the properties. `defaults`
+    /// has the values of the cluster's [defaults](Client::topic_defaults) that are set.
     ///
     /// # Errors
     /// Fails if a property is invalid, or contradicts the configuration.
-    pub fn resolved(&self, defaults: &[TopicDefault]) -> Result<Self, BadSetting> {
-        let defaults = defaults.iter().map(|default| (default.name.clone(), default.value.clone())).collect();
+    pub fn resolved(&self, defaults: &BTreeMap<String, String>) -> Result<Self, BadSetting> {
         let property = |(name, value)| v1::TopicProperty { name, value: Some(value) };
         let properties: Vec<_> = self.properties.clone().into_iter().map(property).collect();
         let TopicSettings { config, properties } =
-            TopicSettings::created(self.config.on_wire(), &properties, &defaults)?;
+            TopicSettings::created(self.config.on_wire(), &properties, defaults)?;
         Ok(Self { partitions: self.partitions, config: wire::FromMessage::of(config), properties })
     }
 
@@ -160,12 +158,27 @@ impl Client {
 
     /// Changes all partitions of a topic, or adds partitions. May be repeated.
     pub async fn alter_topic(&self, topic: &TopicName, change: TopicAlteration) -> Result<ChangedTopic, TopicError> {
+        self.send_alteration(topic, change, false).await
+    }
+
+    /// Returns the topic as [`alter_topic`](Self::alter_topic) would leave it, and changes nothing.
+    pub async fn preview_topic(&self, topic: &TopicName, change: TopicAlteration) -> Result<ChangedTopic, TopicError> {
+        self.send_alteration(topic, change, true).await
+    }
+
+    async fn send_alteration(
+        &self,
+        topic: &TopicName,
+        change: TopicAlteration,
+        dry_run: bool,
+    ) -> Result<ChangedTopic, TopicError> {
         let request = v1::AlterTopicRequest {
             name: topic.to_string(),
             // On the wire, 0 keeps the number of partitions.
             partitions: change.partitions.unwrap_or_default(),
             change: Some(change.change.on_wire()),
             properties: change.properties.into_iter().map(|(name, value)| v1::TopicProperty { name, value }).collect(),
+            dry_run,
             ..Default::default()
         };
         let call = |channel| async { service(channel).alter_topic(request.clone()).await };

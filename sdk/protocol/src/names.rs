@@ -155,6 +155,12 @@ impl TopicName {
         LogName(format!("{self}/{number}"))
     }
 
+    /// Returns the FNV-1a hash of a list of `names`. It is part of stored commands, so it must never change.
+    pub fn stable_hash_of(names: &[Self]) -> u64 {
+        let texts: Vec<&str> = names.iter().map(Self::as_str).collect();
+        stable_hash(&texts.join(","))
+    }
+
     /// Returns the log name with the same text. A plain log of that name counts as this topic. It need not exist.
     pub fn as_log(&self) -> LogName {
         LogName(self.0.clone())

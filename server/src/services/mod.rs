@@ -88,7 +88,7 @@ pub use read::Reader;
 pub use read_buffers::Buffered;
 pub(crate) use refused_topics::{RefusedTopics, TopicRequest};
 pub(crate) use relocations::{LeaderElection, TopicReassignment};
-pub(crate) use topic_defaults::present_defaults;
+pub(crate) use topic_defaults::{MAX_SHORTENED, present_defaults};
 pub(crate) use transactions::{ANY_CONNECTION, OpenTransaction, TransactionHandle};
 
 /// Maximum of `max_batch_bytes` for every log.

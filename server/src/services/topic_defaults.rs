@@ -10,6 +10,8 @@ use super::permit::Permit;
 use super::topics::{change, refreshed_directory};
 use crate::security::{AuditedCall, Need, WithoutAudit};
 
+/// The field that an error names if a change would shorten too many topics.
+pub(crate) const MAX_SHORTENED: &str = "max_shortened";
 /// Maximum number of topics that an answer names.
 const MAX_LISTED_TOPICS: usize = 1_000;
 /// Number of topics that one audit record names. That many of the longest names fit into its target.
@@ -46,9 +48,11 @@ pub(super) async fn describe_topic_defaults(
 
 /// Changes defaults.
 ///
-/// 1. The newest catalog yields the topics that will keep fewer records. A dry run ends here.
+/// 1. The newest catalog yields the topics that will keep fewer records. A dry run ends here, and so does a
+///    change that would shorten more topics than the request allows.
 /// 2. The audit log gets their names, before any of their records can be deleted.
-/// 3. The catalog changes the defaults and the topics in one command.
+/// 3. The catalog changes the defaults and the topics in one command. It refuses the command if other topics would
+///    keep less by now. The client then repeats its request.
 pub(super) async fn change_topic_defaults(
     permit: &Permit,
     request: v1::ChangeTopicDefaultsRequest,
@@ -60,6 +64,13 @@ pub(super) async fn change_topic_defaults(
         return Err(v1::Error::invalid_argument("settings", "a setting is named twice"));
     }
     let shortened = permit.node().view_catalog(|catalog| catalog.shortened_by(&after)).unwrap_or_default();
+    if let Some(allowed) = request.max_shortened
+        && shortened.len() as u64 > allowed
+    {
+        let count = shortened.len();
+        let reason = format!("the number of topics that would keep fewer records is {count}, and may be {allowed}");
+        return Err(v1::Error::invalid_argument(MAX_SHORTENED, reason));
+    }
     let visible = shortened.iter().filter(|name| permit.caller().may(&Need::Topic(Action::Describe, (*name).clone())));
     let mut answer = v1::TopicDefaultsChanged {
         changed: after != before,
@@ -70,10 +81,12 @@ pub(super) async fn change_topic_defaults(
         return Ok(answer);
     }
 
+    let command =
+        ChangeTopicDefaults { settings: request.settings, shortened_hash: TopicName::stable_hash_of(&shortened) };
     let mut records = Vec::new();
     let outcome = async {
         audit_shortened(permit, &shortened, &mut records).await?;
-        change(permit, None, Change::Defaults(ChangeTopicDefaults { settings: request.settings })).await
+        change(permit, None, Change::Defaults(command)).await
     };
     let outcome = Box::pin(outcome).await;
     for record in records {

@@ -218,6 +218,36 @@ async fn lower_default_needs_a_confirmation_and_deletes_records_only_in_the_topi
     cluster.quipu(["read", "forever"]).succeeds().await.prints("old\nnew\n");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn alteration_by_which_a_default_deletes_records_needs_a_confirmation() {
+    let cluster = Cluster::start(1).await;
+    let follows = ["--property", "retention.ms=default"];
+    let deletes = ["--cleanup-policy", "delete"];
+    cluster.quipu(["topic", "create", "forever"]).succeeds().await;
+    cluster.quipu(["topic", "create", "compacted", "--cleanup-policy", "compact"]).succeeds().await;
+    cluster.quipu(["topic", "alter", "compacted", follows[0], follows[1]]).succeeds().await;
+
+    for (topic, [flag, value]) in [("forever", follows), ("compacted", deletes)] {
+        let unconfirmed = cluster.quipu(["topic", "alter", topic, flag, value]).run().await;
+        unconfirmed.exits_with(2).complains_of("retention.ms=604800000");
+        cluster.quipu(["topic", "alter", topic, flag, value, "--yes"]).succeeds().await.shows("changed");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn export_carries_the_defaults_to_another_cluster() {
+    let (source, target) = tokio::join!(Cluster::start(1), Cluster::start(1));
+    source.quipu(["topic", "defaults", "--set", "log.retention.ms=30d"]).succeeds().await;
+    source.quipu(["topic", "create", "follows", "--property", "retention.ms=default"]).succeeds().await;
+    let file = source.quipu(["export"]).succeeds().await.text().to_owned();
+    let path = target.directory().join("cluster.toml").display().to_string();
+    std::fs::write(&path, &file).expect("a file");
+
+    target.quipu(["apply", &path]).succeeds().await;
+    target.quipu(["topic", "describe", "follows"]).succeeds().await.shows("retention_ms 2592000000");
+    target.quipu(["apply", &path]).succeeds().await.prints("made 0 changes\n");
+}
+
 /// Starts a cluster with the topic `orders`, which has three partitions.
 async fn with_orders(nodes: u16) -> Cluster {
     let cluster = Cluster::start(nodes).await;

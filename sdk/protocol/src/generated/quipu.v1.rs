@@ -6401,6 +6401,9 @@ pub struct ChangeTopicDefaultsRequest {
     /// True to report the effect, and to change nothing.
     #[prost(bool, tag = "2")]
     pub dry_run: bool,
+    /// The change is refused if more topics than this would keep fewer records.
+    #[prost(uint64, optional, tag = "3")]
+    pub max_shortened: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TopicDefaultsChanged {

@@ -97,6 +97,21 @@ fn invalid_property_is_refused_by_its_name() {
 }
 
 #[test]
+fn more_copies_than_a_majority_are_not_promised() {
+    let created = |replicas, properties| {
+        TopicSettings::created(LogConfig { replicas, ..LogConfig::default() }, &changes(properties), &defaults(""))
+    };
+    created(Some(1), "min.insync.replicas=2").expect("fits three replicas");
+    created(None, "min.insync.replicas=3").expect_err("two of three acknowledge");
+    let five = created(Some(5), "min.insync.replicas=3").expect("three of five acknowledge");
+
+    let fewer = LogAlteration { replicas: Some(Some(3)), ..LogAlteration::default() };
+    five.changed(fewer, &[], &defaults("")).expect_err("two of three acknowledge");
+    five.changed(fewer, &changes("min.insync.replicas=2"), &defaults("")).expect("the promise is lowered too");
+    five.changed(LogAlteration::default(), &changes("min.insync.replicas=4"), &defaults("")).expect_err("too many");
+}
+
+#[test]
 fn default_reaches_only_a_topic_that_follows_it() {
     let cluster = "log.retention.ms=9";
     for (properties, retention, report) in [

@@ -2,7 +2,8 @@
 
 use super::setting::{DEFAULT, Effect, KafkaSetting, LOCAL_RETENTION, Properties, log_setting, value_in};
 use super::table::{
-    REMOTE_COPY_DISABLE, REMOTE_STORAGE_ENABLE, TIMESTAMP_DIFFERENCE, TOPIC_SETTINGS, followed_settings, with_defaults,
+    MIN_INSYNC_REPLICAS, REMOTE_COPY_DISABLE, REMOTE_STORAGE_ENABLE, TIMESTAMP_DIFFERENCE, TOPIC_SETTINGS,
+    followed_settings, with_defaults,
 };
 use super::values::{Values, is_true};
 use crate::{BadSetting, LOG_SETTINGS, LogAlteration, LogConfig, LogSetting, v1};
@@ -33,6 +34,8 @@ impl TopicSettings {
         settings.store(properties)?;
         if config.restoring.is_some() {
             settings.remove_contradictions(defaults);
+        } else {
+            settings.check_copies()?;
         }
         settings.resolve(defaults);
         for (setting, _) in config.settings() {
@@ -65,6 +68,9 @@ impl TopicSettings {
         }
 
         settings.store(properties)?;
+        if change.replicas.is_some() || properties.iter().any(|property| property.name == MIN_INSYNC_REPLICAS) {
+            settings.check_copies()?;
+        }
         settings.resolve(defaults);
         for setting in LOG_SETTINGS.iter().filter(|setting| is_altered(setting)) {
             settings.check_agrees(setting, &requested)?;
@@ -140,6 +146,22 @@ impl TopicSettings {
             }
         }
         Ok(())
+    }
+
+    /// Fails if `min.insync.replicas` promises more copies of an acknowledged record than a majority has. A topic with
+    /// fewer than three replicas counts as one with three, so that its settings also fit a cluster for development.
+    fn check_copies(&self) -> Result<(), BadSetting> {
+        let text = self.properties.get(MIN_INSYNC_REPLICAS);
+        let Some(promised) = text.and_then(|text| text.trim().parse::<u32>().ok()) else { return Ok(()) };
+        let majority = self.config.replicas.unwrap_or_default().max(3) / 2 + 1;
+        if promised <= majority {
+            return Ok(());
+        }
+        let reason = format!(
+            "{promised} copies cannot be promised, because a majority of the replicas acknowledges a record: \
+             expected at most {majority}, or more replicas"
+        );
+        Err(BadSetting { setting: MIN_INSYNC_REPLICAS, reason })
     }
 
     /// Gives `setting` its default.

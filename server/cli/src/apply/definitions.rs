@@ -16,6 +16,9 @@ use crate::partitions::is_denied;
 use crate::topic::property::without_unit;
 use crate::user::quota::parse_limit;
 
+/// Values of defaults, by the names of Kafka's broker settings.
+pub(super) type TopicDefaults = BTreeMap<String, String>;
+
 /// The logs, topics and users of a cluster or of a file. In a file, all ids are 0.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Definitions {
@@ -27,8 +30,8 @@ pub(super) struct Definitions {
     pub(super) default_quotas: Option<Quotas>,
     /// True if the users could not be listed, because the cluster has no TLS or the caller is not an administrator.
     pub(super) hides_users: bool,
-    /// The defaults that the topics of a cluster may follow. A file has none.
-    pub(super) topic_defaults: Vec<TopicDefault>,
+    /// The defaults of topics that are set; `None` for a file that does not mention them, and for a cluster that has none.
+    pub(super) topic_defaults: Option<TopicDefaults>,
 }
 
 /// The TOML file, with one unchecked table for each log, topic and user.
@@ -43,6 +46,8 @@ struct File {
     users: BTreeMap<String, Table>,
     #[serde(skip_serializing_if = "Option::is_none")]
     default_quotas: Option<Table>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    topic_defaults: Option<Table>,
 }
 
 impl Definitions {
@@ -64,7 +69,9 @@ impl Definitions {
             let definition = TopicConfig::new(topic.partitions).config(config).properties(topic.properties);
             found.topics.insert(topic.name, (topic.id, definition));
         }
-        found.topic_defaults = client.topic_defaults().await?;
+        let set = client.topic_defaults().await?.into_iter().filter(|default| default.is_set);
+        let set: TopicDefaults = set.map(|default| (default.name, default.value)).collect();
+        found.topic_defaults = (!set.is_empty()).then_some(set);
         let status = client.status().await?;
         let has_tls = status.nodes.iter().any(|node| node.security.is_some());
         if !has_tls {
@@ -92,7 +99,7 @@ impl Definitions {
 
     /// Parses the text of a file, and checks each of its tables.
     pub(super) fn parse(text: &str) -> Result<Self, FileError> {
-        let File { logs, topics, mut users, default_quotas } = toml::from_str(text)?;
+        let File { logs, topics, mut users, default_quotas, topic_defaults } = toml::from_str(text)?;
         let everyone = UserName::everyone();
         let of_everyone = users.remove(everyone.as_str());
         let mut users = section("users", users, user)?;
@@ -110,7 +117,7 @@ impl Definitions {
             users,
             default_quotas: default_quotas.as_ref().map(quotas).transpose().map_err(FileError::DefaultQuotas)?,
             hides_users: false,
-            topic_defaults: Vec::new(),
+            topic_defaults: topic_defaults.map(defaults_of_topics).transpose().map_err(FileError::TopicDefaults)?,
         })
     }
 
@@ -119,6 +126,7 @@ impl Definitions {
         let mut file = File {
             logs: self.logs.iter().map(|(name, (_, config))| (name.to_string(), settings(config))).collect(),
             default_quotas: self.default_quotas.as_ref().map(quota_table),
+            topic_defaults: self.topic_defaults.as_ref().map(table_of_texts),
             ..File::default()
         };
         for (name, (_, topic)) in &self.topics {
@@ -194,15 +202,33 @@ fn topic(mut table: Table) -> Result<TopicConfig, TableError> {
         Some(properties) => properties.try_into().map_err(|error| TableError::Properties(Box::new(error)))?,
         None => Table::new(),
     };
-    let property = |(key, value): (String, Value)| match without_unit(&key, &text(&value)) {
-        Ok(text) => Ok((key, text)),
-        Err(reason) => Err(TableError::of_value(&key, &value, reason)),
-    };
-    let properties = properties.into_iter().map(property).collect::<Result<_, _>>()?;
+    let properties = kafka_settings(properties)?;
     // All other keys are settings of the partitions.
     let config = config(&table)?;
     let Some(partitions @ 1..=TopicName::MAX_PARTITIONS) = partitions else { return Err(TableError::Partitions) };
     Ok(TopicConfig::new(partitions).config(config).properties(properties))
+}
+
+/// Parses the table of the defaults of topics.
+fn defaults_of_topics(table: Table) -> Result<TopicDefaults, TableError> {
+    let defaults = kafka_settings(table)?;
+    for (name, value) in &defaults {
+        TopicDefault::check(name, value)?;
+    }
+    Ok(defaults)
+}
+
+/// Converts the values of a `table` with Kafka's settings to their texts.
+fn kafka_settings(table: Table) -> Result<BTreeMap<String, String>, TableError> {
+    let setting = |(key, value): (String, Value)| match without_unit(&key, &text(&value)) {
+        Ok(text) => Ok((key, text)),
+        Err(reason) => Err(TableError::of_value(&key, &value, reason)),
+    };
+    table.into_iter().map(setting).collect()
+}
+
+fn table_of_texts(texts: &BTreeMap<String, String>) -> Table {
+    texts.iter().map(|(name, text)| (name.clone(), Value::String(text.clone()))).collect()
 }
 
 /// Parses the table of a user.

@@ -11,6 +11,8 @@ pub(super) enum FileError {
     Table { section: &'static str, name: String, reason: TableError },
     #[error("[default_quotas] {0}")]
     DefaultQuotas(TableError),
+    #[error("[topic_defaults] {0}")]
+    TopicDefaults(TableError),
     #[error(transparent)]
     ReservedName(#[from] ReservedName),
     #[error("log {log}: the name belongs to the topic {topic}")]

@@ -112,6 +112,9 @@ async fn execute(operation: Operation, client: &Client) -> Result<(), Failure> {
             client.alter_topic(&name, change).await?;
         }
         Operation::DeleteTopic(name, id) => client.delete_topic(&name, id).await?,
+        Operation::ChangeTopicDefaults(changes) => {
+            client.change_topic_defaults(changes, None).await?;
+        }
         Operation::CreateUser(name, quotas) => access.create_user(&name, None, quotas).await?,
         Operation::SetQuotas(name, quotas) => {
             access.set_quotas(&name, quotas).await?;

@@ -8,11 +8,15 @@ use quipu_sdk::{
     TopicAlteration, TopicConfig, TopicName, UserName,
 };
 
-use super::definitions::{Definitions, quota_text};
+use super::definitions::{Definitions, TopicDefaults, quota_text};
 use super::error::FileError;
 
 /// Settings that keep their values if a file omits them, because their defaults depend on the cluster.
 const KEPT_IF_OMITTED: [&str; 2] = ["replicas", "max_batch_bytes"];
+
+/// The properties of a topic that limit its retention, each with the name of the default that it can follow.
+const RETENTION_DEFAULTS: [(&str, &str); 2] =
+    [("retention.bytes", "log.retention.bytes"), ("retention.ms", "log.retention.ms")];
 
 /// One change of the cluster.
 pub(super) struct Step {
@@ -31,6 +35,7 @@ pub(super) enum Operation {
     CreateTopic(TopicName, TopicConfig),
     AlterTopic(TopicName, TopicAlteration),
     DeleteTopic(TopicName, LogId),
+    ChangeTopicDefaults(BTreeMap<String, Option<String>>),
     CreateUser(UserName, Quotas),
     SetQuotas(UserName, Quotas),
     SetDefaultQuotas(Quotas),
@@ -49,7 +54,7 @@ impl Operation {
 /// Returns all steps but deletions: first those of logs, then those of topics, then those of users.
 pub(super) fn changes(present: &Definitions, wanted: &Definitions) -> Result<Vec<Step>, FileError> {
     let mut steps = log_changes(present, wanted)?;
-    steps.extend(topic_changes(present, wanted)?);
+    steps.extend(topic_and_default_changes(present, wanted)?);
     if present.hides_users && (!wanted.users.is_empty() || wanted.default_quotas.is_some()) {
         return Err(FileError::UsersAreHidden);
     }
@@ -86,11 +91,75 @@ fn log_changes(present: &Definitions, wanted: &Definitions) -> Result<Vec<Step>,
     Ok(steps)
 }
 
-fn topic_changes(present: &Definitions, wanted: &Definitions) -> Result<Vec<Step>, FileError> {
+/// Returns the steps for topics and their defaults.
+///
+/// A default that shortens a retention changes after the topics, and all others change before them. So a topic that
+/// begins or ceases to follow a default never keeps less in between than both the cluster and the file say.
+fn topic_and_default_changes(present: &Definitions, wanted: &Definitions) -> Result<Vec<Step>, FileError> {
+    let first = present.topic_defaults.clone().unwrap_or_default();
+    let last = wanted.topic_defaults.as_ref().unwrap_or(&first);
+    let mut between = last.clone();
+    for (property, default) in RETENTION_DEFAULTS {
+        let follower = TopicConfig::new(1).properties([(property.to_owned(), "default".to_owned())].into());
+        if is_shortened(&follower, &first, last) {
+            between.remove(default);
+            between.extend(first.get(default).map(|value| (default.to_owned(), value.clone())));
+        }
+    }
+
+    let mut steps = Vec::new();
+    steps.extend(default_change(&first, &between, false));
+    steps.extend(topic_changes(present, wanted, &between)?);
+    let keeps_less = present.topics.iter().any(|(name, existing)| {
+        let (_, topic) = wanted.topics.get(name).unwrap_or(existing);
+        is_shortened(topic, &between, last)
+    });
+    steps.extend(default_change(&between, last, keeps_less));
+    Ok(steps)
+}
+
+/// Returns true if `topic` has a shorter retention with the defaults `after` than with those `before`.
+fn is_shortened(topic: &TopicConfig, before: &TopicDefaults, after: &TopicDefaults) -> bool {
+    let declared = topic.clone().config(topic.config_beside_properties());
+    // The step of the topic itself reports invalid settings.
+    let (Ok(before), Ok(after)) = (declared.resolved(before), declared.resolved(after)) else { return false };
+    LOG_SETTINGS.iter().any(|setting| keeps_less(setting, &before.config, &after.config))
+}
+
+/// Returns the step from the defaults `before` to those `after`, or `None` if they are equal.
+fn default_change(before: &TopicDefaults, after: &TopicDefaults, keeps_less: bool) -> Option<Step> {
+    let changes = changed_texts(before, after);
+    if changes.is_empty() {
+        return None;
+    }
+    let mut parts = Vec::new();
+    for (name, value) in &changes {
+        parts.push(format!("{name} -> {}", value.as_deref().unwrap_or("not set")));
+    }
+    let mark = if keeps_less { " (keeps less)" } else { "" };
+    let text = format!("~ topic defaults: {}{mark}", parts.join(", "));
+    Some(Step { text, keeps_less, operation: Operation::ChangeTopicDefaults(changes) })
+}
+
+/// Returns the names whose texts differ, each with its text in `after`.
+fn changed_texts(
+    before: &BTreeMap<String, String>,
+    after: &BTreeMap<String, String>,
+) -> BTreeMap<String, Option<String>> {
+    let changed = before.keys().chain(after.keys()).filter(|name| before.get(*name) != after.get(*name));
+    changed.map(|name| (name.clone(), after.get(name).cloned())).collect()
+}
+
+/// Returns the steps for topics, which are taken while the cluster has these `defaults`.
+fn topic_changes(
+    present: &Definitions,
+    wanted: &Definitions,
+    defaults: &TopicDefaults,
+) -> Result<Vec<Step>, FileError> {
     let mut steps = Vec::new();
     for (name, (_, declared)) in &wanted.topics {
         // The effects of the properties are compared too, so that a property cannot shorten a retention unnoticed.
-        let topic = &declared.resolved(&present.topic_defaults).map_err(|error| FileError::Table {
+        let topic = &declared.resolved(defaults).map_err(|error| FileError::Table {
             section: "topics",
             name: name.to_string(),
             reason: error.into(),
@@ -150,10 +219,7 @@ fn topic_change(name: &TopicName, before: &TopicConfig, after: &TopicConfig) -> 
         return Err(FileError::FewerPartitions { topic: name.clone(), present: old, wanted: new });
     }
     let mut difference = Difference::of(format!("topic {name}"), &before.config, &after.config)?;
-    let all_keys = before.properties.keys().chain(after.properties.keys());
-    let changed_keys = all_keys.filter(|key| before.properties.get(*key) != after.properties.get(*key));
-    let mut properties: BTreeMap<_, _> =
-        changed_keys.map(|key| (key.clone(), after.properties.get(key).cloned())).collect();
+    let mut properties = changed_texts(&before.properties, &after.properties);
     if new > old {
         difference.parts.push(format!("partitions {old} -> {new} (keys move)"));
     }
@@ -306,6 +372,35 @@ mod tests {
             let steps = changes(&topic(""), &topic(properties)).expect("possible");
             assert_eq!(steps[0].keeps_less, expected, "{properties}");
         }
+    }
+
+    #[test]
+    fn higher_default_comes_before_the_topics_and_a_lower_one_after_them() {
+        let cluster = |default: &str, retention: &str| {
+            let topic = format!("[topics.a]\npartitions = 1\nproperties = {{ 'retention.ms' = '{retention}' }}");
+            Definitions::parse(&format!("[topic_defaults]\n'log.retention.ms' = '{default}'\n{topic}")).expect("valid")
+        };
+        let mut present = cluster("2d", "default");
+        assert_eq!(Definitions::parse(&present.to_toml()).expect("valid"), present);
+        let defaults = present.topic_defaults.clone().expect("are set");
+        for (_, topic) in present.topics.values_mut() {
+            *topic = topic.resolved(&defaults).expect("valid");
+        }
+
+        // Each step is shown by whether it changes a default, and whether it keeps less.
+        for (default, retention, expected) in [
+            ("2d", "default", vec![]),
+            ("3d", "4d", vec![(true, false), (false, false)]),
+            ("1d", "2d", vec![(false, false), (true, false)]),
+            ("1d", "default", vec![(true, true)]),
+        ] {
+            let steps = changes(&present, &cluster(default, retention)).expect("possible");
+            let shown = |step: &Step| (matches!(step.operation, Operation::ChangeTopicDefaults(_)), step.keeps_less);
+            assert_eq!(Vec::from_iter(steps.iter().map(shown)), expected, "{default} {retention}");
+        }
+        assert!(changes(&present, &Definitions::parse("").expect("valid")).expect("possible").is_empty());
+        let without_topic = Definitions::parse("[topic_defaults]\n'log.retention.ms' = 5").expect("valid");
+        assert!(changes(&present, &without_topic).expect("possible")[0].keeps_less);
     }
 
     #[test]

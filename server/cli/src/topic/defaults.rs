@@ -63,7 +63,9 @@ pub(super) async fn run(arguments: DefaultsArguments, client: &Client) -> Result
     if preview.shortened_count > 0 && !arguments.yes {
         confirm(&preview)?;
     }
-    let outcome = client.change_topic_defaults(changes).await?;
+    // Somebody else may raise a default meanwhile. The change must then not shorten topics that the preview has lacked.
+    let max_shortened = (!arguments.yes).then_some(preview.shortened_count);
+    let outcome = client.change_topic_defaults(changes, max_shortened).await?;
     print(&client.topic_defaults().await?, Some(&outcome), &arguments)
 }
 

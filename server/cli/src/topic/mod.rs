@@ -2,6 +2,7 @@
 
 mod defaults;
 pub(crate) mod property;
+mod shortening;
 
 use std::io::{self, IsTerminal as _, Write as _};
 
@@ -83,6 +84,10 @@ pub(crate) struct AlterArguments {
     /// Remove a property. A setting of the logs that it has determined keeps its value. May be repeated.
     #[arg(long, value_name = "NAME")]
     remove_property: Vec<String>,
+    /// Do not ask before a default of the cluster shortens the retention. Required for that if
+    /// standard input is not a terminal.
+    #[arg(long)]
+    yes: bool,
     /// Print one line of JSON.
     #[arg(long)]
     json: bool,
@@ -159,7 +164,11 @@ async fn alter(arguments: AlterArguments, client: &Client) -> Result<(), Failure
     if change == TopicAlteration::default() {
         return Err(Failure::Usage("no setting is given: see quipu topic alter --help".to_owned()));
     }
-    let ChangedTopic { topic, changed, .. } = client.alter_topic(&arguments.name.parse()?, change).await?;
+    let name: TopicName = arguments.name.parse()?;
+    if !arguments.yes {
+        shortening::confirm(client, &name, &change).await?;
+    }
+    let ChangedTopic { topic, changed, .. } = client.alter_topic(&name, change).await?;
     if arguments.json {
         return print_json(&topic, Some(("changed", changed.into())));
     }

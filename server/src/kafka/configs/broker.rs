@@ -12,7 +12,7 @@ use super::changes::Changes;
 use super::described::{BUILT_IN, SET_AT_START, SET_ON_ALL_BROKERS, STRING, described, synonym, type_of};
 use crate::kafka::call::Call;
 use crate::kafka::failure::Failure;
-use crate::services::present_defaults;
+use crate::services::{MAX_SHORTENED, present_defaults};
 
 /// The defaults that matter only for the creation of a topic.
 #[derive(Clone, Copy)]
@@ -90,16 +90,26 @@ fn fixed(call: &Call) -> Vec<Described> {
 pub(super) async fn replace_all(call: &Call, name: &str, requested: Changes, dry_run: bool) -> Result<(), Failure> {
     let reset = CLUSTER_SETTINGS.iter().filter(|setting| name.is_empty() || setting.default.is_none());
     let changes = reset.map(|setting| (setting.name.to_owned(), None)).chain(requested).collect();
-    alter(call, changes, dry_run).await
+    alter(call, name, changes, dry_run).await
 }
 
 /// Changes settings of the whole cluster. A dry run checks the values and the permission.
-pub(super) async fn alter(call: &Call, changes: Changes, dry_run: bool) -> Result<(), Failure> {
+///
+/// A request with the `name` of one broker must not shorten any retention. Its sender expects that the default of the
+/// cluster stays, and that the other brokers keep their records.
+pub(super) async fn alter(call: &Call, name: &str, changes: Changes, dry_run: bool) -> Result<(), Failure> {
+    let max_shortened = (!name.is_empty()).then_some(0);
     let settings = changes.into_iter().map(|(name, value)| v1::TopicProperty { name, value }).collect();
-    let request = v1::ChangeTopicDefaultsRequest { settings, dry_run };
+    let request = v1::ChangeTopicDefaultsRequest { settings, dry_run, max_shortened };
     let changed = Box::pin(call.services.change_topic_defaults(call.sender.clone(), request)).await;
-    changed.map(drop).map_err(|error| {
-        Failure::of_change(error)
-            .replacing(ErrorCode::TOPIC_AUTHORIZATION_FAILED, ErrorCode::CLUSTER_AUTHORIZATION_FAILED)
-    })
+    changed.map(drop).map_err(failure_of)
+}
+
+fn failure_of(error: v1::Error) -> Failure {
+    if matches!(&error.kind, Some(v1::error::Kind::InvalidArgument(invalid)) if invalid.field == MAX_SHORTENED) {
+        let message = "all brokers share their settings, so that this would delete records on each of them: \
+            change the default of the cluster instead, with --entity-default";
+        return Failure::new(ErrorCode::INVALID_CONFIG, message);
+    }
+    Failure::of_operation(error)
 }

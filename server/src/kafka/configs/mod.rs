@@ -172,7 +172,7 @@ async fn change_some(
     let no_lists = BTreeMap::new();
     match resource_type {
         TOPIC => topic::change_some(call, name, operations, dry_run).await,
-        BROKER => broker::alter(call, changes_of(operations, &no_lists)?, dry_run).await,
+        BROKER => broker::alter(call, name, changes_of(operations, &no_lists)?, dry_run).await,
         BROKER_LOGGER => loggers::alter(call, name, changes_of(operations, &no_lists)?, dry_run).await,
         _ => {
             let message = "only the settings of topics, brokers and loggers can be changed";

@@ -9,6 +9,7 @@ use super::{connect, with_topic};
 use crate::node::Node;
 
 const TOPICS: i8 = 2;
+const BROKERS: i8 = 4;
 const WEEK_MS: u64 = 604_800_000;
 
 /// Returns the source, the name and the value of each synonym of a topic's setting, the effective one first.
@@ -29,14 +30,19 @@ async fn synonyms(kafka: &mut Kafka, name: &str) -> Vec<String> {
 
 /// Sets a topic's setting, or deletes it.
 async fn alter(kafka: &mut Kafka, topic: &str, name: &str, value: Option<&str>) -> ErrorCode {
+    alter_resource(kafka, (TOPICS, topic), name, value).await
+}
+
+/// Sets a setting of the `resource` with this kind and name, or deletes it.
+async fn alter_resource(kafka: &mut Kafka, resource: (i8, &str), name: &str, value: Option<&str>) -> ErrorCode {
     let config = incremental_alter_configs::RequestConfig {
         name: name.into(),
         config_operation: i8::from(value.is_none()),
         value: value.map(String::from),
     };
     let resource = incremental_alter_configs::RequestResource {
-        resource_type: TOPICS,
-        resource_name: topic.into(),
+        resource_type: resource.0,
+        resource_name: resource.1.into(),
         configs: vec![config],
     };
     let request = incremental_alter_configs::Request { resources: vec![resource], validate_only: false };
@@ -99,6 +105,18 @@ async fn replacing_the_settings_of_one_broker_keeps_the_defaults_of_the_cluster(
     assert_eq!(kafka.create(-1, &[]).await, ErrorCode::NONE);
     let topic = node.server.node().topic(TOPIC).expect("exists");
     assert_eq!((topic.count(), topic.config.retention_ms), (3, None));
+}
+
+#[tokio::test]
+async fn request_for_one_broker_shortens_no_retention() {
+    let (node, mut kafka) = with_topic(1).await;
+    assert_eq!(alter_resource(&mut kafka, (BROKERS, "1"), "log.retention.ms", Some("-1")).await, ErrorCode::NONE);
+    for value in [None, Some("5")] {
+        let refusal = alter_resource(&mut kafka, (BROKERS, "1"), "log.retention.ms", value).await;
+        assert_eq!((refusal, config(&node).retention_ms), (ErrorCode::INVALID_CONFIG, None), "{value:?}");
+    }
+    assert_eq!(alter_resource(&mut kafka, (BROKERS, ""), "log.retention.ms", None).await, ErrorCode::NONE);
+    assert_eq!(config(&node).retention_ms, Some(WEEK_MS));
 }
 
 #[tokio::test]

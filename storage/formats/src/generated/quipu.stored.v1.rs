@@ -1719,6 +1719,10 @@ pub struct ChangeTopicDefaults {
     /// By the names of Kafka's broker settings. One without a value is removed.
     #[prost(message, repeated, tag = "1")]
     pub settings: ::prost::alloc::vec::Vec<::quipu_protocol::v1::TopicProperty>,
+    /// Hash of the names of the topics whose shorter retention the proposer has audited. The change is refused if it would
+    /// shorten other ones.
+    #[prost(fixed64, tag = "2")]
+    pub shortened_hash: u64,
 }
 /// See quipu.v1.CreateTopicRequest.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use quipu_formats::stored::ChangeTopicDefaults;
 use quipu_protocol::kafka_settings::{self, COPY_THROTTLES, Properties};
 use quipu_protocol::{ApiError, LogConfig, TopicName, v1};
 
@@ -40,11 +41,16 @@ impl Catalog {
     }
 
     /// Sets and removes defaults. The topics that follow them get their new configuration.
-    pub(super) fn change_topic_defaults(
-        &mut self,
-        changes: &[v1::TopicProperty],
-    ) -> Result<v1::TopicChanged, ApiError> {
-        let defaults = kafka_settings::changed_defaults(&self.topics.defaults, changes)?;
+    ///
+    /// Fails if it would shorten other topics than its proposer has audited, because another command has come between.
+    pub(super) fn change_topic_defaults(&mut self, change: &ChangeTopicDefaults) -> Result<v1::TopicChanged, ApiError> {
+        let defaults = kafka_settings::changed_defaults(&self.topics.defaults, &change.settings)?;
+        let shortened = self.shortened_by(&defaults);
+        if !shortened.is_empty() && TopicName::stable_hash_of(&shortened) != change.shortened_hash {
+            return Err(ApiError::unavailable(
+                "the topics or their defaults have changed meanwhile: repeat the request",
+            ));
+        }
         let changed = defaults != self.topics.defaults;
         if changed {
             self.replace_topic_defaults(defaults);

@@ -218,7 +218,7 @@ impl Catalog {
                 let topic = self.topic_with_id(&name, topic_id)?;
                 Ok(self.delete_topic(&topic))
             }
-            Some(Change::Defaults(change)) => self.change_topic_defaults(&change.settings),
+            Some(Change::Defaults(change)) => self.change_topic_defaults(&change),
             None => Err(ApiError::invalid_argument("change", "it is missing")),
         }
     }

@@ -1,6 +1,7 @@
 //! Topics, and their partitions.
 
 use quipu_formats::stored::{AlterTopic, ChangeTopic, ChangeTopicDefaults, CreateTopic, change_topic::Change};
+use quipu_protocol::TopicName;
 
 use super::*;
 
@@ -124,12 +125,32 @@ fn with_a_following_topic() -> Story {
     story
 }
 
+/// Returns a change of the defaults whose proposer has `audited` that these topics keep less.
+fn defaults(settings: Vec<v1::TopicProperty>, audited: &[&str]) -> Change {
+    let audited: Vec<TopicName> = audited.iter().map(|name| name.parse().unwrap()).collect();
+    Change::Defaults(ChangeTopicDefaults { settings, shortened_hash: TopicName::stable_hash_of(&audited) })
+}
+
+#[test]
+fn default_that_another_change_has_overtaken_shortens_no_unaudited_topic() {
+    let mut story = with_a_following_topic();
+    // Both changes were put together while the default was a week, so that each looked like a longer retention.
+    story.change_topic(1, defaults(property("log.retention.ms", "-1"), &[])).unwrap();
+    let month = |audited: &[&str]| defaults(property("log.retention.ms", "2592000000"), audited);
+    assert!(story.change_topic(2, month(&[])).unwrap_err().contains("repeat the request"));
+    assert!(story.change_topic(2, month(&["own"])).unwrap_err().contains("repeat the request"));
+    assert_eq!(story.log("t/0").config.retention_ms, None);
+
+    assert_eq!(story.change_topic(2, month(&["t"])), Ok(true));
+    assert_eq!(story.change_topic(2, month(&["t"])), Ok(false));
+}
+
 #[test]
 fn changed_default_touches_only_the_logs_that_follow_it() {
     let mut story = with_a_following_topic();
     let version = story.catalog.version();
     let settings = property("log.retention.ms", "3");
-    story.change_topic(1, Change::Defaults(ChangeTopicDefaults { settings })).unwrap();
+    story.change_topic(1, defaults(settings, &["t"])).unwrap();
     assert_eq!(["own/0", "t/0", "t/1"].map(|log| story.log(log).config.retention_ms), [Some(5), Some(3), Some(3)]);
     assert_eq!(story.catalog.topic("t").unwrap().config.retention_ms, Some(3));
     assert_eq!(story.catalog.changed_since(version), Some([story.id("t/0"), story.id("t/1")].into()));
@@ -154,7 +175,7 @@ fn throttle_limits_copies_without_replacing_the_policy() {
     {
         let name = "leader.replication.throttled.rate".into();
         let settings = vec![v1::TopicProperty { name, value: throttle.map(String::from) }];
-        story.change_topic(1, Change::Defaults(ChangeTopicDefaults { settings })).unwrap();
+        story.change_topic(1, defaults(settings, &[])).unwrap();
         assert_eq!(story.catalog.copy_rate(), Some(expected));
     }
 }
@@ -164,7 +185,7 @@ fn default_of_new_topics_is_set_and_removed() {
     let mut story = Story::founded(1);
     for (value, is_new) in [(Some("3"), true), (Some("3"), false), (None, true)] {
         let settings = vec![v1::TopicProperty { name: "num.partitions".into(), value: value.map(String::from) }];
-        assert_eq!(story.change_topic(1, Change::Defaults(ChangeTopicDefaults { settings })), Ok(is_new));
+        assert_eq!(story.change_topic(1, defaults(settings, &[])), Ok(is_new));
         assert_eq!(story.catalog.topic_defaults().get("num.partitions").map(String::as_str), value);
     }
 }
