@@ -31,6 +31,7 @@ async fn coordinator_of(cluster: &Cluster, id: &TransactionalId) -> (u64, Coordi
 
 /// A transaction with the first record of a log. Two different nodes lead the log and the coordinator.
 struct OpenTransaction {
+    key: v1::TransactionKey,
     log: LogReplica,
     log_leader: u64,
     coordinator: CoordinatorReplica,
@@ -71,11 +72,11 @@ impl OpenTransaction {
             .await
             .expect("it is open");
         let first = Producer { id, epoch: ProducerEpoch::new(0), sequence: Sequence::new(0) };
-        let conditions = AppendConditions { transaction: Some(Box::new(key)), ..AppendConditions::default() };
+        let conditions = AppendConditions { transaction: Some(Box::new(key.clone())), ..AppendConditions::default() };
         log.append_for(in_transaction(batch(&[b"paid"]), first), conditions, None).await.expect("it is stored");
 
         let commit = command(producer, Action::End(End { commit: true, ..End::default() }));
-        Self { log, log_leader, coordinator, coordinator_leader, commit }
+        Self { key, log, log_leader, coordinator, coordinator_leader, commit }
     }
 
     async fn commit(&self) {
@@ -135,4 +136,20 @@ async fn leader_fetches_a_late_marker_for_a_request_that_depends_on_it() {
     transaction.commit_across_a_cut(&cluster).await;
     cluster.node(transaction.log_leader).transactions().resolve_open_in(transaction.log.key().group).await;
     assert_eq!(transaction.log.log_range().stable_end, Offset::new(2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_cancellation_never_reports_a_committed_transaction_as_aborted() {
+    let cluster = Cluster::on_paused_clock(3).found().await;
+    let transaction = OpenTransaction::begin(&cluster).await;
+    let OpenTransaction { key, log, log_leader, .. } = &transaction;
+    let group = log.key().group;
+    let node = cluster.node(*log_leader);
+    transaction.commit().await;
+    assert_eq!(node.transactions().cancel(key, &[group].into()).await, Ok(false));
+
+    let next = node.transactions().enlist(key.clone(), &[group], Enlistment::Add).await.expect("the next one is open");
+    assert_ne!(next.number, key.number);
+    node.transactions().cancel(key, &[group].into()).await.expect_err("the outcome is forgotten");
+    assert_eq!(node.transactions().cancel(&next, &[group].into()).await, Ok(true));
 }
