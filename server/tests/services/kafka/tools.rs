@@ -10,7 +10,7 @@ use super::with_topic;
 use crate::batches::batch;
 
 /// Number of the requests that a broker of Apache Kafka 4.4 accepts.
-const REQUESTS_OF_KAFKA: usize = 77;
+const REQUESTS_OF_KAFKA: usize = 79;
 
 /// Returns the entries in the second column of the table in docs/kafka.md whose header begins with `title`.
 fn documented(title: &str) -> Vec<&'static str> {
