@@ -6,6 +6,7 @@
 //! No input can guess random ids. Placeholders stand for them, and for a group that no earlier input has used.
 
 mod seeds;
+mod tool_seeds;
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -23,9 +24,9 @@ use crate::image::Input;
 use crate::node::{KAFKA_ADDRESS, Node, REQUEST_TIMEOUT, is_slow_to_create};
 use crate::{batch, choice, replace};
 
-pub use seeds::seeds;
-
 const SEALED: u8 = 0x80;
+/// The attributes of a batch that sealing keeps: its codec, and whether it belongs to a transaction.
+const KEPT_ATTRIBUTES: u8 = 0b1_0111;
 /// The placeholders. Each has the length of its value.
 const CLUSTER: [u8; 8] = *b"$cluster";
 const GROUP: &str = "$group";
@@ -40,6 +41,11 @@ const PATIENCE: Duration = Duration::from_millis(20);
 
 thread_local! {
     static NODE: RefCell<Option<(Node, u32)>> = const { RefCell::new(None) };
+}
+
+/// A valid request of every kind and version.
+pub fn seeds() -> Vec<Vec<u8>> {
+    [seeds::seeds(), tool_seeds::seeds()].concat()
 }
 
 /// Sends the frames on a new connection.
@@ -163,7 +169,7 @@ fn seal(frame: &Bytes) -> Option<Bytes> {
         .flat_map(|partition| &mut partition.records.0)
     {
         let mut sealed = records.to_vec();
-        batch::seal(&mut sealed, records.get(22).map_or(0, |attributes| attributes & 0b111));
+        batch::seal(&mut sealed, records.get(22).map_or(0, |attributes| attributes & KEPT_ATTRIBUTES));
         *records = sealed.into();
     }
     Some(encode(header.version, &request))
@@ -198,16 +204,32 @@ pub(crate) fn with_length(frame: &[u8]) -> Vec<u8> {
 mod tests {
     use super::*;
 
+    /// Returns the code with which the node has to answer a valid request.
+    ///
+    /// The node has no TLS, so it knows no caller. It refuses to change ACLs and quotas, which it could not enforce.
+    const fn expected_code(key: ApiKey) -> &'static str {
+        match key {
+            ApiKey::CreateAcls | ApiKey::DeleteAcls | ApiKey::AlterClientQuotas => "SECURITY_DISABLED",
+            _ => "NONE",
+        }
+    }
+
+    /// Returns true if `response` has only the code that is expected for `key`. A success may have no code at all.
+    fn is_expected(key: ApiKey, response: &str) -> bool {
+        let expected = expected_code(key);
+        let codes: Vec<&str> = response.split("error_code: ").skip(1).collect();
+        codes.iter().all(|code| code.starts_with(expected)) && (expected == "NONE" || !codes.is_empty())
+    }
+
     #[test]
     fn every_version_of_every_request_has_a_seed_that_succeeds() {
         let responses: Vec<String> = seeds().iter().flat_map(|seed| converse(seed)).collect();
-        let succeeds = |text: &&String| text.split("error_code: ").skip(1).all(|code| code.starts_with("NONE"));
         let mut failed = Vec::new();
         for (key, version) in ApiKey::ALL.into_iter().flat_map(|key| key.versions().map(move |version| (key, version)))
         {
             let own: Vec<&String> =
                 responses.iter().filter(|response| response.starts_with(&format!("{key:?} {version} "))).collect();
-            if !own.iter().any(|text| succeeds(text) || key.name().starts_with("Sasl")) {
+            if !own.iter().any(|text| is_expected(key, text) || key.name().starts_with("Sasl")) {
                 failed.push((key, version, own));
             }
         }

@@ -1,4 +1,4 @@
-//! A valid request of every kind and version, each after the requests that it needs.
+//! Valid requests of Kafka's clients in every version, each after the requests that it needs.
 
 use bytes::Bytes;
 use quipu_kafka::*;
@@ -10,17 +10,17 @@ use crate::machines::input;
 use crate::node::LOG;
 
 /// A topic that each input creates anew.
-const TOPIC: &str = "topic-$group";
+pub(super) const TOPIC: &str = "topic-$group";
 /// Id of [`LOG`], the first log of its cluster.
 const LOG_ID: Uuid = Uuid((u64::from_be_bytes(CLUSTER) as u128) << 64 | 1);
 /// Kafka's number for a resource that is a topic.
-const TOPIC_RESOURCE: i8 = 2;
+pub(super) const TOPIC_RESOURCE: i8 = 2;
 /// A subscription to [`LOG`], and an assignment of its partition.
 const SUBSCRIPTION: &[u8] = b"\0\0\0\0\0\x01\0\x06orders\0\0\0\0";
 const ASSIGNMENT: &[u8] = b"\0\0\0\0\0\x01\0\x06orders\0\0\0\x01\0\0\0\0\0\0\0\0";
 
-/// See the module.
-pub fn seeds() -> Vec<Vec<u8>> {
+/// Returns the requests of clients.
+pub(super) fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = Seeds::default();
     seeds.of_cluster();
     seeds.of_records();
@@ -32,15 +32,15 @@ pub fn seeds() -> Vec<Vec<u8>> {
 }
 
 #[derive(Default)]
-struct Seeds {
-    inputs: Vec<Vec<u8>>,
+pub(super) struct Seeds {
+    pub(super) inputs: Vec<Vec<u8>>,
     /// The frames before the next request.
     before: Vec<Bytes>,
 }
 
 impl Seeds {
     /// Adds an input for each version.
-    fn add<R: Request>(&mut self, request: &R) {
+    pub(super) fn add<R: Request>(&mut self, request: &R) {
         for version in R::KEY.versions() {
             self.inputs.push(input(SEALED, &[&self.before[..], &[encode(version, request)]].concat()));
         }
@@ -49,6 +49,11 @@ impl Seeds {
     /// Like [`add`](Self::add). Later inputs begin with the request in `version`.
     fn add_and_keep<R: Request>(&mut self, version: i16, request: &R) {
         self.add(request);
+        self.keep(version, request);
+    }
+
+    /// Lets later inputs begin with the request in `version`.
+    pub(super) fn keep<R: Request>(&mut self, version: i16, request: &R) {
         self.before.push(encode(version, request));
     }
 
@@ -245,7 +250,7 @@ impl Seeds {
 }
 
 /// It also creates the coordinators.
-fn find_coordinator() -> find_coordinator::Request {
+pub(super) fn find_coordinator() -> find_coordinator::Request {
     find_coordinator::Request { key: GROUP.into(), key_type: 0, coordinator_keys: vec![GROUP.into()] }
 }
 
