@@ -8,7 +8,6 @@ use quipu_formats::stored;
 use quipu_node::{ArchiveError, ImportedRecords, LogReader};
 use quipu_protocol::access::Action;
 use quipu_protocol::{LogId, LogPattern, Offset, Timestamp, UserName, v1};
-use quipu_state::catalog::Catalog;
 
 use super::directory::Directory;
 use super::log::Log;
@@ -56,9 +55,11 @@ pub(super) async fn check_readable(
 /// Checks that the caller may see all logs of `pattern`, which has the form `T/*`. A permission counts for that pattern
 /// by the partitions of `T` alone, but a backup also selects logs such as `T/notes`.
 fn check_all_are_visible(permit: &Permit, pattern: &LogPattern) -> Result<(), v1::Error> {
-    let selected =
-        |catalog: &Catalog| Vec::from_iter(catalog.names().keys().filter(|log| pattern.matches(log)).cloned());
-    let logs = permit.node().view_catalog(selected).unwrap_or_default();
+    let selected = permit.node().view_catalog(|catalog| {
+        let matching = catalog.names().keys().filter(|log| pattern.matches(log));
+        Vec::from_iter(matching.cloned())
+    });
+    let logs = selected.unwrap_or_default();
     if logs.iter().all(|log| permit.caller().sees(log.as_str())) {
         return Ok(());
     }
