@@ -54,6 +54,10 @@ groups:
         expr: abs(quipu_clock_ahead_seconds) > 1
         for: 10m
         labels: { severity: warning }
+      - alert: QuipuNodeUnreliable
+        expr: quipu_unreliable == 1
+        for: 2m
+        labels: { severity: warning }
       - alert: QuipuRetentionPaused
         expr: quipu_age_retention_held == 1
         for: 5m
@@ -65,7 +69,7 @@ groups:
       # The excluded resources are full under normal load.
       - alert: QuipuLimitAlmostReached
         expr: >-
-          quipu_resource_used{resource!~"tail_cache_bytes|entries_in_flight|producers|append_stream_.*"}
+          quipu_resource_used{resource!~"tail_cache_bytes|entries_in_flight|producers|withheld_bytes|append_stream_.*"}
           / quipu_resource_limit > 0.9
         for: 5m
         labels: { severity: warning }

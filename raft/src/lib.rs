@@ -34,10 +34,12 @@ pub mod types;
 pub use clocks::{NodeClock, Skew, Stamp};
 pub use gauge::Gauge;
 pub use group::{
-    BarrierError, Group, GroupOptions, GroupStatus, PeerSpace, ProposeError, Role, Staleness, StartError, StopReason,
+    BarrierError, Group, GroupOptions, GroupStatus, PauseCounters, PeerSpace, ProposeError, Role, Staleness,
+    StartError, StopReason,
 };
 pub use log_store::LogStore;
 pub use machine::{CompactionPoint, LoadError, Machine, MachineError, MachineStore, Raft, Row};
+pub use peers::{Outage, Reliability};
 pub use rate_limiter::RateLimiter;
 pub use types::{
     Acquired, BatchOutcome, CheckpointRefusal, Command, CommandOutcome, CursorAnswer, EpochMismatch, LogReply, Member,

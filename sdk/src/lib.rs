@@ -134,7 +134,7 @@ pub use moves::{
 };
 pub use nodes::{
     ClusterStatus, Detour, DiskAccount, GroupProblem, GroupProblems, JournalCounters, LogFilterChange, LowSpace,
-    NodeSecurity, NodeState, NodeStatus, ServiceCounters,
+    NodeSecurity, NodeState, NodeStatus, Probation, ServiceCounters,
 };
 pub use partitioner::partition_for_key;
 pub use placement::{Placement, PlacementDescription};

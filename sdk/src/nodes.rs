@@ -82,6 +82,18 @@ pub struct NodeStatus {
     pub security: Option<NodeSecurity>,
     /// The peers that it reaches only through a third node, because the link to them is cut.
     pub detours: Vec<Detour>,
+    /// Set while it leaves its leaderships to other nodes, because it keeps failing.
+    pub probation: Option<Probation>,
+}
+
+/// The time for which a node that keeps failing leads only what no other node can lead.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Probation {
+    /// Time that is left, unless the node fails again.
+    pub left: Duration,
+    /// Kind of its last outage: `freeze`, `isolation`, `disk_stall` or `crash`.
+    pub last_outage: String,
 }
 
 /// State of a node's TLS.

@@ -210,6 +210,7 @@ pub const ALL: &[(&str, &str)] = &[
     ),
     ("space-back", "a disk that had been nearly full had space again"),
     ("space-low", "a disk was nearly full"),
+    ("unreliable-leader-handed-over", "a node that kept failing gave a leadership to a reliable one"),
     ("upload-without-space", "an upload ended because a disk had no space for its chunks"),
     ("state-opened-from-disk", "a replica of a state machine started from its own committed state"),
     ("state-saved", "a group's state was saved"),

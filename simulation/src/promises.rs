@@ -126,7 +126,10 @@ pub const ALL: &[(&str, &str)] = &[
     ("nodes-become-ready", "Once all faults are over, every node is ready, and none reports a log as lost."),
     ("internal-groups-match-the-catalog", "The coordinators and the audit log vote on the same nodes as the catalog."),
     ("every-copy-can-be-read", "Once all faults are over, every replica's copy can be read."),
-    ("a-leader-stays", "Without any fault, only the balancing replaces a leader, and none starts a new term."),
+    (
+        "a-leader-stays",
+        "Without any fault, a leader stays in its term, unless the balancing moves it or its node keeps failing.",
+    ),
     (
         "waiting-readers-are-notified",
         "Without any fault, a reader that waits at a log's end soon receives the next record.",

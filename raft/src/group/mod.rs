@@ -42,6 +42,7 @@ mod staleness;
 mod status;
 mod succession;
 mod transfer;
+mod withheld;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -82,10 +83,11 @@ pub use pacing::Standing;
 pub use peer_space::PeerSpace;
 pub(crate) use readers::Readers;
 pub use space_gate::NoSpace;
-pub(crate) use spare::SpareFollower;
+pub(crate) use spare::{Acknowledgement, SpareFollower};
 pub use staleness::Staleness;
 pub use status::{GroupStatus, Membership, Role};
 pub use succession::{ElectionState, is_successor};
+pub use withheld::{PauseCounters, Withheld};
 
 /// One running replica. Clones are handles to the same one. The replica stops by
 /// [`shutdown`](Self::shutdown) or when the last handle is dropped.
@@ -294,10 +296,9 @@ impl<M: Machine> Group<M> {
         sent.map_err(|fatal| ProposeError::Stopped(stop_reason(&fatal)))?;
         Ok(async move {
             let hurry = async {
-                // A late commit may need the follower that pauses.
                 if let Some((late, spare)) = commit_is_late {
                     late.await;
-                    spare.release();
+                    spare.on_late_commit();
                 }
                 std::future::pending().await
             };

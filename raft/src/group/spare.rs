@@ -8,7 +8,9 @@
 //! A small append costs a follower as much as one with several entries. So the follower that acknowledges an entry
 //! last pauses: the leader holds back its entries, and later sends them in one append. The pause ends when a new
 //! entry is proposed, so that the followers race for that entry and the slower one pauses next. It ends at once if
-//! a commit is late, or if a client begins to read a follower.
+//! a commit is late, if a client begins to read a follower, or if the node [withholds](super::withheld) too much.
+//!
+//! A pause relies on the other followers. So none begins while one of them is on a node that keeps failing.
 //!
 //! During a pause, the leader's own fsync is not reported to openraft until a follower answers. That saves a
 //! wake-up, and openraft could commit nothing before that answer.
@@ -16,6 +18,7 @@
 //! # Invariant
 //! At most one follower pauses, and no entry is withheld from it for longer than [`MAX_LAG`].
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -23,6 +26,7 @@ use quipu_protocol::environment::Clock;
 use quipu_protocol::{ReplicaId, point};
 use tokio::sync::Notify;
 
+use super::withheld::{Share, Withheld};
 use crate::log_store::{FlushGate, FlushReport};
 
 /// A log is busy if its next entry is proposed within a window after the last commit. This is the shortest window.
@@ -67,6 +71,18 @@ pub(super) struct NextEntry {
     pub(super) followers: usize,
 }
 
+/// A follower's answer to an append.
+#[derive(Clone, Copy)]
+pub(crate) struct Acknowledgement {
+    pub(crate) follower: ReplicaId,
+    /// Last index that the follower has.
+    pub(crate) index: u64,
+    /// True if nobody reads the follower.
+    pub(crate) is_unread: bool,
+    /// True if the follower's node keeps failing.
+    pub(crate) is_unreliable: bool,
+}
+
 #[derive(Default)]
 struct Pace {
     last_entry: Option<NextEntry>,
@@ -76,8 +92,8 @@ struct Pace {
     delay: Duration,
     /// True if entries are small, and follow each other closely.
     is_busy: bool,
-    /// Last index that each follower has acknowledged.
-    matched: Vec<(ReplicaId, u64)>,
+    /// Last acknowledgement of each follower.
+    matched: Vec<Acknowledgement>,
     /// Highest index that may have been withheld in the last pause. Answers up to it do not show which follower is
     /// slower.
     withheld_through: u64,
@@ -88,11 +104,10 @@ struct Pace {
     flushes: Vec<FlushReport>,
 }
 
-#[derive(Clone, Copy)]
 struct Pause {
     follower: ReplicaId,
     until: Duration,
-    withheld_bytes: u64,
+    withheld: Share,
 }
 
 impl NextEntry {
@@ -129,20 +144,25 @@ impl Pace {
         if pause.until > entry.now + entry.max_lag() {
             return true;
         }
-        if pause.withheld_bytes == 0 {
+        if pause.withheld.bytes() == 0 {
             pause.until = entry.now + self.lag;
         }
-        pause.withheld_bytes += entry.bytes.max(1);
+        let bytes = entry.bytes.max(1);
         let next_entry_is_too_late = entry.now + gap >= pause.until;
-        let fills_an_append = pause.withheld_bytes >= MAX_WITHHELD_BYTES;
-        !self.is_busy || next_entry_is_too_late || fills_an_append
+        let fills_an_append = pause.withheld.bytes() + bytes >= MAX_WITHHELD_BYTES;
+        if !self.is_busy || next_entry_is_too_late || fills_an_append {
+            return true;
+        }
+        let is_withheld = pause.withheld.try_add(bytes);
+        !is_withheld
     }
 
-    /// Returns true if `follower` is the last one to acknowledge a new entry.
-    fn on_acknowledged(&mut self, follower: ReplicaId, index: u64) -> bool {
-        self.matched.retain(|(other, _)| *other != follower);
-        self.matched.push((follower, index));
-        let have_it = self.matched.iter().filter(|(_, matched)| *matched >= index).count();
+    /// Returns true if its sender is the last follower to acknowledge a new entry.
+    fn on_acknowledged(&mut self, acknowledgement: Acknowledgement) -> bool {
+        let Acknowledgement { follower, index, .. } = acknowledgement;
+        self.matched.retain(|other| other.follower != follower);
+        self.matched.push(acknowledgement);
+        let have_it = self.matched.iter().filter(|matched| matched.index >= index).count();
         index > self.withheld_through && self.last_entry.is_some_and(|entry| have_it >= entry.followers.max(2))
     }
 }
@@ -167,21 +187,32 @@ impl SpareFollower {
             if delay < pace.delay { (pace.delay + delay) / 2 } else { (pace.delay * 3 + delay.min(MAX_PATIENCE)) / 4 };
     }
 
-    /// Records that `follower` has acknowledged the entries through `index`, and pauses it if it was the slowest. A
-    /// follower with readers never pauses.
-    pub(crate) fn on_acknowledged(&self, follower: ReplicaId, index: u64, is_unread: bool) {
+    /// Records an acknowledgement, and pauses its sender if that was the slowest follower. A follower with readers never
+    /// pauses. `account` counts the pauses of this node.
+    pub(crate) fn on_acknowledged(&self, acknowledgement: Acknowledgement, account: &Arc<Withheld>) {
+        let Acknowledgement { follower, is_unread, .. } = acknowledgement;
         let mut pace = self.pace.lock();
         pace.report_flushes();
-        let is_slowest = pace.on_acknowledged(follower, index);
-        if is_slowest && is_unread && pace.is_busy && pace.pause.is_none() {
+        let is_slowest = pace.on_acknowledged(acknowledgement);
+        let is_needed = pace.matched.iter().any(|other| other.follower != follower && other.is_unreliable);
+        let may_pause = is_slowest && is_unread && !is_needed && pace.is_busy && pace.pause.is_none();
+        if may_pause && let Some(last) = pace.last_entry {
             point!("spare-follower-paused");
-            pace.pause = pace.last_entry.map(|last| Pause { follower, until: last.now + pace.lag, withheld_bytes: 0 });
+            pace.pause = Some(Pause { follower, until: last.now + pace.lag, withheld: account.begin_pause() });
         }
     }
 
     /// Records that the stream to `follower` has ended.
     pub(crate) fn on_stream_end(&self, follower: ReplicaId) {
-        self.pace.lock().matched.retain(|(other, _)| *other != follower);
+        self.pace.lock().matched.retain(|other| other.follower != follower);
+        self.release();
+    }
+
+    /// Ends the pause, because a late commit may need the follower that pauses.
+    pub(super) fn on_late_commit(&self) {
+        if let Some(pause) = &self.pace.lock().pause {
+            pause.withheld.on_late_commit();
+        }
         self.release();
     }
 
@@ -195,7 +226,7 @@ impl SpareFollower {
     fn resume(&self, pace: &mut Pace) {
         pace.report_flushes();
         if pace.pause.take().is_some() {
-            pace.withheld_through = pace.matched.iter().map(|(_, matched)| *matched).max().unwrap_or(0);
+            pace.withheld_through = pace.matched.iter().map(|matched| matched.index).max().unwrap_or(0);
             self.resumed.notify_waiters();
         }
     }
@@ -204,8 +235,10 @@ impl SpareFollower {
     pub(crate) async fn wait(&self, follower: ReplicaId, clock: &dyn Clock) {
         loop {
             let resumed = self.resumed.notified();
-            let Some(pause) = self.pace.lock().pause.filter(|pause| pause.follower == follower) else { return };
-            let left = pause.until.saturating_sub(clock.monotonic());
+            let until =
+                self.pace.lock().pause.as_ref().filter(|pause| pause.follower == follower).map(|pause| pause.until);
+            let Some(until) = until else { return };
+            let left = until.saturating_sub(clock.monotonic());
             if left.is_zero() {
                 self.resume(&mut self.pace.lock());
                 return;
@@ -220,7 +253,7 @@ impl FlushGate for SpareFollower {
         let mut pace = self.pace.lock();
         pace.flushes.push(report);
         let before = std::mem::replace(&mut pace.flushed, index);
-        let follower_is_ahead = pace.matched.iter().any(|(_, matched)| *matched > before);
+        let follower_is_ahead = pace.matched.iter().any(|matched| matched.index > before);
         // If a follower already has the entries, their commit waits only for this report.
         if pace.pause.is_none() || follower_is_ahead {
             pace.report_flushes();
@@ -231,6 +264,10 @@ impl FlushGate for SpareFollower {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn answer(follower: u64, index: u64) -> Acknowledgement {
+        Acknowledgement { follower: ReplicaId::new(follower), index, is_unread: true, is_unreliable: false }
+    }
 
     /// Numbers of those of 12 entries that the slower follower receives at once.
     fn sent_at_once(gap_ms: u64, waited_ms: u64, bytes: u64, followers: usize) -> Vec<u64> {
@@ -243,7 +280,8 @@ mod tests {
             let bytes = size(*index);
             spare.on_entry(NextEntry { now: ms(index * gap_ms), waited: ms(waited_ms), bytes, followers });
             let is_sent = spare.pace.lock().pause.is_none();
-            (0..=u64::from(is_sent)).for_each(|follower| spare.on_acknowledged(ReplicaId::new(follower), *index, true));
+            (0..=u64::from(is_sent))
+                .for_each(|follower| spare.on_acknowledged(answer(follower, *index), &Arc::default()));
             is_sent
         };
         (1..=12).filter(is_sent).collect()
@@ -277,11 +315,15 @@ mod tests {
 
     /// Follower 0 has entry 2, and follower 1 pauses.
     fn paused() -> SpareFollower {
+        paused_on(&Arc::default())
+    }
+
+    fn paused_on(account: &Arc<Withheld>) -> SpareFollower {
         let spare = SpareFollower::default();
         for index in 1..=2 {
             spare.on_entry(small_entry());
             spare.on_flushed(index, Box::new(|| ()));
-            (0..2).for_each(|follower| spare.on_acknowledged(ReplicaId::new(follower), index, true));
+            (0..2).for_each(|follower| spare.on_acknowledged(answer(follower, index), account));
         }
         spare
     }
@@ -300,7 +342,7 @@ mod tests {
         let reported = || reports.try_iter().collect::<Vec<u64>>();
         flush(3);
         assert!(reported().is_empty());
-        spare.on_acknowledged(ReplicaId::new(0), 4, true);
+        spare.on_acknowledged(answer(0, 4), &Arc::default());
         assert_eq!(reported(), [3]);
         flush(5);
         flush(6);
@@ -308,6 +350,38 @@ mod tests {
         spare.on_stream_end(ReplicaId::new(0));
         flush(7);
         assert_eq!(reported(), [6, 7]);
+    }
+
+    #[test]
+    fn logs_of_a_node_share_one_limit_of_withheld_bytes() {
+        let account = Arc::new(Withheld::with_limit(1_000));
+        let [first, second] = [paused_on(&account), paused_on(&account)];
+        let state = || (account.gauge().value, account.counters().paused, account.counters().ended_at_limit);
+        first.on_entry(NextEntry { bytes: 600, ..small_entry() });
+        second.on_entry(NextEntry { bytes: 400, ..small_entry() });
+        assert_eq!(state(), (1_000, 2, 0));
+        second.on_entry(small_entry());
+        assert_eq!(state(), (600, 1, 1));
+        drop(first);
+        assert_eq!(state(), (0, 0, 1));
+    }
+
+    #[test]
+    fn pause_never_relies_on_an_unreliable_follower() {
+        let pauses = |unreliable| {
+            let spare = SpareFollower::default();
+            for index in 1..=2 {
+                spare.on_entry(small_entry());
+                for follower in 0..2 {
+                    let is_unreliable = follower == unreliable;
+                    spare
+                        .on_acknowledged(Acknowledgement { is_unreliable, ..answer(follower, index) }, &Arc::default());
+                }
+            }
+            spare.pace.lock().pause.is_some()
+        };
+        assert!(!pauses(0), "the faster follower is unreliable");
+        assert!(pauses(1), "the unreliable follower may pause itself");
     }
 
     #[test]

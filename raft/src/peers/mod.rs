@@ -31,6 +31,7 @@ pub mod heartbeats;
 mod inbound;
 mod liveness;
 mod outbound;
+mod reliability;
 mod routes;
 mod stream_end;
 
@@ -51,7 +52,7 @@ use tonic::transport::Channel;
 
 use crate::clocks::{NodeClock, Source};
 use crate::gauge::Gauge;
-use crate::group::PeerSpace;
+use crate::group::{PeerSpace, Withheld};
 use bounds::{
     MAX_CALLS, MAX_CHANNELS, MAX_HANDLED, MAX_HANDLED_BYTES, MAX_LANES, MAX_MESSAGE_BYTES, MAX_QUEUED_BYTES,
     MAX_UNFINISHED_BYTES,
@@ -72,6 +73,7 @@ pub use inbound::registry::{LocalReplica, Registry, SleepControl};
 pub use inbound::{requests, stream};
 pub use outbound::network::GroupNetwork;
 pub use outbound::unary::UnaryError;
+pub use reliability::{Outage, Probation, Reliability};
 
 /// Deadlines of requests to peers.
 #[derive(Clone, Copy, Debug)]
@@ -90,6 +92,8 @@ pub struct Peers {
     deadlines: Deadlines,
     clock: NodeClock,
     space: PeerSpace,
+    reliability: Arc<Reliability>,
+    withheld: Arc<Withheld>,
     copy_pace: CopyPace,
     /// Last commit of this node's own journal, which is reported to the peers.
     journal: LastCommit,
@@ -140,6 +144,8 @@ impl Peers {
             routes: Routes::new(relays_connections),
             vetoes: Mutex::new(Vetoes::new(deadlines.control, terms)),
             space: PeerSpace::new(Arc::clone(&environment.clock), deadlines.data),
+            reliability: Arc::new(Reliability::new(NodeId::new(me.node), Arc::clone(&environment.clock))),
+            withheld: Arc::default(),
             copy_pace: CopyPace::default(),
             registry: Registry::new(Arc::clone(&environment.clock)),
             environment,
@@ -200,6 +206,16 @@ impl Peers {
     /// Free space on the disks of the peers.
     pub fn space(&self) -> &PeerSpace {
         &self.space
+    }
+
+    /// Tells which nodes keep failing.
+    pub fn reliability(&self) -> &Reliability {
+        &self.reliability
+    }
+
+    /// The entries that this node's leaders withhold from their spare followers.
+    pub fn withheld(&self) -> &Arc<Withheld> {
+        &self.withheld
     }
 
     /// Records the clocks that `node` reported, its own and those of others. Clocks of unknown
@@ -265,6 +281,7 @@ impl Peers {
         self.addresses.write().remove(&node);
         self.links.lock().retain(|(to, _), _| *to != node);
         self.routes.forget(node);
+        self.reliability.forget(node);
         self.clock.forget(node, !self.others().is_empty());
     }
 
@@ -419,6 +436,7 @@ impl Peers {
             worst("peer-lanes", MAX_LANES, |load| &load.lanes),
             Some(Gauge { name: "peer-channels", value: self.channels.lock().len() as u64, bound: MAX_CHANNELS as u64 }),
             Some(self.routes.gauge()),
+            Some(self.withheld.gauge()),
         ];
         gauges.into_iter().flatten().collect()
     }

@@ -11,7 +11,7 @@ use quipu_protocol::{ClusterId, LogId, NodeId, Offset, OffsetRange, ReplicaId, R
 use crate::wire::{FromMessage, MalformedResponse, TryFromMessage, node};
 use crate::{
     AlteredLog, ClusterStatus, CreatedLog, CursorHold, Hold, HoldState, HoldUsage, LogDescription, LogSummary,
-    NodeSecurity, NodeState, NodeStatus, ReplicaDescription, ReplicaRole, ReplicaState,
+    NodeSecurity, NodeState, NodeStatus, Probation, ReplicaDescription, ReplicaRole, ReplicaState,
 };
 
 impl TryFromMessage<v1::AlterLogResponse> for AlteredLog {
@@ -146,6 +146,10 @@ impl FromMessage<v1::NodeStatus> for NodeStatus {
             largest_logs: node.largest_logs.into_iter().map(v1::DiskUsage::into_usage).collect(),
             disk: FromMessage::of(node.disk),
             detours: FromMessage::of(node.detours),
+            probation: node.probation.map(|probation| Probation {
+                left: Duration::from_millis(probation.left_ms),
+                last_outage: probation.last_outage,
+            }),
             security: node.security.map(|security| NodeSecurity {
                 certificate_expires_at: Timestamp::new(security.certificate_expires_at),
                 authority_expires_at: Timestamp::new(security.authority_expires_at),

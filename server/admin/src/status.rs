@@ -51,6 +51,17 @@ pub fn cut_links(node: &NodeStatus) -> Option<String> {
     (!detours.is_empty()).then(|| format!("node {} reaches {}", node.id, detours.join(", and ")))
 }
 
+/// Returns a line if the node leaves its leaderships to others, because it keeps failing.
+pub fn repeated_outages(node: &NodeStatus) -> Option<String> {
+    let probation = node.probation.as_ref()?;
+    let left = TimeSpan(Duration::from_secs(probation.left.as_secs().max(1)));
+    let outage = probation.last_outage.replace('_', " ");
+    Some(format!(
+        "node {} keeps failing (last outage: {outage}): other nodes lead in its place for another {left}",
+        node.id
+    ))
+}
+
 /// Returns a line if the node's disk is too full for appends or for checkpoints.
 pub fn disk_shortage(node: &NodeStatus) -> Option<String> {
     let (what, free, needed) = match (node.low_space, node.disk) {

@@ -19,7 +19,7 @@ use prometheus_client::registry::Registry;
 use quipu_node::{Absences, ChunkCounters, CursorLag, FailedReplica, ObservedLog};
 use quipu_protocol::LogId;
 use quipu_protocol::v1::session::Phase;
-use quipu_raft::{Gauge, Role, Skew};
+use quipu_raft::{Gauge, Outage, PauseCounters, Role, Skew};
 use quipu_state::HoldUsage;
 use quipu_storage::journal::Counters;
 
@@ -37,6 +37,10 @@ pub struct MetricsSnapshot {
     cpu_seconds: Option<f64>,
     clock_ahead_seconds: Option<f64>,
     age_retention_held: bool,
+    /// Number of this node's outages, by the name of their kind.
+    outages: [(&'static str, u64); Outage::ALL.len()],
+    is_unreliable: bool,
+    spare_pauses: PauseCounters,
     journal: Counters,
     space_low: bool,
     /// Use and limit of each bounded resource.
@@ -107,6 +111,9 @@ impl MetricsSnapshot {
                 Skew::Alone | Skew::Unmeasured => None,
             },
             age_retention_held,
+            outages: Outage::ALL.map(|kind| (kind.name(), node.reliability().outages(kind))),
+            is_unreliable: node.reliability().is_self_unreliable(),
+            spare_pauses: node.spare_pauses(),
             groups,
             groups_left_out,
             transactions: node.transactions().load(),
@@ -173,6 +180,7 @@ impl Collector for MetricsSnapshot {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut page = Page(encoder);
         self.write_node(&mut page)?;
+        self.write_pauses(&mut page)?;
         self.write_journal(&mut page)?;
         self.write_services(&mut page)?;
         self.write_replicas(&mut page)?;
@@ -213,6 +221,19 @@ impl MetricsSnapshot {
         let help = "Use of a limited resource, in bytes if its name says so; of several of a kind, the fullest";
         page.gauges("quipu_resource_used", help, per_resource(|gauge| gauge.value))?;
         page.gauges("quipu_resource_limit", "Limit of the resource", per_resource(|gauge| gauge.bound))
+    }
+
+    fn write_pauses(&self, page: &mut Page<'_>) -> fmt::Result {
+        let by_kind = self.outages.map(|(kind, count)| ([("kind", kind)], count));
+        page.counters("quipu_outages", "Failures of this node that lasted long enough for an election", by_kind)?;
+        let help = "1 while the node leaves its leaderships to others, because it keeps failing";
+        page.gauge("quipu_unreliable", help, u64::from(self.is_unreliable))?;
+
+        let PauseCounters { paused, pauses, ended_at_limit, ended_by_late_commit } = self.spare_pauses;
+        page.gauge("quipu_spare_followers_paused", "Followers from which leaders here withhold entries", paused)?;
+        page.counter("quipu_spare_pauses", "Pauses of followers that the majority did not need", pauses)?;
+        let by_reason = [([("reason", "limit")], ended_at_limit), ([("reason", "late_commit")], ended_by_late_commit)];
+        page.counters("quipu_spare_pauses_cut_short", "Pauses of spare followers that ended early", by_reason)
     }
 
     fn write_journal(&self, page: &mut Page<'_>) -> fmt::Result {

@@ -65,7 +65,9 @@ pub(super) async fn lead_log(permit: &Permit, request: v1::LeadLogRequest) -> Re
             Ok(v1::PlacementChanged { changed })
         }
         Err(TransferError::NotLeader) => Err(log.unanswered(BarrierError::NotLeader { leader: None })),
-        Err(error @ TransferError::NoVoter(_)) => Err(v1::Error::invalid_argument("node", error)),
+        Err(error @ (TransferError::NoVoter(_) | TransferError::Unreliable(_))) => {
+            Err(v1::Error::invalid_argument("node", error))
+        }
         Err(error @ TransferError::Unfit(_)) => Err(v1::Error::unavailable(error)),
     }
 }

@@ -47,6 +47,7 @@ fn piece(input: &mut Input<'_>) -> peer::Piece {
         last: what & 0x80 != 0,
         abandoned: what & 0x40 != 0,
         clock: None,
+        is_unreliable: false,
         journal_commit: 0,
     }
 }

@@ -27,6 +27,7 @@ impl Run<'_> {
             return self.violated("a-burst-is-served", "its logs were not written, or did not fall asleep".to_owned());
         }
         let catalog_leader = self.always.leaders().remove(&LogId::CATALOG);
+        let may_hand_over = self.groups_of_unreliable_leaders().contains(&LogId::CATALOG);
         for node in self.cluster.nodes.values() {
             node.host.cpu.set_cost(Duration::from_micros(plan.poll_us));
         }
@@ -44,7 +45,7 @@ impl Run<'_> {
             self.violated("idle-logs-sleep", format!("not within {REST_LIMIT:?} after {plan:?}"));
         }
         let now = self.always.leaders().remove(&LogId::CATALOG);
-        if now != catalog_leader {
+        if now != catalog_leader && !may_hand_over {
             self.violated("a-leader-stays", format!("{catalog_leader:?} led the catalog, and after {plan:?} {now:?}"));
         }
     }

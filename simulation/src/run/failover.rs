@@ -87,6 +87,9 @@ impl Run<'_> {
         let running = self.cluster.nodes.values().filter(|node| node.is_up()).map(|node| node.number);
         let followers: Vec<u64> = running.filter(follows).collect();
         let before = self.always.leaders().remove(&LogId::CATALOG);
+        if self.groups_of_unreliable_leaders().contains(&LogId::CATALOG) {
+            return;
+        }
         for node in &followers {
             self.cluster.pause(*node);
         }
@@ -100,6 +103,14 @@ impl Run<'_> {
             let details = format!("{before:?} led the catalog, and after a pause of nodes {followers:?} {after:?}");
             self.violated("a-leader-outlasts-a-pause", details);
         }
+    }
+
+    /// Groups whose leader is on a node that keeps failing. Such a leader hands over without a further fault.
+    pub(super) fn groups_of_unreliable_leaders(&self) -> BTreeSet<LogId> {
+        let nodes = self.cluster.nodes.values().filter_map(|node| node.server());
+        let unreliable = nodes.filter(|server| server.node().reliability().probation().is_some());
+        let replicas = unreliable.flat_map(|server| server.node().replicas());
+        replicas.filter(|(.., status)| status.role == Role::Leader).map(|(group, ..)| group).collect()
     }
 
     /// Groups with a leader on one of the selected nodes, and with a majority without it.

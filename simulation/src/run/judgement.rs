@@ -162,6 +162,9 @@ impl Run<'_> {
         self.cluster.links.apply(&self.cluster.sim, &cut);
         let mut before = self.always.leaders();
         let watched = self.scenario.election_timeout() * STAYING_TIMEOUTS;
+        for group in self.groups_of_unreliable_leaders() {
+            before.remove(&group);
+        }
         self.until(watched, |run| {
             // A wake-up needs an election.
             for group in &run.sleeping_groups() {

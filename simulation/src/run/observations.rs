@@ -203,7 +203,8 @@ impl Run<'_> {
 
     /// Checks that each node's budgets for requests become free at some moment, once its clients have finished.
     pub(super) fn check_budgets(&mut self) {
-        const BUDGETS: [&str; 4] = ["rounds-in-flight", "entries-in-flight", "append-queue-bytes", "waiting-commands"];
+        const BUDGETS: [&str; 5] =
+            ["rounds-in-flight", "withheld-bytes", "entries-in-flight", "append-queue-bytes", "waiting-commands"];
         for node in self.cluster.nodes.clone().values() {
             let taken = || {
                 node.server()?.footprint().into_iter().find(|usage| usage.value > 0 && BUDGETS.contains(&usage.name))

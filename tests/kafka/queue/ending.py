@@ -95,7 +95,16 @@ class Ending:
             last_offsets[partition] = offset
         return last_offsets
 
+    def end_probation(self, node, partition):
+        """Restarts `node` if it is refused as a leader. A node that has failed repeatedly is reliable after a shutdown."""
+        if not self.cluster.command("log", "lead", partition, "--node", node):
+            self.cluster.shut_down(node)
+            self.cluster.start(node)
+            self.cluster.await_ready()
+
     def record_digests(self, node, partitions):
+        if partitions:
+            self.end_probation(node, partitions[0])
         for partition in partitions:
             if not becomes_true(lambda: self.cluster.command("log", "lead", partition, "--node", node), self.patience):
                 self.recorder.record("incident", "unreadable", f"node {node} cannot lead {partition}")

@@ -11,7 +11,7 @@ use super::finding::Severity::{Problem, Warning};
 use super::site::{Site, filled};
 use super::survey::{Outage, Survey};
 use crate::escape::{command_line, escaped};
-use crate::status::{archive_losses, archive_mismatch, cut_links, disk_shortage, near_end};
+use crate::status::{archive_losses, archive_mismatch, cut_links, disk_shortage, near_end, repeated_outages};
 
 /// Largest difference between a node's clock and the clocks of its peers that is not reported.
 const MAX_SKEW_MS: u64 = 1_000;
@@ -24,9 +24,10 @@ const MIN_SYNCING_MS: u64 = 5_000;
 
 /// A check of one node. It returns `None` if it finds nothing to report.
 type Check = fn(&NodeStatus, &Survey, &Site) -> Option<Finding>;
-const CHECKS: [Check; 13] = [
+const CHECKS: [Check; 14] = [
     outage,
     cut_link,
+    unreliable,
     full_disk,
     replicas,
     slow_disk,
@@ -94,6 +95,12 @@ fn outage(node @ NodeStatus { id, address, .. }: &NodeStatus, survey: &Survey, s
             .of("cut-off-node", id, format!("node {id} runs, but does not answer its peers"))
             .advice("It may be starting. Otherwise check its log, and the network between the nodes.", restart),
     })
+}
+
+/// Reports a node that leads nothing, because it keeps failing.
+fn unreliable(node: &NodeStatus, _: &Survey, _: &Site) -> Option<Finding> {
+    let advice = "Its log has a warning for each outage. Check its machine, its disk and its network.";
+    Some(Warning.of("unreliable-node", node.id, repeated_outages(node)?).advice(advice, "quipu status"))
 }
 
 /// Reports a node that reaches some of its peers only through other nodes.

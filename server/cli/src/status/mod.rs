@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use clap::Args;
 use quipu_admin::failure::Failure;
-use quipu_admin::status::{archive_losses, archive_mismatch, cut_links, disk_shortage, state_name};
+use quipu_admin::status::{archive_losses, archive_mismatch, cut_links, disk_shortage, repeated_outages, state_name};
 use quipu_admin::utc;
 use quipu_output as output;
 use quipu_output::{Table, counted};
@@ -158,7 +158,7 @@ fn clock(node: &NodeStatus) -> String {
     }
 }
 
-/// Returns the lines about problems of nodes: clocks, archives, cut links, and hanging or full disks. They are followed
+/// Returns the lines about problems of nodes: clocks, archives, cut links, outages, and hanging or full disks. They are followed
 /// by the lines about lost records, large holds and delayed retention.
 fn node_problems(status: &ClusterStatus) -> Vec<String> {
     let mut problems = Vec::new();
@@ -167,6 +167,7 @@ fn node_problems(status: &ClusterStatus) -> Vec<String> {
         problems.extend(clock_problem(node));
         problems.extend(archives::problems(node));
         problems.extend(cut_links(node));
+        problems.extend(repeated_outages(node));
         if let Some(stalled) = node.disk_stalled {
             let stalled = TimeSpan(stalled);
             problems.push(format!("node {} leads no log: its disk has completed no write for {stalled}", node.id));
@@ -228,8 +229,8 @@ fn to_json(status: &ClusterStatus) -> Value {
     output::without_nulls(json, &["recovered_from"])
 }
 
-/// Returns `node` as JSON. The keys `archive`, `disk`, `security` and `detours` are omitted if they have no value. Any
-/// other key without a value is null. A *detour* is a peer that the node reaches only through a relaying node.
+/// Returns `node` as JSON. The keys `archive`, `disk`, `security`, `detours` and `probation` are omitted if they have no
+/// value. Any other key without a value is null. A *detour* is a peer that the node reaches only through a relaying node.
 fn node_to_json(node: &NodeStatus) -> Value {
     let detours = node.detours.iter().map(|detour| json!({ "peer": detour.peer.get(), "relay": detour.relay.get() }));
     let json = json!({
@@ -249,8 +250,9 @@ fn node_to_json(node: &NodeStatus) -> Value {
         "disk": node.disk.map(disks::to_json),
         "security": node.security.map(security::to_json),
         "detours": (!node.detours.is_empty()).then(|| Value::from_iter(detours)),
+        "probation": node.probation.as_ref().map(|probation| json!({ "left_ms": probation.left.as_millis(), "last_outage": probation.last_outage })),
     });
-    output::without_nulls(json, &["archive", "disk", "security", "detours"])
+    output::without_nulls(json, &["archive", "disk", "security", "detours", "probation"])
 }
 
 fn usage_to_json(usage: &DiskUsage) -> Value {

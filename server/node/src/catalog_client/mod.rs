@@ -84,12 +84,13 @@ impl CatalogClient {
     }
 
     /// Returns the replicas of the log in the order in which they should campaign: the catalog's order, rotated so that
-    /// the last leader comes first.
+    /// the last leader comes first. Those on nodes that keep failing come last.
     pub(crate) fn candidates(&self, key: ReplicaKey) -> Vec<Place> {
         let Some(mut log) = self.log(key.group) else { return Vec::new() };
         let last_leader = self.last_leader(key, &log);
         let first = log.wanted.iter().position(|place| Some(*place) == last_leader);
         log.wanted.rotate_left(first.unwrap_or(0));
+        log.wanted.sort_by_key(|place| self.context.peers().reliability().is_unreliable(place.node));
         log.wanted
     }
 }

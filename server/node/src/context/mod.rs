@@ -109,6 +109,8 @@ impl NodeContext {
         // A random id for this start. It is never 0, which means "unknown" in messages.
         let boot = environment.random.next().max(1);
         record_start(&mut identity, boot);
+        let has_crashed = std::mem::replace(&mut identity.is_running, true);
+        let since_previous_crash = if has_crashed { record_crash(&mut identity, &*environment.clock) } else { None };
         identity::write(&*disk, &identity)?;
         let peers = Peers::new(
             environment.clone(),
@@ -120,6 +122,9 @@ impl NodeContext {
             config.bootstrap.relays_connections,
         );
         peers.restore(journal.peer_commits());
+        if has_crashed {
+            peers.reliability().on_crash(since_previous_crash);
+        }
         let mut damages = recovered.damage.iter().map(|(_, damage)| *damage);
         let unattributed_damage = damages.find(|damage| damage.part == DamagedPart::Unattributed);
         Ok(Arc::new(Self {
@@ -280,12 +285,24 @@ impl NodeContext {
         self.journal.close(Box::new(move |result| {
             let _ = done.send(result);
         }));
-        if let Ok(Err(error)) = closed.await {
-            tracing::error!(%error, "cannot close the journal");
+        match closed.await {
+            Ok(Ok(())) => self.record_shutdown(),
+            Ok(Err(error)) => tracing::error!(%error, "cannot close the journal"),
+            Err(_) => {}
         }
         if let Err(error) = self.kv.close() {
             // The store is a cache of the journal, and the next start rebuilds it.
             tracing::warn!(%error, "the metadata store was not closed cleanly");
+        }
+    }
+
+    /// Stores that the node has shut down in order, which also makes it forget its crashes.
+    fn record_shutdown(&self) {
+        let mut identity = self.identity.lock();
+        identity.is_running = false;
+        identity.restarted_after_crash_at = 0;
+        if let Err(error) = identity::write(&*self.disk, &identity) {
+            tracing::warn!(%error, "the shutdown was not recorded; the next start counts it as a crash");
         }
     }
 
@@ -308,6 +325,13 @@ fn record_start(identity: &mut stored::Identity, boot: u64) {
     identity.starts.push(start);
     let surplus = identity.starts.len().saturating_sub(REMEMBERED_STARTS);
     identity.starts.drain(..surplus);
+}
+
+/// Records in `identity` that this start follows a crash. Returns the time since the previous such start, if there was one.
+fn record_crash(identity: &mut stored::Identity, clock: &dyn Clock) -> Option<Duration> {
+    let now = clock.wall().get();
+    let previous = std::mem::replace(&mut identity.restarted_after_crash_at, now);
+    (previous != 0).then(|| Duration::from_millis(now.abs_diff(previous)))
 }
 
 fn has_journal(disk: &dyn Disk) -> bool {

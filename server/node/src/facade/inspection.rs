@@ -6,8 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use quipu_protocol::{Checkpoint, CheckpointId, Index, LogId, NodeId, ReplicaId};
 use quipu_raft::clocks::Skew;
-use quipu_raft::group::{Group, GroupStatus};
+use quipu_raft::group::{Group, GroupStatus, PauseCounters};
 use quipu_raft::machine::Machine;
+use quipu_raft::peers::Reliability;
 use quipu_state::catalog::Catalog;
 use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
 
@@ -96,6 +97,16 @@ impl RaftNode {
     /// Number of replicas that are being started or stopped.
     pub fn changing_count(&self) -> usize {
         self.parts.table.lock().active().values().filter(|here| here.state.is_changing()).count()
+    }
+
+    /// The outages of this node, and the nodes that keep failing.
+    pub fn reliability(&self) -> &Reliability {
+        self.parts.context.peers().reliability()
+    }
+
+    /// Numbers of the pauses in which this node's leaders withhold entries from their spare followers.
+    pub fn spare_pauses(&self) -> PauseCounters {
+        self.parts.context.peers().withheld().counters()
     }
 
     /// Number of times that a sleeping replica was started, since the node started.

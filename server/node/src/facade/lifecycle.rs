@@ -30,6 +30,8 @@ impl Components {
         self.context.spawn("peer-commits", Arc::clone(self).save_peer_commits());
         self.context.spawn("heartbeats", Arc::clone(&self.replicas).run_beats());
         self.context.spawn("disk-watch", Arc::clone(&self.leadership).watch_disk());
+        self.context.spawn("outages", Arc::clone(&self.leadership).watch_outages());
+        self.context.spawn("probation", Arc::clone(&self.leadership).leave_while_unreliable());
         self.context.spawn("space", Arc::clone(&self.replicas).watch_space());
         self.context.spawn(
             "scrub",

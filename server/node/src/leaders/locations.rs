@@ -1,7 +1,8 @@
 //! Derives the leader of a log, and the replicas that are in sync, from the answers of the nodes. Does no I/O.
 //!
 //! The leader is the one that the replica with the highest term names. If that node is not available, it is the next
-//! available replica, because replicas campaign in this order at a wake-up. A log without a majority has no leader.
+//! available replica, because replicas campaign in this order at a wake-up. A node that keeps failing campaigns last, so
+//! it is named only if it is known to lead, or nothing else is available. A log without a majority has no leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -78,6 +79,7 @@ pub(super) fn combine(
     groups: &BTreeSet<LogId>,
     replies: &Replies,
     listener: Option<&str>,
+    is_unreliable: &dyn Fn(NodeId) -> bool,
 ) -> Locations {
     let voters: BTreeSet<NodeId> = catalog.voters().filter(|node| !catalog.lacks_disk(*node)).collect();
     let is_present = |node: &NodeId| replies.get(node).is_some_and(|reply| reply.is_present);
@@ -91,7 +93,7 @@ pub(super) fn combine(
         let Some(log) = catalog.logs().get(id) else { continue };
         let replicas = log.wanted.iter().map(|place| place.node).collect();
         let reply_of = |node| replies.get(&node).filter(|reply| reply.is_present)?.replicas.get(&id.get()).copied();
-        let mut location = location(replicas, &electorates(catalog, log), reply_of);
+        let mut location = location(replicas, &electorates(catalog, log), reply_of, is_unreliable);
         location.leader_epoch = catalog.leader_epoch(*id);
         if location.leader.is_none() && may_be_cut_off {
             location.leader = late_leader(*id, replies);
@@ -135,6 +137,7 @@ fn location(
     replicas: Vec<NodeId>,
     electorates: &[BTreeSet<NodeId>],
     reply_of: impl Fn(NodeId) -> Option<LocatedReplica>,
+    is_unreliable: &dyn Fn(NodeId) -> bool,
 ) -> Location {
     let replies = || replicas.iter().filter_map(|node| reply_of(*node));
     let newest = replies().max_by_key(|reply| (reply.term, reply.is_following)).unwrap_or_default();
@@ -143,8 +146,9 @@ fn location(
         |node: &NodeId| reply_of(*node).is_some() || (newest.is_following && node.get() == newest.leader);
     let can_lead = newest.is_following || electorates.iter().any(|voters| is_majority(voters, is_available));
     let last_leader_position = replicas.iter().position(|node| node.get() == newest.leader).unwrap_or(0);
-    let first_available =
-        replicas[last_leader_position..].iter().chain(&replicas[..last_leader_position]).copied().find(is_available);
+    let in_turn = replicas[last_leader_position..].iter().chain(&replicas[..last_leader_position]).copied();
+    let campaigns_last = |node: &NodeId| !newest.is_following && is_unreliable(*node);
+    let first_available = in_turn.filter(is_available).min_by_key(campaigns_last);
 
     let ranges = replies().filter_map(|reply| reply.start.zip(reply.end));
     let furthest = ranges.filter(|(start, end)| start <= end).max_by_key(|(start, end)| (*end, *start));
@@ -204,12 +208,18 @@ mod tests {
 
     /// Leader of a log on the nodes 1 to 3, each of which reports (term, leader, is following) or is silent.
     fn leader(replies: [Option<(u64, u64, bool)>; 3]) -> Option<u64> {
+        leader_beside_unreliable(0, replies)
+    }
+
+    fn leader_beside_unreliable(unreliable: u64, replies: [Option<(u64, u64, bool)>; 3]) -> Option<u64> {
         let replies: BTreeMap<_, _> = (1..).map(NodeId::new).zip(replies).collect();
         let reply = |(term, leader, is_following)| LocatedReplica { term, leader, is_following, ..Default::default() };
         let electorates = [replies.keys().copied().collect()];
-        location(replies.keys().copied().collect(), &electorates, |node| replies[&node].map(reply))
-            .leader
-            .map(NodeId::get)
+        location(replies.keys().copied().collect(), &electorates, |node| replies[&node].map(reply), &|node| {
+            node.get() == unreliable
+        })
+        .leader
+        .map(NodeId::get)
     }
 
     #[test]
@@ -219,6 +229,12 @@ mod tests {
         assert_eq!(leader([Some((5, 2, false)), None, Some((5, 2, false))]), Some(3));
         assert_eq!(leader([Some((5, 2, false)), None, Some((5, 2, true))]), Some(2), "node 3 reaches it");
         assert_eq!(leader([None; 3]), None);
+    }
+
+    #[test]
+    fn unreliable_node_is_named_only_while_it_leads() {
+        assert_eq!(leader_beside_unreliable(2, [Some((5, 2, false)); 3]), Some(3), "the log sleeps");
+        assert_eq!(leader_beside_unreliable(2, [Some((5, 2, true)); 3]), Some(2));
     }
 
     #[test]

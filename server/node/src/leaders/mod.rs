@@ -132,7 +132,7 @@ impl Leaders {
             let nodes = catalog.nodes();
             let logs = catalog.logs();
             self.contacts.prune(logs.len(), |node| nodes.contains_key(&node), |id| logs.contains_key(&LogId::new(id)));
-            combine(catalog, groups, &replies, listener)
+            combine(catalog, groups, &replies, listener, &|node| self.context.peers().reliability().is_unreliable(node))
         });
         let mut locations = combined.unwrap_or_default();
         locations.has_majority |=

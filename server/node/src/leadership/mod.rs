@@ -1,10 +1,11 @@
-//! Moves leaderships between nodes: before a shutdown, away from a disk that is full or
-//! [hangs](disk_watch), and after the [end of a peer](failover). Requests can wait for the [`loss`] of one.
+//! Moves leaderships between nodes: before a shutdown, away from a disk that is full or [hangs](disk_watch), away from
+//! a node that [keeps failing](outages), and after the [end of a peer](failover). Requests can wait for the [`loss`] of one.
 
 mod changes;
 mod disk_watch;
 mod failover;
 mod loss;
+mod outages;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -47,6 +48,9 @@ pub enum TransferError {
     /// The node cannot lead now, but may be able to later.
     #[error("node {0} cannot lead the log now: it does not answer, lags, or lacks space")]
     Unfit(NodeId),
+    /// The node keeps failing, and would hand the leadership back.
+    #[error("node {0} keeps failing, and gets no leadership for now: see `quipu status`")]
+    Unreliable(NodeId),
 }
 
 /// Transfers and observes the leaderships of a node.
@@ -63,6 +67,9 @@ pub struct Leadership {
     /// True while the disk completes no writes.
     #[new(default)]
     is_stalled: watch::Sender<bool>,
+    /// True while this node keeps failing.
+    #[new(default)]
+    is_unreliable: watch::Sender<bool>,
     #[new(default)]
     leader_changes: AtomicU64,
 }
@@ -111,10 +118,13 @@ impl Leadership {
         }
         let others = status.matched.iter().filter(|(id, _)| **id != local.replica);
         let others = others.filter(|(id, _)| status.membership.is_voter(**id));
-        let Some((to, _)) = others.max_by_key(|(id, matched)| (self.is_ready_with_space(&status, **id), **matched))
-        else {
-            return false;
+        let following = self.following(local);
+        let fitness = |id: ReplicaId| {
+            let is_dependable = following.contains(&id) && self.is_reliable_successor(&status, id);
+            let is_ready = self.is_ready_with_space(&status, id);
+            (is_ready && is_dependable, is_ready, is_dependable)
         };
+        let Some((to, _)) = others.max_by_key(|(id, matched)| (fitness(**id), **matched)) else { return false };
         self.transfer(group, local, *to).await
     }
 
@@ -136,6 +146,10 @@ impl Leadership {
             Some(place) if status.membership.is_settled_voter(place.replica) => place.replica,
             _ => return Err(TransferError::NoVoter(node)),
         };
+        let reliability = self.context.peers().reliability();
+        if reliability.is_unreliable(node) && !reliability.is_self_unreliable() {
+            return Err(TransferError::Unreliable(node));
+        }
         // The leader accepts no appends during a transfer.
         let is_fit = self.following(&local).contains(&to) && self.context.peers().space().low_space(node).is_none();
         if !is_fit || !self.transfer(log, &local, to).await {
@@ -187,10 +201,16 @@ impl Leadership {
         has_space && has_entries && status.membership.is_voter(replica)
     }
 
-    /// Returns true if this node's disk is nearly full, and another node of the log has not reported a full disk.
+    /// Returns true if another node of the log should lead rather than this one. A node that has not reported a full disk
+    /// is better than one that has. Among the former, a reliable node is better than one that keeps failing.
     pub(crate) fn should_leave_lead_to_others(&self, key: ReplicaKey) -> bool {
-        let may_have_space = |node| !self.context.is_me(node) && self.context.peers().space().low_space(node).is_none();
-        self.context.journal().low_space().is_some()
-            && self.catalog.log(key.group).is_some_and(|log| log.wanted.iter().any(|place| may_have_space(place.node)))
+        let peers = self.context.peers();
+        let is_full = self.context.journal().low_space().is_some();
+        if !is_full && !peers.reliability().is_self_unreliable() {
+            return false;
+        }
+        let is_better =
+            |node| peers.space().low_space(node).is_none() && (is_full || !peers.reliability().is_unreliable(node));
+        self.catalog.other_nodes_of(key.group).into_iter().any(is_better)
     }
 }

@@ -238,6 +238,7 @@ fn obstacle(catalog: &Catalog, survey: &Survey) -> Option<String> {
         (_, Some(facts)) if !facts.lost.is_empty() => {
             Some(format!("{} is lost: see `quipu status`", catalog.group_name(facts.lost[0])))
         }
+        (_, Some(facts)) if facts.is_unreliable => Some(format!("node {id} keeps failing: see `quipu status`")),
         (_, Some(facts)) => (!facts.is_up).then(|| format!("node {id} is not up: see `quipu status`")),
     })
 }

@@ -19,6 +19,8 @@ pub(crate) type Survey = BTreeMap<NodeId, NodeFacts>;
 pub(crate) struct NodeFacts {
     pub(crate) is_up: bool,
     pub(crate) is_stalled: bool,
+    /// True if the node keeps failing.
+    pub(crate) is_unreliable: bool,
     /// Bytes of the node's records and checkpoints.
     pub(crate) bytes: u64,
     /// Bytes that the node can store before its disk counts as full.
@@ -117,6 +119,7 @@ impl Reports {
         Some(NodeFacts {
             is_up: status.state() == State::Up,
             is_stalled: status.disk_stalled_ms > 0,
+            is_unreliable: status.probation.is_some(),
             bytes: disk.records.saturating_add(disk.checkpoints),
             space: if status.low_space.is_some() { 0 } else { space },
             leaders_to_return: report.leaders_to_return,

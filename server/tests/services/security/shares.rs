@@ -62,7 +62,7 @@ const LIMITS: [(&str, Share); 16] = [
     ),
     (
         "users revoked-keys join-tokens waiting-internal-reads chunk-calls served-chunk-calls \
-         rounds-in-flight wake-ups-by-message",
+         rounds-in-flight wake-ups-by-message withheld-bytes",
         Share::Internal,
     ),
     (

@@ -248,6 +248,7 @@ impl InboundStream {
             let clock = &self.peers.environment().clock;
             let now = clock.monotonic();
             piece.clock = self.readings.next(now, clock.wall(), || self.peers.clock().readings(now));
+            piece.is_unreliable = self.peers.reliability().is_self_unreliable();
         }
         Some(piece)
     }
@@ -285,6 +286,9 @@ impl InboundStream {
             return Err(lost.into());
         }
         self.reports.check_start()?;
+        if self.stream_kind == StreamKind::Control {
+            self.peers.reliability().on_message(self.node, piece.is_unreliable);
+        }
         if piece.body.len() > PIECE_BYTES {
             return Err(StreamEnd::PieceTooLarge { bytes: piece.body.len() });
         }

@@ -26,11 +26,11 @@ use quipu_storage::journal::LastCommit;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::clocks::NodeClock;
-use crate::peers::Peers;
 use crate::peers::bounds::{MAX_CALLS, MAX_MESSAGE_BYTES, MAX_QUEUED_BYTES};
 use crate::peers::framing::StreamKind;
 use crate::peers::framing::buffers::Buffers;
 use crate::peers::framing::pieces::Flow;
+use crate::peers::{Peers, Reliability};
 
 /// A call has failed. The peer may have acted on it, unless the error says that it was never
 /// sent.
@@ -94,6 +94,7 @@ struct LinkTask {
     stream_kind: StreamKind,
     clock: Arc<dyn Clock>,
     node_clock: NodeClock,
+    reliability: Arc<Reliability>,
     deadline: Duration,
     calls: mpsc::Receiver<Call>,
     progress: Arc<Moment>,
@@ -172,6 +173,7 @@ impl Link {
             stream_kind,
             clock: Arc::clone(&clock),
             node_clock: peers.clock.clone(),
+            reliability: Arc::clone(&peers.reliability),
             deadline,
             calls: receiver,
             progress: Arc::clone(&progress),

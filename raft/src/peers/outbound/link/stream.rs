@@ -132,6 +132,7 @@ impl<'a> Stream<'a> {
         if self.link.stream_kind == StreamKind::Control {
             let others = || self.link.node_clock.readings(now);
             piece.clock = self.readings.next(now, self.link.clock.wall(), others);
+            piece.is_unreliable = self.link.reliability.is_self_unreliable();
         }
         if let Some(pending) = self.pending.get(&piece.request) {
             pending.state.progress.set(now);
@@ -184,6 +185,9 @@ impl<'a> Stream<'a> {
             return Err(lost.into());
         }
         self.reports.check_start()?;
+        if self.link.stream_kind == StreamKind::Control {
+            self.link.reliability.on_message(self.link.node, piece.is_unreliable);
+        }
         if let Some(clock) = &piece.clock
             && let Some(seen) = self.readings.take(clock, now)
         {

@@ -7,7 +7,7 @@ use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::raft::{AppendEntriesRequest, AppendResult};
 
 use super::{ReplicaLink, RpcError, unreachable};
-use crate::group::SpareFollower;
+use crate::group::{Acknowledgement, SpareFollower};
 use crate::peers::bounds::{MAX_APPEND_BYTES_IN_FLIGHT, MAX_APPENDS_IN_FLIGHT, payload_bytes};
 use crate::peers::outbound::commit_notices::{Combined, CommitNotices};
 use crate::peers::outbound::matched::{AppendReply, Contradiction};
@@ -130,7 +130,14 @@ where
         // Appends after a failure were refused as well.
         let goes_on = response.is_success();
         if goes_on && let Some(last) = sent.last {
-            self.spare.on_acknowledged(self.link.to, last.index, self.link.is_unread.load(Ordering::Relaxed));
+            let peers = &self.link.peers;
+            let acknowledgement = Acknowledgement {
+                follower: self.link.to,
+                index: last.index,
+                is_unread: self.link.is_unread.load(Ordering::Relaxed),
+                is_unreliable: peers.reliability().is_unreliable(self.link.node),
+            };
+            self.spare.on_acknowledged(acknowledgement, peers.withheld());
         }
         let answer = response.into_result(sent.previous, sent.last).map_err(|error| unreachable(&error));
         (answer, goes_on.then_some(self))
