@@ -112,6 +112,7 @@ struct Inner<M: Machine> {
     /// Notified after each heartbeat that reports the progress of a leader.
     heartbeats: Notify,
     missed_beats: pacing::MissedBeats,
+    chances: pacing::Chances,
     /// Highest commit index in the heartbeats of leaders.
     reported_commit: AtomicU64,
     /// Number of missed heartbeats after which the first follower campaigns.
@@ -212,6 +213,7 @@ impl<M: Machine> Group<M> {
             staleness,
             heartbeats: Notify::new(),
             missed_beats: pacing::MissedBeats::at_start(&options),
+            chances: pacing::Chances::default(),
             reported_commit: AtomicU64::new(0),
             beats_until_election: options.beats_until_election(),
             timers: Mutex::default(),

@@ -13,6 +13,9 @@
 //! Once a leader has been silent for `election_max + election_min`, its followers take turns: with each beat, one
 //! of them starts a pre-vote. openraft's timers stay off until each follower has had its turn. openraft has not
 //! seen the claims, so its timers may have expired long before, and all followers would campaign at once.
+//!
+//! A node with many such followers lets only some of them campaign. The turns of the others begin when it is theirs to
+//! campaign, so that they split no votes either.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -60,6 +63,25 @@ pub(super) struct Timers {
     are_off: bool,
     /// True if the replica starts no election even when its timer expires.
     abstains: bool,
+}
+
+/// Counts the beats at which a follower was due for an election, and its node allowed one. These are its *chances*.
+#[derive(Default)]
+pub(super) struct Chances(AtomicU64);
+
+impl Chances {
+    fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Counts a chance, and returns the number of earlier ones.
+    fn add(&self) -> u64 {
+        self.0.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn reset(&self) {
+        self.0.store(0, Ordering::Relaxed);
+    }
 }
 
 /// Caches the node of the leader. With many logs, looking it up in the membership would miss the processor's cache
@@ -168,6 +190,7 @@ impl<M: Machine> Group<M> {
         if !leads && (leader.is_none() || missed + TIMER_LEAD_BEATS >= self.inner.beats_until_election) {
             return Standing::Overdue { leader: followed, missed };
         }
+        self.inner.chances.reset();
         self.set_timer(false);
         if !leads {
             return Standing::Following { leader: followed, missed };
@@ -231,12 +254,21 @@ impl<M: Machine> Group<M> {
     /// follower's turn, it starts a pre-vote now.
     pub fn allow_campaign(&self, is_allowed: bool) {
         let raft = &self.inner.raft;
+        let is_due = self.inner.missed_beats.counted() >= self.inner.beats_until_election;
+        let turn = if is_allowed && is_due { Some(self.inner.chances.add()) } else { None };
         let is_allowed = is_allowed && !self.inner.slow_votes.are_awaited();
         self.set_timer(is_allowed && !self.has_turns_left());
-        if is_allowed && self.is_its_turn(self.inner.missed_beats.counted()) {
+        if is_allowed && turn.is_some_and(|turn| self.is_its_turn(turn)) {
             quipu_protocol::point!("silent-leader-challenged");
             let _ = unconstrained(raft.trigger().elect(true)).now_or_never();
         }
+    }
+
+    /// Returns true if this replica has followed a leader, and has not had its chances to replace that one since. Its
+    /// node may have let other replicas campaign first, or may have been frozen itself.
+    pub fn awaits_its_election(&self) -> bool {
+        let enough_chances = self.inner.beats_until_election.saturating_sub(TIMER_LEAD_BEATS);
+        self.last_heartbeat().is_some() && self.inner.chances.get() < enough_chances
     }
 
     /// Reacts to the pre-vote of another follower whose log ends at `last`. If the leader is silent here too and
@@ -275,15 +307,12 @@ impl<M: Machine> Group<M> {
     /// True until each follower of a silent leader has had its turn.
     fn has_turns_left(&self) -> bool {
         let metrics = self.inner.server_metrics.borrow_watched();
-        let last_turn = self.inner.beats_until_election + metrics.membership_config.voter_ids().count() as u64 - 1;
-        metrics.current_leader.is_some()
-            && self.last_heartbeat().is_some()
-            && self.inner.missed_beats.counted() < last_turn
+        let voters = metrics.membership_config.voter_ids().count() as u64;
+        metrics.current_leader.is_some() && self.last_heartbeat().is_some() && self.inner.chances.get() < voters
     }
 
-    /// True if this follower should campaign after `missed` beats.
-    fn is_its_turn(&self, missed: u64) -> bool {
-        let Some(turn) = missed.checked_sub(self.inner.beats_until_election) else { return false };
+    /// True if this follower should campaign in `turn`, counted from 0.
+    fn is_its_turn(&self, turn: u64) -> bool {
         let metrics = self.inner.server_metrics.borrow_watched();
         let Some(leader) = metrics.current_leader else { return false };
         let is_next = candidate(metrics.membership_config.voter_ids(), leader, turn) == Some(metrics.id);

@@ -79,11 +79,12 @@ impl Replicas {
     fn beat_without_logs(&self) {
         let coordinators: Vec<_> =
             self.table.lock().active().values().filter_map(|here| here.state.coordinator().cloned()).collect();
+        let leaders = self.leader_nodes();
         if let Some(catalog) = self.catalog.replica() {
-            beat_alone(&catalog);
+            beat_alone(&catalog, &leaders);
         }
         for coordinator in coordinators {
-            beat_alone(coordinator.group());
+            beat_alone(coordinator.group(), &leaders);
         }
     }
 
@@ -96,7 +97,7 @@ impl Replicas {
         let states: Vec<RunState> = self.table.lock().active().values().map(|here| here.state.clone()).collect();
         let now = self.context.clock().monotonic();
         let options = &self.context.config().group;
-        let mut leaders = LeaderNodes::new(options);
+        let mut leaders = self.leader_nodes();
         let mut catalog = None;
         if let Some(group) = self.catalog.replica() {
             let standing = beat_internal(&group, &mut leaders, heartbeats, now);
@@ -162,6 +163,10 @@ impl Replicas {
         Visit { at: now, spare: if is_calm { spare } else { 0 }, skipped: 0 }
     }
 
+    fn leader_nodes(&self) -> LeaderNodes {
+        LeaderNodes::new(&self.context.config().group, self.context.peers().reliability().is_self_unreliable())
+    }
+
     /// Returns `None` if the replica has no reason to campaign.
     fn contender(&self, replica: &LogReplica) -> Option<Contender> {
         let is_used = self.is_used(replica);
@@ -186,12 +191,12 @@ fn beat_internal<M: Machine>(
 }
 
 /// Like [`beat_internal`], at a beat without the node's heartbeats.
-fn beat_alone<M: Machine>(group: &Group<M>) {
+fn beat_alone<M: Machine>(group: &Group<M>, leaders: &LeaderNodes) {
     let standing = group.count_beat();
     if standing == Standing::Leading {
         group.send_heartbeats();
     }
-    group.allow_campaign(matches!(standing, Standing::Overdue { .. }));
+    group.allow_campaign(leaders.needs_election(standing));
 }
 
 fn log_of(replica: &LogReplica) -> LogId {

@@ -4,8 +4,11 @@
 //! heartbeats would be later still, and no election would end. So:
 //!
 //! - The leaders of a node that is slow, but alive, get more time.
-//! - At most [`MAX_ELECTIONS`] logs campaign at a time, those with clients first. They take turns, so
+//! - [`MAX_ELECTIONS`] logs campaign at a time, those with clients first. They take turns, so
 //!   that logs without a majority do not keep the others waiting.
+//! - Each election that has ended since the last beat allows one more. So the number grows for as long as the nodes keep up.
+//!
+//! A node that keeps failing lets the other followers campaign first.
 
 use std::collections::BTreeMap;
 
@@ -21,11 +24,19 @@ const MIN_OVERDUE_OF_SLOW_NODE: usize = 8;
 /// Factor by which the election timeout of a slow node's followers grows.
 const SLOW_NODE_PATIENCE: u64 = 4;
 
+/// Factor by which the election timeout grows on a node that keeps failing.
+const UNRELIABLE_NODE_PATIENCE: u64 = 2;
+
+/// Largest number of logs that campaign at a time while their elections end quickly.
+const MAX_QUICK_ELECTIONS: usize = 8 * MAX_ELECTIONS;
+
 /// State of the nodes that lead this node's replicas, at one beat.
 pub(super) struct LeaderNodes {
     nodes: BTreeMap<NodeId, LeaderNode>,
     /// Number of missed beats after which a leader on a slow node is replaced, too.
     patience: u64,
+    /// Number of missed beats before which this node leaves the replacement of a leader to other nodes.
+    deference: u64,
 }
 
 #[derive(Default)]
@@ -37,8 +48,11 @@ struct LeaderNode {
 }
 
 impl LeaderNodes {
-    pub(crate) fn new(options: &GroupOptions) -> Self {
-        Self { nodes: BTreeMap::new(), patience: options.beats_until_election().saturating_mul(SLOW_NODE_PATIENCE) }
+    /// `is_unreliable` is true if this node keeps failing.
+    pub(crate) fn new(options: &GroupOptions, is_unreliable: bool) -> Self {
+        let timeout = options.beats_until_election();
+        let deference = if is_unreliable { timeout.saturating_mul(UNRELIABLE_NODE_PATIENCE) } else { 0 };
+        Self { nodes: BTreeMap::new(), patience: timeout.saturating_mul(SLOW_NODE_PATIENCE), deference }
     }
 
     /// Counts the standing of one local replica towards the node of its leader.
@@ -56,6 +70,9 @@ impl LeaderNodes {
     /// [recorded](Self::record) before.
     pub(super) fn needs_election(&self, standing: Standing) -> bool {
         let Standing::Overdue { leader, missed } = standing else { return false };
+        if leader.is_some() && missed < self.deference {
+            return false;
+        }
         let node = leader.and_then(|node| self.nodes.get(&node));
         let is_slow = node.is_some_and(|node| node.is_alive && node.overdue >= MIN_OVERDUE_OF_SLOW_NODE);
         if is_slow && missed < self.patience {
@@ -96,8 +113,12 @@ impl Elections {
     /// Chooses among all logs that need an election at this `beat`.
     ///
     /// 1. A log keeps its admission until its turn is over, and then joins the end of the queue.
-    /// 2. Free places go to the waiting logs: those with clients first, then those that have waited longest.
+    /// 2. Each admitted log that needs no election any more adds a place for this beat.
+    /// 3. Free places go to the waiting logs: those with clients first, then those that have waited longest.
     pub(crate) fn admit(&mut self, beat: u64, contenders: Vec<Contender>) {
+        let admitted = self.places.values().filter(|place| matches!(place, Place::Admitted { .. })).count();
+        let unfinished = contenders.iter().filter(|contender| self.is_admitted(contender.log)).count();
+        let places = MAX_QUICK_ELECTIONS.min(MAX_ELECTIONS + admitted.saturating_sub(unfinished));
         let place = |Contender { log, is_used }| match self.places.get(&log) {
             Some(Place::Admitted { since }) if beat - since < self.turn => (Place::Admitted { since: *since }, log),
             Some(Place::Waiting { since, .. }) => (Place::Waiting { is_unused: !is_used, since: *since }, log),
@@ -105,7 +126,7 @@ impl Elections {
         };
         let mut queue: Vec<(Place, LogId)> = contenders.into_iter().map(place).collect();
         queue.sort_unstable();
-        for (place, _) in queue.iter_mut().take(MAX_ELECTIONS) {
+        for (place, _) in queue.iter_mut().take(places) {
             if matches!(place, Place::Waiting { .. }) {
                 *place = Place::Admitted { since: beat };
             }
@@ -143,13 +164,38 @@ mod tests {
     fn elected_log_makes_room_for_a_used_one_first() {
         let mut elections = Elections::new(&GroupOptions::DEFAULT);
         assert_eq!(admitted(&mut elections, 0, 0..40, 40), Vec::from_iter(0..32));
-        assert_eq!(admitted(&mut elections, 1, 1..41, 40), Vec::from_iter((1..32).chain([40])));
+        assert_eq!(admitted(&mut elections, 1, 1..41, 40), Vec::from_iter((1..33).chain([40])));
+    }
+
+    #[test]
+    fn more_logs_campaign_only_while_elections_end_within_a_beat() {
+        let mut elections = Elections::new(&GroupOptions::DEFAULT);
+        let mut elected = 0;
+        let mut at_a_time = Vec::new();
+        for beat in 0..10 {
+            let count = admitted(&mut elections, beat, elected..10_000, 0).len();
+            elected += count as u64;
+            at_a_time.push(count);
+        }
+        assert_eq!(at_a_time, [32, 64, 96, 128, 160, 192, 224, 256, 256, 256]);
+        assert_eq!(
+            admitted(&mut elections, 10, elected - 200..10_000, 0).len(),
+            200,
+            "no log joins the unfinished ones"
+        );
+    }
+
+    #[test]
+    fn unreliable_node_lets_the_other_followers_campaign_first() {
+        let leaders = LeaderNodes::new(&GroupOptions::DEFAULT, true);
+        let overdue = |missed| Standing::Overdue { leader: Some(NodeId::new(2)), missed };
+        assert_eq!([10, 19, 20].map(|missed| leaders.needs_election(overdue(missed))), [false, false, true]);
     }
 
     #[test]
     fn leaders_of_a_slow_node_get_more_time_than_those_of_a_silent_one() {
         let leader = Some(NodeId::new(2));
-        let mut leaders = LeaderNodes::new(&GroupOptions::DEFAULT);
+        let mut leaders = LeaderNodes::new(&GroupOptions::DEFAULT, false);
         let overdue = |missed| Standing::Overdue { leader, missed };
         (0..MIN_OVERDUE_OF_SLOW_NODE).for_each(|_| leaders.record(overdue(10)));
         leaders.record(Standing::Following { leader, missed: 7 });
@@ -161,7 +207,7 @@ mod tests {
     #[test]
     fn single_silent_leader_of_a_healthy_node_is_replaced_in_time() {
         let leader = Some(NodeId::new(2));
-        let mut leaders = LeaderNodes::new(&GroupOptions::DEFAULT);
+        let mut leaders = LeaderNodes::new(&GroupOptions::DEFAULT, false);
         leaders.record(Standing::Following { leader, missed: 0 });
         leaders.record(Standing::Overdue { leader, missed: 8 });
         assert!(leaders.needs_election(Standing::Overdue { leader, missed: 8 }));

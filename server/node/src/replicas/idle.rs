@@ -7,7 +7,8 @@
 //!
 //! A member that does not answer does not keep the log awake: it catches up after a
 //! [comparison](crate::comparisons). A follower that misses the decision campaigns after its timeout,
-//! which wakes the log once more. An unused replica without a leader or a majority falls asleep by itself.
+//! which wakes the log once more. An unused replica without a leader or a majority falls asleep by itself. A follower
+//! first has to get its election, however long that takes: it sees no clients, so that its log may well be busy.
 //!
 //! # Invariant
 //! Without requests, replicas do not keep waking each other. An unused replica that has had no leader campaigns only in
@@ -165,7 +166,7 @@ impl Replicas {
                 }
                 pause = retry_delay;
                 retry_delay = interval.min(retry_delay * 3 / 2);
-            } else if is_leaderless && self.sleep_alone(replica, limit) {
+            } else if is_leaderless && !group.awaits_its_election() && self.sleep_alone(replica, limit) {
                 return;
             } else {
                 // A follower waits for the question of its leader.
