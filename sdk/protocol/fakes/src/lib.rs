@@ -7,6 +7,7 @@
 //! | [`Gateway`] | count, redirect and freeze the connections of a client, on any network |
 //! | [`SeededRandom`], [`ConstantRandom`] | repeat or choose the random numbers |
 //! | [`TestTasks`] | count the tasks that were started |
+//! | [`Freezer`] | stop and continue all tasks of one machine |
 //!
 //! [`environment`] combines them. To control a part, a test creates that part itself and keeps a handle:
 //!
@@ -28,6 +29,7 @@
 #![forbid(unsafe_code)]
 
 mod clock;
+mod freezer;
 mod gateway;
 mod network;
 mod random;
@@ -38,6 +40,7 @@ use std::sync::Arc;
 use quipu_protocol::environment::Environment;
 
 pub use crate::clock::{START_TIME, TestClock};
+pub use crate::freezer::Freezer;
 pub use crate::gateway::Gateway;
 pub use crate::network::MemoryNetwork;
 pub use crate::random::{ConstantRandom, SeededRandom};

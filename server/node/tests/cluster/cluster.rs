@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quipu_fakes::{MemoryNetwork, TestClock};
+use quipu_fakes::{Freezer, MemoryNetwork, TestClock};
 use quipu_node::{NodeConfig, RaftNode};
 use quipu_node::{NodeStartError, Recovered, RecoveryError, RecoveryMode, recover};
 use quipu_protocol::batch::{BatchBuilder, Compression, Record};
@@ -45,6 +45,7 @@ struct Node {
     /// Number with which it is started.
     number: u64,
     clock: Arc<TestClock>,
+    tasks: Arc<Freezer>,
     disk: Arc<MemoryDisk>,
     kv: Arc<MemoryKv>,
     keeps_states: Arc<AtomicBool>,
@@ -69,7 +70,8 @@ impl Node {
         let clock = Arc::new(clock.for_another_machine());
         let kv = Arc::new(MemoryKv::new());
         let (keeps_states, hides_states) = (Arc::default(), Arc::default());
-        Self { number, clock, disk, kv, keeps_states, hides_states, replaces_disk: false, running: None }
+        let tasks = Arc::new(Freezer::new(Arc::clone(&environment.tasks)));
+        Self { number, clock, tasks, disk, kv, keeps_states, hides_states, replaces_disk: false, running: None }
     }
 }
 
@@ -229,11 +231,12 @@ impl Cluster {
         config
     }
 
-    /// Returns the environment of a node: its own clock, and the network as its machine sees it.
+    /// Returns the environment of a node: its own clock and tasks, and the network as its machine sees it.
     fn environment_of(&self, id: u64) -> Environment {
         let clock = self.nodes[&id].clock.clone();
         let network = Arc::new(self.wires.on(&address(id)));
-        Environment { clock, network, ..self.environment.clone() }
+        let tasks = self.nodes[&id].tasks.clone();
+        Environment { clock, tasks, network, ..self.environment.clone() }
     }
 
     fn storage(&self, id: u64) -> (Arc<dyn Disk>, Arc<dyn Kv>) {
@@ -284,6 +287,18 @@ impl Cluster {
         node.disk = Arc::new(node.disk.kill(seed));
         node.kv = Arc::new(node.kv.lose_unflushed(seed));
         node.running = None;
+    }
+
+    /// Stops the node's process, as SIGSTOP does.
+    pub(crate) fn freeze(&self, id: u64) {
+        self.nodes[&id].tasks.freeze();
+        self.wires.isolate(&address(id));
+    }
+
+    /// Continues the node's process after [`freeze`](Self::freeze).
+    pub(crate) fn thaw(&self, id: u64) {
+        self.wires.reconnect(&address(id));
+        self.nodes[&id].tasks.thaw();
     }
 
     /// Kills the node if it runs, and gives it an empty disk.

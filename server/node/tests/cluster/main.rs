@@ -20,3 +20,4 @@ mod slow_disks;
 mod space;
 mod staleness;
 mod transactions;
+mod unreliable;
