@@ -14,6 +14,7 @@ mod logs;
 mod lost_disk;
 mod moves;
 mod overload;
+mod pause;
 mod postgres;
 mod replica;
 mod restart;
@@ -49,6 +50,7 @@ enum Benchmark {
     Overload(overload::OverloadArguments),
     Replica(replica::ReplicaArguments),
     Failover(failover::FailoverArguments),
+    Pause(pause::PauseArguments),
     Takeover(takeover::TakeoverArguments),
     #[command(hide = true)]
     Candidate(takeover::candidate::CandidateArguments),
@@ -81,6 +83,7 @@ async fn run(Arguments { benchmark, connection }: Arguments) -> Result<(), Failu
         }
         Benchmark::Replica(arguments) => replica::run(&arguments, &connection, environment).await,
         Benchmark::Failover(arguments) => failover::run(arguments, environment).await,
+        Benchmark::Pause(arguments) => arguments.common.report(pause::measure(&arguments)).await,
         Benchmark::Takeover(arguments) => takeover::run(arguments, environment).await,
         Benchmark::Candidate(arguments) => takeover::candidate::run(arguments, environment).await,
         Benchmark::Tls(arguments) => tls::run(arguments, environment).await,

@@ -126,6 +126,15 @@ async fn burst_benchmark_delivers_every_record_beside_a_bystander() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a benchmark"]
+async fn pause_benchmark_gets_all_records_acknowledged_beside_a_paused_node() {
+    let bench = on_own_nodes("pause --logs=6 --in-flight=2 --pause=2s --period=3s --periods=1 --skip=0s --limit=90s");
+    let figures = bench.succeeds().await.json();
+    positive(&figures, "records");
+    positive(&figures, "longest wait after the skipped time, ms");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn compaction_benchmark_leaves_less_than_it_appends() {
     let figures = on_own_nodes("compaction --distinct-keys=1000 --keys=1000 --updates=6").succeeds().await.json();
     assert!(positive(&figures, "live data, MB") < positive(&figures, "appended values, MB"), "{figures}");
