@@ -75,8 +75,8 @@ fn id_of(path: &str) -> Option<u64> {
 /// True if the manifest has the segment at `path`.
 pub(crate) fn is_listed(disk: &MemoryDisk, path: &str) -> bool {
     let id = id_of(path);
-    // A header of 56 bytes, and 40 for each segment.
-    disk.with_content(MANIFEST, |bytes| (56..bytes.len()).step_by(40).any(|at| number(bytes, at, 8) == id))
+    // A header of 56 bytes, and 56 for each segment.
+    disk.with_content(MANIFEST, |bytes| (56..bytes.len()).step_by(56).any(|at| number(bytes, at, 8) == id))
         == Some(true)
 }
 

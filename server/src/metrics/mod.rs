@@ -245,6 +245,8 @@ impl MetricsSnapshot {
             written_bytes,
             prepared_bytes,
             relocated_bytes,
+            sorted_bytes,
+            unsorted_segments,
             created_segments,
             recycled_segments,
             damage_found,
@@ -262,6 +264,8 @@ impl MetricsSnapshot {
         page.counter("quipu_journal_written_bytes", "Bytes written by commits, headers included", written_bytes)?;
         page.counter("quipu_journal_prepared_bytes", "Bytes written ahead to prepare segments", prepared_bytes)?;
         page.counter("quipu_journal_relocated_bytes", "Bytes rewritten to free old segments", relocated_bytes)?;
+        page.counter("quipu_journal_sorted_bytes", "Bytes written to bring small entries together", sorted_bytes)?;
+        page.gauge("quipu_journal_unsorted_segments", "Full segments that wait to be sorted", unsorted_segments)?;
         page.counter("quipu_journal_created_segments", "Segments that needed a new file", created_segments)?;
         page.counter("quipu_journal_recycled_segments", "Segments freed", recycled_segments)?;
         page.counter("quipu_journal_damage_found", "Replicas found damaged while the node ran", damage_found)?;

@@ -1,5 +1,7 @@
 //! The journal's configuration, its bounds, and its owner.
 
+use std::time::Duration;
+
 use quipu_protocol::{ClusterId, Incarnation, NodeId};
 
 use crate::disk::ALIGNMENT;
@@ -30,6 +32,18 @@ pub const MAX_LOW_SPACE_BYTES: u64 = 1024 * 1024 * MIB;
 /// Size of a segment's header sector and the headers of a commit with one entry, in
 /// bytes.
 pub(super) const PER_SEGMENT_OVERHEAD: u64 = 2 * ALIGNMENT as u64;
+
+/// Length from which a frame is large, in bytes. A large frame is worth a read of its own, and is not sorted.
+pub(super) const LARGE_FRAME_BYTES: u64 = 16 * 1024;
+
+/// Maximum length of a frame into which small ones are merged, in bytes. A reader of one entry reads its whole frame.
+const MAX_MERGED_FRAME_BYTES: u64 = 64 * 1024;
+
+/// Time for which a full segment of the default length waits before it is sorted.
+const SORT_DELAY: Duration = Duration::from_secs(20);
+
+/// Shortest time for which a full segment waits before it is sorted.
+const MIN_SORT_DELAY: Duration = Duration::from_millis(500);
 
 /// Layout and space limits of a journal. A change never affects existing segments: only
 /// those prepared later have the new [`segment_bytes`].
@@ -167,6 +181,29 @@ impl JournalConfig {
     /// for at least one segment after such files are refused.
     pub const fn free_bytes_for_other_files(&self) -> u64 {
         self.low_space_bytes + self.low_space_bytes / 4 + 2 * self.segment_bytes
+    }
+
+    /// Time for which a full segment waits before it is sorted: 20 s, and less for shorter segments, which fill sooner.
+    pub fn sort_delay(&self) -> Duration {
+        let shorter_by = u32::try_from(Self::DEFAULT.segment_bytes / self.segment_bytes).unwrap_or(u32::MAX);
+        (SORT_DELAY / shorter_by.max(1)).max(MIN_SORT_DELAY)
+    }
+
+    /// Length of the frames that are in memory at once while a segment is sorted, in bytes. One more frame may exceed
+    /// it. The segment is read once for each such portion.
+    pub fn sort_portion_bytes(&self) -> u64 {
+        let usual = self.segment_bytes.min(Self::DEFAULT.segment_bytes) / 2;
+        usual.max(self.segment_bytes / 8)
+    }
+
+    /// Maximum length of a frame into which small ones are merged, in bytes. Several of them fit into a segment.
+    pub(super) fn max_merged_frame_bytes(&self) -> u64 {
+        MAX_MERGED_FRAME_BYTES.min(self.segment_bytes / 8)
+    }
+
+    /// Returns whether `live_bytes` are so little of `bytes` that it pays to copy them and free the rest.
+    pub(super) const fn is_mostly_dead(&self, live_bytes: u64, bytes: u64) -> bool {
+        live_bytes * 100 <= bytes * (100 - self.mostly_dead_percent)
     }
 
     /// Space in segments with which garbage collection can always continue, in bytes: for

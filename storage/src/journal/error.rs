@@ -134,6 +134,9 @@ pub enum ReadError {
         /// Its value, in reads.
         limit: u64,
     },
+    /// A survey or a repair came while the index changed to a sorted segment. Retry later.
+    #[error("entries are being moved to a sorted segment: retry later")]
+    Moving,
     /// The disk could not read. The entries may be intact: bytes that the medium cannot
     /// return are reported as [`Damaged`](Self::Damaged).
     #[error("cannot read the journal")]

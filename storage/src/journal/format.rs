@@ -125,8 +125,7 @@ pub(super) enum Kind {
     Snapshot,
     /// Permanently deletes the replica.
     Retire,
-    /// Copies of entries `index ..` that the replica still has. Their first segment is
-    /// about to be reclaimed.
+    /// Copies of entries `index ..` that the replica still has. They replace the frames that had these entries before.
     Relocated,
     /// Detected damage. Recorded so that it is known after the damaged segment is
     /// reclaimed; the payload describes it.

@@ -1,7 +1,10 @@
 //! List of the segments: a small file, replaced atomically, that defines which segments
 //! must be on the disk. If a listed segment is missing or short, the journal is corrupt.
 //! A segment file that is not listed was either never put to use, or reclaimed. The number
-//! of a reclaimed segment is below every listed one.
+//! of a reclaimed segment is below every listed one, unless a listed segment has replaced it.
+//!
+//! The committer writes the segments with odd numbers. The even number after each is for its
+//! [sorted segment](super::sort).
 //!
 //! | manifest | bytes | |
 //! |---|---|---|
@@ -13,7 +16,14 @@
 //! | node | 32..40 | id of the node that owns the journal |
 //! | incarnation | 40..48 | of that node |
 //! | next segment | 48..56 | numbers are never used twice |
-//! | segments | 56.. | 40 bytes each, ascending: number, epoch, nonce, file length, end (0: not sealed) |
+//! | segments | 56.. | 56 bytes each, ascending |
+//!
+//! | segment | bytes | |
+//! |---|---|---|
+//! | number, epoch, nonce | 0..24 | |
+//! | file length, end | 24..40 | the end is 0 until the segment is sealed |
+//! | kind | 40..48 | 0: written by the committer; 1: sorted; 2: sorted, and replaces its source |
+//! | last commit | 48..56 | of the source of a sorted segment, else 0 |
 //!
 //! Integers are little-endian. Bytes after `length` are padding, and are ignored.
 //!
@@ -37,7 +47,12 @@ pub(super) const PATH: &str = "journal/MANIFEST";
 const MAGIC: &[u8; 8] = b"QUIPUMAN";
 const HEADER_BYTES: usize = 56;
 /// Size of one segment's item in the list.
-const ITEM_BYTES: usize = 40;
+const ITEM_BYTES: usize = 56;
+
+/// Codes of the kinds of segments.
+const WRITTEN: u64 = 0;
+const SORTED: u64 = 1;
+const REPLACEMENT: u64 = 2;
 
 const VERSION_OFFSET: usize = 8;
 const LENGTH_OFFSET: usize = 12;
@@ -60,6 +75,17 @@ pub(super) struct Segment {
     pub(super) bytes: u64,
     /// Byte at which its last commit ends; `None` until the segment is sealed.
     pub(super) sealed: Option<u64>,
+    /// `None` for a segment that the committer writes.
+    pub(super) sorting: Option<Sorting>,
+}
+
+/// Relation of a sorted segment to its source, the segment whose number is one less.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Sorting {
+    /// Sequence of the source's last commit. The next segment continues with the one after it.
+    pub(super) last_commit: u64,
+    /// True if the sorted segment has everything that a replay needs of the source.
+    pub(super) replaces_source: bool,
 }
 
 /// The manifest's content.
@@ -87,6 +113,31 @@ impl Manifest {
         write_whole_file(disk, PATH, &self.encode())?;
         quipu_protocol::point!("manifest-written");
         Ok(())
+    }
+
+    /// Returns a number for a new segment of the committer. It is never returned again.
+    pub(super) fn take_number(&mut self) -> u64 {
+        let odd = self.next_segment | 1;
+        self.next_segment = odd + 2;
+        odd
+    }
+
+    /// The listed segment with the number `id`.
+    pub(super) fn find(&self, id: u64) -> Option<Segment> {
+        let ordinal = self.segments.binary_search_by_key(&id, |segment| segment.id).ok()?;
+        Some(self.segments[ordinal])
+    }
+
+    /// Returns whether a listed segment replaces the one with the number `id`.
+    pub(super) fn is_replaced(&self, id: u64) -> bool {
+        self.find(id.saturating_add(1)).is_some_and(|sorted| sorted.replaces_source())
+    }
+
+    /// Lists a sorted segment after its source.
+    pub(super) fn insert(&mut self, sorted: Segment) {
+        assert!(self.find(sorted.id).is_none(), "segment {} is listed once", sorted.id);
+        let ordinal = self.segments.partition_point(|segment| segment.id < sorted.id);
+        self.segments.insert(ordinal, sorted);
     }
 
     /// Records the end of segment `id`. Returns true if the manifest changed. Returns false if it already has
@@ -158,22 +209,47 @@ impl Manifest {
 }
 
 impl Segment {
+    /// A segment for the committer, which nothing was written to yet.
+    pub(super) const fn empty(id: u64, epoch: u64, nonce: u64, bytes: u64) -> Self {
+        Self { id, epoch, nonce, bytes, sealed: None, sorting: None }
+    }
+
+    /// Number of the sorted segment that has this one as its source.
+    pub(super) const fn sorted_id(&self) -> u64 {
+        self.id + 1
+    }
+
+    /// Returns whether this is a sorted segment that makes its source needless.
+    pub(super) fn replaces_source(&self) -> bool {
+        self.sorting.is_some_and(|sorting| sorting.replaces_source)
+    }
+
     fn encode(&self, item: &mut [u8]) {
         field::set_u64(item, 0, self.id);
         field::set_u64(item, 8, self.epoch);
         field::set_u64(item, 16, self.nonce);
         field::set_u64(item, 24, self.bytes);
         field::set_u64(item, 32, self.sealed.unwrap_or(0));
+        let (kind, last_commit) = match self.sorting {
+            None => (WRITTEN, 0),
+            Some(Sorting { last_commit, replaces_source: false }) => (SORTED, last_commit),
+            Some(Sorting { last_commit, replaces_source: true }) => (REPLACEMENT, last_commit),
+        };
+        field::set_u64(item, 40, kind);
+        field::set_u64(item, 48, last_commit);
     }
 
     fn decode(item: &[u8]) -> Self {
         let sealed = field::u64(item, 32);
+        let kind = field::u64(item, 40);
+        let sorting = Sorting { last_commit: field::u64(item, 48), replaces_source: kind == REPLACEMENT };
         Self {
             id: field::u64(item, 0),
             epoch: field::u64(item, 8),
             nonce: field::u64(item, 16),
             bytes: field::u64(item, 24),
             sealed: (sealed != 0).then_some(sealed),
+            sorting: (kind != WRITTEN).then_some(sorting),
         }
     }
 
@@ -182,7 +258,13 @@ impl Segment {
         let has_whole_sectors = self.bytes.is_multiple_of(SECTOR);
         let has_valid_end =
             self.sealed.is_none_or(|end| (FIRST_COMMIT..=self.bytes).contains(&end) && end.is_multiple_of(SECTOR));
-        has_space_for_a_commit && has_whole_sectors && has_valid_end
+        let has_valid_kind = match self.sorting {
+            None => !self.id.is_multiple_of(2),
+            Some(sorting) => {
+                self.id > 0 && self.id.is_multiple_of(2) && self.sealed.is_some() && sorting.last_commit < u64::MAX
+            }
+        };
+        has_space_for_a_commit && has_whole_sectors && has_valid_end && has_valid_kind
     }
 }
 
@@ -197,10 +279,15 @@ mod tests {
                 node: NodeId::new(2),
                 incarnation: Incarnation::new(0x1122_3344_5566_7788),
             },
-            next_segment: 3,
+            next_segment: 5,
             segments: vec![
-                Segment { id: 1, epoch: 1, nonce: 0xAA, bytes: 0x10_0000, sealed: Some(0xF_0000) },
-                Segment { id: 2, epoch: 1, nonce: 0xBB, bytes: 0x10_0000, sealed: None },
+                Segment { sealed: Some(0xF_0000), ..Segment::empty(1, 1, 0xAA, 0x10_0000) },
+                Segment {
+                    sealed: Some(0x8000),
+                    sorting: Some(Sorting { last_commit: 239, replaces_source: true }),
+                    ..Segment::empty(2, 1, 0xCC, 0x8000)
+                },
+                Segment::empty(3, 1, 0xBB, 0x10_0000),
             ],
         }
     }

@@ -6,6 +6,7 @@
 //!                                │ segment full
 //!                                ▼
 //!                             seal ──► Lane::Background: index rows ─► Kv, next spare
+//!                                                        small entries ─► sorted by replica
 //!                                                        oldest segments ─► relocated, reclaimed
 //! ```
 //!
@@ -35,6 +36,7 @@ mod repair;
 mod replay;
 mod report;
 mod segment;
+mod sort;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -56,6 +58,7 @@ use manifest::{Manifest, Segment};
 use read::queue::{ReadClass, ReadQueue};
 use replay::index_store::IndexStore;
 use segment::SegmentFiles;
+use sort::Sorter;
 use write::committer::Event;
 use write::state::{JournalState, Located, Refused};
 
@@ -70,6 +73,7 @@ pub use read::queue::{MAX_WAITING_CLIENT_READS, ReadTicket, WaitingReads};
 pub use repair::scrub::{ScrubDone, ScrubPosition, Scrubbed};
 pub use repair::{CorruptRange, RepairDone, RepairError, Survey, SurveyDone};
 pub use report::{Counters, Footprint, LastCommit, ReplayReport};
+pub use sort::{ExpiresSoon, MAX_EXPIRY_WAIT, SortDone, SortProgress};
 pub use write::plug::Plug;
 pub use write::reserve_files::make_space_to_start;
 pub use write::space::{JournalBytes, LowSpace, Urgency};
@@ -422,6 +426,13 @@ impl Journal {
         self.shared.collect_quietly();
     }
 
+    /// Takes one short step towards bringing the small entries of each log together, on the background lane. `now` is
+    /// a time of a monotonic clock. Nothing is sorted without this call, and the pauses between calls limit the share
+    /// of the disk that it takes.
+    pub fn sort(&self, now: Duration, expires_soon: ExpiresSoon, done: SortDone) {
+        self.shared.sort(now, expires_soon, done);
+    }
+
     /// Sets the callback after each commit that still needs a mark.
     pub fn set_activity_hook(&self, hook: Hook) {
         self.shared.hooks.activity.set(hook);
@@ -526,6 +537,7 @@ struct Background {
     /// relocated; a restart scans from there.
     index_behind: bool,
     gc: GcState,
+    sorter: Sorter,
 }
 
 impl Shared {

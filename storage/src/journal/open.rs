@@ -8,12 +8,14 @@ use quipu_protocol::environment::Random;
 
 use super::format::{FIRST_COMMIT, Position};
 use super::gc::relocate::GcState;
+use super::index::LiveBytes;
 use super::manifest::{DIRECTORY, Manifest, PATH, Segment};
 use super::read::buffers::SpanBuffers;
 use super::read::queue::ReadQueue;
 use super::replay::index_store::IndexStore;
 use super::replay::{self, Replayed};
 use super::segment::{self, SegmentFile, SegmentFiles};
+use super::sort::Sorter;
 use super::write::committer::{Committer, Event, Resume};
 use super::write::state::JournalState;
 use super::{Background, Hooks, Journal, JournalConfig, OpenError, Owner, ReplayReport, Shared};
@@ -80,7 +82,13 @@ impl Journal {
             disk.remove(&path).map_err(|source| OpenError::disk("remove", &path, source))?;
         }
         let open = recovered.resume.map(|resume| resume.place.segment);
-        let dropped = drop_unfit_spares(&mut manifest, open, config.segment_bytes);
+        let mut dropped = drop_unfit_spares(&mut manifest, open, config.segment_bytes);
+        let needless = end_switches(&mut manifest, &recovered.live_bytes);
+        if !needless.is_empty() {
+            // Replay may just have written the rows of the sorted segment. Their loss would cost a scan of all segments.
+            let _ = kv.flush();
+        }
+        dropped.extend(needless);
         let resume = match recovered.resume {
             Some(resume) => resume,
             None => begin_segment(disk.as_ref(), random.as_ref(), &config, &mut manifest, &recovered)?,
@@ -126,7 +134,7 @@ impl Journal {
             span_buffers: SpanBuffers::default(),
             last_commit: Arc::new(AtomicU64::new(found)),
             prepare_writes: AtomicU64::new(0),
-            background: Mutex::new(Background { manifest, index_behind: false, gc }),
+            background: Mutex::new(Background { manifest, index_behind: false, gc, sorter: Sorter::default() }),
         });
         shared.drive();
         Ok((Self { shared }, recovered.report))
@@ -156,11 +164,14 @@ fn manifest_of(disk: &dyn Disk, owner: &Owner) -> Result<(Manifest, Vec<u64>), O
         manifest.owner = *owner;
     }
     // Segments are reclaimed in order, and leave the manifest before their file changes. So an unlisted file below
-    // the first listed one was reclaimed, whatever it contains.
+    // the first listed one was reclaimed, whatever it contains. So was one that a sorted segment has replaced.
     let first = manifest.segments.first().map_or(0, |segment| segment.id);
     let unused: Vec<u64> = files.filter(|id| manifest.segments.iter().all(|segment| segment.id != *id)).collect();
     for &id in &unused {
-        if id >= first && segment::holds_commits(disk, id)? {
+        let is_reclaimed = id < first || manifest.is_replaced(id);
+        // A sorted segment has nothing that its listed source lacks.
+        let is_copy = id.is_multiple_of(2) && manifest.find(id.saturating_sub(1)).is_some();
+        if !is_reclaimed && !is_copy && segment::holds_commits(disk, id)? {
             return Err(OpenError::ManifestOlder { path: segment::path(id) });
         }
         manifest.next_segment = manifest.next_segment.max(id.saturating_add(1));
@@ -178,6 +189,22 @@ fn drop_unfit_spares(manifest: &mut Manifest, open: Option<u64>, wanted: u64) ->
     dropped
 }
 
+/// Ends each switch to a sorted segment that the last process has left open. If the index does not name the sorted
+/// segment, that is removed from the manifest. Otherwise a source that it replaces is. Returns the removed numbers.
+fn end_switches(manifest: &mut Manifest, live_bytes: &LiveBytes) -> Vec<u64> {
+    let mut dropped = Vec::new();
+    for sorted in manifest.segments.iter().filter(|segment| segment.sorting.is_some()) {
+        let Some(source) = manifest.find(sorted.id - 1) else { continue };
+        if !live_bytes.has(sorted.id) {
+            dropped.push(sorted.id);
+        } else if sorted.replaces_source() {
+            dropped.push(source.id);
+        }
+    }
+    manifest.segments.retain(|segment| !dropped.contains(&segment.id));
+    dropped
+}
+
 /// Prepares the segment that the journal continues in, on this thread.
 fn begin_segment(
     disk: &dyn Disk,
@@ -186,11 +213,10 @@ fn begin_segment(
     manifest: &mut Manifest,
     recovered: &Replayed,
 ) -> Result<Resume, OpenError> {
-    let id = manifest.next_segment;
-    let segment = Segment { id, epoch: 1, nonce: random.next(), bytes: config.segment_bytes, sealed: None };
+    let id = manifest.take_number();
+    let segment = Segment::empty(id, 1, random.next(), config.segment_bytes);
     let prepared = segment::prepare(disk, &segment, &manifest.owner, &AtomicU64::new(0));
     prepared.map_err(|source| OpenError::disk("prepare", &segment::path(id), source))?;
-    manifest.next_segment += 1;
     manifest.segments.push(segment);
     let place = Position { segment: id, byte: FIRST_COMMIT };
     let Segment { bytes, .. } = segment;

@@ -56,6 +56,10 @@ pub struct Counters {
     pub prepared_bytes: u64,
     /// Payload bytes that were written again, to free old segments.
     pub relocated_bytes: u64,
+    /// Bytes of the sorted segments that were written.
+    pub sorted_bytes: u64,
+    /// Full segments that wait to be sorted, or to be examined for it. Unlike the others, this number also falls.
+    pub unsorted_segments: u64,
     /// Spare segments that got a new file instead of a reclaimed one.
     pub created_segments: u64,
     /// Segments that were reclaimed.
@@ -87,4 +91,7 @@ pub struct Footprint {
     /// The part of them that is not durable yet. It is kept even beyond
     /// [`JournalConfig::tail_cache_bytes`](super::JournalConfig::tail_cache_bytes).
     pub tail_cache_staged_bytes: u64,
+    /// Frames that are being sorted: [`JournalConfig::sort_portion_bytes`](super::JournalConfig::sort_portion_bytes)
+    /// and one more frame at most.
+    pub sorting_bytes: u64,
 }

@@ -108,7 +108,7 @@ fn fill(disk: &dyn Disk, file: FileId, segment: &Segment, writes: &AtomicU64) ->
 }
 
 /// Writes a segment's header sector and makes the file durable.
-fn write_header(disk: &dyn Disk, file: FileId, segment: &Segment, owner: &Owner) -> io::Result<()> {
+pub(super) fn write_header(disk: &dyn Disk, file: FileId, segment: &Segment, owner: &Owner) -> io::Result<()> {
     let header = SegmentHeader {
         owner: *owner,
         segment: segment.id,

@@ -33,6 +33,7 @@ impl Components {
         self.context.spawn("outages", Arc::clone(&self.leadership).watch_outages());
         self.context.spawn("probation", Arc::clone(&self.leadership).leave_while_unreliable());
         self.context.spawn("space", Arc::clone(&self.replicas).watch_space());
+        self.context.spawn("sorting", Arc::clone(&self.replicas).sort_journal());
         self.context.spawn(
             "scrub",
             scrub::run(

@@ -29,6 +29,7 @@ mod idle;
 mod log_reader;
 mod ranges;
 mod restarts;
+mod sorting;
 mod space_watch;
 mod start;
 mod wake;

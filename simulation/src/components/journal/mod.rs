@@ -11,6 +11,7 @@ mod model;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use quipu_protocol::{ClusterId, Incarnation, LogId, NodeId, ReplicaId};
@@ -32,6 +33,7 @@ enum Action {
     Write,
     Read,
     CheckSpace,
+    Sort,
     Mark,
     Settle,
     FillDisk,
@@ -51,6 +53,7 @@ const WEIGHTS: &[(Action, usize)] = &[
     (Action::Write, 200),
     (Action::Read, 60),
     (Action::CheckSpace, 30),
+    (Action::Sort, 100),
     (Action::Mark, 10),
     (Action::Settle, 3),
     (Action::FillDisk, 2),
@@ -88,6 +91,8 @@ struct Run<'a> {
     calls: u64,
     term: u64,
     unanswered_reads: usize,
+    /// The time that the sorting is told.
+    now: Duration,
     answers: Arc<Mutex<Vec<Answer>>>,
 }
 
@@ -146,6 +151,7 @@ impl<'a> Run<'a> {
             calls: 0,
             term: 1,
             unanswered_reads: 0,
+            now: Duration::ZERO,
             answers: Arc::default(),
         })
     }
@@ -177,7 +183,7 @@ impl<'a> Run<'a> {
     }
 
     fn act(&mut self, action: Action) -> Checked {
-        if !matches!(action, Action::Step(_) | Action::Write | Action::Read) {
+        if !matches!(action, Action::Step(_) | Action::Write | Action::Read | Action::Sort) {
             self.script.trace(format!("{action:?}"));
         }
         match action {
@@ -185,6 +191,7 @@ impl<'a> Run<'a> {
             Action::Write => self.write()?,
             Action::Read => self.read()?,
             Action::CheckSpace => drop(self.journal.check_space()),
+            Action::Sort => self.sort(),
             Action::Mark => self.journal.mark_idle(),
             Action::Settle => self.settle()?,
             Action::FillDisk => {
@@ -209,6 +216,16 @@ impl<'a> Run<'a> {
             Action::DamageCopy => self.damage_copy()?,
         }
         Ok(())
+    }
+
+    /// Requests a step of the sorting, and mostly lets the background lane take one. One log seems to expire soon.
+    fn sort(&mut self) {
+        self.now += Duration::from_millis(self.script.pick(&[1, 100, 100, 1_000, 60_000]));
+        let expiring = self.keys[3].group;
+        self.journal.sort(self.now, Arc::new(move |log| log == expiring), Box::new(|_| {}));
+        if !self.script.one_in(8) {
+            self.disk.step(Lane::Background);
+        }
     }
 
     fn fail_store(&mut self) {

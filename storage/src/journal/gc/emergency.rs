@@ -201,7 +201,10 @@ impl Shared {
             let Some(live_bytes) = self.pack(segment.id, state_bytes, &mut packing)? else { break };
             written = packing.reached() - start;
             freed += segment.bytes;
-            let is_mostly_dead = live_bytes * 100 <= segment.bytes * (100 - self.config.mostly_dead_percent);
+            let background = self.background();
+            let collectable_bytes = background.gc.collectable_bytes(segment, None, &background.sorter);
+            drop(background);
+            let is_mostly_dead = self.config.is_mostly_dead(live_bytes, collectable_bytes);
             if written > MAX_RELOCATED_SEGMENTS * segment_bytes || (low.is_none() && !is_mostly_dead) {
                 break;
             }
@@ -274,9 +277,9 @@ impl Shared {
         while !is_reached {
             let page = index::sealed_in(self.kv.as_ref(), id, after, ROWS)?;
             let state = self.lock();
-            is_reached = page.iter().any(|(key, first, _)| {
+            is_reached = page.iter().filter(|(_, share)| !share.entries.is_empty()).any(|(key, share)| {
                 state.replicas.get(key).is_none_or(|replica| {
-                    replica.is_retired() || replica.purged().is_some_and(|purged| purged.index >= *first)
+                    replica.is_retired() || replica.purged().is_some_and(|purged| purged.index >= share.entries.start)
                 })
             });
             after = page.last().map(|(key, ..)| *key);

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Invariants:
-//! - Segments are freed in their order, and only after a later segment has every fact that only they held: newest
+//! - Unless a [sorted segment](super::sort) replaces one, segments are freed in their order, and only after a later segment has every fact that only they held: newest
 //!   votes, purge points, snapshots, live entries, findings of damage. That segment is on stable storage, sealed and
 //!   indexed, or, below the low-space mark, followed by a durable mark. The segment is then removed from the manifest,
 //!   and its file gets another header and another name, in this order.

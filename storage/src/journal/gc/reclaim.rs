@@ -8,9 +8,8 @@
 //! # Invariants
 //! - A reclaimed segment holds no live data according to the index or, below the
 //!   low-space mark, to the newer state in memory ([`super::emergency`]).
-//! - Segments are reclaimed in order: the manifest always lists the end of the journal
-//!   without a gap. A file with a number below every listed one was reclaimed, whatever
-//!   it contains.
+//! - Segments are reclaimed in order, except those that a sorted segment replaces: the manifest always lists the end
+//!   of the journal without a gap. A file with a number below every listed one was reclaimed, whatever it contains.
 //! - A crash before the manifest is written leaves the segment and the relocated copies:
 //!   of two frames with the same entries the later one counts. A crash after it leaves a
 //!   file that the next start removes.
@@ -67,16 +66,13 @@ impl Shared {
         }
     }
 
-    /// Removes the oldest segment `old` from the manifest and from the index. Its file then becomes a spare, or is
-    /// deleted.
+    /// Removes `old`, the oldest segment or a replaced one, from the manifest and from the index. Its file then becomes
+    /// a spare, or is deleted.
     pub(in crate::journal) fn reclaim(self: &Arc<Self>, old: Segment) -> io::Result<()> {
         self.make_space_for_manifest();
         let mut background = self.background();
-        assert_eq!(
-            background.manifest.segments.first().map(|segment| segment.id),
-            Some(old.id),
-            "segments are reclaimed in order"
-        );
+        let is_oldest = background.manifest.segments.first().is_some_and(|oldest| oldest.id == old.id);
+        assert!(is_oldest || background.manifest.is_replaced(old.id), "segment {} is reclaimed out of order", old.id);
         assert!(!self.lock().writable.contains_key(&old.id), "segment {} is still written to", old.id);
         let mut shortened = background.manifest.clone();
         shortened.segments.retain(|segment| segment.id != old.id);
@@ -96,8 +92,9 @@ impl Shared {
         let recycled = if is_tight { 0 } else { self.config.recycled_segments };
         drop(state);
         self.files.remove(old.id);
-        // If this fails, the rows are removed with the next segment.
-        if let Err(error) = index::remove_segments(self.kv.as_ref(), &mut background.gc.live_bytes, old.id) {
+        // If this fails, the rows are removed with the next segment. A replaced segment has lost its rows already.
+        if is_oldest && let Err(error) = index::remove_segments(self.kv.as_ref(), &mut background.gc.live_bytes, old.id)
+        {
             tracing::warn!(%error, segment = old.id, "cannot remove a journal segment's index rows");
         }
         drop(background);
@@ -129,10 +126,7 @@ impl Shared {
     fn reuse(&self, old: Segment) -> io::Result<SegmentFile> {
         let mut background = self.background();
         let manifest = &mut background.manifest;
-        let id = manifest.next_segment;
-        let nonce = self.random.next();
-        let segment = Segment { id, epoch: old.epoch + 1, nonce, bytes: old.bytes, sealed: None };
-        manifest.next_segment += 1;
+        let segment = Segment::empty(manifest.take_number(), old.epoch + 1, self.random.next(), old.bytes);
         segment::reuse(self.disk.as_ref(), old.id, &segment, &self.owner)?;
         point!("segment-reused");
         let mut extended = manifest.clone();

@@ -24,6 +24,7 @@
 //! - Reads use the old location until the new one is indexed. If the old one is reclaimed
 //!   earlier, they use the new one as soon as it is durable.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use quipu_protocol::{Index, point};
@@ -36,9 +37,10 @@ use crate::journal::frame::{self, Frame};
 use crate::journal::index::{self, FrameRef, LiveBytes, StateBytes};
 use crate::journal::manifest::{Manifest, Segment};
 use crate::journal::segment::path;
+use crate::journal::sort::Sorter;
 use crate::journal::write::space::Need;
 use crate::journal::write::state::{JournalState, Liveness};
-use crate::journal::{Done, Shared};
+use crate::journal::{Done, JournalConfig, Shared};
 
 /// Number of index rows, or of replicas, that are processed at once.
 const ROWS: usize = 1024;
@@ -56,6 +58,8 @@ pub(in crate::journal) struct GcState {
     barrier: u64,
     /// All live data of the segments through this one was relocated.
     relocated_through: u64,
+    /// The last segment of which any entries were relocated.
+    copied_from: u64,
     pass: Option<Pass>,
     /// Progress of the emergency collection below the low-space mark.
     pub(in crate::journal) round: Round,
@@ -119,7 +123,7 @@ impl GcState {
     pub(in crate::journal) fn indexed(&mut self, id: u64, state_bytes: StateBytes, barrier: u64) {
         self.indexed = id;
         self.state_bytes = state_bytes;
-        self.barrier = barrier;
+        self.barrier = self.barrier.max(barrier);
     }
 
     /// Returns whether segment `id` is indexed and holds no newest vote, purge point or
@@ -143,6 +147,23 @@ impl GcState {
         id < self.indexed
     }
 
+    /// Returns whether the relocation has begun with the entries of segment `id`, or has passed it.
+    pub(in crate::journal) fn has_reached(&self, id: u64) -> bool {
+        id <= self.copied_from.max(self.relocated_through)
+    }
+
+    /// Records that the index has switched from the segment `source` to `sorted`, before the read with the number
+    /// `barrier`.
+    pub(in crate::journal) fn sorted(&mut self, source: u64, sorted: Segment, barrier: u64) {
+        if self.indexed == source {
+            self.indexed = sorted.id;
+        }
+        if sorted.replaces_source() {
+            self.state_bytes.rename(source, sorted.id);
+        }
+        self.barrier = barrier;
+    }
+
     /// Returns whether a segment is being relocated.
     pub(in crate::journal) fn is_relocating(&self) -> bool {
         self.pass.is_some()
@@ -164,8 +185,19 @@ impl GcState {
         self.round = Round::Idle;
     }
 
+    /// Bytes of `segment` with which its live data is compared: its `length`, or that of its file. While the segment
+    /// may still be sorted, only its entries count. The sorting removes the padding, and small entries would otherwise
+    /// be written three times.
+    pub(in crate::journal) fn collectable_bytes(&self, segment: &Segment, length: Option<u64>, sorter: &Sorter) -> u64 {
+        let usage = self.live_bytes.usage(segment.id);
+        if usage.live_bytes > 0 && sorter.may_replace(segment.id) {
+            return usage.entry_bytes;
+        }
+        length.unwrap_or(segment.bytes)
+    }
+
     /// The segment to relocate next, if one is due.
-    fn next(&self, manifest: &Manifest, config: &crate::journal::JournalConfig) -> Option<Segment> {
+    fn next(&self, manifest: &Manifest, sorter: &Sorter, config: &JournalConfig) -> Option<Segment> {
         let remaining = || {
             manifest.segments.iter().filter(|segment| segment.id > self.relocated_through && segment.id <= self.indexed)
         };
@@ -175,8 +207,8 @@ impl GcState {
             let live = |segment: &Segment| {
                 self.live_bytes.usage(segment.id).live_bytes + self.state_bytes.in_segment(segment.id)
             };
-            let written: u64 = remaining().take(count).map(|segment| segment.sealed.unwrap_or(segment.bytes)).sum();
-            remaining().take(count).map(live).sum::<u64>() * 100 <= written * (100 - config.mostly_dead_percent)
+            let written = |segment: &Segment| self.collectable_bytes(segment, segment.sealed, sorter);
+            config.is_mostly_dead(remaining().take(count).map(live).sum(), remaining().take(count).map(written).sum())
         };
         // All remaining segments are also considered together. Otherwise one live segment would hold up any number
         // of later ones that contain only padding and old votes.
@@ -213,7 +245,7 @@ impl Shared {
         if background.index_behind || background.gc.pass.is_some() {
             return false;
         }
-        let next = background.gc.next(&background.manifest, &self.config);
+        let next = background.gc.next(&background.manifest, &background.sorter, &self.config);
         let newest = background.gc.indexed;
         let pass = next.map(|segment| Pass { is_state_only: segment.id == newest, ..Pass::over(segment, false) });
         background.gc.pass = pass;
@@ -351,6 +383,10 @@ impl Shared {
 
     /// Relocates live entries.
     fn relocate_entries(self: &Arc<Self>, pass: &mut Pass, at: Option<(ReplicaKey, Index)>) -> Step {
+        // The rows may be about to name the merged frames of a sorted segment instead.
+        if self.lock().is_switching {
+            return Step::Aborted;
+        }
         let found = match self.live_frames(pass.segment.id, at, self.config.rewrite_bytes) {
             Ok(found) => found,
             Err(error) => {
@@ -399,6 +435,10 @@ impl Shared {
         let mut frames = Vec::new();
         let mut moved = Vec::new();
         let mut bytes = 0;
+        if !read.is_empty() {
+            let gc = &mut self.background().gc;
+            gc.copied_from = gc.copied_from.max(pass.segment.id);
+        }
         // Checked again under the lock under which the copies are staged: they must be
         // valid at exactly that position of the file.
         let mut state = self.lock();
@@ -448,7 +488,8 @@ impl Shared {
         let mut after = at.and_then(|(key, _)| before(key));
         loop {
             let page = index::sealed_in(kv, id, after, ROWS)?;
-            for (key, first, end) in &page {
+            for (key, share) in &page {
+                let Range { start: first, end } = &share.entries;
                 let from = resume.take().filter(|(at, _)| at == key).map_or(*first, |(_, from)| from.max(*first));
                 let mut next = from;
                 while next < *end {

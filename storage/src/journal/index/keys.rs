@@ -39,7 +39,7 @@ pub(super) fn read_segment(bytes: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(bytes.strip_prefix(b"s")?.try_into().ok()?))
 }
 
-/// Key of the range of entries that the replica `key` has in `segment`.
+/// Key of the share that the replica `key` has in `segment`.
 pub(super) fn sealed(segment: u64, key: ReplicaKey) -> Bytes {
     let mut bytes = Vec::with_capacity(25);
     bytes.put_u8(b't');

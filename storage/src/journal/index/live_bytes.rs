@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::rows::{self, SegmentUsage};
+use super::rows::{self, Indexed, SegmentUsage};
 use super::{FrameRef, ROWS, keys};
 use crate::kv::{Batch, Kv, KvError, Space};
 
@@ -43,11 +43,17 @@ impl LiveBytes {
         self.usages.values().map(|usage| usage.live_bytes).sum()
     }
 
-    /// Records that segment `id` was sealed with `entry_bytes` bytes of frames with
-    /// entries.
-    pub(super) fn sealed(&mut self, id: u64, entry_bytes: u64) {
-        self.usages.entry(id).or_default().entry_bytes = entry_bytes;
-        self.changed.insert(id);
+    /// Returns whether the index covers segment `id`.
+    pub(in crate::journal) fn has(&self, id: u64) -> bool {
+        self.usages.contains_key(&id)
+    }
+
+    /// Records that a segment was sealed.
+    pub(super) fn sealed(&mut self, indexed: &Indexed) {
+        let usage = self.usages.entry(indexed.segment).or_default();
+        usage.entry_bytes = indexed.entry_bytes;
+        usage.last_commit = indexed.sequence;
+        self.changed.insert(indexed.segment);
     }
 
     /// Adds a frame that got its row.

@@ -18,8 +18,8 @@
 //! |---|---|
 //! | `e`, group, replica, first index (big-endian u64 each) | a frame: segment, byte, length, count, runs of terms |
 //! | `r`, group, replica | a replica at that segment's end: vote, purged, last, committed, damage, snapshot, and their locations |
-//! | `s`, segment | bytes of its frames of entries, and of the live ones among them |
-//! | `t`, segment, group, replica | the entries of the replica that the segment was sealed with: first, end |
+//! | `s`, segment | bytes of its frames of entries, and of the live ones among them; sequence of its last commit |
+//! | `t`, segment, group, replica | the [`Share`] that the replica had in the segment when it was sealed |
 //! | `j` | version, and the last indexed segment: number, nonce, end, sequence of its last commit |
 //!
 //! `r` rows and `j` are written in one batch, after all `e` rows. If there are `e` rows
@@ -27,7 +27,8 @@
 //!
 //! **A frame is live as long as it has a row.** The row is removed when its last entry is
 //! purged or truncated. After a relocation the same key has the new location. Until then
-//! reads use the old location. In an emergency ([`super::gc::emergency`]) the old
+//! reads use the old location. A frame of a sorted segment replaces the rows of all frames that were merged into it.
+//! In an emergency ([`super::gc::emergency`]) the old
 //! location may be reclaimed earlier: then the new one is kept in memory, and the row, if
 //! there is one, is outdated.
 //!
@@ -38,6 +39,8 @@ mod keys;
 mod live_bytes;
 mod rows;
 mod sealed;
+mod share;
+mod sorted;
 mod state_bytes;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -48,8 +51,11 @@ use quipu_protocol::Index;
 pub(super) use live_bytes::LiveBytes;
 pub(super) use rows::Indexed;
 pub(super) use sealed::{SealedReplica, SealedSegment, add_segment};
+pub(super) use share::Share;
+pub(super) use sorted::{SortedFrames, Switch};
 pub(super) use state_bytes::StateBytes;
 
+use super::config::LARGE_FRAME_BYTES;
 use super::entry::{EntryId, ReplicaKey, Vote};
 use super::error::Damage;
 use super::format::Position;
@@ -76,6 +82,11 @@ impl FrameRef {
     /// The index after its last entry.
     pub(super) fn end(&self) -> Index {
         Index::new(self.first.get() + u64::from(self.count))
+    }
+
+    /// Returns whether it is too short to be worth a read of its own.
+    pub(super) fn is_small(&self) -> bool {
+        u64::from(self.length) < LARGE_FRAME_BYTES
     }
 
     /// The id of its entry at `index`, if it has that one.
@@ -141,6 +152,8 @@ pub(super) struct FileReplica {
     relocated: Vec<FrameRef>,
     /// The lowest truncation since the last segment was sealed.
     truncated: Option<Index>,
+    /// True if a repair has ended since the last segment was sealed.
+    is_repaired: bool,
 }
 
 impl FileReplica {
@@ -204,6 +217,7 @@ impl FileReplica {
                 self.hard_state_segments.damage = place.segment;
             }
             Change::Repaired => {
+                self.is_repaired = true;
                 if !self.has_unrepairable {
                     self.damage = None;
                     self.hard_state_segments.damage = 0;
@@ -238,7 +252,22 @@ impl FileReplica {
         let frames = here.filter(is_left).cloned().collect();
         assert!(relocated.iter().all(|frame| frame.place.segment == id), "{key}: sealed one after another");
         let state = Self { frames: VecDeque::new(), relocated: Vec::new(), truncated: None, ..*self };
-        SealedReplica { key, state, truncated: self.truncated.take(), frames, relocated }
+        let is_repaired = std::mem::take(&mut self.is_repaired);
+        SealedReplica { key, state, truncated: self.truncated.take(), is_repaired, frames, relocated }
+    }
+
+    /// Records that the segment `sorted` has replaced `source`, with its hard state. `snapshot` is the copy of the
+    /// snapshot, or `None` if that was left out because a later segment has a newer one.
+    pub(super) fn move_state(&mut self, source: u64, sorted: u64, snapshot: Option<SnapshotRef>) {
+        let HardStateSegments { vote, purged, committed, damage } = &mut self.hard_state_segments;
+        for segment in [vote, purged, committed, damage] {
+            if *segment == source {
+                *segment = sorted;
+            }
+        }
+        if self.snapshot.is_some_and(|old| old.place.segment == source) {
+            self.snapshot = snapshot;
+        }
     }
 
     /// The lowest truncation that the index does not reflect yet.
@@ -321,6 +350,13 @@ pub(super) fn replicas(kv: &dyn Kv) -> Result<Option<Vec<(ReplicaKey, FileReplic
     }
 }
 
+/// One replica as of the last indexed segment's end; `None` if it was retired, or did not exist yet.
+pub(super) fn replica(kv: &dyn Kv, key: ReplicaKey) -> Result<Option<FileReplica>, KvError> {
+    let row_key = keys::replica(key);
+    let Some(row) = kv.get(Space::Index, &row_key)? else { return Ok(None) };
+    rows::read_replica(&row).map(Some).ok_or(KvError::CorruptRow { key: row_key })
+}
+
 /// The indexed frame that holds `index`.
 pub(super) fn frame_of(kv: &dyn Kv, key: ReplicaKey, index: Index) -> Result<Option<FrameRef>, KvError> {
     let row = kv.last_before(Space::Index, &keys::frame(key, 0), &keys::frame(key, index.get()))?;
@@ -352,21 +388,19 @@ fn decode_frame(key: &Bytes, row: &[u8]) -> Result<FrameRef, KvError> {
     rows::read_frame(key, row).ok_or_else(|| KvError::CorruptRow { key: key.clone() })
 }
 
-/// Replicas with entries in segment `id`, at most `limit` of them, starting after
-/// `after`: replica, first index, end. Some of the entries may have been deleted or
-/// relocated since.
+/// Replicas with frames in segment `id` and their shares, at most `limit` of them, starting after `after`.
 pub(super) fn sealed_in(
     kv: &dyn Kv,
     id: u64,
     after: Option<ReplicaKey>,
     limit: usize,
-) -> Result<Vec<(ReplicaKey, Index, Index)>, KvError> {
+) -> Result<Vec<(ReplicaKey, Share)>, KvError> {
     let mut start = keys::sealed(id, after.unwrap_or(keys::FIRST)).to_vec();
     if after.is_some() {
         start.push(0);
     }
     let page = kv.scan(Space::Index, &start, &keys::segment(b't', id + 1), limit)?;
-    let read = |key: &Bytes, row: &[u8]| rows::read_sealed(keys::read_sealed(key)?, row);
+    let read = |key: &Bytes, row: &[u8]| keys::read_sealed(key).zip(rows::read_share(row));
     page.iter().map(|(key, row)| read(key, row).ok_or_else(|| KvError::CorruptRow { key: key.clone() })).collect()
 }
 
@@ -375,10 +409,10 @@ pub(super) fn has_live_entries(kv: &dyn Kv, id: u64) -> Result<bool, KvError> {
     let mut after = None;
     loop {
         let page = sealed_in(kv, id, after, ROWS)?;
-        for (key, first, end) in &page {
-            let mut next = *first;
-            while next < *end {
-                let frames = frames_from(kv, *key, next, *end, ROWS)?;
+        for (key, share) in &page {
+            let mut next = share.entries.start;
+            while next < share.entries.end {
+                let frames = frames_from(kv, *key, next, share.entries.end, ROWS)?;
                 if frames.iter().any(|frame| frame.place.segment == id) {
                     return Ok(true);
                 }

@@ -4,9 +4,9 @@
 use bytes::BufMut;
 use quipu_protocol::{Index, ReplicaId, Term};
 
-use super::{FileReplica, FrameRef, HardStateSegments, SnapshotRef, Terms, keys};
+use super::{FileReplica, FrameRef, HardStateSegments, Share, SnapshotRef, Terms, keys};
 use crate::journal::config::MAX_SEGMENT_BYTES;
-use crate::journal::entry::{EntryId, ReplicaKey, Vote};
+use crate::journal::entry::{EntryId, Vote};
 use crate::journal::error::{Damage, DamagedPart};
 use crate::journal::format::Position;
 
@@ -17,6 +17,8 @@ pub(in crate::journal) struct SegmentUsage {
     pub(in crate::journal) entry_bytes: u64,
     /// Frames that have a row.
     pub(in crate::journal) live_bytes: u64,
+    /// Sequence of the segment's last commit.
+    pub(in crate::journal) last_commit: u64,
 }
 
 /// The last segment that the index covers.
@@ -90,10 +92,7 @@ pub(super) fn replica(replica: &FileReplica) -> Vec<u8> {
         row.put_u8(u8::from(vote.committed));
     });
     for id in [replica.purged, replica.last, replica.committed] {
-        put_option(&mut row, id, |row, id| {
-            row.put_u64_le(id.term.get());
-            row.put_u64_le(id.index.get());
-        });
+        put_option(&mut row, id, put_id);
     }
     put_option(&mut row, replica.damage, |row, damage| {
         row.put_u64_le(damage.segment);
@@ -102,8 +101,7 @@ pub(super) fn replica(replica: &FileReplica) -> Vec<u8> {
         row.put_u8(damage.part.code());
     });
     put_option(&mut row, replica.snapshot, |row, snapshot| {
-        row.put_u64_le(snapshot.at.term.get());
-        row.put_u64_le(snapshot.at.index.get());
+        put_id(row, snapshot.at);
         row.put_u64_le(snapshot.place.segment);
         row.put_u64_le(snapshot.place.byte);
         row.put_u32_le(snapshot.length);
@@ -115,6 +113,11 @@ pub(super) fn replica(replica: &FileReplica) -> Vec<u8> {
     // These two flags are stored, because a replay that was interrupted continues from this row.
     row.put_slice(&[replica.anchored, replica.has_unrepairable].map(u8::from));
     row
+}
+
+fn put_id(row: &mut Vec<u8>, id: EntryId) {
+    row.put_u64_le(id.term.get());
+    row.put_u64_le(id.index.get());
 }
 
 fn put_option<T>(row: &mut Vec<u8>, value: Option<T>, put: impl FnOnce(&mut Vec<u8>, T)) {
@@ -133,10 +136,9 @@ pub(super) fn read_replica(row: &[u8]) -> Option<FileReplica> {
             committed: row.u8()? != 0,
         })
     })?;
-    let id = |row: &mut Reader<'_>| Some(EntryId { term: Term::new(row.u64()?), index: Index::new(row.u64()?) });
-    let purged = row.option(id)?;
-    let last = row.option(id)?;
-    let committed = row.option(id)?;
+    let purged = row.option(Reader::id)?;
+    let last = row.option(Reader::id)?;
+    let committed = row.option(Reader::id)?;
     // The log ends no earlier than at the purged entry, as it did when the purge was applied. Otherwise replaying a
     // relocated copy of the purge would move the end of the log.
     let last = purged.into_iter().chain(last).max_by_key(|id| id.index);
@@ -150,7 +152,7 @@ pub(super) fn read_replica(row: &[u8]) -> Option<FileReplica> {
     })?;
     let snapshot = row.option(|row| {
         Some(SnapshotRef {
-            at: id(row)?,
+            at: row.id()?,
             place: Position { segment: row.u64()?, byte: row.u64()? },
             length: row.u32()?,
         })
@@ -174,33 +176,49 @@ pub(super) fn read_replica(row: &[u8]) -> Option<FileReplica> {
 }
 
 pub(super) fn usage(usage: SegmentUsage) -> Vec<u8> {
-    let mut row = Vec::with_capacity(16);
+    let mut row = Vec::with_capacity(24);
     row.put_u64_le(usage.entry_bytes);
     row.put_u64_le(usage.live_bytes);
+    row.put_u64_le(usage.last_commit);
     row
 }
 
 pub(super) fn read_usage(row: &[u8]) -> Option<SegmentUsage> {
     let mut row = Reader(row);
-    // The bound keeps sums from overflowing.
-    let mut bytes = || Some(row.u64()?.min(MAX_SEGMENT_BYTES));
-    Some(SegmentUsage { entry_bytes: bytes()?, live_bytes: bytes()? })
+    Some(SegmentUsage { entry_bytes: row.amount()?, live_bytes: row.amount()?, last_commit: row.u64()? })
 }
 
-pub(super) fn sealed(first: Index, end: Index) -> Vec<u8> {
-    let mut row = Vec::with_capacity(16);
-    row.put_u64_le(first.get());
-    row.put_u64_le(end.get());
+pub(super) fn share(share: &Share) -> Vec<u8> {
+    let mut row = Vec::with_capacity(68);
+    row.put_u64_le(share.entries.start.get());
+    row.put_u64_le(share.entries.end.get());
+    for amount in [share.small_frames, share.small_bytes, share.other_bytes] {
+        row.put_u64_le(amount);
+    }
+    put_option(&mut row, share.truncated, |row, index| row.put_u64_le(index.get()));
+    put_option(&mut row, share.last, put_id);
+    row.put_u8(share.is_repaired.into());
+    row.put_u8(share.is_retired.into());
     row
 }
 
-pub(super) fn read_sealed(key: ReplicaKey, row: &[u8]) -> Option<(ReplicaKey, Index, Index)> {
+pub(super) fn read_share(row: &[u8]) -> Option<Share> {
     let mut row = Reader(row);
-    Some((key, Index::new(row.u64()?), Index::new(row.u64()?)))
+    Some(Share {
+        entries: Index::new(row.u64()?)..Index::new(row.u64()?),
+        small_frames: row.amount()?,
+        small_bytes: row.amount()?,
+        other_bytes: row.amount()?,
+        truncated: row.option(|row| Some(Index::new(row.u64()?)))?,
+        // The index after the last entry must not overflow.
+        last: row.option(|row| row.id().filter(|last| last.index.get() < u64::MAX))?,
+        is_repaired: row.u8()? != 0,
+        is_retired: row.u8()? != 0,
+    })
 }
 
 /// Version of all rows. Rows of another version are rebuilt.
-const VERSION: u64 = 2;
+const VERSION: u64 = 3;
 
 pub(super) fn indexed(indexed: &Indexed) -> Vec<u8> {
     let mut row = Vec::with_capacity(48);
@@ -247,6 +265,15 @@ impl Reader<'_> {
         Some(u64::from_le_bytes(*number))
     }
 
+    /// A number of bytes or frames in one segment. Its bound keeps sums from overflowing.
+    fn amount(&mut self) -> Option<u64> {
+        Some(self.u64()?.min(MAX_SEGMENT_BYTES))
+    }
+
+    fn id(&mut self) -> Option<EntryId> {
+        Some(EntryId { term: Term::new(self.u64()?), index: Index::new(self.u64()?) })
+    }
+
     /// `None` if the value is invalid, `Some(None)` if it is absent.
     fn option<T>(&mut self, read: impl FnOnce(&mut Self) -> Option<T>) -> Option<Option<T>> {
         match self.u8()? {
@@ -260,6 +287,7 @@ impl Reader<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::journal::entry::ReplicaKey;
 
     const KEY: ReplicaKey = ReplicaKey { group: quipu_protocol::LogId::new(1), replica: ReplicaId::new(2) };
 
@@ -282,7 +310,7 @@ mod tests {
 
     #[test]
     fn impossible_numbers_are_brought_into_their_bounds() {
-        let huge = read_usage(&[0xff; 16]).expect("it is long enough");
+        let huge = read_usage(&[0xff; 24]).expect("it is long enough");
         assert_eq!([huge.entry_bytes, huge.live_bytes], [MAX_SEGMENT_BYTES; 2]);
         let id = |index| Some(EntryId { term: Term::new(1), index: Index::new(index) });
         let row = replica(&FileReplica { purged: id(9), last: id(5), ..FileReplica::default() });

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quipu_protocol::Index;
 
 use super::rows::{self, Indexed};
-use super::{FileReplica, FrameRef, LiveBytes, ROWS, StateBytes, keys};
+use super::{FileReplica, FrameRef, LiveBytes, ROWS, Share, StateBytes, keys};
 use crate::journal::entry::{EntryId, ReplicaKey};
 use crate::kv::{Batch, Kv, KvError, Space};
 
@@ -19,6 +19,8 @@ pub(in crate::journal) struct SealedReplica {
     pub(super) state: FileReplica,
     /// Lowest index from which entries were truncated in the segment.
     pub(super) truncated: Option<Index>,
+    /// True if a repair ended in the segment.
+    pub(super) is_repaired: bool,
     /// Frames that were appended in the segment, in ascending order.
     pub(super) frames: Vec<FrameRef>,
     /// Frames that were copied into the segment from older ones.
@@ -44,10 +46,10 @@ pub(in crate::journal) fn add_segment(
     let mut rows = Batch::new();
     // The rows of the replicas and of the last indexed segment go into one batch, after all other rows.
     let mut heads = Batch::new();
-    live_bytes.sealed(indexed.segment, indexed.entry_bytes);
+    live_bytes.sealed(&indexed);
     for replica in replicas {
         replica.add(kv, live_bytes, &mut rows, &mut heads)?;
-        replica.record_range(indexed.segment, &mut rows);
+        rows.put(Space::Index, keys::sealed(indexed.segment, replica.key), rows::share(&replica.share()));
         if rows.len() >= ROWS {
             live_bytes.put_changed(&mut rows);
             kv.write(std::mem::take(&mut rows))?;
@@ -63,6 +65,11 @@ impl SealedReplica {
     /// The replica.
     pub(in crate::journal) fn key(&self) -> ReplicaKey {
         self.key
+    }
+
+    /// State of the replica at the end of the segment.
+    pub(in crate::journal) fn state_mut(&mut self) -> &mut FileReplica {
+        &mut self.state
     }
 
     /// Returns whether the replica was retired in the segment.
@@ -96,6 +103,9 @@ impl SealedReplica {
         }
         if let Some(purged) = purged {
             self.purge(kv, live_bytes, rows, purged)?;
+        }
+        for frame in &self.relocated {
+            self.remove_merged(kv, live_bytes, rows, frame)?;
         }
         let may_have_rows = self.may_have_rows(kv)?;
         for frame in self.frames.iter().chain(&self.relocated) {
@@ -146,13 +156,36 @@ impl SealedReplica {
         remove(kv, live_bytes, rows, keys::frame(self.key, 0), stop)
     }
 
-    /// Records the range of the replica's entries in the segment.
-    fn record_range(&self, segment: u64, rows: &mut Batch) {
-        let frames = || self.frames.iter().chain(&self.relocated);
-        let first = frames().map(|frame| frame.first).min();
-        let end = frames().map(FrameRef::end).max();
-        if let (Some(first), Some(end)) = (first, end) {
-            rows.put(Space::Index, keys::sealed(segment, self.key), rows::sealed(first, end));
+    /// Removes the rows that begin inside a relocated frame. A replay finds such rows if the frame is in a sorted
+    /// segment, or is a copy from one, and the source still exists.
+    fn remove_merged(
+        &self,
+        kv: &dyn Kv,
+        live_bytes: &mut LiveBytes,
+        rows: &mut Batch,
+        frame: &FrameRef,
+    ) -> Result<(), KvError> {
+        let inside = frame.first.next();
+        // The rows from a truncation on are removed already.
+        let until = self.truncated.map_or(frame.end(), |from| from.min(frame.end()));
+        if until <= inside {
+            return Ok(());
+        }
+        let start = keys::frame(self.key, inside.get());
+        let end = keys::frame(self.key, until.get());
+        if kv.scan(Space::Index, &start, &end, 1)?.is_empty() {
+            return Ok(());
+        }
+        remove(kv, live_bytes, rows, start, end)
+    }
+
+    fn share(&self) -> Share {
+        Share {
+            truncated: self.truncated,
+            last: self.state.last.filter(|_| self.state.anchored),
+            is_repaired: self.is_repaired,
+            is_retired: self.state.retired,
+            ..Share::of_frames(&self.frames, &self.relocated)
         }
     }
 }

@@ -29,6 +29,13 @@ impl StateBytes {
         self.0.keys().next().copied()
     }
 
+    /// Records that all state of the segment `from` is now in the segment `to`, which had none.
+    pub(in crate::journal) fn rename(&mut self, from: u64, to: u64) {
+        if let Some(bytes) = self.0.remove(&from) {
+            self.0.insert(to, bytes);
+        }
+    }
+
     /// Runs `change` on a replica that is counted here, and counts its effect.
     pub(in crate::journal) fn track<T>(
         &mut self,

@@ -193,6 +193,10 @@ impl Shared {
     /// Some of the frames that a replica has on stable storage, from `from` on.
     fn durable_frames(&self, key: ReplicaKey, from: Index) -> Result<DurableFrames, ReadError> {
         let state = self.lock();
+        // The repair of a small frame would end up inside the frame that it is merged into.
+        if state.is_switching {
+            return Err(ReadError::Moving);
+        }
         let replica = state.replicas.get(&key).ok_or(ReadError::UnknownReplica { key })?;
         let purged = replica.purged();
         let start = purged.map_or(from, |purged| from.max(purged.index.next()));

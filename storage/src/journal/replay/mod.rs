@@ -17,6 +17,9 @@
 //! Between two valid headers every sector was synced, so frames can be searched there
 //! without their commit's header.
 //!
+//! **Sorted segments** are complete before they are listed, and their commits have numbers of their own. The manifest
+//! says with which number the journal continues after each.
+//!
 //! **Owner of the damage.** A commit's directory names the replica of each frame. If the commit's header is
 //! damaged, the headers of the frames name their replicas. A damaged replica is not started. If the owner of
 //! damaged bytes is unknown, no replica is started.
@@ -155,6 +158,13 @@ fn open(disk: &Arc<dyn Disk>, segment: Segment) -> Result<SegmentFile, OpenError
     })
 }
 
+/// Returns whether the index is older than the manifest: it has no rows of a sorted segment whose source is gone.
+fn lacks_replacement(manifest: &Manifest, indexed: &Indexed, live_bytes: &LiveBytes) -> bool {
+    let covered = manifest.segments.iter().take_while(|segment| segment.id <= indexed.segment);
+    let mut without_rows = covered.filter(|segment| segment.sorting.is_some() && !live_bytes.has(segment.id));
+    without_rows.any(|sorted| manifest.find(sorted.id - 1).is_none())
+}
+
 /// End of a segment's chain of commits.
 enum Ended {
     /// Nothing was written after this byte.
@@ -191,6 +201,8 @@ impl<'a> Replay<'a> {
             let same = |segment: &Segment| segment.id == indexed.segment && segment.nonce == indexed.nonce;
             manifest.segments.iter().any(same)
         });
+        let live_bytes = if indexed.is_some() { LiveBytes::load(kv)? } else { LiveBytes::default() };
+        let indexed = indexed.filter(|indexed| !lacks_replacement(manifest, indexed, &live_bytes));
         let replicas = if indexed.is_some() { index::replicas(kv)? } else { None };
         let indexed = indexed.filter(|_| replicas.is_some());
         let mut report = ReplayReport::default();
@@ -218,7 +230,7 @@ impl<'a> Replay<'a> {
                 .map_or(Position::default(), |indexed| Position { segment: indexed.segment, byte: indexed.end }),
             unmarked: false,
             unattributed: None,
-            live_bytes: if indexed.is_some() { LiveBytes::load(kv)? } else { LiveBytes::default() },
+            live_bytes: if indexed.is_some() { live_bytes } else { LiveBytes::default() },
             indexed,
             report,
         })
@@ -226,6 +238,20 @@ impl<'a> Replay<'a> {
 
     /// Replays one segment.
     fn segment(&mut self, segment: Segment, next: Option<&Segment>) -> Result<Ended, OpenError> {
+        let Some(sorting) = segment.sorting else {
+            // The commits of a sorted segment prove nothing about the segment before it, whose end the manifest has.
+            return self.commits(segment, next.filter(|next| next.sorting.is_none()));
+        };
+        quipu_protocol::point!("sorted-segment-replayed");
+        self.sequence = Some(0);
+        let ended = self.commits(segment, None)?;
+        self.sequence = Some(sorting.last_commit);
+        self.unmarked = false;
+        Ok(ended)
+    }
+
+    /// Replays the chain of commits in one segment.
+    fn commits(&mut self, segment: Segment, next: Option<&Segment>) -> Result<Ended, OpenError> {
         let file = open(self.disk, segment)?;
         let mut scanner = Scanner::new(&file, segment);
         let mut byte = FIRST_COMMIT;

@@ -35,13 +35,17 @@ enum Run {
     Trims,
     /// The same, while space is low.
     IsLow,
+    /// Little is purged, and segments are sorted.
+    Sorts,
+    /// Segments are sorted while others are relocated.
+    SortsAndTrims,
 }
 
 impl Run {
     fn config(self) -> JournalConfig {
         match self {
             Self::IsLow => low(SEGMENT_BYTES),
-            Self::Keeps | Self::Trims => tiny(SEGMENT_BYTES),
+            Self::Keeps | Self::Trims | Self::Sorts | Self::SortsAndTrims => tiny(SEGMENT_BYTES),
         }
     }
 
@@ -50,6 +54,8 @@ impl Run {
             Self::Keeps => Script::new(seed),
             Self::Trims => Script::that_trims(seed),
             Self::IsLow => Script::that_is_low(seed),
+            Self::Sorts => Script::new(seed).with_sorting(),
+            Self::SortsAndTrims => Script::that_trims(seed).with_sorting(),
         }
     }
 }
@@ -72,10 +78,12 @@ fn survives_a_cut_at_every_operation(seed: u64, run: Run, loss: Loss) {
     let (memory, script) = recorded(seed, run, None);
     let changes = memory.disk.changes();
     assert!(script.done() > STEPS / 2, "only {} operations of the run were done", script.done());
-    if run != Run::Keeps {
-        assert!(memory.disk.content("journal/00000003.segment").is_none(), "the run removes segments");
-    } else {
-        assert!(memory.disk.content("journal/00000004.segment").is_some(), "the run rolls");
+    match run {
+        Run::Keeps => assert!(memory.disk.content("journal/00000007.segment").is_some(), "the run rolls"),
+        Run::Trims | Run::IsLow => {
+            assert!(memory.disk.content("journal/00000005.segment").is_none(), "the run removes segments");
+        }
+        Run::Sorts | Run::SortsAndTrims => assert!(script.sorted_bytes() > 0, "the run sorts segments"),
     }
     // On all cores: each of the cuts replays the run from its beginning.
     let threads = std::thread::available_parallelism().map_or(1, NonZeroUsize::get) as u64;
@@ -188,4 +196,16 @@ fn repeatedly_killed_journal_keeps_completed_operations() {
             memory = memory.kill(seed + round);
         }
     }
+}
+
+#[test]
+fn power_cut_while_segments_are_sorted_loses_nothing() {
+    survives_a_cut_at_every_operation(11, Run::Sorts, Loss::Unflushed);
+    survives_a_cut_at_every_operation(12, Run::SortsAndTrims, Loss::Unflushed);
+}
+
+#[test]
+fn power_cut_while_segments_are_sorted_loses_nothing_without_the_index() {
+    survives_a_cut_at_every_operation(13, Run::Sorts, Loss::Kv);
+    survives_a_cut_at_every_operation(14, Run::SortsAndTrims, Loss::Kv);
 }

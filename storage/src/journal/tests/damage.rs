@@ -273,7 +273,7 @@ fn missing_truncated_or_foreign_segment_is_refused() {
     bare.disk.remove("journal/MANIFEST").unwrap();
     assert!(matches!(refusal(&bare), OpenError::ManifestMissing { .. }));
     let swapped = memory.kill(5);
-    let second = swapped.disk.content("journal/00000002.segment").unwrap();
+    let second = swapped.disk.content("journal/00000003.segment").unwrap();
     swapped.disk.corrupt(FIRST, 0, &second);
     assert!(matches!(refusal(&swapped), OpenError::WrongSegment { .. }));
     let mut other = OWNER;

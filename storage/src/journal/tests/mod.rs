@@ -13,4 +13,5 @@ mod preparation;
 mod reads;
 mod repair;
 mod rig;
+mod sorting;
 mod space;

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
@@ -108,6 +109,10 @@ pub(super) struct Script {
     trims: bool,
     /// True if the journal finds too little free space.
     is_low: bool,
+    /// The time that the sorting is told; `None` if nothing is sorted.
+    sorting_time: Option<Duration>,
+    /// The journal's counter after the last operation.
+    sorted_bytes: u64,
 }
 
 impl Script {
@@ -123,6 +128,8 @@ impl Script {
             groups: [1, 2, 3],
             trims: false,
             is_low: false,
+            sorting_time: None,
+            sorted_bytes: 0,
         }
     }
 
@@ -136,6 +143,11 @@ impl Script {
     /// writes are not refused.
     pub(super) fn that_is_low(seed: u64) -> Self {
         Self { is_low: true, ..Self::that_trims(seed) }
+    }
+
+    /// The same script, with steps of the sorting between its operations.
+    pub(super) fn with_sorting(self) -> Self {
+        Self { sorting_time: Some(Duration::ZERO), ..self }
     }
 
     /// Executes up to `steps` operations, with emergency collections in between if space
@@ -170,6 +182,11 @@ impl Script {
                 4..=7 => drop(memory.disk.step(Lane::Commit)),
                 _ => {}
             }
+            if let Some(now) = &mut self.sorting_time {
+                *now += Duration::from_millis(200);
+                journal.sort(*now, Arc::new(|_| false));
+                memory.disk.step(Lane::Background);
+            }
             // Later operations would never be durable.
             if stopped.load(Ordering::Relaxed) {
                 break;
@@ -177,6 +194,7 @@ impl Script {
             self.stage(journal);
         }
         memory.disk.release();
+        self.sorted_bytes = journal.0.counters().sorted_bytes;
         self.count_done();
     }
 
@@ -237,6 +255,11 @@ impl Script {
         let done = outcomes.iter().take_while(|outcome| matches!(outcome, Some(Ok(())))).count();
         assert!(outcomes[done..].iter().all(|outcome| !matches!(outcome, Some(Ok(())))), "done in order");
         self.done += done;
+    }
+
+    /// Length of the sorted segments that the journal has written, in bytes.
+    pub(super) fn sorted_bytes(&self) -> u64 {
+        self.sorted_bytes
     }
 
     /// Number of acknowledged operations.

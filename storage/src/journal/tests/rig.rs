@@ -11,8 +11,8 @@ use quipu_protocol::{ClusterId, Incarnation, Index, LogId, NodeId, ReplicaId, Te
 
 use crate::disk::{Disk, MemoryDisk};
 use crate::journal::{
-    Done, Entry, EntryId, Journal, JournalConfig, JournalError, OpenError, Owner, ReadError, ReplayReport, ReplicaKey,
-    Vote,
+    Done, Entry, EntryId, ExpiresSoon, Journal, JournalConfig, JournalError, OpenError, Owner, ReadError, ReplayReport,
+    ReplicaKey, SortProgress, Vote,
 };
 use crate::kv::{Kv, MemoryKv};
 
@@ -145,6 +145,12 @@ impl TestJournal {
         let (done, promise) = promise();
         self.0.retire(key, done);
         promise
+    }
+
+    pub(super) fn sort(&self, now: Duration, expires_soon: ExpiresSoon) -> Promise<SortProgress> {
+        let (send, receive) = sync_channel(1);
+        self.0.sort(now, expires_soon, Box::new(move |progress| send.send(progress).unwrap_or(())));
+        Promise(receive)
     }
 
     pub(super) fn close(&self) -> Result<(), JournalError> {

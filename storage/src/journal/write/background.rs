@@ -137,10 +137,9 @@ impl Shared {
     fn prepare_segment(&self, bytes: u64) -> io::Result<SegmentFile> {
         let mut background = self.background();
         let manifest = &mut background.manifest;
-        let segment = Segment { id: manifest.next_segment, epoch: 1, nonce: self.random.next(), bytes, sealed: None };
         // The number is used up even if this fails: the manifest on the disk
         // may list the segment then.
-        manifest.next_segment += 1;
+        let segment = Segment::empty(manifest.take_number(), 1, self.random.next(), bytes);
         if segment::prepare(self.disk.as_ref(), &segment, &self.owner, &self.prepare_writes)? == Preparation::Zeroed {
             let mut state = self.lock();
             state.counters.prepared_bytes += bytes;
@@ -208,6 +207,9 @@ impl Shared {
     /// tried again with the next sealed segment, and at each [check of the
     /// space](crate::journal::Journal::check_space).
     pub(in crate::journal) fn index_segments(self: &Arc<Self>) {
+        if !self.resolve_switch() {
+            return;
+        }
         loop {
             let next = {
                 let unindexed = &mut self.lock().unindexed;
@@ -242,7 +244,8 @@ impl Shared {
     /// Tries again to index segments after a failure.
     pub(in crate::journal) fn retry_index(self: &Arc<Self>) {
         let mut state = self.lock();
-        let is_due = !state.unindexed.is_empty() && !state.is_closing();
+        let is_behind = !state.unindexed.is_empty() || state.is_switching;
+        let is_due = is_behind && !state.is_closing();
         // At most one attempt waits in the lane, however long the lane hangs.
         let submits = is_due && !state.retrying_index;
         if submits {

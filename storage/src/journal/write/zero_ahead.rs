@@ -73,7 +73,7 @@ mod tests {
 
     use super::*;
 
-    const NEW: Segment = Segment { id: 1, epoch: 1, nonce: 7, bytes: 1 << 20, sealed: None };
+    const NEW: Segment = Segment::empty(1, 1, 7, 1 << 20);
 
     /// KiB of zeros behind those commits that get any. `commits` are sizes in KiB.
     fn zeros(segment: Segment, commits: impl IntoIterator<Item = u64>) -> Vec<usize> {

@@ -31,6 +31,9 @@ pub(in crate::journal) enum Event {
     Plugged(bool),
     /// The journal is idle: the last commit needs its mark.
     MarkWanted,
+    /// The journal should continue in the next segment, although the open one has room. This is ignored unless the
+    /// committer is idle and has a spare.
+    SealWanted,
     /// A prepared segment of this length is available.
     SpareReady { segment: u64, bytes: u64 },
     /// No segment can be prepared.
@@ -179,6 +182,12 @@ impl Committer {
             }
             Event::Plugged(is_plugged) => self.is_plugged = is_plugged,
             Event::MarkWanted => self.mark_wanted = true,
+            Event::SealWanted => {
+                if self.is_ready() && self.roll(commands) {
+                    // The first commit of a segment records the end of the one before it.
+                    self.commit(commands);
+                }
+            }
             Event::SpareReady { segment, bytes } => {
                 let newest = self.spares.back().map_or(self.place.segment, |(newest, _)| *newest);
                 assert!(newest < segment, "segments are used in order: {segment} came after {newest}");
@@ -246,6 +255,11 @@ impl Committer {
         let open = self.segment_bytes - self.place.byte;
         let spares: u64 = self.spares.iter().map(|(_, bytes)| bytes - FIRST_COMMIT).sum();
         open + spares - self.in_flight_sectors()
+    }
+
+    /// End of the synced commits in the open segment.
+    pub(in crate::journal) fn end(&self) -> Position {
+        self.place
     }
 
     /// Number of prepared segments that wait for use.
@@ -379,16 +393,21 @@ impl Committer {
             }
             return;
         }
-        if !self.fits() {
-            let Some((segment, bytes)) = self.next_spare() else { return };
-            self.spares.pop_front();
-            let Position { segment: full, byte: end } = self.place;
-            commands.push_back(Command::Seal { segment: full, end, sequence: self.sequence - 1 });
-            self.place = Position { segment, byte: FIRST_COMMIT };
-            self.segment_bytes = bytes;
-            assert!(self.fits(), "segment {segment} has {bytes} bytes, less than its first frame needs");
+        if self.fits() || self.roll(commands) {
+            self.commit(commands);
         }
-        self.commit(commands);
+    }
+
+    /// Seals the open segment, and continues in the next spare. Returns false if there is none.
+    fn roll(&mut self, commands: &mut VecDeque<Command>) -> bool {
+        let Some((segment, bytes)) = self.next_spare() else { return false };
+        self.spares.pop_front();
+        let Position { segment: full, byte: end } = self.place;
+        commands.push_back(Command::Seal { segment: full, end, sequence: self.sequence - 1 });
+        self.place = Position { segment, byte: FIRST_COMMIT };
+        self.segment_bytes = bytes;
+        assert!(self.fits(), "segment {segment} has {bytes} bytes, less than its first frame needs");
+        true
     }
 
     /// Returns whether a commit with the next frame, or an empty one, fits into the open

@@ -103,6 +103,10 @@ pub(in crate::journal) struct JournalState {
     /// True if an attempt to recover the key-value store is queued on the background
     /// lane.
     pub(in crate::journal) reopening_store: bool,
+    /// True while the index changes from a segment to its sorted one, or while the result of that is unknown.
+    pub(in crate::journal) is_switching: bool,
+    /// Length of the frames that the sorting keeps in memory, in bytes.
+    pub(in crate::journal) sorting_bytes: u64,
     /// All segments.
     pub(in crate::journal) segments: BTreeMap<u64, Segment>,
     /// Segments that are, or will be, written to.
@@ -180,6 +184,8 @@ impl JournalState {
             unindexed: VecDeque::new(),
             retrying_index: false,
             reopening_store: false,
+            is_switching: false,
+            sorting_bytes: 0,
             segments: BTreeMap::new(),
             writable: BTreeMap::new(),
             buffer: AlignedBuffer::new(),
@@ -216,6 +222,11 @@ impl JournalState {
     /// Size of all segments, in bytes.
     pub(in crate::journal) fn used_bytes(&self) -> u64 {
         self.segments.values().map(|segment| segment.bytes).sum()
+    }
+
+    /// The replicas with a frame in the open segment.
+    pub(in crate::journal) fn touched_replicas(&self) -> impl Iterator<Item = &Replica> {
+        self.touched.iter().filter_map(|key| self.replicas.get(key).map(Box::as_ref))
     }
 
     /// Passes an event to the committer.
@@ -263,6 +274,7 @@ impl JournalState {
             staged_bytes: self.committer.staged_bytes(),
             tail_cache_bytes: self.cache.used(),
             tail_cache_staged_bytes: self.cached_staged_bytes() + self.abandoned_bytes,
+            sorting_bytes: self.sorting_bytes,
         }
     }
 

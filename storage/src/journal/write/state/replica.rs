@@ -166,6 +166,13 @@ impl Replica {
         self.file.snapshot.filter(|snapshot| !self.retired && snapshot.place.segment <= id)
     }
 
+    /// Lets reads use `copy`, if the newest snapshot on stable storage is in the segment `source`.
+    pub(in crate::journal) fn move_snapshot(&mut self, source: u64, copy: Option<SnapshotRef>) {
+        if self.snapshot.is_some_and(|snapshot| snapshot.place.segment == source) {
+            self.snapshot = copy;
+        }
+    }
+
     /// Drops what the index covers now that it includes segment `id`.
     pub(in crate::journal) fn indexed(&mut self, id: u64) {
         self.file.drop_through(id);
