@@ -18,6 +18,8 @@
 //! Invariant: A leader whose clock may differ from the median of its peers by more than a limit trims nothing by age,
 //! and uses the median as its time.
 
+mod medians;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,12 +29,17 @@ use quipu_formats::peer::KnownClock;
 use quipu_protocol::environment::Clock;
 use quipu_protocol::{NodeId, Timestamp};
 
+use medians::Medians;
+
 /// A peer's clock is ignored once its last reading is older than this.
 const READING_EXPIRES_AFTER: Duration = Duration::from_secs(60);
 
 /// The best reading of a peer's clock is kept for this time. Then the next one replaces it,
 /// even if its error is larger.
 const BEST_READING_LIFETIME: Duration = Duration::from_secs(10);
+
+// A reading always replaces one that has expired.
+const _: () = assert!(BEST_READING_LIFETIME.as_millis() < READING_EXPIRES_AFTER.as_millis());
 
 /// Largest change of the stamps that does not count as a jump. It is large enough for a switch between this node's
 /// clock and the peers' median.
@@ -55,6 +62,9 @@ struct PeerClocks {
     /// True if the cluster has other nodes.
     has_peers: bool,
     clocks: BTreeMap<NodeId, PeerClock>,
+    /// The medians of `clocks`, and the monotonic time after which their oldest reading expires. `None` once `clocks`
+    /// has changed.
+    medians: Option<(Medians, Duration)>,
     /// True if the last log message reported that the clocks differ too much.
     is_skew_reported: bool,
     jumps: JumpDetector,
@@ -134,7 +144,8 @@ impl NodeClock {
     pub fn among_peers(clock: Arc<dyn Clock>, max_skew: Duration) -> Self {
         let now = clock.monotonic();
         let jumps = JumpDetector { since: now, at_zero_ms: at_zero(clock.wall(), now) };
-        let known = PeerClocks { has_peers: false, clocks: BTreeMap::new(), is_skew_reported: false, jumps };
+        let clocks = BTreeMap::new();
+        let known = PeerClocks { has_peers: false, clocks, medians: None, is_skew_reported: false, jumps };
         Self { inner: Arc::new(Inner { clock, max_skew, known: Mutex::new(known) }) }
     }
 
@@ -147,14 +158,16 @@ impl NodeClock {
     pub(crate) fn forget(&self, peer: NodeId, has_other_peers: bool) {
         let mut known = self.inner.known.lock();
         known.clocks.remove(&peer);
+        known.medians = None;
         known.has_peers = has_other_peers;
     }
 
-    /// Records a reading of a peer's clock that arrived now.
+    /// Records a reading of a peer's clock that arrived now. A peer reports the clocks of all nodes at once, so this
+    /// does no work for the other clocks.
     pub(crate) fn record(&self, peer: NodeId, estimate: ClockEstimate, source: Source) {
         let now = self.inner.clock.monotonic();
         let mut known = self.inner.known.lock();
-        known.clocks.retain(|_, clock| is_fresh(clock, now));
+        known.medians = None;
         let clock = known.clocks.entry(peer).or_insert(PeerClock { at: now, estimate, source, received: now });
         clock.at = now;
         let is_at_least_as_precise = estimate.error_ms <= clock.estimate.error_ms;
@@ -164,9 +177,6 @@ impl NodeClock {
             clock.source = source;
             clock.received = now;
         }
-        drop(known);
-        // The comparison logs a change between agreement and disagreement.
-        self.skew();
     }
 
     /// Returns the present time of each peer's clock that this node has recently read directly. Other nodes receive
@@ -198,16 +208,12 @@ impl NodeClock {
             return (Skew::Alone, 0);
         }
         let now = self.inner.clock.monotonic();
-        let estimates: Vec<ClockEstimate> =
-            known.clocks.values().filter(|clock| is_fresh(clock, now)).map(|clock| clock.estimate).collect();
-        let peers = estimates.len();
-        let skew = skew(wall, now, estimates);
+        let Some(medians) = known.medians(now) else { return (Skew::Unmeasured, 0) };
+        let peers = medians.peers;
+        let skew = medians.skew(at_zero(wall, now));
         let is_apart = self.is_apart(skew);
-        let mut is_news = false;
-        if skew != Skew::Unmeasured {
-            is_news = known.is_skew_reported != is_apart;
-            known.is_skew_reported = is_apart;
-        }
+        let is_news = known.is_skew_reported != is_apart;
+        known.is_skew_reported = is_apart;
         drop(known);
         if let Skew::Ahead { ms, at_most_ms } = skew
             && is_news
@@ -273,40 +279,26 @@ impl NodeClock {
     }
 }
 
-fn is_fresh(clock: &PeerClock, now: Duration) -> bool {
-    now.saturating_sub(clock.at) <= READING_EXPIRES_AFTER
+impl PeerClocks {
+    /// Returns the medians of the clocks that have a recent reading at `now`; `None` if no clock has one.
+    fn medians(&mut self, now: Duration) -> Option<Medians> {
+        if let Some((medians, valid_until)) = self.medians
+            && now <= valid_until
+        {
+            return Some(medians);
+        }
+        self.clocks.retain(|_, clock| now.saturating_sub(clock.at) <= READING_EXPIRES_AFTER);
+        let oldest = self.clocks.values().map(|clock| clock.at).min()?;
+        let estimates: Vec<ClockEstimate> = self.clocks.values().map(|clock| clock.estimate).collect();
+        let medians = Medians::of(&estimates)?;
+        self.medians = Some((medians, oldest + READING_EXPIRES_AFTER));
+        Some(medians)
+    }
 }
 
 /// Wall-clock time at the monotonic time zero, if the clock shows `wall` at `now`.
 fn at_zero(wall: Timestamp, now: Duration) -> i64 {
     wall.get().saturating_sub(i64::try_from(now.as_millis()).unwrap_or(i64::MAX))
-}
-
-/// Compares a clock that shows `wall` at the monotonic time `now` with the peers' clocks.
-///
-/// If the number of peers is even, this node's own clock is counted too, so that the median is one clock. A single
-/// wrong clock among three then affects only its own node.
-fn skew(wall: Timestamp, now: Duration, mut estimates: Vec<ClockEstimate>) -> Skew {
-    let at_zero = at_zero(wall, now);
-    if estimates.is_empty() {
-        return Skew::Unmeasured;
-    }
-    if estimates.len().is_multiple_of(2) {
-        estimates.push(ClockEstimate { at_zero_ms: at_zero, error_ms: 0 });
-    }
-    // The median of the true differences lies between the medians of their lower and upper
-    // bounds.
-    let median_ahead = |shown: fn(&ClockEstimate) -> i64| {
-        let mut all: Vec<i64> = estimates.iter().map(|estimate| at_zero.saturating_sub(shown(estimate))).collect();
-        all.sort_unstable();
-        all[all.len() / 2]
-    };
-    let upper_bound = median_ahead(|estimate| estimate.at_zero_ms.saturating_sub(estimate.error_ms));
-    let lower_bound = median_ahead(|estimate| estimate.at_zero_ms.saturating_add(estimate.error_ms));
-    Skew::Ahead {
-        ms: median_ahead(|estimate| estimate.at_zero_ms),
-        at_most_ms: lower_bound.unsigned_abs().max(upper_bound.unsigned_abs()),
-    }
 }
 
 #[cfg(test)]

@@ -13,8 +13,12 @@ fn ahead(wall: i64, now: Duration, by: i64, error_ms: i64) -> ClockEstimate {
 /// error.
 fn among(peers: &[(i64, i64)]) -> Skew {
     let (wall, now) = (1_700_000_000_000, Duration::from_secs(77));
-    let sights = peers.iter().map(|(by, error)| ahead(wall, now, *by, *error)).collect();
-    skew(Timestamp::new(wall), now, sights)
+    let sights: Vec<_> = peers.iter().map(|(by, error)| ahead(wall, now, *by, *error)).collect();
+    skew(Timestamp::new(wall), now, &sights)
+}
+
+fn skew(wall: Timestamp, now: Duration, estimates: &[ClockEstimate]) -> Skew {
+    Medians::of(estimates).map_or(Skew::Unmeasured, |medians| medians.skew(at_zero(wall, now)))
 }
 
 fn by(ms: i64, at_most_ms: u64) -> Skew {
@@ -66,7 +70,7 @@ fn extreme_timestamps_cause_no_panic() {
     for at_zero_ms in [i64::MIN, i64::MAX] {
         let sight = ClockEstimate { at_zero_ms, error_ms: i64::MAX };
         for wall in [i64::MIN, 0, i64::MAX] {
-            skew(Timestamp::new(wall), Duration::MAX, vec![sight, sight]);
+            skew(Timestamp::new(wall), Duration::MAX, &[sight, sight]);
         }
     }
 }
@@ -107,6 +111,26 @@ fn own_clock_is_untrusted_without_a_recent_reading_of_a_peer() {
     assert!(!clock.is_untrusted());
     machine.advance(Duration::from_millis(1));
     assert_eq!((clock.skew(), clock.is_untrusted()), (Skew::Unmeasured, true));
+}
+
+#[test]
+fn median_follows_each_reading_that_arrives_expires_or_is_forgotten() {
+    let (machine, clock) = of_three();
+    let record = |peer, at_zero_ms| {
+        clock.record(NodeId::new(peer), ClockEstimate { at_zero_ms, error_ms: 0 }, Source::Direct);
+    };
+    record(2, 10);
+    assert_eq!(clock.skew(), by(-10, 10));
+    machine.advance(Duration::from_secs(1));
+    record(3, 20);
+    record(4, 30);
+    record(5, 40);
+    record(6, 50);
+    assert_eq!(clock.skew(), by(-30, 30));
+    clock.forget(NodeId::new(6), true);
+    assert_eq!(clock.skew(), by(-20, 20));
+    machine.advance(READING_EXPIRES_AFTER);
+    assert_eq!(clock.skew(), by(-30, 30), "only the reading of node 2 has expired");
 }
 
 #[test]

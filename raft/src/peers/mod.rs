@@ -229,6 +229,9 @@ impl Peers {
                 self.clock.record(other, estimate, Source::Relayed);
             }
         }
+        drop(addresses);
+        // The comparison logs a change between agreement and disagreement.
+        self.clock.skew();
     }
 
     /// Address of `node`, if known.
