@@ -62,6 +62,10 @@ pub const ALL: &[(&str, &str)] = &[
     ("cluster-joined", "a node joined an existing cluster"),
     ("commit-advanced", "a replica learned of a higher commit index"),
     ("commit-notice-replaced", "an append carried the commit index in place of an append without entries"),
+    (
+        "compaction-began-at-a-milestone",
+        "a replica computed a snapshot from an earlier saved state, and skipped entries",
+    ),
     ("compaction-point-advanced", "a replica wrote a snapshot to its journal, to purge the entries before it"),
     ("consumer-commit-fenced", "a commit of a consumer was refused because of its id or its generation"),
     ("consumer-expired", "a coordinator proposed the removal of consumers that missed heartbeats"),

@@ -1,12 +1,16 @@
 //! Saved state of a replica's machine in Kv.
 //!
 //! ```text
-//!   State    group, replica           MachineState: snapshot as of `applied`
-//!   Offsets  group, replica, row key  a row of the machine's
+//!   State    group, replica                   MachineState: snapshot as of `applied`
+//!   Offsets  group, replica, row key          a row of the machine's
+//!   Offsets  group, replica, 8 × 0xff, index  MachineState: a milestone, as of the entry at this index
 //! ```
 //!
 //! Numbers in keys are big-endian, so that a replica's rows are adjacent and sorted. Rows, snapshot
 //! and applied id are written in one batch, so that they match after any crash.
+//!
+//! A *milestone* is an earlier saved state that is kept until its entry is purged. A compaction starts from it instead
+//! of reading the entries before it. Any milestone may be missing.
 
 use bytes::Bytes;
 use openraft::StoredMembership as RaftStoredMembership;
@@ -41,6 +45,11 @@ pub fn row_key(key: ReplicaKey, row: [u8; 8]) -> [u8; 24] {
     bytes
 }
 
+/// Key of the milestone at `index`. It follows all rows of the replica.
+fn milestone_key(key: ReplicaKey, index: Index) -> Vec<u8> {
+    [&row_key(key, [0xff; 8])[..], &index.get().to_be_bytes()].concat()
+}
+
 fn state_key(key: ReplicaKey) -> [u8; 16] {
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&key.group.get().to_be_bytes());
@@ -62,6 +71,21 @@ impl SavedState {
             batch.put(row.space, row_key(key, row.key).to_vec(), row.value);
         }
         batch.put(Space::State, state_key(key).to_vec(), self.encode());
+    }
+
+    /// Loads the newest milestone of `key` that is not after the entry `last`, if there is one.
+    pub(crate) fn load_milestone(kv: &dyn Kv, key: ReplicaKey, last: Index) -> Result<Option<Self>, KvError> {
+        let found = kv.last_before(Space::Offsets, &milestone_key(key, Index::new(0)), &milestone_key(key, last))?;
+        let Some((row, value)) = found else { return Ok(None) };
+        match Self::decode(value) {
+            Ok(state) if row == milestone_key(key, state.applied.index) => Ok(Some(state)),
+            _ => Err(KvError::CorruptRow { key: row }),
+        }
+    }
+
+    /// Adds the state to `batch` as a milestone.
+    pub(crate) fn write_milestone(&self, key: ReplicaKey, batch: &mut Batch) {
+        batch.put(Space::Offsets, milestone_key(key, self.applied.index), self.encode());
     }
 
     /// Encodes the state for Kv and for the journal.
@@ -145,8 +169,11 @@ fn read_state_key(key: &[u8]) -> Option<ReplicaKey> {
 /// Adds the deletion of everything that is stored for `key`.
 pub(crate) fn forget(key: ReplicaKey, batch: &mut Batch) {
     batch.delete(Space::State, state_key(key).to_vec());
-    // One past the last possible row.
-    let mut end = row_key(key, [0xff; 8]).to_vec();
-    end.push(0);
-    batch.delete_range(Space::Offsets, row_key(key, [0; 8]).to_vec(), end);
+    // No entry has the highest index, so the range covers all rows and all milestones.
+    batch.delete_range(Space::Offsets, row_key(key, [0; 8]).to_vec(), milestone_key(key, Index::new(u64::MAX)));
+}
+
+/// Adds the deletion of the milestones of `key` through the entry `last`.
+pub(crate) fn forget_milestones(key: ReplicaKey, last: Index, batch: &mut Batch) {
+    batch.delete_range(Space::Offsets, milestone_key(key, Index::new(0)), milestone_key(key, last.next()));
 }

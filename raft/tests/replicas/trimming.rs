@@ -94,6 +94,58 @@ async fn every_replica_purges_entries_before_that_of_the_start() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn replica_with_milestones_purges_entries_without_reading_them() {
+    story(async {
+        let cluster = Cluster::start(3).await;
+        let large = "x".repeat(100 << 10);
+        let mut indexes = Vec::new();
+        for number in 0..40 {
+            cluster.append(batch(&[&large], producer(number))).await;
+            cluster.log(1).wait_past(Offset::new(number.unsigned_abs().into())).await.unwrap();
+            indexes.push(cluster.log(1).group().status().applied.unwrap().index.get());
+            if number % 8 == 7 {
+                cluster.log(1).group().save_state().unwrap();
+            }
+        }
+        cluster.log(2).wait_past(Offset::new(39)).await.unwrap();
+        let disk = &cluster.node(1).disk;
+        let oldest_segment = disk.list_files().into_iter().filter(|path| path.ends_with(".segment")).min().unwrap();
+        disk.break_reads(&oldest_segment, 0, 1 << 20);
+
+        // The first trim ends at a milestone, and the second one between two.
+        for start in [16, 28] {
+            cluster.trim(start).await;
+            let last_purged = indexes[usize::try_from(start).unwrap() - 1];
+            for replica in [1, 2] {
+                assert_eq!(cluster.purged(replica, last_purged).await, last_purged);
+            }
+            assert_eq!(snapshot_in_journal(&cluster, 1).await, snapshot_in_journal(&cluster, 2).await);
+            let oldest_milestone = milestones(&cluster, 1).into_iter().min();
+            assert!(oldest_milestone > Some(last_purged), "{oldest_milestone:?} is the oldest one that is left");
+        }
+        assert_eq!(cluster.journal(1).damage(key(1)), None);
+
+        quipu_raft::machine::remove(&*cluster.node(1).kv, key(1)).unwrap();
+        assert_eq!(milestones(&cluster, 1), [0; 0]);
+    })
+    .await;
+}
+
+/// Indexes of the entries at which a replica has milestones.
+fn milestones(cluster: &Cluster, replica: u64) -> Vec<u64> {
+    let prefix = quipu_raft::machine::row_key(key(replica), [0xff; 8]);
+    let rows = cluster.node(replica).kv.scan(Space::Offsets, &prefix, &[0xff], usize::MAX).unwrap();
+    rows.iter().map(|(row, _)| u64::from_be_bytes(*row.last_chunk().unwrap())).collect()
+}
+
+async fn snapshot_in_journal(cluster: &Cluster, replica: u64) -> Bytes {
+    let (done, read) = tokio::sync::oneshot::channel();
+    cluster.journal(replica).read_snapshot(key(replica), Box::new(move |snapshot| drop(done.send(snapshot))));
+    let (_, snapshot) = read.await.unwrap().unwrap().expect("the replica has a snapshot");
+    snapshot
+}
+
+#[tokio::test(start_paused = true)]
 async fn voter_that_lacks_purged_entries_gets_a_snapshot_and_all_retained_records() {
     story(async {
         let mut cluster = Cluster::start(3).await;

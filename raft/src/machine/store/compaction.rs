@@ -6,6 +6,9 @@
 //!                                               └─► openraft's snapshot at Q ─► purge entries through Q
 //! ```
 //!
+//! P is the newest [milestone](crate::machine::saved) that is not after Q, or else the snapshot in the journal. Without
+//! milestones, a log with retention would read every entry from the disk once more, only to purge it.
+//!
 //! # Invariants
 //! - `purged <= compaction point`: the effect of purged entries is in the snapshot in the
 //!   journal, even if Kv is lost.
@@ -15,7 +18,6 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
 use openraft::{EntryPayload, StoredMembership as RaftStoredMembership};
 use quipu_formats::peer::Retained;
 use quipu_protocol::Index;
@@ -24,7 +26,7 @@ use quipu_storage::{Batch, Space};
 
 use super::Shared;
 use crate::log_store;
-use crate::machine::saved::{SavedState, row_key};
+use crate::machine::saved::{self, SavedState, row_key};
 use crate::machine::{CompactionPoint, Machine, Row};
 use crate::types::{self, StoredMembership, entry};
 
@@ -199,7 +201,7 @@ impl<M: Machine> Shared<M> {
         self.snapshot_bytes.store(encoded.len() as u64, Ordering::Relaxed);
         log_store::save_snapshot(&self.journal, self.key, state.applied, encoded.into()).await?;
         quipu_protocol::point!("compaction-point-advanced");
-        self.remove_obsolete_rows(&state.snapshot)?;
+        self.remove_obsolete_rows(&state)?;
         Ok(state.applied)
     }
 
@@ -211,15 +213,38 @@ impl<M: Machine> Shared<M> {
         Ok(SavedState { applied, membership: state.membership.clone(), snapshot: state.intact().snapshot() })
     }
 
-    /// Computes the state as of `to`: loads the snapshot in the journal, and applies the entries after it. Returns
-    /// `None` if that snapshot is already at `to` or later.
+    /// Computes the state as of `to`: loads the newest state that is not after it, and applies the entries between the
+    /// two. Returns `None` if the snapshot in the journal is already at `to` or later.
     async fn replay(&self, to: EntryId) -> io::Result<Option<SavedState>> {
         let in_journal = load(&self.journal, self.key).await?;
         // A snapshot was installed meanwhile.
         if in_journal.as_ref().is_some_and(|saved| saved.applied.index >= to.index) {
             return Ok(None);
         }
-        self.replay_from(in_journal, to, None).await.map(Some)
+        let compaction_point = in_journal.as_ref().map(|saved| saved.applied.index);
+        let Some(milestone) = self.milestone_between(compaction_point, to.index) else {
+            return self.replay_from(in_journal, to, None).await.map(Some);
+        };
+        quipu_protocol::point!("compaction-began-at-a-milestone");
+        if milestone.applied == to {
+            return Ok(Some(milestone));
+        }
+        self.replay_from(Some(milestone), to, None).await.map(Some)
+    }
+
+    /// Returns the newest milestone after `compaction_point` that is not after `last`. A milestone is only a shortcut,
+    /// so one that cannot be read counts as missing.
+    fn milestone_between(&self, compaction_point: Option<Index>, last: Index) -> Option<SavedState> {
+        let milestone = match SavedState::load_milestone(&*self.kv, self.key, last) {
+            Ok(milestone) => milestone?,
+            Err(error) => {
+                tracing::debug!(key = %self.key, %error, "a compaction does without a milestone");
+                return None;
+            }
+        };
+        let at = milestone.applied;
+        let is_in_journal = self.journal.entry_id(self.key, at.index).is_ok_and(|entry| entry == Some(at));
+        (compaction_point < Some(at.index) && is_in_journal).then_some(milestone)
     }
 
     /// Rewrites the rows that Kv has lost, up to the last saved state. Until that is done, reads of old offsets
@@ -339,13 +364,16 @@ impl<M: Machine> Shared<M> {
         Ok(SavedState { applied: to, membership, snapshot: machine.snapshot() })
     }
 
-    /// Reports the compaction to the machine, and deletes rows that are obsolete.
-    fn remove_obsolete_rows(&self, snapshot: &Bytes) -> io::Result<()> {
-        let rows = self.state.write().machine.compaction_point_moved(snapshot).map_err(io::Error::other)?;
-        if rows.is_empty() {
+    /// Reports the new state at the compaction point to the machine, and deletes the rows and milestones that it makes
+    /// obsolete.
+    fn remove_obsolete_rows(&self, state: &SavedState) -> io::Result<()> {
+        let rows = self.state.write().machine.compaction_point_moved(&state.snapshot).map_err(io::Error::other)?;
+        // Only a log has rows and milestones.
+        if M::COMPACTION_POINT != CompactionPoint::Trimmed {
             return Ok(());
         }
         let mut batch = Batch::new();
+        saved::forget_milestones(self.key, state.applied.index, &mut batch);
         for rows in rows {
             let start = row_key(self.key, rows.start);
             let end = row_key(self.key, rows.end);

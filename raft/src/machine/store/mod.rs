@@ -42,6 +42,10 @@ pub use adapter::{MachineStore, SnapshotBuilder};
 /// entries, and of rows in memory, between two saves of the state.
 const ENTRY_COST: u64 = 512;
 
+/// A saved state becomes a [milestone](saved) if the entries since the last one have cost this multiple of its size.
+/// Milestones then add about 0.4 % to the size of a log.
+const COST_PER_MILESTONE_BYTE: u64 = 256;
+
 /// A replica's machine, shared by openraft's worker and the readers of its state.
 pub struct Shared<M> {
     pub(super) key: ReplicaKey,
@@ -77,6 +81,8 @@ pub(super) struct AppliedState<M> {
     pub(super) membership: StoredMembership,
     /// Cost of the entries that were applied since the last state was prepared for Kv.
     unsaved: u64,
+    /// Cost of the entries between the last milestone, or the replica's start, and the last prepared state.
+    since_milestone: u64,
     /// True while a command is being applied. It stays true if the machine panics during that.
     is_changing: bool,
 }
@@ -143,8 +149,14 @@ impl<M: Machine> Shared<M> {
         if let Some(snapshot) = &journal_snapshot {
             machine.compaction_point_moved(snapshot)?;
         }
-        let state =
-            AppliedState { machine, applied: applied.map(types::log_id), membership, unsaved: 0, is_changing: false };
+        let state = AppliedState {
+            machine,
+            applied: applied.map(types::log_id),
+            membership,
+            unsaved: 0,
+            since_milestone: 0,
+            is_changing: false,
+        };
         let last = journal.replica(key).and_then(|state| state.last);
         Ok(Arc::new(Self {
             key,
@@ -236,16 +248,21 @@ impl<M: Machine> Shared<M> {
         if saving.saved == Some(applied) {
             return None;
         }
+        state.since_milestone += state.unsaved;
         state.unsaved = 0;
-        let snapshot = state.intact().snapshot();
+        let saved = SavedState { applied, membership: state.membership.clone(), snapshot: state.intact().snapshot() };
         let rows = state.machine.rows();
         let mut batch = Batch::new();
         if M::COMPACTION_POINT == CompactionPoint::Trimmed {
             // The write has to fail if Kv has lost earlier rows. The next start would otherwise find this state,
             // and assume that all its rows exist.
             batch.expect_losses(saving.losses);
+            if state.since_milestone >= COST_PER_MILESTONE_BYTE * saved.snapshot.len() as u64 {
+                state.since_milestone = 0;
+                saved.write_milestone(self.key, &mut batch);
+            }
         }
-        SavedState { applied, membership: state.membership.clone(), snapshot }.write(self.key, rows, &mut batch);
+        saved.write(self.key, rows, &mut batch);
         Some((applied, batch))
     }
 
