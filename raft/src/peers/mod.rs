@@ -208,7 +208,7 @@ impl Peers {
         &self.space
     }
 
-    /// Tells which nodes keep failing.
+    /// The outages of this node, and the nodes that keep failing.
     pub fn reliability(&self) -> &Reliability {
         &self.reliability
     }

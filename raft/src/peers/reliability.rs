@@ -1,4 +1,4 @@
-//! Tells which nodes keep failing, so that others lead in their place.
+//! Determines which nodes keep failing, so that others lead in their place.
 //!
 //! Each node judges itself by its own [outages](Outage), and states the result in every message of its control streams.
 //! So all nodes agree, and a node whose network fails does not blame its peers.

@@ -31,7 +31,7 @@ struct Observation {
     elapsed: Duration,
     /// Number of messages that peers have sent so far.
     messages: u64,
-    /// False for a node with fewer than two peers, which cannot tell its own failure from that of its peer.
+    /// False for a node with fewer than two peers, which cannot distinguish its own failure from that of its peer.
     has_several_peers: bool,
     is_disk_stalled: bool,
 }
