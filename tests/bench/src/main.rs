@@ -7,6 +7,7 @@ mod archive;
 mod burst;
 mod cluster;
 mod console;
+mod crash;
 mod failover;
 mod figures;
 mod harness;
@@ -56,6 +57,7 @@ enum Benchmark {
     Candidate(takeover::candidate::CandidateArguments),
     Tls(tls::TlsArguments),
     Restart(restart::RestartArguments),
+    Crash(crash::CrashArguments),
     LostDisk(lost_disk::LostDiskArguments),
     Move(moves::MoveArguments),
     Burst(burst::BurstArguments),
@@ -88,6 +90,7 @@ async fn run(Arguments { benchmark, connection }: Arguments) -> Result<(), Failu
         Benchmark::Candidate(arguments) => takeover::candidate::run(arguments, environment).await,
         Benchmark::Tls(arguments) => tls::run(arguments, environment).await,
         Benchmark::Restart(arguments) => arguments.common.report(restart::measure(&arguments)).await,
+        Benchmark::Crash(arguments) => arguments.common.report(crash::measure(&arguments)).await,
         Benchmark::LostDisk(arguments) => arguments.common.report(lost_disk::measure(&arguments)).await,
         Benchmark::Move(arguments) => arguments.common.report(moves::measure(&arguments)).await,
         Benchmark::Burst(arguments) => arguments.common.report(burst::measure(&arguments)).await,

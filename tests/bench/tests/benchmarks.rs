@@ -104,6 +104,17 @@ async fn restart_benchmark_reads_the_last_record_and_fails_above_its_limit() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: a benchmark"]
+async fn crash_benchmark_compares_a_crash_with_waking_and_fails_above_its_limit() {
+    let finished =
+        on_own_nodes("crash --logs=5 --busy=100ms --limit=0 --set=raft.sleep_after_ms=200").is_refused().await;
+    let figures = finished.mentions("as long as waking: expected at most 0").json();
+    positive(&figures, "waking: until each log accepts, ms");
+    positive(&figures, "crash: until each log accepts, ms");
+    positive(&figures, "crash of the writers too: until all nodes are ready, ms");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a benchmark"]
 async fn lost_disk_benchmark_ends_when_the_logs_are_back() {
     let figures = on_own_nodes("lost-disk --logs=5 --set=raft.sleep_after_ms=200").succeeds().await.json();
     positive(&figures, "until all logs are back, ms");
