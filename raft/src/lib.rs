@@ -28,6 +28,7 @@ pub mod peers;
 mod points;
 mod rate_limiter;
 pub mod runtime;
+mod term_ends;
 pub mod traces;
 pub mod types;
 

@@ -6,7 +6,7 @@
 
 use std::fmt::Debug;
 use std::io;
-use std::ops::{Bound, Range, RangeBounds};
+use std::ops::{Bound, Range, RangeBounds, RangeInclusive};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +24,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::points::replica_point;
 use crate::runtime::Runtime;
+use crate::term_ends;
 use crate::traces::Traces;
 use crate::types::{self, Entry, RaftLogId, TypeConfig, Vote, entry};
 
@@ -131,6 +132,17 @@ impl LogStore {
     fn term_as_leader(&self) -> Option<Term> {
         let vote = self.journal.replica(self.key)?.vote?;
         (vote.committed && vote.voted_for == Some(self.key.replica)).then_some(vote.term)
+    }
+
+    /// Returns the id of the entry at `index`. The entry is read only if the journal's index does not answer.
+    async fn entry_id(&self, index: Index) -> io::Result<EntryId> {
+        tokio::task::coop::consume_budget().await;
+        if let Ok(Some(id)) = self.journal.entry_id(self.key, index) {
+            return Ok(id);
+        }
+        let entries: Vec<Entry> = self.entries(index.get()..index.next().get()).try_collect().await?;
+        let entry = entries.first().expect("the stream fails if an entry is gone");
+        Ok(types::entry_id(&entry.log_id))
     }
 
     /// Indexes of `range` that the journal holds.
@@ -341,6 +353,14 @@ impl RaftLogReader<TypeConfig> for LogStore {
             has_failed = item.is_err();
             std::future::ready(go_on)
         }))
+    }
+
+    async fn get_key_log_ids(&mut self, range: RangeInclusive<RaftLogId>) -> Result<Vec<RaftLogId>, io::Error> {
+        let store = &*self;
+        let first = types::entry_id(range.start());
+        let last = types::entry_id(range.end());
+        let ends = term_ends::find(first, last, |index| store.entry_id(index)).await?;
+        Ok(ends.into_iter().map(types::log_id).collect())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
