@@ -2,7 +2,8 @@
 //!
 //! Whichever replica wakes first, the last leader is asked to campaign. So votes are not split,
 //! leaders stay spread over the nodes, and clients know the right node already. Its requests for
-//! votes wake the other replicas.
+//! votes wake the other replicas. After a crash, it may lack an entry that it has sent to its followers. It then
+//! declines, and the next replica is asked.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -134,7 +135,17 @@ impl Replicas {
         }
         if group.last_heartbeat().is_none() && replica.activity().claim_campaign() {
             group.campaign().await;
+            return !self.is_vetoed(key).await;
         }
         true
+    }
+
+    /// Returns true if `key` cannot win its election, because another voter reports a newer log in time.
+    async fn is_vetoed(&self, key: ReplicaKey) -> bool {
+        let network = GroupNetwork::new(Arc::clone(self.context.peers()), key.group, key.replica);
+        let has_newer = Box::pin(network.has_voter_with_newer_log(self.context.last_entry(key)));
+        // The replica that has called the election waits twice as long for the answer.
+        let limit = self.context.config().group.election_min / 4;
+        self.context.clock().timeout(limit, has_newer).await == Ok(true)
     }
 }

@@ -40,6 +40,12 @@ impl GroupNetwork {
         outcome
     }
 
+    /// Returns true if another voter vetoes this replica as a candidate, because it has an entry after `last`. Sends
+    /// no message unless this replica is unconfirmed.
+    pub async fn has_voter_with_newer_log(&self, last: Option<EntryId>) -> bool {
+        matches!(self.check_candidate(self.from, last).await, Err(Veto::NewerLog(_)))
+    }
+
     /// Asks one voter if it has an entry after `last`. A voter that is absent, down or unable to lead has no veto.
     async fn ask_for_veto(&self, (voter, node): (ReplicaId, NodeId), last: Option<EntryId>) -> Result<(), Veto> {
         let peers = &self.peers;
