@@ -124,6 +124,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("election-postponed", "more logs needed an election than a node lets campaign at a time"),
     ("emergency-gc-reclaimed", "below the low-space mark, a segment was released before any other was sealed"),
     ("emergency-gc-round", "below the low-space mark, live entries of old segments were relocated to free space"),
+    ("entries-reapplied-together", "a node that had crashed saved newer states in one pass over its journal"),
     ("entries-trimmed", "a client trimmed a log that others read"),
     ("entries-truncated", "a follower truncated entries that were never committed"),
     ("entry-applied", "a committed entry changed a group's state"),

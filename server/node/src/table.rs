@@ -119,6 +119,8 @@ pub(crate) struct Sleeper {
     pub(crate) ended_term: Option<Term>,
     /// True if another replica has newer entries.
     pub(crate) is_behind: bool,
+    /// True if the replica had uncommitted entries when the node last ended, and has not run since.
+    pub(crate) was_interrupted: bool,
     /// True if a trim is due, and another replica was given time to propose it.
     pub(crate) is_trim_overdue: bool,
     /// True once a check has found that the replica's saved state covers all its entries.

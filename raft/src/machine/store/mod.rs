@@ -13,6 +13,7 @@
 
 mod adapter;
 mod compaction;
+mod reapply;
 mod stopped;
 
 use std::io;

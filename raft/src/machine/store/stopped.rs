@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use openraft::{EntryPayload, StoredMembership as RaftStoredMembership};
-use quipu_protocol::NodeId;
+use quipu_protocol::{Index, NodeId};
 use quipu_storage::Kv;
 use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
 
@@ -18,7 +19,7 @@ use crate::types::entry::{self, Membership};
 use crate::types::{self, Member, StoredMembership};
 
 /// Largest cost of the entries that are applied to load a state, in bytes.
-const MAX_LOAD_BYTES: u64 = 1 << 20;
+pub(super) const MAX_LOAD_BYTES: u64 = 1 << 20;
 
 impl<M: Machine> Shared<M> {
     /// Loads the state after the last entry that the journal has as committed. Writes nothing.
@@ -35,24 +36,38 @@ impl<M: Machine> Shared<M> {
     ) -> io::Result<Arc<Self>> {
         let log = LogStore::new(key, journal.clone(), MAX_LOAD_BYTES);
         let shared = Self::open(&log, machine, kv, u64::MAX).await.map_err(io::Error::other)?;
-        let end = journal.replica(key).and_then(|held| held.committed).map_or(0, |last| last.index.next().get());
-        let mut next = shared.applied.borrow().map_or(0, |applied| applied.index.next().get());
+        shared.apply_stored_before(shared.unapplied().end).await?;
+        Ok(shared)
+    }
+
+    /// Indexes of the entries that the journal has as committed, and that are not applied.
+    pub(super) fn unapplied(&self) -> Range<Index> {
+        let after = |entry: Option<EntryId>| entry.map_or(Index::new(0), |entry| entry.index.next());
+        let committed = self.journal.replica(self.key).and_then(|held| held.committed);
+        after(self.last_applied())..after(committed)
+    }
+
+    /// Reads and applies the entries before `end`. Fails if they cost more than [`MAX_LOAD_BYTES`].
+    pub(super) async fn apply_stored_before(&self, end: Index) -> io::Result<()> {
+        let end = end.get();
+        let mut next = self.last_applied().map_or(0, |applied| applied.index.next().get());
         while next < end {
-            let entries = log_store::read(journal, key, next..end, MAX_LOAD_BYTES).await.map_err(io::Error::other)?;
+            let read = log_store::read(&self.journal, self.key, next..end, MAX_LOAD_BYTES);
+            let entries = read.await.map_err(io::Error::other)?;
             if entries.first().is_none_or(|first| first.id.index.get() != next) {
                 return Err(io::Error::new(io::ErrorKind::NotFound, format!("entry {next} is gone")));
             }
             for stored in entries {
-                if shared.state.read().unsaved > MAX_LOAD_BYTES {
+                if self.state.read().unsaved > MAX_LOAD_BYTES {
                     return Err(io::Error::other("the saved state is far behind the journal"));
                 }
                 let id = stored.id;
-                shared.apply(entry::from_stored(stored)?)?;
-                shared.applied.send_replace(Some(id));
+                self.apply(entry::from_stored(stored)?)?;
+                self.applied.send_replace(Some(id));
                 next += 1;
             }
         }
-        Ok(shared)
+        Ok(())
     }
 
     /// Membership as of the last applied entry.

@@ -54,14 +54,17 @@ impl Components {
     ///
     /// 1. It finds its cluster, and checks that its peers and its disk belong to it.
     /// 2. It starts its replica of the catalog.
-    /// 3. It starts the tasks that need the catalog.
-    /// 4. It runs the reconciler, which starts all other replicas.
+    /// 3. It brings the saved states of its busy logs up to date, if it has crashed. Meanwhile the catalog elects its
+    ///    leader.
+    /// 4. It starts the tasks that need the catalog.
+    /// 5. It runs the reconciler, which starts all other replicas.
     async fn run(self: &Arc<Self>) -> Result<(), Fatal> {
         bootstrap::check_not_refused(&self.context)?;
         bootstrap::find_cluster(&self.context).await?;
         bootstrap::check_peer_clusters(&self.context).await?;
         bootstrap::check_disk(&self.context).await?;
         self.start_catalog().await?;
+        Box::pin(self.replicas.reapply_after_crash()).await;
         self.spawn_cluster_tasks();
         let Self { context, catalog, table, chunk_replication, leadership, replicas, .. } = &**self;
         Reconciler::new(context, replicas.reconcile_queue(), catalog, table, chunk_replication, leadership, replicas)

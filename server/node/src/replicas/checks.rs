@@ -73,6 +73,25 @@ enum Next {
     Wake { should_lead: bool },
 }
 
+/// The facts about a wake-up that decide if the next check has to wait.
+struct WakeUp {
+    /// True if a crash has left the replica with uncommitted entries.
+    was_interrupted: bool,
+    /// Number of replicas that are awake for background work.
+    permits_in_use: usize,
+    /// True if clients append to logs of this node.
+    is_node_busy: bool,
+}
+
+impl WakeUp {
+    /// Returns true if [`BUSY_PAUSE`] has to follow, on a node with `limit` permits. No pause follows an interrupted
+    /// log: it was awake beside the same clients before the crash, and the node is not ready until it has run again.
+    fn needs_pause(&self, limit: usize) -> bool {
+        let exceeds_share = self.permits_in_use >= limit.div_ceil(BUSY_SHARE);
+        exceeds_share && self.is_node_busy && !self.was_interrupted
+    }
+}
+
 impl Replicas {
     /// Makes the checks that are due, until the node begins to shut down.
     pub(super) async fn run_checks(self: Arc<Self>) {
@@ -89,10 +108,16 @@ impl Replicas {
             let next = self.table.lock().take_check(clock.monotonic());
             match next {
                 NextCheck::Due(key, sleep) => {
+                    let was_interrupted =
+                        self.table.lock().sleeper(key.group).is_some_and(|sleeper| sleeper.was_interrupted);
                     self.check(key, sleep, permit).await;
                     let is_woken = !self.table.lock().still_sleeps(key.group, sleep);
-                    let exceeds_share = limit - permits.available_permits() >= limit.div_ceil(BUSY_SHARE);
-                    if is_woken && exceeds_share && self.context.peers().copy_pace().is_busy(clock.monotonic()) {
+                    let wake_up = WakeUp {
+                        was_interrupted,
+                        permits_in_use: limit - permits.available_permits(),
+                        is_node_busy: self.context.peers().copy_pace().is_busy(clock.monotonic()),
+                    };
+                    if is_woken && wake_up.needs_pause(limit) {
                         clock.sleep(BUSY_PAUSE).await;
                     }
                 }
@@ -248,5 +273,19 @@ fn decide(work: Work, sleeper: &mut Sleeper, timing: &Timing) -> Next {
             let pause = if timing.is_clock_untrusted { left.max(retry_delay) } else { left };
             Next::CheckAt(now.saturating_add(pause))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn busy_node_pauses_between_wake_ups_except_for_interrupted_logs() {
+        let beside_clients = WakeUp { was_interrupted: false, permits_in_use: 4, is_node_busy: true };
+        assert!(beside_clients.needs_pause(64));
+        assert!(!WakeUp { was_interrupted: true, ..beside_clients }.needs_pause(64));
+        assert!(!WakeUp { permits_in_use: 3, ..beside_clients }.needs_pause(64));
+        assert!(!WakeUp { is_node_busy: false, ..beside_clients }.needs_pause(64));
     }
 }

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use quipu_protocol::{LogId, Writers, point};
 use quipu_raft::group::{self, Group, StartError, StopReason};
-use quipu_raft::machine::Machine;
+use quipu_raft::machine::{Machine, Shared};
 use quipu_state::catalog::{Catalog, CatalogLog, GroupKind, Place};
 use quipu_state::coordinator::CoordinatorReplica;
-use quipu_state::log::{IssuedProducers, LogOptions, LogReplica, ProducerBounds};
+use quipu_state::log::{IssuedProducers, LogMachine, LogOptions, LogReplica, ProducerBounds};
 use quipu_storage::journal::{Journal, ReplicaKey};
 
 use super::{Cause, Replicas};
@@ -21,6 +21,25 @@ use crate::table::{RunState, SleepId};
 const MAX_AWAKE_FOR_NEW_LOGS: usize = 64;
 
 impl Replicas {
+    /// Saves newer states for the logs that were busy when the node crashed. Each of them would otherwise read its
+    /// recent entries one at a time. Must complete before the first replica is [added](Self::add).
+    pub(crate) async fn reapply_after_crash(&self) {
+        let journal = self.context.journal();
+        let mut replicas = Vec::new();
+        for key in journal.interleaved_replicas(self.context.config().sleep.max_awake_logs) {
+            let Some(log) = self.catalog.log(key.group) else { continue };
+            let is_assigned = log.replica_on(self.context.config().node) == Some(key.replica);
+            if is_assigned && log.kind != GroupKind::Coordinator && journal.damage(key).is_none() {
+                replicas.push((key, LogMachine::with_exclusive(log.config.writers == Writers::Exclusive)));
+            }
+        }
+        let logs = Shared::reapply_together(replicas, journal, self.context.kv()).await;
+        if logs > 0 {
+            point!("entries-reapplied-together");
+            tracing::info!(logs, "the entries since the last saved states were applied again");
+        }
+    }
+
     /// Adds a replica that the catalog assigns to this node. Most replicas begin asleep.
     ///
     /// 1. The replica is marked as absent if it joins its group, or may have missed entries.
@@ -56,7 +75,10 @@ impl Replicas {
         } else {
             // A replica that was interrupted with uncommitted entries is checked before all others.
             let was_busy = stored_log.is_some_and(|stored_log| stored_log.committed != stored_log.last);
-            logs.set_asleep(key, if was_busy { Duration::ZERO } else { self.context.clock().monotonic() });
+            let check_at = if was_busy { Duration::ZERO } else { self.context.clock().monotonic() };
+            if let Some(sleeper) = logs.set_asleep(key, check_at) {
+                sleeper.was_interrupted = was_busy;
+            }
             drop(logs);
             return self.comparisons.compare_later(key.group);
         };

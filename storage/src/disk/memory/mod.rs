@@ -40,6 +40,8 @@ struct DiskState {
     faults: Faults,
     /// Number of operations so far that change the disk.
     changes: u64,
+    /// Number of reads so far.
+    reads: u64,
     powered: bool,
     /// Submitted operations that have not run yet.
     waiting: BTreeMap<Lane, VecDeque<Waiting>>,
@@ -89,6 +91,7 @@ impl MemoryDisk {
                 rng: StdRng::seed_from_u64(seed),
                 faults: Faults::default(),
                 changes: 0,
+                reads: 0,
                 powered: true,
                 waiting: Lane::ALL.map(|lane| (lane, VecDeque::new())).into(),
                 submitted: 0,
@@ -102,6 +105,11 @@ impl MemoryDisk {
     /// [`Self::cut_power_at`] counts in these.
     pub fn changes(&self) -> u64 {
         self.state.lock().changes
+    }
+
+    /// Number of reads so far.
+    pub fn reads(&self) -> u64 {
+        self.state.lock().reads
     }
 
     /// Cuts the power during the `count`-th change from now (1 is the next one). That

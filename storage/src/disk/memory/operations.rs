@@ -46,6 +46,7 @@ impl Disk for MemoryDisk {
         check_position(offset, buffer.len())?;
         let mut state = self.state.lock();
         state.check_power()?;
+        state.reads += 1;
         let open = state.handle(file)?;
         let misread_at = state.faults.misread.as_ref().filter(|(path, _)| *path == open.path).map(|(_, at)| *at);
         let file = state.image.file(open.inode);

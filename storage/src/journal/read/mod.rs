@@ -13,6 +13,7 @@
 //! Invariant: Reads of the node itself never fail because other reads wait. Only clients are rejected, beyond a limit.
 
 pub(super) mod buffers;
+pub(super) mod interleaved;
 pub(super) mod queue;
 
 use std::collections::BTreeMap;

@@ -7,6 +7,7 @@ mod damage;
 mod gc;
 mod golden;
 mod indexing;
+mod interleaved;
 mod model;
 mod plugged;
 mod preparation;

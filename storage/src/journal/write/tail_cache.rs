@@ -139,6 +139,28 @@ impl TailCache {
         }
     }
 
+    /// Adds durable `entries` that were read from the disk, and that follow the entry `before`. Does nothing unless
+    /// they are the last ones of `tail`, none of them is in memory, and they fit into the budget.
+    pub(in crate::journal) fn restore(
+        &mut self,
+        key: ReplicaKey,
+        tail: &mut Tail,
+        before: EntryId,
+        entries: Vec<Entry>,
+    ) {
+        let are_last = entries.last().is_some_and(|last| tail.base == Some(last.id));
+        let cost = cost_of(&entries);
+        if !are_last || !tail.recent.is_empty() || self.used + cost > self.budget {
+            return;
+        }
+        // This ticket is older than that of any append, so the entries count as durable and are evicted first.
+        let ticket = Ticket::default();
+        self.used += cost;
+        self.appends.push_front((key, ticket));
+        tail.base = Some(before);
+        tail.recent.extend(entries.into_iter().map(|entry| Recent { entry, ticket }));
+    }
+
     /// Drops the entries from `from` on; `last` is then the last one.
     pub(in crate::journal) fn truncate(&mut self, tail: &mut Tail, from: Index, last: Option<EntryId>) {
         while tail.recent.back().is_some_and(|recent| recent.entry.id.index >= from) {

@@ -6,7 +6,10 @@
 //!                                        └──────abandoned─▶ Dones
 //! ```
 
-use super::{JournalState, StagedFrame};
+use quipu_protocol::Index;
+
+use super::{JournalState, Located, StagedFrame};
+use crate::journal::entry::{Entry, ReplicaKey};
 use crate::journal::format::Position;
 use crate::journal::frame::{self, Frame};
 use crate::journal::index::SealedReplica;
@@ -102,6 +105,16 @@ impl JournalState {
             }
         }
         items.into_iter().filter_map(|item| item.done).collect()
+    }
+
+    /// Puts the last `entries` of a replica, which were read from the disk, back into the cache.
+    pub(in crate::journal) fn cache_stored(&mut self, key: ReplicaKey, entries: Vec<Entry>) {
+        let Some(previous) = entries.first().and_then(|first| first.id.index.get().checked_sub(1)) else { return };
+        // The previous entry is not known if it is in an indexed segment, or if some of the entries are purged.
+        let Located::Known(before) = self.locate(key, Index::new(previous)) else { return };
+        if let Some(replica) = self.replicas.get_mut(&key) {
+            self.cache.restore(key, &mut replica.tail, before, entries);
+        }
     }
 
     /// Drops all frames after a failure, since none will be durable. Returns their
