@@ -381,7 +381,8 @@ pub(super) fn searched_end(following: &[FrameRef], limit: usize, until: Index) -
 /// segments.
 pub(super) fn update_locations(frames: &mut Vec<FrameRef>, moved: &BTreeMap<Index, FrameRef>, range: Range<Index>) {
     for frame in frames.iter_mut() {
-        if let Some(to) = moved.get(&frame.first) {
+        // The row is the later one if the copy was merged into a sorted segment since the read was planned.
+        if let Some(to) = moved.get(&frame.first).filter(|to| to.place > frame.place) {
             frame.place = to.place;
             frame.length = to.length;
         }

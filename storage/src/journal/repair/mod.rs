@@ -193,11 +193,12 @@ impl Shared {
     /// Some of the frames that a replica has on stable storage, from `from` on.
     fn durable_frames(&self, key: ReplicaKey, from: Index) -> Result<DurableFrames, ReadError> {
         let state = self.lock();
-        // The repair of a small frame would end up inside the frame that it is merged into.
-        if state.is_switching {
+        let replica = state.replicas.get(&key).ok_or(ReadError::UnknownReplica { key })?;
+        // The repair of a small frame would end up inside the frame that it is merged into. No further switch of a
+        // damaged replica's frames begins.
+        if state.is_switching && replica.damage().is_some() {
             return Err(ReadError::Moving);
         }
-        let replica = state.replicas.get(&key).ok_or(ReadError::UnknownReplica { key })?;
         let purged = replica.purged();
         let start = purged.map_or(from, |purged| from.max(purged.index.next()));
         // Later entries are in memory, and cannot be corrupt.
@@ -215,9 +216,7 @@ impl Shared {
         let moved = replica.moved.clone();
         drop(state);
         if start < memory_start {
-            let first = index::frame_of(self.kv.as_ref(), key, start)?;
-            let after = if first.is_some() { start.next() } else { start };
-            let following = index::frames_from(self.kv.as_ref(), key, after, memory_start, SURVEY_FRAMES)?;
+            let (first, following) = self.indexed_frames(key, start, memory_start)?;
             let searched_until = searched_end(&following, SURVEY_FRAMES, memory_start);
             durable.frames.extend(first.into_iter().chain(following));
             update_locations(&mut durable.frames, &moved, start..searched_until);
@@ -231,6 +230,27 @@ impl Shared {
         }
         durable.frames.retain(|frame| frame.end() > start && frame.count > 0);
         Ok(durable)
+    }
+
+    /// Returns the row of the frame that holds `start`, and some rows that follow it and begin before `until`.
+    fn indexed_frames(
+        &self,
+        key: ReplicaKey,
+        start: Index,
+        until: Index,
+    ) -> Result<(Option<FrameRef>, Vec<FrameRef>), ReadError> {
+        let kv = self.kv.as_ref();
+        let mut first = index::frame_of(kv, key, start)?;
+        loop {
+            let after = if first.is_some() { start.next() } else { start };
+            let following = index::frames_from(kv, key, after, until, SURVEY_FRAMES)?;
+            // If the first frame was merged with its neighbours between the lookups, their entries would seem missing.
+            let current = index::frame_of(kv, key, start)?;
+            if current == first {
+                return Ok((first, following));
+            }
+            first = current;
+        }
     }
 
     /// Returns the entries as they must be written, if they match the damaged ones.

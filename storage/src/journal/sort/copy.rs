@@ -45,6 +45,8 @@ pub(super) struct Copying {
     copied_bytes: u64,
     /// Value of the journal's counter when the copy began.
     repaired_entries: u64,
+    /// Number of times that the store had lost rows when the copy began.
+    losses: u64,
 }
 
 enum Phase {
@@ -76,7 +78,8 @@ impl Copying {
             Method::Supplement => Phase::Finding { from: None },
         };
         let repaired_entries = shared.lock().counters.repaired_entries;
-        Ok(Self { source, method, writer, phase, replicas: BTreeSet::new(), copied_bytes: 0, repaired_entries })
+        let losses = shared.kv.losses();
+        Ok(Self { source, method, writer, phase, replicas: BTreeSet::new(), copied_bytes: 0, repaired_entries, losses })
     }
 
     pub(super) fn source(&self) -> Segment {
@@ -105,7 +108,7 @@ impl Copying {
     /// Makes the complete sorted segment durable.
     pub(super) fn finish(self, shared: &Shared) -> Result<Sorted, SortError> {
         assert!(self.is_complete(), "segment {} is copied completely", self.source.id);
-        let Self { source, method, writer, replicas, copied_bytes, repaired_entries, .. } = self;
+        let Self { source, method, writer, replicas, copied_bytes, repaired_entries, losses, .. } = self;
         let last_commit = shared.background().gc.live_bytes.usage(source.id).last_commit;
         // Every source has a commit, so this is the default value for a row that the index lacks.
         if last_commit == 0 {
@@ -113,7 +116,7 @@ impl Copying {
         }
         let sorting = Sorting { last_commit, replaces_source: method == Method::Replace };
         let (segment, frames) = writer.finish(&shared.owner, sorting)?;
-        Ok(Sorted { source, segment, frames, replicas, copied_bytes, repaired_entries })
+        Ok(Sorted { source, segment, frames, replicas, copied_bytes, repaired_entries, losses, barrier: None })
     }
 
     fn write_states(&mut self, shared: &Arc<Shared>, after: Option<ReplicaKey>) -> Result<Phase, SortError> {

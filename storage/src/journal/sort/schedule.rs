@@ -82,8 +82,14 @@ impl Schedule {
     fn notice(&mut self, manifest: &Manifest, indexed: u64, pending: Pending) {
         let noticed = self.noticed_through.unwrap_or(0);
         let first_new = manifest.segments.partition_point(|segment| segment.id <= noticed);
-        for segment in manifest.segments[first_new..].iter().take_while(|segment| segment.id <= indexed) {
-            if segment.sorting.is_none() && manifest.find(segment.sorted_id()).is_none() {
+        let last_new = manifest.segments.partition_point(|segment| segment.id <= indexed);
+        for ordinal in first_new..last_new {
+            let segment = manifest.segments[ordinal];
+            // If the manifest has failed to record the end of a segment, only the first commit of the next one proves
+            // that end. So neither may be followed by a sorted segment, or replaced by one.
+            let with_previous = &manifest.segments[ordinal.saturating_sub(1)..=ordinal];
+            let has_ends = with_previous.iter().all(|segment| segment.sealed.is_some());
+            if has_ends && segment.sorting.is_none() && manifest.find(segment.sorted_id()).is_none() {
                 self.pending.insert(segment.id, pending);
             }
         }

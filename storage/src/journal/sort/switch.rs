@@ -35,6 +35,10 @@ pub(super) struct Sorted {
     pub(super) copied_bytes: u64,
     /// Value of the journal's counter when the copy began.
     pub(super) repaired_entries: u64,
+    /// Number of times that the store had lost rows when the copy began.
+    pub(super) losses: u64,
+    /// Set once the index is known to lack its rows. Reads with a lower number may have found them before their loss.
+    pub(super) barrier: Option<u64>,
 }
 
 impl Sorted {
@@ -65,6 +69,11 @@ impl Shared {
     /// Lists `sorted` and changes the index. After an error, no manifest lists it.
     pub(super) fn switch(self: &Arc<Self>, sorted: Box<Sorted>) -> Result<Stage, SortError> {
         self.check_is_not_collected(sorted.source.id)?;
+        // A rebuilt index may not know a replica's last entry exactly. The sorted segment must not claim to know more,
+        // because the replacements of later segments then leave out how that entry changed.
+        if self.kv.losses() != sorted.losses {
+            return Err(KvError::Lost.into());
+        }
         let Some(rows) = self.rows_of_switch(&sorted)? else { return Err(SortError::Changed) };
         let mut state = self.lock();
         sorted.check_unchanged(&state)?;
@@ -136,7 +145,7 @@ impl Shared {
     }
 
     /// Makes the index durable, and then follows it: to the sorted segment if it has its rows, else back to the source.
-    fn end_switch(self: &Arc<Self>, sorted: Box<Sorted>) -> Stage {
+    fn end_switch(self: &Arc<Self>, mut sorted: Box<Sorted>) -> Stage {
         let durable = self.kv.flush().and_then(|()| LiveBytes::load(self.kv.as_ref()));
         let live_bytes = match durable {
             Ok(live_bytes) => live_bytes,
@@ -147,6 +156,8 @@ impl Shared {
         };
         let next = if live_bytes.has(sorted.segment.id) {
             self.adopt(&sorted)
+        } else if self.may_be_read(&mut sorted) {
+            return self.postpone_switch(sorted);
         } else if let Err(error) = self.unlist(sorted.segment.id) {
             tracing::debug!(%error, segment = sorted.source.id, "cannot drop a sorted segment from the manifest");
             return self.postpone_switch(sorted);
@@ -189,6 +200,13 @@ impl Shared {
             }
         }
         Stage::Replaced { source, barrier }
+    }
+
+    /// Returns whether a read may still use a sorted segment whose rows the store has lost.
+    fn may_be_read(&self, sorted: &mut Sorted) -> bool {
+        let state = self.lock();
+        let barrier = *sorted.barrier.get_or_insert(state.next_read);
+        state.reads_before(barrier)
     }
 
     /// Drops a sorted segment that the index does not name.

@@ -1,15 +1,20 @@
 //! Sorted segments: what they save, what they leave alone, and the faults that they survive.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quipu_protocol::{Index, LogId};
+use quipu_protocol::{Index, LogId, Term};
 
 use super::model::Model;
 use super::rig::{Memory, TestJournal, entries, id, key, tiny, vote};
 use crate::disk::Lane;
+use crate::journal::format::Position;
+use crate::journal::frame::Terms;
+use crate::journal::index::FrameRef;
 use crate::journal::manifest::{Manifest, Segment};
+use crate::journal::read::update_locations;
 use crate::journal::segment::path;
 use crate::journal::{ExpiresSoon, JournalConfig, MAX_EXPIRY_WAIT, ReadError, SortProgress, index};
 use crate::kv::KvOperation;
@@ -360,4 +365,95 @@ fn index_from_before_a_replacement_is_rebuilt() {
     let (journal, report) = memory.open(story.config);
     assert!(report.index_rebuilt);
     assert_eq!(Model::of(&journal), written);
+}
+
+#[test]
+fn segment_without_a_recorded_end_keeps_the_successor_that_proves_it() {
+    let mut story = Story::new();
+    for _ in 0..4 {
+        story.append(7, 60_000);
+    }
+    story.append_by_turns(40);
+    // The write that records the end of the first segment has failed.
+    story.memory = story.after_power_cut();
+    let mut manifest = Manifest::read(story.memory.disk.as_ref()).unwrap().unwrap();
+    manifest.segments[0].sealed = None;
+    manifest.write(story.memory.disk.as_ref()).unwrap();
+    story.journal = story.memory.open(story.config).0;
+    story.sort();
+    assert!(story.lists(6), "later segments are sorted: {:?}", story.segments());
+
+    let first_frames = (1..=LOGS).map(|log| index::frame_of(story.memory.kv.as_ref(), key(log), Index::new(0)));
+    let places = first_frames.map(|frame| frame.unwrap().unwrap().place);
+    let last_place = places.filter(|place| place.segment == 1).max().unwrap();
+    story.memory.disk.flip_bit(&path(1), last_place.byte + 200, 1);
+    let (_, report) = story.after_power_cut().without_kv().open(story.config);
+    assert_eq!(report.damage.len(), 1, "the last commit was synced, so it is damaged and not torn");
+}
+
+#[test]
+fn sorted_segment_whose_rows_were_lost_stays_until_earlier_reads_have_ended() {
+    let mut story = Story::new();
+    story.append_by_turns(33);
+    let written = Model::of(&story.journal);
+    story.begin_copy();
+    story.memory.kv.set_faults(|operation| operation == KvOperation::Flush);
+    story.sort();
+    story.memory.disk.hold();
+    let read = story.journal.begin_read(key(1), 0, 1);
+    story.memory.kv.clear_faults();
+    for _ in 0..2 {
+        story.journal.0.check_space().unwrap();
+        while story.memory.disk.step(Lane::Background) {}
+    }
+    assert!(story.lists(2));
+
+    story.memory.disk.release();
+    assert_eq!(read.wait().unwrap(), entries(1, 0..1, SMALL));
+    story.journal.0.check_space().unwrap();
+    assert!(!story.lists(2));
+    story.always_holds(&written);
+}
+
+#[test]
+fn copy_begins_anew_after_the_index_was_rebuilt() {
+    let mut story = Story::new();
+    story.append_by_turns(16);
+    story.begin_copy();
+    story.memory.kv.spoil();
+    story.journal.0.check_space().unwrap();
+    while story.memory.disk.content(&path(2)).is_some() {
+        story.step();
+        assert!(!story.lists(2));
+    }
+    story.sort();
+    assert!(story.lists(2));
+}
+
+#[test]
+fn intact_replica_can_be_surveyed_during_a_switch() {
+    let mut story = Story::new();
+    story.append_by_turns(16);
+    story.begin_copy();
+    story.memory.kv.set_faults(|operation| operation == KvOperation::Flush);
+    story.sort();
+    assert!(story.lists(1) && story.lists(2));
+    let (send, receive) = std::sync::mpsc::channel();
+    story.journal.0.survey(key(1), Index::new(0), Box::new(move |survey| send.send(survey).unwrap()));
+    assert_eq!(receive.recv().unwrap().unwrap().corrupt_ranges, []);
+}
+
+#[test]
+fn slow_read_does_not_look_for_a_merged_frame_at_an_older_copy() {
+    let frame = |count, segment| FrameRef {
+        first: Index::new(5),
+        count,
+        length: 400 * count,
+        place: Position { segment, byte: 8_192 },
+        terms: Terms::One(Term::new(1)),
+    };
+    let moved = BTreeMap::from([(Index::new(5), frame(1, 3))]);
+    let mut rows = vec![frame(4, 4)];
+    update_locations(&mut rows, &moved, Index::new(5)..Index::new(9));
+    assert_eq!(rows, [frame(4, 4)]);
 }
