@@ -86,7 +86,8 @@ pub(crate) fn retired(disk: &MemoryDisk) -> BTreeSet<ReplicaKey> {
     frames.filter(|(_, frame)| matches!(frame.change, Change::Retire)).map(|(_, frame)| frame.key).collect()
 }
 
-/// The segments that hold commits, the newest last.
+/// The listed segments that hold commits, the newest last. Other files are reclaimed, or are sorted segments that are
+/// not in use yet.
 pub(crate) fn written(disk: &MemoryDisk) -> Vec<Segment> {
     let examine = |path: &String, bytes: &[u8]| {
         let nonce = number(bytes, 56, 8)?;
@@ -98,7 +99,7 @@ pub(crate) fn written(disk: &MemoryDisk) -> Vec<Segment> {
         let end = *commits.last()? as u64 + number(bytes, commits.last()? + 48, 8)?;
         Some(Segment { path: path.clone(), commits: commits.into_iter().map(|at| at as u64).collect(), end })
     };
-    let paths = disk.list_files().into_iter().filter(|path| path.ends_with(".segment"));
+    let paths = disk.list_files().into_iter().filter(|path| path.ends_with(".segment") && is_listed(disk, path));
     paths.filter_map(|path| disk.with_content(&path, |bytes| examine(&path, bytes))?).collect()
 }
 

@@ -18,6 +18,7 @@ use crate::scenario::Judgement;
 pub(super) const RESHAPES: &[&str] = &[
     "index-written",
     "segment-reclaimed",
+    "segment-sorted",
     "emergency-gc-reclaimed",
     "frame-repaired",
     "entries-truncated",

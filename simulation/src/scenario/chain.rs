@@ -39,6 +39,16 @@ pub(super) const STORAGE_POINTS: &[&str] = &[
     "journal-written",
 ];
 
+/// Points between the stages in which a segment is sorted.
+pub(super) const SORTING_POINTS: &[&str] = &[
+    "sorting-begun",
+    "sorted-segment-written",
+    "sorted-segment-listed",
+    "sorted-segment-listed",
+    "segment-sorted",
+    "sorted-source-reclaimed",
+];
+
 /// Points of a rewrite of an archive.
 pub(super) const ARCHIVE_POINTS: &[&str] = &["rewrite-begun", "archive-written", "archive-committed", "snapshot-kept"];
 

@@ -6,7 +6,7 @@
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::chain::{self, ARCHIVE_POINTS, RAFT_POINTS, STORAGE_POINTS, TRANSACTION_POINTS};
+use super::chain::{self, ARCHIVE_POINTS, RAFT_POINTS, SORTING_POINTS, STORAGE_POINTS, TRANSACTION_POINTS};
 use super::{
     Breaks, ClientPlan, Component, FaultPlan, Job, Judgement, LogPlan, Scenario, Timing, faults_of_messages, pick, plan,
 };
@@ -151,6 +151,7 @@ pub(super) const FOCUSES: &[Focus] = &[
     focus("archives", 0, 7_000, |scenario, chance| scenario.calm().archiving(chance)),
     focus("transactions", 0, 3_000, Scenario::transacting),
     focus("unnoticed-copies", 0, 4_000, |scenario, chance| scenario.calm().busy(chance, 16).losing_last_writes(chance)),
+    focus("sorting", 0, 6_000, |scenario, chance| scenario.calm().sorting(chance)),
 ];
 
 /// From this seed on, one in so many has each focus without a weight. A weight would give the seeds of the seeded bugs other scenarios.
@@ -350,6 +351,29 @@ impl Scenario {
             self.clients[1].jobs.push(Job::Trim { log: 0, keep: 5, pause_ms: 300 });
         }
         Self { judgement: Judgement::Journals, ..self }
+    }
+
+    /// Lets two logs fill segments with small entries, and sometimes with large ones. Faults strike while these are sorted.
+    fn sorting(mut self, chance: &mut StdRng) -> Self {
+        self.logs.push(LogPlan::without_retention("other".to_owned(), 3));
+        self.settings.extend([("log.floor_step_bytes".to_owned(), 1), ("storage.low_space_bytes".to_owned(), 2 << 20)]);
+        self.timing = Timing { latency_ms: pick(chance, &[2, 5]), disk_us: (50, 1_000), ..self.timing };
+        let value_bytes = pick(chance, &[600, 600, 50_000]);
+        self.clients[0].jobs = vec![append(chance, 0, 600, 40), append(chance, 1, value_bytes, 40)];
+        if chance.random() {
+            self.clients[1].jobs.push(Job::Trim { log: 0, keep: 200, pause_ms: 700 });
+        }
+        // A quiet journal seals its segment early.
+        self.breaks = Some(Breaks { work_ms: 600, break_ms: 1_200 });
+        self.judgement = Judgement::Journals;
+        self = match chance.random_range(0..6) {
+            0 => return self.rotting(chance),
+            1 => self.often(chance, &[Kind::FailingMetadata]),
+            2 => self.often(chance, &[Kind::DiskFull]),
+            3 => self.often(chance, &[Kind::PowerLossInWrite, Kind::DeposedLeader]),
+            _ => self,
+        };
+        self.chained(chance, SORTING_POINTS)
     }
 
     /// Splits five replicas for most of the run, so that a deposed leader may keep a follower. It falls silent about when

@@ -58,7 +58,7 @@ impl Run<'_> {
                 self.term += 1;
                 Change::Truncate(from.index)
             }
-            (7..10, Some(through)) => Change::Purge(through),
+            (7..10, Some(through)) if self.script.one_in(self.purges_one_in) => Change::Purge(through),
             (10 | 11, Some(at)) if some > snapshot => Change::Snapshot(at, self.script.payload(600)),
             (12, Some(id)) if some > replica.committed => Change::Committed(id),
             (13 | 14, Some(id)) => {
@@ -69,9 +69,10 @@ impl Run<'_> {
             }
             (15, Some(_)) if self.script.one_in(6) => Change::Retire,
             // A follower does the same when it installs a snapshot.
-            (16, _) if self.script.one_in(6) => Change::Purge(id(self.term, self.script.below(3))),
+            (16, _) if self.script.one_in(6 * self.purges_one_in) => Change::Purge(id(self.term, self.script.below(3))),
             _ => {
-                let max_bytes = if self.script.one_in(80) { 40_000 } else { self.script.pick(&[40, 400, 4_000]) };
+                let is_large = self.script.one_in(self.large_one_in);
+                let max_bytes = if is_large { 40_000 } else { self.script.pick(&[40, 400, 4_000]) };
                 let entries = (0..=self.script.below(4))
                     .map(|ahead| {
                         self.term += u64::from(self.script.one_in(8));

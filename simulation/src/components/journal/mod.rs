@@ -16,7 +16,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quipu_protocol::{ClusterId, Incarnation, LogId, NodeId, ReplicaId};
 use quipu_storage::journal::{Journal, JournalConfig, OpenError, Owner, ReplicaKey};
-use quipu_storage::{Lane, MemoryDisk, MemoryKv};
+use quipu_storage::{KvOperation, Lane, MemoryDisk, MemoryKv};
 
 use self::calls::Answer;
 use self::model::{Change, Model, Replica, at_once};
@@ -34,6 +34,7 @@ enum Action {
     Read,
     CheckSpace,
     Sort,
+    SortAll,
     Mark,
     Settle,
     FillDisk,
@@ -54,6 +55,7 @@ const WEIGHTS: &[(Action, usize)] = &[
     (Action::Read, 60),
     (Action::CheckSpace, 30),
     (Action::Sort, 100),
+    (Action::SortAll, 3),
     (Action::Mark, 10),
     (Action::Settle, 3),
     (Action::FillDisk, 2),
@@ -93,6 +95,10 @@ struct Run<'a> {
     unanswered_reads: usize,
     /// The time that the sorting is told.
     now: Duration,
+    /// One in so many appends may have large entries.
+    large_one_in: usize,
+    /// One in so many of the drawn purges is made, so that some runs have long logs.
+    purges_one_in: usize,
     answers: Arc<Mutex<Vec<Answer>>>,
 }
 
@@ -136,6 +142,8 @@ impl<'a> Run<'a> {
         let disk = Arc::new(MemoryDisk::new(script.draw()));
         let kv = Arc::new(MemoryKv::new());
         let journal = open(&disk, &kv, config, script.draw()).map_err(not_recovered)?;
+        let large_one_in = script.pick(&[80, 80, 12]);
+        let purges_one_in = script.pick(&[1, 1, 6]);
         Ok(Self {
             script,
             config,
@@ -152,6 +160,8 @@ impl<'a> Run<'a> {
             term: 1,
             unanswered_reads: 0,
             now: Duration::ZERO,
+            large_one_in,
+            purges_one_in,
             answers: Arc::default(),
         })
     }
@@ -192,6 +202,7 @@ impl<'a> Run<'a> {
             Action::Read => self.read()?,
             Action::CheckSpace => drop(self.journal.check_space()),
             Action::Sort => self.sort(),
+            Action::SortAll => self.sort_into_a_fault()?,
             Action::Mark => self.journal.mark_idle(),
             Action::Settle => self.settle()?,
             Action::FillDisk => {
@@ -225,6 +236,42 @@ impl<'a> Run<'a> {
         self.journal.sort(self.now, Arc::new(move |log| log == expiring), Box::new(|_| {}));
         if !self.script.one_in(8) {
             self.disk.step(Lane::Background);
+        }
+    }
+
+    /// Lets the sorting run without other calls, and arms a fault that strikes within one of its steps.
+    fn sort_into_a_fault(&mut self) -> Checked {
+        let steps = self.script.below(24);
+        let faulty_step = self.script.below(48);
+        for step in 0..steps {
+            if step == faulty_step {
+                self.arm_fault();
+            }
+            self.sort();
+            while self.disk.step(Lane::Background) || self.disk.step(Lane::Commit) {}
+        }
+        self.check_answers()
+    }
+
+    /// Lets one of the next few changes of the disk or of the store fail.
+    fn arm_fault(&mut self) {
+        let kind = self.script.below(6);
+        self.script.trace(format!("a fault of kind {kind} during the sorting"));
+        match kind {
+            0..3 => {
+                self.faults.disk = true;
+                self.disk.cut_power_at(1 + self.script.draw() % 16);
+            }
+            3 => {
+                self.faults.disk = true;
+                self.disk.fail_next_sync();
+            }
+            _ => {
+                self.faults.store = true;
+                let failing = self.script.pick(&[KvOperation::Write, KvOperation::Flush]);
+                let mut has_failed = false;
+                self.kv.set_faults(move |operation| operation == failing && !std::mem::replace(&mut has_failed, true));
+            }
         }
     }
 
