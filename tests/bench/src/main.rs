@@ -11,6 +11,7 @@ mod crash;
 mod failover;
 mod figures;
 mod harness;
+mod history;
 mod logs;
 mod lost_disk;
 mod moves;
@@ -60,6 +61,7 @@ enum Benchmark {
     Crash(crash::CrashArguments),
     LostDisk(lost_disk::LostDiskArguments),
     Move(moves::MoveArguments),
+    History(history::HistoryArguments),
     Burst(burst::BurstArguments),
     Compaction(archive::compaction::CompactionArguments),
     Tiering(archive::tiering::TieringArguments),
@@ -93,6 +95,7 @@ async fn run(Arguments { benchmark, connection }: Arguments) -> Result<(), Failu
         Benchmark::Crash(arguments) => arguments.common.report(crash::measure(&arguments)).await,
         Benchmark::LostDisk(arguments) => arguments.common.report(lost_disk::measure(&arguments)).await,
         Benchmark::Move(arguments) => arguments.common.report(moves::measure(&arguments)).await,
+        Benchmark::History(arguments) => arguments.common.report(history::measure(&arguments)).await,
         Benchmark::Burst(arguments) => arguments.common.report(burst::measure(&arguments)).await,
         Benchmark::Compaction(arguments) => arguments.common.report(archive::compaction::measure(&arguments)).await,
         Benchmark::Tiering(arguments) => arguments.common.report(archive::tiering::measure(&arguments)).await,

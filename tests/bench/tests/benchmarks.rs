@@ -146,6 +146,18 @@ async fn pause_benchmark_gets_all_records_acknowledged_beside_a_paused_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: a benchmark"]
+async fn history_benchmark_measures_each_reader_alone_and_beside_a_busy_log() {
+    let line = "history --logs=2 --records=20 --settle=0s --iops=0 --down=0s --busy=1s --set=raft.sleep_after_ms=200";
+    let figures = on_own_nodes(line).succeeds().await.json();
+    for work in ["resync", "backup", "lost disk"] {
+        positive(&figures, &format!("{work}, ms"));
+        positive(&figures, &format!("measured beside {work}, ms"));
+    }
+    positive(&figures, "p99 alone, ms");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn compaction_benchmark_leaves_less_than_it_appends() {
     let figures = on_own_nodes("compaction --distinct-keys=1000 --keys=1000 --updates=6").succeeds().await.json();
     assert!(positive(&figures, "live data, MB") < positive(&figures, "appended values, MB"), "{figures}");
