@@ -100,7 +100,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let vote = peer::VoteReply { ballot, granted: true, last: None };
     let replies = [
         appended(appended::Outcome::Done(true)),
-        appended(appended::Outcome::Conflict(true)),
+        appended(appended::Outcome::Conflict(peer::Conflict { last: Some(peer::EntryId { term: 1, index: 1 }) })),
         reply::Kind::Vote(vote),
         reply::Kind::PreVote(vote),
         reply::Kind::Snapshot(peer::SnapshotReply { ballot }),

@@ -214,10 +214,12 @@ pub fn receive_low_space(low: v1::LowSpace) -> LowSpace {
 /// Converts the answer to an append. Only the outcome is set: the fields about the state of the node are added later.
 pub(crate) fn send_appended(response: AppendAnswer) -> peer::Appended {
     use peer::appended::Outcome;
-    // A case of a `oneof` needs a value. The receiver ignores these booleans.
+    // A case of a `oneof` needs a value. The receiver ignores the boolean.
     let outcome = match response {
         AppendAnswer::Success => Outcome::Done(true),
-        AppendAnswer::Conflict => Outcome::Conflict(true),
+        AppendAnswer::Conflict { last } => {
+            Outcome::Conflict(peer::Conflict { last: last.as_ref().map(log_id_to_wire) })
+        }
         AppendAnswer::HigherVote(vote) => Outcome::Higher(vote_to_wire(&vote)),
     };
     peer::Appended { outcome: Some(outcome), ..peer::Appended::default() }
@@ -227,7 +229,9 @@ pub(crate) fn receive_appended(reply: peer::Appended) -> Result<AppendAnswer, Un
     use peer::appended::Outcome;
     Ok(match reply.outcome.ok_or_else(|| unreadable("an answer to an append", "it has no outcome"))? {
         Outcome::Done(_) => AppendAnswer::Success,
-        Outcome::Conflict(_) => AppendAnswer::Conflict,
+        Outcome::Conflict(conflict) => {
+            AppendAnswer::Conflict { last: conflict.last.map(log_id_from_wire).transpose()? }
+        }
         Outcome::Higher(ballot) => AppendAnswer::HigherVote(vote_from_wire(Some(ballot))?),
     })
 }
@@ -336,6 +340,20 @@ pub(crate) fn receive_transfer(request: peer::TransferLeader) -> Result<Transfer
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn leader_learns_the_last_entry_of_a_follower_from_its_conflict() {
+        use openraft::raft::{AppendError, ConflictHint};
+
+        let id = RaftLogId::new_term_index;
+        let conflict =
+            |log_ids| Err(AppendError::Conflict { log_id: id(3, 90), hint: Some(ConflictHint::new(log_ids)) });
+        for (of_follower, for_leader) in [(vec![], vec![]), (vec![id(1, 5), id(2, 9)], vec![id(2, 9)])] {
+            let sent = send_appended(AppendAnswer::from(conflict(of_follower)));
+            let received = receive_appended(sent).unwrap();
+            assert_eq!(received.into_result(Some(id(3, 90)), Some(id(3, 91))), Ok(conflict(for_leader)));
+        }
+    }
 
     #[test]
     fn impossible_terms_and_indexes_are_refused() {

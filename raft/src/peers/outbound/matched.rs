@@ -55,11 +55,11 @@ impl Matched {
         let AppendReply { response, boot } = answered;
         match &response {
             AppendAnswer::Success => self.acknowledged(last, boot),
-            AppendAnswer::Conflict if self.last.is_some() && previous <= self.last => {
+            AppendAnswer::Conflict { .. } if self.last.is_some() && previous <= self.last => {
                 let restarted = self.boot != 0 && boot != 0 && boot != self.boot;
                 return Err(if restarted { Contradiction::Reverted { boot } } else { Contradiction::Reordered });
             }
-            AppendAnswer::Conflict | AppendAnswer::HigherVote(_) => {}
+            AppendAnswer::Conflict { .. } | AppendAnswer::HigherVote(_) => {}
         }
         Ok(response)
     }
@@ -76,6 +76,8 @@ impl Matched {
 mod tests {
     use super::*;
 
+    const CONFLICT: AppendAnswer = AppendAnswer::Conflict { last: None };
+
     fn id(index: u64) -> Option<RaftLogId> {
         Some(RaftLogId::new_term_index(1, index))
     }
@@ -90,31 +92,31 @@ mod tests {
         let mut check = |previous, last, response| matched.check(previous, last, in_boot(7, response));
         assert!(check(id(46), id(47), AppendAnswer::Success).is_ok());
         let overtook = Contradiction::Reordered;
-        assert_eq!(check(id(47), id(48), AppendAnswer::Conflict).unwrap_err(), overtook);
-        assert_eq!(check(id(40), id(41), AppendAnswer::Conflict).unwrap_err(), overtook);
+        assert_eq!(check(id(47), id(48), CONFLICT).unwrap_err(), overtook);
+        assert_eq!(check(id(40), id(41), CONFLICT).unwrap_err(), overtook);
         // A replica may refuse an append if it never had the entry before.
-        assert!(check(id(48), id(49), AppendAnswer::Conflict).is_ok());
+        assert!(check(id(48), id(49), CONFLICT).is_ok());
         assert!(check(id(48), id(49), AppendAnswer::Success).is_ok());
-        assert_eq!(check(id(48), id(49), AppendAnswer::Conflict).unwrap_err(), overtook);
+        assert_eq!(check(id(48), id(49), CONFLICT).unwrap_err(), overtook);
     }
 
     #[test]
     fn conflict_from_a_replica_without_acknowledgements_is_accepted() {
         let mut matched = Matched::default();
         let mut check = |previous, last, response| matched.check(previous, last, in_boot(7, response));
-        assert!(check(id(3), id(4), AppendAnswer::Conflict).is_ok());
+        assert!(check(id(3), id(4), CONFLICT).is_ok());
         assert!(check(None, None, AppendAnswer::Success).is_ok());
-        assert!(check(id(0), id(4), AppendAnswer::Conflict).is_ok());
+        assert!(check(id(0), id(4), CONFLICT).is_ok());
     }
 
     #[test]
     fn replica_that_lacks_acknowledged_entries_after_a_restart_has_lost_them() {
         let mut matched = Matched::default();
         assert!(matched.check(id(46), id(47), in_boot(7, AppendAnswer::Success)).is_ok());
-        let conflict = matched.check(id(47), id(48), in_boot(8, AppendAnswer::Conflict));
+        let conflict = matched.check(id(47), id(48), in_boot(8, CONFLICT));
         assert_eq!(conflict.unwrap_err(), Contradiction::Reverted { boot: 8 });
         // 0 is an unknown start.
-        let conflict = matched.check(id(47), id(48), in_boot(0, AppendAnswer::Conflict));
+        let conflict = matched.check(id(47), id(48), in_boot(0, CONFLICT));
         assert_eq!(conflict.unwrap_err(), Contradiction::Reordered);
     }
 }

@@ -1007,12 +1007,18 @@ pub mod appended {
         #[prost(bool, tag = "1")]
         Done(bool),
         /// `previous` is not in the receiver's log.
-        #[prost(bool, tag = "3")]
-        Conflict(bool),
+        #[prost(message, tag = "3")]
+        Conflict(super::Conflict),
         /// The receiver has seen a higher ballot.
         #[prost(message, tag = "4")]
         Higher(super::Ballot),
     }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Conflict {
+    /// The receiver's last entry; not set if it has none. The sender tries to continue after it.
+    #[prost(message, optional, tag = "1")]
+    pub last: ::core::option::Option<EntryId>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Vote {
