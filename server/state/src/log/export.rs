@@ -115,9 +115,12 @@ impl LogView {
     async fn transactions_in(&self, mut offsets: Range<Offset>) -> Result<BTreeMap<Offset, TransactionKey>, ReadError> {
         let mut transactions = BTreeMap::new();
         while !offsets.is_empty() {
-            let (_, rows) = read::rows_from(&self.state, &*self.kv, offsets.start)?;
-            for row in rows.iter().take_while(|row| row.base < offsets.end) {
-                transactions.extend(read::transactions_of(&self.journal, self.key(), row).await?);
+            let (_, mut rows) = read::rows_from(&self.state, &*self.kv, offsets.start)?;
+            rows.retain(|row| row.base < offsets.end);
+            let commands = read::commands_of(&self.journal, self.key(), &rows, PAGE_BYTES).await?;
+            rows.truncate(commands.len());
+            for (row, command) in rows.iter().zip(commands) {
+                transactions.extend(read::transactions_of(row, command)?);
             }
             offsets.start = rows.last().map_or(offsets.end, OffsetRow::end);
         }

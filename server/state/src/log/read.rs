@@ -223,16 +223,13 @@ pub(super) async fn batches_of(
     key: ReplicaKey,
     row: &OffsetRow,
 ) -> Result<Vec<AppendedBatch>, ReadError> {
-    place(row, command_of(journal, key, row).await?).map_err(ReadError::storage)
+    let command = commands_of(journal, key, std::slice::from_ref(row), u64::MAX).await?.remove(0);
+    place(row, command).map_err(ReadError::storage)
 }
 
-/// The transaction of each appended batch of `row`'s entry that has one, with the batch's base offset.
-pub(super) async fn transactions_of(
-    journal: &Journal,
-    key: ReplicaKey,
-    row: &OffsetRow,
-) -> Result<Vec<(Offset, TransactionKey)>, ReadError> {
-    let command = command_of(journal, key, row).await?;
+/// The transaction of each appended batch that has one, with the batch's base offset. `command` is that of `row`'s
+/// entry.
+pub(super) fn transactions_of(row: &OffsetRow, command: Bytes) -> Result<Vec<(Offset, TransactionKey)>, ReadError> {
     let conditions = append_in(command.clone()).map_err(ReadError::storage)?.conditions;
     let mut by_ordinal: BTreeMap<u32, Option<TransactionKey>> =
         conditions.into_iter().map(|conditions| (conditions.ordinal, conditions.transaction)).collect();
@@ -247,11 +244,24 @@ pub(super) async fn transactions_of(
     Ok(transactions)
 }
 
-async fn command_of(journal: &Journal, key: ReplicaKey, row: &OffsetRow) -> Result<Bytes, ReadError> {
-    let index = row.entry.index.get();
-    let entries = log_store::read_for_client(journal, key, index..index + 1, u64::MAX).await?;
-    let entry = entries.into_iter().find(|entry| entry.id == row.entry).ok_or_else(|| missing(row.base))?;
-    Ok(entry::command_of(entry).map_err(ReadError::storage)?.unwrap_or_default())
+/// Returns the commands of the first of `rows`, with one read of about `max_bytes`. There is at least one, unless `rows`
+/// is empty.
+pub(super) async fn commands_of(
+    journal: &Journal,
+    key: ReplicaKey,
+    rows: &[OffsetRow],
+    max_bytes: u64,
+) -> Result<Vec<Bytes>, ReadError> {
+    let (Some(first), Some(last)) = (rows.first(), rows.last()) else { return Ok(Vec::new()) };
+    let indexes = first.entry.index.get()..last.entry.index.next().get();
+    let mut commands = Vec::new();
+    for entry in log_store::read_for_client(journal, key, indexes, max_bytes).await? {
+        // Entries between rows contain no appended records.
+        if rows.get(commands.len()).is_some_and(|row| row.entry == entry.id) {
+            commands.push(entry::command_of(entry).map_err(ReadError::storage)?.unwrap_or_default());
+        }
+    }
+    if commands.is_empty() { Err(missing(first.base)) } else { Ok(commands) }
 }
 
 fn append_in(command: Bytes) -> Result<stored::AppendBatches, MachineError> {
