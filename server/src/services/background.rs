@@ -1,7 +1,7 @@
 //! Background reads, which share a limited rate while the node replicates appends.
 //!
-//! The node counts as busy if its journal has written within the last 200 ms. Reads then wait in the
-//! order of their arrival.
+//! The node counts as busy if one of its logs has grown within the last second. Reads then wait in the
+//! order of their arrival. Other writes do not count: a read that wakes its log causes some itself.
 
 use std::time::Duration;
 
@@ -11,8 +11,6 @@ use tokio::sync::Mutex;
 
 use super::Shared;
 
-/// Time after the journal's last write for which the node counts as busy.
-const BUSY_FOR: Duration = Duration::from_millis(200);
 /// Longest unused time that the rate limiter credits to the next read. Timers fire about a millisecond late, which
 /// would otherwise lower the rate.
 const MAX_CREDIT: Duration = Duration::from_millis(5);
@@ -30,7 +28,7 @@ pub(crate) struct BackgroundReads(Mutex<RateLimiter>);
 pub(super) async fn admit(shared: &Shared, bytes: u64) -> u64 {
     let clock = &shared.environment.clock;
     let rate = shared.settings.background_read_bytes_per_second;
-    let is_busy = shared.node.since_last_write() < BUSY_FOR;
+    let is_busy = shared.node.is_busy();
     if is_busy {
         let mut pace = shared.background.0.lock().await;
         let wait = pace.wait(clock.monotonic(), MAX_CREDIT);

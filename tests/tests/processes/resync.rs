@@ -141,11 +141,11 @@ async fn own_position_is_saved_after_a_checkpoint_but_not_after_records() {
     assert_eq!([&saved["checkpoint_offset"], &saved["next"]], [3, 3]);
 }
 
-/// A node is busy for 200 ms after a write, and 512 KiB take about 500 ms at the rate. So reads that
-/// follow a write cannot end within 200 ms, however slow the machine is.
+/// A node is busy from the heartbeat after a write on, and 512 KiB then take about 500 ms at the rate. Without the
+/// limit they take a few milliseconds.
 #[tokio::test(flavor = "multi_thread")]
 async fn background_reads_of_records_and_chunks_are_limited_after_a_write() {
-    const BUSY_FOR: Duration = Duration::from_millis(200);
+    const LIMITED: Duration = Duration::from_millis(400);
     let cluster = Cluster::of(1).setting("server.background_read_bytes_per_second", 1 << 20).with_http().start().await;
     let (log, client, clock) = (cluster.create("orders").await, cluster.client(), system::environment().clock);
     let (state, producer) =
@@ -153,27 +153,24 @@ async fn background_reads_of_records_and_chunks_are_limited_after_a_write() {
     for value in state.chunks(32 << 10) {
         producer.append(vec![producer.record(value.to_vec())]).await.expect("is appended");
     }
-    // Returns the time from before a write to the end of a session.
+    // Succeeds if a session after a write is as slow as the rate demands.
     let write_and_resync = async || {
         let config = ResyncConfig::new("cache".parse().expect("a name")).follow(false);
         let (mut session, began) = (client.resync(&log, None, config).await.expect("a plan"), clock.monotonic());
-        // The node notes the time of a write after its acknowledgement.
-        for value in ["first", "second"] {
-            producer.append(vec![producer.record(value)]).await.expect("is appended");
-        }
+        producer.append(vec![producer.record("write")]).await.expect("is appended");
         while let Some(event) = session.next().await.expect("an event") {
             if let ResyncEvent::Checkpoint(mut download) = event {
                 download.write_to(tokio::io::sink()).await.expect("is read");
             }
         }
-        clock.monotonic().saturating_sub(began)
+        let took = clock.monotonic().saturating_sub(began);
+        if took >= LIMITED { Ok(()) } else { Err(format!("a session took {took:?}")) }
     };
-    let of_records = write_and_resync().await;
+    eventually("reads of records are limited", &write_and_resync).await;
 
     let checkpoints = client.checkpoints(&log).with_chunk_size(ChunkSize::new(32 << 10).expect("in range"));
-    checkpoints.put(Offset::new(18), &state).await.expect("is committed");
-    let of_chunks = write_and_resync().await;
-    assert!(of_records >= BUSY_FOR && of_chunks >= BUSY_FOR, "records took {of_records:?}, chunks {of_chunks:?}");
+    checkpoints.put(Offset::new(16), &state).await.expect("is committed");
+    eventually("reads of chunks are limited", &write_and_resync).await;
     let counted = metric(&cluster.http_of(cluster.node(1)), "quipu_background_read_bytes_total").await;
     assert!(counted >= 1 << 20, "{counted} bytes were background reads");
 }

@@ -29,7 +29,7 @@ impl JournalActivity {
         self.written.notify_one();
     }
 
-    pub(crate) fn since_last_write(&self) -> Duration {
+    fn since_last_write(&self) -> Duration {
         self.clock.monotonic().saturating_sub(*self.last_write.lock())
     }
 

@@ -79,9 +79,10 @@ impl RaftNode {
         Some((replica.applied()?.index, archive, replica.group().state().archived_end()))
     }
 
-    /// Time since the journal's last commit.
-    pub fn since_last_write(&self) -> Duration {
-        self.parts.context.activity().since_last_write()
+    /// True if clients have appended to a log of this node within the last second.
+    pub fn is_busy(&self) -> bool {
+        let context = &self.parts.context;
+        context.peers().copy_pace().is_busy(context.clock().monotonic())
     }
 
     /// Number of replicas that sleep here.
