@@ -28,11 +28,13 @@ pub const ALL: &[(&str, &str)] = &[
     ("backup-key-changed", "all backups were encrypted with another key"),
     ("backup-restored", "a backup was restored under another name"),
     ("batch-hidden-by-a-cut", "a backup left out a batch whose transaction was not committed at its cut"),
+    ("copy-read-in-background", "a leader read entries for a learner with a read that yields to commits"),
     (
         "cut-overtaken-by-a-rewrite",
         "a backup needed a new cut, because transactions were archived before it had read them",
     ),
     ("cut-repeated", "a cut was repeated, because a coordinator had committed a transaction meanwhile"),
+    ("reads-paused", "reads of history paused, because they delayed the journal's commits"),
     ("transactions-restored", "a backup that was made beside transactions was restored and checked"),
     ("key-map-full", "a key compaction ended early, because it had too many keys"),
     ("object-deleted", "an unused object was deleted from the store"),

@@ -62,7 +62,7 @@ use quipu_storage::journal::{EntryId, Journal, ReplicaKey};
 use quipu_storage::{Kv, KvError};
 use tokio::sync::{Notify, watch};
 
-use crate::log_store::LogStore;
+use crate::log_store::{LogStore, NextCopied};
 use crate::machine::{CompactionPoint, Machine, MachineStore, Raft, Shared};
 use crate::runtime::scope;
 use crate::traces::Traces;
@@ -128,6 +128,7 @@ struct Inner<M: Machine> {
     lease: lease::Lease,
     readers: Readers,
     spare: Arc<SpareFollower>,
+    next_copied: NextCopied,
     /// Cached progress and claims, for the node's heartbeats.
     seen: claims::Seen,
     leader_node: Mutex<pacing::LeaderNode>,
@@ -176,6 +177,7 @@ impl<M: Machine> Group<M> {
         let log_store = log_store.traced(Traces::of(key, environment)).gated(Arc::clone(&spare) as _);
         let slow_votes = Arc::new(SlowVotes::new(Arc::clone(&environment.clock), options.control_deadline()));
         let log_store = log_store.with_vote_watcher(Arc::clone(&slow_votes) as _);
+        let next_copied = log_store.next_copied();
         let shared = Shared::open(&log_store, machine, kv, options.save_state_bytes).await?;
         let store = MachineStore::of(Arc::clone(&shared));
         let worker = store.dropped();
@@ -223,6 +225,7 @@ impl<M: Machine> Group<M> {
             lease: lease::Lease::default(),
             readers: Readers::default(),
             spare,
+            next_copied,
             seen: claims::Seen::default(),
             leader_node: Mutex::default(),
             transfer: Mutex::default(),
@@ -249,6 +252,11 @@ impl<M: Machine> Group<M> {
     /// [`raft`](Self::raft) needs.
     pub fn scope<F: Future>(&self, future: F) -> impl Future<Output = F::Output> + use<F, M> {
         scope(&self.inner.environment, future)
+    }
+
+    /// Index at which this replica, as a leader, continues its copy to a learner.
+    pub(crate) fn next_copied(&self) -> &NextCopied {
+        &self.inner.next_copied
     }
 
     /// Recent and waiting readers of this replica.

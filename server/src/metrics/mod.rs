@@ -251,6 +251,7 @@ impl MetricsSnapshot {
             recycled_segments,
             damage_found,
             misreads,
+            read_pauses,
             repaired_entries,
             repaired_bytes,
             scrubbed_bytes,
@@ -271,6 +272,8 @@ impl MetricsSnapshot {
         page.counter("quipu_journal_damage_found", "Replicas found damaged while the node ran", damage_found)?;
         let help = "Reads with a wrong checksum that were right when repeated";
         page.counter("quipu_journal_misreads", help, misreads)?;
+        let help = "Pauses of the reads of history, because they have delayed commits";
+        page.counter("quipu_journal_read_pauses", help, read_pauses)?;
         let help = "Damaged entries replaced from peers";
         page.counter("quipu_journal_refetched_entries", help, repaired_entries)?;
         page.counter(

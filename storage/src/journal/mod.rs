@@ -48,7 +48,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use quipu_protocol::environment::Random;
+use quipu_protocol::environment::{Clock, Random};
 use quipu_protocol::{Incarnation, Index, LogId};
 
 use crate::disk::Disk;
@@ -330,7 +330,19 @@ impl Journal {
         self.shared.read(ReadClass::Internal, key, range, max_bytes, done)
     }
 
-    /// Reads entries for a client, as [`read`](Self::read) does. Refused with
+    /// Reads entries that no commit depends on, as [`read`](Self::read) does. The read
+    /// [yields to commits](Self::yield_to_commits).
+    pub fn read_in_background(
+        &self,
+        key: ReplicaKey,
+        range: Range<Index>,
+        max_bytes: u64,
+        done: ReadDone,
+    ) -> Option<ReadTicket> {
+        self.shared.read(ReadClass::Background, key, range, max_bytes, done)
+    }
+
+    /// Reads entries for a client, as [`read_in_background`](Self::read_in_background) does. Refused with
     /// [`ReadError::Overloaded`] while [`MAX_WAITING_CLIENT_READS`] wait for the disk.
     pub fn read_for_client(
         &self,
@@ -346,6 +358,25 @@ impl Journal {
     /// nothing once it has begun.
     pub fn cancel_read(&self, ticket: ReadTicket) {
         self.shared.reads.cancel(ticket);
+    }
+
+    /// Lets the reads of clients and those in the background pause from now on, while they delay commits. `clock`
+    /// times the commits. The journal has no timer: after each call of `on_pause`, the caller must call
+    /// [`resume_reads`](Self::resume_reads).
+    pub fn yield_to_commits(&self, clock: Arc<dyn Clock>, on_pause: Hook) {
+        self.shared.hooks.read_pause.set(on_pause);
+        self.shared.set_yielding(Some(clock));
+    }
+
+    /// Starts the reads whose pause has ended. If some still pause, it returns the time after which it must be called
+    /// again.
+    pub fn resume_reads(&self) -> Option<Duration> {
+        self.shared.resume_reads()
+    }
+
+    /// Ends all pauses of reads for good, so that [`resume_reads`](Self::resume_reads) need not be called any more.
+    pub fn stop_yielding(&self) {
+        self.shared.set_yielding(None);
     }
 
     /// Number of reads that wait for the disk.
@@ -509,6 +540,7 @@ struct Hooks {
     seal: Slot<Hook>,
     damage: Slot<Hook>,
     space: Slot<Hook>,
+    read_pause: Slot<Hook>,
 }
 
 /// A hook that may be set.

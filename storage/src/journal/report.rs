@@ -68,6 +68,8 @@ pub struct Counters {
     pub damage_found: u64,
     /// Reads whose checksum was wrong, and right when they were repeated.
     pub misreads: u64,
+    /// Pauses of the reads of history, because they have delayed commits.
+    pub read_pauses: u64,
     /// Damaged entries that were replaced by a peer's copy.
     pub repaired_entries: u64,
     /// Size of their payloads, in bytes.

@@ -73,6 +73,8 @@ pub trait Endpoint: Send + Sync {
     fn change_membership(&self, change: MembershipChange, term: Term) -> ReplyFuture<()>;
     /// Returns [`Machine::appended_bytes`] if this replica leads and `to` is its learner.
     fn bytes_for_learner(&self, to: ReplicaId) -> Option<u64>;
+    /// Announces that the next read from `index` on is for a learner, and may yield the disk to commits.
+    fn expect_copy_from(&self, index: u64);
     /// Completes when the status may have changed since this call.
     fn status_changes(&self) -> BoxFuture<'static, ()>;
     /// Sends heartbeats now, as a leader.
@@ -236,6 +238,10 @@ impl<M: Machine> Endpoint for Group<M> {
 
     fn bytes_for_learner(&self, to: ReplicaId) -> Option<u64> {
         if self.leads_learner(to) { self.view(Machine::appended_bytes) } else { None }
+    }
+
+    fn expect_copy_from(&self, index: u64) {
+        self.next_copied().set(index);
     }
 
     fn status_changes(&self) -> BoxFuture<'static, ()> {

@@ -8,6 +8,7 @@ use quipu_protocol::{LogId, NodeId, ReplicaId};
 use quipu_raft::group::{Group, StartError, StopReason};
 use quipu_state::catalog::{Catalog, Place};
 use quipu_storage::journal::ReplicaKey;
+use tokio::sync::Notify;
 
 use super::Components;
 use crate::bootstrap;
@@ -32,6 +33,7 @@ impl Components {
         self.context.spawn("disk-watch", Arc::clone(&self.leadership).watch_disk());
         self.context.spawn("outages", Arc::clone(&self.leadership).watch_outages());
         self.context.spawn("probation", Arc::clone(&self.leadership).leave_while_unreliable());
+        self.context.spawn("read-pauses", self.time_read_pauses());
         self.context.spawn("space", Arc::clone(&self.replicas).watch_space());
         self.context.spawn("sorting", Arc::clone(&self.replicas).sort_journal());
         self.context.spawn(
@@ -200,6 +202,23 @@ impl Components {
         }));
     }
 
+    /// Lets the journal's reads of history yield to its commits. Returns the task that ends their pauses.
+    fn time_read_pauses(&self) -> impl Future<Output = ()> + Send + use<> {
+        let journal = self.context.journal().clone();
+        let clock = Arc::clone(&self.context.environment().clock);
+        let paused = Arc::new(Notify::new());
+        let on_pause = Arc::clone(&paused);
+        journal.yield_to_commits(Arc::clone(&clock), Box::new(move || on_pause.notify_one()));
+        async move {
+            loop {
+                paused.notified().await;
+                while let Some(pause) = journal.resume_reads() {
+                    clock.sleep(pause).await;
+                }
+            }
+        }
+    }
+
     /// Saves the states of the running replicas in the metadata store. The journal calls this when it seals a segment.
     fn save_states(&self) {
         let catalog = self.catalog.replica().map(|catalog| (LogId::CATALOG, catalog.save_state_if_worthwhile()));
@@ -216,6 +235,8 @@ impl Components {
     pub(crate) async fn shutdown(&self) {
         // Requests and tasks could start replicas again, so that is prevented first.
         let logs = self.table.lock().close();
+        // A replica stops only after its reads, and no task is left to end their pauses.
+        self.context.journal().stop_yielding();
         self.context.cancel_tasks();
         join_all(logs.into_values().map(|log| log.state.shutdown())).await;
         if let Some(catalog) = self.catalog.set_replica(None) {

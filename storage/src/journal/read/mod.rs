@@ -15,6 +15,7 @@
 pub(super) mod buffers;
 pub(super) mod interleaved;
 pub(super) mod queue;
+mod yielding;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -75,10 +76,11 @@ impl Shared {
             return None;
         }
         // The read is planned only when its turn comes, so that it holds no entries in memory while it waits.
-        let read = move |shared: &Arc<Self>| match shared.plan(key, range, max_bytes)? {
-            Source::Memory(entries) => Ok(entries),
-            Source::Disk(plan) => shared.execute_read(plan),
-        };
+        let read =
+            move |shared: &Arc<Self>| match shared.plan(key, range, shared.reads.limit_bytes(class, max_bytes))? {
+                Source::Memory(entries) => Ok(entries),
+                Source::Disk(plan) => shared.execute_read(plan),
+            };
         self.queue_read(class, read, |_, result| done(result))
     }
 

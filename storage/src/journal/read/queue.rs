@@ -1,14 +1,16 @@
 //! Reads that wait for the disk.
 //!
 //! ```text
-//!   internal: replication, apply, repair, scrub ──┐
-//!                                                 ├─► at most DISK_READS at once ──► Lane::Read
-//!   clients: bounded, then refused ───────────────┘
+//!   internal: voters, apply, repair ─────────────────────────┐
+//!   background: copies to new replicas ──┐                   ├─► at most DISK_READS at once ──► Lane::Read
+//!   clients: bounded, then refused ──────┴─ yield to commits ┘
 //! ```
 //!
 //! The read lane refuses operations beyond its bound. This queue keeps the lane nearly
 //! empty, so that no read fails because many wait. Internal reads go first and are never
-//! refused. Each class has a slot that the other one cannot take: neither starves.
+//! refused. The other two classes are the *reads of history*: they start in the order of their
+//! arrival, and [pause](super::yielding) while they delay commits. Internal reads and reads of
+//! history each have a slot that the others cannot take: neither starves.
 //!
 //! # Invariants
 //! - `submitted <= DISK_READS`, which is less than the lane's own bound.
@@ -20,18 +22,23 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use quipu_protocol::environment::Clock;
+use quipu_protocol::point;
 
+use super::yielding::CommitDelays;
 use crate::disk::{Lane, Operation, Outcome};
 use crate::journal::Shared;
+use crate::journal::config::MAX_FRAME_BYTES;
 use crate::journal::error::ReadError;
 
 /// Reads that are submitted to the disk at a time: enough to keep the lane's
 /// threads busy, and few for a replica to wait behind.
 const DISK_READS: usize = 4;
 
-/// Of [`DISK_READS`], those that one class may take.
+/// Of [`DISK_READS`], those that the internal reads may take, and those that the reads of history may take.
 const DISK_READS_OF_CLASS: usize = DISK_READS - 1;
 
 /// Reads of clients that may wait for the disk; a further one is refused.
@@ -44,6 +51,8 @@ const _: () = assert!(DISK_READS < Lane::Read.queue_bound(), "the read lane refu
 pub(in crate::journal) enum ReadClass {
     /// Reads that the node itself needs. They go first.
     Internal,
+    /// Reads of the node itself that no commit depends on.
+    Background,
     /// Reads that clients wait for.
     Client,
 }
@@ -74,7 +83,10 @@ pub(in crate::journal) struct ReadQueue(Mutex<Reads>);
 #[derive(Default)]
 struct Reads {
     internal: Class,
+    background: Class,
     client: Class,
+    /// `None` while reads do not yield to commits.
+    yielding: Option<Yielding>,
     /// Number of the next read.
     next: u64,
     /// True while a thread is submitting reads.
@@ -88,25 +100,78 @@ struct Class {
     submitted: usize,
 }
 
+struct Yielding {
+    clock: Arc<dyn Clock>,
+    delays: CommitDelays,
+}
+
 impl Reads {
     fn class(&mut self, class: ReadClass) -> &mut Class {
         match class {
             ReadClass::Internal => &mut self.internal,
+            ReadClass::Background => &mut self.background,
             ReadClass::Client => &mut self.client,
         }
     }
 
     /// The next read that has a slot; takes that slot.
     fn next(&mut self) -> Option<Start> {
-        if self.internal.submitted + self.client.submitted >= DISK_READS {
+        let class = self.next_class()?;
+        let (_, start) = self.class(class).waiting.pop_first()?;
+        self.class(class).submitted += 1;
+        if class != ReadClass::Internal
+            && let Some(yielding) = &mut self.yielding
+        {
+            yielding.delays.on_read_began();
+        }
+        Some(start)
+    }
+
+    fn next_class(&self) -> Option<ReadClass> {
+        if self.internal.submitted + self.submitted_of_history() >= DISK_READS {
             return None;
         }
-        let classes = [&mut self.internal, &mut self.client].into_iter();
-        let class =
-            classes.filter(|class| class.submitted < DISK_READS_OF_CLASS).find(|class| !class.waiting.is_empty())?;
-        let (_, start) = class.waiting.pop_first()?;
-        class.submitted += 1;
-        Some(start)
+        if self.internal.submitted < DISK_READS_OF_CLASS && !self.internal.waiting.is_empty() {
+            return Some(ReadClass::Internal);
+        }
+        let class = self.oldest_of_history()?;
+        let slots = if self.is_contended() { 1 } else { DISK_READS_OF_CLASS };
+        (self.submitted_of_history() < slots && self.pause().is_none()).then_some(class)
+    }
+
+    /// Frees the slot of a read that has ended.
+    fn end(&mut self, class: ReadClass) {
+        self.class(class).submitted -= 1;
+        if class != ReadClass::Internal
+            && let Some(Yielding { clock, delays }) = &mut self.yielding
+        {
+            delays.on_read_ended(clock.monotonic());
+        }
+    }
+
+    fn submitted_of_history(&self) -> usize {
+        self.background.submitted + self.client.submitted
+    }
+
+    /// Class of the read of history that has waited longest.
+    fn oldest_of_history(&self) -> Option<ReadClass> {
+        match (self.background.waiting.keys().next(), self.client.waiting.keys().next()) {
+            (None, None) => None,
+            (Some(background), Some(client)) if client < background => Some(ReadClass::Client),
+            (Some(_), _) => Some(ReadClass::Background),
+            (None, Some(_)) => Some(ReadClass::Client),
+        }
+    }
+
+    /// Time for which the waiting reads of history have to pause; `None` if there are none, or they may start.
+    fn pause(&self) -> Option<Duration> {
+        self.oldest_of_history()?;
+        let Yielding { clock, delays } = self.yielding.as_ref()?;
+        delays.pause(clock.monotonic())
+    }
+
+    fn is_contended(&self) -> bool {
+        self.yielding.as_ref().is_some_and(|yielding| yielding.delays.is_contended(yielding.clock.monotonic()))
     }
 }
 
@@ -118,7 +183,24 @@ impl ReadQueue {
 
     pub(in crate::journal) fn waiting(&self) -> WaitingReads {
         let reads = self.lock();
-        WaitingReads { internal: reads.internal.waiting.len() as u64, client: reads.client.waiting.len() as u64 }
+        let internal = reads.internal.waiting.len() + reads.background.waiting.len();
+        WaitingReads { internal: internal as u64, client: reads.client.waiting.len() as u64 }
+    }
+
+    /// Returns the size limit of a read that starts now, and has asked for `max_bytes`. A commit may have to wait for
+    /// a whole read, so reads of history are small on a contended disk. Less than a frame would save nothing.
+    pub(super) fn limit_bytes(&self, class: ReadClass, max_bytes: u64) -> u64 {
+        let is_limited = class != ReadClass::Internal && self.lock().is_contended();
+        if is_limited { max_bytes.min(MAX_FRAME_BYTES) } else { max_bytes }
+    }
+
+    /// Records that a commit is submitted to the disk.
+    pub(in crate::journal) fn on_commit_began(&self) {
+        let mut reads = self.lock();
+        let is_disturbed = reads.submitted_of_history() > 0;
+        if let Some(Yielding { clock, delays }) = &mut reads.yielding {
+            delays.on_commit_began(clock.monotonic(), is_disturbed);
+        }
     }
 
     /// Drops a read that has not begun.
@@ -130,6 +212,34 @@ impl ReadQueue {
 }
 
 impl Shared {
+    /// Lets reads of history yield to commits, which `clock` times. `None` ends that.
+    pub(in crate::journal) fn set_yielding(self: &Arc<Self>, clock: Option<Arc<dyn Clock>>) {
+        self.reads.lock().yielding = clock.map(|clock| Yielding { clock, delays: CommitDelays::default() });
+        self.start_reads();
+    }
+
+    /// See [`Journal::resume_reads`](crate::journal::Journal::resume_reads).
+    pub(in crate::journal) fn resume_reads(self: &Arc<Self>) -> Option<Duration> {
+        self.start_reads();
+        self.reads.lock().pause()
+    }
+
+    /// Records that the commit in flight is durable, and starts the reads that have waited only for that.
+    pub(in crate::journal) fn on_commit_ended(self: &Arc<Self>) {
+        let mut reads = self.reads.lock();
+        let Some(Yielding { clock, delays }) = &mut reads.yielding else { return };
+        let begins_pause = delays.on_commit_ended(clock.monotonic());
+        let has_waiting = reads.oldest_of_history().is_some();
+        drop(reads);
+        if begins_pause {
+            point!("reads-paused");
+            self.lock().counters.read_pauses += 1;
+        }
+        if has_waiting {
+            self.start_reads();
+        }
+    }
+
     /// Runs `work` on the disk's read lane when its turn comes, and calls `done` with the
     /// result. Until then no segment is reclaimed that it may use. If too many client
     /// reads wait, a further one is refused at once, without a ticket.
@@ -173,6 +283,12 @@ impl Shared {
                 // The flag is cleared under the same lock as the check that no read is due, so that no new read is
                 // overlooked.
                 reads.starting = false;
+                // The end of a running read leads here again. Without one, only the node can start the next read.
+                let needs_timer = reads.oldest_of_history().is_some() && reads.submitted_of_history() == 0;
+                drop(reads);
+                if needs_timer && let Some(hook) = self.hooks.read_pause.get() {
+                    hook();
+                }
                 return;
             };
             drop(reads);
@@ -200,7 +316,7 @@ impl Shared {
         }));
         let completion = Box::new(move |ran: io::Result<Outcome>| {
             ended.read_ended(read);
-            ended.reads.lock().class(class).submitted -= 1;
+            ended.reads.lock().end(class);
             ended.start_reads();
             let given_up = || ReadError::Disk(Arc::new(io::Error::other("the read was aborted")));
             let result = match ran {

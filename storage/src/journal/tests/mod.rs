@@ -16,3 +16,4 @@ mod repair;
 mod rig;
 mod sorting;
 mod space;
+mod yielding;

@@ -148,6 +148,7 @@ impl Shared {
             buffer.resize(buffer.len() + zeros);
         }
         point!("journal-commit");
+        self.reads.on_commit_began();
         let write = self.clone();
         let sync = self.clone();
         let id = file.id();
@@ -177,6 +178,7 @@ impl Shared {
         match result {
             Ok(_) => {
                 point!("journal-synced");
+                self.on_commit_ended();
                 self.lock().step(Event::Synced);
                 self.drive();
             }

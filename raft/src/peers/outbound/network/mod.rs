@@ -209,7 +209,8 @@ impl ReplicaLink {
         }
     }
 
-    /// Returns `request` once the [pace of copies](crate::peers::copy_pace) allows it.
+    /// Returns `request` once the [pace of copies](crate::peers::copy_pace) allows it. If the copy is ahead of the log's
+    /// growth, its next read also yields the disk to commits.
     async fn paced(&self, request: AppendEntriesRequest<TypeConfig>) -> AppendEntriesRequest<TypeConfig> {
         let appended_bytes = || self.peers.registry().get(self.group)?.endpoint.bytes_for_learner(self.to);
         let is_committed = request.entries.first().is_some_and(|first| Some(first.log_id) <= request.leader_commit);
@@ -225,6 +226,12 @@ impl ReplicaLink {
             must_wait.then(|| self.is_peer_busy.load(Ordering::Relaxed))
         };
         self.peers.copy_pace().admit(&*self.peers.environment().clock, charged_bytes, is_peer_busy).await;
+        if charged_bytes > 0
+            && let Some(last) = request.entries.last()
+            && let Some(local) = self.peers.registry().get(self.group)
+        {
+            local.endpoint.expect_copy_from(last.log_id.index + 1);
+        }
         request
     }
 

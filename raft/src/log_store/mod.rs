@@ -4,10 +4,12 @@
 //! thread that committed them. Votes, truncations and purges wait for stable storage. The journal
 //! preserves the order of all four.
 
+use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds, RangeInclusive};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -43,7 +45,38 @@ pub struct LogStore {
     /// May delay the reports of fsyncs to openraft.
     gate: Option<Arc<dyn FlushGate>>,
     vote_watcher: Option<Arc<dyn VoteWatcher>>,
+    next_copied: NextCopied,
+    ahead: ReadAhead,
 }
+
+/// Index at which the copy to a new replica continues. openraft does not say for which replica it reads, so the
+/// connection to a learner announces its next read here. Only that read yields to commits: a commit may depend on any
+/// entry that a voter lacks. Clones share the index.
+#[derive(Clone, Default)]
+pub(crate) struct NextCopied(Arc<AtomicU64>);
+
+impl NextCopied {
+    pub(crate) fn set(&self, index: u64) {
+        self.0.store(index, Ordering::Relaxed);
+    }
+
+    fn is(&self, index: u64) -> bool {
+        // The initial value 0 announces nothing, since a copy continues only after an entry.
+        index != 0 && self.0.load(Ordering::Relaxed) == index
+    }
+}
+
+/// Entries that one reader has read beyond its last request. They are committed, so they never change.
+#[derive(Clone, Default)]
+struct ReadAhead {
+    /// Index after the last request.
+    next: Option<u64>,
+    /// Entries from `next` on, at most one read.
+    entries: VecDeque<Entry>,
+}
+
+/// One of the journal's methods that read entries.
+type ReadMethod = fn(&Journal, ReplicaKey, Range<Index>, u64, ReadDone) -> Option<ReadTicket>;
 
 /// Tells openraft that entries are on stable storage.
 pub(crate) type FlushReport = Box<dyn FnOnce() + Send>;
@@ -70,7 +103,17 @@ impl LogStore {
     /// but at least one entry.
     pub fn new(key: ReplicaKey, journal: Journal, read_bytes: u64) -> Self {
         let durable = Arc::new(watch::channel(Ok(0)).0);
-        Self { key, journal, read_bytes, durable, traces: None, gate: None, vote_watcher: None }
+        Self {
+            key,
+            journal,
+            read_bytes,
+            durable,
+            traces: None,
+            gate: None,
+            vote_watcher: None,
+            next_copied: NextCopied::default(),
+            ahead: ReadAhead::default(),
+        }
     }
 
     /// Records spans of traced appends, if `traces` is set.
@@ -90,6 +133,10 @@ impl LogStore {
         self.traces.as_ref()
     }
 
+    pub(crate) fn next_copied(&self) -> NextCopied {
+        self.next_copied.clone()
+    }
+
     pub(crate) fn key(&self) -> ReplicaKey {
         self.key
     }
@@ -105,9 +152,9 @@ impl LogStore {
 
     /// Reads entries of `start..end`, at least one if there is any. Retries while the journal's
     /// index cannot be read: the index is a cache, and its failure must not stop the replica.
-    async fn read(&self, start: u64, end: u64, max_bytes: u64) -> io::Result<Vec<Entry>> {
+    async fn read(&self, method: ReadMethod, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let entries = loop {
-            match read(&self.journal, self.key, start..end, max_bytes).await {
+            match read_as(method, &self.journal, self.key, start..end, self.read_bytes).await {
                 Err(ReadError::Index(error)) if error.is_transient() => {
                     tracing::debug!(key = %self.key, %error, "entries cannot be read yet");
                     Runtime::sleep(INDEX_RETRY).await;
@@ -126,6 +173,27 @@ impl LogStore {
             self.key
         );
         entries.into_iter().map(entry::from_stored).collect()
+    }
+
+    /// Returns the entries of `range`, from the entries that were read ahead or from a read that continues up to
+    /// `committed_end`.
+    async fn read_with_following(&mut self, range: Range<u64>, committed_end: u64) -> io::Result<Vec<Entry>> {
+        let mut ahead = std::mem::take(&mut self.ahead.entries);
+        let mut entries = Vec::new();
+        for index in range {
+            if ahead.is_empty() {
+                ahead = self.read(Journal::read, index, committed_end).await?.into();
+            }
+            let entry = ahead.pop_front().ok_or_else(|| gone(index))?;
+            assert_eq!(
+                entry.log_id.index, index,
+                "{}: the entries that were read ahead follow the last ones",
+                self.key
+            );
+            entries.push(entry);
+        }
+        self.ahead.entries = ahead;
+        Ok(entries)
     }
 
     /// The replica's current term, if it was elected leader in that term.
@@ -173,12 +241,10 @@ impl LogStore {
                 if next >= end {
                     return Ok(None);
                 }
-                let entries = this.read(next, end, this.read_bytes).await?;
-                let Some(last) = entries.last() else {
-                    return Err(io::Error::new(io::ErrorKind::NotFound, format!("entry {next} is gone")));
-                };
+                let entries = this.read(Journal::read, next, end).await?;
+                let last = entries.last().ok_or_else(|| gone(next))?;
                 let after = last.log_id.index + 1;
-                Ok(Some((stream::iter(entries.into_iter().map(Ok)), after)))
+                io::Result::Ok(Some((stream::iter(entries.into_iter().map(Ok)), after)))
             }
         });
         reads.try_flatten()
@@ -206,9 +272,9 @@ pub async fn read_for_client(
     read_as(Journal::read_for_client, journal, key, range, max_bytes).await
 }
 
-/// Calls `read`, one of the journal's read methods, and waits for its result.
+/// Calls `read`, and waits for its result.
 async fn read_as(
-    read: fn(&Journal, ReplicaKey, Range<Index>, u64, ReadDone) -> Option<ReadTicket>,
+    read: ReadMethod,
     journal: &Journal,
     key: ReplicaKey,
     range: Range<u64>,
@@ -280,6 +346,10 @@ async fn done(submit: impl FnOnce(quipu_storage::journal::Done)) -> io::Result<(
     result.await.map_err(|_| dropped())?.map_err(io::Error::other)
 }
 
+fn gone(index: u64) -> io::Error {
+    io::Error::new(io::ErrorKind::NotFound, format!("entry {index} is gone"))
+}
+
 fn dropped() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the journal dropped an operation")
 }
@@ -291,11 +361,23 @@ pub(crate) fn vote_of(vote: &quipu_storage::journal::Vote) -> Vote {
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
+    /// Reads all entries of `range`. After a restart, openraft requests the entries that it applies again 64 at a time.
+    /// So a request for committed entries that continues the last one reads ahead.
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        self.entries(self.held(&range)).try_collect().await
+        let range = self.held(&range);
+        let committed = self.journal.replica(self.key).and_then(|state| state.committed);
+        let committed_end = committed.map_or(0, |committed| committed.index.next().get());
+        // Single entries are requested by a binary search, which reads no neighbours.
+        let continues = self.ahead.next == Some(range.start) && range.start + 1 < range.end;
+        self.ahead.next = Some(range.end);
+        if continues && range.end <= committed_end {
+            return self.read_with_following(range, committed_end).await;
+        }
+        self.ahead.entries.clear();
+        self.entries(range).try_collect().await
     }
 
     /// Reads entries that a leader sends to its followers. Returns none instead of an error in two
@@ -310,7 +392,13 @@ impl RaftLogReader<TypeConfig> for LogStore {
             let purged = self.journal.replica(self.key).and_then(|state| state.purged);
             purged.is_some_and(|purged| start <= purged.index.get())
         };
-        match self.read(start, end, self.read_bytes).await {
+        let method: ReadMethod = if self.next_copied.is(start) {
+            quipu_protocol::point!("copy-read-in-background");
+            Journal::read_in_background
+        } else {
+            Journal::read
+        };
+        match self.read(method, start, end).await {
             Err(_) if self.journal.damage(self.key).is_some() || is_purged() => Ok(Vec::new()),
             read => read,
         }
@@ -491,3 +579,6 @@ impl TracedEntries {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;
