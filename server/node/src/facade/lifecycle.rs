@@ -110,6 +110,8 @@ impl Components {
             self.context.progress().note_catalog_caught_up();
         }
         let parts = Arc::clone(self);
+        self.context.spawn("silences", async move { parts.topology.members.watch_silences().await });
+        let parts = Arc::clone(self);
         self.context.spawn("absences", async move {
             let is_silent = || !parts.readiness.had_majority_within(LogId::CATALOG, parts.context.election_limit());
             let removal = bootstrap::watch_for_removal(&parts.context, is_silent);

@@ -24,6 +24,9 @@
 //!                     replace
 //! ```
 //!
+//! The silence counts from the disk's last message, and not from the first request of the new disk. So a disk that was
+//! lost some time ago is replaced at once.
+//!
 //! The catalog's leader checks this before it proposes the command. It checks one disk at a time, because nodes that
 //! lost their disks together also ask together. The next check waits until the outcome of the previous one is in the
 //! catalog. An operator can override the last two checks (`storage.replaces_lost_disk`), but not the others. The
@@ -35,6 +38,7 @@ use std::time::Duration;
 use quipu_formats::peer::{Refusal, refusal as refused};
 use quipu_formats::stored;
 use quipu_protocol::{BootCount, Incarnation, NodeId, Term};
+use quipu_raft::group::Group;
 use quipu_raft::peers::refusal;
 use quipu_state::catalog::{Catalog, CatalogNode};
 use tokio::sync::{OwnedMutexGuard, oneshot};
@@ -55,7 +59,10 @@ const MAX_REPLICAS_WITHOUT_SPARE: usize = 2;
 /// machine that is migrated.
 const MIN_SILENCE: Duration = Duration::from_secs(3);
 
-/// The nodes whose old disk did not answer when a new disk asked to replace it.
+/// Interval at which the catalog's leader checks which disks are silent.
+const SILENCE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The nodes whose disk has sent no message since some check.
 #[derive(Debug, Default)]
 pub(super) struct SilentNodes(BTreeMap<NodeId, Silence>);
 
@@ -91,6 +98,29 @@ impl SilentNodes {
 }
 
 impl Members {
+    /// Records the silences of all disks, for as long as this node leads the catalog and has its majority.
+    pub(crate) async fn watch_silences(&self) {
+        let clock = self.context.clock();
+        loop {
+            let before = clock.monotonic();
+            clock.sleep(SILENCE_CHECK_INTERVAL).await;
+            let now = clock.monotonic();
+            let Some(catalog) = self.catalog.replica().filter(Group::leads) else { continue };
+            // If this node was paused or cut off, the others could not have answered it.
+            let was_paused = now > before + 2 * SILENCE_CHECK_INTERVAL;
+            if was_paused || catalog.lacks_majority() {
+                *self.silent_nodes.lock() = SilentNodes::default();
+                continue;
+            }
+            let term = catalog.status().term;
+            let disks: Vec<(NodeId, Incarnation)> =
+                catalog.view(|catalog| catalog.nodes().iter().map(|(id, node)| (*id, node.incarnation)).collect());
+            for (node, disk) in disks {
+                self.record_silence(node, disk, term, now);
+            }
+        }
+    }
+
     /// Checks a registration that would replace a node's disk.
     ///
     /// 1. The old disk must not answer.
@@ -121,7 +151,9 @@ impl Members {
             return Err(refusal(refused::Reason::DiskInUse, message));
         }
         let lost_after = (self.context.config().group.election_max * SILENT_TIMEOUTS).max(MIN_SILENCE);
-        if self.record_silence(node, former, began) < lost_after {
+        // The catalog's replica is missing only during a shutdown. The default term then starts the silence anew.
+        let term = self.catalog.replica().map(|catalog| catalog.status().term).unwrap_or_default();
+        if self.record_silence(node, former.incarnation, term, began) < lost_after {
             let message = format!(
                 "node {node} has another data directory, which counts as lost once the node has not answered for \
                  {lost_after:?}"
@@ -200,13 +232,11 @@ impl Members {
         self.context.peers().was_active_since(former.incarnation, began).then(|| "an unknown address".to_owned())
     }
 
-    /// Records that the old disk did not answer the check that started at `began`. Returns the length of its silence
+    /// Records a check of `disk` that started at `began`, in `term` of the catalog. Returns the length of its silence
     /// before that check.
-    fn record_silence(&self, node: NodeId, former: &CatalogNode, began: Duration) -> Duration {
-        // The catalog's replica is missing only during a shutdown. The default term then starts the silence anew.
-        let term = self.catalog.replica().map(|catalog| catalog.status().term).unwrap_or_default();
-        let was_active_since = |since| self.context.peers().was_active_since(former.incarnation, since);
-        self.silent_nodes.lock().record_silence(node, former.incarnation, term, began, was_active_since)
+    fn record_silence(&self, node: NodeId, disk: Incarnation, term: Term, began: Duration) -> Duration {
+        let was_active_since = |since| self.context.peers().was_active_since(disk, since);
+        self.silent_nodes.lock().record_silence(node, disk, term, began, was_active_since)
     }
 
     /// True if every replica on `node` is a voter, apart from those of lost logs.

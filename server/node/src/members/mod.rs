@@ -49,7 +49,7 @@ pub(crate) struct Members {
     reports: Arc<Reports>,
     #[new(default)]
     lost_disks: Mutex<LostDisks>,
-    /// Nodes whose disks will be replaced if they stay silent.
+    /// Nodes whose disks may be replaced if they stay silent.
     #[new(default)]
     silent_nodes: Mutex<SilentNodes>,
     /// Held while this node, as the catalog's leader, replaces a lost disk.

@@ -98,6 +98,22 @@ async fn wiped_leader_alone_gets_new_ids_in_the_log_and_the_catalog() {
     lose_disk_and_rejoin(&mut cluster, leader, leader % 3 + 1).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn only_a_disk_that_was_lost_a_moment_ago_is_waited_for() {
+    const SILENCE: Duration = Duration::from_secs(4);
+    let mut cluster = Cluster::on_paused_clock(3).found().await;
+    let clock = Arc::clone(&cluster.environment.clock);
+    for (down, waits) in [(Duration::ZERO, true), (3 * SILENCE, false)] {
+        cluster.wipe(3);
+        clock.sleep(down).await;
+        let began = clock.monotonic();
+        cluster.start(3).await;
+        cluster.ready(3).await;
+        let took = clock.monotonic() - began;
+        assert_eq!(took >= SILENCE - Duration::from_millis(500), waits, "{took:?} after {down:?} without the node");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_node_may_lose_its_disk_in_turn() {
     let mut cluster = Cluster::founded(3).await;
