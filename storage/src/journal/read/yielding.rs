@@ -2,7 +2,7 @@
 //!
 //! Many disks have a budget of operations or bytes that reads and writes share, and none reports it. So the commits
 //! are timed instead. A commit is *disturbed* if a read of history runs beside it, and *overdue* once it has taken
-//! more than twice the usual time of undisturbed ones. Reads pay for the time for which disturbed commits are overdue:
+//! clearly longer than undisturbed ones usually do. Reads pay for the delay of each disturbed commit that is overdue:
 //!
 //! ```text
 //!   commits   ▌▌▌▌▌▌▌▌██████▌▌▌▌▌▌▌▌▌▌▌▌▌▌▌▌▌▌▌▌▌▌▌▌▌▌▌██████▌▌▌▌▌▌
@@ -22,15 +22,15 @@ use std::time::Duration;
 /// Longest time between two reads of history.
 const MAX_PAUSE: Duration = Duration::from_millis(250);
 
-/// Length of a pause, as a multiple of the delay that has caused it. So commits are overdue for at most a 25th of the
-/// time.
-const PAUSE_PER_DELAY: u32 = 25;
+/// Length of a pause, as a multiple of the delay that has caused it. So overdue commits lose at most a 50th of the
+/// time, and about one of 100 commits is overdue.
+const PAUSE_PER_DELAY: u32 = 50;
 
 /// Length of the pauses that may be owed before one begins. A single late commit may have any cause.
-const MAX_OWED: Duration = Duration::from_millis(250);
+const MAX_OWED: Duration = Duration::from_millis(500);
 
-/// Time that a commit may take on top of twice the usual one. A thread may wait that long for a core.
-const TOLERANCE: Duration = Duration::from_millis(1);
+/// Time that a commit may take on top of 1.5 times the usual one. A thread may wait that long for a core.
+const TOLERANCE: Duration = Duration::from_micros(500);
 
 /// Time after the start of a pause for which reads are small, and run one at a time.
 const CONTENDED_FOR: Duration = Duration::from_secs(1);
@@ -38,11 +38,16 @@ const CONTENDED_FOR: Duration = Duration::from_secs(1);
 /// An undisturbed commit that is slower than usual raises the usual time by this fraction (1/4) of the difference.
 const RISE_DIVISOR: u32 = 4;
 
-/// While commits are faster than usual, the usual time falls by this fraction (1/200) of the time that passes.
+/// While undisturbed commits are faster than usual, the usual time falls by this fraction (1/400) of the time that
+/// passes.
 ///
-/// Rise and fall balance where undisturbed commits exceed the usual time for a 50th of the time. That is too little
+/// Rise and fall balance where undisturbed commits exceed the usual time for a 100th of the time. That is too little
 /// to cause pauses, however much the commits vary by themselves.
-const FALL_DIVISOR: u32 = 200;
+const FALL_DIVISOR: u32 = 400;
+
+/// While disturbed commits are faster than usual, the usual time falls to about a third in this many seconds.
+/// Such commits cannot raise it again, so each fall may cost a pause.
+const DISTURBED_FALL_SECONDS: f64 = 16.0;
 
 const _: () = assert!(FALL_DIVISOR / RISE_DIVISOR > PAUSE_PER_DELAY, "undisturbed commits would cause pauses");
 
@@ -74,9 +79,10 @@ impl CommitDelays {
     /// Records the end of the commit in flight. Returns true if reads have to pause because of it.
     pub(super) fn on_commit_ended(&mut self, now: Duration) -> bool {
         let Some(commit) = self.in_flight.take() else { return false };
-        let delay = now.saturating_sub(self.overdue_at(commit));
+        let is_overdue = now > self.overdue_at(commit);
+        let delay = now.saturating_sub(commit.began + self.usual);
         self.update_usual(now, commit);
-        if !commit.is_disturbed || delay.is_zero() {
+        if !commit.is_disturbed || !is_overdue {
             return false;
         }
         let paid_at = self.paid_at.max(now) + delay * PAUSE_PER_DELAY;
@@ -113,7 +119,7 @@ impl CommitDelays {
     }
 
     fn overdue_at(&self, commit: Commit) -> Duration {
-        commit.began + 2 * self.usual + TOLERANCE
+        commit.began + self.usual * 3 / 2 + TOLERANCE
     }
 
     /// Adapts the usual time to a commit that ends `now`. A disturbed commit can only lower it.
@@ -122,9 +128,16 @@ impl CommitDelays {
         let passed = now.saturating_sub(self.last_commit_ended);
         self.last_commit_ended = now;
         if took < self.usual {
-            self.usual = self.usual.saturating_sub(passed / FALL_DIVISOR).max(took);
+            let fall = if commit.is_disturbed {
+                self.usual.mul_f64(passed.as_secs_f64() / DISTURBED_FALL_SECONDS)
+            } else {
+                passed / FALL_DIVISOR
+            };
+            self.usual = self.usual.saturating_sub(fall).max(took);
         } else if !commit.is_disturbed {
-            self.usual += (took - self.usual) / RISE_DIVISOR;
+            // One very slow commit must not make the delays of the next seconds seem usual.
+            let max_rise = self.usual / 2 + TOLERANCE;
+            self.usual += max_rise.min((took - self.usual) / RISE_DIVISOR);
         }
     }
 }

@@ -37,6 +37,8 @@ struct Volume {
 /// Reads of 1 MiB at 125 MB/s.
 const CLOUD: Volume =
     Volume { read_cost: Duration::from_millis(8), savings: Duration::from_millis(200), hiccup: Duration::ZERO };
+/// Small reads, at 3,000 a second.
+const SCATTERED: Volume = Volume { read_cost: Duration::from_micros(333), ..CLOUD };
 const ROOMY: Volume = Volume { read_cost: Duration::from_micros(50), ..CLOUD };
 
 /// One appender and some readers. Each begins its next call when the last one has ended.
@@ -55,6 +57,7 @@ struct Run {
     resume_at: Option<Duration>,
     /// Gets the number of entries of each read that has ended.
     read_ends: (Sender<usize>, Receiver<usize>),
+    appends: u64,
     latencies: Vec<Duration>,
     reads: u32,
 }
@@ -62,7 +65,7 @@ struct Run {
 impl Run {
     fn on(volume: Volume) -> Self {
         let memory = Memory::new(1);
-        let (journal, _) = memory.open(tiny(256 << 10));
+        let (journal, _) = memory.open(tiny(16 << 20));
         journal.append(key(1), entries(1, 0..1, 100)).wait().unwrap();
         Self {
             memory,
@@ -75,6 +78,7 @@ impl Run {
             has_paused: Arc::default(),
             resume_at: None,
             read_ends: channel(),
+            appends: 0,
             latencies: Vec::new(),
             reads: 0,
         }
@@ -87,16 +91,24 @@ impl Run {
         self
     }
 
-    /// Appends for [`RUN_TIME`], beside `readers` that use `method`.
+    /// Appends alone for a while, and then for [`RUN_TIME`] beside `readers` that use `method`.
     fn append_beside(mut self, readers: usize, method: ReadMethod) -> Self {
         self.memory.disk.hold();
+        self.append_for(RUN_TIME / 4, method);
+        self.latencies.clear();
         for _ in 0..readers {
             self.begin_read(method, key(1), 100);
         }
-        let end = self.clock.monotonic() + RUN_TIME;
+        self.append_for(RUN_TIME, method);
+        self
+    }
+
+    fn append_for(&mut self, time: Duration, method: ReadMethod) {
+        let end = self.clock.monotonic() + time;
         while self.clock.monotonic() < end {
             let began = self.clock.monotonic();
-            let appended = self.journal.append(key(2), vec![entry(1, self.latencies.len() as u64, 100)]);
+            let appended = self.journal.append(key(2), vec![entry(1, self.appends, 100)]);
+            self.appends += 1;
             while appended.now().is_none() {
                 self.step();
                 while self.read_ends.1.try_recv().is_ok() {
@@ -106,7 +118,6 @@ impl Run {
             }
             self.latencies.push(self.clock.monotonic() - began);
         }
-        self
     }
 
     fn begin_read(&self, method: ReadMethod, key: ReplicaKey, max_bytes: u64) {
@@ -167,11 +178,12 @@ impl Run {
 #[test]
 fn reads_of_history_take_only_the_budget_that_appends_leave() {
     let alone = Run::on(CLOUD).append_beside(0, Journal::read_for_client);
-    let unchecked = Run::on(CLOUD).append_beside(READERS, Journal::read_for_client);
-    assert!(unchecked.p99() > 10 * alone.p99(), "the volume is too fast for this test: {:?}", unchecked.p99());
-    let reads_in_what_is_left = (RUN_TIME * 6 / 10).div_duration_f64(CLOUD.read_cost);
-    for method in [Journal::read_for_client, Journal::read_in_background] {
-        let run = Run::on(CLOUD).yielding().append_beside(READERS, method);
+    let cases: [(Volume, ReadMethod); 2] = [(CLOUD, Journal::read_in_background), (SCATTERED, Journal::read_for_client)];
+    for (volume, method) in cases {
+        let unchecked = Run::on(volume).append_beside(READERS, method);
+        assert!(unchecked.p99() > 2 * alone.p99(), "the volume is too fast for this test: {:?}", unchecked.p99());
+        let reads_in_what_is_left = (RUN_TIME * 6 / 10).div_duration_f64(volume.read_cost);
+        let run = Run::on(volume).yielding().append_beside(READERS, method);
         assert!(run.p99() <= 2 * alone.p99(), "the p99 is {:?}, and alone {:?}", run.p99(), alone.p99());
         assert!(run.latencies.len() * 10 > alone.latencies.len() * 9, "{} appends", run.latencies.len());
         assert!(f64::from(run.reads) > 0.9 * reads_in_what_is_left, "{} of {reads_in_what_is_left} reads", run.reads);
@@ -181,11 +193,11 @@ fn reads_of_history_take_only_the_budget_that_appends_leave() {
 
 #[test]
 fn reads_keep_their_speed_on_a_disk_with_room_even_if_its_commits_vary() {
-    for (hiccup, kept_percent) in [(Duration::ZERO, 100), (Duration::from_millis(10), 80)] {
+    for hiccup in [Duration::ZERO, Duration::from_millis(10)] {
         let volume = Volume { hiccup, ..ROOMY };
         let unchecked = Run::on(volume).append_beside(READERS, Journal::read_for_client).reads;
         let reads = Run::on(volume).yielding().append_beside(READERS, Journal::read_for_client).reads;
-        assert!(reads * 100 >= unchecked * kept_percent, "{reads} of {unchecked} reads, with hiccups of {hiccup:?}");
+        assert_eq!(reads, unchecked, "with hiccups of {hiccup:?}");
     }
 }
 
