@@ -135,7 +135,17 @@ pub struct Refusal {
 }
 /// Nested message and enum types in `Refusal`.
 pub mod refusal {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Reason {
         Unspecified = 0,
@@ -234,7 +244,10 @@ pub struct CatalogReply {
     /// Version of the catalog after the command.
     #[prost(uint64, tag = "1")]
     pub version: u64,
-    #[prost(oneof = "catalog_reply::Outcome", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    #[prost(
+        oneof = "catalog_reply::Outcome",
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
+    )]
     pub outcome: ::core::option::Option<catalog_reply::Outcome>,
 }
 /// Nested message and enum types in `CatalogReply`.
@@ -1197,7 +1210,17 @@ pub struct TransactRequest {
 }
 /// Nested message and enum types in `TransactRequest`.
 pub mod transact_request {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Step {
         /// For the coordinator: returns the state of the transaction.
@@ -1477,14 +1500,22 @@ pub mod peers_client {
             &mut self,
             requests: impl tonic::IntoStreamingRequest<Message = super::Frame>,
         ) -> grpc::Answer<'_, tonic::Streaming<super::Frame>> {
-            self.0.streaming("/quipu.peer.v1.Peers/Control", requests.into_streaming_request())
+            self.0
+                .streaming(
+                    "/quipu.peer.v1.Peers/Control",
+                    requests.into_streaming_request(),
+                )
         }
         /// Large messages: appends with entries, and snapshots.
         pub fn data(
             &mut self,
             requests: impl tonic::IntoStreamingRequest<Message = super::Frame>,
         ) -> grpc::Answer<'_, tonic::Streaming<super::Frame>> {
-            self.0.streaming("/quipu.peer.v1.Peers/Data", requests.into_streaming_request())
+            self.0
+                .streaming(
+                    "/quipu.peer.v1.Peers/Data",
+                    requests.into_streaming_request(),
+                )
         }
         /// Carries the bytes of a connection to a third node, which the caller cannot reach. With
         /// TLS, the caller and that node make their own handshake inside.
@@ -1492,7 +1523,11 @@ pub mod peers_client {
             &mut self,
             requests: impl tonic::IntoStreamingRequest<Message = super::RelayMessage>,
         ) -> grpc::Answer<'_, tonic::Streaming<super::RelayMessage>> {
-            self.0.streaming("/quipu.peer.v1.Peers/Relay", requests.into_streaming_request())
+            self.0
+                .streaming(
+                    "/quipu.peer.v1.Peers/Relay",
+                    requests.into_streaming_request(),
+                )
         }
     }
 }
@@ -1505,95 +1540,133 @@ pub mod peers_server {
         fn hello(
             &self,
             request: tonic::Request<super::HelloRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::HelloReply>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::HelloReply>, tonic::Status>,
+        > + Send;
         /// Adds a node with a new disk to the cluster, or changes the address of a known one.
         /// The receiver forwards the request to the catalog's leader. Repeated calls get the
         /// same answer.
         fn join(
             &self,
             request: tonic::Request<super::JoinRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::JoinReply>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::JoinReply>, tonic::Status>,
+        > + Send;
         /// Proposes a command to the catalog. Only the catalog's leader accepts it.
         fn propose(
             &self,
             request: tonic::Request<super::ProposeRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ProposeReply>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ProposeReply>, tonic::Status>,
+        > + Send;
         /// Reports the state of a node and of its replicas.
         fn status(
             &self,
             request: tonic::Request<super::StatusRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::StatusReply>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::StatusReply>, tonic::Status>,
+        > + Send;
         /// Returns entries of a group. They replace damaged entries of the caller.
         fn fetch(
             &self,
             request: tonic::Request<super::FetchRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::FetchReply>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::FetchReply>, tonic::Status>,
+        > + Send;
         /// Checks that the process of a third node has ended, and returns the state of replicas
         /// that followed it. Changes no vote.
         fn confirm_down(
             &self,
             request: tonic::Request<super::ConfirmDownRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ConfirmDownReply>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ConfirmDownReply>, tonic::Status>,
+        > + Send;
         /// Compares the last entries of sleeping replicas with those of the receiver. Replicas that
         /// lack entries wake their logs later, a few at a time.
         fn compare(
             &self,
             request: tonic::Request<super::CompareRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::CompareReply>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::CompareReply>, tonic::Status>,
+        > + Send;
         /// Reports the last leaders of groups, as the replicas of this node know them. Wakes no log.
         fn locate(
             &self,
             request: tonic::Request<super::LocateRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::LocateReply>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::LocateReply>, tonic::Status>,
+        > + Send;
         /// Hands the leadership of a log to its replica on another node. Wakes the log. May be repeated.
         fn hand_over(
             &self,
             request: tonic::Request<super::HandOverRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::HandOverReply>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::HandOverReply>, tonic::Status>,
+        > + Send;
         /// One step of a transaction, between its coordinator and its participants. May be repeated.
         fn transact(
             &self,
             request: tonic::Request<super::TransactRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::TransactReply>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::TransactReply>, tonic::Status>,
+        > + Send;
         /// Returns a chunk of a log's checkpoints or archive, if the node has an intact copy.
         fn fetch_chunk(
             &self,
             request: tonic::Request<super::FetchChunkRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::FetchChunkReply>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::FetchChunkReply>, tonic::Status>,
+        > + Send;
         /// Makes a replica fetch and fsync chunks, and reports if it has them all.
         fn secure_chunks(
             &self,
             request: tonic::Request<super::SecureChunksRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::SecureChunksReply>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::SecureChunksReply>, tonic::Status>,
+        > + Send;
         /// Checks that the node sees the object store as the caller does.
         fn confirm_store(
             &self,
             request: tonic::Request<super::ConfirmStoreRequest>,
-        ) -> impl Future<Output = Result<tonic::Response<super::ConfirmStoreReply>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ConfirmStoreReply>, tonic::Status>,
+        > + Send;
         /// The responses of `control`.
-        type ControlStream: grpc::Stream<Item = Result<super::Frame, tonic::Status>> + Send + 'static;
+        type ControlStream: grpc::Stream<Item = Result<super::Frame, tonic::Status>>
+            + Send
+            + 'static;
         /// Small and urgent messages of all groups: votes, pre-votes, heartbeats and leadership
         /// transfers. Both streams begin with an Introduction in each direction. Requests then
         /// go one way and replies the other, in any order.
         fn control(
             &self,
             request: tonic::Request<tonic::Streaming<super::Frame>>,
-        ) -> impl Future<Output = Result<tonic::Response<Self::ControlStream>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<Self::ControlStream>, tonic::Status>,
+        > + Send;
         /// The responses of `data`.
-        type DataStream: grpc::Stream<Item = Result<super::Frame, tonic::Status>> + Send + 'static;
+        type DataStream: grpc::Stream<Item = Result<super::Frame, tonic::Status>>
+            + Send
+            + 'static;
         /// Large messages: appends with entries, and snapshots.
         fn data(
             &self,
             request: tonic::Request<tonic::Streaming<super::Frame>>,
-        ) -> impl Future<Output = Result<tonic::Response<Self::DataStream>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<Self::DataStream>, tonic::Status>,
+        > + Send;
         /// The responses of `relay`.
-        type RelayStream: grpc::Stream<Item = Result<super::RelayMessage, tonic::Status>> + Send + 'static;
+        type RelayStream: grpc::Stream<Item = Result<super::RelayMessage, tonic::Status>>
+            + Send
+            + 'static;
         /// Carries the bytes of a connection to a third node, which the caller cannot reach. With
         /// TLS, the caller and that node make their own handshake inside.
         fn relay(
             &self,
             request: tonic::Request<tonic::Streaming<super::RelayMessage>>,
-        ) -> impl Future<Output = Result<tonic::Response<Self::RelayStream>, tonic::Status>> + Send;
+        ) -> impl Future<
+            Output = Result<tonic::Response<Self::RelayStream>, tonic::Status>,
+        > + Send;
     }
     /// Passes calls to an implementation of [`Peers`].
     #[derive(Debug)]
@@ -1604,80 +1677,163 @@ pub mod peers_server {
     impl<T> PeersServer<T> {
         /// Creates a server of `service`.
         pub fn new(service: T) -> Self {
-            Self { service: service.into(), max_message_bytes: None }
+            Self {
+                service: service.into(),
+                max_message_bytes: None,
+            }
         }
         /// Limits the size of a received message, in bytes. Default: 4 MiB.
         #[must_use]
         pub fn max_decoding_message_size(self, limit: usize) -> Self {
-            Self { max_message_bytes: Some(limit), ..self }
+            Self {
+                max_message_bytes: Some(limit),
+                ..self
+            }
         }
     }
     impl<T> Clone for PeersServer<T> {
         fn clone(&self) -> Self {
-            Self { service: self.service.clone(), ..*self }
+            Self {
+                service: self.service.clone(),
+                ..*self
+            }
         }
     }
     impl<T> tonic::server::NamedService for PeersServer<T> {
         const NAME: &'static str = "quipu.peer.v1.Peers";
     }
-    impl<T: Peers> grpc::Service<grpc::http::Request<tonic::body::Body>> for PeersServer<T> {
+    impl<T: Peers> grpc::Service<grpc::http::Request<tonic::body::Body>>
+    for PeersServer<T> {
         type Response = grpc::http::Response<tonic::body::Body>;
         type Error = std::convert::Infallible;
         type Future = grpc::HttpAnswer;
-        fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Self::Error>> {
+        fn poll_ready(
+            &mut self,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<Result<(), Self::Error>> {
             std::task::Poll::Ready(Ok(()))
         }
-        fn call(&mut self, request: grpc::http::Request<tonic::body::Body>) -> Self::Future {
+        fn call(
+            &mut self,
+            request: grpc::http::Request<tonic::body::Body>,
+        ) -> Self::Future {
             let service = self.service.clone();
-            let exchange = grpc::Exchange { request, max_message_bytes: self.max_message_bytes };
+            let exchange = grpc::Exchange {
+                request,
+                max_message_bytes: self.max_message_bytes,
+            };
             match exchange.request.uri().path() {
                 "/quipu.peer.v1.Peers/Hello" => {
-                    exchange.unary(service, |service, request| Box::pin(service.hello(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.hello(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/Join" => {
-                    exchange.unary(service, |service, request| Box::pin(service.join(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.join(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/Propose" => {
-                    exchange.unary(service, |service, request| Box::pin(service.propose(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.propose(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/Status" => {
-                    exchange.unary(service, |service, request| Box::pin(service.status(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.status(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/Fetch" => {
-                    exchange.unary(service, |service, request| Box::pin(service.fetch(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.fetch(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/ConfirmDown" => {
-                    exchange.unary(service, |service, request| Box::pin(service.confirm_down(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.confirm_down(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/Compare" => {
-                    exchange.unary(service, |service, request| Box::pin(service.compare(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.compare(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/Locate" => {
-                    exchange.unary(service, |service, request| Box::pin(service.locate(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.locate(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/HandOver" => {
-                    exchange.unary(service, |service, request| Box::pin(service.hand_over(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.hand_over(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/Transact" => {
-                    exchange.unary(service, |service, request| Box::pin(service.transact(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.transact(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/FetchChunk" => {
-                    exchange.unary(service, |service, request| Box::pin(service.fetch_chunk(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.fetch_chunk(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/SecureChunks" => {
-                    exchange.unary(service, |service, request| Box::pin(service.secure_chunks(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.secure_chunks(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/ConfirmStore" => {
-                    exchange.unary(service, |service, request| Box::pin(service.confirm_store(request)))
+                    exchange
+                        .unary(
+                            service,
+                            |service, request| Box::pin(service.confirm_store(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/Control" => {
-                    exchange.streaming(service, |service, request| Box::pin(service.control(request)))
+                    exchange
+                        .streaming(
+                            service,
+                            |service, request| Box::pin(service.control(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/Data" => {
-                    exchange.streaming(service, |service, request| Box::pin(service.data(request)))
+                    exchange
+                        .streaming(
+                            service,
+                            |service, request| Box::pin(service.data(request)),
+                        )
                 }
                 "/quipu.peer.v1.Peers/Relay" => {
-                    exchange.streaming(service, |service, request| Box::pin(service.relay(request)))
+                    exchange
+                        .streaming(
+                            service,
+                            |service, request| Box::pin(service.relay(request)),
+                        )
                 }
                 _ => exchange.unimplemented(),
             }

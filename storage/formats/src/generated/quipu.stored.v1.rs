@@ -1217,7 +1217,10 @@ pub struct CoordinatorCommand {
     /// Later generations, members and sessions get higher numbers. See ImportCluster.
     #[prost(uint64, tag = "22")]
     pub numbered_after: u64,
-    #[prost(oneof = "coordinator_command::Command", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
+    #[prost(
+        oneof = "coordinator_command::Command",
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+    )]
     pub command: ::core::option::Option<coordinator_command::Command>,
 }
 /// Nested message and enum types in `CoordinatorCommand`.
@@ -1511,7 +1514,10 @@ pub struct ChangeAccess {
     pub actor: ::prost::alloc::string::String,
     #[prost(bytes = "bytes", tag = "21")]
     pub actor_key_id: ::prost::bytes::Bytes,
-    #[prost(oneof = "change_access::Change", tags = "3, 4, 5, 6, 36, 7, 8, 33, 9, 10, 11, 12, 30")]
+    #[prost(
+        oneof = "change_access::Change",
+        tags = "3, 4, 5, 6, 36, 7, 8, 33, 9, 10, 11, 12, 30"
+    )]
     pub change: ::core::option::Option<change_access::Change>,
 }
 /// Nested message and enum types in `ChangeAccess`.
@@ -2182,7 +2188,8 @@ pub struct ImportCluster {
     #[prost(message, repeated, tag = "3")]
     pub topic_defaults: ::prost::alloc::vec::Vec<::quipu_protocol::v1::TopicProperty>,
 }
-#[derive(PartialOrd, Ord, Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TopicPartition {
     /// Id of the topic's first log.
     #[prost(uint64, tag = "1")]

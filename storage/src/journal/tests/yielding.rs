@@ -178,7 +178,8 @@ impl Run {
 #[test]
 fn reads_of_history_take_only_the_budget_that_appends_leave() {
     let alone = Run::on(CLOUD).append_beside(0, Journal::read_for_client);
-    let cases: [(Volume, ReadMethod); 2] = [(CLOUD, Journal::read_in_background), (SCATTERED, Journal::read_for_client)];
+    let cases: [(Volume, ReadMethod); 2] =
+        [(CLOUD, Journal::read_in_background), (SCATTERED, Journal::read_for_client)];
     for (volume, method) in cases {
         let unchecked = Run::on(volume).append_beside(READERS, method);
         assert!(unchecked.p99() > 2 * alone.p99(), "the volume is too fast for this test: {:?}", unchecked.p99());
