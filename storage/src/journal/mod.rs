@@ -69,8 +69,10 @@ pub use config::{
 pub use entry::{Entry, EntryId, ReplicaKey, ReplicaState, Vote};
 pub use error::{Damage, DamagedPart, JournalError, OpenError, ReadError};
 pub use peers::PeerCommit;
+pub use read::frame_cache::MAX_FRAME_CACHE_BYTES;
 pub use read::interleaved::{InterleavedDone, InterleavedEntries};
 pub use read::queue::{MAX_WAITING_CLIENT_READS, ReadTicket, WaitingReads};
+pub use read::readers::MAX_EXPECTED_READERS;
 pub use repair::scrub::{ScrubDone, ScrubPosition, Scrubbed};
 pub use repair::{CorruptRange, RepairDone, RepairError, Survey, SurveyDone};
 pub use report::{Counters, Footprint, LastCommit, ReplayReport};
@@ -321,7 +323,7 @@ impl Journal {
     }
 
     /// Reads entries of `range`: at most `max_bytes` of payload, but at least one entry
-    /// if there is any. A read from the disk ends with a whole frame if it can.
+    /// if there is any. A read from the disk ends with a whole frame if it can, and may end early among scattered ones.
     /// Entries are returned at once if they are in memory, else on the
     /// disk's read lane. For reads of the node itself: these go before reads of clients,
     /// and are never refused because others wait. Returns the ticket of a read that may
@@ -442,7 +444,9 @@ impl Journal {
 
     /// Memory in use. Exact between two operations of the disk.
     pub fn footprint(&self) -> Footprint {
-        self.shared.lock().footprint()
+        let frame_cache_bytes = self.shared.sweeps.cached_bytes();
+        let expected_readers = self.shared.sweeps.expected_readers();
+        Footprint { frame_cache_bytes, expected_readers, ..self.shared.lock().footprint() }
     }
 
     /// Writes a mark if the last commit has none, so that later damage to it is not
@@ -524,6 +528,7 @@ struct Shared {
     hooks: Hooks,
     reads: ReadQueue,
     span_buffers: read::buffers::SpanBuffers,
+    sweeps: read::sweep::Sweeps,
     /// Number of the last commit on stable storage.
     last_commit: Arc<AtomicU64>,
     /// Completed writes to segments that are being prepared.

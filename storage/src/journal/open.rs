@@ -12,6 +12,7 @@ use super::index::LiveBytes;
 use super::manifest::{DIRECTORY, Manifest, PATH, Segment};
 use super::read::buffers::SpanBuffers;
 use super::read::queue::ReadQueue;
+use super::read::sweep::Sweeps;
 use super::replay::index_store::IndexStore;
 use super::replay::{self, Replayed};
 use super::segment::{self, SegmentFile, SegmentFiles};
@@ -132,6 +133,7 @@ impl Journal {
             hooks: Hooks::default(),
             reads: ReadQueue::default(),
             span_buffers: SpanBuffers::default(),
+            sweeps: Sweeps::default(),
             last_commit: Arc::new(AtomicU64::new(found)),
             prepare_writes: AtomicU64::new(0),
             background: Mutex::new(Background { manifest, index_behind: false, gc, sorter: Sorter::default() }),

@@ -96,4 +96,10 @@ pub struct Footprint {
     /// Frames that are being sorted: [`JournalConfig::sort_portion_bytes`](super::JournalConfig::sort_portion_bytes)
     /// and one more frame at most.
     pub sorting_bytes: u64,
+    /// Scattered frames that were read ahead, or are kept for further readers. At most
+    /// [`MAX_FRAME_CACHE_BYTES`](super::MAX_FRAME_CACHE_BYTES).
+    pub frame_cache_bytes: u64,
+    /// Number of readers for which frames may be read ahead. At most
+    /// [`MAX_EXPECTED_READERS`](super::MAX_EXPECTED_READERS).
+    pub expected_readers: u64,
 }

@@ -8,7 +8,7 @@ use quipu_state::coordinator::{self, CoordinatorFootprint, CoordinatorReplica};
 use quipu_state::log::{
     LogMachine, LogOptions, LogReplica, MAX_CARRIED_BYTES, MAX_CURSORS, MAX_PRODUCER_SLOTS, QueueFootprint,
 };
-use quipu_storage::journal::{MAX_ENTRY_BYTES, MAX_WAITING_CLIENT_READS};
+use quipu_storage::journal::{MAX_ENTRY_BYTES, MAX_EXPECTED_READERS, MAX_FRAME_CACHE_BYTES, MAX_WAITING_CLIENT_READS};
 
 use super::RaftNode;
 
@@ -77,7 +77,7 @@ impl RaftNode {
     }
 
     /// Use of the journal's limits, on a node with this number of awake `groups`, not counting the catalog.
-    fn journal_gauges(&self, groups: u64) -> [Gauge; 5] {
+    fn journal_gauges(&self, groups: u64) -> [Gauge; 7] {
         let usage = self.parts.context.journal().footprint();
         let reads = self.parts.context.journal().waiting_reads();
         let options = &self.parts.context.config().log;
@@ -109,6 +109,8 @@ impl RaftNode {
                 value: usage.sorting_bytes,
                 bound: self.parts.context.config().storage.journal.sort_portion_bytes() + MAX_ENTRY_BYTES,
             },
+            Gauge { name: "frame-cache-bytes", value: usage.frame_cache_bytes, bound: MAX_FRAME_CACHE_BYTES },
+            Gauge { name: "expected-readers", value: usage.expected_readers, bound: MAX_EXPECTED_READERS as u64 },
             Gauge { name: "waiting-client-reads", value: reads.client, bound: MAX_WAITING_CLIENT_READS as u64 },
             Gauge {
                 name: "waiting-internal-reads",

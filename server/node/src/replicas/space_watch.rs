@@ -5,6 +5,8 @@
 //!   space is back ─► a segment is prepared ─► the journal reports it ─► failed replicas start
 //! ```
 //!
+//! Each check also frees the memory of the journal's readers that have stopped.
+//!
 //! A full node still stands for elections: if all nodes are full, one of them has to propose the trim.
 
 use std::sync::Arc;
@@ -38,6 +40,7 @@ impl Replicas {
                 tracing::warn!(%error, "cannot read the free space of the file system");
             }
             let clock = self.context.clock();
+            self.context.journal().expire_readers(clock.monotonic());
             if clock.monotonic() >= period_start + QUIET_TIME {
                 let before = std::mem::replace(&mut written_bytes, self.context.journal().counters().payload_bytes);
                 if written_bytes - before < self.context.config().storage.journal.segment_bytes / 16 {

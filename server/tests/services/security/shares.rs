@@ -56,8 +56,9 @@ const LIMITS: [(&str, Share); 16] = [
     ("uploads members-of-a-group waiting-commands entries-in-flight", Share::Local),
     ("append-queue-batches append-queue-bytes append-stream-appends append-stream-bytes", Share::Local),
     (
-        "staged-bytes tail-cache-bytes sorting-bytes waiting-client-reads read-ahead-readers read-buffer-bytes wake-ups-by-request \
-         connections-before-login read-ahead-partitions transaction-steps",
+        "staged-bytes tail-cache-bytes sorting-bytes waiting-client-reads read-ahead-readers read-buffer-bytes \
+         wake-ups-by-request connections-before-login read-ahead-partitions transaction-steps frame-cache-bytes \
+         expected-readers",
         Share::Queue,
     ),
     (

@@ -1,7 +1,8 @@
 //! Buffers for large reads. The entries of such a read are slices of its buffer, not copies.
 //!
 //! A buffer is reused once all its entries are dropped. A new one would have to be mapped and zeroed,
-//! which costs as much CPU time as the copy.
+//! which costs as much CPU time as the copy. The same holds for the new memory of a copy, so reads of medium size share
+//! their buffers too. These have the size of their read, and are not reused.
 
 use std::mem;
 use std::sync::Arc;
@@ -17,6 +18,9 @@ use crate::disk::{ALIGNMENT, AlignedBuffer};
 #[expect(clippy::cast_possible_truncation, reason = "a few MiB")]
 const BUFFER_BYTES: usize = SPAN_BYTES as usize + 2 * ALIGNMENT;
 
+/// Size of the frames from which a read shares its buffer, in bytes.
+const MIN_SHARED_BYTES: u64 = 16 * 1024;
+
 /// Maximum number of unused buffers that are kept: enough for one reader that reads ahead.
 const MAX_UNUSED: usize = 3;
 
@@ -27,19 +31,24 @@ pub(in crate::journal) struct SpanBuffers(Arc<Mutex<Vec<AlignedBuffer>>>);
 /// A buffer that returns to its pool when it is dropped.
 pub(super) struct SpanBuffer {
     pub(super) buffer: AlignedBuffer,
-    pool: SpanBuffers,
+    /// `None` for a buffer that is not reused.
+    pool: Option<SpanBuffers>,
 }
 
 impl SpanBuffers {
     /// Returns a buffer for a span of `length` bytes, `useful` of them in its frames. Returns `None`
     /// if its entries would keep more than twice their size in memory.
     pub(super) fn for_span(&self, length: u64, useful: u64) -> Option<SpanBuffer> {
-        if length > SPAN_BYTES || useful < SPAN_BYTES / 2 {
+        if length > SPAN_BYTES || useful < MIN_SHARED_BYTES {
             return None;
+        }
+        if useful < SPAN_BYTES / 2 {
+            let is_dense = length + 2 * ALIGNMENT as u64 <= 2 * useful;
+            return is_dense.then(|| SpanBuffer { buffer: AlignedBuffer::new(), pool: None });
         }
         let unused = self.0.lock().pop();
         let buffer = unused.unwrap_or_else(|| AlignedBuffer::with_capacity(BUFFER_BYTES));
-        Some(SpanBuffer { buffer, pool: self.clone() })
+        Some(SpanBuffer { buffer, pool: Some(self.clone()) })
     }
 }
 
@@ -57,7 +66,8 @@ impl AsRef<[u8]> for SpanBuffer {
 
 impl Drop for SpanBuffer {
     fn drop(&mut self) {
-        let mut unused = self.pool.0.lock();
+        let Some(pool) = &self.pool else { return };
+        let mut unused = pool.0.lock();
         if unused.len() < MAX_UNUSED {
             unused.push(mem::take(&mut self.buffer));
         }

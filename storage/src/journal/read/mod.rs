@@ -7,14 +7,19 @@
 //!   └── read in spans, whole frames, checked ┘ └ as they are
 //! ```
 //!
+//! Small frames that lie scattered among those of other replicas are read by a [`sweep`], which serves many readers.
+//!
 //! A damaged frame is never returned (see [`super::repair::corruption`]). Entries before
 //! it are; the next read then starts with the damage.
 //!
 //! Invariant: Reads of the node itself never fail because other reads wait. Only clients are rejected, beyond a limit.
 
 pub(super) mod buffers;
+pub(super) mod frame_cache;
 pub(super) mod interleaved;
 pub(super) mod queue;
+pub(super) mod readers;
+pub(super) mod sweep;
 mod yielding;
 
 use std::collections::BTreeMap;
@@ -33,6 +38,7 @@ use super::{ReadDone, Shared, SnapshotDone, frame};
 use crate::disk::AlignedBuffer;
 use buffers::SpanBuffer;
 use queue::{ReadClass, ReadTicket};
+use readers::NextFrame;
 
 /// Maximum size of one read, in bytes, unless a single frame is larger.
 const SPAN_BYTES: u64 = 4 * 1024 * 1024;
@@ -45,13 +51,20 @@ const GAP_BYTES: u64 = 64 * 1024;
 const MIN_ROWS: usize = 8;
 const ROWS: usize = 256;
 
+/// Number of reads of the disk after which a read of history returns the entries that it has. A reader that is alone then
+/// advances more slowly than a group that shares its reads, so that a group behind it catches up.
+const MAX_DISK_READS: usize = 64;
+
 /// A read that needs the disk.
 struct Plan {
+    class: ReadClass,
     key: ReplicaKey,
     range: Range<Index>,
     /// First index that is not read from the disk: there `recent` continues, or `range` ends.
     disk_end: Index,
     max_bytes: u64,
+    /// Length of the part of a segment that a sweep may read, in bytes.
+    region_bytes: u64,
     /// Frames in memory that may be needed, ascending.
     memory: Vec<FrameRef>,
     /// Entries from the tail cache that follow those on the disk.
@@ -75,17 +88,37 @@ impl Shared {
             done(result);
             return None;
         }
+        if !is_single(&range) {
+            self.sweeps.readers.lock().add(key, range.clone(), NextFrame::Unknown);
+        }
+        let asked = range.clone();
         // The read is planned only when its turn comes, so that it holds no entries in memory while it waits.
-        let read =
-            move |shared: &Arc<Self>| match shared.plan(key, range, shared.reads.limit_bytes(class, max_bytes))? {
-                Source::Memory(entries) => Ok(entries),
-                Source::Disk(plan) => shared.execute_read(plan),
-            };
-        self.queue_read(class, read, |_, result| done(result))
+        let read = move |shared: &Arc<Self>| match shared.plan(
+            class,
+            key,
+            range,
+            shared.reads.limit_bytes(class, max_bytes),
+        )? {
+            Source::Memory(entries) => Ok(entries),
+            Source::Disk(plan) => shared.execute_read(plan),
+        };
+        self.queue_read(class, read, move |shared, result| {
+            let next = result.as_ref().ok().and_then(|entries| entries.last()).map(|last| last.id.index.next());
+            shared.sweeps.readers.lock().advance(key, &asked, next);
+            done(result);
+        })
     }
 
     /// Plans a read from the disk, or returns the result if none is needed.
-    fn plan(&self, key: ReplicaKey, range: Range<Index>, max_bytes: u64) -> Result<Source<Plan>, ReadError> {
+    fn plan(
+        &self,
+        class: ReadClass,
+        key: ReplicaKey,
+        range: Range<Index>,
+        max_bytes: u64,
+    ) -> Result<Source<Plan>, ReadError> {
+        // A sweep reads history for other readers, whatever the class of the read that makes it.
+        let region_bytes = self.reads.limit_bytes(ReadClass::Client, sweep::REGION_BYTES);
         let state = self.lock();
         let range = match read_memory(&state, key, range, max_bytes)? {
             Source::Memory(entries) => return Ok(Source::Memory(entries)),
@@ -113,7 +146,7 @@ impl Shared {
         }
         let from = replica.moved.range(..=range.start).next_back().map_or(range.start, |(first, _)| *first);
         let moved = replica.moved.range(from..range.end).map(|(first, frame)| (*first, frame.clone())).collect();
-        Ok(Source::Disk(Plan { key, range, disk_end, max_bytes, memory, recent, moved }))
+        Ok(Source::Disk(Plan { class, key, range, disk_end, max_bytes, region_bytes, memory, recent, moved }))
     }
 
     /// See [`Journal::read_snapshot`](super::Journal::read_snapshot).
@@ -171,7 +204,9 @@ impl Shared {
 
     /// Reads the planned entries. After an error, the entries before it are returned if there are any.
     fn execute_read(self: &Arc<Self>, plan: Plan) -> Result<Vec<Entry>, ReadError> {
-        let mut reading = Reading { entries: Vec::new(), next: plan.range.start, left: plan.max_bytes };
+        let may_sweep = !is_single(&plan.range);
+        let mut reading =
+            Reading { entries: Vec::new(), next: plan.range.start, left: plan.max_bytes, disk_reads: 0, may_sweep };
         let read = self.read_disk(&plan, &mut reading);
         if let Err(ReadError::Damaged { key, damage }) = &read {
             self.record_damage(*key, *damage);
@@ -194,35 +229,75 @@ impl Shared {
     fn read_disk(&self, plan: &Plan, reading: &mut Reading) -> Result<(), ReadError> {
         let mut buffer = AlignedBuffer::new();
         while reading.next < plan.disk_end && reading.has_space() {
-            let frames = self.frames(plan, reading.next, reading.left)?;
+            // The read probably ends with the cached frames, so that further rows would be wasted.
+            let cached = self.sweeps.cache.lock().count_from(plan.key, reading.next, ROWS);
+            let max_rows = if cached == 0 { ROWS } else { cached.max(MIN_ROWS) };
+            let frames = self.frames(plan, reading.next, reading.left, max_rows)?;
             if !frames.first().is_some_and(|frame| frame.first <= reading.next && reading.next < frame.end()) {
                 return Err(ReadError::Missing { key: plan.key, index: reading.next });
             }
             let mut rest = &frames[..];
             while !rest.is_empty() && reading.has_space() {
-                // Only whole frames are read, but at least one. The next read would have to read a partly returned
-                // frame again.
-                let span = whole_frames(&rest[..span(rest, reading.left)], reading.left);
-                let span = span.max(reading.entries.is_empty().into());
-                if span == 0 {
+                let count = self.read_leading(plan, rest, &mut buffer, reading)?;
+                if count == 0 {
                     return Ok(());
                 }
-                self.read_span(plan, &rest[..span], &mut buffer, reading)?;
-                rest = &rest[span..];
+                rest = &rest[count..];
             }
         }
         Ok(())
     }
 
-    /// Consecutive frames, in memory or indexed, starting with the one that holds `next`.
-    fn frames(&self, plan: &Plan, next: Index, wanted_bytes: u64) -> Result<Vec<FrameRef>, ReadError> {
+    /// Adds the entries of some leading `frames` to `reading`: from the cache, after a sweep, or with one read of the
+    /// disk. Returns the number of these frames, or 0 if the read is to end here.
+    fn read_leading(
+        &self,
+        plan: &Plan,
+        frames: &[FrameRef],
+        buffer: &mut AlignedBuffer,
+        reading: &mut Reading,
+    ) -> Result<usize, ReadError> {
+        let cached = self.read_cached(plan.key, frames, reading)?;
+        if cached > 0 {
+            return Ok(cached);
+        }
+
+        // Only whole frames are read, but at least one. The next read would have to read a partly returned frame again.
+        let fitting = whole_frames(&frames[..span(frames, reading.left)], reading.left);
+        let span = &frames[..fitting.max(reading.entries.is_empty().into())];
+        let has_read_enough = plan.class != ReadClass::Internal && reading.disk_reads >= MAX_DISK_READS;
+        if span.is_empty() || has_read_enough {
+            return Ok(0);
+        }
+
+        if reading.may_sweep && sweep::is_scattered(span) {
+            // The other readers get time to reach this place, so that the next sweep serves them too.
+            if !reading.entries.is_empty() && self.sweeps.readers.lock().others(plan.key).next().is_some() {
+                return Ok(0);
+            }
+            reading.disk_reads += self.sweep(plan, frames, reading);
+            let swept = self.read_cached(plan.key, frames, reading)?;
+            if swept > 0 {
+                return Ok(swept);
+            }
+            reading.may_sweep = false;
+        }
+
+        reading.disk_reads += 1;
+        self.read_span(plan, span, buffer, reading)?;
+        Ok(span.len())
+    }
+
+    /// Consecutive frames, in memory or indexed, starting with the one that holds `next`. At most `max_rows` rows of the
+    /// index follow that one, and at least [`MIN_ROWS`].
+    fn frames(&self, plan: &Plan, next: Index, wanted_bytes: u64, max_rows: usize) -> Result<Vec<FrameRef>, ReadError> {
         let memory_start = plan.memory.first().map_or(plan.disk_end, |frame| frame.first);
         let mut frames = Vec::new();
         if next < memory_start {
             let first = index::frame_of(self.kv.as_ref(), plan.key, next)?;
             let until = memory_start.min(plan.disk_end);
             let fitting = first.as_ref().and_then(|first| wanted_bytes.checked_div(first.length.into()));
-            let rows = fitting.and_then(|count| usize::try_from(count).ok()).unwrap_or(ROWS).clamp(MIN_ROWS, ROWS);
+            let rows = fitting.and_then(|count| usize::try_from(count).ok()).unwrap_or(ROWS).clamp(MIN_ROWS, max_rows);
             let following = index::frames_from(self.kv.as_ref(), plan.key, next.next(), until, rows)?;
             let searched_until = searched_end(&following, rows, until);
             frames.extend(first.into_iter().chain(following));
@@ -273,11 +348,7 @@ impl Shared {
                 Err(ReadError::Damaged { .. }) => self.read_again(segment, plan.key, frame, reading.next)?,
                 checked => checked?,
             };
-            for entry in entries {
-                if entry.id.index >= frame.end() || !reading.take(entry) {
-                    break;
-                }
-            }
+            reading.take_frame(frame, entries);
         }
         Ok(())
     }
@@ -345,11 +416,23 @@ struct Reading {
     next: Index,
     /// Bytes of payload that may still be added.
     left: u64,
+    disk_reads: usize,
+    /// False for the read of a single entry, and after a sweep has failed to cache the next frame.
+    may_sweep: bool,
 }
 
 impl Reading {
     fn has_space(&self) -> bool {
         self.entries.is_empty() || self.left > 0
+    }
+
+    /// Adds the entries of `frame` that are still valid, as far as they fit.
+    fn take_frame(&mut self, frame: &FrameRef, entries: Vec<Entry>) {
+        for entry in entries {
+            if entry.id.index >= frame.end() || !self.take(entry) {
+                break;
+            }
+        }
     }
 
     /// Adds the next entry. Returns false if it does not fit any more.
@@ -364,6 +447,11 @@ impl Reading {
         self.entries.push(entry);
         true
     }
+}
+
+/// Returns true if `range` has one entry. Such a read is a lookup, and no sign that the next entries are needed.
+fn is_single(range: &Range<Index>) -> bool {
+    range.start.next() == range.end
 }
 
 /// The empty range.
@@ -412,22 +500,24 @@ pub(super) fn clip(frames: &mut [FrameRef], until: Index) {
 /// Number of `frames` to read at once: those that follow closely, up to `wanted` bytes.
 fn span(frames: &[FrameRef], wanted: u64) -> usize {
     let Some(first) = frames.first() else { return 0 };
-    let mut end = frame_end(first);
     let mut useful = u64::from(first.length);
     let mut count = 1;
     for (before, frame) in frames.iter().zip(&frames[1..]) {
         let is_consecutive = before.end() == frame.first;
-        let is_near = (end..end.saturating_add(GAP_BYTES)).contains(&frame.place.byte);
         let fits_span = frame_end(frame).saturating_sub(first.place.byte) <= SPAN_BYTES;
-        let is_in_same_segment = first.place.segment == frame.place.segment;
-        if !(is_consecutive && is_near && fits_span && is_in_same_segment && useful < wanted) {
+        if !(is_consecutive && follows_closely(before, frame) && fits_span && useful < wanted) {
             break;
         }
-        end = frame_end(frame);
         useful += u64::from(frame.length);
         count += 1;
     }
     count
+}
+
+/// Returns true if `frame` lies so shortly after `before` that one read of the disk should cover both.
+fn follows_closely(before: &FrameRef, frame: &FrameRef) -> bool {
+    let end = frame_end(before);
+    before.place.segment == frame.place.segment && (end..end.saturating_add(GAP_BYTES)).contains(&frame.place.byte)
 }
 
 /// Number of `frames` that fit into `bytes` together.

@@ -16,4 +16,5 @@ mod repair;
 mod rig;
 mod sorting;
 mod space;
+mod sweeps;
 mod yielding;

@@ -300,6 +300,8 @@ fn flipped_bit_in_a_sorted_segment_is_found_and_repaired() {
     let written = Model::of(&story.journal);
     let row = index::frame_of(story.memory.kv.as_ref(), key(2), Index::new(3)).unwrap().unwrap();
     story.memory.disk.flip_bit(&path(2), row.place.byte + 2_000, 1);
+    // The intact copy that the last read has left in memory is dropped.
+    story.journal.0.expire_readers(Duration::from_secs(60));
     assert!(matches!(story.journal.read(key(2), 0, 16, u64::MAX), Err(ReadError::Damaged { .. })));
     let (_, report) = story.after_power_cut().without_kv().open(story.config);
     assert_eq!(report.damage[0].0, Some(key(2)));

@@ -275,6 +275,7 @@ impl JournalState {
             tail_cache_bytes: self.cache.used(),
             tail_cache_staged_bytes: self.cached_staged_bytes() + self.abandoned_bytes,
             sorting_bytes: self.sorting_bytes,
+            ..Footprint::default()
         }
     }
 
