@@ -50,6 +50,31 @@ async fn read_may_start_within_a_batch() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn one_read_returns_many_small_entries_and_no_batch_that_was_skipped() {
+    story(async {
+        let cluster = Cluster::start(1).await;
+        let once = batch(&["once"], producer(0));
+        for number in 0..300 {
+            cluster.append(batch(&[&number.to_string()], None)).await;
+        }
+        let log = cluster.log(1);
+        assert_eq!(log.read(Offset::ZERO, 1 << 20).await.unwrap().batches.len(), 300);
+
+        // The repeated batch is in an entry of its own, and then in one with other batches.
+        cluster.append(once.clone()).await;
+        assert!(cluster.append(once.clone()).await.duplicate);
+        cluster.append(batch(&["a"], None)).await;
+        for appended in join_all([batch(&["b"], None), once, batch(&["c"], None)].map(|batch| log.append(batch))).await
+        {
+            appended.unwrap();
+        }
+        cluster.append(batch(&["d", "e", "f"], None)).await;
+        assert_eq!(cluster.values(1, 307).await[299..], ["299", "once", "a", "b", "c", "d", "e", "f"]);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn waiting_appends_share_entries_and_keep_their_order() {
     story(async {
         let cluster = Cluster::start(3).await;

@@ -27,6 +27,7 @@ mod machine;
 mod markers;
 mod offsets;
 mod pins;
+mod placing;
 mod producers;
 mod queue;
 mod read;

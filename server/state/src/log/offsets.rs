@@ -151,10 +151,11 @@ pub(crate) fn saved_from(
     limit: usize,
 ) -> Result<Vec<OffsetRow>, RowsError> {
     let at = |offset: Offset| row_key(key, offset.get().to_be_bytes());
-    let Some((first, _)) = kv.last_before(Space::Offsets, &at(Offset::ZERO), &at(offset))? else {
+    let Some((first, value)) = kv.last_before(Space::Offsets, &at(Offset::ZERO), &at(offset))? else {
         return Ok(Vec::new());
     };
-    let rows = kv.scan(Space::Offsets, &first, &at(end), limit)?;
+    let is_complete = limit == 1 && offset < end;
+    let rows = if is_complete { vec![(first, value)] } else { kv.scan(Space::Offsets, &first, &at(end), limit)? };
     let rows: Result<Vec<_>, _> = rows.into_iter().map(|(key, value)| OffsetRow::decode(&key, value)).collect();
     let rows = rows?;
     for pair in rows.windows(2) {

@@ -14,13 +14,12 @@
 //! the reader sees no gap.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
-use prost::Message;
-use quipu_formats::stored;
 use quipu_protocol::batch::{BatchHeader, BatchKind, PlacedBatch, placeholder};
 use quipu_protocol::v1::{KeyCompaction, TransactionKey};
-use quipu_protocol::{Offset, Term};
+use quipu_protocol::{Index, Offset, Term};
 use quipu_raft::log_store;
 use quipu_raft::machine::{MachineError, Shared};
 use quipu_raft::types::entry;
@@ -31,9 +30,13 @@ use super::LogMachine;
 use super::errors::ReadError;
 use super::isolation::{Isolation, LogRange};
 use super::offsets::{OffsetRow, RowsError, saved_from};
+use super::placing::{AppendedBatch, append_in, place, place_all, place_by_rows};
 
-/// Maximum number of rows that one read examines.
+/// Maximum number of rows that a search examines at once.
 const MAX_ROWS: usize = 256;
+
+/// Maximum number of entries in one read. Decoding them occupies a thread for about a millisecond.
+const MAX_ENTRIES: u64 = 4096;
 
 /// Result of a read.
 #[derive(Clone, Debug)]
@@ -47,14 +50,6 @@ pub struct ReadResult {
     pub range: LogRange,
     /// The part of the log that key compaction had changed at the time of the read; `None` if there was none.
     pub compaction: Option<KeyCompaction>,
-}
-
-/// A batch that was appended, with the offsets that it got. The stored bytes do not contain these offsets.
-pub(super) struct AppendedBatch {
-    pub(super) base: Offset,
-    /// Number of the batch's records.
-    pub(super) count: u64,
-    pub(super) batch: Bytes,
 }
 
 /// Reads about `max_bytes` of batches from the journal, beginning with the batch that contains `from`.
@@ -114,9 +109,9 @@ pub(super) fn hide_aborted(
 
 /// Reads batches as they are stored, including aborted ones.
 ///
-/// 1. The rows from `from` on name the entries with the records.
-/// 2. The journal returns these entries, and those between them.
-/// 3. The batches of each entry get their offsets from its row, until `max_bytes` are reached.
+/// 1. The row of `from` names the first entry.
+/// 2. The journal returns about `max_bytes` of entries from there on.
+/// 3. Their batches are [placed](super::placing), which usually takes only one more row.
 async fn read_stored(
     state: &Shared<LogMachine>,
     journal: &Journal,
@@ -125,44 +120,78 @@ async fn read_stored(
     max_bytes: u64,
     isolation: Isolation,
 ) -> Result<ReadResult, ReadError> {
-    let (range, mut rows) = rows_from(state, kv, from)?;
+    let (range, first) = row_at(state, kv, from)?;
     let until = range.end_for(isolation);
-    rows.retain(|row| row.base.max(from) < until);
     let mut read = ReadResult { batches: Vec::new(), next: from, range, compaction: None };
-    let (Some(first), Some(last)) = (rows.first(), rows.last()) else { return Ok(read) };
-    let indexes = first.entry.index.get()..last.entry.index.next().get();
-    let entries = match log_store::read_for_client(journal, state.key(), indexes, max_bytes).await {
-        Ok(entries) => entries,
-        Err(error) => {
-            // The entries may have been purged since the lookup.
-            state.view(|log| check_is_kept(log, from))?;
-            return Err(error.into());
+    let Some(first) = first.filter(|_| from < until) else { return Ok(read) };
+
+    let indexes = indexes_to_read(state, &first, until);
+    let entries =
+        match log_store::read_for_client(journal, state.key(), indexes.start.get()..indexes.end.get(), max_bytes).await
+        {
+            Ok(entries) => entries,
+            Err(error) => {
+                // The entries may have been purged since the lookup.
+                state.view(|log| check_is_kept(log, from))?;
+                return Err(error.into());
+            }
+        };
+
+    let placed = match place_all(&first, &entries, |offset| row_at(state, kv, offset).ok()?.1) {
+        Some(placed) => placed,
+        None => {
+            let (_, rows) = limited_rows_from(state, kv, from, entries.len().max(1))?;
+            place_by_rows(&rows, entries).map_err(ReadError::storage)?
         }
     };
-    let mut rows = rows.iter().peekable();
+
+    read.batches.reserve(placed.len());
     let mut bytes = 0;
-    for entry in entries {
-        // Entries between rows contain no appended records.
-        let Some(row) = rows.next_if(|row| row.entry.index == entry.id.index) else { continue };
-        if row.entry != entry.id {
-            let reason = format!("it has {} where the rows have {}", entry.id, row.entry);
-            return Err(ReadError::storage(MachineError::new("the journal", reason)));
+    for AppendedBatch { entry, base, count, batch } in placed {
+        let end = base.advance(count);
+        if end <= from {
+            continue;
         }
-        let command = entry::command_of(entry).map_err(ReadError::storage)?.unwrap_or_default();
-        for AppendedBatch { base, count, batch } in place(row, command).map_err(ReadError::storage)? {
-            let end = base.advance(count);
-            if end <= from {
-                continue;
-            }
-            if base >= until || (!read.batches.is_empty() && bytes + batch.len() as u64 > max_bytes) {
-                return Ok(read);
-            }
-            bytes += batch.len() as u64;
-            read.batches.push(PlacedBatch::new(batch, base, leader_epoch(row.entry.term)));
-            read.next = end;
+        if base >= until || (!read.batches.is_empty() && bytes + batch.len() as u64 > max_bytes) {
+            return Ok(read);
         }
+        bytes += batch.len() as u64;
+        read.batches.push(PlacedBatch::new(batch, base, leader_epoch(entry.term)));
+        read.next = end;
     }
     if read.batches.is_empty() { Err(missing(from)) } else { Ok(read) }
+}
+
+/// Announces a read from `from` on to the journal. Returns the result of [`Journal::announce_read`], or false if there
+/// is nothing to read.
+pub(super) fn announce(
+    state: &Shared<LogMachine>,
+    journal: &Journal,
+    kv: &dyn Kv,
+    from: Offset,
+    isolation: Isolation,
+) -> bool {
+    let Ok((range, Some(first))) = row_at(state, kv, from) else { return false };
+    let until = range.end_for(isolation);
+    from < until && journal.announce_read(state.key(), indexes_to_read(state, &first, until))
+}
+
+/// Returns the entries that a read may need if it begins in the row `first`, and ends before the offset `until`. All of
+/// them are applied.
+fn indexes_to_read(state: &Shared<LogMachine>, first: &OffsetRow, until: Offset) -> Range<Index> {
+    let last_offset = Offset::new(until.get() - 1);
+    let last_row = state.view(|log| log.recent_rows().from(last_offset, 1)).and_then(|mut rows| rows.pop());
+    // If the last row is not in memory, a few entries too many cost less than its lookup.
+    let last = last_row.map(|row| row.entry).or_else(|| *state.applied().borrow());
+    let start = first.entry.index;
+    let last_index = last.map_or(start, |last| last.index.max(start));
+    start..last_index.next().min(Index::new(start.get().saturating_add(MAX_ENTRIES)))
+}
+
+/// Readable range, and the row that contains `offset`. There is no row at the end of the log.
+fn row_at(state: &Shared<LogMachine>, kv: &dyn Kv, offset: Offset) -> Result<(LogRange, Option<OffsetRow>), ReadError> {
+    let (range, mut rows) = limited_rows_from(state, kv, offset, 1)?;
+    Ok((range, rows.pop()))
 }
 
 /// Readable range, and rows starting with the one that contains `from`. There are no rows at the
@@ -172,10 +201,20 @@ pub(super) fn rows_from(
     kv: &dyn Kv,
     from: Offset,
 ) -> Result<(LogRange, Vec<OffsetRow>), ReadError> {
+    limited_rows_from(state, kv, from, MAX_ROWS)
+}
+
+/// Like [`rows_from`], with at most `limit` rows.
+fn limited_rows_from(
+    state: &Shared<LogMachine>,
+    kv: &dyn Kv,
+    from: Offset,
+    limit: usize,
+) -> Result<(LogRange, Vec<OffsetRow>), ReadError> {
     let look = |log: &LogMachine| {
         check_is_kept(log, from)?;
         let recent = log.recent_rows();
-        Ok::<_, ReadError>((log.log_range(), recent.from(from, MAX_ROWS), recent.first()))
+        Ok::<_, ReadError>((log.log_range(), recent.from(from, limit), recent.first()))
     };
     let (range, rows, first_in_memory) = state.view(look)?;
     if from == range.end() {
@@ -187,7 +226,7 @@ pub(super) fn rows_from(
     let rows = match rows {
         Some(rows) => Ok(rows),
         // Rows leave memory only after they have reached Kv.
-        None => saved_from(kv, state.key(), from, first_in_memory.unwrap_or(range.end()), MAX_ROWS),
+        None => saved_from(kv, state.key(), from, first_in_memory.unwrap_or(range.end()), limit),
     };
     // A missing row has three possible causes: its entry has just left the journal, Kv has lost its rows, or the rows
     // are damaged.
@@ -262,34 +301,6 @@ pub(super) async fn commands_of(
         }
     }
     if commands.is_empty() { Err(missing(first.base)) } else { Ok(commands) }
-}
-
-fn append_in(command: Bytes) -> Result<stored::AppendBatches, MachineError> {
-    let refuse = |reason: String| MachineError::new("an entry of the log", reason);
-    match stored::LogCommand::decode(command).map_err(|error| refuse(error.to_string()))?.command {
-        Some(stored::log_command::Command::Append(append)) => Ok(append),
-        _ => Err(refuse("it holds no append".to_owned())),
-    }
-}
-
-/// Appended batches in the `command` of a row's entry, with their offsets.
-fn place(row: &OffsetRow, command: Bytes) -> Result<Vec<AppendedBatch>, MachineError> {
-    let refuse = |reason: String| MachineError::new("an entry of the log", reason);
-    let append = append_in(command)?;
-    let mut base = row.base;
-    let mut placed = Vec::with_capacity(append.batches.len());
-    for (ordinal, batch) in (0_u32..).zip(append.batches) {
-        if row.skipped.binary_search(&ordinal).is_ok() {
-            continue;
-        }
-        let header = BatchHeader::parse(&batch).map_err(|error| refuse(error.to_string()))?;
-        placed.push(AppendedBatch { base, count: header.count.into(), batch });
-        base = base.advance(header.count.into());
-    }
-    if base != row.end() {
-        return Err(refuse(format!("its batches end at {base}, its row at {}", row.end())));
-    }
-    Ok(placed)
 }
 
 fn missing(offset: Offset) -> ReadError {

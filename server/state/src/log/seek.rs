@@ -16,6 +16,7 @@ use quipu_storage::journal::Journal;
 
 use super::errors::ReadError;
 use super::offsets::OffsetRow;
+use super::placing::AppendedBatch;
 use super::{LogMachine, read};
 
 /// Result of a search by time.
@@ -58,7 +59,7 @@ pub(super) async fn seek(
                     Err(_) if row.end() <= state.view(LogMachine::range).start() => continue,
                     Err(error) => return Err(error),
                 };
-                for read::AppendedBatch { base, count, batch } in batches {
+                for AppendedBatch { base, count, batch, .. } in batches {
                     if let Some(record) = first_in(&batch, base, count, from, at, max_decompressed_bytes) {
                         return Ok(SeekResult { record: Some(record), range });
                     }

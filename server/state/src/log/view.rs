@@ -244,6 +244,13 @@ impl LogView {
         }
     }
 
+    /// Announces that the log will soon be read from `from` on, so that reads of other logs fetch its scattered entries
+    /// along with their own. Returns true if that can happen. Reads rows, but no records.
+    pub fn announce_read(&self, isolation: Isolation, from: Offset) -> bool {
+        let is_in_journal = from >= self.state.view(LogMachine::journal_start);
+        is_in_journal && read::announce(&self.state, &self.journal, &*self.kv, from, isolation)
+    }
+
     /// Finds the first record at or after the time `at`. A batch's records are decompressed to at
     /// most `max_decompressed_bytes`.
     ///
